@@ -14,6 +14,8 @@ pub mod admin;
 pub mod cluster;
 pub mod compaction;
 pub mod configuration;
+#[cfg(all(test, target_os = "linux", target_env = "gnu"))]
+mod fault_tests;
 pub mod ingest;
 pub mod query;
 pub mod rules;

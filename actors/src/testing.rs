@@ -1,18 +1,27 @@
 //! A node's storage and small blocks for the tests of this crate.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter, list_blocks};
-use koios_model::{BlockId, Clock, Labels, RequestMemory, SampleColumns};
+use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, list_blocks};
+use koios_chunk::SeriesChunks;
+use koios_compact::merge_budget::MergeBudget;
+use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot, RequestMemory, SampleColumns};
+use koios_objstore::block_transfer::fetch_block;
 use koios_objstore::{Bucket, BucketConfig};
-use koios_store::{BlockPool, VisibilityDelays};
+use koios_placement::wal_recovery::SILENCE_NS;
+use koios_store::{BlockPool, Catalogue, VisibilityDelays};
+use koios_tsdb::ShardOptions;
 use tokio::runtime::Handle;
 
 use crate::actix_ext::NodeRuntime;
+use crate::compaction::shared_bucket::{LeaseManager, WorkerContext};
 use crate::ingest::{HeadViews, ShardRouter};
 use crate::store::{CatalogueActor, CatalogueHandle, CatalogueSetup, NodeStorage};
+use crate::upload::block_uploader::block_meta_extras;
 use crate::upload::recently_cut::RecentlyCutBlocks;
+use crate::upload::{WalArchiveStats, WalRecovery};
 
 /// Time between the samples of `write_block`, milliseconds.
 pub const STEP: i64 = 100;
@@ -53,6 +62,11 @@ pub fn runtime(clock: Arc<dyn Clock>) -> NodeRuntime {
 /// The storage of the node `n` in `dir`, with its own bucket and without shards.
 pub async fn storage(runtime: &NodeRuntime, dir: &Path) -> NodeStorage {
     let bucket = Bucket::open(&BucketConfig::directory(dir.join("bucket")), id(99)).await.unwrap();
+    storage_on(runtime, dir, bucket)
+}
+
+/// As `storage`, on any bucket.
+pub fn storage_on(runtime: &NodeRuntime, dir: &Path, bucket: Bucket) -> NodeStorage {
     NodeStorage {
         node: "n".to_owned(),
         dir: dir.to_owned(),
@@ -61,6 +75,7 @@ pub async fn storage(runtime: &NodeRuntime, dir: &Path) -> NodeStorage {
         block_range_ms: 7_200_000,
         cutting: Arc::default(),
         recently_cut: RecentlyCutBlocks::open(dir.join("moved"), runtime.clock.clone()),
+        block_ledger: crate::cluster::UnreplicatedRanges::open(dir, false, 0).blocks,
         block_pool: Arc::new(BlockPool::new(bucket.clone(), dir.join("cache"), Labels::empty())),
         bucket,
         own_bucket: true,
@@ -78,4 +93,92 @@ pub fn with_catalogue(runtime: &NodeRuntime, storage: NodeStorage) -> Arc<NodeSt
     let setup = CatalogueSetup { visibility: VisibilityDelays::default(), selector: None, cache_file: None };
     CatalogueActor::start(runtime, storage.clone(), setup);
     storage
+}
+
+/// Block `n` as a node cuts it, with the series `a` and `b`.
+pub fn write_own_block(root: &Path, n: u64, times: std::ops::Range<i64>) -> BlockMeta {
+    write_block(root, n, &["a", "b"], times, block_meta_extras(&Labels::empty(), ReplicaSlot(0)))
+}
+
+/// Name and time of the samples in the blocks that a query would read. Each has its time as its value.
+pub async fn samples_in(bucket: &Bucket) -> BTreeSet<(String, i64)> {
+    let mut catalogue = Catalogue::new(bucket.clone(), ManualClock::at(0), VisibilityDelays::default());
+    let (view, copies) = (catalogue.refresh().await.unwrap(), tempfile::tempdir().unwrap());
+    assert!(view.damaged_blocks().is_empty(), "{:?}", view.damaged_blocks());
+    let mut all = BTreeSet::new();
+    for id in view.covering_blocks(i64::MIN, i64::MAX) {
+        let dir = match bucket.local_block_dir(id) {
+            Some(dir) => dir,
+            None => fetch_block(bucket, copies.path(), id).await.unwrap(),
+        };
+        std::fs::create_dir_all(dir.join("chunks")).unwrap();
+        all.extend(samples_of(Block::open(&dir).unwrap().select(&[], i64::MIN, i64::MAX).unwrap()));
+    }
+    all
+}
+
+/// As `samples_in`, for selected series.
+pub fn samples_of(selected: Vec<SeriesChunks>) -> BTreeSet<(String, i64)> {
+    let mut all = BTreeSet::new();
+    for series in selected {
+        let samples = series.read(i64::MIN, i64::MAX).unwrap();
+        assert!(samples.times.iter().zip(&samples.values).all(|(t, v)| *t as f64 == *v));
+        all.extend(samples.times.iter().map(|t| (series.labels.get("__name__").unwrap().to_owned(), *t)));
+    }
+    all
+}
+
+/// What `samples_in` returns for these series and times.
+pub fn samples(names: &[&str], times: std::ops::Range<i64>) -> BTreeSet<(String, i64)> {
+    let of =
+        |name: &&str| Vec::from_iter(times.clone().step_by(STEP as usize).map(|t| ((*name).to_owned(), t)));
+    names.iter().flat_map(of).collect()
+}
+
+/// The leases of a node in a shared bucket.
+pub fn leases(storage: &NodeStorage) -> Arc<LeaseManager> {
+    Arc::new(LeaseManager {
+        bucket: storage.bucket.clone(),
+        owner: storage.node.clone(),
+        generation: 1,
+        ttl_ms: 600_000,
+        clock: storage.clock.clone(),
+        net: storage.net.clone(),
+        taken: Default::default(),
+    })
+}
+
+/// What a node needs to compact a shared bucket.
+pub fn worker_context(storage: &NodeStorage) -> WorkerContext {
+    WorkerContext {
+        bucket: storage.bucket.clone(),
+        clock: storage.clock.clone(),
+        pool: storage.pool.clone(),
+        budget: MergeBudget::new(1 << 40, 1),
+        memory: RequestMemory::unlimited(),
+        disk: MergeBudget::new(1 << 40, 1),
+        make_room: Arc::new(|_| Ok(())),
+        scratch: storage.dir.join("compact"),
+        segment_bytes: 1 << 20,
+        by: storage.node.clone(),
+        stop: Arc::default(),
+    }
+}
+
+/// The recovery of a node that is ready and alone, and whose own WAL has the number 99.
+pub fn wal_recovery(storage: Arc<NodeStorage>) -> WalRecovery {
+    let shipper = WalArchiveStats::default();
+    shipper.log.store(99, std::sync::atomic::Ordering::Relaxed);
+    WalRecovery {
+        storage,
+        generation: 5,
+        shard: ShardOptions::new("", 0),
+        silence_ns: SILENCE_NS,
+        ready: Arc::new(|| true),
+        urgent_silence_ns: SILENCE_NS,
+        view: Arc::new(Arc::default),
+        cluster: Arc::new(|| None),
+        shipper: shipper.into(),
+        stats: Arc::default(),
+    }
 }

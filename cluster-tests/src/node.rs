@@ -54,6 +54,8 @@ pub struct NodeSpec {
     pub dir: PathBuf,
     /// The words of the component of Thanos that it replaces, which come before all flags.
     pub component: &'static str,
+    /// Another binary than the one under test.
+    pub program: Option<PathBuf>,
     /// Additional flags.
     pub args: Vec<String>,
     /// Whether the checks of `block_checker` run for its blocks.
@@ -80,6 +82,7 @@ impl NodeSpec {
             space: None,
             dir,
             component: "",
+            program: None,
             args: Vec::new(),
             checks_blocks: true,
             disk_bytes: None,
@@ -133,7 +136,7 @@ impl NodeSpec {
 
     /// The command line.
     pub fn command(&self) -> Command {
-        let mut c = Command::new(koios());
+        let mut c = Command::new(self.program.clone().unwrap_or_else(koios));
         if let Some(bytes) = self.disk_bytes {
             // The working directory still shows the files that the new file system hides.
             let fill =

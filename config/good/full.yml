@@ -137,7 +137,7 @@ koios:
   node: {name: n1, roles: [all], reserved_memory: 256MiB, log_level: warn}
   cluster: {name: c, zone: z, join: ['a', 'b:7946', '[::1]:7946'], static_peers: ['a:10901', '[::1]:10901'], secret_file: s, gossip_interval: 500ms, dead_node_retention: 10m}
   scrape: {replicas: 3}
-  storage: {block_range: 30m, wal_sync: interval, wal_sync_interval: 2s, out_of_order_window: 1h, retention: 0, objstore_config_file: bucket.yml, wal_archive: always, wal_archive_interval: 30s, max_head_series: 1000000}
+  storage: {block_range: 30m, wal_sync: interval, wal_sync_interval: 2s, out_of_order_window: 1h, retention: 0, objstore_config_file: bucket.yml, wal_archive: always, wal_archive_interval: 30s, max_head_series: 1000000, max_series_per_metric: 100000}
   store: {disk_cache_size: 5GiB, index_cache_size: 64MiB, rebalance_delay: 1m}
   compact: {enabled: true, include_thanos_blocks: true, concurrency: 4, memory_limit: 1GiB, disk_limit: 5GiB, segment_size: 64MiB, lease: 30s, consistency_delay: 1h, delete_delay: 24h, partial_upload_delete_delay: 3d, downsampling: false, downsample_5m_min_block_duration: 8h, downsample_1h_min_block_duration: 2d, retention_raw: 30d, retention_5m: 180d, retention_1h: 0, retention_overrides: [{selector: '{tenant_id="a"}', retention_raw: 60d}], replica_labels: [replica], only_node: n1}
   query: {timeout: 30s, max_concurrency: 5, max_samples: 1000, max_bytes: 1GiB, max_series: 100000, max_fetched_samples: 1000000, fragment_max_series: 50000, fragment_max_bytes: 512MiB, fragment_max_samples: 500000, fragment_split_series: 1000, fragment_split_bytes: 1MiB, hedging: false, push_down: false, lookback_delta: 2m, auto_downsampling: true, partial_response: false, self_check_interval: 10s, replica_labels: [replica, prometheus_replica]}

@@ -171,6 +171,18 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{alertname="KoiosSeriesRefused",job="koios"}', value: 1}]
 
+  - name: KoiosSeriesSourceRefused
+    interval: 1m
+    input_series:
+      - *node
+      - {series: 'koios_head_refused_source_samples{job="koios",instance="a",reason="memory",metric="m",label="id"}', values: _x30 6+1x59 stale}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosSeriesSourceRefused",job="koios"}', value: 1}]
+
   - name: KoiosRemoteWriteFailing
     interval: 1m
     input_series:

@@ -15,5 +15,5 @@ rule_files:
 scrape_configs:
   - job_name: koios
     static_configs:
-      # In a cluster any node may scrape a target, so list all nodes by name instead of localhost.
+      # Only this machine scrapes localhost. In a cluster list all nodes by name, so that a dead one has up = 0.
       - targets: ['localhost:9090']

@@ -23,6 +23,7 @@ use crate::upload::block_uploader::block_id;
 use crate::upload::head_parts::HeadPart;
 
 pub use deletions::Deletions;
+pub(crate) use deletions::missed_by_wal;
 pub use error::{AdminError, DeletionRefusal};
 
 /// Timeout for one action of the compactor.

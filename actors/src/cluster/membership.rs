@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::UnreplicatedRanges;
+use super::block_copies::scrape_ledger::SingleRanges;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 use crate::ingest::HeadViews;
 use crate::store::{CatalogueHandle, WarmupState};
@@ -105,6 +106,7 @@ impl Membership {
         warmup_state.settled.store(self.freeze.is_settled(now_ns), Ordering::Relaxed);
         let warming = warmup_state.warming.load(Ordering::Relaxed);
         let catalogue = self.setup.catalogue.view.load_full();
+        self.setup.unreplicated.follow_blocks(&catalogue, self.setup.clock.now_ms());
         // The member list does not have the new state yet: it follows what is published here.
         let record = self.setup.gossip.record();
         let published = state.unwrap_or(record.state);
@@ -145,10 +147,9 @@ impl Membership {
         };
         let (near, far) = self.peer_counts(view);
         let (holes, lost_alone) = self.losses();
-        let unreplicated =
-            self.update_tracker(&self.setup.unreplicated.node, is_ready.then_some(near), min_time);
-        let zone_unreplicated =
-            self.update_tracker(&self.setup.unreplicated.zone, is_ready.then_some(far), min_time);
+        self.update_tracker(&self.setup.unreplicated.node, is_ready.then_some(near), min_time);
+        self.update_tracker(&self.setup.unreplicated.zone, is_ready.then_some(far), min_time);
+        let SingleRanges { node: unreplicated, zone: zone_unreplicated } = self.setup.unreplicated.all();
         let series = stats.map_or(0, |s| s.series);
         let series_log2 = (u64::BITS - series.leading_zeros()) as u8;
         HeadSummary { min_time, unreplicated, zone_unreplicated, series_log2, holes, lost_alone }
@@ -158,7 +159,7 @@ impl Membership {
     /// first is 0 while some target has no second owner. The second is 0 while some target has no second
     /// owner in another zone, or while remote write may acknowledge samples with all copies in one zone.
     ///
-    /// Each decrease makes this node copy its head. Without targets it only has samples that a quorum has stored, so
+    /// Each decrease makes this node compare a part of its head. Without targets it only has samples that a quorum has stored, so
     /// the loss of one peer among many does not count.
     fn peer_counts(&self, view: &ClusterView) -> (usize, usize) {
         let Some(me) = view.local_member().filter(|_| self.setup.replicas > 1) else { return (0, 0) };
@@ -178,7 +179,7 @@ impl Membership {
         tracker: &Mutex<UnreplicatedTracker>,
         others: Option<usize>,
         min_time: Option<i64>,
-    ) -> Vec<TimeRange> {
+    ) {
         let mut tracker = tracker.lock();
         if let Some(others) = others {
             // While ownership is frozen, no other node takes over targets.
@@ -193,7 +194,6 @@ impl Membership {
         if let Some(t) = min_time {
             tracker.prune(t);
         }
-        tracker.ranges().to_vec()
     }
 
     /// The lost ranges, until the other copies are in blocks written by other nodes.

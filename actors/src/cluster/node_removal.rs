@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
-use koios_cluster::{ClusterError, ClusterView, Gossip, UnreplicatedTracker};
+use koios_cluster::{ClusterError, ClusterView, Gossip};
 use koios_model::Clock;
 use koios_model::timestamp::rfc3339;
 use koios_runtime::{Tasks, next_tick};
-use parking_lot::Mutex;
+
+use super::UnreplicatedRanges;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,7 +51,7 @@ pub struct NodeRemoval {
     /// The gossip service.
     pub gossip: Arc<Gossip>,
     /// Time ranges of which only this node has a copy.
-    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    pub unreplicated: UnreplicatedRanges,
     /// Directory of the file with the removed nodes.
     pub state_dir: PathBuf,
     /// How long a node must be dead before it is removed by itself, milliseconds.
@@ -119,8 +120,8 @@ impl NodeRemoval {
     fn take_over(&self, view: &ClusterView, new: Vec<RemovedNode>) -> Result<(), ClusterError> {
         let (now, mut listed) = (self.clock.now_ms(), self.listed());
         listed.retain(|r| !removed_nodes::is_alive(view, r));
-        let ranges = {
-            let mut tracker = self.unreplicated.lock();
+        {
+            let mut tracker = self.unreplicated.node.lock();
             for r in &new {
                 // A node that never knew the removed one shares no data with it.
                 if view.members.keys().any(|name| *name != view.me && r.is_named(name)) {
@@ -134,9 +135,9 @@ impl NodeRemoval {
                 removed_nodes::add(&mut listed, *r, now);
             }
             tracker.save()?;
-            tracker.ranges().to_vec()
-        };
+        }
         removed_nodes::save(&self.state_dir, &listed)?;
+        let ranges = self.unreplicated.all().node;
         self.gossip.update_record(|r| {
             r.head.unreplicated = ranges;
             r.copies.get_or_insert_default().removed = listed;

@@ -106,18 +106,13 @@ impl std::fmt::Display for WorkStopped {
 }
 
 /// Result of a step that writes blocks.
-pub enum StepOutput {
-    /// New blocks, which must be published.
-    New {
-        /// The blocks, or why none were written.
-        blocks: Result<Vec<BlockMeta>, CompactError>,
-        /// Bytes read from the source blocks.
-        read: u64,
-        /// Bytes uploaded.
-        written: u64,
-    },
-    /// Another process had already written and committed the block.
-    Existing(Arc<BlockMeta>),
+pub struct StepOutput {
+    /// The new blocks, which must be published, or why none were written.
+    pub blocks: Result<Vec<BlockMeta>, CompactError>,
+    /// Bytes read from the source blocks.
+    pub read: u64,
+    /// Bytes uploaded.
+    pub written: u64,
 }
 
 /// Writes the output blocks of a step from its open source blocks.
@@ -132,8 +127,6 @@ pub struct OutputOrder<'a> {
     pub write: WriteBlocks,
     /// Estimated memory and disk space; `None` if unknown.
     pub estimate: Option<MergeEstimate>,
-    /// All blocks of the group, skipped ones included.
-    pub known: BTreeSet<BlockId>,
 }
 
 /// Access to the bucket or directory that contains the blocks.
@@ -267,9 +260,8 @@ impl<B: CompactionBackend> GroupWorker<B> {
                     )
                 });
                 match made.await? {
-                    Some(Ok(made)) => self.publish_merged(blocks, made).await,
-                    Some(Err(e)) => self.set_aside(blocks, BlockMark::NoCompact, &e).await,
-                    None => Ok(()),
+                    Ok(made) => self.publish_merged(blocks, made).await,
+                    Err(e) => self.set_aside(blocks, BlockMark::NoCompact, &e).await,
                 }
             }
             CompactionStep::Downsample { block, to } => self.downsample(*block, *to, step).await,
@@ -307,15 +299,14 @@ impl<B: CompactionBackend> GroupWorker<B> {
         Ok(())
     }
 
-    /// Runs a step that writes blocks. `None` when another process had already written them.
+    /// Runs a step that writes blocks.
     async fn make(
         &mut self,
         step: &CompactionStep,
         estimate: Option<MergeEstimate>,
         how: impl FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send + 'static,
-    ) -> Result<Option<Result<Vec<BlockMeta>, CompactError>>, WorkStopped> {
+    ) -> Result<Result<Vec<BlockMeta>, CompactError>, WorkStopped> {
         self.wait_for_memory(estimate.as_ref().map_or(0, |e| e.memory_bytes)).await?;
-        let known = self.blocks.keys().chain(&self.failed).copied().collect();
         let progress = self.progress.clone();
         let write: WriteBlocks = Box::new(move |sources, merge| {
             let stop = || {
@@ -324,23 +315,16 @@ impl<B: CompactionBackend> GroupWorker<B> {
             };
             how(sources, MergeOptions { stop: &stop, ..merge })
         });
-        let order = OutputOrder { step, write, estimate, known };
-        match self.backend.make(order).await? {
-            StepOutput::Existing(meta) => {
-                self.blocks.insert(meta.ulid, BlockState::unmarked(meta));
-                Ok(None)
-            }
-            StepOutput::New { blocks, read, written } => {
-                self.did.bytes_read += read;
-                self.did.bytes_written += written;
-                if matches!(blocks, Err(CompactError::Stopped)) {
-                    // The reason for the stop may be gone by now. No block is at fault.
-                    self.backend.check()?;
-                    return Err(WorkStopped::LeaseLost);
-                }
-                Ok(Some(blocks))
-            }
+        let StepOutput { blocks, read, written } =
+            self.backend.make(OutputOrder { step, write, estimate }).await?;
+        self.did.bytes_read += read;
+        self.did.bytes_written += written;
+        if matches!(blocks, Err(CompactError::Stopped)) {
+            // The reason for the stop may be gone by now. No block is at fault.
+            self.backend.check()?;
+            return Err(WorkStopped::LeaseLost);
         }
+        Ok(blocks)
     }
 
     async fn downsample(
@@ -355,8 +339,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
             Ok(downsample_block(&sources[0], to, &merge)?.into_iter().collect())
         });
         match made.await? {
-            None => Ok(()),
-            Some(Ok(made)) if made.is_empty() => {
+            Ok(made) if made.is_empty() => {
                 // Without the mark, the plan would select the block again.
                 let details = MarkDetails {
                     details: "the block has no samples that can be downsampled",
@@ -365,11 +348,11 @@ impl<B: CompactionBackend> GroupWorker<B> {
                 };
                 self.mark(BlockMark::NoDownsample, block, &details).await
             }
-            Some(Ok(made)) => {
+            Ok(made) => {
                 self.did.coarse[usize::from(to != koios_compact::downsample::FIVE_MINUTES)] += 1;
                 self.publish(made).await
             }
-            Some(Err(e)) => self.set_aside(one, BlockMark::NoDownsample, &e).await,
+            Err(e) => self.set_aside(one, BlockMark::NoDownsample, &e).await,
         }
     }
 
@@ -528,8 +511,8 @@ impl<B: CompactionBackend> GroupWorker<B> {
         mark: BlockMark,
         e: &CompactError,
     ) -> Result<(), WorkStopped> {
-        // If the disk is full, no block is at fault.
-        let is_disk = matches!(e, CompactError::Output(BlockError::Io { .. }));
+        // If the disk is full, or returns other bytes than were written, no block is at fault.
+        let is_disk = matches!(e, CompactError::Output(BlockError::Io { .. } | BlockError::Damaged { .. }));
         let only = blocks.first().copied().filter(|_| blocks.len() == 1 && !is_disk);
         let Some(culprit) = e.culprit().or(only) else { return Err(e.to_string().into()) };
         self.backend.check()?;

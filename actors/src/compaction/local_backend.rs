@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use koios_block::{Block, BlockEntry, BlockError, BlockMeta, list_blocks};
+use koios_block::{Block, BlockEntry, BlockError, BlockMeta, Tombstones, list_blocks};
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::{CompactError, MergeOptions};
 use koios_model::{BlockId, Clock, RequestMemory};
@@ -96,15 +96,20 @@ impl LocalBucket {
 /// Reads the state of a block from its directory. `None` when it is neither `seen` in the list of blocks nor
 /// marked for deletion.
 fn read_state(block: &BlockEntry, seen: bool) -> Option<BlockState> {
-    let has = |mark: BlockMark| block.path.join(mark.file_name()).exists();
+    // Each of these marks keeps a block as it is, so in doubt it has them.
+    let has = |mark: BlockMark| block.path.join(mark.file_name()).try_exists().unwrap_or(true);
     let mark = std::fs::read(block.path.join(BlockMark::Deletion.file_name())).ok();
     // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
     let deletion_ms = mark.map(|json| deletion_mark_time(&json).unwrap_or(i64::MAX));
     if !seen && deletion_ms.is_none() {
         return None;
     }
+    let mut meta = BlockMeta::read(&block.path).ok()?;
+    if let Ok(tombstones) = Tombstones::read(&block.path) {
+        meta.stats.num_tombstones = tombstones.len() as u64;
+    }
     Some(BlockState {
-        meta: BlockMeta::read(&block.path).ok()?.into(),
+        meta: meta.into(),
         deletion_ms,
         no_compact: has(BlockMark::NoCompact),
         no_downsample: has(BlockMark::NoDownsample),
@@ -171,7 +176,7 @@ impl CompactionBackend for LocalBackend {
             Ok(_) => drop(self.local.stats.compactions.fetch_add(1, Ordering::Relaxed)),
         }
         // Nothing is copied: the output is already in the bucket directory.
-        Ok(StepOutput::New { blocks, read: 0, written: 0 })
+        Ok(StepOutput { blocks, read: 0, written: 0 })
     }
 
     async fn publish(&mut self, meta: BlockMeta) -> Result<Option<(BlockMeta, u64)>, WorkStopped> {
@@ -203,12 +208,12 @@ impl CompactionBackend for LocalBackend {
         block: BlockId,
         why: &CompactError,
     ) -> Result<bool, WorkStopped> {
-        let unread = matches!(why, CompactError::Source { source: BlockError::Io { .. }, .. });
-        if mark == BlockMark::NoDownsample && !unread {
+        let of_source = if let CompactError::Source { source, .. } = why { Some(source) } else { None };
+        if mark == BlockMark::NoDownsample && of_source.is_none_or(BlockError::is_corruption) {
             return Ok(true);
         }
         self.local.failed.lock().insert(block);
-        if !unread {
+        if of_source.is_some_and(BlockError::is_bad_data) {
             self.local.storage.block_pool.mark_damaged(block, why.to_string());
         }
         Ok(false)

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 
 use super::activity::CompactionActivity;
 use super::local_compactor::{BOUND, LocalCompactor};
+use super::shared_bucket::publish::list_block_objects;
 use crate::actix_ext::Mailbox;
 use crate::store::catalogue::WithdrawBlocks;
 use crate::store::{NodeStorage, StorageError};
@@ -148,6 +149,7 @@ impl LocalBucket {
     /// replaced are retired too, because they would become visible again.
     pub(crate) async fn retire(&self, ids: &[BlockId]) -> Result<(), StorageError> {
         let (since, view) = (self.storage.clock.mono_ns(), self.storage.view());
+        self.storage.block_ledger.lock().retire(ids);
         let gone: Vec<_> = ids.iter().filter_map(|id| view.blocks().get(id)).collect();
         let replaced =
             view.blocks().values().filter(|m| gone.iter().any(|g| g.supersedes(m))).map(|m| m.ulid);
@@ -178,16 +180,52 @@ impl LocalBucket {
             leaving.retain(|id, l| l.withdrawn || !needed(id));
             leaving.iter().filter(|(_, l)| now - l.since >= keep).map(|(id, _)| *id).collect()
         };
-        for id in &due {
-            let (root, id) = (self.root.clone(), *id);
+        let mut removed = 0;
+        for id in due {
+            if !self.is_dispensable(view, id).await? {
+                continue;
+            }
+            let root = self.root.clone();
             self.storage.pool.run(move || remove_block(&root, id).map_err(StorageError::from)).await??;
             // The space of a file is free only when it is no longer mapped.
             self.storage.block_pool.close_for_reload(id);
             self.leaving.lock().remove(&id);
             self.stats.removed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(block = %id, "block deleted");
+            removed += 1;
         }
-        Ok(due.len())
+        Ok(removed)
+    }
+
+    /// False if a retired block is still listed, and all blocks that replace it lack files.
+    async fn is_dispensable(&self, view: &CatalogueView, id: BlockId) -> Result<bool, StorageError> {
+        let Some(retired) = view.blocks().get(&id) else { return Ok(true) };
+        let mut is_dispensable = true;
+        for other in view.blocks().values().filter(|other| other.supersedes(retired)) {
+            let objects = list_block_objects(&self.storage.bucket, other.ulid).await?;
+            is_dispensable = objects.check_files(Some(other)).complete;
+            if is_dispensable {
+                break;
+            }
+        }
+        Ok(is_dispensable)
+    }
+
+    /// Moves a damaged block out of the bucket, into `quarantine/` below the storage path.
+    pub(crate) async fn set_aside(&self, id: BlockId) -> Result<(), StorageError> {
+        let _turn = self.lock_for_change().await;
+        let (from, folder) = (self.root.join(id.to_string()), self.storage.dir.join("quarantine"));
+        let to = folder.join(format!("{id}-{}", self.storage.clock.now_ms()));
+        tracing::warn!(block = %id, dir = %to.display(), "damaged block set aside; other nodes have its samples");
+        let moved = move || {
+            std::fs::create_dir_all(&folder)
+                .and_then(|()| std::fs::rename(&from, to))
+                .map_err(StorageError::file(&from))
+        };
+        self.storage.pool.run(moved).await??;
+        self.storage.block_pool.forget(id);
+        self.storage.catalogue.refresh().await?;
+        Ok(())
     }
 
     /// Ids of the retired blocks.

@@ -3,7 +3,7 @@
 //! A round runs every minute, and on request. First it retires blocks that are replaced by intact ones, then
 //! blocks that exceed the retention. Then the worker (`group_worker`, the same for all buckets) runs the
 //! steps of the compaction plan until there are none. Some functions exist only for a local directory:
-//! retention by size, deletion of series in place, snapshots. Messages: `CompactNow`, `DeleteSeries`,
+//! retention by size and snapshots. Messages: `CompactNow`,
 //! `CleanTombstones` and `SnapshotBlocks`; they run one after the other. A running merge stops for a deletion
 //! and starts again after it. Bound: 8 messages. After a panic the supervisor starts the actor again, and the
 //! next round continues unfinished work.
@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
-use koios_compact::DeletionScope;
-use koios_model::{BlockId, Matcher};
+use koios_model::BlockId;
 
 use super::local_bucket::LocalBucket;
 use crate::actix_ext::{BoundedMessage, ExitGuard, NodeRuntime, respond_later};
@@ -117,22 +116,6 @@ impl LocalBucket {
 #[rtype(result = "Result<CompactionReport, StorageError>")]
 pub struct CompactNow;
 
-/// Deletes the samples in `mint..=maxt` of all series that match all matchers of at least one set, in every
-/// block. Returns the number of affected series, counted per block: a series in three blocks counts as three.
-/// Queries that start after the response do not see the samples.
-#[derive(Message)]
-#[rtype(result = "Result<u64, StorageError>")]
-pub struct DeleteSeries {
-    /// Matchers of the series; a series must match at least one of the sets.
-    pub sets: Vec<Vec<Matcher>>,
-    /// First deleted timestamp, milliseconds.
-    pub mint: i64,
-    /// Last deleted timestamp, milliseconds.
-    pub maxt: i64,
-    /// The blocks to delete from; `None` for all.
-    pub scope: Option<DeletionScope>,
-}
-
 /// Rewrites every block with deletions without the deleted samples. Returns the ids of the replaced blocks.
 #[derive(Message)]
 #[rtype(result = "Result<Vec<BlockId>, StorageError>")]
@@ -159,7 +142,6 @@ macro_rules! answers {
 }
 
 answers!(CompactNow, |blocks, _| blocks.run_round());
-answers!(DeleteSeries, |blocks, m| blocks.delete(m));
 answers!(CleanTombstones, |blocks, _| blocks.clean_tombstones());
 answers!(SnapshotBlocks, |blocks, m| blocks.snapshot(m.0));
 

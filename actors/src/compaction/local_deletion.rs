@@ -3,45 +3,17 @@
 use std::sync::Arc;
 
 use koios_compact::bucket_plan::CompactionPolicy;
-use koios_compact::delete_from_block;
-use koios_model::{BlockId, Matcher};
+use koios_model::BlockId;
 
 use super::local_bucket::LocalBucket;
-use super::local_compactor::DeleteSeries;
+use super::shared_bucket::delete_series::{SeriesDeletion, delete_in_blocks};
 use crate::store::StorageError;
 
 impl LocalBucket {
-    /// Deletes series in the blocks of the scope. A corrupted block is skipped and named in the error at the end.
-    pub(super) async fn delete(self: &Arc<Self>, deletion: DeleteSeries) -> Result<u64, StorageError> {
-        let DeleteSeries { sets, mint, maxt, scope } = deletion;
-        let _turn = self.lock_for_change().await;
-        let view = self.storage.catalogue.refresh().await?;
-        let (mut touched, mut refused) = (0, Vec::new());
-        for meta in view
-            .blocks()
-            .values()
-            .filter(|m| m.overlaps(mint, maxt) && scope.as_ref().is_none_or(|s| s.contains(m)))
-        {
-            let id = meta.ulid;
-            // Opened again, because the block in the block pool may be older than the last deletion.
-            self.storage.block_pool.close_for_reload(id);
-            let block = match self.storage.block_pool.get(id).await {
-                Ok(block) => block,
-                Err(e) => {
-                    refused.push(format!("block {id}: {e}"));
-                    continue;
-                }
-            };
-            let inner: Vec<Vec<Matcher>> = sets.iter().filter_map(|set| block.split_matchers(set)).collect();
-            let done =
-                self.storage.pool.run(move || delete_from_block(block.block(), &inner, mint, maxt)).await?;
-            self.storage.block_pool.close_for_reload(id);
-            match done {
-                Ok(n) => touched += n,
-                Err(e) => refused.push(e.to_string()),
-            }
-        }
-        if refused.is_empty() { Ok(touched) } else { Err(refused.join("; ").into()) }
+    /// Deletes series as in a shared bucket. A running merge stops for that.
+    pub(crate) async fn delete(&self, deletion: &SeriesDeletion) -> Result<u64, StorageError> {
+        let (storage, _turn) = (&self.storage, self.lock_for_change().await);
+        delete_in_blocks(&storage.bucket, &storage.block_pool, &storage.deletion_dir(), deletion).await
     }
 
     /// Rewrites every block that has deletions. Returns the ids of the replaced blocks.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use koios_compact::disk_usage::{dir_bytes, file_system_bytes};
-use koios_compact::retention::{BlockSize, ExpiryReason, expired_blocks};
+use koios_compact::retention::{BlockSize, ExpiryReason, Retention, expired_blocks};
 use koios_model::BlockId;
 use koios_store::CatalogueView;
 
@@ -17,33 +17,13 @@ impl LocalBucket {
         self: &Arc<Self>,
         view: &CatalogueView,
     ) -> Result<usize, StorageError> {
-        let retired = self.retired_blocks();
-        let staying = view.active_blocks().filter(|m| !retired.contains(&m.ulid));
-        let counting: Vec<(BlockId, i64)> = staying.map(|m| (m.ulid, m.max_time)).collect();
-        let me = self.clone();
-        let gone = self
-            .storage
-            .pool
-            .run(move || {
-                let root = &me.root;
-                let extent = |&(id, max_time): &(BlockId, i64)| BlockSize {
-                    id,
-                    max_time,
-                    bytes: dir_bytes(&root.join(id.to_string())),
-                };
-                let extents: Vec<BlockSize> = counting.iter().map(extent).collect();
-                me.stats.bytes.store(extents.iter().map(|e| e.bytes).sum(), Ordering::Relaxed);
-                let limits = me.setup.retention.get();
-                let bytes_max = if limits.percentage > 0.0 {
-                    limits.bytes_max(file_system_bytes(root).map_err(StorageError::other)?)
-                } else {
-                    limits.bytes_max(0)
-                };
-                // The WAL counts for the size, but is not deleted.
-                let wal_bytes = dir_bytes(&me.storage.head_dir());
-                Ok::<_, StorageError>(expired_blocks(&extents, limits.time_ms, bytes_max, wal_bytes))
-            })
-            .await??;
+        let (me, blocks) = (self.clone(), self.staying_blocks(view));
+        let choose = move || {
+            let sizes = me.sizes(&blocks);
+            me.stats.bytes.store(sizes.iter().map(|e| e.bytes).sum(), Ordering::Relaxed);
+            me.expired(&sizes, me.setup.policy.hold.get().limit(me.setup.retention.get()))
+        };
+        let gone = self.storage.pool.run(choose).await??;
         for (id, why) in &gone {
             let (counter, reason) = match why {
                 ExpiryReason::Time => (&self.stats.expired_by_time, "time"),
@@ -58,5 +38,49 @@ impl LocalBucket {
         }
         self.retire(&gone.iter().map(|(id, _)| *id).collect::<Vec<_>>()).await?;
         Ok(gone.len())
+    }
+
+    /// Whether a block that ends at `max_time` is here only as long as another node with a longer retention is. Such a
+    /// block is no copy that this other node can rely on.
+    pub fn keeps_only_for_others(&self, max_time: i64) -> bool {
+        let (own_ms, held_ms) = (self.setup.retention.get().time_ms, self.setup.policy.hold.get().time_ms);
+        own_ms > 0 && held_ms > own_ms && self.storage.clock.now_ms().saturating_sub(max_time) >= own_ms
+    }
+
+    /// Whether this node's retention would delete a block that it does not have yet. Blocks.
+    pub fn would_delete(&self, block: BlockSize) -> Result<bool, StorageError> {
+        let by_size = Retention { time_ms: 0, ..self.setup.retention.get() };
+        if self.keeps_only_for_others(block.max_time) || by_size == Retention::default() {
+            return Ok(self.keeps_only_for_others(block.max_time));
+        }
+        let mut sizes = self.sizes(&self.staying_blocks(&self.storage.view()));
+        sizes.push(block);
+        Ok(self.expired(&sizes, by_size)?.iter().any(|(id, _)| *id == block.id))
+    }
+
+    /// The blocks that count for the retention, with their ends.
+    fn staying_blocks(&self, view: &CatalogueView) -> Vec<(BlockId, i64)> {
+        let retired = self.retired_blocks();
+        view.active_blocks().filter(|m| !retired.contains(&m.ulid)).map(|m| (m.ulid, m.max_time)).collect()
+    }
+
+    fn sizes(&self, blocks: &[(BlockId, i64)]) -> Vec<BlockSize> {
+        let bytes = |id: BlockId| dir_bytes(&self.root.join(id.to_string()));
+        blocks.iter().map(|&(id, max_time)| BlockSize { id, max_time, bytes: bytes(id) }).collect()
+    }
+
+    fn expired(
+        &self,
+        blocks: &[BlockSize],
+        limits: Retention,
+    ) -> Result<Vec<(BlockId, ExpiryReason)>, StorageError> {
+        let disk = if limits.percentage > 0.0 {
+            file_system_bytes(&self.root).map_err(StorageError::other)?
+        } else {
+            0
+        };
+        // The WAL counts for the size, but is not deleted.
+        let wal_bytes = dir_bytes(&self.storage.head_dir());
+        Ok(expired_blocks(blocks, limits.time_ms, limits.bytes_max(disk), wal_bytes))
     }
 }

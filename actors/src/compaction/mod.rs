@@ -2,7 +2,7 @@
 //!
 //! | actor | messages from others | on its timer |
 //! |---|---|---|
-//! | `LocalCompactor` | `CompactNow`, `DeleteSeries`, `CleanTombstones`, `SnapshotBlocks` | runs a round |
+//! | `LocalCompactor` | `CompactNow`, `CleanTombstones`, `SnapshotBlocks` | runs a round |
 //! | `SharedCompactor` | | `RoundDue`, then `RoundFinished` |
 //!
 //! The status of the compactions is published in `CompactionStats`, and read without a message.
@@ -20,9 +20,7 @@ pub mod shared_bucket;
 use std::sync::Arc;
 
 pub use local_bucket::{LocalBucket, LocalBucketSetup, LocalBucketStats};
-pub use local_compactor::{
-    CleanTombstones, CompactNow, CompactionReport, DeleteSeries, LocalCompactor, SnapshotBlocks,
-};
+pub use local_compactor::{CleanTombstones, CompactNow, CompactionReport, LocalCompactor, SnapshotBlocks};
 
 /// Who changes the blocks in the bucket of this node.
 #[derive(Clone)]

@@ -144,7 +144,7 @@ fn problems(name: &str, reported: &ConfigurationSummary) -> Vec<String> {
 }
 
 /// The first names of a list. `None` if it is empty.
-fn shorten_list(names: Vec<&str>) -> Option<String> {
+pub(super) fn shorten_list(names: Vec<&str>) -> Option<String> {
     let more =
         names.len().checked_sub(NAMED_MAX + 1).map(|n| format!(" and {} more", n + 1)).unwrap_or_default();
     let shown = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");

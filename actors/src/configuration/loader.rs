@@ -9,18 +9,21 @@ use std::time::Duration;
 
 use actix::{Actor, AtomicResponse, Context, Handler, Message, WrapFuture};
 use async_trait::async_trait;
-use koios_cluster::Gossip;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog};
+use koios_cluster::{Gossip, NodeProblems};
+use koios_compact::retention::RetentionHold;
 use koios_config::Config;
-use koios_model::Clock;
+use koios_model::{Clock, Reloadable};
 use koios_peer::{PeerCalls, PeerClients};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::content::ConfigurationContent;
+use super::settings_follower::SettingsFollower;
 use super::stored::ConfigurationOrigin;
 use super::{ApplyError, ConfigurationError, LoadStatus, NodeConfiguration, calls, follower};
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 use crate::rules::NodeRules;
+use crate::store::NodeStorage;
 
 const BOUND: usize = 16;
 /// Longest wait for a change, including the changes before it. Each step of a change has a shorter timeout.
@@ -36,6 +39,9 @@ pub trait ConfigurableNode: Send + Sync {
 
     /// Applies a configuration that came from the cluster, after it has changed what flags override.
     async fn apply_cluster_config(&self, config: &mut Config) -> Result<(), ApplyError>;
+
+    /// Applies those settings of the cluster that can change without a restart.
+    async fn apply_settings(&self, config: &Config) -> Result<(), ApplyError>;
 
     /// Replaces the scrape jobs with the built-in job.
     async fn scrape_own_nodes(&self) -> Result<(), ApplyError>;
@@ -57,13 +63,19 @@ pub struct ConfigLoaderSetup {
     pub calls: PeerCalls,
     /// The events that `/cluster` shows.
     pub events: Arc<EventLog>,
+    /// The problems that `/cluster` shows.
+    pub problems: Arc<NodeProblems>,
+    /// The blocks of this node.
+    pub storage: Arc<NodeStorage>,
+    /// Gets what the retention must not delete.
+    pub hold: Reloadable<RetentionHold>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
 }
 
 /// Sends reloads to the loader.
 #[derive(Clone)]
-pub struct ConfigLoaderHandle(Mailbox<ConfigLoader>);
+pub struct ConfigLoaderHandle(Mailbox<ConfigLoader>, Arc<SettingsFollower>);
 
 impl ConfigLoaderHandle {
     /// Starts the loader and the follower of a node that has started with `config`.
@@ -83,8 +95,13 @@ impl ConfigLoaderHandle {
             setup: shared.clone(),
             _exit_guard: exit_guard,
         });
-        follower::start(&runtime.tasks, setup, mailbox.clone());
-        Self(mailbox)
+        follower::start(&runtime.tasks, setup.clone(), mailbox.clone());
+        Self(mailbox, SettingsFollower::start(&runtime.tasks, setup))
+    }
+
+    /// Follows the settings of the cluster from now on. `expects_peers`: the node has seeds, or has had peers.
+    pub async fn follow_settings(&self, expects_peers: bool) {
+        self.1.join(expects_peers).await;
     }
 
     /// Reads the configuration file and the secret file again. Applies what Prometheus applies, and the secrets. Other

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::content::{self, ConfigurationContent, ConfigurationOffer, OmittedPart};
 use super::differences::PeerConfigurations;
+use super::node_settings::NodeSettings;
 use super::stored::{ConfigurationDir, ConfigurationOrigin};
 
 const DECISION_TIMEOUT: Duration = Duration::from_secs(12);
@@ -42,6 +43,7 @@ pub struct NodeConfiguration {
     /// The number of replicas per target, which takes effect only at a start.
     pub(super) replicas: u8,
     pub(super) state: Mutex<State>,
+    pub(super) settings: Mutex<NodeSettings>,
     pub(super) others: Mutex<PeerConfigurations>,
     pub(super) status: Mutex<LoadStatus>,
     /// The active configuration as YAML with masked secrets.
@@ -101,7 +103,13 @@ impl NodeConfiguration {
     }
 
     /// Creates the state at the start of the node. `joins`: the node may get a configuration from peers.
-    pub fn new(mut selected: SelectedConfiguration, storage: &Path, ring: Arc<KeyRing>, joins: bool) -> Self {
+    pub fn new(
+        mut selected: SelectedConfiguration,
+        settings: NodeSettings,
+        storage: &Path,
+        ring: Arc<KeyRing>,
+        joins: bool,
+    ) -> Self {
         selected.state.is_decided |= !joins;
         Self {
             dir: ConfigurationDir::below(storage),
@@ -109,6 +117,7 @@ impl NodeConfiguration {
             ring,
             replicas: selected.replicas,
             state: Mutex::new(selected.state),
+            settings: Mutex::new(settings),
             others: Mutex::default(),
             status: Mutex::default(),
             yaml: Mutex::default(),
@@ -119,6 +128,8 @@ impl NodeConfiguration {
     /// Takes the result of a reload. If the file was removed, the node uses the configuration of the cluster
     /// from now on.
     pub(super) fn replace_with(&self, reloaded: &Self, now_ms: i64) {
+        let configured = reloaded.settings.lock().configured().clone();
+        self.settings.lock().configure(|config| *config = configured, now_ms);
         {
             let mut new = reloaded.state.lock();
             let mut state = self.state.lock();
@@ -154,6 +165,11 @@ impl NodeConfiguration {
                 now_ms
             }
         };
+    }
+
+    /// Takes the changed files with the limits of tenants.
+    pub fn set_tenant_limits(&self, texts: Vec<String>, now_ms: i64) {
+        self.settings.lock().configure(|config| config.set_tenant_limits(texts), now_ms);
     }
 
     /// Whether the last load succeeded, and when one last did.

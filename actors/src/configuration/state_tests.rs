@@ -17,7 +17,8 @@ fn ring() -> Arc<KeyRing> {
 fn start(file: Option<&Path>, storage: &Path, now_ms: i64) -> NodeConfiguration {
     let mut config = file.map(|file| koios_config::load(file).unwrap()).unwrap_or_default();
     let selected = NodeConfiguration::select(&mut config, storage);
-    let node = NodeConfiguration::new(selected, storage, ring(), true);
+    let settings = super::NodeSettings::open(config, storage, now_ms);
+    let node = NodeConfiguration::new(selected, settings, storage, ring(), true);
     node.record_file_time(now_ms);
     node
 }

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use koios_chunk::{Chunk, CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times, Window};
+use koios_chunk::{Chunk, CopyDetail, InternedList, SeriesChunks, SeriesCopy, Window};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, TextSet};
 use koios_query::FoundSeries;
 use koios_query::{HeadError, HeadReader};
 use koios_sender::ArrivalLog;
-use koios_tsdb::{self as tsdb, HeadStats, HeadView, SeriesExemplars};
+use koios_tsdb::{self as tsdb, HeadState, HeadStats, HeadView, SeriesExemplars};
 
 use super::head_metrics::WalMetrics;
 
@@ -72,6 +72,10 @@ impl HeadViews {
     pub fn all(&self) -> Result<Vec<Arc<HeadView>>, ShardNotOpen> {
         let open = |(i, p): (usize, &ArcSwapOption<HeadView>)| p.load_full().ok_or(ShardNotOpen(i));
         self.places.iter().enumerate().map(open).collect()
+    }
+
+    fn pinned(&self) -> Result<PinnedShards, ShardNotOpen> {
+        Ok(PinnedShards(self.all()?.into_iter().map(HeadState::of).collect()))
     }
 
     /// Statistics of all shards together; `None` while one is not open.
@@ -136,19 +140,17 @@ impl HeadViews {
     pub fn metadata(&self, family: Option<&str>) -> Result<Vec<(String, MetricMetadata)>, ShardNotOpen> {
         Ok(self.all()?.iter().flat_map(|v| v.metadata(family)).collect())
     }
+}
 
-    /// The values of a label, or without one the label names, in the shards with samples in `[mint, maxt]`.
-    fn names_or_values(
-        &self,
-        name: Option<&str>,
-        matchers: &[Matcher],
-        mint: i64,
-        maxt: i64,
-    ) -> Result<TextSet, HeadError> {
-        let in_range = |view: &Arc<HeadView>| view.time_range().0 <= maxt && view.time_range().1 >= mint;
-        let views = self.all()?.into_iter().filter(in_range);
-        Ok(TextSet::union_of(views.map(|view| view.names_or_values(name, matchers))))
-    }
+/// The values of a label, or without one the label names, in the shards with samples in `[mint, maxt]`.
+fn names_or_values<'a>(
+    views: impl IntoIterator<Item = &'a Arc<HeadView>>,
+    name: Option<&str>,
+    matchers: &[Matcher],
+    (mint, maxt): (i64, i64),
+) -> TextSet {
+    let in_range = |view: &&Arc<HeadView>| view.time_range().0 <= maxt && view.time_range().1 >= mint;
+    TextSet::union_of(views.into_iter().filter(in_range).map(|view| view.names_or_values(name, matchers)))
 }
 
 impl HeadReader for HeadViews {
@@ -159,11 +161,7 @@ impl HeadReader for HeadViews {
         maxt: i64,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<InternedList, HeadError> {
-        let mut list = InternedList::default();
-        for view in self.all()? {
-            view.select_into(matchers, mint, maxt, &mut list, add).map_err(|e| HeadError::Read(e.into()))?;
-        }
-        Ok(list)
+        self.pinned()?.select(matchers, mint, maxt, add)
     }
 
     fn series(
@@ -189,6 +187,10 @@ impl HeadReader for HeadViews {
         Ok(Box::new(FoundInShards(tsdb::FoundSeries::new(self.all()?, matchers, *window))))
     }
 
+    fn pin(&self) -> Option<Arc<dyn HeadReader>> {
+        Some(Arc::new(self.pinned().ok()?))
+    }
+
     fn changes(&self, mint: i64, maxt: i64) -> Option<Vec<(i64, i64, u64)>> {
         Some(self.all().ok()?.iter().flat_map(|view| view.changes(mint, maxt)).collect())
     }
@@ -200,7 +202,7 @@ impl HeadReader for HeadViews {
     }
 
     fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<TextSet, HeadError> {
-        self.names_or_values(None, matchers, mint, maxt)
+        Ok(names_or_values(&self.all()?, None, matchers, (mint, maxt)))
     }
 
     fn label_values(
@@ -210,7 +212,43 @@ impl HeadReader for HeadViews {
         mint: i64,
         maxt: i64,
     ) -> Result<TextSet, HeadError> {
-        self.names_or_values(Some(name), matchers, mint, maxt)
+        Ok(names_or_values(&self.all()?, Some(name), matchers, (mint, maxt)))
+    }
+}
+
+/// One state of each shard.
+struct PinnedShards(Vec<HeadState>);
+
+impl HeadReader for PinnedShards {
+    fn select(
+        &self,
+        matchers: &[Matcher],
+        mint: i64,
+        maxt: i64,
+        add: &mut dyn FnMut(&[Chunk]) -> bool,
+    ) -> Result<InternedList, HeadError> {
+        let mut list = InternedList::default();
+        let read =
+            self.0.iter().try_for_each(|state| state.select_into(matchers, (mint, maxt), &mut list, add));
+        read.map(|()| list).map_err(|e| HeadError::Read(e.into()))
+    }
+
+    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<Box<dyn FoundSeries>, HeadError> {
+        Ok(Box::new(FoundInShards(tsdb::FoundSeries::in_states(self.0.clone(), matchers, *window))))
+    }
+
+    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<TextSet, HeadError> {
+        Ok(names_or_values(self.0.iter().map(|state| &state.view), None, matchers, (mint, maxt)))
+    }
+
+    fn label_values(
+        &self,
+        name: &str,
+        matchers: &[Matcher],
+        mint: i64,
+        maxt: i64,
+    ) -> Result<TextSet, HeadError> {
+        Ok(names_or_values(self.0.iter().map(|state| &state.view), Some(name), matchers, (mint, maxt)))
     }
 }
 
@@ -243,7 +281,7 @@ impl FoundSeries for FoundInShards {
         self.0.describe(wanted, detail, visit);
     }
 
-    fn read(&self, wanted: &dyn Fn(usize) -> Option<Times>) -> Result<InternedList, HeadError> {
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError> {
         self.0.read(wanted).map_err(|e| HeadError::Read(e.into()))
     }
 }

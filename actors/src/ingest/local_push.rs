@@ -186,6 +186,8 @@ pub fn to_push_reason(reject: RejectReason) -> PushRejectReason {
         RejectReason::TooFarInFuture => PushRejectReason::TooFarInFuture,
         RejectReason::BadHistogram => PushRejectReason::BadHistogram,
         RejectReason::SeriesLimit => PushRejectReason::SeriesLimit,
+        RejectReason::NoMemory => PushRejectReason::NoMemory,
+        RejectReason::MetricLimit => PushRejectReason::MetricSeriesLimit,
         // Never reported: such samples are written again with their labels.
         RejectReason::UnknownRef => PushRejectReason::OutOfBounds,
     }
@@ -231,7 +233,7 @@ mod tests {
         let ids = || Vec::from_iter(cache.identify(&batch([0; 3]).series).into_iter().map(|(_, id)| id));
         assert_eq!(local.push(batch([10, 20, 3000])).await, Ok(PushOutcome::default()));
         assert_eq!(ids(), [Some(1), Some(2)]);
-        drop(mailbox.ask(Truncate { before: 2000, is_stopping: false }, TIMEOUT).await.unwrap().unwrap());
+        drop(mailbox.ask(Truncate::Before(2000), TIMEOUT).await.unwrap().unwrap());
         let rejected = local.push(batch([30, 4000, 40])).await.unwrap().rejected;
         assert_eq!(rejected, [0, 2].map(|number| (number, PushRejectReason::TooOld)));
         assert_eq!(

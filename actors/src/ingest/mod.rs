@@ -17,6 +17,7 @@ pub mod head_views;
 mod large_append;
 mod limits;
 pub mod local_push;
+pub mod metric_limits;
 pub mod partition_guard;
 mod pending_copies;
 pub mod receiver_metrics;

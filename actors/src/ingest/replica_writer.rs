@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(send(["a", "b"], [20, 3000], true).await, []);
         let declared = link.0.zone_unreplicated.lock().ranges().to_vec();
         assert_eq!(declared, [TimeRange { from: 20, until: 3000 }]);
-        drop(mailbox.ask(Truncate { before: 2000, is_stopping: false }, TIMEOUT).await.unwrap().unwrap());
+        drop(mailbox.ask(Truncate::Before(2000), TIMEOUT).await.unwrap().unwrap());
         assert_eq!(send(["a", "b"], [4000, 30], false).await, [(1, PushRejectReason::TooOld)]);
         assert_eq!(send(["a", "c"], [40, 5000], false).await, [(0, PushRejectReason::TooOld)]);
         assert_eq!(*link.1.lock(), [(2, 0), (0, 2), (0, 2), (1, 0), (1, 1)]);

@@ -17,8 +17,8 @@ use koios_runtime::Tasks;
 use koios_sender::ArrivalLog;
 use koios_telemetry::Summary;
 use koios_tsdb::{
-    AppendBatch, AppendResult, CheckpointJob, ExemplarAppendResult, ExemplarEntry, HeadDeletion, SeriesKey,
-    Shard, SyncMode, TruncateReport, TsdbError, WalSyncer,
+    AppendBatch, AppendResult, CheckpointJob, EndedSeries, ExemplarAppendResult, ExemplarEntry, HeadDeletion,
+    SeriesKey, Shard, SyncMode, TruncateReport, TsdbError, WalSyncer,
 };
 
 use super::error::IngestError;
@@ -328,12 +328,14 @@ impl Handler<BoundedMessage<RefuseBefore>> for ShardActor {
 /// that truncates the WAL; run it on the compute pool.
 #[derive(Message)]
 #[rtype(result = "TruncateResult")]
-pub struct Truncate {
-    /// Samples older than this are removed, milliseconds.
-    pub before: i64,
-    /// The node is shutting down, so samples within the window for late ones are removed too. They are
+pub enum Truncate {
+    /// Samples older than this time, milliseconds.
+    Before(i64),
+    /// The same when the node is shutting down, so samples within the window for late ones are removed too. They are
     /// accepted again after the next start.
-    pub is_stopping: bool,
+    AtStop(i64),
+    /// Those of the ended series of all shards that the shard with this number has.
+    Ended(Arc<[EndedSeries]>, usize),
 }
 
 /// What was removed, and the job that truncates the WAL.
@@ -344,9 +346,12 @@ impl Handler<BoundedMessage<Truncate>> for ShardActor {
 
     fn handle(&mut self, m: BoundedMessage<Truncate>, ctx: &mut Context<Self>) -> Self::Result {
         let (reply, done) = tokio::sync::oneshot::channel();
-        let Truncate { before, is_stopping } = m.body;
         let begun = self.open_shard().and_then(|(shard, _)| {
-            Ok(if is_stopping { shard.begin_flush(before) } else { shard.begin_truncate(before) }?)
+            Ok(match m.body {
+                Truncate::Before(t) => shard.begin_truncate(t),
+                Truncate::AtStop(t) => shard.begin_flush(t),
+                Truncate::Ended(all, number) => shard.begin_removal(&all[number]),
+            }?)
         });
         match begun {
             Ok(()) => self.truncate_on(reply, ctx),

@@ -144,21 +144,13 @@ impl ShardRouter {
         let _ = self.leases.set(leases);
     }
 
-    /// Revokes the leases that a write or a deletion in `range` has broken, and waits for that. It may then be acknowledged.
-    pub async fn revoke_leases(&self, range: (i64, i64), may_create_series: bool) {
-        if let Some(leases) = self.leases.get() {
-            leases.until_revoked(leases.record_change(Some(range), may_create_series)).await;
-        }
-    }
-
     /// Has the queries of peers see a write that is readable here. Nobody is told of a scrape, so it does not wait.
-    async fn show_to_peers(&self, range: (i64, i64), may_create_series: bool, affinity: ShardAffinity) {
+    async fn show_to_peers(&self, oldest: i64, may_create_series: bool, affinity: ShardAffinity) {
         let Some(leases) = self.leases.get() else { return };
+        let number = leases.record_change(may_create_series);
         if affinity == ShardAffinity::BySeries {
-            self.revoke_leases(range, may_create_series).await;
-            leases.announce(range.0).await;
-        } else {
-            leases.record_change(Some(range), may_create_series);
+            leases.until_revoked(number).await;
+            leases.announce(oldest).await;
         }
     }
 
@@ -301,7 +293,7 @@ impl ShardRouter {
             },
         );
         let responses = join_all(requests).await;
-        self.show_to_peers((oldest, newest), has_labels, affinity).await;
+        self.show_to_peers(oldest, has_labels, affinity).await;
         for (shard, positions, response) in responses {
             if let Ok(Err(IngestError::Storage(why))) = &response {
                 self.storage_error.store(Some(Arc::new(why.clone())));

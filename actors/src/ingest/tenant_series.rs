@@ -12,7 +12,7 @@ use koios_model::Matcher;
 use koios_placement::tenant_shard::tenant_shard;
 use koios_remote::tenant_write::push_except;
 use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, PushSeries, WriteBackend};
-use koios_tenant::{Resource, STORED_LABEL, Tenancy};
+use koios_tenant::{Resource, STORED_LABEL, Tenancy, TenantScope};
 use koios_tsdb::FoundSeries;
 use tokio::sync::{Mutex, watch};
 
@@ -39,6 +39,16 @@ pub(super) fn nodes_of_tenant(
         Some(size) => tenant_shard(&ring, size.tenant(), size.value as usize, usable),
         None => ring,
     }
+}
+
+/// The part of a tenant's limit on series that each of its nodes applies.
+pub(super) fn share_of_node(limit: u64, tenant: &TenantScope, view: &ClusterView) -> u64 {
+    let ready = view.ready_members("receive");
+    let nodes = match tenant.limit(Resource::ShardSize) {
+        Some(size) => tenant_shard(&ready, size.tenant(), size.value as usize, &|_| true).len(),
+        None => ready.len(),
+    };
+    limit.saturating_mul(COPIES).div_ceil(COPIES.max(nodes as u64))
 }
 
 #[derive(Default)]
@@ -103,10 +113,7 @@ impl SeriesLimitedPush {
     }
 
     /// For each series, whether it is refused.
-    async fn refusals(&self, batch: &PushBatch, mark: &str, limit: u64) -> Result<Vec<bool>, PushError> {
-        let ready = self.views.borrow().ready_members("receive");
-        let nodes = nodes_of_tenant(Some(&self.tenancy), batch, ready, &|_| true).len() as u64;
-        let share = limit.saturating_mul(COPIES).div_ceil(nodes.max(COPIES)) as usize;
+    async fn refusals(&self, batch: &PushBatch, mark: &str, share: usize) -> Result<Vec<bool>, PushError> {
         let hashes: Vec<u64> = batch.series.iter().map(PushSeries::hash64).collect();
         let now_ns = self.tenancy.clock.mono_ns();
         let mut known = self.known(mark, now_ns).lock_owned().await;
@@ -135,7 +142,8 @@ impl WriteBackend for SeriesLimitedPush {
             self.known.lock().remove(mark);
             return self.local.push(batch).await;
         };
-        let refused = self.refusals(&batch, mark, limit.value).await?;
+        let share = share_of_node(limit.value, &scope, &self.views.borrow());
+        let refused = self.refusals(&batch, mark, share as usize).await?;
         push_except(&self.local, batch, &refused, PushRejectReason::TenantSeriesLimit).await
     }
 }

@@ -20,6 +20,8 @@ use crate::upload::SeriesImporter;
 
 /// As in the head.
 const CHUNK_SAMPLES: usize = 120;
+/// What a sample takes in columns and as a chunk, bytes.
+const SAMPLE_BYTES: usize = 24;
 
 /// Writes the results of recording rules for past ranges, one range at a time.
 pub struct RuleBackfill {
@@ -65,6 +67,13 @@ impl RuleBackfill {
             }
             let result = self.range_query(&rule.expr, range).await?;
             let existing = self.range_query(&range.existing_query(&rule), range).await?;
+            let bytes = |s: &MatrixSeries| {
+                s.labels.heap_bytes() + SAMPLE_BYTES * (s.floats.iter().count() + s.histograms.len())
+            };
+            let memory = self.rules.querier.coordinator().local_querier.memory.request();
+            memory
+                .add(result.iter().map(bytes).sum::<usize>() as u64)
+                .map_err(koios_query::QueryError::from)?;
             let find_missing = move || range.missing_series(&rule, &result, &existing, series_max);
             let missing = self.rules.querier.run_on_pool(find_missing).await??;
             series += missing.len();

@@ -14,25 +14,28 @@ fn named(group: &RuleGroup, what: &str) -> String {
 
 impl NodeRules {
     pub(super) fn publish_problems(&self, is_ready: bool) {
-        let set = |subject, cause: Option<String>, advice: &str| {
-            let problem = cause.map(|cause| Problem { is_failing: false, cause, advice: advice.to_owned() });
-            self.problems.set(subject, problem);
+        let set = |subject, causes: Vec<String>, advice: &str| {
+            self.problems.set(subject, causes.iter().map(|cause| Problem::degraded(cause, advice)));
         };
         let known = self.sources.known();
         let assigned = self.assigned.load();
-        let invalid = known.errors.first().map(|e| format!("rule file {} cannot be loaded", e.file));
-        set("rule files", invalid, "see the rules page, correct the file and reload");
-        let unmatched =
-            self.sources.unmatched().map(|path| format!("no rule file matches {}", path.display()));
-        set("rule patterns", unmatched, "add the file, or correct rule_files or --rule-file, and reload");
-        let unowned = assigned.values().find(|a| is_ready && a.owner.is_none());
+        let invalid = known.errors.iter().map(|e| format!("rule file {} cannot be loaded", e.file));
+        set("rule files", invalid.collect(), "see the rules page, correct the file and reload");
+        let unmatched = self.sources.unmatched().into_iter();
+        let unmatched = unmatched.map(|path| format!("no rule file matches {}", path.display()));
+        set(
+            "rule patterns",
+            unmatched.collect(),
+            "add the file, or correct rule_files or --rule-file, and reload",
+        );
+        let unowned = assigned.values().filter(|a| is_ready && a.owner.is_none());
         let advice = "give the file to a node with the role rules";
-        set("rule owners", unowned.map(|a| named(&a.loaded.group, "is not evaluated")), advice);
-        let outdated = assigned.values().find(|a| a.is_outdated);
+        set("rule owners", unowned.map(|a| named(&a.loaded.group, "is not evaluated")).collect(), advice);
+        let outdated = assigned.values().filter(|a| a.is_outdated);
         let what = "differs between nodes, and the version of another node is evaluated";
         let advice = "give all nodes the same file and reload them";
-        set("rule versions", outdated.map(|a| named(&a.loaded.group, what)), advice);
-        set("rule evaluation", self.failing_rule(), "the rules page has the errors");
+        set("rule versions", outdated.map(|a| named(&a.loaded.group, what)).collect(), advice);
+        set("rule evaluation", self.failing_groups(), "the rules page has the errors");
 
         // Every node that may get an alerting rule checks, also while another one evaluates it.
         let may_own =
@@ -40,12 +43,13 @@ impl NodeRules {
         let alerts = may_own && known.groups.iter().any(|g| g.group.rules.iter().any(|rule| rule.alert));
         let undelivered = alerts.then(|| self.notifier.check_delivery().err()).flatten();
         let advice = undelivered.as_ref().map_or("", |why| why.advice());
-        set("sending alerts", undelivered.as_ref().map(ToString::to_string), advice);
+        set("sending alerts", undelivered.iter().map(ToString::to_string).collect(), advice);
     }
 
-    /// The first rule that fails on this node.
-    fn failing_rule(&self) -> Option<String> {
-        self.running.load().values().filter(|g| g.stopped_ns.is_none()).find_map(|g| {
+    /// The groups that fail on this node, each with its first such rule.
+    fn failing_groups(&self) -> Vec<String> {
+        let running = self.running.load();
+        let failing = running.values().filter(|g| g.stopped_ns.is_none()).filter_map(|g| {
             let status = g.status.borrow();
             let mut rules = status.loaded.group.rules.iter().zip(&status.rules);
             let (rule, why) =
@@ -55,6 +59,7 @@ impl NodeRules {
                 RuleFailure::Invalid(why) => why.chars().take(ERROR_CHARS_MAX).collect(),
             };
             Some(named(&status.loaded.group, &format!("fails in rule {}: {why}", rule.name)))
-        })
+        });
+        failing.collect()
     }
 }

@@ -150,8 +150,9 @@ impl RuleBackend for RuleStorage {
         };
         let (response, read_ms) = evaluated.map_err(to_failure)?;
         // The cluster has the present itself, whatever a server with its history may have of it.
-        let until =
-            |gap: &MissingRange| if gap.remedy == Remedy::CheckHistory { i64::MIN } else { gap.until };
+        let is_past =
+            |gap: &MissingRange| gap.remedy == Remedy::CheckHistory || gap.is_brief && query.has_alerts;
+        let until = |gap: &MissingRange| if is_past(gap) { i64::MIN } else { gap.until };
         let newest_gap = response.gaps.into_iter().max_by_key(until);
         match newest_gap {
             Some(gap)

@@ -54,7 +54,7 @@ pub struct RuleSources {
     defaults: Mutex<GroupDefaults>,
     sets: Mutex<BTreeMap<&'static str, RuleSet>>,
     known: ArcSwap<KnownRules>,
-    unmatched: Mutex<Option<PathBuf>>,
+    unmatched: Mutex<Vec<PathBuf>>,
     invalid: Gauge,
 }
 
@@ -93,7 +93,7 @@ impl RuleSources {
         *self.defaults.lock() = defaults(&self.options, config);
         let configured = if config.file.is_some() { &config.rule_files[..] } else { &[] };
         let mut paths = BTreeSet::new();
-        let mut unmatched = None;
+        let mut unmatched = Vec::new();
         for pattern in configured.iter().chain(&self.options.patterns) {
             let mut found = expand_globs(std::slice::from_ref(pattern));
             // Directories match patterns too, such as `..data` in a mounted ConfigMap.
@@ -101,7 +101,7 @@ impl RuleSources {
             if found.is_empty() {
                 // No error, as in Prometheus: charts name files that exist only when they have rules.
                 tracing::warn!(file = %pattern.display(), "there is no such rule file");
-                unmatched.get_or_insert_with(|| pattern.clone());
+                unmatched.push(pattern.clone());
             }
             paths.extend(found);
         }
@@ -115,8 +115,8 @@ impl RuleSources {
         self.sets.lock().get(FILES).map(RuleSet::texts).unwrap_or_default()
     }
 
-    /// The first path or pattern for which the last load found no file.
-    pub(super) fn unmatched(&self) -> Option<PathBuf> {
+    /// The paths and patterns for which the last load found no file.
+    pub(super) fn unmatched(&self) -> Vec<PathBuf> {
         self.unmatched.lock().clone()
     }
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::NodeRules;
 use super::sources::RuleSources;
-use crate::store::bucket_mirror::{BucketMirror, MirroredContent};
+use crate::store::bucket_mirror::{BucketMirror, MirroredContent, parse_or_default};
 use crate::store::{NodeStorage, StorageError};
 
 /// Name of the file, and of the object in the bucket.
@@ -67,7 +67,9 @@ impl RuleStore {
         let mut error = None;
         let read = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice::<StoredRules>(&text)?));
         if let Some(why) = read.as_ref().err().filter(|e| e.kind() != std::io::ErrorKind::NotFound) {
-            let _ = std::fs::copy(&path, path.with_extension("damaged"));
+            // A file that cannot be opened can still be renamed.
+            let kept = path.with_extension("damaged");
+            let _ = std::fs::copy(&path, &kept).map(drop).or_else(|_| std::fs::rename(&path, &kept));
             let what = format!("{why}. If no other node has these rules, store them again");
             error = Some(Err(RuleError { file: path.display().to_string(), what }));
         }
@@ -130,8 +132,8 @@ impl MirroredContent for MirroredRules {
         self.0.sources.known().revision
     }
 
-    async fn merge(&self, object: &[u8]) -> Result<bool, StorageError> {
-        let mirrored: StoredRules = serde_json::from_slice(object).unwrap_or_default();
+    async fn merge(&self, object: Option<&[u8]>) -> Result<bool, StorageError> {
+        let mirrored: StoredRules = parse_or_default(object)?;
         self.0.merge(mirrored.clone(), false).await.map_err(StorageError::other)?;
         Ok(mirrored == *self.0.current())
     }

@@ -248,10 +248,10 @@ impl RemoteWriteQueues {
                         cause: format!("the progress of remote write cannot be saved: {error}"),
                         advice: "make room on the disk, or repair it".to_owned(),
                     });
-                let trouble = self.queues().iter().find_map(|queue| queue.trouble(&self.log)).or(unsaved);
-                let problem =
-                    trouble.map(|Trouble { cause, advice }| Problem { is_failing: false, cause, advice });
-                self.problems.set("remote write", problem);
+                let queues = self.queues();
+                let troubles =
+                    unsaved.into_iter().chain(queues.iter().flat_map(|queue| queue.troubles(&self.log)));
+                self.problems.set("remote write", troubles.map(|t| Problem::degraded(&t.cause, &t.advice)));
             }
             next_tick(MAINTENANCE_INTERVAL).await;
         }

@@ -2,18 +2,21 @@
 //!
 //! - Samples of new series, because the node has its maximum number of series. The report names the metric
 //!   and the target with the most. It is also the error of targets whose samples are refused.
+//! - Samples of new series of one source (`refused_sources`). The watcher also measures the memory for them.
 //! - Samples that the disk does not take.
 //! - Queries and other requests for which there was no memory.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, NodeProblems, Problem};
 use koios_model::{METRIC_NAME, RequestMemory};
 use koios_runtime::{Tasks, Ticker};
-use koios_tsdb::SeriesLimit;
+use koios_tsdb::{RejectReason, SeriesLimit};
 use tokio::sync::Mutex;
 
+use super::refused_sources;
 use crate::ingest::{HeadViews, ShardRouter};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,6 +24,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RECOUNT_CHECKS: u32 = 60;
 /// Number of checks for which a failure of memory or disk is reported.
 const FAILURE_SHOWN: u32 = 60;
+
+/// Most sources that are logged while series are refused without a pause.
+const LOGGED_MAX: usize = 100;
 
 /// The limits of a node, and where they are reported.
 pub struct LimitWatcher {
@@ -34,6 +40,8 @@ pub struct LimitWatcher {
     pub memory: Arc<RequestMemory>,
     /// For the name of the node.
     pub gossip: Arc<Gossip>,
+    /// The directory of the state files.
+    pub state_dir: std::path::PathBuf,
     /// Gets the reports.
     pub problems: Arc<NodeProblems>,
 }
@@ -42,6 +50,8 @@ pub struct LimitWatcher {
 #[derive(Default)]
 struct Findings {
     fullness: Fullness,
+    /// The refused sources that are in the log.
+    logged: BTreeSet<String>,
     failed_requests: u64,
     memory: RecentFailure,
     disk: RecentFailure,
@@ -91,7 +101,7 @@ struct Fullness {
 
 impl Fullness {
     fn update(&mut self, limit: &SeriesLimit) {
-        let refused = std::mem::replace(&mut self.refused, limit.refused());
+        let refused = std::mem::replace(&mut self.refused, limit.refused(RejectReason::SeriesLimit));
         self.checks = match self.checks {
             _ if limit.taken() < limit.max() => None,
             Some(n) => Some(n.wrapping_add(1)),
@@ -103,16 +113,39 @@ impl Fullness {
 impl LimitWatcher {
     /// Checks until the process ends.
     pub fn start(self, tasks: &Tasks) {
+        self.measure();
         let state = (Arc::new(self), Arc::new(Mutex::new(Findings::default())));
         tasks.supervise("limit-watcher", state, |(watcher, findings)| async move {
             let mut findings = findings.lock().await;
             let mut ticker = Ticker::new(CHECK_INTERVAL);
             loop {
                 ticker.tick().await;
+                watcher.measure();
+                watcher.check_sources(&mut findings.logged);
                 watcher.check_series(&mut findings.fullness).await;
                 watcher.check_memory_and_disk(&mut findings);
             }
         });
+    }
+
+    fn measure(&self) {
+        self.limit.tick(self.memory.available(), koios_runtime::free_memory::used_bytes());
+    }
+
+    fn check_sources(&self, logged: &mut BTreeSet<String>) {
+        let me = &self.gossip.view().me;
+        let problems = Vec::from_iter(
+            self.limit.refused_sources().iter().map(|source| refused_sources::problem(me, source)),
+        );
+        if problems.is_empty() && !std::mem::take(logged).is_empty() {
+            tracing::info!("no source of series is refused any more");
+        }
+        for Problem { cause, advice, .. } in &problems {
+            if logged.len() < LOGGED_MAX && logged.insert(cause.clone()) {
+                tracing::warn!("{cause}: {advice}");
+            }
+        }
+        self.problems.set("series of sources", problems);
     }
 
     fn check_memory_and_disk(&self, findings: &mut Findings) {
@@ -120,6 +153,7 @@ impl LimitWatcher {
         let earlier = std::mem::replace(&mut findings.failed_requests, self.memory.failed());
         let shortage = (earlier < findings.failed_requests).then(|| memory_problem(me, &self.memory));
         self.problems.set("memory", findings.memory.update(shortage));
+        self.problems.set("state files", koios_cluster::state_file::problem(me, &self.state_dir));
         let error = self.router.take_storage_error();
         self.problems.set("disk", findings.disk.update(error.map(|why| storage_problem(me, &why))));
     }
@@ -145,7 +179,7 @@ impl LimitWatcher {
     fn report(&self, cause: String) {
         let advice =
             "remove the label that creates the series, or raise koios.storage.max_head_series. Series that \
-                      ended leave the head when the next block is written"
+                      have ended leave the head within minutes"
                 .to_owned();
         tracing::warn!("{cause}: {advice}");
         self.router.set_series_notice(Some(cause.clone()));

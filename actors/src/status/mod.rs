@@ -4,7 +4,9 @@ mod event_watcher;
 mod limit_watcher;
 mod node_reporter;
 mod recorder;
+mod refused_sources;
 
 pub use event_watcher::EventWatcher;
 pub use limit_watcher::LimitWatcher;
 pub use node_reporter::{NodeReporter, ReportSources};
+pub use refused_sources::export_series_limits;

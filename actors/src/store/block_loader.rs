@@ -6,8 +6,7 @@
 //! done (`koios_placement::block_warmup`). It closes open blocks of other owners when membership has been
 //! unchanged for some time and the owners have confirmed that they have the blocks loaded
 //! (`koios_placement::block_unload`). Any node can still serve any block on request. Downloaded data stays in
-//! the disk cache while there is room, so it is not downloaded again when a block comes back. It asks the
-//! object store again for blocks for which that did not answer.
+//! the disk cache while there is room, so it is not downloaded again when a block comes back.
 //! Membership publishes the `WarmupState` by gossip. Queries and the requests of peers read the `BlockPool` directly,
 //! so they never wait for this actor. Bounds: four loads at a time; one request
 //! per peer with at most `BLOCKS_PER_REQUEST_MAX` blocks. After a panic it starts again, but does not report
@@ -127,8 +126,6 @@ impl BlockLoader {
         self.load(ctx);
         if self.round.is_multiple_of(CLOSE_INTERVAL) {
             self.unload(&me.name, &stores, ctx);
-            let block_pool = self.setup.storage.block_pool.clone();
-            self.setup.storage.net.spawn(async move { block_pool.check_silent().await });
         }
         self.round += 1;
         self.setup.warmup_state.warming.fetch_and(self.warmup.is_warming(), Ordering::Relaxed);

@@ -38,6 +38,8 @@ pub struct KnownBucket {
     pub base: PathBuf,
     /// Whether nothing of this node is left there.
     pub empty: bool,
+    /// Whether this node began to use it with a version that tells installations apart.
+    pub has_installations: bool,
 }
 
 impl KnownBucket {
@@ -81,8 +83,7 @@ pub struct BucketChoice {
 impl BucketMemory {
     /// Reads the file below `storage`; empty without one.
     pub fn load(storage: &Path) -> Self {
-        let text = std::fs::read(storage.join("cluster").join(FILE)).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
+        koios_cluster::state_file::read(&storage.join("cluster").join(FILE)).unwrap_or_default()
     }
 
     /// Writes the file. Only this user can read it, because a configuration may contain keys.

@@ -3,7 +3,7 @@
 //! Every node has the whole content, and contents can be merged in any order. So each node reads the object, takes what
 //! it lacks, and writes the object if that lacks something. A write that another node overwrites, or that a clean-up of
 //! the bucket removes, is made again by the next synchronization. Nodes get changes from their peers, so only the lister
-//! of the bucket synchronizes often.
+//! of the bucket synchronizes often. An object that cannot be read is copied to another name before it is replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,10 @@ use async_trait::async_trait;
 use koios_model::Clock;
 use koios_objstore::Bucket;
 use koios_runtime::Tasks;
+use serde::de::DeserializeOwned;
+use xxhash_rust::xxh3::xxh3_64;
 
-use crate::store::{ListingRole, StorageError, objects};
+use crate::store::{DataError, ListingRole, StorageError, objects};
 
 /// Folder of the objects.
 const FOLDER: &str = "_koios/stored";
@@ -32,12 +34,19 @@ pub trait MirroredContent: Send + Sync {
     /// Changes whenever the content does.
     fn revision(&self) -> u64;
 
-    /// Takes what is new in the object, which is empty if there is none. Returns whether the object has everything that
-    /// this node has. A damaged object has nothing.
-    async fn merge(&self, object: &[u8]) -> Result<bool, StorageError>;
+    /// Takes what is new in the object, if there is one. Returns whether it has everything that this node has.
+    async fn merge(&self, object: Option<&[u8]>) -> Result<bool, StorageError>;
 
     /// The content as an object; `None` if there is nothing to keep.
     fn encode(&self) -> Option<String>;
+}
+
+/// Reads an object with JSON for `MirroredContent::merge`.
+///
+/// # Errors
+/// When it is invalid.
+pub fn parse_or_default<T: DeserializeOwned + Default>(object: Option<&[u8]>) -> Result<T, DataError> {
+    Ok(object.map(serde_json::from_slice).transpose()?.unwrap_or_default())
 }
 
 #[derive(Default)]
@@ -67,14 +76,12 @@ impl BucketMirror {
         content: Arc<dyn MirroredContent>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            bucket,
-            role,
-            key: format!("{FOLDER}/{name}"),
-            content,
-            clock,
-            state: Default::default(),
-        })
+        Arc::new(Self { bucket, role, key: Self::key(name), content, clock, state: Default::default() })
+    }
+
+    /// Path of the object with this file name.
+    pub fn key(name: &str) -> String {
+        format!("{FOLDER}/{name}")
     }
 
     /// Starts to synchronize after each change and at intervals, as the loop `name`.
@@ -109,6 +116,25 @@ impl BucketMirror {
         synced.unwrap_or_else(|_| Err(format!("the object store did not respond within {timeout:?}").into()))
     }
 
+    /// Returns whether the object has everything that this node has.
+    async fn merge_object(&self) -> Result<bool, StorageError> {
+        let object = objects::read(&self.bucket, &self.key).await?;
+        let why = match self.content.merge(object.as_deref()).await {
+            Err(why) if why.is_bad_data() => why,
+            merged => return merged,
+        };
+        if objects::read(&self.bucket, &self.key).await? != object {
+            return Err(format!("two reads of {} differ", self.key).into());
+        }
+        let object = object.unwrap_or_default();
+        let kept = format!("{}.{:016x}.unreadable", self.key, xxh3_64(&object));
+        if objects::read(&self.bucket, &kept).await?.is_none() {
+            self.bucket.put(&kept, object).await?;
+            tracing::error!(object = self.key, err = %why, kept, "cannot read an object; going on without it");
+        }
+        Ok(false)
+    }
+
     async fn sync_if_due(&self) -> Result<(), StorageError> {
         let mut state = self.state.lock().await;
         let (revision, now_ns) = (self.content.revision(), self.clock.mono_ns());
@@ -116,8 +142,7 @@ impl BucketMirror {
         if state.synced.is_some_and(|(known, at_ns)| known == revision && now_ns - at_ns < interval_ns) {
             return Ok(());
         }
-        let object = objects::read(&self.bucket, &self.key).await?.unwrap_or_default();
-        let is_complete = self.content.merge(&object).await?;
+        let is_complete = self.merge_object().await?;
         let is_young = state.written_ns.is_some_and(|at_ns| now_ns - at_ns < REWRITE_INTERVAL_NS);
         if !(is_complete && is_young)
             && let Some(text) = self.content.encode()

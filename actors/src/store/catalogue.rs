@@ -36,9 +36,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const LIST_INTERVAL_NS: u64 = 100_000_000_000;
 /// A node that leaves the listing to a peer checks once in this many rounds that it can read the object store.
 const PROBE_ROUNDS: u64 = 3;
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a caller waits for a read, which lists every object of a large bucket.
+const TIMEOUT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(100);
-const TRIES: usize = 40;
 
 /// The published list of blocks, and the means to refresh it.
 #[derive(Clone)]
@@ -69,15 +69,14 @@ impl CatalogueHandle {
     /// # Errors
     /// Why the bucket could not be read. The last list stays in use.
     pub async fn refresh(&self) -> Result<Arc<CatalogueView>, StorageError> {
-        // A refresh that is already running may have started too early, so another one follows it.
-        for _ in 0..TRIES {
+        // A read that is already running may have started too early, so another one follows it. Its requests are bounded.
+        loop {
             match self.mailbox.ask(Refresh, TIMEOUT).await? {
                 Ok(()) => return Ok(self.view.load_full()),
                 Err(RefreshError::Running) => tokio::time::sleep(PAUSE).await,
                 Err(RefreshError::Failed(why)) => return Err(why),
             }
         }
-        Err("the list of blocks is being refreshed. Try again".into())
     }
 
     /// Takes the listing of a peer, which was requested at `asked_ns` of the monotonic clock. Returns whether the list

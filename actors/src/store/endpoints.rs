@@ -26,7 +26,8 @@ pub fn start(
                 endpoints.refresh().await;
                 let advice =
                     "check the name, the name servers or the file. Queries go to the known endpoints";
-                problems.set("endpoint lookup", Problem::first_of(&endpoints.lookup_problems(), advice));
+                let causes = endpoints.lookup_problems();
+                problems.set("endpoint lookup", causes.iter().map(|cause| Problem::degraded(cause, advice)));
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

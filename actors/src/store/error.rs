@@ -1,4 +1,7 @@
 //! Errors of the work on blocks and buckets, in `upload`, `store` and `compaction`.
+//!
+//! Bad data is told apart from a failure of this machine or of the store (`StorageError::is_bad_data`). After a failure
+//! the work is repeated. Only bad data may be skipped, and it is kept.
 
 use std::path::{Path, PathBuf};
 
@@ -7,6 +10,7 @@ use koios_compact::CompactError;
 use koios_model::atomic_file::AtomicWriteError;
 use koios_objstore::ObjstoreError;
 use koios_store::StoreError;
+use koios_store::block_import::ImportError;
 use koios_store::disk_room::NoRoom;
 use koios_tsdb::TsdbError;
 
@@ -14,9 +18,29 @@ use crate::actix_ext::AskError;
 use crate::ingest::IngestError;
 use koios_scheduler::compute_pool::ComputeError;
 
+/// Bytes that were read completely and cannot be used.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DataError {
+    /// They are not what was written.
+    #[error("corrupted: {0}")]
+    Corrupted(String),
+    /// A later version of Koios may read them.
+    #[error("format version {0} is unknown to this version of Koios")]
+    UnknownVersion(u8),
+}
+
+impl From<serde_json::Error> for DataError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Corrupted(error.to_string())
+    }
+}
+
 /// Why work on a bucket, a block or an archived WAL failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
+    /// An object or a file was read, and its content cannot be used.
+    #[error(transparent)]
+    Data(#[from] DataError),
     /// A request to the bucket failed.
     #[error(transparent)]
     Bucket(#[from] ObjstoreError),
@@ -77,7 +101,32 @@ pub enum StorageError {
     Failed(String),
 }
 
+impl From<ImportError> for StorageError {
+    fn from(error: ImportError) -> Self {
+        match error {
+            ImportError::Unreadable(e) => e.into(),
+            ImportError::Transfer(e) => e.into(),
+        }
+    }
+}
+
 impl StorageError {
+    /// Whether the data is at fault, so that repeating the work does not help.
+    pub fn is_bad_data(&self) -> bool {
+        match self {
+            Self::Data(_) | Self::Store(StoreError::Damaged { .. }) => true,
+            Self::Block(e)
+            | Self::Store(StoreError::Block(e))
+            | Self::Compact(CompactError::Source { source: e, .. }) => e.is_bad_data(),
+            Self::Context { source, .. } => {
+                source.is::<DataError>()
+                    || source.downcast_ref().is_some_and(BlockError::is_bad_data)
+                    || source.downcast_ref().is_some_and(Self::is_bad_data)
+            }
+            _ => false,
+        }
+    }
+
     /// For `map_err` after an operation on the file `path`.
     pub fn file(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         move |source| Self::File { path: path.to_owned(), source }

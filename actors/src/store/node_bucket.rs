@@ -2,7 +2,7 @@
 //!
 //! `bucket_memory` decides which bucket must be there, `upload::former_buckets` handles the blocks in earlier ones.
 //! A node never waits long for its bucket. Until it is open, samples stay in the head and the WAL, and the status page
-//! says what is wrong. Only a wrong configuration and the bucket of another cluster end the start.
+//! says what is wrong. Only a wrong configuration ends the start here.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use koios_cluster::Gossip;
 use koios_model::{BlockId, Clock};
+use koios_objstore::installation::FIRST_INSTALLATION;
 use koios_objstore::{Bucket, BucketAccess, BucketConfig, ConnectOptions, ObjstoreError};
 use koios_runtime::{Backoff, Tasks};
 use koios_store::{BucketIssue, BucketNotice, bucket_of_cache_file, recall_blocks};
@@ -42,7 +43,9 @@ pub struct NodeBucketSetup {
     pub config: BucketConfig,
     /// The configuration as text, and the start of relative paths in it.
     pub yaml: Option<(String, PathBuf)>,
-    /// Name of the cluster that shares the bucket; `None` if the bucket belongs to this node alone.
+    /// Whether the bucket belongs to this node alone.
+    pub is_private: bool,
+    /// Name of the cluster, if this node stores samples in a shared bucket.
     pub cluster: Option<String>,
 }
 
@@ -54,11 +57,12 @@ pub struct NodeBucket {
     choice: BucketChoice,
     configured: KnownBucket,
     options: ConnectOptions,
+    cluster: Option<String>,
 }
 
 fn is_wrong_configuration(e: &ObjstoreError) -> bool {
     match e {
-        ObjstoreError::OtherCluster { .. } | ObjstoreError::Config { .. } => true,
+        ObjstoreError::Config { .. } => true,
         // The settings of a client, or a file that they name.
         ObjstoreError::Store { op, .. } => *op == "open",
         ObjstoreError::Local { op, .. } => *op == "read",
@@ -68,7 +72,7 @@ fn is_wrong_configuration(e: &ObjstoreError) -> bool {
 
 /// The bucket of the configuration.
 fn configured(setup: &NodeBucketSetup) -> KnownBucket {
-    if setup.cluster.is_none() {
+    if setup.is_private {
         return KnownBucket { private: true, ..KnownBucket::default() };
     }
     let (yaml, base) = setup.yaml.clone().unwrap_or_default();
@@ -102,12 +106,14 @@ impl NodeBucket {
     /// Prepares the bucket and opens it, unless that takes long or fails.
     ///
     /// # Errors
-    /// A wrong configuration, or a bucket of another cluster.
+    /// A wrong configuration.
     pub async fn open(setup: NodeBucketSetup, clock: &dyn Clock, net: &Handle) -> Result<Self, StorageError> {
-        let configured = configured(&setup);
+        let mut configured = configured(&setup);
         let NodeBucketSetup { storage, config, cluster, .. } = setup;
-        let choice =
-            remembered(&storage, &configured).choose(&configured, bucket_memory::acceptance(&storage));
+        let memory = remembered(&storage, &configured);
+        let choice = memory.choose(&configured, bucket_memory::acceptance(&storage));
+        configured.has_installations =
+            choice.changed || memory.current.is_none_or(|last| last.has_installations);
         if choice.changed {
             forget_state_of_last(&storage);
         }
@@ -116,10 +122,12 @@ impl NodeBucket {
             clock.now_ms().max(0) as u64,
             u128::from(clock.mono_ns()) << 32 | u128::from(std::process::id()),
         );
-        let options = ConnectOptions { fresh_id, may_create: choice.may_create, cluster };
-        let bucket = Bucket::closed(config, &choice.known_id);
+        let options = ConnectOptions { fresh_id, may_create: choice.may_create };
+        let installation = configured.private.then_some(FIRST_INSTALLATION);
+        let bucket = Bucket::closed(config, &choice.known_id).for_installation(installation);
         recall_blocks(&storage.join(KNOWN_BLOCKS), &bucket);
-        let opened = Self { bucket: bucket.clone(), storage, choice, configured, options: options.clone() };
+        let opened =
+            Self { bucket: bucket.clone(), storage, choice, configured, options: options.clone(), cluster };
         let attempt = async move { tokio::time::timeout(FIRST_TIMEOUT, bucket.connect(&options)).await };
         match net.spawn(attempt).await? {
             Ok(Err(e)) if is_wrong_configuration(&e) => {
@@ -150,6 +158,11 @@ impl NodeBucket {
     /// Buckets that may have blocks of this node.
     pub fn former(&self) -> &[KnownBucket] {
         &self.choice.former
+    }
+
+    /// Whether this node used the bucket with a version that knew no installations.
+    pub fn was_used_without_installations(&self) -> bool {
+        !self.configured.has_installations
     }
 
     /// Notes the identity of the bucket, once it is open.
@@ -220,7 +233,7 @@ impl NodeBucket {
             }
             let renew = age >= RENEWAL_INTERVAL;
             // The catalogue and the uploader report a bucket that is away.
-            if self.bucket.keep_identity(self.options.cluster.as_deref(), renew).await.is_ok() && renew {
+            if self.bucket.keep_identity(self.cluster.as_deref(), renew).await.is_ok() && renew {
                 age = Duration::ZERO;
             }
         }

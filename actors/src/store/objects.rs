@@ -4,7 +4,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::StorageError;
+use super::{DataError, StorageError};
 
 /// The content of an object; `None` if there is no such object.
 pub(crate) async fn read(bucket: &Bucket, path: &str) -> Result<Option<Vec<u8>>, ObjstoreError> {
@@ -20,7 +20,8 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     path: &str,
 ) -> Result<Option<T>, StorageError> {
     let json = read(bucket, path).await?;
-    json.map(|json| serde_json::from_slice(&json).map_err(|e| StorageError::context(path, e))).transpose()
+    let read = json.map(|json| serde_json::from_slice(&json)).transpose();
+    read.map_err(|e| StorageError::context(path, DataError::from(e)))
 }
 
 /// Writes an object with JSON, and replaces an existing one.

@@ -43,6 +43,9 @@ struct BucketReport {
     open_wals: u64,
     /// The lister also keeps the identity of the bucket and its mirrors, so it should be able to write.
     is_writable: bool,
+    /// False in versions up to 0.2.0, which keep no record of the cluster in the bucket.
+    #[serde(default)]
+    renews_record: bool,
 }
 
 impl Report for BucketReport {
@@ -53,6 +56,7 @@ impl Report for BucketReport {
 #[derive(Debug, Default)]
 pub struct ListingRole {
     follows: AtomicBool,
+    lister_renews_record: AtomicBool,
     has_changed_blocks: AtomicBool,
     open_wals: AtomicU64,
     open_wals_of_lister: AtomicU64,
@@ -62,6 +66,11 @@ impl ListingRole {
     /// False while a peer does them.
     pub fn is_lister(&self) -> bool {
         !self.follows.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node renews the record of the cluster, because no peer does.
+    pub(super) fn renews_cluster_record(&self) -> bool {
+        !self.lister_renews_record.load(Ordering::Relaxed)
     }
 
     /// Says that this node has added or deleted blocks. The bucket is listed soon, and peers learn of it.
@@ -184,12 +193,15 @@ impl SharedListing {
             listing: listing.digest,
             open_wals: catalogue.role.open_wals.load(Ordering::Relaxed),
             is_writable: bucket.access() == BucketAccess::Writable,
+            renews_record: true,
         });
         self.peers.reports().publish(report.as_ref());
         let on_bucket = view.members.values().filter(|m| m.is_ready() && m.record.bucket == bucket.id());
         let candidates = Vec::from_iter(on_bucket.filter_map(|m| Some((m.clone(), self.report_of(m)?))));
         let lister = choose_lister(&candidates).filter(|(node, _)| !own_bucket && node.name != view.me);
         catalogue.role.follows.store(lister.is_some(), Ordering::Relaxed);
+        let renews = lister.is_some_and(|(_, report)| report.renews_record);
+        catalogue.role.lister_renews_record.store(renews, Ordering::Relaxed);
         let open_wals = lister.map_or(0, |(_, report)| report.open_wals);
         catalogue.role.open_wals_of_lister.store(open_wals, Ordering::Relaxed);
     }
@@ -261,7 +273,10 @@ mod tests {
     #[test]
     fn a_node_that_can_write_lists_first() {
         let candidate = |name: &str, is_writable| {
-            (Arc::new(member(name, "z", 1)), BucketReport { listing: 0, open_wals: 0, is_writable })
+            (
+                Arc::new(member(name, "z", 1)),
+                BucketReport { listing: 0, open_wals: 0, is_writable, renews_record: false },
+            )
         };
         for writer in ["a", "b", "c"] {
             let candidates = ["a", "b", "c"].map(|name| candidate(name, name == writer));

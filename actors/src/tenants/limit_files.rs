@@ -9,6 +9,8 @@ use koios_model::decode_text;
 use koios_runtime::{Tasks, next_tick};
 use koios_tenant::{LimitTable, Tenancy};
 
+use crate::configuration::NodeConfiguration;
+
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The content of each file of limits, or why it cannot be read.
@@ -32,16 +34,28 @@ pub struct LimitFiles {
 }
 
 impl LimitFiles {
-    /// The limits that are in the files now.
-    pub fn read(&self) -> Result<Arc<LimitTable>, LimitFileError> {
-        self.parse(&self.texts())
+    /// The texts of the files.
+    pub fn read(&self) -> Result<Vec<String>, LimitFileError> {
+        let texts = self.paths.iter().zip(self.texts());
+        texts.map(|(file, text)| text.map_err(|why| LimitFileError { file: file.clone(), why })).collect()
     }
 
-    /// Starts to apply changes of the files to `tenancy`.
-    pub fn follow(self, tasks: &Tasks, tenancy: Arc<Tenancy>, problems: Arc<NodeProblems>) {
+    /// The limits in the texts of these files, or in those of the cluster if there are no files.
+    pub fn table(&self, texts: &[String]) -> Result<Arc<LimitTable>, LimitFileError> {
+        self.parse(&texts.iter().cloned().map(Ok).collect())
+    }
+
+    /// Starts to apply changes of the files to `tenancy`, and to pass them on to nodes without files.
+    pub fn follow(
+        self,
+        tasks: &Tasks,
+        tenancy: Arc<Tenancy>,
+        configuration: Arc<NodeConfiguration>,
+        problems: Arc<NodeProblems>,
+    ) {
         if !self.paths.is_empty() {
             tasks.supervise("tenant-limits", self, move |files| {
-                files.watch(tenancy.clone(), problems.clone())
+                files.watch(tenancy.clone(), configuration.clone(), problems.clone())
             });
         }
     }
@@ -56,7 +70,8 @@ impl LimitFiles {
 
     fn parse(&self, texts: &LimitTexts) -> Result<Arc<LimitTable>, LimitFileError> {
         let mut table = LimitTable::new(&self.help);
-        for (file, text) in self.paths.iter().zip(texts) {
+        let of_cluster = PathBuf::from("(of another node)");
+        for (file, text) in self.paths.iter().chain(std::iter::repeat(&of_cluster)).zip(texts) {
             let ignored = text.clone().and_then(|text| table.add_yaml(&text).map_err(|e| e.to_string()));
             let ignored = ignored.map_err(|why| LimitFileError { file: file.clone(), why })?;
             if !ignored.is_empty() {
@@ -68,7 +83,12 @@ impl LimitFiles {
     }
 
     /// Applies the files when two reads agree: half a file could give a tenant a shorter retention.
-    async fn watch(self, tenancy: Arc<Tenancy>, problems: Arc<NodeProblems>) {
+    async fn watch(
+        self,
+        tenancy: Arc<Tenancy>,
+        configuration: Arc<NodeConfiguration>,
+        problems: Arc<NodeProblems>,
+    ) {
         let mut last = LimitTexts::new();
         let mut is_applied = true;
         loop {
@@ -78,6 +98,10 @@ impl LimitFiles {
                 is_applied = false;
             } else if !std::mem::replace(&mut is_applied, true) {
                 let parsed = tokio::task::block_in_place(|| self.parse(&texts));
+                if parsed.is_ok() {
+                    configuration
+                        .set_tenant_limits(texts.into_iter().flatten().collect(), tenancy.clock.now_ms());
+                }
                 let error = parsed.map(|table| tenancy.limits.set(table)).err().map(|e| e.to_string());
                 let advice = "correct the file. Until then the limits stay as they were".to_owned();
                 error.iter().for_each(|err| tracing::error!(err, "{advice}"));

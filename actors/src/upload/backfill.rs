@@ -13,21 +13,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_block::meta::ThanosMeta;
-use koios_block::{Block, BlockEntry, BlockMeta, link_block};
+use koios_block::{BlockEntry, BlockError};
 use koios_compact::disk_usage::dir_bytes;
-use koios_model::{BlockId, ReplicaSlot};
+use koios_model::BlockId;
 use koios_runtime::Tasks;
-use koios_tenant::BLOCK_LABEL;
-use koios_tsdb::prometheus_import::import_block;
+use koios_store::block_import::{BlockSource, Check};
+use koios_store::{BucketIssue, BucketNotice};
 use tokio::sync::{Mutex, Notify};
 
 pub use self::history_import::{HistoryImport, HistoryImportError};
 pub use self::imported_blocks::ImportedBlocks;
 pub use self::series_importer::SeriesImporter;
-use super::block_uploader::block_id;
-use super::prometheus_import::thanos_section;
-use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
 use crate::store::{NodeStorage, StorageError};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,14 +31,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_secs(30);
 /// How long the start of the node waits for the blocks that are there already.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of ids tried. The block keeps its own unless an upload under it was treated as abandoned.
-const ATTEMPTS: u32 = 8;
 
 /// Puts blocks into the bucket as data of this cluster, one at a time.
 pub struct BlockImporter {
     /// The head and the blocks of this node.
     pub storage: Arc<NodeStorage>,
-    /// Deleted after each block.
+    /// Where blocks are written from series. Deleted after each block.
     pub staging: PathBuf,
 }
 
@@ -91,26 +85,36 @@ impl Backfill {
         let before = self.sizes.replace(sizes.clone()).unwrap_or_else(|| sizes.clone());
         let (mut result, mut has_new) = (Ok(()), false);
         for block in pending {
-            let (path, size) = (block.path.clone(), sizes[&block.id]);
+            let size = sizes[&block.id];
             if before.get(&block.id) != Some(&size) || self.damaged.contains_key(&block.id) {
                 continue;
             }
             self.importer.storage.bucket.check_writable()?;
-            if let Err(why) = self.importer.on_pool(move || Block::open(&path).and_then(|b| b.verify())).await
-            {
-                tracing::error!(block = %block.id, err = %why, "block cannot be read and is not imported");
-                self.damaged.insert(block.id, size);
-                continue;
-            }
-            if let Err(why) = self.importer.import(block.clone(), None).await {
-                result = Err(StorageError::context(format!("block {}", block.id), why));
-                continue;
+            match self.importer.import(&block, None, Check::Samples).await {
+                Ok(()) => {}
+                Err(StorageError::Block(why)) if !is_transient(&why) => {
+                    tracing::error!(block = %block.id, err = %why, "block cannot be read and is not imported");
+                    self.damaged.insert(block.id, size);
+                    continue;
+                }
+                Err(why) => {
+                    result = Err(StorageError::context(format!("block {}", block.id), why));
+                    continue;
+                }
             }
             self.imported.add(&block);
             self.imported.save()?;
             has_new = true;
             tracing::info!(path = %block.path.display(), "block imported; the original can be deleted");
         }
+        let notice = self.damaged.keys().next().map(|id| BucketNotice {
+            cause: format!(
+                "block {id} in {} cannot be read and is not imported",
+                self.importer.storage.dir.display()
+            ),
+            advice: "replace it by an intact copy, or delete it. The log has the error".to_owned(),
+        });
+        self.importer.storage.view().status().set(BucketIssue::Import, notice);
         if has_new {
             self.importer.storage.catalogue.refresh().await?;
         }
@@ -118,11 +122,9 @@ impl Backfill {
     }
 }
 
-/// The Thanos section of an imported block. `None` is the default tenant.
-fn block_description(storage: &NodeStorage, tenant: Option<&str>) -> ThanosMeta {
-    let mut thanos = thanos_section(&storage.external.get());
-    thanos.labels.extend(tenant.map(|tenant| (BLOCK_LABEL.to_owned(), tenant.to_owned())));
-    thanos
+/// Whether this machine has failed, so that the same files may be read later.
+fn is_transient(error: &BlockError) -> bool {
+    matches!(error, BlockError::Io { source, .. } if source.kind() != std::io::ErrorKind::NotFound)
 }
 
 impl BlockImporter {
@@ -130,45 +132,20 @@ impl BlockImporter {
     ///
     /// # Errors
     /// The error of the disk or the bucket. It is safe to repeat the call.
-    pub async fn import(&self, block: BlockEntry, tenant: Option<&str>) -> Result<(), StorageError> {
-        let copied = self.copy_to_bucket(block, tenant).await;
-        let _ = std::fs::remove_dir_all(&self.staging);
-        copied
-    }
-
-    async fn copy_to_bucket(&self, block: BlockEntry, tenant: Option<&str>) -> Result<(), StorageError> {
-        let id = block.id;
-        let staging = self.staging.clone();
+    pub async fn import(
+        &self,
+        block: &BlockEntry,
+        tenant: Option<&str>,
+        check: Check,
+    ) -> Result<(), StorageError> {
         let mut view = self.storage.view();
         if !view.was_read() {
             view = self.storage.catalogue.refresh().await?;
         }
-        if view.contains_samples_of(id) {
-            return Ok(());
+        if !view.contains_samples_of(block.id) {
+            self.storage.import(BlockSource::Directory(&block.path, check), tenant).await?;
         }
-        let mut thanos = block_description(&self.storage, tenant);
-        let meta = BlockMeta::read(&block.path)?;
-        // Imported blocks may overlap each other, and the list of the bucket may not have the last one yet.
-        self.storage.own_blocks().describe(
-            &mut thanos,
-            (meta.min_time, meta.max_time),
-            &id.to_string(),
-            view.blocks(),
-        );
-        let path = self.on_pool(move || import_block(&block, &staging, &thanos)).await?;
-        if let Some(root) = self.storage.own_root().map(PathBuf::from) {
-            return self.on_pool(move || link_block(&BlockEntry { id, path }, &root).map(drop)).await;
-        }
-        let mut meta = BlockMeta::read(&path)?;
-        let origin = BlockOrigin::of_node(&self.storage.node);
-        for attempt in 0..ATTEMPTS {
-            if publish(&self.storage.bucket, &path, &meta, &origin).await?.0 == PublishOutcome::Published {
-                return Ok(());
-            }
-            meta.ulid = block_id(&id.to_string(), ReplicaSlot(0), (meta.min_time, meta.max_time), attempt);
-        }
-        Err(format!("{ATTEMPTS} uploads were aborted from outside. Check which program changes the bucket")
-            .into())
+        Ok(())
     }
 
     /// Runs `work` on the compute pool.

@@ -18,11 +18,12 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Resp
 use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
 use koios_block::{BlockMeta, BlockMetaExtras};
 use koios_model::{BlockId, Labels, ReplicaSlot};
-use koios_objstore::block_transfer;
+use koios_objstore::{BucketAccess, block_transfer};
 use koios_store::served_block::REPLICA_LABEL;
 use koios_store::{BucketIssue, BucketNotice};
-use koios_tsdb::{HeadView, cut_block, next_cut_range, sample_count_and_digest};
+use koios_tsdb::{CutSeries, HeadView, cut_block, next_cut_range, sample_count_and_digest};
 
+use super::early_cut::EarlyCuts;
 use super::head_parts::HeadPart;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime, respond_later};
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
@@ -51,6 +52,8 @@ pub struct BlockUploaderSetup {
     /// Name of this node and number of its WAL. Both are part of block ids, so a node that lost its disk
     /// writes different blocks.
     pub writer: String,
+    /// When series that have ended leave the head.
+    pub early_cuts: EarlyCuts,
     /// Whether all peers on the bucket see the same blocks as this node.
     pub peers_see: Arc<dyn Fn() -> bool + Send + Sync>,
 }
@@ -136,11 +139,16 @@ impl Handler<BoundedMessage<CutAll>> for BlockUploader {
 
 impl BlockUploaderSetup {
     async fn cut_complete_ranges(&self) -> Result<CutReport, StorageError> {
+        let (bucket, mut report) = (&self.storage.bucket, CutReport::default());
+        // No failure: the node is still finding its installation, and reports what keeps it from that.
+        if bucket.access() == BucketAccess::Writable && bucket.installation().is_none() {
+            return Ok(report);
+        }
         let _turn = self.storage.cutting.lock().await;
-        let mut report = CutReport::default();
         while let Some((mint, maxt)) = self.next_range() {
             self.cut(mint, maxt, false, &mut report).await?;
         }
+        self.cut_ended_series(&mut report).await?;
         Ok(report)
     }
 
@@ -199,17 +207,27 @@ impl BlockUploaderSetup {
         let views = self.storage.heads.all().map_err(StorageError::other)?;
         let mut made = Vec::new();
         for part in HeadPart::all(&views) {
-            if let Some((id, samples)) = self.cut_part(&views, &part, mint, maxt).await? {
-                made.push(id);
-                report.samples += samples;
-            }
+            made.extend(self.cut_part(&views, &part, part.series(), (mint, maxt)).await?);
         }
+        let truncate = |_| if is_stopping { Truncate::AtStop(maxt) } else { Truncate::Before(maxt) };
+        self.truncate(made, (mint, maxt), report, &truncate).await
+    }
+
+    /// Waits until the blocks are served, and has each shard remove their samples. `made` are ids and numbers of samples.
+    pub(super) async fn truncate(
+        &self,
+        made: Vec<(BlockId, u64)>,
+        range: (i64, i64),
+        report: &mut CutReport,
+        message: &(dyn Fn(usize) -> Truncate + Sync),
+    ) -> Result<(), StorageError> {
+        let (made, samples): (Vec<_>, Vec<_>) = made.into_iter().unzip();
+        report.samples += samples.iter().sum::<u64>();
         self.wait_until_visible(&made).await?;
         self.wait_for_peers().await;
-        self.storage.recently_cut.add(&made, (mint, maxt))?;
-        for shard in self.storage.router.shards() {
-            let truncate = Truncate { before: maxt, is_stopping };
-            let truncated = shard.ask(truncate, TIMEOUT).await?;
+        self.storage.recently_cut.add(&made, range)?;
+        for (number, shard) in self.storage.router.shards().iter().enumerate() {
+            let truncated = shard.ask(message(number), TIMEOUT).await?;
             let (_, checkpoint) = truncated?;
             let written = self.storage.pool.run(move || checkpoint.run()).await?;
             self.storage.heads.wal_metrics.count_truncation(written.is_ok());
@@ -221,14 +239,15 @@ impl BlockUploaderSetup {
         Ok(())
     }
 
-    async fn cut_part(
+    /// Writes and uploads the `wanted` series of a part.
+    pub(super) async fn cut_part(
         &self,
         views: &[Arc<HeadView>],
         part: &HeadPart,
-        mint: i64,
-        maxt: i64,
+        wanted: CutSeries,
+        (mint, maxt): (i64, i64),
     ) -> Result<Option<(BlockId, u64)>, StorageError> {
-        let (storage, counted, series) = (&self.storage, views.to_vec(), part.series());
+        let (storage, counted, series) = (&self.storage, views.to_vec(), wanted.clone());
         let count = storage.pool.run(move || sample_count_and_digest(&counted, series, mint, maxt));
         let (samples, digest) = count.await??;
         if samples == 0 {
@@ -245,7 +264,7 @@ impl BlockUploaderSetup {
             let dir = out_dir.join(id.to_string());
             let _ = std::fs::remove_dir_all(&dir);
             std::fs::create_dir_all(&out_dir).map_err(StorageError::file(&out_dir))?;
-            let (series, views) = (part.series(), views.to_vec());
+            let (series, views) = (wanted.clone(), views.to_vec());
             let mut extras = part.extras(&storage.external.get());
             let thanos = extras.thanos.get_or_insert_default();
             storage.own_blocks().describe(thanos, (mint, maxt), &storage.node, storage.view().blocks());
@@ -254,6 +273,7 @@ impl BlockUploaderSetup {
             let Some(meta) = cut?? else {
                 return Ok(None);
             };
+            storage.expect_copy(&meta);
             let outcome = self.upload(&dir, &meta).await?;
             // Removing large files takes long, and this is a network thread.
             let _ = tokio::fs::remove_dir_all(&dir).await;
@@ -271,7 +291,7 @@ impl BlockUploaderSetup {
     async fn upload(&self, dir: &Path, meta: &BlockMeta) -> Result<PublishOutcome, StorageError> {
         if !self.storage.own_bucket {
             let origin = BlockOrigin::of_node(&self.writer);
-            return publish(&self.storage.bucket, dir, meta, &origin).await.map(|(outcome, _)| outcome);
+            return Ok(publish(&self.storage.bucket, dir, meta, &origin).await?.0);
         }
         let uploaded = block_transfer::upload_block(&self.storage.bucket, dir, meta.ulid).await;
         Ok(uploaded.map(|_| PublishOutcome::Published)?)

@@ -2,7 +2,7 @@
 //!
 //! A node gets another bucket when an object store is configured, replaced or removed. Until a block is in
 //! the current bucket, this node answers from the former one (`koios_store::bucket_status`). The order of
-//! steps protects the samples: verify the block, copy its files, write `meta.json` last, wait until queries
+//! steps protects the samples: import the block (`koios_store::block_import`), wait until queries
 //! here and on peers find it, note that it is done, and only then remove it from the list of the former
 //! bucket. Only in a directory of this node alone are its files deleted afterwards. Blocks keep their ULIDs
 //! and external labels. After a restart the notes say where to continue. Bounds: one block at a time,
@@ -14,18 +14,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_block::{Block, BlockError, BlockMeta, remove_block};
-use koios_model::{BlockId, Clock, ReplicaSlot};
+use koios_block::{BlockMeta, remove_block};
+use koios_model::{BlockId, Clock};
 use koios_objstore::{BucketAccess, ConnectOptions};
+use koios_store::block_import::publish::list_block_objects;
+use koios_store::block_import::{BlockSource, ImportError, Labelling, import_block};
 use koios_store::{BucketIssue, BucketNotice, Catalogue, CatalogueView, FormerBucket};
 
-use self::copy_block::BlockCopier;
-use super::block_uploader::{block_meta_extras, wait_for_peers};
+use super::block_uploader::wait_for_peers;
 use crate::store::{NodeStorage, StorageError};
 
-mod copy_block;
 pub mod start;
 
+/// Rate limit of the copies.
+const BYTES_PER_SECOND: u64 = 32 << 20;
 /// Pause while there is nothing to do, or after an error.
 const PAUSE: Duration = Duration::from_secs(5);
 /// Time between two reads of a former bucket, nanoseconds.
@@ -76,8 +78,7 @@ impl FormerSource {
             return Ok(());
         }
         if self.former.bucket.access() == BucketAccess::Closed {
-            let how =
-                ConnectOptions { fresh_id: BlockId::from_parts(0, 0), may_create: false, cluster: None };
+            let how = ConnectOptions { fresh_id: BlockId::from_parts(0, 0), may_create: false };
             let opened = self.former.bucket.connect(&how).await;
             if self.former.bucket.access() == BucketAccess::Closed {
                 opened?;
@@ -128,9 +129,38 @@ impl FormerSource {
         Ok(())
     }
 
+    /// Copies a block into the current bucket, and returns its id there. A damaged one is noted and stays.
+    async fn copy_block(&self, id: BlockId, storage: &NodeStorage) -> Result<BlockId, ImportError> {
+        let (former, view) = (&self.former, storage.view());
+        let rate = Some((&*storage.clock, BYTES_PER_SECOND));
+        let source = BlockSource::Bucket { bucket: &former.bucket, id, scratch: &self.dir, rate };
+        // In the bucket of one node, all blocks of Koios are those of its cluster, also from before it joined.
+        let labelling = Labelling::Cluster {
+            own: storage.own_blocks(),
+            bucket: view.blocks(),
+            tenant: None,
+            adopts: self.private,
+        };
+        let copied = import_block(source, labelling, storage.import_target()).await;
+        if let Err(ImportError::Unreadable(e)) = &copied
+            && e.is_bad_data()
+        {
+            former.block_pool.mark_damaged(id, e.to_string());
+            former.set_left(former.left().without_blocks(&BTreeSet::new(), former.block_pool.damaged()));
+        }
+        copied
+    }
+
     /// Whether nothing is left there.
     fn is_empty(&self) -> bool {
-        self.read_ns.is_some() && self.leaving.is_empty() && self.former.left().blocks().is_empty()
+        let is_listed = !self.former.left().blocks().is_empty() || self.unlisted().is_some();
+        self.read_ns.is_some() && self.leaving.is_empty() && !is_listed
+    }
+
+    /// What is wrong with the first block whose `meta.json` cannot be read.
+    fn unlisted(&self) -> Option<String> {
+        let view = self.catalogue.view();
+        view.damaged_blocks().iter().next().map(|(id, why)| format!("block {id}: {why}"))
     }
 }
 
@@ -219,8 +249,8 @@ impl FormerBuckets {
             let left = source.former.left();
             let damaged = left.active_blocks().find_map(|m| left.damaged_blocks().get(&m.ulid));
             let why = read.and(cleaned).err().map(String::from).or_else(|| damaged.cloned());
-            if let Some(why) = why.filter(|_| !left.blocks().is_empty()) {
-                let (place, blocks) = (source.former.bucket.place(), left.blocks().len());
+            if let Some(why) = why.filter(|_| !left.blocks().is_empty()).or_else(|| source.unlisted()) {
+                let (place, blocks) = (source.former.bucket.place(), left.blocks().len().max(1));
                 problem = Some(BucketNotice {
                     cause: format!(
                         "not all of the {blocks} blocks of this node in its former bucket {place} can be read: {why}"
@@ -266,24 +296,19 @@ impl FormerBuckets {
         let source = &mut self.sources[at];
         let mut id = meta.ulid;
         if !has_block(&storage.view(), meta) {
-            verify(&source.former, id).await?;
-            let copier = BlockCopier {
-                from: &source.former.bucket,
-                to: &storage.bucket,
-                dir: &source.dir,
-                clock: &*storage.clock,
-            };
-            id = match storage.own_root() {
-                Some(root) => copier.copy_to_dir(meta, root).await?,
-                // In the bucket of one node, all blocks of Koios are those of its cluster, also from before it joined.
-                None => {
-                    copier.publish(for_shared_bucket(meta, storage, source.private), &storage.node).await?
-                }
-            };
+            id = source.copy_block(id, storage).await?;
             let view = storage.catalogue.refresh().await?;
             if !has_block(&view, meta) && !view.blocks().contains_key(&id) {
                 return Err("it was copied, but the bucket does not show it yet".into());
             }
+        }
+        // The original is given up next.
+        let view = storage.view();
+        if let Some(copy) = view.blocks().get(&id)
+            && (view.damaged_blocks().contains_key(&id)
+                || !list_block_objects(&storage.bucket, id).await?.check_files(Some(copy)).complete)
+        {
+            return Err("its copy in the current bucket is damaged. Delete that copy".into());
         }
         // After this time a peer reads the block by its id, as that of a head that was cut.
         wait_for_peers(&*setup.peers_see, PEERS_TIMEOUT).await;
@@ -294,45 +319,9 @@ impl FormerBuckets {
     }
 }
 
-/// The `meta.json` for a shared bucket. A block without external labels gets those of this node. A block of Koios that
-/// `is_own` becomes one of this node's cluster.
-pub(crate) fn for_shared_bucket(meta: &BlockMeta, storage: &NodeStorage, is_own: bool) -> BlockMeta {
-    let own = storage.own_blocks();
-    let mut meta = meta.clone();
-    if meta.external_labels().is_empty() {
-        let usual = block_meta_extras(&own.labels(), ReplicaSlot(0)).thanos.unwrap_or_default();
-        let thanos = meta.thanos.get_or_insert_default();
-        (thanos.labels, thanos.source) = (usual.labels, usual.source);
-    }
-    if meta.is_from_koios() {
-        let origin = meta.compaction.sources.first().copied().unwrap_or(meta.ulid);
-        let thanos = meta.thanos.get_or_insert_default();
-        own.name_slot(thanos, origin, storage.view().blocks());
-        if let Some(cluster) = own.cluster().filter(|id| is_own && !id.is_empty()) {
-            thanos.set_cluster(&cluster);
-        }
-    }
-    meta
-}
-
 /// Whether the current bucket has the samples of a block.
 fn has_block(view: &CatalogueView, meta: &BlockMeta) -> bool {
     view.blocks().contains_key(&meta.ulid) || meta.resolution() == 0 && view.contains_samples_of(meta.ulid)
-}
-
-/// Reads a whole local block, so that no damaged one replaces it. A block of an object store is checked when
-/// it is read.
-async fn verify(former: &FormerBucket, id: BlockId) -> Result<(), StorageError> {
-    let Some(dir) = former.bucket.local_block_dir(id) else { return Ok(()) };
-    let check = move || Block::open(&dir).and_then(|block| block.verify());
-    let checked = tokio::task::spawn_blocking(check).await?;
-    if let Err(e) = &checked
-        && !matches!(e, BlockError::Io { .. } | BlockError::Absent { .. })
-    {
-        former.block_pool.mark_damaged(id, e.to_string());
-        former.set_left(former.left().without_blocks(&BTreeSet::new(), former.block_pool.damaged()));
-    }
-    Ok(checked.map(drop)?)
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl HeadPart {
     /// What to cut.
     pub fn series(&self) -> CutSeries {
         let matchers = vec![Matcher::equal(STORED_LABEL, self.tenant.clone().unwrap_or_default())];
-        CutSeries { slot: self.slot, matchers }
+        CutSeries { slot: self.slot, matchers, ended: None }
     }
 
     /// Makes the text from which a block id is derived differ between tenants.

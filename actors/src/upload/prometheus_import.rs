@@ -7,20 +7,21 @@
 //! records the import. After a crash during the import, the next start deletes the incomplete head and imports
 //! again.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use koios_block::meta::ThanosMeta;
 use koios_block::{BlockEntry, BlockMetaExtras};
-use koios_model::{BlockId, Labels, ReplicaSlot, atomic_file};
+use koios_cluster::{LostRanges, TimeRange};
+use koios_model::{BlockId, atomic_file};
 use koios_objstore::{Bucket, BucketConfig};
+use koios_store::block_import::{BlockSource, Check, ImportTarget, Labelling, import_block};
 use koios_tsdb::prometheus_import::{
-    BlockTimes, PrometheusWal, WalImport, import_block, importable_blocks, is_prometheus_dir,
+    BlockTimes, PrometheusWal, WalImport, importable_blocks, is_prometheus_dir,
 };
 use koios_tsdb::{Shard, ShardOptions};
+use parking_lot::Mutex;
 
 use super::ImportedBlocks;
-use super::block_uploader::block_meta_extras;
 use crate::store::{NodeStorage, StorageError};
 
 /// File with the state of the import.
@@ -29,36 +30,21 @@ const BEGUN: &str = "begun\n";
 const DONE: &str = "done\n";
 
 /// Imports the directory if it belongs to a Prometheus and was not imported before. `shards` has the options of all
-/// shards, none of which is open yet.
+/// shards, none of which is open yet. `losses` gets the time of corrupted data, so that results say what they lack.
 ///
 /// # Errors
 /// What could not be read or written. The next start tries again.
-pub async fn run(storage: &Arc<NodeStorage>, shards: Vec<ShardOptions>) -> Result<(), StorageError> {
+pub async fn run(
+    storage: &Arc<NodeStorage>,
+    shards: Vec<ShardOptions>,
+    losses: &Mutex<LostRanges>,
+) -> Result<(), StorageError> {
     let root = storage.dir.clone();
-    let state = std::fs::read_to_string(root.join(MARKER)).unwrap_or_default();
-    if state == DONE || !is_prometheus_dir(&root) {
+    if !begin(&root)? {
         return Ok(());
     }
-    let head = root.join("head");
-    // Blocks without a WAL beside samples of this node are for `backfill`.
-    if state != BEGUN && head.exists() && !root.join("wal").is_dir() {
-        return Ok(());
-    }
-    tracing::info!(path = %root.display(), "found the data of a Prometheus; importing it");
-    if state == BEGUN && head.exists() {
-        std::fs::remove_dir_all(&head).map_err(StorageError::file(&head))?;
-    }
-    if head.exists() {
-        return Err(format!(
-            "{} has data of a Prometheus and samples of Koios, so an import would mix them. Move wal, wbl and \
-             chunks_head elsewhere to import only the blocks, or use an empty --storage.path",
-            root.display()
-        ).into());
-    }
-    atomic_file::write(&root.join(MARKER), BEGUN.as_bytes())?;
     let staging = root.join("cut");
     std::fs::create_dir_all(&staging).map_err(StorageError::file(&staging))?;
-    let thanos = thanos_section(&storage.external.get());
     let (sound, damaged) = importable_blocks(&root)?;
     let times = BlockTimes::new(&sound, &damaged);
     for (block, why) in damaged {
@@ -66,12 +52,25 @@ pub async fn run(storage: &Arc<NodeStorage>, shards: Vec<ShardOptions>) -> Resul
     }
     let adopted = sound.len();
     let own = own_bucket(storage).await?;
-    for block in &sound {
-        import_block(block, &own, &thanos)?;
+    let view = storage.view();
+    let labelling =
+        Labelling::Cluster { own: storage.own_blocks(), bucket: view.blocks(), tenant: None, adopts: true };
+    let (late, is_damaged) = import_wal(storage.clone(), shards, staging, times.clone()).await?;
+    for block in sound.iter().chain(&late) {
+        import_block(
+            BlockSource::Directory(&block.path, Check::Index),
+            labelling,
+            ImportTarget::Directory(&own),
+        )
+        .await?;
     }
-    let late = import_wal(storage.clone(), shards, staging, thanos, times).await?;
+    let missing = times.missing(is_damaged, storage.clock.now_ms());
+    if !missing.is_empty() {
+        let missing =
+            Vec::from_iter(missing.into_iter().map(|(from, until)| TimeRange { from: from.max(0), until }));
+        losses.lock().add(&missing, &missing).map_err(StorageError::other)?;
+    }
     for block in &late {
-        koios_block::link_block(block, &own)?;
         std::fs::remove_dir_all(&block.path).map_err(StorageError::file(&block.path))?;
     }
     ImportedBlocks::of(&root, &sound).save()?;
@@ -84,13 +83,47 @@ pub async fn run(storage: &Arc<NodeStorage>, shards: Vec<ShardOptions>) -> Resul
     Ok(())
 }
 
-/// What an imported block gets to count as own data.
-pub(super) fn thanos_section(external: &Labels) -> ThanosMeta {
-    block_meta_extras(external, ReplicaSlot(0)).thanos.unwrap_or_default()
+/// Records that an import begins, if one is due, and deletes the head of an unfinished one.
+fn begin(root: &Path) -> Result<bool, StorageError> {
+    let marker = root.join(MARKER);
+    let state = match std::fs::read_to_string(&marker) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),
+        read => read.map_err(StorageError::file(&marker))?,
+    };
+    if state == DONE {
+        return Ok(false);
+    }
+    if !is_prometheus_dir(root)? {
+        if state == BEGUN {
+            // From now on the head has acknowledged samples, which no later import may delete.
+            std::fs::remove_file(&marker).map_err(StorageError::file(&marker))?;
+            koios_block::sync_dir(root)?;
+        }
+        return Ok(false);
+    }
+    let head = root.join("head");
+    // Blocks without a WAL beside samples of this node are for `backfill`.
+    let exists = |path: &Path| path.try_exists().map_err(StorageError::file(path));
+    if state != BEGUN && exists(&head)? && !exists(&root.join("wal"))? {
+        return Ok(false);
+    }
+    tracing::info!(path = %root.display(), "found the data of a Prometheus; importing it");
+    if state == BEGUN && exists(&head)? {
+        std::fs::remove_dir_all(&head).map_err(StorageError::file(&head))?;
+    }
+    if exists(&head)? {
+        return Err(format!(
+            "{} has data of a Prometheus and samples of Koios, so an import would mix them. Move wal, wbl and \
+             chunks_head elsewhere to import only the blocks, or use an empty --storage.path",
+            root.display()
+        ).into());
+    }
+    atomic_file::write(&marker, BEGUN.as_bytes())?;
+    Ok(true)
 }
 
 /// The directory of the node's own bucket, which becomes a bucket if it is none.
-async fn own_bucket(storage: &NodeStorage) -> Result<PathBuf, StorageError> {
+pub(super) async fn own_bucket(storage: &NodeStorage) -> Result<PathBuf, StorageError> {
     let config = BucketConfig::directory(storage.dir.join("bucket"));
     let fresh = BlockId::from_parts(storage.clock.now_ms().max(0) as u64, 0);
     let bucket = if storage.own_bucket {
@@ -104,21 +137,17 @@ async fn own_bucket(storage: &NodeStorage) -> Result<PathBuf, StorageError> {
 }
 
 /// Imports the WAL into the shards, without what the blocks have or had. Returns the blocks with late
-/// samples.
+/// samples, and whether a part of the WAL is corrupted.
 async fn import_wal(
     storage: Arc<NodeStorage>,
     shards: Vec<ShardOptions>,
     out_dir: PathBuf,
-    thanos: ThanosMeta,
     times: BlockTimes,
-) -> Result<Vec<BlockEntry>, StorageError> {
-    let extras = BlockMetaExtras {
-        thanos: Some(thanos),
-        hints: vec!["from-out-of-order".to_owned()],
-        ..BlockMetaExtras::default()
-    };
+) -> Result<(Vec<BlockEntry>, bool), StorageError> {
+    let extras =
+        BlockMetaExtras { hints: vec!["from-out-of-order".to_owned()], ..BlockMetaExtras::default() };
     let pool = storage.pool.clone();
-    let work = move || -> Result<Vec<BlockEntry>, StorageError> {
+    let work = move || -> Result<(Vec<BlockEntry>, bool), StorageError> {
         let mut log = PrometheusWal::open(&storage.dir)?.without_blocks(times);
         let open = |o| Shard::open(o, storage.clock.clone()).map(|(shard, _)| shard);
         let mut shards = shards.into_iter().map(open).collect::<Result<Vec<Shard>, _>>()?;
@@ -154,7 +183,8 @@ async fn import_wal(
                 "skipped a corrupted part of the Prometheus WAL"
             );
         }
-        Ok(report.blocks.iter().map(|&id| BlockEntry { id, path: out_dir.join(id.to_string()) }).collect())
+        let late = report.blocks.iter().map(|&id| BlockEntry { id, path: out_dir.join(id.to_string()) });
+        Ok((late.collect(), !found.damaged.is_empty()))
     };
     pool.run(work).await?
 }

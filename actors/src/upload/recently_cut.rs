@@ -75,16 +75,6 @@ impl RecentlyCutBlocks {
         self.save(&list)
     }
 
-    /// No longer names blocks that leave the bucket without a replacement.
-    ///
-    /// # Errors
-    /// When the list cannot be saved.
-    pub fn remove(&self, ids: &[BlockId]) -> Result<(), StorageError> {
-        let mut list = self.list.lock();
-        list.retain(|b| !ids.contains(&b.id));
-        self.save(&list)
-    }
-
     fn save(&self, list: &VecDeque<CutBlock>) -> Result<(), StorageError> {
         let lines =
             |b: &CutBlock| format!("{} {}\n{RANGE} {} {} {}\n", b.at, b.id, b.id, b.range.0, b.range.1);

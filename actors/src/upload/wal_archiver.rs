@@ -231,8 +231,10 @@ impl WalArchiverSetup {
 
     async fn archive(&self, state: &mut ArchiverState, syncers: &[WalSyncer]) -> Result<(), StorageError> {
         let begun = self.storage.clock.mono_ns();
-        let window = self.storage.heads.stats().map_or(0, |s| s.out_of_order_window_ms) + SKEW_MS;
+        let head = self.storage.heads.stats();
+        let window = head.as_ref().map_or(0, |s| s.out_of_order_window_ms) + SKEW_MS;
         let settled = HeadSummary::min_time_bound(None, self.storage.clock.now_ms(), window, 1);
+        let oldest = head.filter(|s| s.min_time <= s.max_time).map(|s| s.min_time.min(settled));
         state.shipped_ns = Some(begun);
         state.written = syncers.iter().map(|s| s.written().0).collect();
         let files = self.files(syncers).await?;
@@ -248,7 +250,9 @@ impl WalArchiverSetup {
             let ledger = self.ledger(state);
             let is_last =
                 parts.iter().map(|(_, own)| own.len() as u64).sum::<u64>() == ledger.pending(&files);
-            self.upload(ledger, parts, is_last.then_some(settled)).await?;
+            let times =
+                ArchiveObjectIndex { settled: is_last.then_some(settled), oldest, ..Default::default() };
+            self.upload(ledger, parts, times).await?;
         }
         *self.stats.current_ns.lock() = Some(begun);
         self.remove(state, ArchiveState::obsolete_objects).await
@@ -292,12 +296,12 @@ impl WalArchiverSetup {
         &self,
         ledger: &mut ArchiveState,
         parts: Vec<(ArchivePart, Vec<u8>)>,
-        settled: Option<i64>,
+        times: ArchiveObjectIndex,
     ) -> Result<(), StorageError> {
         let (parts, stretches): (Vec<ArchivePart>, Vec<Vec<u8>>) = parts.into_iter().unzip();
         let external = self.storage.external.get();
         let external = external.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
-        let index = ArchiveObjectIndex { external, parts, settled };
+        let index = ArchiveObjectIndex { external, parts, ..times };
         let object = archive_object::encode(&index, &stretches);
         let (bytes, key) = (object.len() as u64, self.log(ledger).segment_key(ledger.next));
         match self.storage.bucket.create_if_absent(&key, object).await {
@@ -348,8 +352,8 @@ impl WalArchiverSetup {
         }
         let ledger = self.ledger(state);
         if !ledger.is_empty() {
-            let present = decisions::list_object_numbers(&self.storage.bucket, &self.log(ledger)).await?;
-            if ledger.compare_with_bucket(&present) {
+            let present = decisions::list_wal_objects(&self.storage.bucket, &self.log(ledger)).await?;
+            if ledger.compare_with_bucket(&present.numbers) {
                 tracing::warn!("another program deleted objects of the archived WAL; uploading it again");
                 ledger.save(&self.storage.head_dir())?;
             }
@@ -387,7 +391,8 @@ impl WalArchiverSetup {
         }
         self.confirm_ownership(state, 0).await?;
         let log = self.log(self.ledger(state));
-        for number in select(self.ledger(state)) {
+        // The newest first: what an interruption leaves is an earlier state of the archive, without gaps.
+        for number in select(self.ledger(state)).into_iter().rev() {
             self.storage.bucket.delete(&log.segment_key(number)).await?;
             self.ledger(state).record_removed(number);
             self.stats.removed.fetch_add(1, Relaxed);

@@ -3,39 +3,37 @@
 //! A supervised loop. It scans the bucket (`scan_schedule`), and tells queries which WALs have samples that they lack
 //! (`koios_placement::archived_wals`). If the node of an archived WAL shows no sign of life,
 //! another node takes over the WAL by a record in its chain of decisions (`koios_placement::wal_recovery`
-//! decides when). It restores the files in a temporary directory, replays them, writes one block per replica
-//! slot and block range, and uploads them with new ids. If two nodes do this, the commit record decides whose
-//! blocks are valid. Then their `meta.json` is written and the archived objects are deleted. An archived WAL
-//! of this node that is not on its disk is recovered at once, because no other process will continue it.
+//! decides when), and makes blocks of it (`make_blocks`). An archived WAL of this node that is not on its disk is
+//! recovered at once, because no other process will continue it. A node that fails, or lacks the room, leaves the
+//! archive as it is, offers it to its peers and tries again.
 //! After a panic, unfinished work is in the bucket, and this node or another one finds it at the next checks.
 
+mod make_blocks;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use koios_block::{BlockMeta, BlockMetaExtras};
 use koios_cluster::{ClusterId, ClusterView, ranked};
-use koios_model::{BlockId, Labels};
-use koios_objstore::{BucketAccess, block_transfer};
+use koios_model::Labels;
+use koios_objstore::BucketAccess;
 use koios_placement::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
 use koios_placement::wal_recovery::{
-    ArchivedWalState, RANK_NS, RecoveryAction, RecoveryCommit, RecoveryDecision, RecoveryVerdict,
-    RecoveryWatcher, SILENCE_NS, WalId,
+    ArchivedWalState, RANK_NS, RecoveryAction, RecoveryDecision, RecoveryVerdict, RecoveryWatcher,
+    SILENCE_NS, WalId,
 };
 use koios_runtime::{Tasks, next_tick};
-use koios_tsdb::{Shard, ShardOptions, cut_block};
+use koios_store::{BucketIssue, BucketNotice};
+use koios_tsdb::ShardOptions;
 use tokio::sync::Mutex;
 
-use super::block_uploader::derived_block_id;
-use super::head_parts::HeadPart;
-use super::wal_archive::decisions::{self, RecoveredBlocks, WalDecisions};
-use super::wal_archive::restore::ArchiveRestorer;
+use self::make_blocks::RecoveryOutcome;
+use super::wal_archive::decisions::{
+    self, ArchivedObjects, IncompleteRecovery, RecoveredBlocks, WalDecisions,
+};
 use super::wal_archive::scan_schedule::{self, Scan, ScanSchedule};
 use super::wal_archiver::WalArchiveStats;
-use crate::compaction::shared_bucket::delete_series::recorded_deletions;
-use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
 use crate::store::catalogue::SetArchiveCoverage;
 use crate::store::{NodeStorage, StorageError, objects};
 
@@ -43,8 +41,10 @@ use crate::store::{NodeStorage, StorageError, objects};
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// So many of the first candidates for the recovery of a WAL watch it, besides the lister of the bucket.
 const WATCHERS: usize = 3;
-/// The shards of a WAL are replayed in this many batches, so that a recovery needs a part of a head's memory.
-const BATCHES: usize = 4;
+/// The author of a decision by which a node gives a recovery back. No member has this name, so peers take over.
+const NOBODY: &str = "";
+/// After a failure a recovery pauses for so many times as long as it has run.
+const PAUSE_FACTOR: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The WAL recovery, with its dependencies.
@@ -83,7 +83,7 @@ pub struct WalRecoveryStats {
 }
 
 /// State between checks.
-pub(super) struct RecoveryState {
+pub(crate) struct RecoveryState {
     watch: RecoveryWatcher,
     origins: WalOrigins,
     schedule: ScanSchedule,
@@ -95,10 +95,18 @@ pub(super) struct RecoveryState {
     unfinished: BTreeSet<WalId>,
     /// Recovered WALs, and the time until which their blocks have all acknowledged samples.
     done: BTreeMap<WalId, Option<i64>>,
+    /// The WALs with objects at the last scan.
+    archived: BTreeSet<WalId>,
+    /// Those of nodes that the cluster does not know, with the last time of their samples.
+    unknown: BTreeMap<WalId, i64>,
+    /// Those of which only a part can be read.
+    incomplete: BTreeMap<WalId, IncompleteRecovery>,
+    /// Those that this node has failed to recover: why, and the time of the next attempt in monotonic nanoseconds.
+    failed: BTreeMap<WalId, (String, u64)>,
 }
 
 impl RecoveryState {
-    pub(super) fn new(silence_ns: u64) -> Self {
+    pub(crate) fn new(silence_ns: u64) -> Self {
         Self {
             watch: RecoveryWatcher::new(silence_ns),
             origins: WalOrigins::default(),
@@ -107,7 +115,29 @@ impl RecoveryState {
             decisions: BTreeMap::new(),
             unfinished: BTreeSet::new(),
             done: BTreeMap::new(),
+            archived: BTreeSet::new(),
+            unknown: BTreeMap::new(),
+            incomplete: BTreeMap::new(),
+            failed: BTreeMap::new(),
         }
+    }
+
+    /// The problem for `/cluster`.
+    fn notice(&self) -> Option<BucketNotice> {
+        if let Some((log, (why, _))) = self.failed.first_key_value() {
+            return Some(BucketNotice {
+                cause: format!("the archived WAL of {} cannot be recovered: {why}", log.node),
+                advice: "remove that cause. The archive is kept, and the node goes on trying".to_owned(),
+            });
+        }
+        self.incomplete.first_key_value().map(|(log, record)| BucketNotice {
+            cause: format!("a part of the archived WAL of {} cannot be read: {}", log.node, record.cause),
+            advice: format!(
+                "restore its objects, or run the version of Koios that wrote them. To give that part up, delete {}/ \
+                 in the bucket",
+                log.folder()
+            ),
+        })
     }
 }
 
@@ -121,8 +151,12 @@ pub fn silence_ns() -> u64 {
     SILENCE_NS
 }
 
-/// A block on disk: its directory, its id, its `meta.json`.
-type CutBlock = (PathBuf, BlockId, String);
+/// Whether no member stores samples. Such queriers beside a cluster may have the names of its nodes, whose WALs are not
+/// theirs.
+fn is_only_reading(view: &ClusterView) -> bool {
+    let mut roles = view.members.values().map(|m| m.record.roles);
+    !view.members.is_empty() && !roles.any(|r| r.has("scrape") || r.has("receive") || r.has("rules"))
+}
 
 impl WalRecovery {
     /// Starts the checks when the bucket is readable.
@@ -130,6 +164,7 @@ impl WalRecovery {
         let tasks = tasks.clone();
         self.storage.net.clone().spawn(async move {
             self.storage.bucket.wait_for_access(BucketAccess::Readable).await;
+            self.storage.bucket.wait_for_installation().await;
             let state = Arc::new(Mutex::new(RecoveryState::new(self.silence_ns)));
             tasks.supervise("adopter", (Arc::new(self), state), |(this, state)| this.run(state));
         });
@@ -151,16 +186,11 @@ impl WalRecovery {
                 };
                 if let Err(why) = outcome {
                     self.stats.failures.fetch_add(1, Relaxed);
-                    tracing::warn!(err = %why, "could not check for archived WALs of dead nodes, will retry");
+                    tracing::warn!(err = %why, "could not check or recover archived WALs, will retry. Nothing is deleted");
                 }
             }
             next_tick((self.view)().paced(CHECK_INTERVAL)).await;
         }
-    }
-
-    /// Temporary directory for restored files. Its content may be deleted at any time.
-    fn scratch(&self) -> PathBuf {
-        self.storage.dir.join("adopting")
     }
 
     fn occasion(&self) -> u64 {
@@ -170,7 +200,14 @@ impl WalRecovery {
 
     fn due(&self, memory: &RecoveryState) -> Option<Scan> {
         let (now_ns, is_lister) = (self.storage.clock.mono_ns(), self.storage.catalogue.role.is_lister());
-        let is_urgent = || memory.origins.has_urgent(&(self.view)());
+        // An archive that stays unreadable is not worth a listing every few seconds.
+        let is_old = |r: &IncompleteRecovery| {
+            self.storage.clock.now_ms().saturating_sub(r.tried_ms) > (SILENCE_NS / 1_000_000) as i64
+        };
+        let is_urgent = || {
+            let view = (self.view)();
+            memory.origins.urgent(&view).any(|log| !memory.incomplete.get(log).is_some_and(is_old))
+        };
         memory.schedule.due(now_ns, self.silence_ns, self.occasion(), is_lister, is_urgent)
     }
 
@@ -188,7 +225,7 @@ impl WalRecovery {
     }
 
     /// Tells peers of the open WALs, and returns whether this node must watch one.
-    fn note_open_wals(&self, states: &[(&WalId, Vec<u64>, ArchivedWalState)]) -> bool {
+    fn note_open_wals(&self, states: &[(&WalId, ArchivedObjects, ArchivedWalState)]) -> bool {
         let (view, role) = ((self.view)(), &self.storage.catalogue.role);
         let mut wals = states.iter().map(|(log, _, seen)| (*log, seen));
         role.set_open_wals(scan_schedule::open_wals_digest(&view, wals.clone()));
@@ -197,13 +234,14 @@ impl WalRecovery {
                 log.log != self.shipper.log.load(Relaxed)
                     && (seen.last_segment.is_some() || seen.commit.is_some())
             } else {
+                let is_author = seen.last.as_ref().is_some_and(|(_, last)| last.by == self.storage.node);
                 scan_schedule::is_open(&view, log, seen)
-                    && (role.is_lister() || self.rank(&view, log) < WATCHERS)
+                    && (is_author || role.is_lister() || self.rank(&view, log) < WATCHERS)
             }
         })
     }
 
-    pub(super) async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), StorageError> {
+    pub(crate) async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), StorageError> {
         memory.schedule.begin_scan(self.storage.clock.mono_ns(), self.occasion());
         if !memory.schedule.is_watching {
             // The time since the last scan is no silence: nobody has looked.
@@ -217,6 +255,11 @@ impl WalRecovery {
         memory.watch.retain(known);
         memory.decisions.retain(|(log, _), _| known(log));
         memory.done.retain(|log, _| known(log));
+        memory.archived = shipped.keys().cloned().collect();
+        let is_open =
+            |log: &WalId| shipped.contains_key(log) && !decided.get(log).is_some_and(|d| d.committed);
+        memory.incomplete.retain(|log, _| is_open(log));
+        memory.failed.retain(|log, _| is_open(log));
         let failed =
             |log: &WalId, e| StorageError::context(format!("archived WAL {} of {}", log.log, log.node), e);
         let (mut states, mut listed, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
@@ -233,15 +276,15 @@ impl WalRecovery {
                 });
             }
             match read {
-                Ok(seen) => states.push((log, objects.numbers, seen)),
+                Ok(seen) => states.push((log, objects, seen)),
                 Err(e) => outcome = outcome.and(Err(failed(log, e))),
             }
         }
-        let unknown =
+        memory.unknown =
             memory.origins.update(&(self.view)(), (self.cluster)(), &listed, self.storage.clock.now_ms());
-        memory.schedule.is_watching = self.note_open_wals(&states) || !unknown.is_empty();
+        memory.schedule.is_watching = self.note_open_wals(&states) || !memory.unknown.is_empty();
         // Before the recoveries, which take long.
-        self.publish_coverage(memory, &unknown).await?;
+        self.publish_coverage(memory).await?;
         let current = self.shipper.log.load(Relaxed);
         if !(self.ready)() || current == 0 {
             return outcome;
@@ -251,34 +294,44 @@ impl WalRecovery {
         if self.storage.bucket.check_writable().is_err() || !self.storage.bucket.is_conditional() {
             return outcome;
         }
-        for (log, numbers, seen) in states {
-            if log.node != self.storage.node || log.log != current {
-                let done = self.check_wal(memory, log, &numbers, seen).await;
+        let is_guest = is_only_reading(&(self.view)());
+        for (log, objects, seen) in states {
+            if log.node != self.storage.node || log.log != current && !is_guest {
+                let done = self.check_wal(memory, log, &objects, seen).await;
                 outcome = outcome.and(done.map_err(|e| failed(log, e)));
             }
         }
-        outcome.and(self.publish_coverage(memory, &unknown).await)
+        outcome.and(self.publish_coverage(memory).await)
     }
 
     /// Publishes the result after a refresh of the list of blocks, so that whoever reads it sees the blocks
     /// too.
-    async fn publish_coverage(
-        &self,
-        memory: &RecoveryState,
-        unknown: &BTreeMap<WalId, i64>,
-    ) -> Result<(), StorageError> {
+    async fn publish_coverage(&self, memory: &RecoveryState) -> Result<(), StorageError> {
+        self.storage.view().status().set(BucketIssue::Recovery, memory.notice());
         let mut coverage = ArchiveCoverage::default();
-        if self.storage.bucket.is_conditional() {
-            coverage.unknown.clone_from(unknown);
+        let open = memory.unknown.iter().filter(|(log, _)| !memory.done.contains_key(*log));
+        for (log, until) in open.filter(|_| self.storage.bucket.is_conditional()) {
+            if let Some(incomplete) = memory.incomplete.get(log) {
+                coverage.unreadable.insert(log.clone(), incomplete.missing);
+            } else {
+                coverage.unknown.insert(log.clone(), *until);
+            }
         }
         for (log, until) in memory.done.iter().filter_map(|(log, until)| Some((log, (*until)?))) {
+            // The WAL of a later disk says nothing about that of an earlier one.
+            let is_open_before = |other: &WalId| {
+                other.node == log.node && other.log < log.log && !memory.done.contains_key(other)
+            };
+            if memory.archived.iter().any(is_open_before) {
+                continue;
+            }
             let of_node = coverage.recovered_until.entry(log.node.clone()).or_insert(until);
             *of_node = until.max(*of_node);
         }
         let (catalogue, published) = (&self.storage.catalogue, self.storage.view().archives().clone());
         if *published != coverage {
             // Only a recovery makes blocks that the list may lack.
-            if memory.has_recoveries || !published.unknown.is_empty() {
+            if memory.has_recoveries || !memory.incomplete.is_empty() || !published.unknown.is_empty() {
                 catalogue.refresh().await?;
             }
             catalogue.mailbox.ask(SetArchiveCoverage(Arc::new(coverage)), TIMEOUT).await?;
@@ -304,41 +357,103 @@ impl WalRecovery {
         &self,
         memory: &mut RecoveryState,
         log: &WalId,
-        numbers: &[u64],
+        objects: &ArchivedObjects,
         seen: ArchivedWalState,
     ) -> Result<(), StorageError> {
         if seen.commit.is_some() {
-            return self.finish(memory, log, numbers).await;
+            return self.finish(memory, log, &objects.numbers).await;
         }
-        let view = (self.view)();
+        let (view, me, now_ns) = ((self.view)(), &self.storage.node, self.storage.clock.mono_ns());
         let (author, process) = match &seen.last {
             Some((_, RecoveryDecision { verdict: RecoveryVerdict::Adopted { .. }, by, .. })) => {
-                (by, view.members.get(by).map(|m| &**m))
+                (by.clone(), view.members.get(by).map(|m| &**m))
             }
-            _ => (&log.node, writer(&view, log)),
+            _ => (log.node.clone(), writer(&view, log)),
         };
-        let own = *author == self.storage.node;
+        let own = author == *me || author == NOBODY && (log.node == *me || memory.failed.contains_key(log));
         let alive = !own && process.is_some_and(|m| m.is_alive());
-        let wait_ns = if own { 0 } else { self.wait_ns(memory, &view, log) };
-        match memory.watch.update_with_wait(self.storage.clock.mono_ns(), log, seen, alive, wait_ns) {
-            Some(RecoveryAction::Adopt { term, through }) => {
-                let verdict = RecoveryVerdict::Adopted { through };
-                let (by, generation) = (self.storage.node.clone(), self.generation);
-                let mine = RecoveryDecision { verdict, by, generation, cluster: None };
-                if decisions::create_decision(&self.storage.bucket, log, term, &mine).await? {
-                    tracing::info!(
-                        node = log.node,
-                        wal = log.log,
-                        through,
-                        "recovering the archived WAL of a dead node"
-                    );
-                    self.adopt(log, through).await?;
-                }
-                Ok(())
-            }
-            Some(RecoveryAction::FinishRecovery { through }) => self.adopt(log, through).await,
-            None => Ok(()),
+        if alive {
+            memory.failed.remove(log);
         }
+        let (wait_ns, term) = (if own { 0 } else { self.wait_ns(memory, &view, log) }, seen.next_term());
+        let Some(action) = memory.watch.update_with_wait(now_ns, log, seen, alive, wait_ns) else {
+            return Ok(());
+        };
+        if memory.incomplete.get(log).is_some_and(|r| r.attempts.contains(&objects.attempt()))
+            || memory.failed.get(log).is_some_and(|(_, next_ns)| now_ns < *next_ns)
+        {
+            return Ok(());
+        }
+        // The decision that would give the recovery back, once this node has it.
+        let mut release = match action {
+            RecoveryAction::FinishRecovery { through } if author == *me => Some((term, through)),
+            _ => None,
+        };
+        let attempt = async {
+            self.check_room(objects)?;
+            if let RecoveryAction::Adopt { term, through } = action {
+                if !self.decide(log, term, through, me).await? {
+                    return Ok(RecoveryOutcome::ByAnother);
+                }
+                release = Some((term + 1, through));
+                tracing::info!(
+                    node = log.node,
+                    wal = log.log,
+                    through,
+                    "recovering the archived WAL of a dead node"
+                );
+            }
+            self.adopt(log).await
+        };
+        let result: Result<_, StorageError> = attempt.await;
+        memory.failed.remove(log);
+        match result {
+            Ok(outcome) => self.conclude(memory, log, outcome).await,
+            Err(why) => {
+                let pause_ns = self.storage.clock.mono_ns().saturating_sub(now_ns) * (1 + PAUSE_FACTOR);
+                memory.failed.insert(log.clone(), (why.to_string(), now_ns + pause_ns));
+                if let Some((term, through)) = release {
+                    // If this fails too, the next failure repeats it.
+                    let _ = self.decide(log, term, through, NOBODY).await;
+                }
+                Err(why)
+            }
+        }
+    }
+
+    /// Takes the outcome of a recovery. The warning about a whole WAL ends at once, before its objects are deleted.
+    async fn conclude(
+        &self,
+        memory: &mut RecoveryState,
+        log: &WalId,
+        outcome: RecoveryOutcome,
+    ) -> Result<(), StorageError> {
+        match outcome {
+            RecoveryOutcome::ByAnother => {}
+            RecoveryOutcome::Incomplete(record) => drop(memory.incomplete.insert(log.clone(), record)),
+            RecoveryOutcome::Whole { settled, numbers, blocks } => {
+                memory.done.insert(log.clone(), settled);
+                memory.incomplete.remove(log);
+                self.publish_coverage(memory).await?;
+                self.remove_archive(log, &numbers).await?;
+                self.stats.logs.fetch_add(1, Relaxed);
+                self.stats.blocks.fetch_add(blocks as u64, Relaxed);
+                tracing::info!(
+                    node = log.node,
+                    wal = log.log,
+                    blocks,
+                    "recovered the WAL of a dead node into blocks"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the decision that `by` recovers a WAL. Returns `false` when another node was first.
+    async fn decide(&self, log: &WalId, term: u64, through: u64, by: &str) -> Result<bool, StorageError> {
+        let (verdict, by) = (RecoveryVerdict::Adopted { through }, by.to_owned());
+        let decision = RecoveryDecision { verdict, by, generation: self.generation, cluster: None };
+        decisions::create_decision(&self.storage.bucket, log, term, &decision).await
     }
 
     async fn read_wal_state(
@@ -359,6 +474,10 @@ impl WalRecovery {
                 memory.decisions.insert(key.clone(), decision);
             }
             seen.last = memory.decisions.get(&key).map(|d| (term, d.clone()));
+        }
+        if decided.is_incomplete && !decided.committed && !numbers.is_empty() {
+            let record = objects::read_json(&self.storage.bucket, &IncompleteRecovery::key(log)).await?;
+            memory.incomplete.extend(record.map(|record| (log.clone(), record)));
         }
         if decided.committed && numbers.is_empty() && memory.done.contains_key(log) {
             seen.commit = Some(RecoveredBlocks::new(Vec::new(), "", None).first);
@@ -384,8 +503,8 @@ impl WalRecovery {
             {
                 memory.done.insert(log.clone(), committed.settled);
             }
-            // The node has started another WAL, so the decisions about this one are no longer needed.
-            return if log.node == self.storage.node {
+            // For a lost disk, the commit record tells every node that its data is not missing.
+            return if log.node == self.storage.node && writer(&(self.view)(), log).is_some() {
                 decisions::remove_decisions(&self.storage.bucket, log).await
             } else {
                 Ok(())
@@ -400,176 +519,4 @@ impl WalRecovery {
         self.publish(&committed).await?;
         self.remove_archive(log, numbers).await
     }
-
-    /// Turns the objects up to `through` into blocks, unless another node has done so.
-    pub(super) async fn adopt(&self, log: &WalId, through: u64) -> Result<(), StorageError> {
-        let numbers = decisions::list_object_numbers(&self.storage.bucket, log).await?;
-        let (mut assembly, mut damaged) = (ArchiveRestorer::new(&self.scratch())?, false);
-        for number in numbers.iter().filter(|n| **n <= through) {
-            // An object is missing if the node deleted it because a block has its samples.
-            if let Some(object) = objects::read(&self.storage.bucket, &log.segment_key(*number)).await?
-                && let Err(why) = assembly.restore_object(&object)
-            {
-                damaged = true;
-                tracing::error!(
-                    node = log.node,
-                    wal = log.log,
-                    number,
-                    err = %why,
-                    "skipped a corrupted object of an archived WAL"
-                );
-            }
-        }
-        let settled = assembly.settled.filter(|_| !damaged);
-        let (made, complete) = self.cut_blocks(log, assembly).await?;
-        let settled = settled.filter(|_| complete);
-        for (dir, id, meta) in &made {
-            block_transfer::upload_data(&self.storage.bucket, dir, *id).await?;
-            // From here on no node treats the upload as abandoned, however long the rest takes.
-            let described = BlockMeta::parse(meta.as_bytes()).map_err(StorageError::other)?;
-            let origin = BlockOrigin::of_node(&self.storage.node);
-            if commit_block(&self.storage.bucket, &described, &origin).await? != PublishOutcome::Published {
-                return Err(
-                    format!("another node aborted the upload of block {id}; will upload it again").into()
-                );
-            }
-        }
-        let blocks = made.iter().map(|(_, id, meta)| (id.to_string(), meta.clone())).collect();
-        let mine = RecoveredBlocks::new(blocks, &self.storage.node, settled);
-        let committed = decisions::commit_recovered_blocks(&self.storage.bucket, log, &mine).await?;
-        if committed == mine {
-            self.publish(&committed).await?;
-            self.remove_archive(log, &numbers).await?;
-            self.stats.logs.fetch_add(1, Relaxed);
-            self.stats.blocks.fetch_add(made.len() as u64, Relaxed);
-            tracing::info!(
-                node = log.node,
-                wal = log.log,
-                blocks = made.len(),
-                "recovered the WAL of a dead node into blocks"
-            );
-        } else {
-            // Blocks without a `meta.json` are never visible.
-            for (_, id, _) in &made {
-                block_transfer::delete_block(&self.storage.bucket, *id).await?;
-            }
-        }
-        let _ = std::fs::remove_dir_all(self.scratch());
-        Ok(())
-    }
-
-    /// Writes the blocks. The second value says whether all WALs could be read completely.
-    async fn cut_blocks(
-        &self,
-        log: &WalId,
-        assembly: ArchiveRestorer,
-    ) -> Result<(Vec<CutBlock>, bool), StorageError> {
-        let pairs = assembly.external.iter().map(|(n, v)| (n.as_str(), v.as_str()));
-        let (external, shards) = (Labels::from_pairs(pairs), assembly.finish()?);
-        let (clock, options, out) =
-            (self.storage.clock.clone(), self.shard.clone(), self.scratch().join("blocks"));
-        let attempt =
-            format!("{}\n{}\n{}\n{}", log.folder(), self.storage.node, self.generation, clock.mono_ns());
-        // The dead node did not hear of the last ones.
-        let deletions = recorded_deletions(&self.storage.bucket).await?;
-        let (own, view) = (self.storage.own_blocks().clone(), self.storage.view());
-        let describe = move |part: &HeadPart, id| {
-            let mut extras = part.extras(&external);
-            own.name_slot(extras.thanos.get_or_insert_default(), id, view.blocks());
-            extras
-        };
-        let work = move || {
-            let open = |(shard, dir)| {
-                let options = ShardOptions { dir, shard, ..options.clone() };
-                let (mut shard, report) = Shard::open(options, clock.clone())?;
-                for deletion in &deletions {
-                    shard.apply_deletion(deletion)?;
-                }
-                for d in &report.damaged {
-                    tracing::error!(
-                        file = d.file,
-                        offset = d.offset,
-                        problem = d.what,
-                        bytes = d.bytes,
-                        "a part of an archived WAL is corrupted and skipped"
-                    );
-                }
-                Ok((shard, !report.lost_data()))
-            };
-            let (mut made, mut is_complete) = (Vec::new(), true);
-            for (n, batch) in shards.chunks(shards.len().div_ceil(BATCHES).max(1)).enumerate() {
-                let opened =
-                    batch.iter().cloned().map(&open).collect::<Result<Vec<(Shard, bool)>, StorageError>>()?;
-                is_complete &= opened.iter().all(|(_, complete)| *complete);
-                let shards = opened.into_iter().map(|(shard, _)| shard).collect();
-                made.extend(cut_all(
-                    shards,
-                    options.block_range_ms,
-                    &out,
-                    &describe,
-                    &format!("{attempt}\n{n}"),
-                )?);
-            }
-            Ok((made, is_complete))
-        };
-        self.storage.pool.run(work).await?
-    }
-
-    /// Writes the missing `meta.json` files of committed blocks and waits until this node sees the blocks.
-    async fn publish(&self, committed: &RecoveredBlocks) -> Result<(), StorageError> {
-        let blocks = committed.all().filter_map(|c: &RecoveryCommit| Some((c.block_id()?, &c.meta)));
-        for (id, meta) in blocks {
-            if !self.storage.view().contains_samples_of(id) {
-                let path = format!("{id}/{}", block_transfer::META);
-                objects::create(&self.storage.bucket, &path, meta.clone().into_bytes()).await?;
-            }
-        }
-        self.storage.catalogue.refresh().await.map(drop)
-    }
-
-    async fn remove_archive(&self, log: &WalId, numbers: &[u64]) -> Result<(), StorageError> {
-        for number in numbers {
-            self.storage.bucket.delete(&log.segment_key(*number)).await?;
-        }
-        Ok(())
-    }
-}
-
-/// Writes a block per part and range and removes each range from memory, so that periods without samples cost
-/// nothing.
-fn cut_all(
-    mut shards: Vec<Shard>,
-    range_ms: i64,
-    out: &Path,
-    describe: &dyn Fn(&HeadPart, BlockId) -> BlockMetaExtras,
-    attempt: &str,
-) -> Result<Vec<CutBlock>, StorageError> {
-    let (mut made, mut next) = (Vec::new(), i64::MIN);
-    let views: Vec<_> = shards.iter().map(Shard::view).collect();
-    let parts = HeadPart::all(&views);
-    loop {
-        let stats = views.iter().map(|v| v.stats()).filter(|s| s.min_time <= s.max_time);
-        let Some(oldest) = stats.map(|s| s.min_time).min() else { return Ok(made) };
-        let start = (oldest.div_euclid(range_ms) * range_ms).max(next);
-        let end = start.saturating_add(range_ms);
-        for part in &parts {
-            let id =
-                derived_block_id(end, "adopted", &part.origin(&format!("{attempt}\n{}\n{start}", part.slot)));
-            let cut = cut_block(&views, part.series(), start, end, out, id, describe(part, id));
-            if let Some(meta) = cut? {
-                made.push(new_cut_block(out, id, &meta));
-            }
-        }
-        for shard in &mut shards {
-            shard.truncate_memory(end)?;
-        }
-        if end == i64::MAX {
-            return Ok(made);
-        }
-        next = end;
-    }
-}
-
-fn new_cut_block(out: &Path, id: BlockId, meta: &BlockMeta) -> CutBlock {
-    (out.join(id.to_string()), id, String::from_utf8_lossy(&meta.to_json()).into_owned())
 }

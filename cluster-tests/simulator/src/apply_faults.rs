@@ -20,6 +20,7 @@ impl World {
             | Fault::DiskLoss { .. }
             | Fault::ZoneDown { .. } => self.strike(i),
             Fault::Restart { node } => self.machines[node].process.iter_mut().for_each(|p| p.drain()),
+            Fault::Import { node } => self.import(node),
             Fault::Pause { node } => {
                 let m = &mut self.machines[node];
                 m.paused_until = m.paused_until.max(self.plan[i].ends);
@@ -58,7 +59,10 @@ impl World {
             self.machines[n].held += 1;
             if matches!(p.fault, Fault::DiskLoss { .. }) {
                 let disk = self.machines[n].disk.replace(SimDisk::default());
-                self.oracle.disk_lost(&disk.map(|d| d.unreplicated).unwrap_or_default());
+                if let Some(mut disk) = disk {
+                    self.oracle.disk_lost(&Vec::from_iter(disk.ledger().single_ranges()));
+                    self.oracle.disk_lost(&disk.unreplicated);
+                }
                 // Peers may not have heard that a range has ended, and now never will.
                 for m in &self.machines {
                     let heard = m.process.iter().flat_map(|p| &p.known[n]).map(|k| &k.entry);
@@ -113,6 +117,7 @@ impl World {
         match fault {
             Fault::SlowDisk { node, times } => self.on_disk(node, |d| d.slow = if on { times } else { 1 }),
             Fault::SyncFails { node } => self.on_disk(node, |d| d.fails = on),
+            Fault::Blind { node } => self.on_disk(node, |d| d.is_blind = on),
             Fault::DiskFull { node } => self.on_disk(node, |d| d.full = on),
             Fault::Partition { mask } => {
                 let side = |n: usize| mask >> n & 1;
@@ -165,7 +170,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.armed.clear();
         for n in 0..self.machines.len() {
-            self.on_disk(n, |d| (d.fails, d.full, d.slow) = (false, false, 1));
+            self.on_disk(n, |d| (d.fails, d.full, d.is_blind, d.slow) = (false, false, false, 1));
             self.machines[n].held = 0;
             self.start(n);
         }

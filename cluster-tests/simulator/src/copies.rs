@@ -1,11 +1,13 @@
 //! Second copies in the simulation: the real plan, carried out with blocks in the simulated bucket.
 //!
 //! The steps are those of `SecondCopies`: write a part of the head as a block, see it in the catalogue, wait for the
-//! peers, publish the upload, then end the unreplicated range up to the first sample that may have come too late.
+//! peers, publish the upload, then end the unreplicated range up to the first sample that may have come too late. Without
+//! a shared bucket, `own_bucket` compares the head and the blocks with the peers instead.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use koios_actors::cluster::block_copies::block_ledger::BlockCopies;
 use koios_actors::cluster::block_copies::copy_plan::{CopyPass, CopyStep, due_ranges, next_step};
 use koios_block::BlockMeta;
 use koios_cluster::ownership::replica_placement;
@@ -13,11 +15,12 @@ use koios_cluster::{NodeRecord, TimeRange};
 use koios_model::BlockId;
 
 use super::node::{Bug, Process};
+use super::own_bucket::{Placing, Purpose};
 use super::storage::meta_of;
 use super::types::{BlockData, Done, Effect, Ms, NodeObservation, Op, SimSample, Tag};
 
 /// How long after its timestamp a scraped sample may be stored.
-const LATE_MS: Ms = 3_000;
+pub(super) const LATE_MS: Ms = 3_000;
 /// The same for a sample that is pushed to a ring of two. A real distributor declares it when it has one copy.
 const PAIR_LATE_MS: Ms = 135_000;
 /// Longest wait until the peers see a copy.
@@ -26,7 +29,10 @@ const PEERS_MS: Ms = 10_000;
 /// The copy in progress.
 #[derive(Debug, Default)]
 pub struct Copying {
-    pass: CopyPass,
+    pub(super) pass: CopyPass,
+    pub(super) placing: Option<Placing>,
+    /// Whether some copies of this pass are in this node's zone only.
+    pub(super) is_in_one_zone: bool,
     upload: Option<Upload>,
     /// When the head was read for the current pass.
     settled: Option<Ms>,
@@ -50,26 +56,43 @@ impl Process {
         if self.copying.upload.is_some() {
             return self.follow_upload();
         }
+        self.follow_placing();
+        if self.copying.placing.is_some() {
+            return;
+        }
         let is_pair = replica_placement::write_ring(&self.view, self.wall).len() < 3;
         let late = if is_pair { PAIR_LATE_MS } else { LATE_MS };
-        let due = due_ranges(self.unreplicated.ranges(), self.wall, late, true);
+        let mut ranges = self.unreplicated.ranges().to_vec();
+        let zone = self.zone_unreplicated.ranges();
+        ranges.extend(zone.iter().filter(|_| zone.iter().all(|r| r.until < Ms::MAX)));
+        let due = due_ranges(&TimeRange::merged(ranges), self.wall, late, true);
         let has_reader = self.view.members.values().any(|m| m.name != self.name() && m.is_ready());
-        if due.is_empty() || !has_reader || self.common.bug == Bug::NoSecondCopies {
+        let copies = has_reader && self.common.bug != Bug::NoSecondCopies;
+        if due.is_empty() || !copies {
             self.copying = Copying::default();
+        }
+        // The ledger has a loop of its own, so it takes turns with the declared ranges.
+        let is_turn = due.is_empty() || self.ticks.is_multiple_of(3);
+        if !copies || is_turn && self.compare_next_block() || due.is_empty() {
             return;
         }
         let settled = *self.copying.settled.get_or_insert(self.wall);
         let first = self.head.values().filter_map(|c| c.keys().next()).min();
         let last = self.head.values().filter_map(|c| c.keys().last()).max();
         let held = first.zip(last).map(|(from, until)| TimeRange { from: *from, until: *until });
-        match next_step(&due, held, &[], &self.copying.pass) {
+        let blocks = self.disk.ledger().blocks().filter(|(_, copies)| *copies != BlockCopies::Single);
+        let blocks = Vec::from_iter(blocks.map(|(meta, _)| meta.clone()));
+        match next_step(&due, held, &blocks, &self.copying.pass) {
             CopyStep::Head(part) => self.begin_upload(part),
             CopyStep::Covered(range) => {
                 let safe = (settled - late).min(self.copying.oldest_since.map_or(Ms::MAX, |t| t - 1));
                 self.end_range(TimeRange { until: range.until.min(safe), ..range });
                 self.copying = Copying::default();
             }
-            CopyStep::Wait | CopyStep::Block(_) => {}
+            CopyStep::Block(meta) => {
+                self.begin_placing(Purpose::Declared(meta.ulid), self.loaded[&meta.ulid].clone())
+            }
+            CopyStep::Wait => {}
         }
     }
 
@@ -84,6 +107,9 @@ impl Process {
         let mut data = BlockData::new();
         for s in self.samples_of(part) {
             data.entry(s.key).or_default().insert(s.t, s.v);
+        }
+        if !self.common.has_bucket {
+            return self.begin_placing(Purpose::Head(part), Rc::new(data));
         }
         let id = BlockId::from_parts(part.until as u64, u128::from(self.rng.next_number()));
         let Some(meta) = meta_of(id, &data).map(Arc::new) else {
@@ -127,8 +153,13 @@ impl Process {
     fn end_range(&mut self, range: TimeRange) {
         if range.from <= range.until {
             self.unreplicated.remove_range(range.from, range.until);
-            self.zone_unreplicated.remove_range(range.from, range.until);
-            self.out.push(Effect::Note(NodeObservation::Copied(self.samples_of(range).collect())));
+            if self.copying.is_in_one_zone {
+                self.zone_unreplicated.add_range(range.from, range.until);
+            } else {
+                self.zone_unreplicated.remove_range(range.from, range.until);
+            }
+            let uploaded = self.samples_of(range).filter(|_| self.common.has_bucket);
+            self.out.push(Effect::Note(NodeObservation::Copied(uploaded.collect())));
         }
     }
 }

@@ -5,12 +5,19 @@
 //! crash, any prefix of the unsynced records may remain (replay ends at a torn record). A failed sync closes the WAL
 //! until it is opened again.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use koios_actors::cluster::block_copies::block_ledger::BlockLedger;
+use koios_actors::configuration::setting_choice::SettingState;
+use koios_block::BlockMeta;
 use koios_cluster::TimeRange;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_model::BlockId;
 
 use super::rng::Rng;
-use super::types::{Entry, Ms, SimSample, WalRecord};
+use super::types::{BlockData, Entry, Ms, SimSample, WalRecord};
 
 /// Everything that survives the process.
 #[derive(Debug, Default)]
@@ -33,6 +40,17 @@ pub struct SimDisk {
     pub refuse_before: Ms,
     /// The last blocks that samples were moved to from the head.
     pub moved: Vec<BlockId>,
+    /// The own bucket, if there is no shared one.
+    pub blocks: BTreeMap<BlockId, (Arc<BlockMeta>, Rc<BlockData>)>,
+    ledger: Option<BlockLedger>,
+    /// The retention, once it follows the cluster's.
+    pub retention: Option<SettingState>,
+    /// The lost disks of peers whose time was declared: the first generation of the new disk, and that time.
+    pub taken_over: BTreeSet<(u64, Ms, Ms)>,
+    /// Scrapes before this time are compared.
+    pub scrapes_compared: Option<Ms>,
+    /// Whether the machine cannot reach the targets.
+    pub is_blind: bool,
     /// Time ranges that only this node holds.
     pub unreplicated: Vec<TimeRange>,
     /// Time ranges that only its zone holds.
@@ -67,6 +85,11 @@ impl SimDisk {
             (self.log, self.born, self.slow) = (generation, generation, self.slow.max(1));
         }
         fresh
+    }
+
+    /// What is known of the copies of `blocks`.
+    pub fn ledger(&mut self) -> &mut BlockLedger {
+        self.ledger.get_or_insert_with(|| BlockLedger::open("no-such-place".into(), false))
     }
 
     /// Appends a sample and returns its position; `None` when the WAL is closed or the disk is full.

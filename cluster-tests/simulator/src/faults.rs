@@ -50,6 +50,10 @@ pub enum Fault {
     Conflicts { percent: u64 },
     /// The bucket returns outdated lists.
     StaleLists { percent: u64 },
+    /// The scrapes of a node fail.
+    Blind { node: usize },
+    /// No fault: a node imports a block of a month ago.
+    Import { node: usize },
     /// A wall clock jumps.
     Skew { node: usize, by: Ms },
 }
@@ -104,6 +108,26 @@ pub fn plan(rng: &mut Rng, nodes: usize) -> Vec<Planned> {
         return drill(rng, nodes);
     }
     anything(rng, nodes)
+}
+
+/// Makes what the nodes hold differ, again and again, and takes a node away each time when that has had time to show.
+pub fn differences(rng: &mut Rng, nodes: usize, has_bucket: bool) -> Vec<Planned> {
+    let (mut plan, mut at) = (Vec::new(), rng.within(60_000, 75_000));
+    while at < SPAN.1 - 130_000 {
+        let node = rng.below(nodes as u64) as usize;
+        let (length, fault) = match rng.below(if has_bucket { 2 } else { 3 }) {
+            // Gossip does not notice.
+            0 => (rng.within(1_000, 3_000), Fault::Crash { node, on_ack: false }),
+            1 => (rng.within(20_000, 120_000), Fault::Blind { node }),
+            _ => (1, Fault::Import { node }),
+        };
+        plan.push(Planned { at, ends: at + length, fault });
+        let lost = if length == 1 { node } else { rng.below(nodes as u64) as usize };
+        at += rng.within(35_000, 90_000);
+        plan.push(Planned { at, ends: at + 20_000, fault: Fault::Crash { node: lost, on_ack: false } });
+        at += rng.within(50_000, 60_000);
+    }
+    plan
 }
 
 /// Scenarios that random faults would produce only once in thousands of seeds.

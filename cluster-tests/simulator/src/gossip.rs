@@ -155,6 +155,7 @@ impl Process {
 
     fn describe(&mut self) {
         let oldest = self.head.values().filter_map(|c| c.keys().next()).min().copied();
+        let oldest = self.disk.blocks.values().map(|(meta, _)| meta.min_time).chain(oldest).min();
         // The out-of-order window starts at the newest sample of a series, which may be ahead of this node's clock. A
         // joining node publishes this too, because behind a partition it may become ready without others noticing.
         let min_time = Some(HeadSummary::min_time_bound(oldest, self.wall - SKEW_MS, WINDOW_MS, 10_000));
@@ -174,10 +175,11 @@ impl Process {
             let far = if replica_placement::survives_zone_loss(&ring) && !lone.zone { far } else { 0 };
             self.zone_unreplicated.update_peers(self.wall, far, TAKEOVER_MS);
         }
+        let (scrapes, blocks) = (&self.scrapes.single, Vec::from_iter(self.disk.ledger().single_ranges()));
         let head = HeadSummary {
             min_time,
-            unreplicated: self.unreplicated.ranges().to_vec(),
-            zone_unreplicated: self.zone_unreplicated.ranges().to_vec(),
+            unreplicated: TimeRange::merged([self.unreplicated.ranges(), &scrapes.node, &blocks].concat()),
+            zone_unreplicated: TimeRange::merged([self.zone_unreplicated.ranges(), &scrapes.zone].concat()),
             series_log2: 0,
             holes: self.disk.holes.clone(),
             lost_alone: self.disk.lost_alone.clone(),

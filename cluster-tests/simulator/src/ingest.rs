@@ -23,8 +23,8 @@ const FUTURE_MS: Ms = 600_000;
 pub enum Waiting {
     /// The answer of a replica.
     Push { to: usize, batch: u64, results: Vec<(u32, ReplicaResult<SimReject>)> },
-    /// A scraped sample.
-    Scrape { target: u64, key: Key, due: Ms },
+    /// A scraped sample, or the staleness marker of a scrape that has failed.
+    Scrape { target: u64, key: Key, due: Ms, is_up: bool },
 }
 
 /// A batch that this node distributes.
@@ -201,12 +201,11 @@ impl Process {
                     let results = results.into_iter().map(|(i, _)| (i, ReplicaResult::Failed)).collect();
                     self.send(to, Msg::Pushed { batch, results });
                 }
-                Waiting::Scrape { target, key, due } if worked => {
-                    self.after_revocations(Effect::Note(NodeObservation::Scraped(
-                        key,
-                        due,
-                        value(key.0, due),
-                    )));
+                Waiting::Scrape { target, key, due, is_up } if worked => {
+                    if is_up {
+                        let scraped = NodeObservation::Scraped(key, due, value(key.0, due));
+                        self.after_revocations(Effect::Note(scraped));
+                    }
                     let steps = self.handover.scrape_stored(target, key.1, due);
                     self.handover_steps(steps);
                 }
@@ -255,10 +254,10 @@ impl Process {
         let key = (series, slot);
         let known = self.head.get(&key).and_then(|c| c.keys().last()).copied();
         if self.draining.is_none() && due >= self.disk.refuse_before && known.is_none_or(|k| k < due) {
-            let v = value(series, due);
+            let v = if self.disk.is_blind { koios_model::stale_nan() } else { value(series, due) };
             if self.disk.append(SimSample { key, t: due, v }).is_some() {
                 self.head_insert(key, due, v);
-                let waiting = Waiting::Scrape { target, key, due };
+                let waiting = Waiting::Scrape { target, key, due, is_up: !self.disk.is_blind };
                 self.waiting.push((self.disk.next_lsn, waiting));
                 self.sync();
             }

@@ -14,7 +14,7 @@ impl Process {
     }
 
     fn promise(&self, series: u16) -> Promise {
-        Promise::Lacks(METRIC_NAME.to_owned(), self.label(series).value)
+        Promise(METRIC_NAME.to_owned(), self.label(series).value)
     }
 
     fn has_series(&self, series: u16) -> bool {
@@ -67,7 +67,7 @@ impl Process {
         }
         let is_in_head =
             |name: &str| self.head.keys().any(|key| self.common.labels[&key.0].metric_name() == name);
-        let is_broken = |promise: &Promise| matches!(promise, Promise::Lacks(_, name) if is_in_head(name));
+        let is_broken = |promise: &Promise| is_in_head(&promise.1);
         for revocation in self.granted.revoke(ns(self.mono), &is_broken) {
             let ((name, holder), number) = (revocation.holder, revocation.number);
             self.send(self.index_of(&name), Msg::Revoke { generation: self.generation, holder, number });

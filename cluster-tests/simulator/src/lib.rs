@@ -7,6 +7,7 @@
 
 mod apply_faults;
 mod bucket;
+mod comparison;
 mod copies;
 mod disk;
 mod faults;
@@ -16,6 +17,7 @@ mod leases;
 mod net;
 mod node;
 mod oracle;
+mod own_bucket;
 mod query;
 pub mod rng;
 mod storage;
@@ -62,7 +64,7 @@ pub struct Counts {
     pub blocks: u64,
     /// Number of WALs of lost nodes that were recovered into blocks.
     pub adopted: u64,
-    /// Number of time ranges that got a second copy in the bucket.
+    /// Number of time ranges that got a second copy.
     pub copied: u64,
     /// Number of times that a query left out a node because of a lease.
     pub skipped: u64,
@@ -86,6 +88,23 @@ impl Counts {
 /// Simulates ten minutes for a seed.
 pub fn run(seed: u64, bug: Bug) -> Outcome {
     finish(seed, World::new(seed, bug))
+}
+
+/// The same for nodes that share no bucket.
+pub fn without_a_bucket(seed: u64) -> Outcome {
+    finish(seed, World::new(seed, Bug::None).with_bucket(false))
+}
+
+/// Simulates three to five nodes that miss scrapes, fail at them, or import blocks, and of which one is killed a while
+/// after each of these. Results must have what a single node has scraped or imported too, or report it as missing.
+pub fn with_differences(seed: u64, has_bucket: bool, bug: Bug) -> Outcome {
+    let (mut rng, nodes) = (rng::Rng::new(seed), 3 + seed as usize % 3);
+    let shape = Shape { first: nodes, nodes, zones: rng.within(1, 4) as usize };
+    let plan = faults::differences(&mut rng, nodes, has_bucket);
+    let mut world = World::made(seed, rng, shape, plan, bug).with_bucket(has_bucket);
+    world.oracle.expects_single_scrapes = true;
+    world.after(60_000, world::Event::ReadAll);
+    finish(seed, world)
 }
 
 /// Simulates `nodes` nodes in three zones. The first zone is unavailable for two minutes: down, or cut off (`cut`). No

@@ -22,6 +22,7 @@ use koios_placement::{BlockUnload, ScrapeHandover, WalId};
 use koios_query::leases::{GrantedLeases, HeldLeases};
 use koios_store::CatalogueView;
 
+use super::comparison::ScrapeComparison;
 use super::copies::Copying;
 use super::disk::SimDisk;
 use super::gossip::Known;
@@ -52,6 +53,14 @@ pub enum Bug {
     StaleSummary,
     /// A node revokes its leases, and acknowledges a write without waiting for that.
     AckBeforeRevocation,
+    /// Imported blocks count as having a second copy.
+    ImportCountsAsCopied,
+    /// A node without a retention of its own uses the default instead of the cluster's.
+    RetentionOfNode,
+    /// Scrapes are not compared, so those that a peer misses while it counts as alive have one copy.
+    MissedScrapesUnnoticed,
+    /// A scrape that has failed counts as a copy of one that has succeeded.
+    FailedScrapesCount,
 }
 
 /// Immutable data that all nodes of a simulation share.
@@ -70,6 +79,8 @@ pub struct Common {
     pub learns: Vec<Vec<Ms>>,
     /// Labels of each series.
     pub labels: BTreeMap<u16, Labels>,
+    /// Whether the nodes share a bucket. Otherwise each has its own.
+    pub has_bucket: bool,
     /// The planted bug.
     pub bug: Bug,
 }
@@ -159,6 +170,7 @@ pub struct Process {
     pub(super) unload: BlockUnload,
     pub(super) cutting: Option<CutState>,
     pub(super) copying: Copying,
+    pub(super) scrapes: ScrapeComparison,
     /// When it was told to stop.
     pub(super) draining: Option<Ms>,
     pub(super) origins: WalOrigins,
@@ -197,14 +209,13 @@ impl Process {
         mono: Ms,
     ) -> Self {
         let (fresh, clock) = (disk.begin(generation), ManualClock::at(wall));
-        let book = disk.book.take().unwrap_or_else(|| PeerBook::open(Path::new("no-such-place")));
         Self {
             known: (0..common.names.len()).map(|_| None).collect(),
             record: Arc::new(NodeRecord { born: disk.born, ..first_record(&common, me, wall) }),
             beat: 0,
             new: fresh || !disk.recalled,
             known_by: vec![false; common.names.len()],
-            book,
+            book: disk.book.take().unwrap_or_else(|| PeerBook::open(Path::new("no-such-place"))),
             told: BTreeSet::new(),
             view: Arc::default(),
             view_stale: true,
@@ -232,6 +243,7 @@ impl Process {
             unload: BlockUnload::default(),
             cutting: None,
             copying: Copying::default(),
+            scrapes: ScrapeComparison::new(disk.scrapes_compared.unwrap_or(wall)),
             draining: None,
             origins: WalOrigins::default(),
             shipping: false,
@@ -259,8 +271,12 @@ impl Process {
     }
 
     fn begin(mut self) -> Self {
-        let unlisted = ArchiveCoverage { unlisted_until: Some(self.wall), ..ArchiveCoverage::default() };
-        self.catalogue = Arc::new(self.catalogue.with_archives(Arc::new(unlisted)));
+        if self.common.has_bucket {
+            let unlisted = ArchiveCoverage { unlisted_until: Some(self.wall), ..ArchiveCoverage::default() };
+            self.catalogue = Arc::new(self.catalogue.with_archives(Arc::new(unlisted)));
+        } else {
+            self.list_own_blocks();
+        }
         self.replay();
         self.learn_peers();
         self.out.push(Effect::Timer(1, Timer::Tick));
@@ -305,6 +321,12 @@ impl Process {
     pub fn head_times(&self, series: u16, range: (Ms, Ms)) -> impl Iterator<Item = Ms> + '_ {
         let slots = (series, ReplicaSlot(0))..=(series, ReplicaSlot(ReplicaSlot::MAX));
         self.head.range(slots).flat_map(move |(_, c)| c.range(range.0..=range.1)).map(|(t, _)| *t)
+    }
+
+    /// Whether the head or the own bucket has a sample.
+    pub fn holds(&self, series: u16, t: Ms) -> bool {
+        let has = |data: &BlockData| data.iter().any(|(key, all)| key.0 == series && all.contains_key(&t));
+        has(&self.head) || self.disk.blocks.values().any(|(_, data)| has(data))
     }
 
     /// Whether the node is ready.
@@ -386,6 +408,10 @@ impl Process {
             }
             Msg::Recall(generation) => self.recall(from, generation),
             Msg::Remembered { holes, alone } => self.remembered(from, holes, alone),
+            Msg::WhichLacking { id, batch } => self.tell_lacking(from, id, &batch),
+            Msg::Lacking { id, holdings } => self.lacking(from, id, holdings),
+            Msg::Copy(data) => _ = self.is_ready().then(|| self.add_block(data, true)),
+            Msg::Retention(state) => self.follow_retention(&state),
             Msg::WhichLoaded { blocks } => {
                 let blocks = blocks.into_iter().filter(|b| self.loaded.contains_key(b)).collect();
                 if self.is_ready() {
@@ -431,6 +457,9 @@ impl Process {
         self.ticks += 1;
         self.out.push(Effect::Timer(1_000, Timer::Tick));
         self.follow_targets();
+        if self.is_ready() {
+            self.compare_scrapes();
+        }
         self.follow_membership();
         self.follow_ownership();
         self.follow_storage();
@@ -486,7 +515,7 @@ fn first_record(common: &Common, me: usize, wall: Ms) -> NodeRecord {
     let port = me as u16;
     NodeRecord {
         since: wall,
-        bucket: "B".into(),
+        bucket: if common.has_bucket { "B".into() } else { common.names[me].clone() },
         ..NodeRecord::new(&common.zones[me], ([127, 0, 0, 1], port).into(), ([127, 0, 0, 1], port).into())
     }
 }

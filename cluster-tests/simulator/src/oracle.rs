@@ -23,6 +23,8 @@ use super::types::{EPOCH, Key, Ms, NodeObservation, ReadAnswer, SCRAPED, SimSamp
 const CLOCKS_MS: Ms = 15_000;
 /// Maximum time from the start of a scrape until it is on a slow disk.
 const SCRAPE_MS: Ms = 3_000;
+/// Maximum time until all nodes know that a sample has one copy, while the network works.
+pub const NOTICED_MS: Ms = 20_000;
 /// How long after its end a fault may still have effects.
 const AFTER_MS: Ms = 40_000;
 /// Maximum time without progress while at most one fault is active.
@@ -55,6 +57,10 @@ pub struct Oracle {
     /// back with another disk.
     lost_alone: Vec<TimeRange>,
     loss_seen: Ms,
+    /// Whether a scrape that only one node has must be in results too, if that node has run on for `NOTICED_MS`.
+    pub expects_single_scrapes: bool,
+    /// When processes ended, and of which node.
+    ends: Vec<(Ms, usize)>,
     /// Zone of each node.
     pub zones: Vec<String>,
     /// When results must not be reported as incomplete.
@@ -213,6 +219,7 @@ impl Oracle {
 
     /// Records that a process has ended.
     pub fn ended(&mut self, now: Ms, node: usize) {
+        self.ends.push((now, node));
         for by in self.served.values_mut() {
             if let Some(until) = by.get_mut(&node) {
                 *until = (*until).min(now);
@@ -276,8 +283,8 @@ impl Oracle {
         }
     }
 
-    /// P9: two minutes after the last fault, each acknowledged sample that anybody has is in a block of the bucket, in the
-    /// heads of two nodes, or in one head and an archived WAL. `heads` has the number of heads with a sample.
+    /// P9: two minutes after the last fault, each acknowledged sample that anybody has is in a block of the bucket, on
+    /// two nodes, or in one head and an archived WAL. `heads` has the number of nodes with a sample.
     pub fn has_second_copies(
         &mut self,
         acked_before: Ms,
@@ -344,8 +351,13 @@ impl Oracle {
             // only when their clocks have reached it.
             let known =
                 move |t: Ms, nodes: u8| !self.is_in_one_zone(nodes) || t + SCRAPE_MS < asked.slowest_clock;
+            let is_noticed = move |nodes: u8, at: Ms| {
+                let has_ended =
+                    |(end, node): &(Ms, usize)| nodes >> node & 1 == 1 && (at..at + NOTICED_MS).contains(end);
+                self.expects_single_scrapes && at + NOTICED_MS < asked.at && !self.ends.iter().any(has_ended)
+            };
             let twice = times.filter(move |(t, (nodes, at))| {
-                nodes.count_ones() >= 2 && *at < asked.at && known(**t, *nodes)
+                nodes.count_ones() >= 2 && *at < asked.at && known(**t, *nodes) || is_noticed(*nodes, *at)
             });
             return Box::new(twice.map(|(t, _)| *t));
         }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use koios_chunk::{SeriesChunks, encode_xor};
-use koios_model::{BlockId, ReplicaSlot, SampleColumns};
+use koios_model::{BlockId, ReplicaSlot, SampleColumns, is_stale};
 use koios_query::coordinator::fragment_scheduler::FragmentRequests;
 use koios_query::leases::LeaseTime;
 use koios_query::samples::merge::MergedSeries;
@@ -124,6 +124,10 @@ impl Process {
         if scope.own {
             self.chunks(&self.head, series, (scope.mint, scope.maxt), &mut answer);
             answer.served.push(DataPart::NodeData);
+        }
+        for (id, data) in self.loaded.iter().filter(|_| scope.whole_bucket) {
+            self.chunks(data, series, (scope.mint, scope.maxt), &mut answer);
+            answer.served.push(DataPart::Block(*id));
         }
         let moved = if scope.own { self.disk.moved.clone() } else { Vec::new() };
         let mut unread = Vec::new();
@@ -260,7 +264,7 @@ impl Process {
             merged
                 .read_deduplicated(q.range.0, q.range.1, &mut out)
                 .expect("BUG: a chunk of this process does not decode");
-            result.series.push(out.iter().map(|s| (s.t, s.v)).collect());
+            result.series.push(out.iter().filter(|s| !is_stale(s.v)).map(|s| (s.t, s.v)).collect());
         }
         if self.common.bug == Bug::NoPartialAnswers && !result.gaps.is_empty() {
             let is_whole = |t: Ms| !result.gaps.iter().any(|(from, until)| *from <= t && t <= *until);

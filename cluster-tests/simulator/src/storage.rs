@@ -93,6 +93,9 @@ fn insert(data: &mut BlockData, s: &SimSample) {
 
 impl Process {
     pub(super) fn follow_storage(&mut self) {
+        if !self.common.has_bucket {
+            return self.follow_own_bucket();
+        }
         if self.ticks % 5 == 1 {
             self.out.push(Effect::Bucket(Op::List, Tag::List));
         }
@@ -113,6 +116,21 @@ impl Process {
         let is_due = self.mono - self.shipped_at >= SHIP_MS && self.common.bug != Bug::NoArchive;
         if is_due && !self.shipping {
             self.ship();
+        }
+    }
+
+    fn follow_own_bucket(&mut self) {
+        if self.is_ready() || self.draining.is_some() {
+            self.begin_cut();
+        }
+        if let Some(cut) = self.cutting.take() {
+            self.add_block(cut.data.clone(), true);
+            self.forget(|r| cut.data.get(&r.sample.key).is_some_and(|c| c.contains_key(&r.sample.t)));
+        }
+        self.apply_retention();
+        if self.is_ready() {
+            self.declare_lost_disks();
+            self.follow_copies();
         }
     }
 
@@ -211,7 +229,7 @@ impl Process {
         }
         self.head.retain(|_, c| !c.is_empty());
         self.disk.forget(gone);
-        self.out.push(Effect::Note(NodeObservation::Forgets(lost)));
+        self.out.extend(self.common.has_bucket.then_some(Effect::Note(NodeObservation::Forgets(lost))));
     }
 
     fn ship(&mut self) {
@@ -318,7 +336,7 @@ impl Process {
         }
     }
 
-    fn listed(&mut self, metas: &[Arc<BlockMeta>]) {
+    pub(super) fn listed(&mut self, metas: &[Arc<BlockMeta>]) {
         self.catalogue_at = Some(self.mono);
         let same = self.catalogue.was_read()
             && metas.len() == self.catalogue.blocks().len()

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use koios_actors::cluster::block_copies::Holdings;
+use koios_actors::configuration::setting_choice::SettingState;
 use koios_block::BlockMeta;
 use koios_cluster::view::known_targets::TargetKeys;
 use koios_cluster::{NodeRecord, TimeRange};
+use koios_compact::series_holdings::SeriesBatch;
 use koios_model::{BlockId, ReplicaSlot};
 use koios_placement::quorum_write::ReplicaResult;
 use koios_placement::wal_recovery::{
@@ -106,6 +109,14 @@ pub enum Msg {
     Recall(u64),
     /// The ranges that, to the sender's knowledge, the receiver has lost, and the unreplicated part of them.
     Remembered { holes: Vec<TimeRange>, alone: Vec<TimeRange> },
+    /// Asks which of these samples the receiver lacks.
+    WhichLacking { id: u64, batch: Rc<SeriesBatch> },
+    /// The answer to `WhichLacking`.
+    Lacking { id: u64, holdings: Holdings },
+    /// A block for the receiver's own bucket.
+    Copy(Rc<BlockData>),
+    /// The retention of the sender.
+    Retention(SettingState),
     /// Asks which of these blocks the receiver has loaded.
     WhichLoaded { blocks: Vec<BlockId> },
     /// The answer to `WhichLoaded`.

@@ -18,6 +18,9 @@ use super::world::{Event, HEAL, World};
 
 /// Number of pushed series.
 pub const PUSHED: u16 = 6;
+/// The series that is imported, and the age of its samples.
+const IMPORTED: u16 = PUSHED;
+const IMPORT_AGE_MS: Ms = 30 * 86_400_000;
 /// How long a batch is repeated.
 const KEEP_MS: Ms = 60_000;
 /// How long a writer waits for a response.
@@ -112,6 +115,24 @@ impl World {
         let sample = SimSample { key: (series, ReplicaSlot(0)), t, v: value(series, t) };
         self.oracle.sends(&sample);
         self.begin_write(vec![sample], Some(node));
+    }
+
+    /// Has a node import a sample. It counts as acknowledged when gossip has had time to tell of it.
+    pub(super) fn import(&mut self, node: usize) {
+        let t = EPOCH + self.now - IMPORT_AGE_MS;
+        let sample = SimSample { key: (IMPORTED, ReplicaSlot(0)), t, v: value(IMPORTED, t) };
+        if self.with(node, None, Event::Retry(0), |p| p.import([(sample.key, [(t, sample.v)].into())].into()))
+        {
+            self.oracle.sends(&sample);
+            self.oracle.acked(self.now + super::oracle::NOTICED_MS, &[sample], &self.plan);
+        }
+    }
+
+    /// Queries a random node for all that was scraped or imported, and does so again in a few seconds.
+    pub(super) fn ask_for_all(&mut self) {
+        let node = self.rng.below(self.machines.len() as u64) as usize;
+        self.ask(node, vec![IMPORTED, SCRAPED, SCRAPED + 1], (EPOCH - IMPORT_AGE_MS, EPOCH + self.now), 1);
+        self.after(6_000, Event::ReadAll);
     }
 
     /// Queries a node for the last two minutes of a series.
@@ -285,9 +306,10 @@ impl World {
             return;
         }
         let processes: Vec<&Process> = self.machines.iter().filter_map(|m| m.process.as_ref()).collect();
-        let heads =
-            |series, t| processes.iter().filter(|p| p.head_times(series, (t, t)).next().is_some()).count();
-        self.oracle.has_second_copies(self.now - COPIED_MS, &self.bucket, &heads);
+        let holders = |series, t| processes.iter().filter(|p| p.holds(series, t)).count();
+        if self.common.has_bucket || processes.len() > 1 {
+            self.oracle.has_second_copies(self.now - COPIED_MS, &self.bucket, &holders);
+        }
         let series: Vec<u16> = (0..PUSHED).chain(SCRAPED..SCRAPED + 2).collect();
         self.work.due = self.machines.len();
         for node in 0..self.machines.len() {

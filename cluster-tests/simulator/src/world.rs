@@ -44,6 +44,7 @@ pub(super) enum Event {
     GiveUp(u64, u32),
     Impatient(u64),
     Reader,
+    ReadAll,
     NewSeries(u16),
     FirstSample(u16, usize),
     Reread(u16, usize),
@@ -114,6 +115,12 @@ impl World {
         world
     }
 
+    /// The same simulation with a bucket for each node, unless `has_bucket`.
+    pub fn with_bucket(mut self, has_bucket: bool) -> Self {
+        Rc::get_mut(&mut self.common).expect("BUG: a node has started").has_bucket = has_bucket;
+        self
+    }
+
     /// A simulation with a given cluster size and given faults; only chance depends on the seed.
     pub fn drawn(seed: u64, shape: Shape, plan: Vec<Planned>) -> Self {
         Self::made(seed, Rng::new(seed), shape, plan, Bug::None)
@@ -134,6 +141,7 @@ impl World {
             targets,
             learns: vec![vec![0; 2]; nodes],
             labels,
+            has_bucket: true,
             bug,
         };
         assert!(nodes <= MAX, "BUG: too many nodes");
@@ -245,6 +253,7 @@ impl World {
             Event::GiveUp(id, turn) => self.abandon(id, turn),
             Event::Impatient(id) => self.impatient(id),
             Event::Reader => self.reader(),
+            Event::ReadAll => self.ask_for_all(),
             Event::NewSeries(series) => self.new_series(series),
             Event::FirstSample(series, node) => self.first_sample(series, node),
             Event::Reread(series, node) => self.ask_for_recent(node, series),
@@ -401,6 +410,7 @@ impl Event {
             Event::Heal | Event::Look | Event::Finale => 220,
             Event::Writer
             | Event::Reader
+            | Event::ReadAll
             | Event::NewSeries(_)
             | Event::FirstSample(..)
             | Event::Reread(..) => 221,

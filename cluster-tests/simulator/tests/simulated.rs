@@ -7,7 +7,7 @@ use std::io::Write as _;
 
 use koios_simulator::{
     Bug, Counts, Outcome, asleep_for_five_minutes, killed_after_rolling_restart, killed_during_restart, run,
-    with_new_series, without_a_zone,
+    with_differences, with_new_series, without_a_bucket, without_a_zone,
 };
 
 fn number(name: &str) -> Option<u64> {
@@ -88,6 +88,46 @@ fn promises_hold_under_faults() {
     let seldom = [counts.gaps, counts.refused, counts.unloads, counts.adopted, counts.copied];
     assert!(seeds < 100 || seldom.iter().all(|n| *n > seeds / 20), "{counts:?}");
     assert!(counts.gaps < counts.answers / 4, "{counts:?}");
+}
+
+#[test]
+fn promises_hold_without_a_bucket() {
+    let (mut all, seeds) = (Counts::default(), number("KOIOS_SIM_SEEDS").unwrap_or(12 * sweep_seeds()));
+    for seed in 1..=seeds {
+        let o = without_a_bucket(seed);
+        assert!(o.violations.is_empty(), "without a bucket\n{}", tell(&o));
+        all.add(o.counts);
+    }
+    assert!(all.acked > 100 * seeds && all.copied > seeds && all.gaps < all.answers / 4, "{all:?}");
+}
+
+#[test]
+fn what_one_node_alone_has_scraped_or_imported_is_copied_or_reported() {
+    let mut all = Counts::default();
+    for seed in 1..=number("KOIOS_SIM_SEEDS").unwrap_or(4 * sweep_seeds()) {
+        for has_bucket in [false, true] {
+            let o = with_differences(seed, has_bucket, Bug::None);
+            assert!(o.violations.is_empty(), "bucket {has_bucket}\n{}", tell(&o));
+            all.add(o.counts);
+        }
+    }
+    assert!(all.copied > 0 && all.gaps < all.answers / 10, "{all:?}");
+}
+
+#[test]
+fn data_that_wrongly_counts_as_copied_is_found() {
+    for bug in [
+        Bug::ImportCountsAsCopied,
+        Bug::RetentionOfNode,
+        Bug::MissedScrapesUnnoticed,
+        Bug::FailedScrapesCount,
+    ] {
+        let found =
+            (1..=50).map(|seed| with_differences(seed, false, bug)).find(|o| !o.violations.is_empty());
+        let found = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+        println!("{bug:?}: seed {}: {}", found.seed, found.violations[0]);
+        assert!(found.violations[0].contains("lacks its sample"), "{bug:?}\n{}", tell(&found));
+    }
 }
 
 #[test]

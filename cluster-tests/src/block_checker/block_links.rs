@@ -118,7 +118,8 @@ impl BlockLinks {
         let bytes = |id: &BlockId| {
             fs::metadata(self.side.join(id.to_string()).join(TOMBSTONES)).map_or(0, |m| m.len())
         };
-        self.bucket.join("_koios/deletion").exists() || self.seen.keys().any(|id| has_tombstones(bytes(id)))
+        ["_koios/deletion", "_koios/stored/deletions.json"].iter().any(|path| self.bucket.join(path).exists())
+            || self.seen.keys().any(|id| has_tombstones(bytes(id)))
     }
 }
 

@@ -14,6 +14,7 @@ use koios_model::{Labels, SampleColumns, is_stale};
 
 use crate::bucket_content::HOUR_MS;
 
+use super::lineage::slot_of;
 use super::series::{BlockFault, CheckedSample, DedupRule, Part, SeriesWalk, folded, read};
 
 /// Maximum number of differences that are described per block, each an hour of a series.
@@ -43,8 +44,11 @@ enum CompareStop {
 pub fn merged(sources: &[Block], made: &Block, rule: DedupRule, budget: &mut u64) -> CompareResult {
     verdict(|found| {
         each(sources, made, |labels, parts, own| {
-            let mut parts: Vec<&[Chunk]> = parts.iter().flatten().map(|(_, chunks)| &chunks[..]).collect();
-            parts.retain(|p| !p.is_empty());
+            let with_slots = sources.iter().zip(parts).filter_map(|(source, part)| {
+                let (_, chunks) = part.as_ref().filter(|(_, chunks)| !chunks.is_empty())?;
+                Some((slot_of(source.meta()), &chunks[..]))
+            });
+            let (slots, parts): (Vec<u8>, Vec<&[Chunk]>) = with_slots.unzip();
             let (number, chunks) =
                 own.map_or((None, &[][..]), |(number, chunks)| (Some(*number), &chunks[..]));
             let deleted = number.map_or(&[][..], |n| made.tombstones().get(u64::from(n)));
@@ -53,7 +57,8 @@ pub fn merged(sources: &[Block], made: &Block, rule: DedupRule, budget: &mut u64
             }
             spend(budget, parts.iter().copied().flatten().chain(chunks))?;
             let up = labels.get("__name__") == Some("up");
-            let mut want = folded(&parts, rule, up).map_err(|e| CompareStop::Source(e.to_string()))?;
+            let mut want =
+                folded(&parts, &slots, rule, up).map_err(|e| CompareStop::Source(e.to_string()))?;
             want.retain(|s| !deleted.iter().any(|i| i.contains(s.t)));
             let got = read(chunks).map_err(|e| CompareStop::Made(e.to_string()))?;
             if want != got {
@@ -215,7 +220,7 @@ fn raw_hours(chunks: &[Chunk]) -> Result<BTreeMap<i64, Hour>, ChunkError> {
     let mut hours: BTreeMap<i64, Hour> = BTreeMap::new();
     // NaN floats and staleness markers do not count.
     let counts = |s: &CheckedSample| if s.histogram { !is_stale(s.value) } else { !s.value.is_nan() };
-    for s in folded(&[chunks], DedupRule::Exact, false)?.into_iter().filter(counts) {
+    for s in folded(&[chunks], &[0], DedupRule::Exact, false)?.into_iter().filter(counts) {
         let hour = hours.entry(s.t.div_euclid(HOUR_MS) * HOUR_MS).or_default();
         hour.count += 1.0;
         if !s.histogram {

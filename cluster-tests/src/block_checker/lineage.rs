@@ -24,6 +24,11 @@ pub enum SourceBlocks {
     Unseen(String),
 }
 
+/// The replica slot of a block; 0 if it has none.
+pub fn slot_of(meta: &BlockMeta) -> u8 {
+    meta.thanos.as_ref().and_then(|thanos| thanos.slot()).map_or(0, |slot| slot.0)
+}
+
 /// Whether Koios made this block from others during the test.
 pub fn is_made(seen: &SeenBlock) -> bool {
     let meta = &seen.meta;
@@ -53,8 +58,10 @@ pub fn origin(made: &BlockMeta, seen: &BTreeMap<BlockId, SeenBlock>, deleted: bo
     }
     let known = |ids: &[BlockId]| !ids.is_empty() && ids.iter().all(|id| seen.contains_key(id));
     let sources = &made.compaction.sources;
-    // The result of exact merges does not depend on the steps.
-    let complete = !deleted && !made.is_foreign() && made.resolution() == 0 && known(sources);
+    // The result of exact merges within one slot does not depend on the steps.
+    let is_one_slot = || sources.iter().all(|id| slot_of(&seen[id].meta) == slot_of(&seen[&sources[0]].meta));
+    let complete =
+        !deleted && !made.is_foreign() && made.resolution() == 0 && known(sources) && is_one_slot();
     match (known(&parents), complete) {
         (true, _) => SourceBlocks::Merged(oldest_first(parents, seen)),
         (false, true) => SourceBlocks::Merged(oldest_first(sources.clone(), seen)),

@@ -125,38 +125,44 @@ pub fn read(chunks: &[Chunk]) -> Result<Vec<CheckedSample>, ChunkError> {
 ///
 /// # Errors
 /// `ChunkError`.
-pub fn folded(parts: &[&[Chunk]], rule: DedupRule, up: bool) -> Result<Vec<CheckedSample>, ChunkError> {
+pub fn folded(
+    parts: &[&[Chunk]],
+    slots: &[u8],
+    rule: DedupRule,
+    up: bool,
+) -> Result<Vec<CheckedSample>, ChunkError> {
     match rule {
-        DedupRule::Exact => exactly(parts, up),
+        DedupRule::Exact => exactly(parts, slots, up),
         DedupRule::Penalty => by_penalty(parts),
     }
 }
 
-fn exactly(parts: &[&[Chunk]], up: bool) -> Result<Vec<CheckedSample>, ChunkError> {
+fn exactly(parts: &[&[Chunk]], slots: &[u8], up: bool) -> Result<Vec<CheckedSample>, ChunkError> {
     let mut all = Vec::new();
-    for part in parts {
-        all.append(&mut read(part)?);
+    for (part, slot) in parts.iter().zip(slots) {
+        all.extend(read(part)?.into_iter().map(|sample| (*slot, sample)));
     }
     // The sort is stable: of two equivalent samples the one from the earlier block stays.
-    all.sort_by_key(|s| s.t);
-    let mut kept: Vec<CheckedSample> = Vec::with_capacity(all.len());
-    for sample in all {
-        match kept.last_mut().filter(|last| last.t == sample.t) {
-            Some(last) if better(sample.value, last.value, up) => *last = sample,
+    all.sort_by_key(|(_, s)| s.t);
+    let mut kept: Vec<(u8, CheckedSample)> = Vec::with_capacity(all.len());
+    for (slot, sample) in all {
+        match kept.last_mut().filter(|(_, last)| last.t == sample.t) {
+            Some(last) if better((slot, sample.value), (last.0, last.1.value), up) => *last = (slot, sample),
             Some(_) => {}
-            None => kept.push(sample),
+            None => kept.push((slot, sample)),
         }
     }
-    Ok(kept)
+    Ok(kept.into_iter().map(|(_, sample)| sample).collect())
 }
 
 /// Whether value `a` replaces `b` at the same timestamp: a value wins over a staleness marker, for `up` the greater
-/// value wins, and otherwise the value with the greater bits.
-fn better(a: f64, b: f64, up: bool) -> bool {
+/// value wins, then the lower slot, and otherwise the value with the greater bits.
+fn better((slot_a, a): (u8, f64), (slot_b, b): (u8, f64), up: bool) -> bool {
     match (is_stale(a), is_stale(b)) {
         (false, true) => true,
         (true, false) => false,
-        _ if up && a != b => a > b,
+        (false, false) if up && a != b => a > b,
+        _ if slot_a != slot_b => slot_a < slot_b,
         _ => a.to_bits() > b.to_bits(),
     }
 }

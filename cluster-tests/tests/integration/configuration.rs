@@ -77,7 +77,12 @@ async fn a_node_without_a_file_follows_keeps_and_passes_on() {
     a.ready().await;
     let mut b = NodeSpec::new("b", root.path()).join(&first).start();
     b.ready().await;
-    assert!(b.log().contains("config=\"the cluster's, from a"));
+    // The line comes a moment after the node is ready.
+    until("b has logged its start", TIMEOUT, || async {
+        let log = b.log();
+        if log.contains("config=\"the cluster's, from a") { Ok(()) } else { Err(log) }
+    })
+    .await;
     until("b has it", TIMEOUT, || has(&b, "job_name: open")).await;
     // Without encryption, everything that needs a secret or a file stays on the node that has it, and both nodes report
     // that.

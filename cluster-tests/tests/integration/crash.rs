@@ -6,6 +6,7 @@ use std::time::Duration;
 use koios_cluster_tests::ack_log::{self, AckLog};
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
+use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
 
 const TARGETS: usize = 6;
@@ -85,4 +86,22 @@ async fn check(apis: &[Api], log: &AckLog) {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn a_start_with_fewer_cores_replays_the_wal_of_every_shard() {
+    let dir = scratch();
+    let mut node = NodeSpec::new("n", dir.path()).start();
+    node.ready().await;
+    let one = |n: usize| series(&[("__name__", "kept"), ("n", &n.to_string())], &[(ms(), 1.0)]);
+    let reply = Push::v1((0..SERIES).map(one).collect()).to(node.spec.http()).await;
+    assert_eq!(reply.expect("an answer").status, 204);
+    node.kill();
+    // As if the last process had had twice as many cores.
+    let shard = |n: usize| node.spec.dir.join(format!("head/shard-{n}"));
+    let cores = (0..).take_while(|n| shard(*n).exists()).count();
+    (0..cores).for_each(|n| std::fs::rename(shard(n), shard(cores + n)).expect("a shard"));
+    let node = node.spec.start();
+    node.ready().await;
+    assert_eq!(node.api().number("count(kept)", now()).await, Ok(SERIES as f64));
 }

@@ -92,8 +92,12 @@ async fn ten_thousand_blocks_are_listed_and_not_opened() {
         assert_eq!(metric("koios_bucket_blocks").await, BLOCKS as f64, "ready is: the bucket was read");
         assert_eq!(metric("thanos_bucket_store_block_loads_total").await, 0.0, "nobody asked for one");
         let end = (START_MS + (day + DAY) * RANGE_MS) as f64 / 1000.0 - 1.0;
-        let found = node.api().number("count_over_time(small[86390s])", end).await;
-        assert_eq!(found, Ok(DAY as f64));
+        let found = async || node.api().number("count_over_time(small[86390s])", end).await;
+        if begun.elapsed().as_secs() >= 10 {
+            // The WAL archive is read after the blocks, which say whose the bucket is.
+            koios_cluster_tests::wait::until_equal(DAY as f64, found).await;
+        }
+        assert_eq!(found().await, Ok(DAY as f64));
         let opened = metric("thanos_bucket_store_block_loads_total").await;
         assert!(
             (DAY as f64..=DAY as f64 + 1.0).contains(&opened),

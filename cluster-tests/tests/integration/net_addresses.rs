@@ -7,6 +7,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::netns::machines::{Machine, Running};
 use koios_cluster_tests::netns::{Machines, Network};
 use koios_cluster_tests::until;
+use koios_cluster_tests::wait::until_equal;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 const CONFIG: &str = "global: {scrape_interval: 1s}\n\
@@ -69,7 +70,9 @@ async fn all_nodes_return_at_new_addresses() {
         |all: &[Machine]| all.iter().map(|m| start(m, "--join=koios-1,koios-2,koios-3")).collect::<Vec<_>>();
     let running = start_all(&machines.all);
     at_their_addresses(&machines.all).await;
-    let before = now();
+    // Each machine's file names the loopback target, so each has a series of its own.
+    until_equal(3.0, async || machines.all[2].api().number("count(up)", now() - 2.0).await).await;
+    let before = now() - 2.0;
     drop(running);
     for (machine, n) in machines.all.iter_mut().zip(71..) {
         machine.has_no_address().unwrap();
@@ -81,7 +84,7 @@ async fn all_nodes_return_at_new_addresses() {
     until("a node looks for its peers", TIMEOUT, || api.nodes()).await;
     machines.all.iter().for_each(|m| m.knows(&machines.names()));
     at_their_addresses(&machines.all).await;
-    assert_eq!(api.number("count(up)", before).await, Ok(1.0));
+    assert_eq!(api.number("count(up)", before).await, Ok(3.0));
 }
 
 #[tokio::test]

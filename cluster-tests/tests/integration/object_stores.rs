@@ -90,7 +90,7 @@ async fn two_nodes_share_it(yaml: &str) {
     let flag = format!("--objstore.config-file={}", file.display());
     let secret = [(S3_SECRET.0, S3_SECRET.1.to_owned())];
     let first = NodeSpec::new("first", dir.path()).arg(&flag);
-    let second = NodeSpec::new("second", dir.path()).arg(&flag);
+    let second = NodeSpec::new("second", dir.path()).arg(&flag).arg("--roles=query,store");
     let mut one = first.start_with(&secret);
     one.ready().await;
     let counted = format!("sum(count_over_time(up{{instance=\"{}\"}}[5m]))", first.http());
@@ -109,7 +109,7 @@ async fn two_nodes_share_it(yaml: &str) {
 }
 
 /// Blocks are compacted in the store itself: read by ranges and uploaded while they are written. The first node is
-/// stopped in the middle, and another one continues.
+/// stopped in the middle, and another one repeats the merge and deletes the remains.
 async fn is_compacted(yaml: &str) {
     let dir = scratch();
     raw_groups(dir.path(), 1, 9);
@@ -120,14 +120,14 @@ async fn is_compacted(yaml: &str) {
     }
     let (config, store) = (dir.path().join("koios.yml"), dir.path().join("bucket.yml"));
     std::fs::write(&store, yaml).expect("file");
-    let text = "scrape_configs: []\nkoios:\n  compact: {others: true, lease: 1s, consistency_delay: 0s, delete_delay: 0s, segment_size: 16KiB}\n";
+    let text = "scrape_configs: []\nkoios:\n  compact: {others: true, lease: 1s, consistency_delay: 0s, delete_delay: 0s, segment_size: 16KiB, partial_upload_delete_delay: 10s}\n";
     std::fs::write(&config, text).expect("file");
     let spec = |name: &str| {
         let flag = format!("--objstore.config-file={}", store.display());
         NodeSpec::new(name, dir.path()).config(&config).arg(flag)
     };
     let secret = (S3_SECRET.0, S3_SECRET.1.to_owned());
-    let crash = (failpoint::VARIABLE, "compaction paused:2".to_owned());
+    let crash = (failpoint::VARIABLE, "compaction segment uploaded:2".to_owned());
     let mut first = spec("first").start_with(&[secret.clone(), crash]);
     assert!(first.wait(TIMEOUT).is_some(), "{}", first.log());
     let second = spec("second").start_with(&[secret]);
@@ -135,17 +135,16 @@ async fn is_compacted(yaml: &str) {
     until("sources are gone", TIMEOUT, || async {
         let jobs = second.api().data("/api/v1/cluster/jobs", &[]).await?["jobs"].clone();
         let left = bucket.list_blocks().await.map_err(|e| e.to_string())?.len();
-        if jobs == serde_json::json!([]) && left < 9 { Ok(()) } else { Err(format!("{left} blocks, {jobs}")) }
+        let whole = bucket.blocks_with_files(&["meta.json"]).await.map_err(|e| e.to_string())?.len();
+        let is_done = jobs == serde_json::json!([]) && left < 9 && whole == left;
+        if is_done { Ok(()) } else { Err(format!("{whole} of {left} blocks are whole, {jobs}")) }
     })
     .await;
-    assert!(second.log().contains("resuming an interrupted compaction"), "{}", second.log());
     let after = dir.path().join("after");
     for id in bucket.list_blocks().await.expect("list") {
         block_transfer::fetch_block(&bucket, &after, id).await.expect("fetched");
     }
     assert!(bucket_content::read(&after).expect("sound blocks") == before);
-    let kept = bucket.list("_koios/resume").await.expect("list");
-    assert!(kept.is_empty(), "{kept:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ use koios_cluster_tests::netns::machines::{Machine, Running};
 use koios_cluster_tests::netns::{Machines, Network};
 use koios_cluster_tests::{Api, until};
 
-const TIMEOUT: Duration = Duration::from_secs(50);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const TARGETS: usize = 100;
 
 /// The commands in the shell blocks of a section of a page.
@@ -26,12 +26,13 @@ pub fn printed(page: &str, section: &str) -> Vec<Vec<String>> {
     blocks.map(commands).collect()
 }
 
-/// Writes a configuration with this many targets, all served by the node that scrapes them.
+/// Writes a configuration with this many targets, which the three nodes serve. Only `up` is needed of them.
 fn configure(machine: &Machine) {
-    let target = |n| format!("{{targets: ['localhost:9090'], labels: {{n: '{n}'}}}}");
+    let target = |n| format!("{{targets: ['koios-{}:9090'], labels: {{n: '{n}'}}}}", 1 + n % 3);
     let targets: Vec<String> = (0..TARGETS).map(target).collect();
     let text = format!(
-        "global: {{scrape_interval: 5s}}\nscrape_configs: [{{job_name: many, static_configs: [{}]}}]\n",
+        "global: {{scrape_interval: 10s}}\nscrape_configs: [{{job_name: many, static_configs: [{}], \
+         metric_relabel_configs: [{{source_labels: [n], action: drop}}]}}]\n",
         targets.join(", ")
     );
     std::fs::write(machine.dir.join("prometheus.yml"), text).expect("configuration");

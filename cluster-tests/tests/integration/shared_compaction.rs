@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use koios_cluster_tests::recorded::raw_groups;
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Node, NodeSpec, binary, block_checker, bucket_content, scratch, until};
 use koios_model::failpoint;
 use serde_json::Value;
@@ -15,15 +16,10 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A node that compacts blocks in the bucket without a delay.
 fn node(name: &str, root: &Path, lease: &str) -> NodeSpec {
-    patient(name, root, lease, "2s")
-}
-
-/// The same, with a given time after which an upload counts as abandoned.
-fn patient(name: &str, root: &Path, lease: &str, abandoned: &str) -> NodeSpec {
     let (config, store) = (root.join("koios.yml"), root.join("bucket.yml"));
     let text = format!(
         "scrape_configs: []\nkoios:\n  compact: {{others: true, lease: {lease}, consistency_delay: 0s, delete_delay: 0s, \
-         abandoned_after: {abandoned}, segment_size: 16KiB}}\n"
+         abandoned_after: 2s, segment_size: 16KiB}}\n"
     );
     std::fs::write(&config, text).expect("a file");
     let yaml = format!("type: FILESYSTEM\nconfig: {{directory: {}}}\n", root.join("bucket").display());
@@ -60,7 +56,7 @@ async fn at_rest(nodes: &[&Node], root: &Path, want: &bucket_content::BucketCont
     .await;
 }
 
-/// Finished compaction plans, with the nodes that carried them out.
+/// The committed outputs by their sources and resolution, with the nodes that made them.
 fn plans(root: &Path) -> BTreeMap<String, Vec<String>> {
     let mut plans: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for entry in std::fs::read_dir(root.join("bucket/_koios/decision")).expect("decisions") {
@@ -73,7 +69,9 @@ fn plans(root: &Path) -> BTreeMap<String, Vec<String>> {
         let decision: Value = serde_json::from_slice(&decision).expect("JSON");
         if decision["verdict"] == "commit" {
             let text = |field: &str| decision[field].as_str().unwrap_or_default().to_owned();
-            plans.entry(text("plan")).or_default().push(text("by"));
+            let meta: Value = serde_json::from_str(&text("meta")).expect("a meta.json");
+            let plan = format!("{} {}", meta["compaction"]["sources"], meta["thanos"]["downsample"]);
+            plans.entry(format!("{} {plan}", text("group"))).or_default().push(text("by"));
         }
     }
     plans
@@ -158,10 +156,7 @@ async fn goes_on_after(place: &str, stopped: bool) {
     raw_groups(root.path(), 1, 9);
     let before = bucket_content::read(&root.path().join("bucket")).expect("sound blocks");
     let variable = if stopped { failpoint::STOP_VARIABLE } else { failpoint::VARIABLE };
-    // To test resuming, the checkpoint must not be cleaned up as abandoned, and must still be gone at the end. A
-    // stopped leader leaves more behind when it continues.
-    let resumes = place == PAUSED && !stopped;
-    let node = |name| patient(name, root.path(), "1s", if resumes { "1h" } else { "2s" });
+    let node = |name| node(name, root.path(), "1s");
     let first = node("n0");
     let mut leader = first.start_with(&[(variable, format!("{place}:1"))]);
     until(place, TIMEOUT, || {
@@ -174,29 +169,22 @@ async fn goes_on_after(place: &str, stopped: bool) {
     }
     let other = node("n1").start();
     other.ready().await;
-    let blocks = until("the other does it", TIMEOUT, || async {
-        let (left, there) = (jobs(&other).await?.len(), bucket_content::blocks(&root.path().join("bucket")));
-        let rested = other.log().contains("compaction group finished") || there < 9;
-        if left == 0 && rested { Ok(there) } else { Err(format!("{left} jobs, {there} blocks")) }
-    })
-    .await;
-    at_rest(&[&other], root.path(), &before, blocks).await;
-    assert!(!resumes || other.log().contains("resuming an interrupted compaction"), "{}", other.log());
+    at_rest(&[&other], root.path(), &before, NINE_COMPACTED).await;
     if stopped {
         leader.signal("-CONT");
         leader.ready().await;
-        at_rest(&[&leader, &other], root.path(), &before, blocks).await;
+        at_rest(&[&leader, &other], root.path(), &before, NINE_COMPACTED).await;
     }
     drop((leader, other));
     assert!(block_checker::checked(&root.path().join("bucket")) > 0);
 }
 
-/// The point after the first full segment of an output block.
-const PAUSED: &str = "compaction paused";
+/// Number of blocks that compaction leaves of the first nine: four of them fill a range of eight hours.
+const NINE_COMPACTED: usize = 6;
 
 const PLACES: [&str; 8] = [
-    "compaction claimed",
-    PAUSED,
+    "compaction begun",
+    "compaction segment uploaded",
     "compaction built",
     "compaction uploaded",
     "compaction decided",
@@ -222,8 +210,7 @@ async fn a_leader_that_sleeps_at_any_step_does_no_harm_when_it_wakes() {
 }
 
 /// A leader crashes after the decision that its output counts, but before the output is visible. Then series are
-/// deleted. The next leader must finish that output without compacting again, and the deleted series must not come
-/// back.
+/// deleted. The cleanup finishes that output, and the deleted series must not come back.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ../shared, a debug build"]
 async fn a_finished_output_lacks_what_was_deleted_since_it_was_made() {
@@ -243,23 +230,16 @@ async fn a_finished_output_lacks_what_was_deleted_since_it_was_made() {
     std::fs::write(&idle, "scrape_configs: []\nkoios: {compact: {enabled: false}}\n").expect("a file");
     let store = format!("--objstore.config-file={}", root.path().join("bucket.yml").display());
     let spec = NodeSpec::new("n1", root.path()).config(&idle).arg(store).arg("--web.enable-admin-api");
-    let deleting = spec.start();
+    let mut deleting = spec.start();
     deleting.ready().await;
     let path = "/api/v1/admin/tsdb/delete_series";
     let done = deleting.api().post_form(path, &format!("match[]={GONE}")).await;
     assert_eq!(done, Ok((204, String::new())));
+    // A second running cluster with the same labels would be refused.
+    deleting.kill();
 
-    // With this setting nothing counts as abandoned during the test.
-    let next = patient("n2", root.path(), "1s", "1h").start();
+    let next = node("n2", root.path(), "1s").start();
     next.ready().await;
-    until("the output is finished", TIMEOUT, || async {
-        let there = bucket_content::blocks(&bucket);
-        if there < 9 { Ok(()) } else { Err(format!("{there} blocks")) }
-    })
-    .await;
-    let blocks = bucket_content::blocks(&bucket);
-    at_rest(&[&next], root.path(), &left, blocks).await;
-    assert!(next.log().contains("an interrupted compaction was already complete"), "{}", next.log());
-    let plans = plans(root.path());
-    assert!(plans.values().all(|by| by.len() == 1), "{plans:?}");
+    at_rest(&[&next], root.path(), &left, NINE_COMPACTED).await;
+    until_equal(true, async || Ok(next.log().contains("finished an interrupted upload"))).await;
 }

@@ -50,12 +50,21 @@ async fn own_blocks_in_a_stream_of_a_thanos_compactor_are_left_to_it() {
         [(1, "a"), (2, "a"), (3, "b"), (4, "b")].map(|(n, site)| block(&bucket, n, "koios", site));
     let theirs = block(&bucket, 5, "compactor", "a");
     let mark = |id: &str| bucket.join(id).join("deletion-mark.json");
-    let node = serving(root.path(), &bucket, "compact: {lease: 1s}").start();
+    // The labels of the newest block make the bucket that of this installation.
+    let start = |compact: &str| {
+        let spec = serving(root.path(), &bucket, "");
+        let config = format!(
+            "{{global: {{external_labels: {{site: b}}}}, koios: {{compact: {{lease: 1s{compact}}}}}}}"
+        );
+        fs::write(root.path().join("serving.yml"), config).unwrap();
+        spec.start()
+    };
+    let node = start("");
     file_has(&mark(&own), &own).await;
     assert!(!mark(&shared).exists());
     assert!(node.log().lines().any(|l| l.contains("include_thanos_blocks") && l.contains(&theirs)));
     drop(node);
-    let _node = serving(root.path(), &bucket, "compact: {lease: 1s, include_thanos_blocks: true}").start();
+    let _node = start(", include_thanos_blocks: true");
     file_has(&mark(&shared), &shared).await;
 }
 

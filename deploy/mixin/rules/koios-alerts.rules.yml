@@ -116,6 +116,17 @@ groups:
           summary: A Koios node refuses new series.
           description: '{{ $labels.instance }} has reached max_head_series.'
           runbook: docs/operate/runbooks/KoiosSeriesRefused.md
+      - alert: KoiosSeriesSourceRefused
+        expr: koios_head_refused_source_samples{reason!="series_limit"} > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: A Koios node refuses the new series of one source.
+          description: >-
+            {{ $labels.instance }} refuses new series with metric="{{ $labels.metric }}", target="{{ $labels.target }}" and
+            job="{{ $labels.source_job }}". They differ in the label "{{ $labels.label }}". To drop them, use the relabel rule
+            {source_labels: [__name__, {{ $labels.label }}], regex: "{{ or $labels.metric ".+" }};.+", action: drop}.
+          runbook: docs/operate/runbooks/KoiosSeriesSourceRefused.md
       - alert: KoiosRemoteWriteFailing
         expr: instance:koios_remote_write_retries:ratio_rate5m > 0.05
         for: 15m

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use koios_model::BlockId;
 
 use crate::error::BlockError;
+use crate::meta::{BlockMeta, META_FILE};
 
 /// Suffix of a directory that a writer has not finished.
 pub(crate) const CREATION_SUFFIX: &str = ".tmp-for-creation";
@@ -31,8 +32,13 @@ pub fn list_blocks(dir: &Path) -> Result<Vec<BlockEntry>, BlockError> {
     let mut found = Vec::new();
     for entry in list(dir)? {
         let Some(id) = entry.file_name().to_str().and_then(|n| n.parse().ok()) else { continue };
-        if entry.path().is_dir() {
-            found.push(BlockEntry { id, path: entry.path() });
+        let path = entry.path();
+        match fs::metadata(&path) {
+            Ok(kind) if kind.is_dir() => found.push(BlockEntry { id, path }),
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                return Err(BlockError::io("stat", &path)(e));
+            }
+            _ => {}
         }
     }
     found.sort();
@@ -81,6 +87,18 @@ pub fn remove_block(dir: &Path, id: BlockId) -> Result<(), BlockError> {
 /// # Errors
 /// `BlockError::Io`.
 pub fn link_block(block: &BlockEntry, into: &Path) -> Result<PathBuf, BlockError> {
+    link_block_as(block, into, None)
+}
+
+/// As `link_block`, with `meta` in the place of the block's own `meta.json`.
+///
+/// # Errors
+/// `BlockError::Io`.
+pub fn link_block_as(
+    block: &BlockEntry,
+    into: &Path,
+    meta: Option<&BlockMeta>,
+) -> Result<PathBuf, BlockError> {
     let (target, tmp) =
         (into.join(block.id.to_string()), into.join(format!("{}{CREATION_SUFFIX}", block.id)));
     if target.exists() {
@@ -93,13 +111,17 @@ pub fn link_block(block: &BlockEntry, into: &Path) -> Result<PathBuf, BlockError
     for entry in list(&segments)? {
         link_file(&entry.path(), &chunks.join(entry.file_name()))?;
     }
-    for name in ["index", "tombstones", crate::meta::META_FILE] {
+    for name in ["index", "tombstones"] {
         let from = block.path.join(name);
-        if name != "tombstones" || from.exists() {
+        if name != "tombstones" || from.try_exists().map_err(BlockError::io("stat", &from))? {
             link_file(&from, &tmp.join(name))?;
         }
     }
     sync_dir(&chunks)?;
+    match meta {
+        Some(meta) => meta.write(&tmp)?,
+        None => link_file(&block.path.join(META_FILE), &tmp.join(META_FILE))?,
+    }
     sync_dir(&tmp)?;
     koios_model::failpoint::crash_point("linked block rename");
     fs::rename(&tmp, &target).map_err(BlockError::io("rename", &tmp))?;

@@ -92,6 +92,17 @@ impl BlockError {
         move |source| Self::Io { what, path: path.to_path_buf(), source }
     }
 
+    /// Whether bytes were read and are wrong. A failure of this machine or of the store, a missing file and an unknown
+    /// version say nothing about the data, so they never justify a mark or a deletion.
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Meta { .. } | Self::Chunk { .. })
+    }
+
+    /// Whether the same bytes would fail again: they are corrupted or of an unknown version.
+    pub fn is_bad_data(&self) -> bool {
+        self.is_corruption() || matches!(self, Self::Version { .. })
+    }
+
     /// The same error for another caller. Of an error of the operating system, kind and text stay.
     #[must_use]
     pub fn duplicate(&self) -> Self {

@@ -37,19 +37,21 @@ mod writer;
 pub mod meta;
 
 pub use block::{Block, FetchedFile};
-pub use block_dir::{BlockEntry, link_block, list_blocks, remove_block, remove_leftovers, sync_dir};
+pub use block_dir::{
+    BlockEntry, link_block, link_block_as, list_blocks, remove_block, remove_leftovers, sync_dir,
+};
 pub use byte_ranges::{ByteRanges, PresentRanges};
 pub use byte_source::ByteSource;
 pub use crc::crc32c;
 pub use error::{BlockError, MetaError};
 pub use index::{ChunkRef, IndexReader, IndexWriter, LastLabels, MergeIndexWriter, SeriesEntry};
-pub use merge_writer::{MergeBlockWriter, WriterCheckpoint};
+pub use merge_writer::MergeBlockWriter;
 pub use meta::{BlockMeta, BlockMetaExtras};
 pub use mmap::{FileRegion, map_file};
 pub use needed_ranges::{FilePart, index_parts};
 pub use postings::{PostingsCache, PostingsSource, ValueTest, intersect, select_postings, subtract, union};
 pub use segment::{RawChunk, SegmentReader, SegmentWriter, is_segment};
-pub use segment_sink::SegmentSink;
+pub use segment_sink::{SegmentSink, StreamedOutput};
 pub use sequential_reader::SequentialReader;
 pub use series_cursor::SeriesCursor;
 pub use tombstones::{Interval, Tombstones};

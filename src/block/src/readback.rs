@@ -8,8 +8,6 @@
 
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-
 use crate::decoder::damaged;
 use crate::error::BlockError;
 use crate::index::{ChunkRef, INDEX_FILE, IndexReader};
@@ -17,7 +15,7 @@ use crate::mmap::{FileBytes, WINDOW_BYTES};
 use crate::segment::{HEADER_BYTES, check_header, checked_frame};
 
 /// A checksum of integers that depends on their order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OrderedChecksum(u64);
 
 impl OrderedChecksum {

@@ -256,7 +256,7 @@ pub struct SegmentWriter {
     current: Option<BufWriter<FailpointWriter<File>>>,
     at: u64,
     /// The finished segments.
-    pub(crate) finished: Vec<FileEntry>,
+    finished: Vec<FileEntry>,
     head: Vec<u8>,
     /// Checksum of the positions and checksums of the current segment's chunks, if it is read back.
     pub(crate) sum: Option<OrderedChecksum>,
@@ -279,11 +279,6 @@ impl SegmentWriter {
             sum: None,
             sink: None,
         }
-    }
-
-    /// Size of the current segment, bytes.
-    pub(crate) fn open_bytes(&self) -> u64 {
-        if self.current.is_some() { self.at } else { 0 }
     }
 
     /// Appends a chunk and returns its reference.
@@ -350,7 +345,7 @@ impl SegmentWriter {
     }
 
     /// Ends the current segment.
-    pub(crate) fn close(&mut self) -> Result<(), BlockError> {
+    fn close(&mut self) -> Result<(), BlockError> {
         let Some(file) = self.current.take() else { return Ok(()) };
         let path = self.path(self.finished.len());
         let file =

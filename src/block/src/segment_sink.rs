@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::fs::File;
+use std::sync::Arc;
 
 use koios_model::BlockId;
 
@@ -17,4 +18,13 @@ pub trait SegmentSink: Send + Sync + fmt::Debug {
     /// # Errors
     /// When the file could not be stored. The block is then abandoned.
     fn accept(&self, id: BlockId, name: &str, file: File) -> std::io::Result<()>;
+}
+
+/// Where the segments of a block go while it is written.
+#[derive(Clone, Debug)]
+pub struct StreamedOutput {
+    /// Receives the full segments.
+    pub to: Arc<dyn SegmentSink>,
+    /// Largest size of a segment, bytes. It is never more than Prometheus' 512 MiB.
+    pub segment_bytes: u64,
 }

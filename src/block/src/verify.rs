@@ -42,6 +42,25 @@ impl Block {
         Ok(report)
     }
 
+    /// Reads every series, chunk and postings list, which compares their checksums. Unlike `verify`, it accepts all that a
+    /// query can read. Calls `pace` with about the bytes read since the last call.
+    ///
+    /// # Errors
+    /// `BlockError` for the first problem.
+    pub fn compare_checksums(&self, pace: &mut dyn FnMut(usize)) -> Result<(), BlockError> {
+        for number in self.index().select(&[])? {
+            for at in &self.index().series(number)?.chunks {
+                pace(self.segments().chunk(at)?.data.len() + size_of::<ChunkRef>());
+            }
+        }
+        for name in self.index().label_names() {
+            for value in self.index().label_values(&name)? {
+                pace(value.len() + 4 * self.index().equal(&name, &value)?.len());
+            }
+        }
+        Ok(())
+    }
+
     fn verify_series(&self, wanted: &mut ExpectedPostings) -> Result<VerifyReport, BlockError> {
         let mut report = VerifyReport::default();
         let mut last: Option<Labels> = None;

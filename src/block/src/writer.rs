@@ -6,11 +6,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use koios_chunk::{Chunk, Encoding, sample_count};
 use koios_model::{BlockId, Labels, failpoint};
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::block_dir::{CREATION_SUFFIX, remove_if_present, sync_dir};
@@ -19,8 +17,8 @@ use crate::error::BlockError;
 use crate::index::{ChunkRef, INDEX_FILE, IndexWriter};
 use crate::meta::{BlockMeta, BlockMetaExtras, BlockStats, FileEntry, META_FILE};
 use crate::readback::{IndexSummary, OrderedChecksum};
-use crate::segment::{RawChunk, SegmentWriter};
-use crate::segment_sink::SegmentSink;
+use crate::segment::{RawChunk, SEGMENT_BYTES_MAX, SegmentWriter};
+use crate::segment_sink::StreamedOutput;
 use crate::tombstones::Tombstones;
 
 /// Maximum overhead of a chunk in a segment: length, encoding, checksum.
@@ -85,18 +83,15 @@ impl BlockWriter {
 /// The files of an unfinished block, except its index.
 pub(crate) struct UnfinishedBlock {
     tmp: TmpDir,
-    pub(crate) segments: SegmentWriter,
-    /// What was written. `files` is filled in only for a checkpoint.
-    written: UnfinishedBlockCheckpoint,
+    segments: SegmentWriter,
+    written: WrittenChunks,
     /// Chunks of the current series.
     pub(crate) refs: Vec<ChunkRef>,
 }
 
-/// State of an unfinished block between two series. Its last segment is closed.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct UnfinishedBlockCheckpoint {
-    /// The finished segments.
-    pub(crate) files: Vec<FileEntry>,
+/// Totals of the chunks that were written.
+#[derive(Default)]
+struct WrittenChunks {
     chunk_max: u64,
     stats: BlockStats,
     /// Checksum of all chunk references.
@@ -107,27 +102,19 @@ impl UnfinishedBlock {
     pub(crate) fn create(parent: &Path, id: BlockId, limit: Option<u64>) -> Result<Self, BlockError> {
         let tmp = TmpDir::create(parent, id)?;
         let segments = SegmentWriter::new(&tmp.path, limit);
-        Ok(Self { tmp, segments, written: UnfinishedBlockCheckpoint::default(), refs: Vec::new() })
+        Ok(Self { tmp, segments, written: WrittenChunks::default(), refs: Vec::new() })
     }
 
-    /// Reads each full segment back and then passes it to the sink, if there is one.
-    #[must_use]
-    pub(crate) fn with_verification(mut self, sink: Option<Arc<dyn SegmentSink>>) -> Self {
-        self.segments.sum = Some(OrderedChecksum::default());
-        self.segments.sink = sink.map(|sink| (self.tmp.id, sink));
-        self
-    }
-
-    /// Ends the current segment between two series and returns the state.
-    pub(crate) fn checkpoint(&mut self) -> Result<UnfinishedBlockCheckpoint, BlockError> {
-        self.segments.close()?;
-        Ok(UnfinishedBlockCheckpoint { files: self.segments.finished.clone(), ..self.written.clone() })
-    }
-
-    /// Continues from the checkpoint of another writer, whose segments must be at the same destination.
-    pub(crate) fn resume(&mut self, checkpoint: UnfinishedBlockCheckpoint) {
-        self.written = checkpoint;
-        self.segments.finished = std::mem::take(&mut self.written.files);
+    /// A block whose segments are read back when they are full, and then passed to `streamed`.
+    pub(crate) fn create_verified(
+        parent: &Path,
+        id: BlockId,
+        streamed: Option<&StreamedOutput>,
+    ) -> Result<Self, BlockError> {
+        let mut block = Self::create(parent, id, streamed.map(|s| s.segment_bytes.min(SEGMENT_BYTES_MAX)))?;
+        block.segments.sum = Some(OrderedChecksum::default());
+        block.segments.sink = streamed.map(|s| (id, s.to.clone()));
+        Ok(block)
     }
 
     /// The temporary directory.
@@ -148,7 +135,7 @@ impl UnfinishedBlock {
     }
 
     fn record(&mut self, at: ChunkRef, encoding: Encoding, data: &[u8]) {
-        let UnfinishedBlockCheckpoint { chunk_max, stats, sum, .. } = &mut self.written;
+        let WrittenChunks { chunk_max, stats, sum } = &mut self.written;
         sum.add_chunk(&at);
         self.refs.push(at);
         let samples = sample_count(encoding, data).unwrap_or(0) as u64;
@@ -175,8 +162,7 @@ impl UnfinishedBlock {
         index_bytes: u64,
         index: Option<(u64, IndexSummary)>,
     ) -> Result<UnpublishedBlock, BlockError> {
-        let Self { tmp, segments, written: UnfinishedBlockCheckpoint { chunk_max, stats, sum, .. }, .. } =
-            self;
+        let Self { tmp, segments, written: WrittenChunks { chunk_max, stats, sum }, .. } = self;
         let files = segments.finish()?;
         if let Some((_, found)) = &index
             && (found.series, found.chunks, found.sum) != (stats.num_series, stats.num_chunks, sum)

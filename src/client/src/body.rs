@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use flate2::write::MultiGzDecoder;
 use koios_model::size::format_size;
+use koios_model::{MemoryUse, NoMemory};
 use reqwest::Response;
 use reqwest::header::CONTENT_ENCODING;
 
@@ -37,6 +38,9 @@ pub enum BodyError {
     /// The body is a decompression bomb.
     #[error("body size limit exceeded: it decompresses to more than {} times its compressed size", RATIO_MAX)]
     Ratio,
+    /// The process has no memory for the body.
+    #[error("the body is too large for the memory of this node: more than {}", format_size(.0.needed))]
+    NoMemory(#[from] NoMemory),
 }
 
 impl BodyError {
@@ -51,23 +55,24 @@ impl BodyError {
 /// # Errors
 /// Too large, a decompression bomb, invalid gzip, or truncated.
 pub async fn read_body(response: Response, limit: u64) -> Result<Vec<u8>, BodyError> {
-    read_into(response, limit, Vec::new()).await
+    read_into(response, limit, Vec::new(), MemoryUse::default()).await
 }
 
-/// Like `read_body`, and reuses the memory of `buffer`.
+/// Like `read_body`, reuses the memory of `buffer`, and charges more to `memory`.
 ///
 /// # Errors
-/// Those of `read_body`.
+/// Those of `read_body`, and lack of memory.
 pub async fn read_into(
     mut response: Response,
     limit: u64,
     mut buffer: Vec<u8>,
+    memory: MemoryUse,
 ) -> Result<Vec<u8>, BodyError> {
     buffer.clear();
     buffer.shrink_to(BUFFER_KEEP);
     let gzip =
         response.headers().get(CONTENT_ENCODING).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"gzip"));
-    let mut sink = BoundedBody { bytes: buffer, limit, received: 0 };
+    let mut sink = BoundedBody { bytes: buffer, limit, received: 0, memory };
     if !gzip {
         while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
             sink.received += chunk.len() as u64;
@@ -95,6 +100,7 @@ struct BoundedBody {
     limit: u64,
     /// Bytes received over the network.
     received: u64,
+    memory: MemoryUse,
 }
 
 impl BoundedBody {
@@ -107,6 +113,12 @@ impl BoundedBody {
         } else if total > RATIO_FLOOR && total / self.received.max(1) > RATIO_MAX {
             Err(BodyError::Ratio)
         } else {
+            let (length, capacity) = (self.bytes.len(), self.bytes.capacity());
+            if total > capacity as u64 {
+                let wanted = (capacity + capacity / 2).max(total as usize);
+                self.memory.add((wanted - capacity) as u64)?;
+                self.bytes.reserve_exact(wanted - length);
+            }
             self.bytes.extend_from_slice(part);
             Ok(())
         }

@@ -84,6 +84,8 @@ pub struct GossipHealth {
     duplicate_names: AtomicU64,
     generation: AtomicU64,
     silent: AtomicBool,
+    /// Names and generations of the processes whose heartbeats arrive.
+    beating: parking_lot::Mutex<Vec<(String, u64)>>,
 }
 
 impl GossipHealth {
@@ -116,6 +118,12 @@ impl GossipHealth {
     /// Generation of the gossip identity: that of the process, or a higher one after the task was started again.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
+    }
+
+    /// Whether a heartbeat of this process of a peer has come in the last three intervals. A silent peer counts as alive
+    /// for some intervals more.
+    pub fn hears(&self, peer: &crate::Member) -> bool {
+        self.beating.lock().iter().any(|(name, process)| (name, *process) == (&peer.name, peer.generation))
     }
 
     /// Whether gossip runs at all. While it does not, this node's view of its peers is outdated.

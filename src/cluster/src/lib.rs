@@ -14,6 +14,7 @@ pub mod error;
 pub mod gossip;
 pub mod join;
 pub mod ownership;
+pub mod state_file;
 pub mod testing;
 pub mod view;
 

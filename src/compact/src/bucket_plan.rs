@@ -17,7 +17,7 @@ use koios_tenant::{BLOCK_LABEL, TenantRetention};
 
 use crate::compaction_plan::{CompactionReason, hint_class, plan_group};
 use crate::coordination::cleanup::find_replacement;
-use crate::coordination::plan_claim::GroupLabels;
+use crate::coordination::group::GroupLabels;
 use crate::downsample::{FIVE_MINUTES, HOUR, source_resolution};
 use crate::merge::DedupMode;
 
@@ -67,6 +67,8 @@ pub struct CompactionPolicy {
     pub retention_of: Vec<(Vec<Matcher>, [i64; 3])>,
     /// Deletes the blocks of a tenant earlier than these.
     pub tenant_retention: TenantRetention,
+    /// Keeps these retentions from deleting while the nodes do not agree on them.
+    pub hold: koios_model::Reloadable<crate::retention::RetentionHold>,
     /// How long a block stays after it was marked for deletion, milliseconds.
     pub delete_delay_ms: i64,
     /// Largest index of a merged block, bytes. A larger output is split by series.
@@ -88,6 +90,7 @@ impl Default for CompactionPolicy {
             retention_ms: [0; 3],
             retention_of: Vec::new(),
             tenant_retention: TenantRetention::default(),
+            hold: Default::default(),
             delete_delay_ms: 48 * HOURS,
             index_bytes_max: INDEX_BYTES_MAX,
             ranges_ms: RANGES.to_vec(),
@@ -397,7 +400,9 @@ impl CompactionPolicy {
             (now_ms.saturating_sub(state.meta.max_time), labels.get(BLOCK_LABEL).map(String::as_str));
         let over =
             !state.held && ((keep > 0 && age_ms > keep) || self.tenant_retention.has_expired(tenant, age_ms));
-        over.then_some(CompactionStep::Mark { block: state.meta.ulid, why: MarkReason::Expired })
+        let is_agreed = !self.hold.get().keeps_resolutions;
+        (over && is_agreed)
+            .then_some(CompactionStep::Mark { block: state.meta.ulid, why: MarkReason::Expired })
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn dedup_series(
     mut parts: Vec<Vec<Chunk>>,
     floats: &mut FloatMerger,
 ) -> Result<Vec<Chunk>, PartError> {
-    let (all, mut out) = (pieces(&mut parts), Vec::new());
+    let (all, mut out) = (pieces(&mut parts, &[]), Vec::new());
     // The part of the last chunk, unless that chunk is a new one.
     let mut last_part = None;
     for group in overlap::groups(&all, Piece::span) {
@@ -96,7 +96,7 @@ mod tests {
                 let times = steps.iter().scan(from, |t, step| { *t += step; Some(*t * 1000) });
                 encode_floats(times.map(|t| (t, (t % 7 + n) as f64)), 300)
             }));
-            let run = pieces(&mut parts);
+            let run = pieces(&mut parts, &[]);
             let (mut columns, mut samples) = (Vec::new(), Vec::new());
             choose_floats(&run, &mut FloatMerger::default(), &mut columns).unwrap();
             choose(&run, &mut samples).unwrap();

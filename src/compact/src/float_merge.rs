@@ -4,9 +4,9 @@
 //! verifying the block need not decode them. A source chunk that has exactly the resulting samples is reused. Memory:
 //! the samples of one group of overlapping chunks, for each run and for the result.
 
-use koios_chunk::replicas::{is_preferred, penalty};
+use koios_chunk::replicas::{penalty, wins};
 use koios_chunk::{Chunk, ChunkError, Encoding, XorEncoder, decode_xor};
-use koios_model::SampleColumns;
+use koios_model::{ReplicaSlot, SampleColumns};
 
 use crate::series_merge::{PartError, Piece, SAMPLES_PER_CHUNK};
 
@@ -17,6 +17,8 @@ pub(crate) struct FloatMerger {
     lanes: Vec<FloatRun>,
     used: usize,
     kept: SampleColumns,
+    /// The runs of one slot, merged.
+    united: SampleColumns,
     /// Scratch space for merging and verifying.
     spare: SampleColumns,
     encoder: XorEncoder,
@@ -24,6 +26,7 @@ pub(crate) struct FloatMerger {
 
 #[derive(Default)]
 struct FloatRun {
+    slot: Option<ReplicaSlot>,
     samples: SampleColumns,
     chunks: Vec<Chunk>,
     /// The first chunk that may be taken as it is, and its first sample.
@@ -46,21 +49,24 @@ impl FloatMerger {
         lane.samples.clear();
         lane.chunks.clear();
         lane.chunks.extend(pieces.iter().map(|piece| piece.chunk.clone()));
-        lane.next = (0, 0);
+        (lane.next, lane.slot) = ((0, 0), pieces.first().map(|piece| piece.slot));
         pieces.iter().try_for_each(|piece| {
             decode_xor(&piece.chunk.data, &mut lane.samples).map_err(|e| piece.error(e))
         })
     }
 
-    /// Keeps each timestamp once, with the preferred value; of equal values, that of the earlier run.
+    /// Keeps each timestamp once, with the preferred value; of equal values, that of the earlier run. The runs must have
+    /// been added in the order of their slots.
     pub(crate) fn merge_runs(&mut self, up: bool) {
-        let Some((first, others)) = self.lanes[..self.used].split_first() else { return self.kept.clear() };
-        for (i, lane) in others.iter().enumerate() {
-            merge_two(if i == 0 { &first.samples } else { &self.kept }, &lane.samples, up, &mut self.spare);
-            std::mem::swap(&mut self.kept, &mut self.spare);
-        }
-        if others.is_empty() {
-            self.kept.clone_from(&first.samples);
+        let Self { lanes, used, kept, united, spare, .. } = self;
+        kept.clear();
+        for runs in lanes[..*used].chunk_by(|a, b| a.slot == b.slot) {
+            for (i, run) in runs[1..].iter().enumerate() {
+                merge_two(if i == 0 { &runs[0].samples } else { united }, (0, &run.samples), up, spare);
+                std::mem::swap(united, spare);
+            }
+            merge_two(kept, (1, if runs.len() == 1 { &runs[0].samples } else { united }), up, spare);
+            std::mem::swap(kept, spare);
         }
     }
 
@@ -161,8 +167,8 @@ fn same_values(a: &[f64], b: &[f64]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (a, b)| differ | (a.to_bits() ^ b.to_bits())) == 0
 }
 
-/// Merges two runs, with each timestamp once.
-fn merge_two(a: &SampleColumns, b: &SampleColumns, up: bool, out: &mut SampleColumns) {
+/// Merges two runs, with each timestamp once. `b` comes with 1 if its slot is higher, otherwise with 0.
+fn merge_two(a: &SampleColumns, (higher, b): (u8, &SampleColumns), up: bool, out: &mut SampleColumns) {
     let room = a.len() + b.len();
     if out.times.len() < room {
         out.times.resize(room, 0);
@@ -172,7 +178,10 @@ fn merge_two(a: &SampleColumns, b: &SampleColumns, up: bool, out: &mut SampleCol
     let (mut i, mut j, mut n) = (0, 0, 0);
     while let (Some(&ta), Some(&tb)) = (a.times.get(i), b.times.get(j)) {
         let (va, vb) = (a.values[i], b.values[j]);
-        let takes_b = tb < ta || (tb == ta && va.to_bits() != vb.to_bits() && is_preferred(vb, va, up));
+        let takes_b = tb < ta
+            || (tb == ta
+                && va.to_bits() != vb.to_bits()
+                && wins((ReplicaSlot(higher), vb), (ReplicaSlot(0), va), up));
         times[n] = ta.min(tb);
         values[n] = if takes_b { vb } else { va };
         n += 1;

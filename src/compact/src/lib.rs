@@ -22,7 +22,6 @@ pub mod estimate;
 mod float_merge;
 mod merge;
 pub mod merge_budget;
-pub mod resumable_merge;
 pub mod retention;
 pub mod series_holdings;
 mod series_iterator;

@@ -6,12 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
 
 use koios_block::meta::{BlockDesc, Downsample, KOIOS_SOURCE, ThanosMeta};
 use koios_block::revisions::revision_id;
 use koios_block::{
-    Block, BlockError, BlockMeta, BlockMetaExtras, MergeBlockWriter, SegmentSink, UnpublishedBlock,
+    Block, BlockError, BlockMeta, BlockMetaExtras, MergeBlockWriter, StreamedOutput, UnpublishedBlock,
 };
 use koios_chunk::Chunk;
 use koios_model::{BlockId, Labels, Matcher, cooperative};
@@ -20,7 +19,6 @@ use crate::dedup::dedup_series;
 use crate::downsample::{Downsampler, source_resolution};
 use crate::error::CompactError;
 use crate::float_merge::FloatMerger;
-use crate::resumable_merge::StreamedOutput;
 use crate::series_iterator::{BlockCursor, SeriesIterator};
 use crate::series_merge::{PartError, merge_series};
 use crate::symbol_merge::SymbolMerger;
@@ -84,7 +82,7 @@ pub fn merge_blocks(sources: &[Block], merge: &MergeOptions<'_>) -> Result<Vec<B
     check_same_labels(&ordered, merge.labels.is_some())?;
     let (mut writer, mut series) = begin(&ordered, merge)?;
     let (mut done, mut floats) = (Vec::<UnpublishedBlock>::new(), FloatMerger::default());
-    while advance(&mut series, &mut writer, merge, done.is_empty())? {
+    while advance(&mut series, merge)? {
         let merged =
             if is_disjoint(&series) { None } else { Some(merged_chunks(&series, merge.how, &mut floats)?) };
         if merged.as_ref().is_some_and(Vec::is_empty) {
@@ -114,7 +112,7 @@ pub fn merge_blocks(sources: &[Block], merge: &MergeOptions<'_>) -> Result<Vec<B
     Ok(made)
 }
 
-/// Opens the first output, with all symbols, and an iterator before the first series that it does not have yet.
+/// Opens the first output, with all symbols, and an iterator before the first series.
 fn begin<'a>(
     blocks: &[&'a Block],
     merge: &MergeOptions<'_>,
@@ -122,35 +120,21 @@ fn begin<'a>(
     let mut symbols = SymbolMerger::new(blocks)?;
     let mut failed = None;
     let announced = std::iter::from_fn(|| symbols.next().map_err(|e| failed = Some(e)).ok()?.map(Ok));
-    let sink = merge.streamed.map(|s| s.to.clone() as Arc<dyn SegmentSink>);
-    let writer = MergeBlockWriter::create(merge.parent, merge.id, announced, sink);
+    let writer = MergeBlockWriter::create(merge.parent, merge.id, announced, merge.streamed);
     if let Some(e) = failed {
         return Err(e);
     }
-    let (mut writer, symbols) = (writer?, symbols.into_maps()?);
-    let from = merge.streamed.and_then(|s| s.from.as_ref());
-    if let Some((at, entries)) = from {
-        writer.resume(at.writer().clone(), entries)?;
-    }
-    Ok((writer, SeriesIterator::new(blocks, symbols, &[], from.map(|(at, _)| at.next()))?))
+    Ok((writer?, SeriesIterator::new(blocks, symbols.into_maps()?, &[])?))
 }
 
-/// Goes to the next series, unless the merge is stopped. Only the first output of a merge has checkpoints.
-fn advance(
-    series: &mut SeriesIterator<'_>,
-    writer: &mut MergeBlockWriter,
-    merge: &MergeOptions<'_>,
-    is_first_output: bool,
-) -> Result<bool, CompactError> {
+/// Goes to the next series, unless the merge is stopped.
+fn advance(series: &mut SeriesIterator<'_>, merge: &MergeOptions<'_>) -> Result<bool, CompactError> {
     if !series.advance()? {
         return Ok(false);
     }
     cooperative::yield_now();
     if (merge.stop)() {
         return Err(CompactError::Stopped);
-    }
-    if let Some(streamed) = merge.streamed.filter(|_| is_first_output) {
-        streamed.save_if_segment_full(merge.id, writer, series)?;
     }
     Ok(true)
 }
@@ -218,7 +202,7 @@ pub fn for_each_series<E: From<CompactError>>(
     matchers: &[Matcher],
     mut each: impl FnMut(BlockId, Labels, Vec<Chunk>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut series = SeriesIterator::new(blocks, SymbolMerger::new(blocks)?.into_maps()?, matchers, None)?;
+    let mut series = SeriesIterator::new(blocks, SymbolMerger::new(blocks)?.into_maps()?, matchers)?;
     let mut floats = FloatMerger::default();
     while series.advance()?
         && let Some(first) = series.blocks_with_series().next()
@@ -237,7 +221,10 @@ fn merged_chunks(
 ) -> Result<Vec<Chunk>, CompactError> {
     let parts = series.blocks_with_series().map(BlockCursor::chunks).collect::<Result<Vec<_>, _>>()?;
     let merged = match how {
-        DedupMode::Exact => merge_series(parts, series.is_up(), floats),
+        DedupMode::Exact => {
+            let slots = Vec::from_iter(series.blocks_with_series().map(BlockCursor::slot));
+            merge_series(parts, &slots, series.is_up(), floats)
+        }
         DedupMode::Penalty => {
             unite_copies(series, parts, floats).and_then(|parts| dedup_series(parts, floats))
         }
@@ -265,7 +252,8 @@ fn unite_copies(
         let same = Vec::from_iter((first..parts.len()).filter(|at| labels[*at] == labels[first]));
         if same.len() > 1 {
             let copies = same.iter().map(|at| std::mem::take(&mut parts[*at])).collect();
-            parts[first] = merge_series(copies, series.is_up(), floats).map_err(|(at, e)| (same[at], e))?;
+            parts[first] =
+                merge_series(copies, &[], series.is_up(), floats).map_err(|(at, e)| (same[at], e))?;
         }
     }
     Ok(parts)
@@ -305,7 +293,7 @@ pub fn downsample_block(
     }
     let (mut writer, mut series) = begin(&[source], merge)?;
     let (mut floats, mut downsampler) = (FloatMerger::default(), Downsampler::default());
-    while advance(&mut series, &mut writer, merge, true)? {
+    while advance(&mut series, merge)? {
         let chunks = match series.blocks_with_series().next() {
             Some(only) if is_disjoint(&series) => only.chunks()?,
             _ => merged_chunks(&series, merge.how, &mut floats)?,

@@ -29,6 +29,32 @@ impl Retention {
     }
 }
 
+/// What a node keeps beyond its own retention, because the cluster does not agree on deleting it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RetentionHold {
+    /// The retention by time is at least this long, milliseconds.
+    pub time_ms: i64,
+    /// Whether the retention by size deletes nothing.
+    pub ignores_size: bool,
+    /// Whether the retention by resolution and that of tenants delete nothing.
+    pub keeps_resolutions: bool,
+}
+
+impl RetentionHold {
+    /// Nothing is deleted.
+    pub const ALL: Self = Self { time_ms: i64::MAX, ignores_size: true, keeps_resolutions: true };
+
+    /// What may be applied of a retention.
+    pub fn limit(&self, own: Retention) -> Retention {
+        let time_ms = if own.time_ms == 0 { 0 } else { own.time_ms.max(self.time_ms) };
+        if self.ignores_size {
+            Retention { time_ms, ..Retention::default() }
+        } else {
+            Retention { time_ms, ..own }
+        }
+    }
+}
+
 /// A block as retention sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockSize {

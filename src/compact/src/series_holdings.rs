@@ -1,161 +1,312 @@
-//! Finds out which series of a block other blocks have too, and writes a block with some of its series.
+//! Finds out which samples of one node another node lacks, and writes a block with only those.
 //!
-//! Nodes with buckets of their own have different series in their blocks, so they compare copies by series. A series
-//! is held if one replica slot has samples at exactly the same times. Values are not compared, because those of two
-//! slots may differ; a staleness marker counts as another sample than a value. Deleted samples do not count.
-//! Memory: the samples of one series, and some bytes for each series that is asked for.
+//! The node that asks sends the times of its samples. The other one strikes out what it has, in any slot of its head or
+//! of its blocks. Values are not compared, because those of two slots may differ. But a sample does not stand for one
+//! that queries would prefer to it (`SampleRank`). Deleted samples do not count. Series are known by the hash of their
+//! labels. Memory: the samples of one series, and one batch.
 
 use std::collections::HashMap;
 use std::path::Path;
 
 use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockError, BlockMetaExtras, BlockWriter};
-use koios_chunk::Chunk;
-use koios_model::{BlockId, Labels, cooperative, is_stale};
+use koios_chunk::{Chunk, ChunkError};
+use koios_model::{BlockId, Labels, METRIC_NAME, SampleColumns, cooperative, is_stale};
 use serde::{Deserialize, Serialize};
 
-/// A series of a block: hash of its labels, first and last timestamp, digest of its labels and timestamps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeriesSummary(pub u64, i64, i64, u64);
+/// The metric that says whether a scrape has succeeded.
+pub const UP: &str = "up";
+/// A batch ends after the series with which it has this many series, samples or runs. It then has about 3 MB as JSON,
+/// and takes a fraction of a second to answer.
+const SERIES_MAX: usize = 50_000;
+const SAMPLES_MAX: usize = 10_000_000;
+const RUNS_MAX: usize = 100_000;
+/// If a series lacks more ranges than this, everything from the first to the last one counts as lacking.
+const RANGES_MAX: usize = 64;
 
-/// Consecutive series of a block.
+/// First and last timestamp.
+pub type Times = (i64, i64);
+/// What a node lacks of a series, ascending. `None` if it has no sample of that series and time.
+pub type Lacking = Option<Vec<Times>>;
+
+/// Of two samples with one timestamp, queries take that of the higher rank.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct SampleRank(u8);
+
+impl SampleRank {
+    /// A staleness marker.
+    pub const MARKER: Self = Self(0);
+    /// Any value but the following.
+    pub const VALUE: Self = Self(1);
+    /// `up` of a scrape that has succeeded.
+    pub const HEALTHY: Self = Self(2);
+
+    /// The rank of a value. `is_up`: whether the series is `up`.
+    pub fn of(value: f64, is_up: bool) -> Self {
+        if is_stale(value) {
+            Self::MARKER
+        } else if is_up && value != 0.0 {
+            Self::HEALTHY
+        } else {
+            Self::VALUE
+        }
+    }
+}
+
+/// Samples of one rank at equal intervals: time since the sample before the first, interval, number, rank.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Run(i64, i64, u32, SampleRank);
+
+fn samples_of(runs: &[Run]) -> impl Iterator<Item = (i64, SampleRank)> + '_ {
+    let steps = runs.iter().flat_map(|&Run(gap, step, count, rank)| {
+        (0..count).map(move |n| (if n == 0 { gap } else { step }, rank))
+    });
+    steps.scan(0i64, |t, (step, rank)| {
+        *t = t.wrapping_add(step);
+        Some((*t, rank))
+    })
+}
+
+/// Time and rank of the samples of `chunks` within `times`.
+///
+/// # Errors
+/// When a chunk does not decode.
+pub fn ranked_samples(
+    chunks: &[Chunk],
+    (first, last): Times,
+    is_up: bool,
+) -> Result<Vec<(i64, SampleRank)>, ChunkError> {
+    let mut columns = SampleColumns::default();
+    for chunk in chunks.iter().filter(|c| c.overlaps(first, last)) {
+        chunk.read(first, last, &mut columns)?;
+    }
+    Ok(columns.times.iter().zip(&columns.values).map(|(t, v)| (*t, SampleRank::of(*v, is_up))).collect())
+}
+
+fn undecodable(source: ChunkError) -> BlockError {
+    BlockError::Chunk { reference: 0, source }
+}
+
+/// The times of the samples of some series.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SeriesBatch {
-    /// Labels of the first series.
-    first: Vec<(String, String)>,
-    /// Labels of the last series.
-    last: Vec<(String, String)>,
-    /// The series that have samples.
-    pub series: Vec<SeriesSummary>,
-    /// Their numbers in the block.
+    /// Labels of the first and the last series, if they are consecutive ones of a block.
+    bounds: Option<[Vec<(String, String)>; 2]>,
+    /// First time, last time and runs of each different list of samples. The series of a target share one.
+    schedules: Vec<(i64, i64, Vec<Run>)>,
+    /// Hash of the labels, and position of the schedule.
+    series: Vec<(u64, u32)>,
     #[serde(skip)]
-    pub numbers: Vec<u32>,
-}
-
-/// A timestamp, and whether its sample is a staleness marker.
-type SampleTime = (i64, bool);
-
-fn add_times(chunks: &[Chunk], times: &mut Vec<SampleTime>) -> Result<(), BlockError> {
-    for chunk in chunks {
-        let samples = chunk.stored_values().map_err(|source| BlockError::Chunk { reference: 0, source })?;
-        times.extend(samples.into_iter().map(|(t, v)| (t, is_stale(v.value()))));
-    }
-    Ok(())
-}
-
-/// The labels are part of it, because the series of a target have equal times and two may have equal hashes.
-fn digest(labels: &Labels, times: &[SampleTime]) -> u64 {
-    let mix = |digest: u64, n: u64| (digest ^ n).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-    let text =
-        labels.iter().flat_map(|(name, value)| name.bytes().chain([0]).chain(value.bytes()).chain([0]));
-    let samples = times.iter().map(|(t, is_marker)| (*t as u64) << 1 | u64::from(*is_marker));
-    text.map(u64::from).chain(samples).fold(1, mix)
+    known: HashMap<Vec<Run>, u32>,
 }
 
 impl SeriesBatch {
-    /// Summarizes the series of `block` with these ascending `numbers`.
+    /// Adds a series with its samples in time order. Returns `false`, and adds nothing, if there are none.
+    pub fn add(&mut self, hash: u64, samples: &[(i64, SampleRank)]) -> bool {
+        let Some((first, last)) = samples.first().zip(samples.last()) else { return false };
+        let (mut runs, mut before) = (Vec::<Run>::new(), 0i64);
+        for &(t, rank) in samples {
+            let gap = t.wrapping_sub(std::mem::replace(&mut before, t));
+            match runs.last_mut() {
+                Some(Run(_, step, count, same)) if *same == rank && (*count == 1 || *step == gap) => {
+                    (*step, *count) = (gap, *count + 1);
+                }
+                _ => runs.push(Run(gap, 0, 1, rank)),
+            }
+        }
+        let schedule = *self.known.entry(runs).or_insert_with_key(|runs| {
+            self.schedules.push((first.0, last.0, runs.clone()));
+            self.schedules.len() as u32 - 1
+        });
+        self.series.push((hash, schedule));
+        true
+    }
+
+    /// A batch of the first of the series of `block` with these ascending `numbers`. Also returns the number of each
+    /// series in the batch, and how many of `numbers` are done.
     ///
     /// # Errors
     /// When the block is damaged.
-    pub fn of(block: &Block, numbers: &[u32]) -> Result<Self, BlockError> {
-        let pairs = |number: Option<&u32>| -> Result<_, BlockError> {
-            let labels = number.map(|n| block.index().series(*n)).transpose()?.map(|entry| entry.labels);
-            Ok(labels.unwrap_or_default().iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect())
-        };
-        let mut batch =
-            Self { first: pairs(numbers.first())?, last: pairs(numbers.last())?, ..Self::default() };
-        let mut times = Vec::new();
-        for &number in numbers {
+    pub fn of_block(block: &Block, numbers: &[u32]) -> Result<(Self, Vec<u32>, usize), BlockError> {
+        let (mut batch, mut added, mut done) = (Self::default(), Vec::new(), 0);
+        let (mut samples, mut runs) = (0, 0);
+        while done < numbers.len().min(SERIES_MAX) && samples < SAMPLES_MAX && runs < RUNS_MAX {
             cooperative::yield_now();
-            let (labels, chunks) = block.series_chunks(number)?;
-            times.clear();
-            add_times(&chunks, &mut times)?;
-            if let Some((first, last)) = times.first().zip(times.last()) {
-                batch.series.push(SeriesSummary(labels.hash64(), first.0, last.0, digest(&labels, &times)));
-                batch.numbers.push(number);
-            }
+            let (labels, chunks) = block.series_chunks(numbers[done])?;
+            let is_up = labels.get(METRIC_NAME) == Some(UP);
+            let ranked = ranked_samples(&chunks, (i64::MIN, i64::MAX), is_up).map_err(undecodable)?;
+            let schedules = batch.schedules.len();
+            added.extend(batch.add(labels.hash64(), &ranked).then_some(numbers[done]));
+            runs += batch.schedules.get(schedules).map_or(0, |new| new.2.len());
+            (samples, done) = (samples + ranked.len(), done + 1);
         }
-        Ok(batch)
+        if let Some((first, last)) = added.first().zip(added.last()) {
+            let pairs = |number: &u32| -> Result<_, BlockError> {
+                let labels = block.index().series(*number)?.labels;
+                Ok(labels.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect())
+            };
+            batch.bounds = Some([pairs(first)?, pairs(last)?]);
+        }
+        Ok((batch, added, done))
     }
 
-    /// Whether a block with the time range `[min_time, max_time)` may have samples of these series.
-    pub fn overlaps(&self, min_time: i64, max_time: i64) -> bool {
-        self.series.iter().any(|SeriesSummary(_, first, last, _)| *first < max_time && min_time <= *last)
+    /// Number of series.
+    pub fn len(&self) -> usize {
+        self.series.len()
     }
 
-    /// For each series, the lowest replica slot in which `blocks` together hold it.
+    /// Whether there is no series.
+    pub fn is_empty(&self) -> bool {
+        self.series.is_empty()
+    }
+
+    /// The time of all samples; `None` without any.
+    pub fn times(&self) -> Option<Times> {
+        self.schedules.iter().map(|s| (s.0, s.1)).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+    }
+
+    /// The time of the samples of the series at a position. It is empty if a peer has sent no such series.
+    pub fn times_of(&self, at: usize) -> Times {
+        self.schedule(at).map_or((0, -1), |s| (s.0, s.1))
+    }
+
+    /// The samples of the series at a position.
+    pub fn samples(&self, at: usize) -> impl Iterator<Item = (i64, SampleRank)> + '_ {
+        samples_of(self.schedule(at).map_or(&[], |s| &s.2))
+    }
+
+    fn schedule(&self, at: usize) -> Option<&(i64, i64, Vec<Run>)> {
+        self.schedules.get(self.series.get(at)?.1 as usize)
+    }
+}
+
+/// Strikes out of a batch what this node has.
+pub struct LackingSamples<'a> {
+    batch: &'a SeriesBatch,
+    positions: HashMap<u64, usize>,
+    lacking: Vec<Lacking>,
+}
+
+impl<'a> LackingSamples<'a> {
+    /// At first everything is lacking.
+    pub fn new(batch: &'a SeriesBatch) -> Self {
+        let positions = batch.series.iter().enumerate().map(|(at, (hash, _))| (*hash, at)).collect();
+        Self { batch, positions, lacking: vec![None; batch.len()] }
+    }
+
+    /// The time in which samples of the series with this hash are still lacking.
+    pub fn wanted(&self, hash: u64) -> Option<Times> {
+        let at = *self.positions.get(&hash)?;
+        match &self.lacking[at] {
+            None => Some(self.batch.times_of(at)),
+            Some(ranges) => Some((ranges.first()?.0, ranges.last()?.1)),
+        }
+    }
+
+    /// Strikes out samples of the series with this hash, which are in time order.
+    pub fn add_samples(&mut self, hash: u64, held: &[(i64, SampleRank)]) {
+        let Some(&at) = self.positions.get(&hash).filter(|_| !held.is_empty()) else { return };
+        let before = self.lacking[at].take().unwrap_or_else(|| vec![self.batch.times_of(at)]);
+        let (mut before, mut held) = (before.into_iter().peekable(), held.iter().peekable());
+        let (mut ranges, mut is_open) = (Vec::<Times>::new(), false);
+        for (t, rank) in self.batch.samples(at) {
+            while before.next_if(|range| range.1 < t).is_some() {}
+            while held.next_if(|sample| sample.0 < t).is_some() {}
+            let Some((from, _)) = before.peek() else { break };
+            let is_lacking = *from <= t && held.peek().is_none_or(|own| own.0 != t || own.1 < rank);
+            match ranges.last_mut().filter(|_| is_open) {
+                _ if !is_lacking => {}
+                Some(last) => last.1 = t,
+                None => ranges.push((t, t)),
+            }
+            is_open = is_lacking;
+        }
+        if ranges.len() > RANGES_MAX {
+            ranges = vec![(ranges[0].0, ranges[ranges.len() - 1].1)];
+        }
+        self.lacking[at] = Some(ranges);
+    }
+
+    /// Strikes out the samples in chunks of the series with this hash.
     ///
     /// # Errors
-    /// When a block is damaged.
-    pub fn holding_slots(&self, blocks: &[Block]) -> Result<Vec<Option<u8>>, BlockError> {
-        let mut found = self.find(blocks)?;
-        found.sort_unstable();
-        let (mut slots, mut times) = (vec![None; self.series.len()], Vec::new());
-        for parts in found.chunk_by(|a, b| (a.series, a.slot) == (b.series, b.slot)) {
+    /// When a chunk does not decode.
+    pub fn add_chunks(&mut self, hash: u64, chunks: &[Chunk]) -> Result<(), ChunkError> {
+        if let Some(times) = self.wanted(hash) {
+            // The highest rank that a value can have: only `up` is asked for with it.
+            self.add_samples(hash, &ranked_samples(chunks, times, true)?);
+        }
+        Ok(())
+    }
+
+    /// Strikes out the samples of a block. A batch that is not from a block has only `up`.
+    ///
+    /// # Errors
+    /// When the block is damaged.
+    pub fn add_block(&mut self, block: &Block) -> Result<(), BlockError> {
+        let Some(bounds) = &self.batch.bounds else {
+            let (first, last) = self.batch.times().unwrap_or((0, -1));
+            for series in block.select(&[koios_model::Matcher::equal(METRIC_NAME, UP)], first, last)? {
+                self.add_chunks(series.labels.hash64(), &series.chunks).map_err(undecodable)?;
+            }
+            return Ok(());
+        };
+        let [first, last] =
+            bounds.each_ref().map(|b| Labels::from_pairs(b.iter().map(|(n, v)| (&**n, &**v))));
+        let numbers: Vec<u32> = block.index().all_series()?.collect();
+        let start = numbers.partition_point(|n| block.index().series(*n).is_ok_and(|s| s.labels < first));
+        for &number in &numbers[start..] {
             cooperative::yield_now();
-            let (at, mut labels) = (parts[0].series, Labels::empty());
-            let SeriesSummary(_, first, last, wanted) = self.series[at];
-            times.clear();
-            for part in parts {
-                let (own, mut chunks) = blocks[part.block].series_chunks(part.number)?;
-                chunks.retain(|c| c.overlaps(first, last));
-                add_times(&chunks, &mut times)?;
-                labels = own;
+            let mut entry = block.index().series(number)?;
+            if entry.labels > last {
+                break;
             }
-            times.retain(|(t, _)| (first..=last).contains(t));
-            times.sort_unstable();
-            times.dedup();
-            if digest(&labels, &times) == wanted {
-                slots[at].get_or_insert(parts[0].slot);
+            let hash = entry.labels.hash64();
+            if let Some((from, until)) = self.wanted(hash) {
+                entry.chunks.retain(|c| c.min_time <= until && from <= c.max_time);
+                self.add_chunks(hash, &block.read_chunks(number, &entry.chunks)?).map_err(undecodable)?;
             }
         }
-        Ok(slots)
+        Ok(())
     }
 
-    fn find(&self, blocks: &[Block]) -> Result<Vec<FoundSeries>, BlockError> {
-        let wanted: HashMap<u64, usize> = self.series.iter().enumerate().map(|(at, s)| (s.0, at)).collect();
-        let [first, last] = [&self.first, &self.last]
-            .map(|pairs| Labels::from_pairs(pairs.iter().map(|(n, v)| (&**n, &**v))));
-        let mut found = Vec::new();
-        for (at, block) in blocks.iter().enumerate() {
-            let numbers: Vec<u32> = block.index().all_series()?.collect();
-            let start = numbers.partition_point(|n| block.index().series(*n).is_ok_and(|s| s.labels < first));
-            for &number in &numbers[start..] {
-                cooperative::yield_now();
-                let labels = block.index().series(number)?.labels;
-                if labels > last {
-                    break;
-                }
-                if let Some(&series) = wanted.get(&labels.hash64()) {
-                    found.push(FoundSeries { series, slot: block.meta().slot().0, block: at, number });
-                }
-            }
-        }
-        Ok(found)
+    /// What is lacking of each series of the batch.
+    pub fn finish(self) -> Vec<Lacking> {
+        self.lacking
     }
 }
 
-/// Where a block has a series that is asked for.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct FoundSeries {
-    series: usize,
-    slot: u8,
-    block: usize,
-    number: u32,
-}
-
-/// Writes the series of `block` with these ascending `numbers` as block `id` below `parent`. The new block names no
-/// sources: a block that names another as its source replaces it, and counts as having all of it.
+/// Writes some samples of `block` as block `id` below `parent`. `parts` has numbers of series and times of their samples,
+/// both ascending. The new block names no sources: a block that names another as its source replaces it, and counts as
+/// having all of it.
 ///
 /// # Errors
 /// When the block is damaged, or the new one cannot be written.
-pub fn write_series(block: &Block, numbers: &[u32], parent: &Path, id: BlockId) -> Result<(), BlockError> {
+pub fn write_samples(
+    block: &Block,
+    parts: &[(u32, Times)],
+    parent: &Path,
+    id: BlockId,
+) -> Result<(), BlockError> {
     let mut writer = BlockWriter::create(parent, id)?;
-    for &number in numbers {
+    let (mut first, mut last) = (i64::MAX, i64::MIN);
+    for series in parts.chunk_by(|a, b| a.0 == b.0) {
         cooperative::yield_now();
-        let (labels, chunks) = block.series_chunks(number)?;
-        if !chunks.is_empty() {
-            writer.add_series(&labels, &chunks)?;
+        let (labels, chunks) = block.series_chunks(series[0].0)?;
+        let covers =
+            |from: i64, until: i64| series.iter().any(|(_, times)| times.0 <= from && until <= times.1);
+        let mut kept = Vec::new();
+        for chunk in chunks {
+            if covers(chunk.min_time, chunk.max_time) {
+                kept.push(chunk);
+            } else if series.iter().any(|(_, times)| chunk.overlaps(times.0, times.1)) {
+                kept.extend(chunk.retain(|t| covers(t, t)).map_err(undecodable)?);
+            }
+        }
+        if let Some((oldest, newest)) = kept.first().zip(kept.last()) {
+            (first, last) = (first.min(oldest.min_time), last.max(newest.max_time));
+            writer.add_series(&labels, &kept)?;
         }
     }
     let meta = block.meta();
@@ -163,49 +314,10 @@ pub fn write_series(block: &Block, numbers: &[u32], parent: &Path, id: BlockId) 
         extensions: t.extensions.clone(),
         ..ThanosMeta::new(&t.source, t.labels.clone())
     };
-    let thanos = meta.thanos.as_ref().map(copy);
-    writer.finish(meta.min_time, meta.max_time, BlockMetaExtras { thanos, ..Default::default() }).map(drop)
+    let extras = BlockMetaExtras { thanos: meta.thanos.as_ref().map(copy), ..Default::default() };
+    let (min_time, max_time) = if first <= last { (first, last + 1) } else { (meta.min_time, meta.max_time) };
+    writer.finish(min_time, max_time, extras).map(drop)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn block(dir: &Path, n: u64, slot: u8, series: &[(&str, &[i64])]) -> Block {
-        let id = BlockId::from_parts(n, 0);
-        let mut writer = BlockWriter::create(dir, id).unwrap();
-        for (name, times) in series {
-            let samples = times.iter().map(|t| (*t, n as f64));
-            let labels = Labels::from_pairs([("__name__", *name)]);
-            writer.add_series(&labels, &koios_chunk::encode_floats(samples, 120)).unwrap();
-        }
-        let thanos = Some(ThanosMeta::new("koios", [("replica", &*slot.to_string())]));
-        writer.finish(0, 10, BlockMetaExtras { thanos, ..Default::default() }).unwrap();
-        Block::open(&dir.join(id.to_string())).unwrap()
-    }
-
-    #[test]
-    fn a_series_is_held_if_one_slot_has_all_its_times() {
-        let dir = tempfile::tempdir().unwrap();
-        let all: &[i64] = &[2, 3, 4];
-        let own = block(dir.path(), 1, 0, &["a", "b", "c", "d", "e"].map(|name| (name, all)));
-        let others = [
-            block(
-                dir.path(),
-                2,
-                1,
-                &[("0", all), ("a", &[1, 2, 3, 4, 5]), ("b", &[2, 4]), ("c", &[2, 3]), ("e", all)],
-            ),
-            block(dir.path(), 3, 1, &[("c", &[3, 4])]),
-            block(dir.path(), 4, 0, &[("b", &[3]), ("e", all), ("f", all)]),
-        ];
-        let numbers: Vec<u32> = own.index().all_series().unwrap().collect();
-        let batch = SeriesBatch::of(&own, &numbers).unwrap();
-        assert_eq!(batch.holding_slots(&others).unwrap(), [Some(1), None, Some(1), None, Some(0)]);
-        let id = BlockId::from_parts(9, 0);
-        write_series(&own, &numbers[1..3], dir.path(), id).unwrap();
-        let part = Block::open(&dir.path().join(id.to_string())).unwrap();
-        assert_eq!(part.meta().compaction.sources, [id]);
-        assert_eq!(batch.holding_slots(&[part]).unwrap(), [None, Some(0), Some(0), None, None]);
-    }
-}
+mod tests;

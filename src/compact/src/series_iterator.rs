@@ -28,6 +28,7 @@ pub(crate) struct SeriesIterator<'a> {
 /// A block and its current series.
 pub(crate) struct BlockCursor<'a> {
     reader: SequentialReader<'a>,
+    slot: koios_model::ReplicaSlot,
     symbols: SymbolMap<'a>,
     rest: Box<dyn Iterator<Item = u32> + 'a>,
     /// The series' number; `None` behind the last one.
@@ -43,8 +44,7 @@ pub(crate) struct BlockCursor<'a> {
 }
 
 impl<'a> SeriesIterator<'a> {
-    /// Begins before the first series that satisfies all matchers; `symbols` are those of the same blocks. With `from`, each block
-    /// begins at the series of that number, or has none.
+    /// Begins before the first series that satisfies all matchers; `symbols` are those of the same blocks.
     ///
     /// # Errors
     /// `CompactError::Source`.
@@ -52,21 +52,17 @@ impl<'a> SeriesIterator<'a> {
         blocks: &[&'a Block],
         symbols: SymbolMaps<'a>,
         matchers: &[Matcher],
-        from: Option<&[Option<u32>]>,
     ) -> Result<Self, CompactError> {
         let mut heads = Vec::with_capacity(blocks.len());
-        for (n, (&block, map)) in blocks.iter().zip(symbols.numbers).enumerate() {
+        for (&block, map) in blocks.iter().zip(symbols.numbers) {
             let rest: Result<Box<dyn Iterator<Item = u32>>, _> = match matchers {
                 [] => block.index().all_series().map(|all| Box::new(all) as _),
                 some => block.index().select(some).map(|found| Box::new(found.into_iter()) as _),
             };
-            let mut rest = rest.map_err(CompactError::source_error(block.meta().ulid))?;
-            if let Some(from) = from {
-                let first = from.get(n).copied().flatten();
-                rest = Box::new(rest.skip_while(move |number| first.is_none_or(|first| *number < first)));
-            }
+            let rest = rest.map_err(CompactError::source_error(block.meta().ulid))?;
             let mut head = BlockCursor {
                 reader: SequentialReader::new(block, READ_BYTES_MAX / blocks.len() as u64),
+                slot: block.meta().slot(),
                 symbols: map,
                 rest,
                 series: None,
@@ -104,11 +100,6 @@ impl<'a> SeriesIterator<'a> {
         Ok(!self.blocks_with_series.is_empty())
     }
 
-    /// The number of each block's current series.
-    pub(crate) fn positions(&self) -> Vec<Option<u32>> {
-        self.heads.iter().map(|h| h.series).collect()
-    }
-
     /// Labels of the series by common numbers.
     pub(crate) fn labels(&self) -> &[(u32, u32)] {
         self.blocks_with_series.first().map_or(&[], |first| &self.heads[*first].labels)
@@ -126,6 +117,10 @@ impl<'a> SeriesIterator<'a> {
 }
 
 impl<'a> BlockCursor<'a> {
+    pub(crate) fn slot(&self) -> koios_model::ReplicaSlot {
+        self.slot
+    }
+
     pub(crate) fn block(&self) -> &'a Block {
         self.reader.block()
     }

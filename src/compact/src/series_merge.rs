@@ -1,15 +1,16 @@
 //! Merges one series of several blocks. Chunks that overlap no other are copied; the others are encoded again.
 //!
-//! One sample is kept for each timestamp: a value before a staleness marker, for `up` the greater value, then the
-//! greater bits, then the earlier block. Queries use the same rule, so compaction changes no result. Floats are merged
+//! One sample is kept for each timestamp: a value before a staleness marker, for `up` the greater value, then the lower
+//! slot, then the greater bits, then the earlier block. Queries use the same rule, so compaction changes no result. Floats are merged
 //! as columns (`float_merge`), histograms sample by sample. Memory: the chunk references of the series, one group of
 //! overlapping chunks, and the output.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::repeat;
 
-use koios_chunk::replicas::{is_preferred, overlap};
+use koios_chunk::replicas::{overlap, wins};
 use koios_chunk::{Chunk, ChunkError, ChunkPacker, Encoding, StoredSample};
+use koios_model::ReplicaSlot;
 
 use crate::float_merge::{FloatMerger, verify_encoded};
 
@@ -24,6 +25,7 @@ pub(crate) type PartError = (usize, ChunkError);
 pub(crate) struct Piece<'a> {
     pub(crate) chunk: &'a Chunk,
     pub(crate) part: usize,
+    pub(crate) slot: ReplicaSlot,
     /// Number of its run of chunks that do not overlap each other. A valid block has one run.
     lane: usize,
     /// Its position in that run.
@@ -45,8 +47,8 @@ impl Piece<'_> {
     }
 }
 
-/// The chunks of all parts by time; at equal times, by part.
-pub(crate) fn pieces(parts: &mut [Vec<Chunk>]) -> Vec<Piece<'_>> {
+/// The chunks of all parts by time; at equal times, by part. Parts beyond `slots` have slot 0.
+pub(crate) fn pieces<'a>(parts: &'a mut [Vec<Chunk>], slots: &[ReplicaSlot]) -> Vec<Piece<'a>> {
     parts.iter_mut().for_each(|chunks| chunks.sort_by_key(|c| (c.min_time, c.max_time)));
     let lanes =
         parts.iter().zip(0..).flat_map(|(chunks, part)| overlap::lanes(chunks).into_iter().zip(repeat(part)));
@@ -55,6 +57,7 @@ pub(crate) fn pieces(parts: &mut [Vec<Chunk>]) -> Vec<Piece<'_>> {
         all.extend(chunks.into_iter().zip(0..).map(|(chunk, position)| Piece {
             chunk,
             part,
+            slot: slots.get(part).copied().unwrap_or(ReplicaSlot(0)),
             lane,
             position,
         }));
@@ -67,10 +70,11 @@ pub(crate) fn pieces(parts: &mut [Vec<Chunk>]) -> Vec<Piece<'_>> {
 /// greater value wins. `floats` is scratch space. Chunks that overlap nothing are never decoded.
 pub(crate) fn merge_series(
     mut parts: Vec<Vec<Chunk>>,
+    slots: &[ReplicaSlot],
     up: bool,
     floats: &mut FloatMerger,
 ) -> Result<Vec<Chunk>, PartError> {
-    let (all, mut out) = (pieces(&mut parts), Vec::new());
+    let (all, mut out) = (pieces(&mut parts, slots), Vec::new());
     // Lane and position of the chunk that would continue the last one.
     let mut successor = None;
     for group in overlap::groups(&all, Piece::span) {
@@ -89,10 +93,10 @@ pub(crate) fn merge_series(
     Ok(out)
 }
 
-/// The pieces of a group by lane, those of each in time order.
+/// The pieces of a group by slot and lane, those of each in time order.
 fn by_lane<'a>(group: &[Piece<'a>]) -> impl Iterator<Item = Vec<Piece<'a>>> {
-    let mut lanes: BTreeMap<usize, Vec<_>> = BTreeMap::new();
-    group.iter().for_each(|piece| lanes.entry(piece.lane).or_default().push(*piece));
+    let mut lanes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    group.iter().for_each(|piece| lanes.entry((piece.slot, piece.lane)).or_default().push(*piece));
     lanes.into_values()
 }
 
@@ -110,12 +114,17 @@ fn interleave_floats(
 
 /// The samples of a lane that are still to come. One chunk is decoded at a time.
 struct LaneCursor<'a> {
+    slot: ReplicaSlot,
     pieces: std::vec::IntoIter<Piece<'a>>,
     samples: VecDeque<StoredSample>,
 }
 
 fn merge_samples(group: &[Piece<'_>], up: bool, out: &mut Vec<Chunk>) -> Result<(), PartError> {
-    let lanes = by_lane(group).map(|lane| LaneCursor { pieces: lane.into_iter(), samples: VecDeque::new() });
+    let lanes = by_lane(group).map(|lane| LaneCursor {
+        slot: lane[0].slot,
+        pieces: lane.into_iter(),
+        samples: VecDeque::new(),
+    });
     let (mut lanes, mut kept) = (Vec::from_iter(lanes), ChunkPacker::new(SAMPLES_PER_CHUNK));
     loop {
         for lane in &mut lanes {
@@ -126,11 +135,12 @@ fn merge_samples(group: &[Piece<'_>], up: bool, out: &mut Vec<Chunk>) -> Result<
             }
         }
         let first = lanes.iter().filter_map(|lane| Some(lane.samples.front()?.t)).min();
-        let candidates =
-            lanes.iter_mut().filter_map(|lane| lane.samples.pop_front_if(|s| Some(s.t) == first));
-        let best =
-            candidates.reduce(|best, s| if is_preferred(s.v.value(), best.v.value(), up) { s } else { best });
-        let Some(best) = best else { return finish_verified(kept, out).map_err(|e| group[0].error(e)) };
+        let candidates = lanes
+            .iter_mut()
+            .filter_map(|lane| Some((lane.slot, lane.samples.pop_front_if(|s| Some(s.t) == first)?)));
+        let ranked = |(slot, sample): &(ReplicaSlot, StoredSample)| (*slot, sample.v.value());
+        let best = candidates.reduce(|best, s| if wins(ranked(&s), ranked(&best), up) { s } else { best });
+        let Some((_, best)) = best else { return finish_verified(kept, out).map_err(|e| group[0].error(e)) };
         kept.push_with_start(best.t, &best.v, best.start);
     }
 }
@@ -149,7 +159,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn merge_series(parts: Vec<Vec<Chunk>>, up: bool) -> Result<Vec<Chunk>, PartError> {
-        super::merge_series(parts, up, &mut FloatMerger::default())
+        super::merge_series(parts, &[], up, &mut FloatMerger::default())
     }
 
     fn floats(samples: &[(i64, f64)]) -> Vec<Chunk> {
@@ -184,6 +194,18 @@ mod tests {
         assert_eq!(read(&up)[4], (30, 5.0), "the healthiest counts");
     }
 
+    #[test]
+    fn the_lower_slot_counts_as_in_a_query() {
+        let parts = vec![
+            floats(&[(0, 9.0), (10, 9.0), (20, 9.0)]),
+            floats(&[(0, 1.0), (10, stale_nan())]),
+            floats(&[(0, 2.0), (30, 2.0)]),
+        ];
+        let merged =
+            super::merge_series(parts, &[1, 0, 0].map(ReplicaSlot), false, &mut FloatMerger::default());
+        assert_eq!(read(&merged.unwrap()), [(0, 2.0), (10, 9.0), (20, 9.0), (30, 2.0)]);
+    }
+
     proptest! {
         /// As columns and sample by sample: the same chunks, bit for bit, whichever of them are taken as they are.
         #[test]
@@ -192,13 +214,14 @@ mod tests {
                 (0..3i64, prop::collection::vec((1..3i64, 0..5usize), 1..400), 1..130usize),
                 1..5,
             ),
+            slots in prop::collection::vec((0..3u8).prop_map(ReplicaSlot), 4),
             up in any::<bool>(),
         ) {
             let values = [0.0, -0.0, 1.5, f64::NAN, stale_nan()];
             let mut parts = Vec::from_iter(parts.into_iter().map(|(mut t, steps, per_chunk)| {
                 encode_floats(steps.into_iter().map(|(step, v)| { t += step; (t, values[v]) }), per_chunk)
             }));
-            let (group, mut columns, mut samples) = (pieces(&mut parts), Vec::new(), Vec::new());
+            let (group, mut columns, mut samples) = (pieces(&mut parts, &slots), Vec::new(), Vec::new());
             interleave_floats(&group, up, &mut FloatMerger::default(), &mut columns).unwrap();
             merge_samples(&group, up, &mut samples).unwrap();
             prop_assert_eq!(columns, samples);

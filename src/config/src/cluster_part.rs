@@ -3,7 +3,8 @@
 //!
 //! Renders this part as YAML that has the same meaning on every node: included files are merged, environment
 //! variables are expanded, and paths are those of the node that has the file. Name, zone, addresses, storage
-//! and bucket of a node are never part of it. This module does not open the files that the configuration
+//! and bucket of a node are never part of it; `cluster_settings` has what nodes share of these.
+//! This module does not open the files that the configuration
 //! names. Invariant: neither `Debug` nor `shown` reveals a secret. Only `text` contains secrets.
 
 use std::path::{Path, PathBuf};

@@ -22,7 +22,7 @@ pub struct CompactSection {
     pub memory_limit: u64,
     /// Disk limit for all compactions of a node together, bytes. A compaction that needs more runs alone.
     pub disk_limit: u64,
-    /// Size of a chunk segment, bytes. An interrupted compaction repeats at most this much of its output.
+    /// Size of a chunk segment, bytes. A compaction of a shared bucket keeps at most three on disk.
     pub segment_bytes: u64,
     /// Lease duration of a compaction group, milliseconds. If the node does not renew the lease, another node
     /// takes over.

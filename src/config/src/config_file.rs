@@ -1,6 +1,6 @@
 //! The whole configuration: reading a file, the files it includes, and the checks that span sections.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use koios_model::Labels;
 
 use crate::alerting::AlertingConfig;
 use crate::cluster_part::{self, ClusterPart, SharedJob};
+use crate::cluster_settings::CLUSTER_SETTINGS;
 use crate::error::{ConfigError, ConfigErrors, RelatedLocation, SourceLocation};
 use crate::glob::expand_globs;
 use crate::global::GlobalConfig;
@@ -54,6 +55,12 @@ pub struct Config {
     pub tracing: Option<TracingConfig>,
     /// `koios:`
     pub koios: KoiosSection,
+    /// The texts of the files with the limits of tenants, which flags name.
+    pub tenant_limits: Vec<String>,
+    /// The settings of the cluster for which this node has a value of its own.
+    pub own_settings: BTreeSet<&'static str>,
+    /// Those that concern only this node: it neither follows them nor passes them on.
+    pub local_settings: BTreeSet<&'static str>,
     redacted: String,
     cluster_part: Arc<ClusterPart>,
     renamed_keys: Vec<String>,
@@ -135,6 +142,10 @@ pub fn parse_with_env(
     let marks = ctx.finish()?;
     config.file = (!file_name.is_empty()).then(|| PathBuf::from(file_name));
     config.renamed_keys = renamed_keys;
+    if config.file.is_some() {
+        config.own_settings =
+            CLUSTER_SETTINGS.iter().filter(|s| s.is_in(&root, &config)).map(|s| s.name).collect();
+    }
     config.redacted = redacted_yaml::render(&root, &config, &marks.secrets);
     config.cluster_part = Arc::new(ClusterPart::of(&root, &config, &marks));
     Ok(config)
@@ -157,6 +168,9 @@ fn read(s: &mut Section<'_>, env: &dyn Fn(&str) -> Option<String>) -> Config {
         tracing: s.nested("tracing", TracingConfig::read),
         koios: s.nested("koios", KoiosSection::read).unwrap_or_default(),
         global,
+        tenant_limits: Vec::new(),
+        own_settings: BTreeSet::new(),
+        local_settings: BTreeSet::new(),
         redacted: String::new(),
         cluster_part: Arc::default(),
         renamed_keys: Vec::new(),

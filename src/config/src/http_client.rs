@@ -87,6 +87,21 @@ pub struct ProxyConfig {
     pub connect_headers: Vec<(String, Vec<Secret>)>,
 }
 
+/// Whether a URL, or a host with or without a port, means the machine of the caller.
+pub fn is_loopback_address(address: &str) -> bool {
+    let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
+    let authority = rest.split(['/', '?']).next().and_then(|a| a.rsplit('@').next()).unwrap_or(rest);
+    let host = authority
+        .rsplit_once(':')
+        .filter(|(_, port)| !port.ends_with(']'))
+        .map_or(authority, |(host, _)| host);
+    let last_name = host.trim_end_matches('.').rsplit('.').next().unwrap_or(host);
+    let ip = host.trim_matches(['[', ']']).parse().map(|ip: std::net::IpAddr| ip.to_canonical());
+    scheme == "unix"
+        || last_name.eq_ignore_ascii_case("localhost")
+        || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+}
+
 /// A header sent with every request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HttpHeader {

@@ -115,6 +115,8 @@ pub struct StorageSection {
     pub wal_archive_interval_ms: i64,
     /// Maximum number of series in the head of this node; 0 means 10,000,000 per shard of the head.
     pub max_head_series: u64,
+    /// Maximum number of series of one metric in the head of this node; 0 means no limit.
+    pub max_series_per_metric: u64,
 }
 
 impl Default for StorageSection {
@@ -129,6 +131,7 @@ impl Default for StorageSection {
             wal_archive: WalArchiveMode::default(),
             wal_archive_interval_ms: 15_000,
             max_head_series: 0,
+            max_series_per_metric: 0,
         }
     }
 }
@@ -376,6 +379,7 @@ fn storage(s: &mut Section<'_>) -> StorageSection {
         wal_archive: s.one_of("wal_archive", ARCHIVE_MODES).unwrap_or_default(),
         wal_archive_interval_ms: positive(s, "wal_archive_interval", d.wal_archive_interval_ms),
         max_head_series: s.integer("max_head_series").unwrap_or(d.max_head_series),
+        max_series_per_metric: s.integer("max_series_per_metric").unwrap_or(d.max_series_per_metric),
     };
     // Thanos compacts blocks of 2 hours into aligned time ranges. Blocks of other durations would not fit
     // into them.

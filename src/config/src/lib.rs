@@ -15,6 +15,7 @@
 mod alerting;
 mod cloud_logins;
 mod cluster_part;
+pub mod cluster_settings;
 mod compaction;
 mod config_file;
 mod error;
@@ -51,7 +52,7 @@ pub use glob::expand_globs;
 pub use global::{GlobalConfig, ScrapeLimits};
 pub use http_client::{
     Authorization, BasicAuth, HttpClientConfig, HttpHeader, MinTlsVersion, ProxyConfig, SecretSource,
-    TlsConfig, parse_http_client,
+    TlsConfig, is_loopback_address, parse_http_client,
 };
 pub use koios_section::{
     ClusterSection, KoiosSection, NodeSection, QuerySection, ReceiveSection, ScrapeSection, StorageSection,

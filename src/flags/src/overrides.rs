@@ -1,12 +1,15 @@
 //! Flags of Thanos that replace fields of the configuration.
 //!
-//! They apply on this node only, also over a configuration from the cluster, and other nodes never get them.
+//! They apply also over a configuration from the cluster. Other nodes get only those that are settings of the cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
 use koios_config::Config;
+use koios_config::cluster_settings::{
+    COMPACTION, EXEMPLAR_LIMIT, OUT_OF_ORDER_WINDOW, RETENTION_BY_RESOLUTION, SLOT_LABEL,
+};
 use koios_model::duration::parse_duration;
 use koios_model::labels::is_legacy_label_name;
 use koios_model::{Labels, read_text};
@@ -92,6 +95,7 @@ impl ConfigOverrides {
     pub fn apply(&self, config: &mut Config) -> Result<(), String> {
         self.apply_labels(config);
         self.apply_compaction(config);
+        self.mark_settings(config);
         let storage = &mut config.storage;
         storage.tsdb.out_of_order_time_window_ms =
             self.out_of_order_window_ms.or(storage.tsdb.out_of_order_time_window_ms);
@@ -122,8 +126,27 @@ impl ConfigOverrides {
             && let Some((name, _)) = self.more_labels.iter().find(|(name, _)| name.ends_with("replica"))
         {
             slot_label.clone_from(name);
+            config.local_settings.insert(SLOT_LABEL);
         }
         config.global.external_labels = Labels::from_pairs(all);
+    }
+
+    /// Notes the settings of the cluster that the flags give a value.
+    fn mark_settings(&self, config: &mut Config) {
+        let retention = self.retention_raw_ms.or(self.retention_5m_ms).or(self.retention_1h_ms);
+        let given = [
+            (OUT_OF_ORDER_WINDOW, self.out_of_order_window_ms.is_some()),
+            (EXEMPLAR_LIMIT, self.max_exemplars.is_some()),
+            (RETENTION_BY_RESOLUTION, retention.is_some() || self.downsampling_is_off),
+        ];
+        config.own_settings.extend(given.into_iter().filter(|(_, is_given)| *is_given).map(|(name, _)| name));
+        if self.compacts_all_blocks || self.compaction_is_off || !self.deduplicated_labels.is_empty() {
+            config.local_settings.insert(COMPACTION);
+        }
+        // Compactors in place of those of Thanos may each have their blocks, and their retention for them.
+        if self.compacts_all_blocks {
+            config.local_settings.insert(RETENTION_BY_RESOLUTION);
+        }
     }
 
     fn apply_compaction(&self, config: &mut Config) {

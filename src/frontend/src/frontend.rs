@@ -16,7 +16,6 @@ use tracing::Instrument;
 use crate::cache::ResultCache;
 use crate::caller::{Caller, RecentCallers};
 use crate::execution::Execution;
-use crate::leased_versions::LeasedVersions;
 use crate::metrics::FrontendMetrics;
 use crate::records::query_log::QueryLog;
 use crate::records::running::{QueryKind, RunningQueries};
@@ -63,7 +62,6 @@ pub struct Frontend {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: FrontendSettings,
     pub(crate) cache: Arc<ResultCache>,
-    pub(crate) leased_versions: Arc<LeasedVersions>,
     pub(crate) running: Arc<RunningQueries>,
     pub(crate) statistics: Mutex<Statistics>,
     pub(crate) query_log: QueryLog,
@@ -84,36 +82,20 @@ impl Frontend {
         let cache =
             Arc::new(ResultCache::open(&settings.cache, &settings.dir.join("query-cache"), clock.clone()));
         let memory = querier.coordinator().local_querier.memory.clone();
-        let leased_versions = Arc::<LeasedVersions>::default();
         let state =
-            (cache.clone(), memory, leased_versions.clone(), querier.coordinator().leases.clone(), problems);
-        tasks.supervise(
-            "query-cache-expiry",
-            state,
-            |(cache, memory, versions, leases, problems)| async move {
-                loop {
-                    next_tick(EXPIRY_INTERVAL).await;
-                    cache.expire(cache.memory_bytes() > 0 && memory.available() < MEMORY_LOW);
-                    versions.expire(&leases);
-                    problems.set("result cache", cache.problem());
-                }
-            },
-        );
+            (cache.clone(), memory, querier.coordinator().local_querier.head_states.clone(), problems);
+        tasks.supervise("query-cache-expiry", state, |(cache, memory, head_states, problems)| async move {
+            loop {
+                next_tick(EXPIRY_INTERVAL).await;
+                cache.expire(cache.memory_bytes() > 0 && memory.available() < MEMORY_LOW);
+                head_states.expire();
+                problems.set("result cache", cache.problem());
+            }
+        });
         let running = RunningQueries::start(settings.dir.join("queries.active"), tasks);
         let query_log = QueryLog::new(tasks.clone());
         let (statistics, recent, metrics) = Default::default();
-        Arc::new(Self {
-            querier,
-            clock,
-            settings,
-            cache,
-            leased_versions,
-            running,
-            statistics,
-            query_log,
-            recent,
-            metrics,
-        })
+        Arc::new(Self { querier, clock, settings, cache, running, statistics, query_log, recent, metrics })
     }
 
     /// The querier that evaluates its queries.

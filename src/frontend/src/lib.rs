@@ -13,7 +13,6 @@ mod caller;
 mod cost;
 mod execution;
 mod frontend;
-mod leased_versions;
 mod metadata;
 mod metrics;
 mod peers;

@@ -80,14 +80,7 @@ impl Frontend {
                     CacheKey::of(&caller.tenant, &format!("{options:?} {text}")),
                     Steps { start: 0, end: 0, step: 1 },
                 );
-                VersionRequest {
-                    key,
-                    steps,
-                    windows: Vec::new(),
-                    range,
-                    resolution_ms: i64::MAX,
-                    holder: None,
-                }
+                VersionRequest { key, steps, windows: Vec::new(), range, resolution_ms: i64::MAX }
             });
         let mut record = self.begin(kind, &text, &text, (request.mint, request.maxt, 0), caller);
         let mut is_cached = false;

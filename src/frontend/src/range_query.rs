@@ -7,7 +7,6 @@ use std::ops::Range;
 
 use koios_model::Matcher;
 use koios_promql::{EvalError, MatrixSeries, QueryOutput, QueryParams, QueryValue, summarizes_steps};
-use koios_query::leases::are_used;
 use koios_query::request::missing_range::join_ranges;
 use koios_query::{PreparedQuery, QueryError, QueryResponse, SourceCost};
 use xxhash_rust::xxh3::xxh3_64;
@@ -111,9 +110,7 @@ impl Execution<'_> {
         let options = (&request.options, resolution_ms, &self.frontend.querier.limits().replica_labels);
         let key = CacheKey::of(&self.running.caller.tenant, &format!("{aligned:?} {options:?} {normalized}"));
         let text = xxh3_64(request.query.as_bytes());
-        let me = self.setup.view.local_member().filter(|_| are_used(&self.setup.view));
-        let holder = me.map(|me| (me.name.clone(), me.generation));
-        let request = VersionRequest { key, steps, windows, range, resolution_ms: *resolution_ms, holder };
+        let request = VersionRequest { key, steps, windows, range, resolution_ms: *resolution_ms };
         Ok(CachePlan { version: self.version(&request).await?, request, margin, text })
     }
 
@@ -234,9 +231,7 @@ impl Execution<'_> {
         if !response.gaps.is_empty() || self.running.trace.has_failures() {
             return;
         }
-        // Not from leases: they say nothing about blocks.
-        let request = VersionRequest { holder: None, ..plan.request.clone() };
-        let Ok(after) = self.version(&request).await else { return };
+        let Ok(after) = self.version(&plan.request).await else { return };
         let agreed = |(before, after): (&u64, &u64)| if before == after { *before } else { 0 };
         let mut versions: Vec<u64> = plan.version.steps.iter().zip(&after.steps).map(agreed).collect();
         if self.depends_on_range(&notes) {

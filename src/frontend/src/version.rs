@@ -2,7 +2,7 @@
 //!
 //! Each block, each change of tombstones and each change of a head has a time range and a token. The version of a step
 //! is the sum of the hashed tokens that overlap its windows. Every node that a query could ask says its own part, for
-//! every query or with a lease: gossip would be late. If one does not, there is no version.
+//! every query: gossip would be late. If one does not, there is no version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use koios_cluster::{ClusterView, Member};
 use koios_model::Matcher;
 use koios_query::coordinator::completeness::missing_ranges;
 use koios_query::coordinator::fragment_plan::plan_fragments;
-use koios_query::leases::{Holder, Lease};
 use koios_query::{Coordinator, LocalQuerier, SelectParams};
 use koios_store::{BucketIssue, PREFER_RAW};
 use serde::{Deserialize, Serialize};
@@ -38,9 +37,6 @@ pub(crate) struct VersionRequest {
     /// All sample times that the query reads.
     pub range: (i64, i64),
     pub resolution_ms: i64,
-    /// The asking process, if it wants a lease.
-    #[serde(default)]
-    pub holder: Option<Holder>,
 }
 
 /// Sums of tokens for each step, and for the whole range after them. Stored as the differences that are not 0.
@@ -57,16 +53,6 @@ pub(crate) struct NodeVersion {
     is_plain: bool,
     /// For how many of the steps it has a result.
     cached_steps: usize,
-    /// The number of a lease on the samples of the range.
-    #[serde(default)]
-    lease: Option<u64>,
-}
-
-impl NodeVersion {
-    /// Its size, as the number of sums.
-    pub fn sums(&self) -> usize {
-        self.own.len() + self.bucket.len()
-    }
 }
 
 /// Versions of the data of the whole cluster. They are never 0.
@@ -115,14 +101,12 @@ impl VersionRequest {
 
     /// The part of this node for a peer, or why it has none.
     pub fn answer_peer(&self, coordinator: &Coordinator, cached_steps: usize) -> Result<NodeVersion, String> {
-        let (leases, range) = (&coordinator.leases, (self.range.0.saturating_sub(CHUNK_MS), self.range.1));
-        let lease = self.holder.as_ref().and_then(|holder| leases.promise_no_change(holder, range));
         let version = self.answer(&coordinator.local_querier, cached_steps)?;
         // Otherwise the peer could store a result without a new series under a version that includes it.
-        if !leases.are_kept() {
+        if !coordinator.leases.are_kept() {
             return Err("it is revoking leases".to_owned());
         }
-        Ok(NodeVersion { lease, ..version })
+        Ok(version)
     }
 
     /// The part of this node, or why it has none.
@@ -151,6 +135,7 @@ impl VersionRequest {
                 return Err(format!("it cannot read block {id}"));
             }
             is_plain &= meta.resolution() == 0 && !meta.is_foreign();
+            let seed = seed ^ u64::from(!labels.contains(meta));
             let token = mix(meta.stats.num_samples, xxh3_64_with_seed(&id.to_u128().to_le_bytes(), seed));
             let deleted_ms = catalogue.marks(id).and_then(|marks| marks.deletions_ms).unwrap_or(0);
             bucket.push((meta.min_time, until, mix(deleted_ms as u64, token)));
@@ -162,12 +147,11 @@ impl VersionRequest {
             head_from,
             is_plain,
             cached_steps,
-            lease: None,
         })
     }
 
     /// Joins the parts of all nodes. A bucket counts once, so nodes that come and go change nothing for old blocks.
-    fn join(&self, me: &str, nodes: &[(&Arc<Member>, Arc<NodeVersion>)]) -> DataVersion {
+    fn join(&self, me: &str, nodes: &[(&Arc<Member>, NodeVersion)]) -> DataVersion {
         let mut versions = self.expand(nodes.iter().flat_map(|(_, version)| &version.own));
         let mut buckets: BTreeMap<&str, Vec<Vec<u64>>> = BTreeMap::new();
         for (node, version) in nodes {
@@ -203,8 +187,7 @@ impl VersionRequest {
 }
 
 impl Frontend {
-    /// The version of the data that these selectors would read with this view, or why there is none. Peers
-    /// whose lease holds are not asked if the request names a holder.
+    /// The version of the data that these selectors would read with this view, or why there is none.
     pub(crate) async fn version(
         &self,
         view: &ClusterView,
@@ -232,17 +215,12 @@ impl Frontend {
         }
         let own =
             request.answer(&coordinator.local_querier, 0).map_err(|why| format!("{}: {why}", me.name))?;
-        let hash = request.holder.is_some().then(|| xxh3_64(format!("{request:?}").as_bytes()));
-        let (mut nodes, mut calls) = (Vec::new(), Vec::new());
-        for node in view.members.values().filter(|m| m.name != me.name && m.serves_own_data()) {
-            match hash.and_then(|hash| self.leased_versions.get(&coordinator.leases, hash, node)) {
-                Some(version) => nodes.push((node, version)),
-                None => calls.push(self.version_at(node, request, hash, timeout)),
-            }
-        }
-        nodes.extend(try_join_all(calls).await?);
-        // The joined version depends on the order.
-        nodes.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+        let (call, peers) =
+            (&PeerRequest::Version(request.clone()), view.peers().filter(|m| m.serves_own_data()));
+        let calls = Vec::from_iter(peers.map(|node| async move {
+            self.call::<NodeVersion>(node, call, timeout).await.map(|version| (node, version))
+        }));
+        let mut nodes = try_join_all(calls).await?;
         for (node, version) in &nodes {
             // Until gossip has told, whether this head is asked depends on the range.
             if version.head_from <= maxt && node.record.may_hold_from().is_some_and(|t| version.head_from < t)
@@ -250,25 +228,8 @@ impl Frontend {
                 return Err(format!("{} has older samples than it has published", node.name));
             }
         }
-        nodes.push((me, Arc::new(own)));
+        nodes.push((me, own));
         Ok(request.join(&me.name, &nodes))
-    }
-
-    /// Asks a peer for its part. One that comes with a lease is kept under `hash`.
-    async fn version_at<'a>(
-        &self,
-        node: &'a Arc<Member>,
-        request: &VersionRequest,
-        hash: Option<u64>,
-        timeout: Duration,
-    ) -> Result<(&'a Arc<Member>, Arc<NodeVersion>), String> {
-        let asked = self.querier.coordinator().leases.now();
-        let version: NodeVersion = self.call(node, &PeerRequest::Version(request.clone()), timeout).await?;
-        let version = Arc::new(version);
-        if let Some((hash, number)) = hash.zip(version.lease) {
-            self.leased_versions.insert(hash, node, Lease { number, asked }, &version);
-        }
-        Ok((node, version))
     }
 }
 
@@ -279,14 +240,8 @@ mod tests {
     #[test]
     fn a_change_touches_the_steps_whose_windows_overlap_it() {
         let (steps, windows) = (Steps { start: 0, end: 95, step: 10 }, vec![(-19, 0), (-60, -50)]);
-        let request = VersionRequest {
-            key: CacheKey::of("", ""),
-            steps,
-            windows,
-            range: (-60, 90),
-            resolution_ms: 0,
-            holder: None,
-        };
+        let request =
+            VersionRequest { key: CacheKey::of("", ""), steps, windows, range: (-60, 90), resolution_ms: 0 };
         let touched = |from, until| {
             let sums = request.expand(&request.sums(&[(from, until, 7)]));
             (0..sums.len()).filter(|at| sums[*at] != 0).collect::<Vec<_>>()

@@ -96,7 +96,12 @@ impl RequestMemory {
 
     /// Starts to count the memory of a request.
     pub fn request(self: &Arc<Self>) -> MemoryUse {
-        MemoryUse { memory: self.clone(), used: AtomicU64::new(0), asked: AtomicU64::new(FREE) }
+        self.request_beyond(0)
+    }
+
+    /// The same for work that is repeated, and gets its `usual` bytes in any case.
+    pub fn request_beyond(self: &Arc<Self>, usual: u64) -> MemoryUse {
+        MemoryUse { memory: self.clone(), used: AtomicU64::new(0), asked: AtomicU64::new(FREE + usual) }
     }
 
     /// Takes memory for a request that has taken `used` bytes before.

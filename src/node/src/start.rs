@@ -139,6 +139,10 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     Ok(())
 }
 
+fn cannot_join(problem: impl std::fmt::Display) -> String {
+    format!("cannot join: {problem}")
+}
+
 /// Logs the settings that have no effect.
 fn log_unused_settings(settings: &Settings) {
     let notes = koios_tools::unsupported_settings(&settings.config);
@@ -343,12 +347,12 @@ impl RunningNode {
         api: &Arc<NodeApiHandler>,
     ) -> Result<DrainContext, String> {
         let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
-        components.blocks.import_prometheus(settings).await?;
+        components.blocks.import_prometheus(settings, &components.cluster).await?;
+        components.ingest.limit_metrics(settings, gossip);
+        components.ingest.open_shards(settings, &components.blocks.storage, &components.cluster).await?;
         components.blocks.open_former_buckets(settings, self.opened.former(), gossip).await;
         components.blocks.open_catalogue(settings);
         self.opened.follow(&components.runtime.tasks, gossip, &components.blocks.storage.catalogue);
-        components.ingest.open_shards(settings, &components.cluster).await?;
-        api.departure.start_surplus_removal(components);
         tenants::start(settings, components, gossip, &api.peers, &api.registry);
         components.blocks.open_store(&components.cluster, gossip, &api.peers);
         Ok(DrainContext {
@@ -365,7 +369,7 @@ impl RunningNode {
             ),
             discovery: api.discovery.clone(),
             queues: api.queues.clone(),
-            uploader: components.blocks.open_uploader(&self.me.log_id(settings)?, gossip),
+            uploader: components.blocks.open_uploader(&self.me.log_id(settings)?, gossip, &components.ingest),
             archiver: components.blocks.open_wal_archive(settings, &self.me, gossip),
             shared_compaction: components.blocks.start_compaction(settings, gossip),
             http,
@@ -381,10 +385,14 @@ impl RunningNode {
         api: &Arc<NodeApiHandler>,
     ) -> Result<Option<JoinResult>, String> {
         let set = |state| drain.membership.ask(SetState(state), TIMEOUT);
-        set(NodeState::Joining).await.map_err(|e| e.to_string())?;
         let (gossip, tasks) = (self.gossiping.gossip.clone(), self.components.runtime.tasks.clone());
         let (bucket, catalogue) =
             (self.components.blocks.storage.bucket.clone(), self.components.blocks.storage.catalogue.clone());
+        if self.settings.own_bucket {
+            // Peers ask a node that joins for all its data.
+            wait_for_bucket(&bucket, &catalogue).await;
+        }
+        set(NodeState::Joining).await.map_err(|e| e.to_string())?;
         let mut join = ClusterJoin {
             joiner: self.gossiping.joiner.clone(),
             contacts: self.gossiping.contacts.clone(),
@@ -400,16 +408,24 @@ impl RunningNode {
         deletions.follow(join.restarted && (had_peers || !join.contacts.is_empty()));
         let (endpoints, configuration) =
             (self.components.queries.endpoints.clone(), self.settings.configuration.clone());
-        let security = self.components.cluster.security.clone();
+        let (security, loader) = (self.components.cluster.security.clone(), api.loader.clone());
+        let installation = self.components.blocks.installation(
+            &self.settings,
+            self.me.generation.born,
+            &gossip,
+            &self.opened,
+        );
         let work = async move {
-            let joined = join.meet_peers().await.map_err(|e| e.to_string())?;
-            security.peers.wait_for_admission(&gossip).await?;
+            let joined = tokio::join!(join.meet_peers(), installation.recall()).0.map_err(cannot_join)?;
+            security.peers.wait_for_admission(&gossip).await.map_err(cannot_join)?;
             join.start_peer_checks(&tasks);
             if joined == JoinResult::Alone && !had_peers {
                 deletions.is_alone.notify_one();
             }
             configuration.wait_for_decision(joined == JoinResult::Met).await;
+            installation.start(&tasks).await.map_err(|e| format!("cannot open the bucket: {e}"))?;
             wait_for_bucket(&bucket, &catalogue).await;
+            loader.follow_settings(joined != JoinResult::Alone || had_peers).await;
             join.finish_first_join().await;
             endpoints::wait_for_sidecars(&endpoints, &gossip).await;
             configuration.restart_if_needed();
@@ -420,7 +436,7 @@ impl RunningNode {
         tokio::select! {
             why = duplicate => Err(why),
             joined = self.components.runtime.net.spawn(work) => {
-                let joined = joined.map_err(|e| e.to_string())?.map_err(|problem| format!("cannot join: {problem}"))?;
+                let joined = joined.map_err(|e| e.to_string())??;
                 // After the deletions that the node has missed, which are not meant for these blocks.
                 self.components.blocks.start_backfill(&self.settings).await;
                 set(NodeState::Ready).await.map_err(|e| e.to_string())?;

@@ -89,13 +89,20 @@ pub fn remove_empty(bucket: &Bucket, id: BlockId) {
     }
 }
 
-fn block_files(dir: &FsPath) -> Result<Vec<PathBuf>, ObjstoreError> {
+/// Paths of the files of a block directory within it, sorted.
+///
+/// # Errors
+/// When the directory cannot be listed.
+pub fn block_files(dir: &FsPath) -> Result<Vec<PathBuf>, ObjstoreError> {
     let mut files = Vec::new();
     let read = |d: &FsPath| std::fs::read_dir(d).map_err(|e| ObjstoreError::local("read", d, e));
     for entry in read(dir)? {
         let entry = entry.map_err(|e| ObjstoreError::local("read", dir, e))?;
         let name = PathBuf::from(entry.file_name());
-        if entry.path().is_dir() {
+        if std::fs::metadata(entry.path())
+            .map_err(|e| ObjstoreError::local("stat", &entry.path(), e))?
+            .is_dir()
+        {
             for inner in read(&entry.path())? {
                 let inner = inner.map_err(|e| ObjstoreError::local("read", dir, e))?;
                 files.push(name.join(inner.file_name()));
@@ -147,20 +154,6 @@ pub async fn upload_range(
     Ok(size)
 }
 
-/// Copies an object within the store, without transferring its data to this node, and checks that the copy is complete.
-pub async fn copy(bucket: &Bucket, from: &str, to: &str) -> Result<(), ObjstoreError> {
-    let (from, to) = (Path::from(from), Path::from(to));
-    let store = bucket.store()?;
-    let failed = |e| ObjstoreError::store("copy", &from, e);
-    store.copy(&from, &to).await.map_err(failed)?;
-    let (wanted, got) = (store.head(&from).await.map_err(failed)?, store.head(&to).await.map_err(failed)?);
-    if wanted.size != got.size {
-        let detail = format!("{} bytes came of {}", got.size, wanted.size);
-        return Err(ObjstoreError::Store { op: "copy", path: to.to_string(), detail });
-    }
-    Ok(())
-}
-
 /// Downloads one object into a file and creates the file's directory.
 pub async fn fetch_file(bucket: &Bucket, object: &str, file: &FsPath) -> Result<(), ObjstoreError> {
     let path = Path::from(object);
@@ -206,9 +199,6 @@ mod tests {
         assert_eq!(std::fs::read(back.join("chunks/000001")).unwrap(), big);
         assert_eq!(std::fs::read(back.join("index")).unwrap(), b"index");
 
-        copy(&bucket, &format!("{id}/chunks/000001"), "copy").await.unwrap();
-        assert_eq!(bucket.get("copy").await.unwrap(), big);
-        assert!(matches!(copy(&bucket, "none", "copy").await, Err(ObjstoreError::NotFound(_))));
         for range in [0..5, 3..9_000_000] {
             let file = std::fs::File::open(block.join("chunks/000001")).unwrap();
             upload_range(&bucket, file, range.clone(), "part").await.unwrap();

@@ -20,6 +20,7 @@ use crate::config::BucketConfig;
 use crate::connect::{BucketState, ConnectOptions};
 use crate::error::ObjstoreError;
 use crate::hedged_store;
+use crate::installation::{FIRST_INSTALLATION, InstallationId, installation_id, listed_name};
 use crate::s3::requests::is_condition_refused;
 
 /// Largest object that is read whole, in bytes.
@@ -28,7 +29,7 @@ pub const WHOLE_BYTES_MAX: u64 = 64 << 20;
 pub const KOIOS_FOLDER: &str = "_koios";
 /// Object with the bucket's identity, below `KOIOS_FOLDER`.
 pub(crate) const IDENTITY: &str = "bucket-id";
-/// Object with the name of the cluster that owns the bucket, below `KOIOS_FOLDER`.
+/// Object with the cluster name of the first installation, below `KOIOS_FOLDER`.
 pub(crate) const CLUSTER: &str = "cluster";
 /// Maximum number of characters shown of that name.
 const CLUSTER_NAME_MAX: usize = 200;
@@ -40,6 +41,7 @@ const CREATES: usize = 3;
 pub struct Bucket {
     pub(crate) local_root: Option<PathBuf>,
     pub(crate) state: Arc<BucketState>,
+    pub(crate) installation: InstallationId,
 }
 
 impl std::fmt::Debug for Bucket {
@@ -49,6 +51,10 @@ impl std::fmt::Debug for Bucket {
 }
 
 impl Bucket {
+    pub(crate) fn new(local_root: Option<PathBuf>, state: Arc<BucketState>) -> Self {
+        Self { local_root, state, installation: installation_id(Some(FIRST_INSTALLATION)) }
+    }
+
     /// Opens the bucket, creates the directory of a local one, and reads or creates its identity. Nodes whose buckets
     /// have the same identity share a bucket, whatever their paths are.
     ///
@@ -56,7 +62,7 @@ impl Bucket {
     /// When the store cannot be reached or written.
     pub async fn open(config: &BucketConfig, fresh_id: BlockId) -> Result<Self, ObjstoreError> {
         let bucket = Self::closed(config.clone(), "");
-        bucket.connect(&ConnectOptions { fresh_id, may_create: true, cluster: None }).await?;
+        bucket.connect(&ConnectOptions { fresh_id, may_create: true }).await?;
         Ok(bucket)
     }
 
@@ -73,14 +79,14 @@ impl Bucket {
         if local_root.is_none() {
             store = hedged_store::repeat_reads(store);
         }
-        let bucket = Self { local_root, state: BucketState::new(None, "") };
-        bucket.identify(store, &ConnectOptions { fresh_id, may_create: true, cluster: None }).await?;
+        let bucket = Self::new(local_root, BucketState::new(None, ""));
+        bucket.identify(store, &ConnectOptions { fresh_id, may_create: true }).await?;
         bucket.test_writes().await?;
         Ok(bucket)
     }
 
-    /// Claims the bucket for this cluster, unless a cluster already owns it. Two clusters that share a bucket would
-    /// compact and delete each other's blocks. The first cluster gets it.
+    /// Writes the cluster name of the first installation, unless the bucket has one. Versions up to 0.2.0 refuse a bucket
+    /// with another name.
     ///
     /// # Errors
     /// `OtherCluster`, or errors of the store.
@@ -170,11 +176,15 @@ impl Bucket {
     /// Paths of all objects under `prefix`, with their sizes in bytes and the times of their last change, in
     /// milliseconds by the store's clock.
     pub async fn objects(&self, prefix: &str) -> Result<Vec<(String, u64, i64)>, ObjstoreError> {
-        let path = Path::from(prefix);
+        let path = self.locate(prefix).await?;
         let all: Result<Vec<_>, _> = self.store()?.list(Some(&path)).try_collect().await;
         let all = all.map_err(|e| ObjstoreError::store("list", &path, e))?;
-        let object = |m: ObjectMeta| (m.location.to_string(), m.size, m.last_modified.timestamp_millis());
-        Ok(all.into_iter().map(object).collect())
+        let installation = self.installation();
+        let object = |m: ObjectMeta| {
+            let name = listed_name(installation.as_deref(), m.location.as_ref())?;
+            Some((name.into_owned(), m.size, m.last_modified.timestamp_millis()))
+        };
+        Ok(all.into_iter().filter_map(object).collect())
     }
 
     /// Reads a whole object.
@@ -183,7 +193,7 @@ impl Bucket {
     /// `NotFound`, `TooLarge`, or errors of the store.
     pub async fn get(&self, path: &str) -> Result<Bytes, ObjstoreError> {
         let _span = koios_telemetry::child_span!("bucket get", otel.kind = "client", path);
-        let path = Path::from(path);
+        let path = self.locate(path).await?;
         let store = &self.state.opened()?.store;
         let found = store.get(&path).await.map_err(|e| ObjstoreError::store("get", &path, e))?;
         let size = found.meta.size;
@@ -208,7 +218,7 @@ impl Bucket {
 
     /// Writes an object and replaces an existing one.
     pub async fn put(&self, path: &str, bytes: impl Into<PutPayload>) -> Result<(), ObjstoreError> {
-        let (store, path) = (self.store()?, Path::from(path));
+        let (path, store) = (self.locate(path).await?, self.store()?);
         failpoint::crash_point("bucket put");
         store.put(&path, bytes.into()).await.map(drop).map_err(|e| ObjstoreError::store("put", &path, e))
     }
@@ -220,7 +230,7 @@ impl Bucket {
     pub async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, ObjstoreError> {
         let bytes = (range.end - range.start) as i64;
         let _span = koios_telemetry::child_span!("bucket get range", otel.kind = "client", path, bytes);
-        let path = Path::from(path);
+        let path = self.locate(path).await?;
         let found = self.state.opened()?.store.get_range(&path, range.clone()).await;
         let bytes = found.map_err(|e| ObjstoreError::store("get", &path, e))?;
         whole(&path, bytes, range.end - range.start)
@@ -250,7 +260,7 @@ impl Bucket {
     }
 
     pub(crate) async fn put_if_absent(&self, path: &str, bytes: Vec<u8>) -> Result<(), ObjstoreError> {
-        let path = Path::from(path);
+        let path = self.locate(path).await?;
         let (open, bytes) = (self.state.opened()?, PutPayload::from(bytes));
         let failed = |e| ObjstoreError::store("create", &path, e);
         if !open.refuses_conditions.load(Ordering::Acquire) {
@@ -271,7 +281,7 @@ impl Bucket {
 
     /// Deletes an object; a missing one is no error.
     pub async fn delete(&self, path: &str) -> Result<(), ObjstoreError> {
-        let path = Path::from(path);
+        let path = self.locate(path).await?;
         failpoint::crash_point("bucket removal");
         let store = &self.state.opened()?.store;
         match store.delete(&path).await.map_err(|e| ObjstoreError::store("delete", &path, e)) {

@@ -22,6 +22,7 @@ use crate::config::{BucketConfig, Provider};
 use crate::error::ObjstoreError;
 use crate::hedged_store;
 use crate::identity::DirectoryId;
+use crate::installation::unknown_installation;
 
 /// What can be done with a bucket now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,8 +43,6 @@ pub struct ConnectOptions {
     /// Whether an empty place may become a new bucket: not if its identity is known, or if only its prefix is
     /// new.
     pub may_create: bool,
-    /// Name of the cluster that owns the bucket, or will own a new one.
-    pub cluster: Option<String>,
 }
 
 /// State that all clones of a bucket share.
@@ -147,7 +146,7 @@ impl Bucket {
             }
             _ => None,
         };
-        Self { local_root, state: BucketState::new(Some(config), known_id) }
+        Self::new(local_root, BucketState::new(Some(config), known_id))
     }
 
     /// Opens the store for `test_rights`, without reading or creating an identity. Failed requests are not repeated.
@@ -209,7 +208,7 @@ impl Bucket {
         how: &ConnectOptions,
     ) -> Result<(), ObjstoreError> {
         // Other tasks must not use the bucket before it is known to be the right one.
-        let draft = Self { local_root: None, state: BucketState::new(None, "") };
+        let draft = Self::new(None, BucketState::new(None, ""));
         let _ = draft.state.open.set(OpenBucket::new(store.clone(), String::new(), false));
         let known = &self.state.known_id;
         let (id, identified) = match draft.find(&identity_path()).await? {
@@ -226,16 +225,6 @@ impl Bucket {
         };
         if !known.is_empty() && id != *known && !self.shares_blocks_with(&draft).await? {
             return Err(ObjstoreError::Replaced { path: self.place(), found: id });
-        }
-        if let Some(cluster) = &how.cluster {
-            match draft.claim_for_cluster(cluster).await {
-                Err(e @ ObjstoreError::OtherCluster { .. }) => return Err(e),
-                // Perhaps it can only be read. The test for writing reports that.
-                Err(e) => {
-                    tracing::debug!(err = %e, "could not write the name of the cluster into the bucket")
-                }
-                Ok(()) => {}
-            }
         }
         let _ = self.state.open.set(OpenBucket::new(store, id, identified));
         self.state.access.send_replace(BucketAccess::Readable);
@@ -320,7 +309,7 @@ impl Bucket {
     pub fn check_writable(&self) -> Result<(), ObjstoreError> {
         self.store()?;
         match self.access() {
-            BucketAccess::Writable => Ok(()),
+            BucketAccess::Writable => self.installation().map(drop).ok_or_else(unknown_installation),
             _ => Err(ObjstoreError::Closed(self.state.problem.lock().clone())),
         }
     }
@@ -355,7 +344,7 @@ mod tests {
     use crate::faulty_store::{FaultyStore, StoreFault};
 
     fn how(n: u64, may_create: bool) -> ConnectOptions {
-        ConnectOptions { fresh_id: BlockId::from_parts(n, 0), may_create, cluster: None }
+        ConnectOptions { fresh_id: BlockId::from_parts(n, 0), may_create }
     }
 
     #[tokio::test]
@@ -402,7 +391,7 @@ mod tests {
         first.put(&format!("{block}/meta.json"), b"{}".to_vec()).await.unwrap();
         for has_identity in [true, false] {
             faulty.set(vec![StoreFault::ReadOnly]);
-            let bucket = Bucket { local_root: None, state: BucketState::new(None, "") };
+            let bucket = Bucket::new(None, BucketState::new(None, ""));
             bucket.identify(faulty.clone(), &how(2, true)).await.unwrap();
             assert!(bucket.test_writes().await.is_err());
             assert_eq!((bucket.access(), bucket.has_identity()), (BucketAccess::Readable, has_identity));

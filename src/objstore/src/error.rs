@@ -78,11 +78,12 @@ pub enum ObjstoreError {
         /// Identity found there.
         found: String,
     },
-    /// Another cluster owns the bucket.
+    /// The first installation of the bucket has another cluster name.
     #[error(
-        "this bucket belongs to cluster {found:?} (object {path}), but this node to {own:?}. Use another bucket \
-             or prefix in --objstore.config-file, or set --cluster.name={found}. If that cluster no longer \
-             exists, delete the object"
+        "cluster {found:?} uses this bucket with the same external labels (object {path}), but this node belongs to \
+         {own:?}. If this is a separate installation, give it its own global.external_labels, or another prefix in \
+         --objstore.config-file. Otherwise set --cluster.name={found}, or delete the object if that cluster no longer \
+         exists"
     )]
     OtherCluster {
         /// Object path.

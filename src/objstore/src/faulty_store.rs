@@ -31,6 +31,18 @@ pub enum StoreFault {
         /// Fraction of all requests.
         share: f64,
     },
+    /// One request fails and is not carried out.
+    Nth {
+        /// Its number, from 1 when the fault is set.
+        n: u64,
+        /// Whether all later ones fail too.
+        lasts: bool,
+    },
+    /// One write is carried out but returns an error.
+    NthReply {
+        /// Its number among the writes, from 1 when the fault is set.
+        n: u64,
+    },
     /// All requests fail.
     Away,
     /// Requests are delayed.
@@ -82,6 +94,8 @@ struct FaultState {
     faults: Vec<StoreFault>,
     /// Paths written since the faults were set, and whether they were read since.
     fresh: Vec<(Path, bool)>,
+    /// Requests that count for `Nth` or `NthReply`.
+    counted: u64,
 }
 
 /// Maximum number of writes remembered for stale lists and late reads.
@@ -108,12 +122,31 @@ impl FaultyStore {
 
     /// Replaces the current faults.
     pub fn set(&self, faults: Vec<StoreFault>) {
-        *self.memory.lock() = FaultState { faults, fresh: Vec::new() };
+        *self.memory.lock() = FaultState { faults, ..FaultState::default() };
     }
 
     /// Number of requests so far.
     pub fn request_count(&self) -> u64 {
         self.request_count.load(Ordering::Relaxed)
+    }
+
+    /// Number of requests that have counted for `Nth` or `NthReply`.
+    pub fn counted(&self) -> u64 {
+        self.memory.lock().counted
+    }
+
+    /// Counts a request, or the reply to a write. Returns whether it fails by its number.
+    fn is_nth(&self, is_reply: bool) -> bool {
+        let mut memory = self.memory.lock();
+        let Some((n, lasts)) = memory.faults.iter().find_map(|fault| match *fault {
+            StoreFault::Nth { n, lasts } if !is_reply => Some((n, lasts)),
+            StoreFault::NthReply { n } if is_reply => Some((n, false)),
+            _ => None,
+        }) else {
+            return false;
+        };
+        memory.counted += 1;
+        memory.counted == n || lasts && memory.counted > n
     }
 
     /// Returns true with probability `share`. Uses splitmix64 (Steele, Lea and Flood, 2014).
@@ -150,7 +183,7 @@ impl FaultyStore {
             let source = "the credentials have expired".into();
             return Err(Error::Unauthenticated { path: path.to_string(), source });
         }
-        if self.has(StoreFault::Away) {
+        if self.has(StoreFault::Away) || self.is_nth(false) {
             return Err(failure("no route to the store"));
         }
         if self.hit(|f| if let StoreFault::Errors { share } = f { Some(*share) } else { None }) {
@@ -173,7 +206,9 @@ impl FaultyStore {
             memory.fresh.push((path.clone(), false));
         }
         drop(memory);
-        if self.hit(|f| if let StoreFault::LostReply { share } = f { Some(*share) } else { None }) {
+        if self.is_nth(true)
+            || self.hit(|f| if let StoreFault::LostReply { share } = f { Some(*share) } else { None })
+        {
             Err(failure("connection reset"))
         } else {
             Ok(())
@@ -278,7 +313,7 @@ impl ObjectStore for FaultyStore {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        if self.has(StoreFault::Away) || self.has(StoreFault::Denied) {
+        if self.has(StoreFault::Away) || self.has(StoreFault::Denied) || self.is_nth(false) {
             return stream::iter([Err(failure("no route to the store"))]).boxed();
         }
         self.inner.delete_stream(locations)
@@ -286,7 +321,7 @@ impl ObjectStore for FaultyStore {
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         self.request_count.fetch_add(1, Ordering::Relaxed);
-        if self.has(StoreFault::Away) || self.has(StoreFault::Denied) {
+        if self.has(StoreFault::Away) || self.has(StoreFault::Denied) || self.is_nth(false) {
             return stream::iter([Err(failure("no route to the store"))]).boxed();
         }
         let unseen = self.unseen();

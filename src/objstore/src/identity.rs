@@ -13,6 +13,7 @@ use koios_model::BlockId;
 use crate::block_transfer::META;
 use crate::bucket::{Bucket, CLUSTER, IDENTITY, KOIOS_FOLDER};
 use crate::error::ObjstoreError;
+use crate::installation::FIRST_INSTALLATION;
 
 /// Number of blocks by which a bucket is recognized.
 pub const KNOWN_BLOCKS_MAX: usize = 16;
@@ -75,13 +76,14 @@ impl Bucket {
         }
     }
 
-    /// Writes the identity and the name of the `cluster` where they are missing. With `renew`, also where they are
-    /// unchanged, so that they never get old.
+    /// Writes the identity and, in the first installation, the name of the `cluster` where they are missing. With
+    /// `renew`, also where they are unchanged, so that they never get old.
     ///
     /// # Errors
     /// When the bucket is away or cannot be written.
     pub async fn keep_identity(&self, cluster: Option<&str>, renew: bool) -> Result<(), ObjstoreError> {
         self.check_writable()?;
+        let cluster = cluster.filter(|_| self.installation().as_deref() == Some(FIRST_INSTALLATION));
         for (name, content) in [(IDENTITY, Some(self.id())), (CLUSTER, cluster)] {
             let (path, Some(content)) = (format!("{KOIOS_FOLDER}/{name}"), content) else { continue };
             match self.find(&path).await? {
@@ -111,7 +113,7 @@ mod tests {
     async fn reopen(dir: &Path, known_id: &str, block: BlockId) -> Result<Bucket, ObjstoreError> {
         let bucket = Bucket::closed(BucketConfig::directory(dir), known_id);
         bucket.set_known_blocks([block].into_iter());
-        bucket.connect(&ConnectOptions { fresh_id: id(50), may_create: false, cluster: None }).await?;
+        bucket.connect(&ConnectOptions { fresh_id: id(50), may_create: false }).await?;
         Ok(bucket)
     }
 

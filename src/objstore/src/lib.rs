@@ -4,7 +4,7 @@
 //! block so that an incomplete one is never visible (`meta.json` last), downloading blocks, create-if-absent, reads that
 //! are repeated when they are late (`hedged_store`, `read_race`), and a store with simulated faults for tests
 //! (`faulty_store`). All objects that only Koios uses are
-//! below `_koios/`.
+//! below `_koios/`, some of them once for each `installation`.
 //!
 //! Knows nothing of the content of a block.
 
@@ -19,6 +19,7 @@ pub mod faulty_store;
 mod gcs;
 mod hedged_store;
 pub mod identity;
+pub mod installation;
 mod listing_filter;
 mod multipart;
 mod open_store;

@@ -61,15 +61,4 @@ impl Bucket {
             .opened()
             .is_ok_and(|open| open.refuses_conditions.load(std::sync::atomic::Ordering::Acquire))
     }
-
-    /// As `claim_for_cluster`, but a bucket that no cluster owns stays so.
-    ///
-    /// # Errors
-    /// `OtherCluster`, or errors of the store.
-    pub async fn check_owner(&self, cluster: &str) -> Result<(), ObjstoreError> {
-        match self.find(&format!("{KOIOS_FOLDER}/{}", crate::bucket::CLUSTER)).await? {
-            Some(_) => self.claim_for_cluster(cluster).await,
-            None => Ok(()),
-        }
-    }
 }

@@ -23,6 +23,8 @@ pub struct ArchiveCoverage {
     pub recovered_until: BTreeMap<String, i64>,
     /// WALs of unknown nodes that are not in blocks yet, each with the last time of its samples.
     pub unknown: BTreeMap<WalId, i64>,
+    /// WALs of unknown nodes of which a part cannot be read, each with the first and last time of that part.
+    pub unreadable: BTreeMap<WalId, (i64, i64)>,
     /// The start of this process, while it has not listed the archived WALs yet.
     pub unlisted_until: Option<i64>,
 }
@@ -138,9 +140,9 @@ impl WalOrigins {
         }
     }
 
-    /// Whether any WAL is urgent.
-    pub fn has_urgent(&self, view: &ClusterView) -> bool {
-        self.origins.keys().any(|log| self.is_urgent(view, log))
+    /// The urgent WALs.
+    pub fn urgent(&self, view: &ClusterView) -> impl Iterator<Item = &WalId> {
+        self.origins.keys().filter(|log| self.is_urgent(view, log))
     }
 }
 
@@ -176,7 +178,7 @@ mod tests {
         assert_eq!(unknown, [(listed[1].log.clone(), 6000), (listed[2].log.clone(), 6000)].into());
         assert_eq!(listed.each_ref().map(|w| origins.is_urgent(&v, &w.log)), [false, true, true]);
         assert_eq!(origins.update(&v, None, &listed, 9000), unknown);
-        assert!(origins.update(&v, None, &listed[..1], 9000).is_empty() && !origins.has_urgent(&v));
+        assert!(origins.update(&v, None, &listed[..1], 9000).is_empty() && origins.urgent(&v).count() == 0);
     }
 
     #[test]
@@ -218,7 +220,7 @@ mod tests {
         let is_urgent = |members: &[Member]| {
             let (v, mut origins) = (view(members), WalOrigins::default());
             origins.update(&v, None, &[wal("b", BORN, None)], 0);
-            origins.has_urgent(&v)
+            origins.urgent(&v).count() > 0
         };
         let mut alone = dead("b");
         alone.record.head.unreplicated = vec![TimeRange { from: 0, until: 9 }];

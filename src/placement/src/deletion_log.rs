@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use koios_cluster::error::ClusterError;
 use koios_cluster::join::identity::replace_file;
+use koios_cluster::state_file;
 
 /// How long a deletion is known, milliseconds. Longer than peers remember a dead node.
 const KEPT_MS: i64 = 30 * 86_400_000;
@@ -138,22 +139,18 @@ pub struct DeletionLog {
 }
 
 impl DeletionLog {
-    /// Reads the file in `dir`. A damaged one counts as empty; the peers know the deletions too. `born_ms`: when the
+    /// Reads the file in `dir`. A damaged one is set aside; the peers know the deletions too. `born_ms`: when the
     /// storage of the node was first used.
     pub fn open(dir: &Path, born_ms: i64) -> Self {
         let path = dir.join(FILE);
-        let content = match std::fs::read(&path) {
-            Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|e| {
-                tracing::warn!(file = %path.display(), err = %e, "the list of deletions is damaged; asking the peers for theirs");
-                LogContent::default()
-            }),
-            Err(_) => {
-                let text = std::fs::read(dir.join(EARLIER_FILE)).unwrap_or_default();
-                let mut entries: Vec<DeletionEntry> = serde_json::from_slice(&text).unwrap_or_default();
-                // Earlier versions also kept refused deletions. One that was accepted comes again from a peer.
-                entries.retain(|e| e.done);
-                LogContent { entries, forgotten_until_ms: 0 }
-            }
+        let content = if path.exists() {
+            state_file::read(&path).unwrap_or_default()
+        } else {
+            let mut entries: Vec<DeletionEntry> =
+                state_file::read(&dir.join(EARLIER_FILE)).unwrap_or_default();
+            // Earlier versions also kept refused deletions. One that was accepted comes again from a peer.
+            entries.retain(|e| e.done);
+            LogContent { entries, forgotten_until_ms: 0 }
         };
         Self { path, content, born_ms, revision: 0 }
     }
@@ -221,6 +218,11 @@ impl DeletionLog {
     /// When the file cannot be written; only this process knows it then.
     pub fn set_blocks(&mut self, id: &str, blocks: BTreeSet<String>) -> Result<(), ClusterError> {
         self.change_entry(id, |entry| entry.blocks = Some(blocks))
+    }
+
+    /// Notes that the blocks of a deletion could not be listed at its time (`DeletionEntry::maxt`).
+    pub fn set_late(&mut self, id: &str) {
+        self.content.entries.iter_mut().filter(|e| e.deletion.id == id).for_each(|e| e.is_recent = false);
     }
 
     /// Notes that this node has applied a deletion.

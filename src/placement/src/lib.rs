@@ -3,7 +3,7 @@
 //! Pure logic that holds no data: each module takes the time as an argument and returns actions, which actors carry
 //! out.
 //!
-//! * Scraping: `scrape_handover`, `scrape_balancer`, `sd_leadership`.
+//! * Scraping: `scrape_handover`, `scrape_balancer`, `sd_leadership`, `loopback_claims`.
 //! * Pushed samples: `quorum_write`, `tenant_shard`.
 //! * Blocks and WALs: `block_warmup`, `block_unload`, `archived_wals`, `wal_recovery`, `deletion_log`.
 //! * Stopping: `stop_permission`.
@@ -12,6 +12,7 @@ pub mod archived_wals;
 pub mod block_unload;
 pub mod block_warmup;
 pub mod deletion_log;
+pub mod loopback_claims;
 pub mod quorum_write;
 pub mod scrape_balancer;
 pub mod scrape_handover;

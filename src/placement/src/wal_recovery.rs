@@ -3,7 +3,7 @@
 //! A node archives its WAL in numbered segments. Each WAL has a chain of numbered decisions in the bucket. Each
 //! decision is written with create-if-absent, so each number has exactly one author:
 //!   * `resumed`: the node runs (again) and continues this WAL. The node writes this at every start.
-//!   * `adopted`: a peer recovers the segments up to `through` into a block. This decision ends the chain.
+//!   * `adopted`: a peer recovers the segments, at least up to `through`, into blocks. Only another `adopted` can follow.
 //!
 //! A peer may decide to recover a WAL only after it has seen no sign of life (segments, decisions, gossip) for
 //! `SILENCE_NS` of its own monotonic clock, or `URGENT_SILENCE_NS` if answers lack the samples. It decides under the number after the last one it saw, so a node that came

@@ -30,6 +30,7 @@ pub use coordinator::querier::{
 pub use coordinator::remote_read::ReadSelect;
 pub use coordinator::select::Coordinator;
 pub use koios_store::SeriesShard;
+pub use leaf::head_states::HeadStates;
 pub use leaf::local_querier::LocalQuerier;
 pub use leaf::query_server::QueryServer;
 pub use leases::Leases;

@@ -79,6 +79,11 @@ pub trait HeadReader: Send + Sync + 'static {
         Ok(Box::new(SelectedSeries::new(self.select(matchers, window.mint, window.maxt, &mut |_| true)?)))
     }
 
+    /// A head whose `select` and `find` see the samples that this one has now. `None` if it cannot be kept so.
+    fn pin(&self) -> Option<Arc<dyn HeadReader>> {
+        None
+    }
+
     /// Start, end and token of the changes of samples in `[mint, maxt]`: while the tokens for a time stay the same, so do
     /// its samples. `None` if that is not known.
     fn changes(&self, _mint: i64, _maxt: i64) -> Option<Vec<(i64, i64, u64)>> {

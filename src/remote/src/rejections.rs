@@ -39,11 +39,15 @@ pub enum PushRejectReason {
     EmptySeries = 9,
     /// The tenant has as many series as it may. Unlike a full node, this is no reason to retry.
     TenantSeriesLimit = 10,
+    /// The node has no memory for more series of this source. A retry would hold up the other series of the sender.
+    NoMemory = 11,
+    /// The metric has as many series as it may.
+    MetricSeriesLimit = 12,
 }
 
 impl PushRejectReason {
     /// All reasons, by number.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::OutOfOrder,
         Self::Duplicate,
         Self::TooOld,
@@ -55,6 +59,8 @@ impl PushRejectReason {
         Self::LabelLimit,
         Self::EmptySeries,
         Self::TenantSeriesLimit,
+        Self::NoMemory,
+        Self::MetricSeriesLimit,
     ];
 
     /// Value of the `reason` label of metrics, also used between nodes.
@@ -71,6 +77,8 @@ impl PushRejectReason {
             Self::LabelLimit => "label_limit",
             Self::EmptySeries => "empty_series",
             Self::TenantSeriesLimit => "tenant_series_limit",
+            Self::NoMemory => "no_memory",
+            Self::MetricSeriesLimit => "metric_series_limit",
         }
     }
 
@@ -93,6 +101,8 @@ impl PushRejectReason {
             Self::LabelLimit => "label limit exceeded",
             Self::EmptySeries => "series without samples and histograms",
             Self::TenantSeriesLimit => "limit of series of the tenant reached",
+            Self::NoMemory => "no memory for more series of this source, see /cluster",
+            Self::MetricSeriesLimit => "limit of series of the metric reached",
         }
     }
 }

@@ -125,11 +125,15 @@ impl TenantWrite {
         }
         marked.metadata.iter_mut().for_each(|(name, _)| *name = stored_name(name, mark));
         let outcome = push_except(backend, Arc::new(marked), &refused, PushRejectReason::LabelLimit).await?;
-        let new =
-            outcome.rejected.iter().filter(|(_, why)| *why == PushRejectReason::TenantSeriesLimit).count();
-        reached.extend(
-            self.scope.limit(Resource::HeadSeries).filter(|_| new > 0).map(|limit| (limit.key, (limit, new))),
-        );
+        for (reason, resource) in [
+            (PushRejectReason::TenantSeriesLimit, Resource::HeadSeries),
+            (PushRejectReason::MetricSeriesLimit, Resource::MetricSeries),
+        ] {
+            let new = outcome.rejected.iter().filter(|(_, why)| *why == reason).count();
+            reached.extend(
+                self.scope.limit(resource).filter(|_| new > 0).map(|limit| (limit.key, (limit, new))),
+            );
+        }
         for (key, (_, samples)) in &reached {
             if let Some(usage) = self.tenancy.usage.lock().tenants.get_mut(tenant) {
                 *usage.refused.entry(key).or_default() += *samples as u64;

@@ -30,12 +30,14 @@ pub struct RuleQuery<'a> {
     pub lookback_ms: Option<i64>,
     /// Which partial responses are accepted.
     pub partial: PartialStrategy,
+    /// Whether its group has alerts. A brief missing range then counts as missed scrapes, also in the present.
+    pub has_alerts: bool,
 }
 
 impl<'a> RuleQuery<'a> {
     /// A query that needs all data.
     pub fn whole(expr: &'a str, t_ms: i64) -> Self {
-        Self { expr, t_ms, lookback_ms: None, partial: PartialStrategy::Abort }
+        Self { expr, t_ms, lookback_ms: None, partial: PartialStrategy::Abort, has_alerts: false }
     }
 
     /// A query that takes whatever data there is.

@@ -80,7 +80,13 @@ pub(crate) fn check_range_query(rule: &Rule) -> Result<(), RuleFailure> {
     }
 }
 
+/// The samples of a series in time order.
 pub(crate) fn points(series: &MatrixSeries) -> impl Iterator<Item = (i64, SampleValue)> {
-    let histograms = series.histograms.iter().map(|(t, h)| (*t, SampleValue::Histogram(h.clone())));
-    series.floats.iter().map(|(t, v)| (t, SampleValue::Float(v))).chain(histograms)
+    let (mut floats, mut histograms) = (series.floats.iter().peekable(), series.histograms.iter().peekable());
+    std::iter::from_fn(move || {
+        match histograms.next_if(|(t, _)| floats.peek().is_none_or(|(next, _)| t < next)) {
+            Some((t, h)) => Some((*t, SampleValue::Histogram(h.clone()))),
+            None => floats.next().map(|(t, v)| (t, SampleValue::Float(v))),
+        }
+    })
 }

@@ -118,7 +118,8 @@ impl GroupTask {
         let (started_ms, start_ns, group) =
             (clock.now_ms(), clock.mono_ns(), self.runner.loaded().group.clone());
         let failed_before = self.runner.errors().count();
-        let backend = RetryingBackend::new(&*self.backend, &**clock, group.partial, self.waits);
+        let backend =
+            RetryingBackend::new(&*self.backend, &**clock, &group, self.waits.then_some(self.queue.next_ms));
         let is_whole = self.runner.evaluate(&backend, t_ms).await;
         self.waits = !backend.gave_up();
         if self.queue.finish(t_ms, is_whole, clock.now_ms()) {
@@ -147,8 +148,7 @@ impl GroupTask {
         let new = || {
             GroupRunner::new(Arc::new(self.runner.loaded().without_alerts()), options.clone(), clock.clone())
         };
-        let backend =
-            RetryingBackend::new(&*self.backend, &**clock, self.runner.loaded().group.partial, false);
+        let backend = RetryingBackend::new(&*self.backend, &**clock, &self.runner.loaded().group, None);
         self.late_runner.get_or_insert_with(new).evaluate(&backend, t_ms).await;
     }
 

@@ -1,4 +1,6 @@
 //! Waits a limited time for whole answers and for a write quorum, then follows `partial_response_strategy`.
+//!
+//! A group with alerts waits only for an answer that its strategy accepts, and only until its next evaluation is due.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,9 +12,12 @@ use koios_promql::VectorSample;
 
 use crate::backend::{RuleAnswer, RuleBackend, RuleFailure, RuleQuery};
 use crate::partial_response::PartialStrategy;
+use crate::rule::RuleGroup;
 
 /// Twice the time for which answers can be incomplete after a node died, nanoseconds.
 const WAIT_NS: u64 = 20_000_000_000;
+/// The wait of a group with alerts whose next evaluation is due: the time to eject a peer, nanoseconds.
+const WAIT_MIN_NS: u64 = 2_000_000_000;
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The backend for one evaluation of a group.
@@ -20,21 +25,28 @@ pub(crate) struct RetryingBackend<'a> {
     inner: &'a dyn RuleBackend,
     clock: &'a dyn Clock,
     partial: PartialStrategy,
+    has_alerts: bool,
+    wait_ns: u64,
     /// End of the wait, from the first failure. All rules share it.
     deadline_ns: OnceLock<u64>,
     gave_up: AtomicBool,
 }
 
 impl<'a> RetryingBackend<'a> {
-    /// Without `waits` nothing is tried again.
+    /// `next_ms` is the time of the next evaluation. Without it nothing is tried again.
     pub(crate) fn new(
         inner: &'a dyn RuleBackend,
         clock: &'a dyn Clock,
-        partial: PartialStrategy,
-        waits: bool,
+        group: &RuleGroup,
+        next_ms: Option<i64>,
     ) -> Self {
-        let deadline_ns = if waits { OnceLock::new() } else { OnceLock::from(0) };
-        Self { inner, clock, partial, deadline_ns, gave_up: AtomicBool::new(false) }
+        let (partial, has_alerts) = (group.partial, group.rules.iter().any(|rule| rule.alert));
+        let wait_ns = next_ms.map_or(0, |next_ms| {
+            let left_ms = u64::try_from(next_ms - clock.now_ms()).unwrap_or(0);
+            if has_alerts { left_ms.saturating_mul(1_000_000).clamp(WAIT_MIN_NS, WAIT_NS) } else { WAIT_NS }
+        });
+        let (deadline_ns, gave_up) = Default::default();
+        Self { inner, clock, partial, has_alerts, wait_ns, deadline_ns, gave_up }
     }
 
     /// Whether something was still unavailable at the end of the wait.
@@ -57,7 +69,7 @@ impl<'a> RetryingBackend<'a> {
                 return result;
             }
             let now_ns = self.clock.mono_ns();
-            if now_ns >= *self.deadline_ns.get_or_init(|| now_ns + WAIT_NS) {
+            if now_ns >= *self.deadline_ns.get_or_init(|| now_ns + self.wait_ns) {
                 self.gave_up.store(true, Ordering::Relaxed);
                 return result;
             }
@@ -70,9 +82,11 @@ impl<'a> RetryingBackend<'a> {
 #[async_trait]
 impl RuleBackend for RetryingBackend<'_> {
     async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
+        let Self { partial, has_alerts, .. } = *self;
         let takes_any = query.partial == PartialStrategy::Warn;
-        let query = if takes_any { query } else { RuleQuery { partial: self.partial, ..query } };
-        self.retry(|| self.inner.query(query), |answer| takes_any || answer.warning.is_none()).await
+        let query = if takes_any { query } else { RuleQuery { partial, has_alerts, ..query } };
+        let is_whole = |answer: &RuleAnswer| takes_any || has_alerts || answer.warning.is_none();
+        self.retry(|| self.inner.query(query), is_whole).await
     }
 
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
@@ -81,5 +95,54 @@ impl RuleBackend for RetryingBackend<'_> {
 
     async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {
         self.inner.compute(job).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use koios_model::ManualClock;
+
+    use super::*;
+    use crate::read_rules;
+
+    /// Each query takes 5 s, and gives this answer.
+    struct Slow(Arc<ManualClock>, Result<RuleAnswer, RuleFailure>);
+
+    #[async_trait]
+    impl RuleBackend for Slow {
+        async fn query(&self, _: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
+            self.0.advance_ms(5_000);
+            self.1.clone()
+        }
+
+        async fn write(&self, _: &[VectorSample]) -> Result<(), RuleFailure> {
+            Ok(())
+        }
+
+        async fn compute(&self, _: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn alerts_wait_neither_for_the_past_nor_beyond_their_next_evaluation() {
+        let past = Ok(RuleAnswer { samples: Vec::new(), warning: Some("a is dead".to_owned()) });
+        let present = Err(RuleFailure::Unavailable("a and b are dead".to_owned()));
+        for (kind, answer, next_s, waited_s) in [
+            ("alert", &past, 60, 0),
+            ("alert", &present, 60, 20),
+            ("alert", &present, 10, 10),
+            ("alert", &present, -60, 5),
+            ("record", &past, 5, 20),
+        ] {
+            let text = format!("groups: [{{name: g, rules: [{{{kind}: a, expr: x}}]}}]");
+            let (group, clock) = (read_rules("f", &text).unwrap().remove(0), ManualClock::at(0));
+            let inner = Slow(clock.clone(), answer.clone());
+            let backend = RetryingBackend::new(&inner, &*clock, &group, Some(next_s * 1000));
+            assert_eq!(backend.query(RuleQuery::whole("x", 0)).await.is_ok(), answer.is_ok());
+            assert_eq!(clock.now_ms() / 1000 - 5, waited_s, "{kind} {answer:?} {next_s}");
+        }
     }
 }

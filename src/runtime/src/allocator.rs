@@ -169,8 +169,9 @@ fn configure() {
     }
 }
 
+/// Returns free memory to the system now. It waits for the locks of the heaps.
 #[cfg(target_env = "gnu")]
-fn trim() {
+pub fn trim() {
     // SAFETY: `malloc_trim` has no preconditions.
     unsafe { libc::malloc_trim(0) };
 }
@@ -180,7 +181,7 @@ fn trim() {
 fn configure() {}
 
 #[cfg(not(target_env = "gnu"))]
-fn trim() {}
+pub fn trim() {}
 
 /// Processor time of the process.
 fn cpu_time() -> Duration {

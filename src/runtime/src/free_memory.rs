@@ -25,7 +25,7 @@ const STACK: u64 = 2 << 20;
 const LOW: u64 = 128 << 20;
 
 /// Anonymous memory of this process, bytes; 0 if it is unknown.
-pub(crate) fn used_bytes() -> u64 {
+pub fn used_bytes() -> u64 {
     field("/proc/self/status", "RssAnon:").unwrap_or(0) * 1024
 }
 

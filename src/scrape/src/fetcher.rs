@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use koios_client::body::{BodyError, read_into};
 use koios_client::http_client::{HttpClient, reason};
 use koios_config::{EscapingScheme, ScrapeConfig, ScrapeProtocol};
-use koios_model::Clock;
+use koios_model::{Clock, MemoryUse};
 use parking_lot::Mutex;
 use reqwest::Method;
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
@@ -80,11 +80,16 @@ impl Fetcher {
 
     /// Scrapes a target once. Timeout and duration begin after the wait for a connection, which is at most a tick.
     pub async fn fetch(&self, target: &Target, timeout_ms: i64) -> FetchResult {
+        self.fetch_within(target, timeout_ms, MemoryUse::default()).await
+    }
+
+    /// Like `fetch`, and charges the page to `memory`.
+    pub async fn fetch_within(&self, target: &Target, timeout_ms: i64, memory: MemoryUse) -> FetchResult {
         let tick = Duration::from_millis(tick_ms(target.interval_ms) as u64);
         let _turn = self.turns.wait(target.host(), tick).await;
         let start = self.clock.mono_ns();
         let deadline = Duration::from_millis(timeout_ms.max(1) as u64);
-        let body = match tokio::time::timeout(deadline, self.get(target)).await {
+        let body = match tokio::time::timeout(deadline, self.get(target, memory)).await {
             Ok(body) => body,
             Err(_) => Err(format!("Get {:?}: context deadline exceeded", target.url.with_query()).into()),
         };
@@ -101,7 +106,7 @@ impl Fetcher {
         clients.entry(path.clone()).or_insert_with(|| Arc::new(self.http.through_socket(path))).clone()
     }
 
-    async fn get(&self, target: &Target) -> Result<Page, ScrapeFailure> {
+    async fn get(&self, target: &Target, memory: MemoryUse) -> Result<Page, ScrapeFailure> {
         if let Some(text) = self.direct.as_ref().and_then(|direct| direct(target)) {
             return Ok(Page { bytes: text.await?, format: ExpositionFormat::Text });
         }
@@ -122,7 +127,7 @@ impl Fetcher {
         }
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let format = ExpositionFormat::from_content_type(content_type, self.fallback);
-        let bytes = read_into(response, self.body_limit, SPARE_BUFFERS.take()).await?;
+        let bytes = read_into(response, self.body_limit, SPARE_BUFFERS.take(), memory).await?;
         // A target that has no metrics yet is up, whatever the content type.
         let format = if bytes.is_empty() { ExpositionFormat::Text } else { format? };
         Ok(Page { bytes, format })

@@ -5,9 +5,10 @@
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use koios_config::{MaskedUrl, ScrapeConfig, mask_address};
+use koios_config::{MaskedUrl, ScrapeConfig, is_loopback_address, mask_address};
 use koios_model::duration::{format_duration, parse_duration};
 use koios_model::{Labels, LabelsBuilder};
 use xxhash_rust::xxh3::xxh3_64;
@@ -67,6 +68,28 @@ impl Target {
     /// Host and port in its URL.
     pub fn host(&self) -> &str {
         self.url.reveal().split(['/', '?']).nth(2).unwrap_or_default()
+    }
+
+    /// Whether its address means another target on each machine. With a proxy it means one beside that proxy.
+    pub fn is_on_this_machine(&self, job: &ScrapeConfig) -> bool {
+        let proxy = job.http.proxy.url.as_ref();
+        self.unix_socket.is_some()
+            || (is_loopback_address(self.host()) && proxy.is_none_or(|url| is_loopback_address(url.reveal())))
+    }
+
+    /// Tells its series from those of the same target on other machines: `ip` replaces a loopback host in `instance`, or
+    /// else becomes the label `machine_address`.
+    pub fn name_machine(&mut self, ip: IpAddr) {
+        let instance = self.labels.value("instance");
+        let port = instance.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let (name, value) = match port {
+            Some(port) if is_loopback_address(instance) && !instance.contains('/') => {
+                ("instance", SocketAddr::new(ip, port).to_string())
+            }
+            _ => ("machine_address", ip.to_string()),
+        };
+        self.labels = LabelsBuilder::from_labels(&self.labels).set(name, &value).build();
+        self.key = key(&self.job, &self.labels, &self.key.to_string());
     }
 }
 
@@ -324,6 +347,27 @@ pub(crate) mod tests {
         let body: String = lines.lines().map(|l| format!("  {l}\n")).collect();
         let text = format!("scrape_configs:\n- job_name: j\n{body}");
         koios_config::parse(&text, "t.yml").unwrap_or_else(|e| panic!("{e}")).scrape_configs.remove(0)
+    }
+
+    #[test]
+    fn a_target_on_this_machine_gets_its_address() {
+        let job = job("");
+        let named = |labels: &[(&str, &str)]| {
+            let mut target =
+                populate_labels(&Labels::from_pairs(labels.to_vec()), &Labels::empty(), &job).unwrap()?;
+            target.is_on_this_machine(&job).then(|| target.name_machine([10, 0, 0, 2].into()))?;
+            Some(target.labels.without(&["job"]).to_string())
+        };
+        for host in ["localhost", "LOCALHOST.", "a.localhost", "127.0.0.2", "[::1]", "0.0.0.0"] {
+            assert_eq!(named(&[(ADDRESS, &format!("{host}:1"))]).unwrap(), r#"{instance="10.0.0.2:1"}"#);
+        }
+        let probe = named(&[(ADDRESS, "localhost:9115"), ("instance", "shop")]);
+        assert_eq!(probe.unwrap(), r#"{instance="shop", machine_address="10.0.0.2"}"#);
+        assert!(named(&[(ADDRESS, "a:1"), (UNIX_SOCKET, "/run/a")]).unwrap().contains("machine_address"));
+        assert_eq!(
+            [named(&[(ADDRESS, "localhost.example:1")]), named(&[(ADDRESS, "10.0.0.1:1")])],
+            [None, None]
+        );
     }
 
     fn at(address: &str) -> Labels {

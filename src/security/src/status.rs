@@ -84,7 +84,7 @@ impl NodeSecurity {
                 cause: fault.clone(),
                 advice: format!("see security on /cluster of {}", gossip.view().me),
             };
-            problems.set("security", faults.first().map(problem));
+            problems.set("security", faults.iter().map(problem));
             let all = [faults, self.warnings()].concat();
             let new =
                 all.iter().filter(|line| round.is_multiple_of(REPEAT_ROUNDS) || !logged.contains(*line));

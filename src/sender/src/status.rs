@@ -186,20 +186,25 @@ impl QueueStatus {
 }
 
 impl Queue {
-    /// The most important thing that goes wrong, if this node sends the queue.
-    pub fn trouble(&self, log: &ArrivalLog) -> Option<Trouble> {
+    /// What goes wrong, if this node sends the queue. A loss comes first.
+    pub fn troubles(&self, log: &ArrivalLog) -> Vec<Trouble> {
         let (status, now_ns) = (&self.status, self.clock.mono_ns());
-        let progress = log.progress(self.id).filter(|_| status.is_sender.get() > 0.0)?;
+        let Some(progress) = log.progress(self.id).filter(|_| status.is_sender.get() > 0.0) else {
+            return Vec::new();
+        };
         let lasting =
             |place: &TroubleSince| place.lock().clone().filter(|(_, ns)| now_ns >= ns + SHOWN_AFTER_NS);
         let refused = status.refused.lock().clone().filter(|(_, at_ns)| now_ns < at_ns + REFUSAL_SHOWN_NS);
-        let failure = lasting(&status.retrying).or_else(|| lasting(&status.unreadable)).or(refused);
-        let Trouble { cause, advice } =
-            failure.map(|(trouble, _)| trouble).or_else(|| self.lag(&progress))?;
+        let waiting = lasting(&status.retrying).or_else(|| lasting(&status.unreadable));
+        let waiting = waiting.map(|(trouble, _)| trouble).or_else(|| self.lag(&progress));
         // The query of a URL may have a key.
         let url = self.config.url.to_string();
         let url = url.split('?').next().unwrap_or_default();
-        Some(Trouble { cause: format!("remote write queue {:?} to {url} {cause}", status.name), advice })
+        let named = |Trouble { cause, advice }| Trouble {
+            cause: format!("remote write queue {:?} to {url} {cause}", status.name),
+            advice,
+        };
+        refused.map(|(trouble, _)| trouble).into_iter().chain(waiting).map(named).collect()
     }
 
     fn lag(&self, progress: &Progress) -> Option<Trouble> {

@@ -16,7 +16,8 @@ use koios_block::{BlockEntry, BlockMeta, list_blocks};
 use koios_model::atomic_file::AtomicFile;
 use koios_model::timestamp::rfc3339;
 use koios_model::{BlockId, Clock, Labels};
-use koios_objstore::{Bucket, block_transfer};
+use koios_objstore::Bucket;
+use koios_store::block_import::{BlockSource, Check, ImportError, ImportTarget, Labelling, import_block};
 use serde::{Deserialize, Serialize};
 
 use super::SidecarError;
@@ -150,19 +151,20 @@ impl Shipper {
         if !staged_blocks::is_orphan(&self.setup.dir, link) {
             return Ok(false);
         }
-        let Some(mut meta) = staged_blocks::whole_meta(link) else { return Ok(false) };
-        // Thanos adds the labels after it has made the link.
-        if meta.thanos.is_none() {
-            let Some(external) = external else { return Ok(false) };
-            meta.thanos = Some(self.section(external));
-            meta.write(&link.path).map_err(|e| e.to_string())?;
+        let Some(meta) = staged_blocks::whole_meta(link) else { return Ok(false) };
+        match (meta.thanos, external) {
+            (Some(_), _) => self.upload_link(&link.path, Labelling::Keep).await,
+            // Thanos adds the labels after it has made the link.
+            (None, Some(external)) => {
+                self.upload_link(&link.path, Labelling::Producer(&self.section(external))).await
+            }
+            (None, None) => Ok(false),
         }
-        self.upload_link(&link.path, link.id).await
     }
 
     async fn is_in_bucket(&mut self, id: BlockId) -> bool {
         if !self.done.contains(&id)
-            && self.setup.bucket.get(&format!("{id}/{}", block_transfer::META)).await.is_ok()
+            && ImportTarget::Plain(&self.setup.bucket).has_block(id).await.unwrap_or(false)
         {
             self.done.insert(id);
         }
@@ -194,23 +196,23 @@ impl Shipper {
             return Ok(false);
         }
         let labels = self.setup.uploaded.begin_upload(&meta, external);
-        let (data_dir, linked, thanos) = (self.setup.dir.clone(), block.clone(), self.section(&labels));
-        let staged = tokio::task::spawn_blocking(move || staged_blocks::stage(&data_dir, &linked, &thanos));
-        match staged.await.map_err(|e| e.to_string())? {
-            Ok(link) => self.upload_link(&link, block.id).await,
+        match staged_blocks::stage(&self.setup.dir, block, &self.section(&labels)).await {
+            Ok(link) => self.upload_link(&link, Labelling::Keep).await,
             Err(_) if !block.path.exists() => Ok(false),
-            Err(why) => {
+            Err(ImportError::Transfer(why)) => Err(why.to_string()),
+            Err(ImportError::Unreadable(why)) => {
                 if self.damaged.insert(block.id) {
-                    tracing::error!(block = %block.id, err = why, "Prometheus block is corrupted and is not uploaded");
+                    tracing::error!(block = %block.id, err = %why, "Prometheus block is corrupted and is not uploaded");
                 }
                 Ok(false)
             }
         }
     }
 
-    async fn upload_link(&mut self, link: &Path, id: BlockId) -> Result<bool, String> {
-        block_transfer::upload_block(&self.setup.bucket, link, id).await.map_err(|e| e.to_string())?;
-        self.done.insert(id);
+    async fn upload_link(&mut self, link: &Path, labelling: Labelling<'_>) -> Result<bool, String> {
+        let (source, target) =
+            (BlockSource::Directory(link, Check::Index), ImportTarget::Plain(&self.setup.bucket));
+        self.done.insert(import_block(source, labelling, target).await.map_err(|e| e.to_string())?);
         remove_link(link).map(|()| true)
     }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockEntry, BlockMeta, list_blocks};
 use koios_objstore::block_transfer::META;
-use koios_tsdb::prometheus_import::import_block;
+use koios_store::block_import::{BlockSource, Check, ImportError, ImportTarget, Labelling, import_block};
 
 /// Below the data directory.
 const STAGING: &str = "thanos/upload";
@@ -20,17 +20,21 @@ const UNFINISHED: &str = ".tmp-for-creation";
 const ORPHANS_MAX: usize = 12;
 
 /// Checks that a block can be opened, and links it with the `thanos` section in its meta.json. Returns the link.
-pub(crate) fn stage(data_dir: &Path, block: &BlockEntry, thanos: &ThanosMeta) -> Result<PathBuf, String> {
+pub(crate) async fn stage(
+    data_dir: &Path,
+    block: &BlockEntry,
+    thanos: &ThanosMeta,
+) -> Result<PathBuf, ImportError> {
     let staging = data_dir.join(STAGING);
     let link = staging.join(block.id.to_string());
     // An earlier link is not made again, because the Prometheus may delete the block at that moment.
     let has_labels = |linked: Block| linked.meta().thanos.as_ref().is_some_and(|t| t.labels == thanos.labels);
-    if Block::open(&link).is_ok_and(has_labels) {
-        return Ok(link);
+    if !Block::open(&link).is_ok_and(has_labels) {
+        let _ = fs::remove_dir_all(&link);
+        let source = BlockSource::Directory(&block.path, Check::Index);
+        import_block(source, Labelling::Producer(thanos), ImportTarget::Directory(&staging)).await?;
     }
-    Block::open(&block.path).map_err(|e| e.to_string())?;
-    fs::create_dir_all(&staging).map_err(|e| format!("{}: {e}", staging.display()))?;
-    import_block(block, &staging, thanos).map_err(|e| e.to_string())
+    Ok(link)
 }
 
 /// The linked blocks, oldest first. Before that, finishes or removes what a crash has left, and applies the bound.

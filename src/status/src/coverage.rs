@@ -97,7 +97,14 @@ pub(super) fn unreadable_blocks(catalogue: &CatalogueView) -> Vec<MissingRange> 
             (None, None) => return None,
         };
         let holders = vec![format!("block {}", m.ulid)];
-        Some(MissingRange { from: m.min_time, until: m.max_time - 1, holders, reason, remedy })
+        Some(MissingRange {
+            from: m.min_time,
+            until: m.max_time - 1,
+            holders,
+            reason,
+            remedy,
+            is_brief: false,
+        })
     };
     let raw = catalogue.active_blocks().filter(|m| m.resolution() == 0);
     join_ranges(raw.filter_map(unreadable).collect())

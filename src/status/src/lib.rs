@@ -124,7 +124,10 @@ fn all_problems<'a>(own: Vec<Problem>, peers: impl Iterator<Item = (&'a str, Vec
     let mut all = own;
     for (node, problems) in peers {
         for mut problem in problems.into_iter().filter(|p| causes.insert(p.cause.clone())) {
-            if problem.cause.split(' ').next() != Some(node) {
+            if problem.is_note() {
+                // It stays a note, which its first word shows.
+                problem.cause = problem.cause.replacen(' ', &format!(" {node} reports: "), 1);
+            } else if problem.cause.split(' ').next() != Some(node) {
                 problem.cause = format!("{node} reports: {}", problem.cause);
             }
             all.push(problem);

@@ -20,14 +20,16 @@ pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
         _ if !input.view.members.values().any(|o| takes(o)) => {
             "; start another node to get a second copy".to_owned()
         }
+        // Few nodes scrape its targets, so there is always something that has one copy.
+        _ if m.record.head.unreplicated.iter().any(|r| r.until == i64::MAX) => String::new(),
         Some(b) => format!(
             "; {} are being copied to other nodes, which takes about {} more",
             size(b.bytes),
             format_seconds(i64::try_from(b.seconds).unwrap_or(i64::MAX / 1000))
         ),
-        // Few nodes scrape its targets, so there is always something that has one copy.
-        None if m.record.head.unreplicated.iter().any(|r| r.until == i64::MAX) => String::new(),
-        None => "; it is copied to another node within a minute".to_owned(),
+        None => "; it is copied to another node within a minute, or every four minutes while no other node \
+                 scrapes one of its targets with success"
+            .to_owned(),
     }
 }
 

@@ -24,10 +24,16 @@ pub enum BucketIssue {
     Read,
     /// Blocks cannot be written.
     Write,
+    /// This cluster cannot be told from another one in the bucket.
+    Installation,
     /// A former bucket cannot be read.
     Former,
     /// Blocks are still being copied from a former bucket.
     Moving,
+    /// An archived WAL cannot be recovered, or only in part.
+    Recovery,
+    /// A block in the storage directory cannot be read, and is not imported.
+    Import,
 }
 
 /// A problem for users.

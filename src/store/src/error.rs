@@ -18,6 +18,14 @@ pub enum StoreError {
         /// What is wrong with it.
         detail: String,
     },
+    /// A block cannot be brought into a bucket.
+    #[error("block {id}: {detail}")]
+    Upload {
+        /// Id of the block.
+        id: BlockId,
+        /// What is in the way.
+        detail: String,
+    },
     /// A mark of a block is invalid.
     #[error("not a mark: {0}")]
     Mark(String),
@@ -35,6 +43,7 @@ impl StoreError {
         match self {
             StoreError::Bucket(e) => StoreError::Bucket(e.clone()),
             StoreError::Damaged { id, detail } => StoreError::Damaged { id: *id, detail: detail.clone() },
+            StoreError::Upload { id, detail } => StoreError::Upload { id: *id, detail: detail.clone() },
             StoreError::Mark(why) => StoreError::Mark(why.clone()),
             StoreError::Block(e) => StoreError::Block(e.duplicate()),
             StoreError::Abandoned => StoreError::Abandoned,
@@ -64,7 +73,10 @@ impl HasErrorCode for StoreError {
     fn code(&self) -> ErrorCode {
         match self {
             StoreError::Bucket(e) => e.code(),
-            StoreError::Damaged { .. } | StoreError::Mark(_) | StoreError::Abandoned => ErrorCode::Internal,
+            StoreError::Damaged { .. }
+            | StoreError::Upload { .. }
+            | StoreError::Mark(_)
+            | StoreError::Abandoned => ErrorCode::Internal,
             StoreError::Block(e) => e.code(),
         }
     }

@@ -2,12 +2,14 @@
 //!
 //! Owns the catalogue (block metadata, and which blocks supersede others), the pool of open blocks and the cache of
 //! fetched ones on disk, the external labels of blocks in results, Thanos' StoreAPI as client and server (`storeapi`),
-//! and the endpoints that are queried in addition to the cluster (`endpoints`). No PromQL, gossip or schedules: the
-//! caller decides when to refresh.
+//! and the endpoints that are queried in addition to the cluster (`endpoints`). It also brings finished blocks into a
+//! bucket (`block_import`), and says whose they are (`installations`). No PromQL, gossip or schedules: the caller
+//! decides when to refresh.
 //!
 //! Invariants: no block is served whose index fails verification. A block whose sources are all in another block is
 //! left out, so no sample counts twice. A damaged block is excluded with its reason, and all others stay available.
 
+pub mod block_import;
 mod block_memory;
 pub mod block_pool;
 pub mod block_ranges;
@@ -22,6 +24,7 @@ pub mod endpoints;
 pub mod error;
 pub mod fetch_stats;
 pub mod index_cache;
+pub mod installations;
 mod meta_cache;
 pub mod own_blocks;
 pub mod prefetch;

@@ -2,7 +2,7 @@
 //!
 //! Own data shows none, whatever `external_labels` was when a block was written. So a change of `external_labels` does
 //! not split a series. Clients outside the cluster get today's labels instead. A block is own data if Koios cut it
-//! from a head and it does not name another cluster. Blocks of older versions name none, and a bucket belongs to one
+//! from a head and it belongs to this installation (`installations`). Until that is known, it must not name another
 //! cluster. All other blocks show the labels in which they differ from this cluster. Pure.
 
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use koios_block::meta::ThanosMeta;
 use koios_model::{BlockId, Labels, Reloadable, ReplicaSlot};
 use koios_tenant::BLOCK_LABEL;
 
+use crate::installations::{BlockOwner, BlockOwners};
 use crate::slot_naming::SlotNaming;
 
 /// Returns the identity of this cluster; empty while it has none, or where it is not needed.
@@ -24,6 +25,8 @@ pub struct OwnBlocks {
     labels: Reloadable<Labels>,
     cluster: Option<ClusterIdentity>,
     naming: SlotNaming,
+    /// By the records of a shared bucket, and by these together with its blocks.
+    owners: Reloadable<Option<Arc<[BlockOwners; 2]>>>,
 }
 
 impl std::fmt::Debug for OwnBlocks {
@@ -35,12 +38,22 @@ impl std::fmt::Debug for OwnBlocks {
 impl OwnBlocks {
     /// No block is own data; only external labels that equal `labels` are hidden. For tools, which have no cluster.
     pub fn none(labels: Labels) -> Self {
-        Self { labels: labels.into(), cluster: None, naming: SlotNaming::default() }
+        Self {
+            labels: labels.into(),
+            cluster: None,
+            naming: SlotNaming::default(),
+            owners: Reloadable::default(),
+        }
     }
 
     /// The blocks of a cluster that has these external labels today.
     pub fn of_cluster(labels: impl Into<Reloadable<Labels>>, cluster: ClusterIdentity) -> Self {
-        Self { labels: labels.into(), cluster: Some(cluster), naming: SlotNaming::default() }
+        Self {
+            labels: labels.into(),
+            cluster: Some(cluster),
+            naming: SlotNaming::default(),
+            owners: Reloadable::default(),
+        }
     }
 
     /// The same for a node that writes blocks with this slot label.
@@ -84,11 +97,33 @@ impl OwnBlocks {
         self.cluster.as_ref().map(|cluster| cluster())
     }
 
+    /// Says who owns what in a shared bucket with these blocks. It holds for all clones.
+    pub fn set_owners<'a>(&self, by_records: BlockOwners, blocks: impl Iterator<Item = &'a BlockMeta>) {
+        self.owners.set(Some(Arc::new([by_records.clone(), by_records.with_blocks(blocks)])));
+    }
+
+    /// The owners according to the records alone, for work that has listed the blocks itself. `None` unless the
+    /// installation in a shared bucket is known.
+    pub fn owners_by_records(&self) -> Option<BlockOwners> {
+        self.owners.get().map(|owners| owners[0].clone())
+    }
+
+    /// Whose data a block has.
+    pub fn owner(&self, meta: &BlockMeta) -> BlockOwner {
+        if let Some(owners) = self.owners.get() {
+            return owners[1].of(meta);
+        }
+        let own = self.cluster().unwrap_or_default();
+        match meta.cluster() {
+            _ if meta.is_foreign() => BlockOwner::Producer,
+            Some(written_by) if !own.is_empty() && written_by != own => BlockOwner::Other,
+            _ => BlockOwner::Own,
+        }
+    }
+
     /// Whether a block has own data.
     pub fn contains(&self, meta: &BlockMeta) -> bool {
-        let Some(cluster) = self.cluster.as_ref().filter(|_| meta.is_from_koios()) else { return false };
-        let own = cluster();
-        own.is_empty() || meta.cluster().is_none_or(|written_by| written_by == own)
+        self.cluster.is_some() && meta.is_from_koios() && self.owner(meta) == BlockOwner::Own
     }
 
     /// External labels of the series of a block in answers of this cluster.

@@ -75,10 +75,10 @@ impl BlockMark {
 }
 
 /// Whether a deletion mark demands that the samples are deleted, even if other blocks contain them: it names no
-/// replacement.
+/// replacement. A mark that cannot be read demands nothing.
 pub fn requests_data_removal(bytes: &[u8]) -> bool {
     let mark: Value = serde_json::from_slice(bytes).unwrap_or_default();
-    mark[REPLACED_BY].as_array().is_none_or(Vec::is_empty)
+    mark.is_object() && mark[REPLACED_BY].as_array().is_none_or(Vec::is_empty)
 }
 
 /// Writes a mark and replaces an existing one.
@@ -123,7 +123,7 @@ mod tests {
         assert!(
             !requests_data_removal(&replaced)
                 && requests_data_removal(text(BlockMark::Deletion, &details).as_bytes())
-                && requests_data_removal(b"{half")
+                && !requests_data_removal(b"{half")
         );
     }
 }

@@ -11,12 +11,13 @@ use crate::limits::{HaOverrides, LimitTable, LimitValues, Resource};
 use crate::names;
 
 /// Thanos' keys, then Mimir's, then those of Koios.
-const KEYS: [(&str, Resource); 22] = [
+const KEYS: [(&str, Resource); 23] = [
     ("head_series_limit", Resource::HeadSeries),
     ("size_bytes_limit", Resource::RequestBytes),
     ("series_limit", Resource::RequestSeries),
     ("samples_limit", Resource::RequestSamples),
     ("max_global_series_per_user", Resource::HeadSeries),
+    ("max_global_series_per_metric", Resource::MetricSeries),
     ("ingestion_rate", Resource::SampleRate),
     ("ingestion_burst_size", Resource::SampleBurst),
     ("ingestion_tenant_shard_size", Resource::ShardSize),

@@ -11,6 +11,8 @@ use koios_model::duration::format_duration;
 pub enum Resource {
     /// Series in the heads of the cluster, without copies.
     HeadSeries,
+    /// The same for each metric.
+    MetricSeries,
     /// Samples that the cluster receives each second.
     SampleRate,
     /// Samples that may come at once after a pause.
@@ -60,6 +62,7 @@ impl Resource {
     pub fn unit(self) -> &'static str {
         match self {
             Self::HeadSeries => "series in the head",
+            Self::MetricSeries => "series of a metric",
             Self::SampleRate => "samples a second",
             Self::SampleBurst => "samples at once",
             Self::RequestBytes => "bytes in a request",

@@ -86,7 +86,7 @@ pub fn register(calls: &PeerCalls, setup: NodeSetup, bucket: Bucket, notifier: A
             let run = tokio::spawn(async move {
                 let (setup, bucket, notifier) = &*guard;
                 let bucket = setup.bucket.as_ref().map(|_| bucket.clone());
-                of_any_node(setup, services::open_bucket(bucket, &setup.ring), &notifier.sets()).await
+                of_any_node(setup, services::open_bucket(bucket), &notifier.sets()).await
             });
             Raw::json(&run.await.map_err(CallRefusal::failed)?)
         }
@@ -109,7 +109,7 @@ async fn of_any_node(
 }
 
 async fn before_start(setup: &NodeSetup) -> Vec<Finding> {
-    let bucket = services::configured_bucket(setup.bucket.as_ref(), &setup.ring);
+    let bucket = services::configured_bucket(setup.bucket.as_ref());
     let (common, seeds) =
         tokio::join!(of_any_node(setup, bucket, &setup.alertmanagers), services::seeds(setup));
     let mut findings =

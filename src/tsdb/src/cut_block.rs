@@ -21,6 +21,7 @@ use crate::error::TsdbError;
 use crate::head::HeadView;
 use crate::head::isolation::VisibleBatches;
 use crate::head::series::{ChunkRule, PAGE, SeriesPage, push_clipped, range_end};
+use crate::shard::EndedSeries;
 
 /// Samples per chunk when overlapping chunks of several shards are merged.
 const MERGED_SAMPLES: usize = 120;
@@ -32,11 +33,13 @@ pub struct CutSeries {
     pub slot: ReplicaSlot,
     /// They satisfy all of these.
     pub matchers: Vec<Matcher>,
+    /// If set, they are among these. It has one entry for each shard.
+    pub ended: Option<Arc<[EndedSeries]>>,
 }
 
 impl From<ReplicaSlot> for CutSeries {
     fn from(slot: ReplicaSlot) -> Self {
-        Self { slot, matchers: Vec::new() }
+        Self { slot, matchers: Vec::new(), ended: None }
     }
 }
 
@@ -162,12 +165,13 @@ impl ListedSeries {
     fn new(views: &[Arc<HeadView>], wanted: &CutSeries) -> Result<Self, TsdbError> {
         let mut listed = Self::default();
         for (view, shard) in views.iter().zip(0..) {
-            let before = listed.places.len();
+            let (before, ended) =
+                (listed.places.len(), wanted.ended.as_ref().map(|all| &all[shard as usize]));
             loop {
                 let mut table = None;
                 let done = view.for_each_matching(&wanted.matchers, &mut |index, ordinal| {
                     let series = &index.series[ordinal as usize];
-                    if series.slot == wanted.slot {
+                    if series.slot == wanted.slot && ended.is_none_or(|ended| ended.contains(series.id)) {
                         let table = table.get_or_insert_with(|| index.pairs.clone());
                         listed.labels.push(table, series.run, series.hash, series.slot, 0);
                         listed.places.push((series.id, series.cell, shard));

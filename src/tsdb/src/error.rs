@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use koios_block::BlockError;
 use koios_chunk::ChunkError;
 use koios_model::atomic_file::AtomicWriteError;
-use koios_model::{ErrorCode, HasErrorCode};
+use koios_model::{ErrorCode, HasErrorCode, NoMemory};
 
 /// Why a shard could not do an operation.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +47,9 @@ pub enum TsdbError {
     /// Data of a Prometheus that cannot be imported as it is.
     #[error("{0}")]
     Foreign(String),
+    /// The series of the WAL do not fit into the memory. `Shard::open_part` needs less.
+    #[error("the WAL is too large to replay: {0}")]
+    NoMemory(#[from] NoMemory),
     /// Writing a block failed.
     #[error(transparent)]
     Block(#[from] BlockError),
@@ -77,7 +80,9 @@ impl TsdbError {
 impl HasErrorCode for TsdbError {
     fn code(&self) -> ErrorCode {
         match self {
-            Self::Unavailable { .. } | Self::Poisoned(_) | Self::Overtaken => ErrorCode::Unavailable,
+            Self::Unavailable { .. } | Self::Poisoned(_) | Self::Overtaken | Self::NoMemory(_) => {
+                ErrorCode::Unavailable
+            }
             Self::Io { .. } if self.is_disk_full() => ErrorCode::Unavailable,
             Self::Io { .. } => ErrorCode::Internal,
             Self::Options(_) | Self::BatchTooLarge(_) | Self::Foreign(_) => ErrorCode::BadData,

@@ -33,12 +33,12 @@ pub use cut_block::{CutSeries, cut_block, next_cut_range, sample_count_and_diges
 pub use disk::{Disk, DiskFile, OsDisk};
 pub use encodings::HeadEncodings;
 pub use error::TsdbError;
-pub use head::{Cardinality, FoundSeries, HeadStats, HeadTotals, HeadView};
+pub use head::{Cardinality, FoundSeries, HeadState, HeadStats, HeadTotals, HeadView};
 pub use options::{ShardOptions, SyncMode, WalOptions};
-pub use series_limit::SeriesLimit;
+pub use series_limit::{HEADROOM_BYTES, MetricLimits, RefusedSource, SeriesLimit, SourceKind};
 pub use shard::{
-    CheckpointJob, CheckpointReport, DeleteReport, HeadDeletion, OpenBatch, ReplayReport, Shard,
-    TruncateReport, WalDamage,
+    CheckpointJob, CheckpointReport, DeleteReport, EndedSeries, HeadDeletion, OpenBatch, ReplayReport, Shard,
+    TruncateReport, WalDamage, WalPart,
 };
 pub use types::{
     AppendBatch, AppendResult, ExemplarAppendResult, ExemplarEntry, ExemplarRejectReason, ExemplarStats,

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_model::RequestMemory;
+
 use crate::encodings::HeadEncodings;
 use crate::error::TsdbError;
 use crate::series_limit::SeriesLimit;
@@ -61,6 +63,8 @@ pub struct ShardOptions {
     pub out_of_order_window_ms: i64,
     /// Limit on the number of series, usually shared with the other shards of a node.
     pub series_limit: Arc<SeriesLimit>,
+    /// The memory that a replay may take.
+    pub replay_memory: Arc<RequestMemory>,
     /// Maximum number of exemplars in this shard. 0 accepts none.
     pub exemplars_max: u32,
     /// Whether closed chunks are written to unnamed files in `dir`, so that they need no memory.
@@ -85,6 +89,7 @@ impl ShardOptions {
             future_limit_ms: 600_000,
             out_of_order_window_ms: 1_800_000,
             series_limit: Arc::default(),
+            replay_memory: RequestMemory::unlimited(),
             exemplars_max: 100_000,
             spill: true,
             encodings: HeadEncodings::default(),

@@ -95,6 +95,15 @@ impl HeadValue {
         }
     }
 
+    pub(crate) fn is_stale(&self) -> bool {
+        match self {
+            Self::Float(v) => koios_model::is_stale(*v),
+            Self::Histogram(h) => koios_model::is_stale(h.sum),
+            Self::FloatHistogram(h) => h.is_stale(),
+            Self::WithStart(both) => both.0.is_stale(),
+        }
+    }
+
     /// The staleness marker in this kind of value.
     pub(crate) fn stale_of_kind(&self) -> Self {
         match self {
@@ -242,4 +251,17 @@ pub enum RejectReason {
     /// The node has its maximum number of series.
     #[error("the node has its maximum number of series")]
     SeriesLimit,
+    /// Memory is short, and the source of the series has added too many lately.
+    #[error("no memory for more series of this source, see /cluster")]
+    NoMemory,
+    /// The metric has its maximum number of series.
+    #[error("the metric has its maximum number of series")]
+    MetricLimit,
+}
+
+impl RejectReason {
+    /// Whether the series of the sample is new, and was not created.
+    pub fn refuses_series(self) -> bool {
+        matches!(self, Self::SeriesLimit | Self::NoMemory | Self::MetricLimit)
+    }
 }

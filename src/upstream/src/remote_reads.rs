@@ -100,12 +100,10 @@ impl Failures {
             None if all.remove(name).is_some() => tracing::info!(remote = name, "remote read works again"),
             None => return,
         }
-        let causes =
-            Vec::from_iter(all.iter().map(|(name, why)| format!("remote_read {name} cannot be read: {why}")));
-        let advice =
-            "start that server again, or check the network to it and its entry in `remote_read`".to_owned();
-        let problem = Problem { is_failing: false, cause: causes.join("; "), advice };
-        self.problems.set(PROBLEM, (!all.is_empty()).then_some(problem));
+        let advice = "start that server again, or check the network to it and its entry in `remote_read`";
+        let problem =
+            |(name, why)| Problem::degraded(&format!("remote_read {name} cannot be read: {why}"), advice);
+        self.problems.set(PROBLEM, all.iter().map(problem));
     }
 }
 

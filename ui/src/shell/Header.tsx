@@ -17,7 +17,7 @@ export const TITLE = document.title;
 const TONES = { green: "good", amber: "warn", red: "bad" } as const;
 const CLOCK_DIFFERENCE_MAX = 30;
 
-type Cluster = {
+export type Cluster = {
   cluster: string;
   observer: string;
   generatedAt: string;

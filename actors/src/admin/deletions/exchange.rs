@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::store::bucket_mirror::MirroredContent;
+use crate::store::bucket_mirror::{MirroredContent, parse_or_default};
 use async_trait::async_trait;
 use koios_cluster::Member;
 use koios_model::Clock;
@@ -61,8 +61,8 @@ impl MirroredContent for SharedLog {
         self.lock().revision()
     }
 
-    async fn merge(&self, object: &[u8]) -> Result<bool, StorageError> {
-        let listed: Vec<KnownDeletion> = serde_json::from_slice(object).unwrap_or_default();
+    async fn merge(&self, object: Option<&[u8]>) -> Result<bool, StorageError> {
+        let listed: Vec<KnownDeletion> = parse_or_default(object)?;
         let is_complete = self.lock().all().all(|own| listed.iter().any(|d| d.id == own.id));
         self.learn(listed);
         Ok(is_complete)
@@ -86,6 +86,14 @@ impl Report for ListSummary {
     const NAME: &'static str = "deletions";
 }
 
+/// Says that a node needs no other record of deletions than the log.
+#[derive(Serialize, Deserialize)]
+struct UsesOnlyLog(bool);
+
+impl Report for UsesOnlyLog {
+    const NAME: &'static str = "deletion_log";
+}
+
 fn summary<'a>(list: impl Iterator<Item = &'a KnownDeletion>) -> ListSummary {
     let (count, newest) = list.fold((0, None), |(count, _), d| (count + 1, Some(&d.id)));
     ListSummary { count, newest: newest.cloned() }
@@ -95,11 +103,21 @@ impl Deletions {
     /// Answers the requests of peers for this node's list.
     pub(crate) fn register_list(&self, calls: &PeerCalls) {
         self.publish_summary();
+        self.setup.peers.reports().publish(Some(&UsesOnlyLog(true)));
         let log = self.log.clone();
         calls.register_blocking::<ListCall>(move |known| {
             let log = log.lock();
             Ok((summary(log.all()) != known).then(|| log.all().cloned().collect()))
         });
+    }
+
+    /// Whether a peer may be of a version up to 0.2.0.
+    pub(super) fn has_released_peers(&self) -> bool {
+        self.setup
+            .gossip
+            .view()
+            .peers()
+            .any(|peer| self.setup.peers.reports().get::<UsesOnlyLog>(peer).is_none())
     }
 
     fn publish_summary(&self) {

@@ -1,7 +1,7 @@
 //! Deletions of series. Each happens once or not at all.
 //!
 //! `request` asks all nodes whether they can delete, and only then records the deletion (`koios_placement::deletion_log`).
-//! From there on it is finished, whatever fails. `storage` deletes on this node, in steps that may be repeated because
+//! That log is the only record; a shared bucket has a copy of it. From there on it is finished, whatever fails. `storage` deletes on this node, in steps that may be repeated because
 //! they spare what was written after the deletion. `exchange` finds the deletions that this node has missed. Without
 //! `--web.enable-admin-api` a node deletes nothing, also nothing that it missed.
 
@@ -12,13 +12,36 @@ mod storage;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use koios_placement::deletion_log::DeletionLog;
+use koios_placement::{DeletionLog, KnownDeletion};
+use koios_tsdb::HeadDeletion;
 use tokio::sync::{Notify, watch};
 
 use super::AdminSetup;
-use crate::store::NodeStorage;
+use crate::compaction::shared_bucket::delete_series::SeriesDeletion;
+use crate::compaction::shared_bucket::released_deletions;
 use crate::store::bucket_mirror::BucketMirror;
+use crate::store::{NodeStorage, StorageError, objects};
 use exchange::SharedLog;
+
+/// Name of the copy of the log in a shared bucket.
+const MIRROR: &str = "deletions.json";
+
+/// The deletions that the archived WAL of a dead node may have missed, from the bucket.
+///
+/// # Errors
+/// The error of the object store, or a record that cannot be read.
+pub(crate) async fn missed_by_wal(storage: &NodeStorage) -> Result<Vec<HeadDeletion>, StorageError> {
+    let logged: Option<Vec<KnownDeletion>> =
+        objects::read_json(&storage.bucket, &BucketMirror::key(MIRROR)).await?;
+    let mut all = released_deletions::read(&storage.bucket, &BTreeSet::new()).await?;
+    for known in logged.unwrap_or_default() {
+        let sets = storage::matcher_sets(&known).map_err(StorageError::other)?;
+        let mut deletion = SeriesDeletion::new(&sets, (known.mint, known.maxt), storage.own_blocks());
+        deletion.requested_ms = Some(known.at);
+        all.push(deletion);
+    }
+    all.iter().map(SeriesDeletion::in_head).collect()
+}
 
 /// The deletions of this cluster, as far as this node knows them.
 pub struct Deletions {
@@ -42,7 +65,7 @@ impl Deletions {
         Self {
             mirror: (!storage.own_bucket).then(|| {
                 let role = storage.catalogue.role.clone();
-                BucketMirror::new(storage.bucket.clone(), role, "deletions.json", log.clone(), clock.clone())
+                BucketMirror::new(storage.bucket.clone(), role, MIRROR, log.clone(), clock.clone())
             }),
             log,
             caught_up: watch::Sender::new(!setup.enabled),

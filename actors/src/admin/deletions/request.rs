@@ -30,10 +30,10 @@ koios_peer::peer_call! {
 }
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 const SEND_TRIES: u32 = 12;
 const SEND_INTERVAL: Duration = Duration::from_millis(250);
-const MIRROR_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because samples that arrive meanwhile count as written before the deletion.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(700);
 
@@ -108,7 +108,10 @@ impl Deletions {
         if !*self.caught_up.borrow() {
             return Err(own(DeletionRefusal::Starting));
         }
-        self.storage.catalogue.refresh().await.map_err(|e| own(DeletionRefusal::Bucket(e.into())))?;
+        let listed = tokio::time::timeout(LIST_TIMEOUT, self.storage.catalogue.refresh()).await;
+        let listed =
+            listed.unwrap_or_else(|_| Err(format!("it was not listed within {LIST_TIMEOUT:?}").into()));
+        listed.map_err(|e| own(DeletionRefusal::Bucket(e.into())))?;
         self.check(&deletion).map_err(own)?;
         let peers = Vec::from_iter(view.peers());
         let checks =
@@ -152,10 +155,6 @@ impl Deletions {
         for (peer, result) in peers.iter().zip(of_peers).filter(|(peer, _)| peer.can_answer()) {
             let error = result.err().filter(|e| !matches!(e, CallError::Unreachable(_)));
             faults.extend(error.map(|e| format!("{}: {}", peer.name, e.message())));
-        }
-        if let Some(mirror) = &self.mirror {
-            // A failure is made up for in the background.
-            let _ = mirror.sync(MIRROR_TIMEOUT).await;
         }
         if !peers.is_empty() {
             // A node that misses this reads the tombstones within five minutes.

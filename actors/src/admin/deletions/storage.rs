@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::compaction::BucketCompaction;
 use crate::compaction::shared_bucket::delete_series::{SeriesDeletion, delete_series};
-use crate::compaction::{BucketCompaction, DeleteSeries};
 use koios_cluster::Problem;
 use koios_compact::DeletionScope;
 use koios_model::Matcher;
@@ -25,14 +25,15 @@ use tokio::sync::MutexGuard;
 
 use super::Deletions;
 use crate::admin::{AdminError, DeletionRefusal};
+use crate::store::StorageError;
 
-/// Timeout for a deletion in the node's own bucket.
-const BLOCKS_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for the copy of the log in a shared bucket.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The lock under which no block is cut.
 type NoCut<'a> = MutexGuard<'a, ()>;
 
-fn matcher_sets(deletion: &KnownDeletion) -> Result<Vec<Vec<Matcher>>, AdminError> {
+pub(super) fn matcher_sets(deletion: &KnownDeletion) -> Result<Vec<Vec<Matcher>>, AdminError> {
     deletion.selectors.iter().map(|text| Ok(koios_promql::parse_selector(text)?)).collect()
 }
 
@@ -109,11 +110,6 @@ impl Deletions {
         Ok((no_cut, missed.iter().map(in_block).collect::<Result<_, AdminError>>()?))
     }
 
-    /// Whether a deletion is not finished.
-    pub fn has_unfinished(&self) -> bool {
-        !self.log.lock().unfinished().is_empty()
-    }
-
     /// Finishes all deletions, and keeps new ones waiting while the result is held.
     ///
     /// # Errors
@@ -137,13 +133,19 @@ impl Deletions {
             let arrived_until_ms = entry.received_ms.unwrap_or(deletion.at);
             let in_head = Arc::new(HeadDeletion { sets: sets.clone(), mint, maxt, arrived_until_ms });
             series = self.storage.router.delete(in_head).await.map_err(AdminError::storage)?;
-            let scope = self.current_blocks(entry).await;
+            let scope = async {
+                // From here on, a recovery of a WAL finds the deletion. The blocks of an earlier one are in the scope.
+                if let Some(mirror) = self.mirror.as_ref().filter(|_| entry.received_ms.is_some()) {
+                    mirror.sync(MIRROR_TIMEOUT).await?;
+                }
+                self.current_blocks(entry).await
+            };
+            // The next attempt may find blocks with samples that were written after the deletion.
+            let scope = scope.await.inspect_err(|_| self.log.lock().set_late(&deletion.id))?;
             self.log.lock().set_blocks(&deletion.id, scope.0.clone())?;
             scope
         };
-        let in_blocks = self.delete_in_blocks(entry, sets, scope).await;
-        self.storage.router.revoke_leases((mint, maxt), false).await;
-        let in_blocks = in_blocks?;
+        let in_blocks = self.delete_in_blocks(entry, sets, scope).await?;
         let when = if entry.received_ms.is_some() { "" } else { " while this node was away" };
         tracing::info!(
             series,
@@ -160,7 +162,7 @@ impl Deletions {
 
     /// The blocks from which this node has to delete. If it missed the request, the others have done a shared bucket,
     /// except for what this node has cut or copied there since.
-    async fn current_blocks(&self, entry: &DeletionEntry) -> DeletionScope {
+    async fn current_blocks(&self, entry: &DeletionEntry) -> Result<DeletionScope, StorageError> {
         let catalogue = &self.storage.catalogue;
         let mut scope = DeletionScope::default();
         let mut add = |view: &CatalogueView| {
@@ -172,13 +174,12 @@ impl Deletions {
         // First, because blocks move from there to the current bucket.
         catalogue.view.load().status().former().iter().for_each(|former| add(&former.left()));
         if self.storage.own_bucket || entry.received_ms.is_some() {
-            // The last list has all that this node has cut. A later one could have samples that were written afterwards.
-            add(&catalogue.refresh().await.unwrap_or_else(|_| catalogue.view.load_full()));
+            add(&*catalogue.refresh().await?);
         }
         if !self.storage.own_bucket && entry.received_ms.is_some() {
             // Blocks that this node does not show, for example because of a consistency delay.
-            let (listed, view) = (self.storage.bucket.list_blocks().await, catalogue.view.load_full());
-            let hidden = listed.into_iter().flatten().filter(|id| !view.blocks().contains_key(id));
+            let (listed, view) = (self.storage.bucket.list_blocks().await?, catalogue.view.load_full());
+            let hidden = listed.into_iter().filter(|id| !view.blocks().contains_key(id));
             scope.0.extend(hidden.map(|id| id.to_string()));
         } else if !self.storage.own_bucket && *self.caught_up.borrow() {
             let cut = self.storage.recently_cut.recent(entry.deletion.mint, entry.maxt());
@@ -188,7 +189,7 @@ impl Deletions {
                 view.blocks().values().filter(|m| head.is_some() && m.copied_head() == head.as_deref());
             scope.0.extend(cut.into_iter().chain(copies.map(|m| m.ulid)).map(|id| id.to_string()));
         }
-        scope
+        Ok(scope)
     }
 
     async fn delete_in_blocks(
@@ -200,17 +201,16 @@ impl Deletions {
         let (mint, maxt) = (entry.deletion.mint, entry.maxt());
         let former = self.storage.view().status().former();
         let is_moving = former.iter().any(|f| f.left().active_blocks().any(|m| scope.contains(m)));
+        let is_done = scope.0.is_empty() && entry.received_ms.is_none();
+        let mut deletion = SeriesDeletion::new(&sets, (mint, maxt), self.storage.own_blocks());
+        (deletion.requested_ms, deletion.scope) = (Some(entry.deletion.at), Some(scope));
         let touched = match &self.setup.compaction {
-            _ if scope.0.is_empty() && entry.received_ms.is_none() => 0,
-            BucketCompaction::Own(local) => {
-                let deletion = DeleteSeries { sets, mint, maxt, scope: Some(scope) };
-                local.compactor.ask(deletion, BLOCKS_TIMEOUT).await??
-            }
+            _ if is_done => 0,
+            BucketCompaction::Own(local) => local.delete(&deletion).await?,
             BucketCompaction::Shared(leases) => {
-                let mut deletion = SeriesDeletion::new(&sets, (mint, maxt), self.storage.own_blocks());
-                (deletion.requested_ms, deletion.scope) = (Some(entry.deletion.at), Some(scope));
+                let (block_pool, dir) = (&self.storage.block_pool, self.storage.deletion_dir());
                 let touched =
-                    delete_series(&self.storage.bucket, &self.storage.block_pool, leases, &deletion).await?;
+                    delete_series(leases, block_pool, &dir, &deletion, self.has_released_peers()).await?;
                 self.reload_tombstones().await?;
                 touched
             }

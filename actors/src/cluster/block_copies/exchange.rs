@@ -1,6 +1,6 @@
 //! The calls between nodes that copy blocks, on both sides.
 //!
-//! A sender asks how much of a block a node has (`copy`) or which of its series (`holdings`), streams each file
+//! A sender asks how much of a block a node has (`copy`) or which samples it lacks (`lacking_samples`), streams each file
 //! (`copy_file`), and has the block verified (`copy_end`). A node of version c2685d54 has no streams, and sends and gets
 //! one call for each part (`copy_part`).
 
@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::stream;
-use koios_cluster::{Gossip, Member};
+use koios_cluster::{Gossip, Member, TimeRange};
 use koios_peer::{CallError, CallRefusal, Frames, PeerCalls, PeerClients, WithData};
 use koios_telemetry::Registry;
-use koios_tsdb::HeadStats;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::scrape_ledger::SingleRanges;
 use super::sender::PART_TIMEOUT;
 use super::{
     Connect, CopyAlone, CopyEnd, CopyError, CopyFile, CopyOffer, CopyPart, CopyReceiver, CopyState,
@@ -27,12 +27,14 @@ use crate::admin::Deletions;
 use crate::cluster::UnreplicatedRanges;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The receiver reads a whole block, to verify it or to compare its series.
+/// A batch takes a fraction of a second, but the receiver may be busy.
+const HOLDINGS_TIMEOUT: Duration = Duration::from_secs(120);
+/// The receiver reads a whole block, to verify it.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(1800);
 
 koios_peer::peer_call! {
     OfferCall = Read("copy", CopyOffer) -> CopyState;
-    HoldingsCall = Read("holdings", HoldingsRequest) -> Holdings;
+    HoldingsCall = Read("lacking_samples", HoldingsRequest) -> Holdings;
     FileCall = Action("copy_file", CopyFile) -> ();
     PartCall = Action("copy_part", WithData<CopyPart>) -> ();
     EndCall = Action("copy_end", EndRequest) -> ();
@@ -53,6 +55,8 @@ pub struct CopyExchange {
     pub receiver: CopyReceiver,
     /// Connections of their own, so that copying does not delay requests.
     pub peers: Arc<PeerClients>,
+    /// The usual connections, for comparisons: their calls end as soon as a node stops answering health calls.
+    pub checked_peers: Arc<PeerClients>,
     /// The deletions that a copy may have missed.
     pub deletions: Arc<Deletions>,
     /// The gossip service.
@@ -82,10 +86,16 @@ impl CopyExchange {
 
     /// Connects to peers that accept copies.
     pub fn connector(&self) -> Connect {
-        let (peers, deletions) = (self.peers.clone(), self.deletions.clone());
+        let (peers, checked, deletions) =
+            (self.peers.clone(), self.checked_peers.clone(), self.deletions.clone());
         Arc::new(move |member| {
             let deletions = deletions.is_enabled().then(|| deletions.applied());
-            Arc::new(PeerTarget { peers: peers.clone(), member: member.clone(), deletions })
+            Arc::new(PeerTarget {
+                peers: peers.clone(),
+                checked_peers: checked.clone(),
+                member: member.clone(),
+                deletions,
+            })
         })
     }
 
@@ -93,7 +103,7 @@ impl CopyExchange {
     pub fn export(self: &Arc<Self>, registry: &Registry) {
         let exchange = self.clone();
         registry.collector(move |e| {
-            let ranges = exchange.unreplicated.node.lock().ranges().len();
+            let ranges = exchange.unreplicated.all().node.len();
             let backlog = exchange.gossip.record().copies.and_then(|c| c.backlog).unwrap_or_default();
             for (name, help, value) in [
                 (
@@ -132,11 +142,6 @@ impl CopyExchange {
     }
 
     async fn holdings(self: Arc<Self>, request: HoldingsRequest) -> Result<Holdings, CallRefusal> {
-        let overlaps =
-            |head: HeadStats| request.batch.overlaps(head.min_time, head.max_time.saturating_add(1));
-        if request.after_cut && self.receiver.storage.heads.stats().is_none_or(overlaps) {
-            return Err(CallRefusal::failed("its head still has samples of that time"));
-        }
         self.receiver.holdings(request).await.map_err(CallRefusal::failed)
     }
 
@@ -176,11 +181,10 @@ impl CopyExchange {
     }
 
     fn declare(&self, alone: CopyAlone) -> Result<(), CallRefusal> {
-        let mut tracker = if alone.zone { &self.unreplicated.zone } else { &self.unreplicated.node }.lock();
-        if tracker.add_range(alone.from, alone.until) {
-            tracker.save().map_err(CallRefusal::failed)?;
-        }
-        drop(tracker);
+        let mut ranges = SingleRanges::default();
+        let list = if alone.zone { &mut ranges.zone } else { &mut ranges.node };
+        list.push(TimeRange { from: alone.from, until: alone.until });
+        self.unreplicated.declare(&ranges).map_err(CallRefusal::failed)?;
         self.unreplicated.publish(&self.gossip);
         Ok(())
     }
@@ -189,6 +193,7 @@ impl CopyExchange {
 /// A peer that accepts copies.
 struct PeerTarget {
     peers: Arc<PeerClients>,
+    checked_peers: Arc<PeerClients>,
     member: Arc<Member>,
     /// Deletions of series that this node had applied before it read what it sends; `None` if it deletes nothing.
     deletions: Option<BTreeSet<String>>,
@@ -201,7 +206,7 @@ impl CopyTarget for PeerTarget {
     }
 
     async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
-        Ok(self.peers.call::<HoldingsCall>(&self.member, request, VERIFY_TIMEOUT).await?)
+        Ok(self.checked_peers.call::<HoldingsCall>(&self.member, request, HOLDINGS_TIMEOUT).await?)
     }
 
     async fn stream(&self, file: &CopyFile, mut parts: mpsc::Receiver<Vec<u8>>) -> Result<bool, CopyError> {

@@ -1,41 +1,46 @@
-//! Asks other nodes which series of a block they hold, and answers that question.
+//! Asks other nodes which samples they lack, and answers that question from the head and the own bucket.
 //!
-//! `koios_compact::series_holdings` says what counts as held. Only raw blocks of Koios are compared. Bound:
-//! `BATCH_SERIES` series in a request.
+//! `koios_compact::series_holdings` says what counts as held. Only raw blocks of Koios are compared. Bound: one batch at
+//! a time.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use koios_block::{Block, BlockMeta};
-use koios_compact::series_holdings::SeriesBatch;
-use koios_store::CatalogueView;
+use koios_compact::series_holdings::{Lacking, LackingSamples, SeriesBatch, UP};
+use koios_model::{METRIC_NAME, Matcher};
+use koios_scheduler::ComputePool;
 use koios_store::own_blocks::tenant_of;
+use koios_tenant::STORED_LABEL;
 use serde::{Deserialize, Serialize};
 
-use super::CopyError;
-use super::CopyTarget;
-use koios_scheduler::ComputePool;
+use super::{CopyError, CopyTarget};
+use crate::compaction::LocalBucket;
+use crate::store::NodeStorage;
 
-/// A request for this many series has up to 8 MB.
-const BATCH_SERIES: usize = 100_000;
-
-/// Asks a node which of some series it holds.
+/// Asks a node which of some samples it lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HoldingsRequest {
     /// The tenant of the series; `None` for the default tenant.
     pub tenant: Option<String>,
-    /// The series.
+    /// Whether all series are `up`.
+    pub is_up: bool,
+    /// The samples.
     pub batch: SeriesBatch,
-    /// Whether a node refuses to answer while its head has samples of that time, which do not count as held.
-    pub after_cut: bool,
 }
 
-/// For each series of a request, the lowest replica slot in which a node holds it.
-pub type Holdings = Vec<Option<u8>>;
+/// What a node lacks of each series of a request.
+pub type Holdings = Vec<Lacking>;
 
-/// Whether copies of a block are compared by series.
+/// Whether a block is compared by its samples. Others are compared by their ids.
 pub fn is_compared(meta: &BlockMeta) -> bool {
     meta.is_from_koios() && meta.resolution() == 0
+}
+
+/// Selects the series of a tenant in a head, or only their `up`.
+pub(super) fn head_matchers(tenant: Option<&str>, is_up: bool) -> Vec<Matcher> {
+    let name = is_up.then(|| Matcher::equal(METRIC_NAME, UP));
+    name.into_iter().chain([Matcher::equal(STORED_LABEL, tenant.unwrap_or_default())]).collect()
 }
 
 /// Runs work on a block on the compute pool.
@@ -48,58 +53,91 @@ pub(super) async fn with_block<T: Send + 'static>(
     Ok(pool.run(move || work(&Block::open(&dir)?)).await??)
 }
 
-/// Asks all `targets` about the block in `dir`. Calls `each` for every batch of series, with the holdings of the
-/// targets in their order.
+/// Asks a node, and checks that the answer fits the request.
+pub(super) async fn ask(target: &dyn CopyTarget, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
+    let holdings = target.holdings(request).await?;
+    if holdings.len() != request.batch.len() {
+        return Err(CopyError::refused("it answered for other series than it was asked for"));
+    }
+    Ok(holdings)
+}
+
+/// Asks all `targets` about the block in `dir`. Calls `each` for every batch, with the number of each series in the
+/// block, and the holdings of the targets in their order. A target that fails is not asked again, and has `None`.
+/// Returns the error of each target.
 ///
 /// # Errors
-/// When the block is damaged or a target does not tell.
+/// When the block is damaged.
 pub(super) async fn request(
     pool: &ComputePool,
     dir: &Path,
     targets: &[Arc<dyn CopyTarget>],
-    after_cut: bool,
-    mut each: impl FnMut(&SeriesBatch, &[Holdings]) + Send,
-) -> Result<(), CopyError> {
+    mut each: impl FnMut(&SeriesBatch, &[u32], &[Option<Holdings>]) + Send,
+) -> Result<Vec<Option<CopyError>>, CopyError> {
     let list = |block: &Block| {
-        let numbers: Vec<u32> = block.index().all_series()?.collect();
+        let numbers: Arc<[u32]> = block.index().all_series()?.collect();
         Ok((numbers, tenant_of(block.meta()).map(str::to_owned)))
     };
-    let (numbers, tenant) = with_block(pool, dir, list).await?;
-    for some in numbers.chunks(BATCH_SERIES) {
-        let some = some.to_vec();
-        let batch = with_block(pool, dir, move |block| SeriesBatch::of(block, &some)).await?;
-        let request = HoldingsRequest { tenant: tenant.clone(), batch, after_cut };
-        let holdings = futures::future::try_join_all(targets.iter().map(|t| t.holdings(&request))).await?;
-        if holdings.iter().any(|h| h.len() != request.batch.series.len()) {
-            return Err(CopyError::refused("a node answered for other series than it was asked for"));
+    let (all, tenant) = with_block(pool, dir, list).await?;
+    let (mut errors, mut start) = (Vec::from_iter(targets.iter().map(|_| None)), 0);
+    while start < all.len() {
+        let rest = all.clone();
+        let (batch, numbers, done) =
+            with_block(pool, dir, move |block| SeriesBatch::of_block(block, &rest[start..])).await?;
+        start += done;
+        let request = &HoldingsRequest { tenant: tenant.clone(), is_up: false, batch };
+        let mut asked = Vec::new();
+        for (target, error) in targets.iter().zip(&mut errors) {
+            asked.push(async move {
+                if error.is_some() {
+                    return None;
+                }
+                ask(&**target, request).await.map_err(|why| *error = Some(why)).ok()
+            });
         }
-        each(&request.batch, &holdings);
+        each(&request.batch, &numbers, &futures::future::join_all(asked).await);
     }
-    Ok(())
+    Ok(errors)
 }
 
-/// Answers a request from the blocks of the bucket in `root`.
+/// Answers a request. What cannot be read is not held, and neither are the blocks of a shared bucket, or those that
+/// the retention of `local` has ended for.
 ///
 /// # Errors
-/// When a block cannot be read.
+/// When the head is not open, or the compute pool is full.
 pub(super) async fn answer(
-    pool: &ComputePool,
-    root: &Path,
-    catalogue: &CatalogueView,
+    storage: &Arc<NodeStorage>,
     request: HoldingsRequest,
+    local: Option<Arc<LocalBucket>>,
 ) -> Result<Holdings, CopyError> {
-    let counts = |m: &&Arc<BlockMeta>| {
-        let is_marked = catalogue.marks(m.ulid).is_some_and(|marks| marks.deletion_ms.is_some());
-        let stays = !is_marked && !catalogue.damaged_blocks().contains_key(&m.ulid);
-        let is_asked =
-            tenant_of(m) == request.tenant.as_deref() && request.batch.overlaps(m.min_time, m.max_time);
-        stays && is_compared(m) && is_asked
-    };
-    let dirs: Vec<_> =
-        catalogue.active_blocks().filter(counts).map(|m| root.join(m.ulid.to_string())).collect();
+    let (heads, node) = (storage.heads.all().map_err(CopyError::storage)?, storage.clone());
     let work = move || {
-        let blocks = dirs.iter().map(|dir| Block::open(dir)).collect::<Result<Vec<_>, _>>()?;
-        request.batch.holding_slots(&blocks)
+        let mut lacking = LackingSamples::new(&request.batch);
+        let matchers = head_matchers(request.tenant.as_deref(), request.is_up);
+        for head in heads {
+            for (hash, chunks) in head.select_by_hash(&matchers, &|hash| lacking.wanted(hash))? {
+                lacking.add_chunks(hash, &chunks)?;
+            }
+        }
+        // The head is read before the list of blocks: samples that leave it are in a block by then.
+        if let Some((root, (first, last))) = node.own_root().zip(request.batch.times()) {
+            let catalogue = node.view();
+            let counts = |m: &&Arc<BlockMeta>| {
+                let is_marked = || catalogue.marks(m.ulid).is_some_and(|marks| marks.deletion_ms.is_some());
+                let stays = || !is_marked() && !catalogue.damaged_blocks().contains_key(&m.ulid);
+                m.overlaps(first, last)
+                    && tenant_of(m) == request.tenant.as_deref()
+                    && is_compared(m)
+                    && stays()
+                    && local.as_ref().is_none_or(|local| !local.keeps_only_for_others(m.max_time))
+            };
+            for id in catalogue.active_blocks().filter(counts).map(|m| m.ulid) {
+                if let Err(e) = Block::open(&root.join(id.to_string())).and_then(|b| lacking.add_block(&b)) {
+                    tracing::debug!(block = %id, err = %e, "block cannot be read and does not count as a copy");
+                }
+            }
+        }
+        Ok::<_, koios_tsdb::TsdbError>(lacking.finish())
     };
-    Ok(pool.run(work).await??)
+    storage.pool.run(work).await?.map_err(CopyError::storage)
 }

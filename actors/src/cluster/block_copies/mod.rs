@@ -2,22 +2,30 @@
 //!
 //! This module owns what both sides share: the files of a block, the messages, and the record of how much was
 //! received. A copy keeps the id of its block. A node that already has the block, or a block compacted from
-//! it, receives nothing. `sender` reads and sends, `receiver` writes, verifies and puts the block into the
-//! bucket, `holdings` finds the nodes that have a series, `placement` sends what has too few, and `surplus` removes
-//! what has too many. `second_copies` copies what only this node holds (`copy_plan` decides the order), to other nodes
-//! or to the shared bucket (`shared_copies`). `exchange` carries the messages between nodes.
+//! it, receives nothing.
+//!
+//! - Three loops find what has one copy. `scrape_comparison` and `block_comparison` compare all the time, as
+//!   `scrape_ledger` and `block_ledger` decide. `second_copies` compares declared times, in the order of `copy_plan`.
+//! - `holdings` asks other nodes what they lack of a block, `holders` counts the copies, and `placement` sends what has
+//!   too few, to other nodes or to the shared bucket (`shared_copies`).
+//! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
+//!   the messages between nodes.
 
+mod block_comparison;
+pub mod block_ledger;
 pub mod copy_plan;
 mod error;
 mod exchange;
+pub mod holders;
 pub mod holdings;
 mod missed_deletions;
 pub mod placement;
 pub mod receiver;
+mod scrape_comparison;
+pub mod scrape_ledger;
 pub mod second_copies;
 pub mod sender;
 mod shared_copies;
-pub mod surplus;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -32,9 +40,8 @@ pub use exchange::CopyExchange;
 pub use holdings::{Holdings, HoldingsRequest};
 pub use placement::{Connect, CopyPlacement, PlacementReport, PlacementSetup};
 pub use receiver::CopyReceiver;
-pub use second_copies::{SecondCopies, SecondCopiesSetup};
+pub use second_copies::{ScrapeTimes, SecondCopies, SecondCopiesSetup};
 pub use sender::CopyStats;
-pub use surplus::SurplusCopies;
 
 /// Most bytes of a file in one message.
 pub const PART_BYTES: usize = 4 << 20;
@@ -52,6 +59,9 @@ pub struct CopyOffer {
     pub block: BlockId,
     /// Total size of its files, bytes.
     pub bytes: u64,
+    /// Its end, milliseconds. Nodes of earlier versions send none.
+    #[serde(default)]
+    pub max_time: Option<i64>,
 }
 
 /// How much of a block a node has.
@@ -115,10 +125,10 @@ pub trait CopyTarget: Send + Sync {
     /// # Errors
     /// Why there is no response.
     async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, CopyError>;
-    /// Asks which of some series the node holds.
+    /// Asks which of some samples the node lacks.
     ///
     /// # Errors
-    /// Why there is no response. Nodes of earlier versions and those with a shared bucket give none.
+    /// Why there is no response. Nodes up to version 0.2.0 give none.
     async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError>;
     /// Sends the rest of a file as one stream of `parts`. Returns `false` if the node takes no streams.
     ///

@@ -1,8 +1,8 @@
-//! Sends other nodes what they need of a block, so that two nodes that stay hold each of its series.
+//! Sends other nodes what they need of a block, so that two nodes that stay hold each of its samples.
 //!
-//! Only series with too few holders are sent, as a block of their own unless that is all of them. Otherwise every
-//! loss of a node would double the data. If a node cannot tell which series it holds, or the block is not compared by
-//! series, the block is placed whole. Receivers are selected by rendezvous hashing over the block id, in distinct zones
+//! Only samples with too few holders are sent, as a block of their own unless that is all of them. Otherwise every
+//! loss of a node would double the data. A node that cannot tell what it holds counts as holding nothing. A block that is
+//! not compared by samples is placed whole. Receivers are selected by rendezvous hashing over the block id, in distinct zones
 //! first. If one does not accept the copy, the next one is tried. A second run selects the same nodes, so interrupted
 //! copies are resumed. A leaving node copies its newest blocks first: if it is interrupted, the missing blocks are old
 //! ones, which are more likely to exist elsewhere. Bound: `BLOCKS_AT_ONCE` blocks at a time.
@@ -15,20 +15,21 @@ use std::sync::atomic::Ordering;
 use futures::StreamExt;
 use koios_block::BlockMeta;
 use koios_cluster::{Member, owners};
-use koios_compact::series_holdings::write_series;
+use koios_compact::series_holdings::{Times, write_samples};
+use koios_model::BlockId;
 use koios_query::coordinator::fragment_plan::block_key;
 use xxhash_rust::xxh64::Xxh64;
 
 use super::CopyError;
+use super::holders::{COPIES, Comparison};
 use super::holdings::{self, is_compared, with_block};
 use super::sender::{CopyStats, send_block};
+use super::shared_copies::upload_copy;
 use super::{CopyAlone, CopyOffer, CopyTarget};
 use crate::store::NodeStorage;
 use crate::upload::block_uploader::derived_block_id;
 
 const BLOCKS_AT_ONCE: usize = 3;
-/// Number of nodes that must hold each series, in as many zones.
-const COPIES: u8 = 2;
 
 /// Returns a connection to a node. Call it before reading what is sent: the receiver applies later deletions of series
 /// to the copy.
@@ -76,38 +77,10 @@ pub struct PlacedBlock {
     pub is_zone_safe: bool,
     /// Names of the nodes that hold any series.
     holders: BTreeSet<String>,
-    /// Names of the nodes that were sent something.
-    pub receivers: Vec<String>,
+    /// Names of the nodes that were sent something, and the time of their oldest sample.
+    pub receivers: Vec<(String, i64)>,
     /// Errors of the nodes that accepted nothing.
     pub faults: Vec<String>,
-}
-
-/// The nodes that hold a series, or a whole block.
-#[derive(Clone, Copy)]
-struct Holders<'a> {
-    /// Number of the series in the block.
-    number: u32,
-    count: u8,
-    first: Option<&'a Member>,
-    is_zone_safe: bool,
-}
-
-impl<'a> Holders<'a> {
-    fn new(number: u32, stays: Option<&'a Member>) -> Self {
-        Self { number, count: u8::from(stays.is_some()), first: stays, is_zone_safe: false }
-    }
-
-    fn add(&mut self, m: &'a Member) {
-        self.count = self.count.saturating_add(1);
-        self.is_zone_safe |= self.first.get_or_insert(m).record.zone != m.record.zone;
-    }
-
-    fn needs(&self, m: &Member) -> bool {
-        self.first.is_none_or(|first| {
-            let adds_zone = !self.is_zone_safe && first.record.zone != m.record.zone;
-            adds_zone || self.count < COPIES && first.name != m.name
-        })
-    }
 }
 
 impl CopyPlacement {
@@ -160,21 +133,63 @@ impl CopyPlacement {
 
     /// Places the block in `dir`. `stays` is this node, if it goes on holding the block.
     pub async fn place(&self, dir: &Path, meta: &BlockMeta, stays: Option<&Member>) -> PlacedBlock {
-        let mut placed = PlacedBlock::default();
-        let mut series = self.find_holders(dir, meta, stays, &mut placed.holders).await;
-        let mut order = owners(&self.nodes, block_key(meta.ulid), self.nodes.len());
-        order.sort_by_key(|m| stays.is_some_and(|me| me.record.zone == m.record.zone));
-        for m in order.iter().filter_map(|m| self.nodes.iter().find(|n| n.name == m.name)) {
-            let lacking: Vec<u32> = series.iter().filter(|s| s.needs(m)).map(|s| s.number).collect();
-            if lacking.is_empty() {
-                continue;
-            }
-            let part = (lacking.len() < series.len()).then_some(lacking);
-            match self.send(dir, meta, part, m).await {
+        match self.compare(dir, meta, stays).await {
+            Ok(comparison) => self.send_lacking(dir, meta, comparison).await,
+            Err(why) => PlacedBlock { faults: vec![why.to_string()], ..PlacedBlock::default() },
+        }
+    }
+
+    /// Finds the samples of the block in `dir` that have too few holders.
+    ///
+    /// # Errors
+    /// When the block cannot be read.
+    pub async fn compare<'a>(
+        &'a self,
+        dir: &Path,
+        meta: &BlockMeta,
+        stays: Option<&'a Member>,
+    ) -> Result<Comparison<'a>, CopyError> {
+        let mut comparison = Comparison::new(&self.nodes, stays);
+        comparison.errors = if is_compared(meta) {
+            let pool = &self.setup.storage.pool;
+            holdings::request(pool, dir, &self.targets, |batch, numbers, answers| {
+                comparison.add_batch(batch, numbers, answers);
+            })
+            .await?
+        } else {
+            let offer = CopyOffer { block: meta.ulid, bytes: 0, max_time: Some(meta.max_time) };
+            let states = futures::future::join_all(self.targets.iter().map(|t| t.offer(&offer))).await;
+            let times = (meta.min_time, meta.max_time);
+            comparison.add_part((0, times), |node| states[node].as_ref().is_ok_and(|s| s.held));
+            states.into_iter().map(Result::err).collect()
+        };
+        Ok(comparison)
+    }
+
+    /// Sends the samples that a comparison has found to have too few holders.
+    pub async fn send_lacking<'a>(
+        &'a self,
+        dir: &Path,
+        meta: &BlockMeta,
+        comparison: Comparison<'a>,
+    ) -> PlacedBlock {
+        let Comparison { stays, mut needy, is_whole, is_zone_safe, is_holder, errors, .. } = comparison;
+        let holders = self.nodes.iter().zip(is_holder).filter(|(_, is)| *is).map(|(m, _)| m.name.clone());
+        let mut placed = PlacedBlock { holders: holders.collect(), ..PlacedBlock::default() };
+        let order = owners(&self.nodes, block_key(meta.ulid), self.nodes.len());
+        let position = |m: &Arc<Member>| self.nodes.iter().position(|n| n.name == m.name);
+        let mut order = Vec::from_iter(order.iter().filter_map(position));
+        let is_near = |at: usize| stays.is_some_and(|me| me.record.zone == self.nodes[at].record.zone);
+        order.sort_by_key(|at| (errors[*at].is_some(), is_near(*at)));
+        for m in order.into_iter().map(|at| &self.nodes[at]) {
+            let parts = Vec::from_iter(needy.iter().filter(|s| s.needs(m)).map(|s| s.part));
+            let Some(from) = parts.iter().map(|(_, times)| times.0).min() else { continue };
+            let parts = (!is_whole || parts.len() < needy.len()).then_some(parts);
+            match self.send(dir, meta, parts, m).await {
                 Ok(()) => {
-                    series.iter_mut().filter(|s| s.needs(m)).for_each(|s| s.add(m));
+                    needy.iter_mut().filter(|s| s.needs(m)).for_each(|s| s.add(m));
                     placed.holders.insert(m.name.clone());
-                    placed.receivers.push(m.name.clone());
+                    placed.receivers.push((m.name.clone(), from));
                 }
                 Err(why) => {
                     self.setup.stats.failed.fetch_add(1, Ordering::Relaxed);
@@ -183,68 +198,70 @@ impl CopyPlacement {
                 }
             }
         }
-        let fewest = series.iter().map(|s| s.count).min().unwrap_or(COPIES).min(COPIES);
+        let fewest = needy.iter().map(|s| s.count).min().unwrap_or(COPIES).min(COPIES);
         placed.copies = fewest - u8::from(stays.is_some());
-        placed.is_zone_safe = series.iter().all(|s| s.is_zone_safe);
-        self.setup.stats.copies.fetch_add(u64::from(placed.copies), Ordering::Relaxed);
+        placed.is_zone_safe = is_zone_safe && needy.iter().all(|s| s.is_zone_safe);
+        self.setup.stats.copies.fetch_add(placed.receivers.len() as u64, Ordering::Relaxed);
         placed
     }
 
-    /// The holders of each series, or one entry for the whole block. Adds their names to `names`.
-    async fn find_holders<'a>(
-        &'a self,
+    /// Uploads to the shared bucket what has too few holders of a copy of the head of `me`. Returns the id of that
+    /// block, if one was needed.
+    ///
+    /// # Errors
+    /// The error of the disk or the object store.
+    pub async fn upload_lacking(
+        &self,
         dir: &Path,
         meta: &BlockMeta,
-        stays: Option<&'a Member>,
-        names: &mut BTreeSet<String>,
-    ) -> Vec<Holders<'a>> {
-        let (mut series, mut is_holder) = (Vec::new(), vec![false; self.nodes.len()]);
-        // Other nodes have the samples of a head in their own heads, which are not compared.
-        let by_series = is_compared(meta) && !dir.starts_with(&self.setup.out_dir);
-        let count = |batch: &koios_compact::series_holdings::SeriesBatch, held: &[holdings::Holdings]| {
-            for (at, number) in batch.numbers.iter().enumerate() {
-                let mut holders = Holders::new(*number, stays);
-                for node in (0..held.len()).filter(|node| held[*node][at].is_some()) {
-                    holders.add(&self.nodes[node]);
-                    is_holder[node] = true;
-                }
-                series.push(holders);
-            }
-        };
-        if !by_series
-            || holdings::request(&self.setup.storage.pool, dir, &self.targets, false, count).await.is_err()
-        {
-            let offer = CopyOffer { block: meta.ulid, bytes: 0 };
-            let states = futures::future::join_all(self.targets.iter().map(|t| t.offer(&offer))).await;
-            is_holder = states.iter().map(|state| state.as_ref().is_ok_and(|s| s.held)).collect();
-            series = vec![Holders::new(0, stays)];
-            self.nodes.iter().zip(&is_holder).filter(|(_, is)| **is).for_each(|(m, _)| series[0].add(m));
+        me: &Member,
+    ) -> Result<Option<BlockId>, CopyError> {
+        let needy = self.compare(dir, meta, Some(me)).await?.needy;
+        if needy.is_empty() {
+            return Ok(None);
         }
-        names.extend(self.nodes.iter().zip(is_holder).filter(|(_, is)| *is).map(|(m, _)| m.name.clone()));
-        series
+        let (id, made) = self.write_part(dir, meta, needy.iter().map(|s| s.part).collect()).await?;
+        upload_copy(&self.setup.storage, &made).await?;
+        self.setup.stats.copies.fetch_add(1, Ordering::Relaxed);
+        Ok(Some(id))
     }
 
-    /// Sends the block in `dir`, or a block with only the series of `part`.
+    /// Sends the block in `dir`, or a block with only these `parts`.
     async fn send(
         &self,
         dir: &Path,
         meta: &BlockMeta,
-        part: Option<Vec<u32>>,
+        parts: Option<Vec<(u32, Times)>>,
         to: &Member,
     ) -> Result<(), CopyError> {
         let (s, target) = (&self.setup, self.target(&to.name));
-        let Some(numbers) = part else {
+        let Some(parts) = parts else {
             return send_block(dir, meta.ulid, target, &*s.storage.clock, &s.stats).await;
         };
-        let mut digest = Xxh64::new(0);
-        numbers.iter().for_each(|n| digest.update(&n.to_le_bytes()));
-        let id = derived_block_id(meta.max_time, "part", &format!("{}\n{}", meta.ulid, digest.digest()));
-        let (parent, made) = (s.out_dir.clone(), s.out_dir.join(id.to_string()));
-        let _ = std::fs::remove_dir_all(&made);
-        std::fs::create_dir_all(&parent).map_err(|e| CopyError::directory(&parent, e))?;
-        with_block(&s.storage.pool, dir, move |block| write_series(block, &numbers, &parent, id)).await?;
+        let (id, made) = self.write_part(dir, meta, parts).await?;
         let sent = send_block(&made, id, target, &*s.storage.clock, &s.stats).await;
         let _ = std::fs::remove_dir_all(&made);
         sent
+    }
+
+    /// Writes some samples of a block as another one. The same samples get the same id.
+    async fn write_part(
+        &self,
+        dir: &Path,
+        meta: &BlockMeta,
+        parts: Vec<(u32, Times)>,
+    ) -> Result<(BlockId, PathBuf), CopyError> {
+        let mut digest = Xxh64::new(0);
+        for (number, (first, last)) in &parts {
+            digest.update([i64::from(*number), *first, *last].map(i64::to_le_bytes).as_flattened());
+        }
+        let id = derived_block_id(meta.max_time, "part", &format!("{}\n{}", meta.ulid, digest.digest()));
+        let parent = self.setup.out_dir.clone();
+        let made = parent.join(id.to_string());
+        let _ = std::fs::remove_dir_all(&made);
+        std::fs::create_dir_all(&parent).map_err(|e| CopyError::directory(&parent, e))?;
+        with_block(&self.setup.storage.pool, dir, move |block| write_samples(block, &parts, &parent, id))
+            .await?;
+        Ok((id, made))
     }
 }

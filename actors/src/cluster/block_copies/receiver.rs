@@ -6,24 +6,25 @@
 //! block. An interrupted copy is resumed where it stopped. Bounds: `UNFINISHED_MAX` blocks at a time; an
 //! unfinished copy is deleted `ABANDONED_MS` after its last part; a part of the disk stays free.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_block::{Block, BlockEntry, BlockMeta, link_block};
-use koios_cluster::UnreplicatedTracker;
+use koios_block::{Block, BlockMeta};
 use koios_compact::disk_usage::has_room_for;
+use koios_compact::retention::BlockSize;
 use koios_model::BlockId;
 use koios_store::BucketIssue;
-use parking_lot::Mutex;
+use koios_store::block_import::{BlockSource, Check, ImportError};
 
 use super::CopyError;
 use super::holdings::{self, Holdings, HoldingsRequest};
-use super::shared_copies::upload_copy;
 use super::{CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, file_sizes, is_block_file};
-use crate::store::NodeStorage;
+use crate::compaction::LocalBucket;
+use crate::store::{NodeStorage, StorageError};
 
 const FOLDER: &str = "copies";
 const UNFINISHED_MAX: usize = 32;
@@ -33,10 +34,10 @@ const ABANDONED_MS: i64 = 3_600_000;
 pub struct CopyReceiver {
     /// The head and the blocks of this node.
     pub storage: Arc<NodeStorage>,
+    /// The retention of its bucket; `None` if that is shared.
+    pub local: Option<Arc<LocalBucket>>,
     /// Set when this node is shutting down and accepts no more copies.
     pub stops: Arc<AtomicBool>,
-    /// Gets the time ranges of the copies, which may be surplus.
-    pub unchecked: Arc<Mutex<UnreplicatedTracker>>,
 }
 
 impl CopyReceiver {
@@ -47,10 +48,10 @@ impl CopyReceiver {
 
     /// Returns how much of a block this node has.
     pub fn offer(&self, offer: &CopyOffer) -> CopyState {
-        if self.storage.view().contains_samples_of(offer.block) {
+        if self.holds(offer.block) && offer.max_time.is_none_or(|end| self.keeps(end)) {
             return CopyState { held: true, ..CopyState::default() };
         }
-        match self.check_space(offer) {
+        match self.check_retention(offer).and_then(|()| self.check_space(offer)) {
             Ok(()) => {
                 let files = file_sizes(&self.dir(offer.block)).unwrap_or_default();
                 CopyState { files, ..CopyState::default() }
@@ -59,13 +60,51 @@ impl CopyReceiver {
         }
     }
 
-    /// Returns which of some series this node holds.
+    /// Returns which of some samples this node lacks.
     ///
     /// # Errors
-    /// When its bucket is shared or cannot be read.
+    /// When its head cannot be read.
     pub async fn holdings(&self, request: HoldingsRequest) -> Result<Holdings, CopyError> {
-        let root = self.storage.own_root().ok_or_else(|| CopyError::refused("it uses a shared bucket"))?;
-        holdings::answer(&self.storage.pool, root, &self.storage.view(), request).await
+        holdings::answer(&self.storage, request, self.local.clone()).await
+    }
+
+    /// Whether the bucket has the samples of a block. A damaged block of the node's own bucket does not count.
+    fn holds(&self, id: BlockId) -> bool {
+        let view = self.storage.view();
+        let damaged = view.damaged_blocks().keys().copied().filter(|_| self.local.is_some());
+        match BTreeSet::from_iter(damaged) {
+            none if none.is_empty() => view.contains_samples_of(id),
+            damaged => view.without_blocks(&damaged, BTreeMap::new()).contains_samples_of(id),
+        }
+    }
+
+    /// Makes room for the copy in `dir`, if it is sound and the bucket has a damaged block with its id.
+    async fn set_aside_damaged(&self, id: BlockId, dir: &Path) -> Result<(), CopyError> {
+        let is_damaged = self.storage.view().damaged_blocks().contains_key(&id);
+        let Some(local) = self.local.as_ref().filter(|_| is_damaged) else { return Ok(()) };
+        let copy = dir.to_owned();
+        match self.storage.pool.run(move || Block::open(&copy)?.verify()).await? {
+            Ok(_) => Ok(local.set_aside(id).await?),
+            Err(e) => {
+                let _ = fs::remove_dir_all(dir);
+                Err(CopyError::step(format!("block {id} cannot replace the damaged one"), e))
+            }
+        }
+    }
+
+    /// Whether others can rely on this node for a block that ends at `max_time`.
+    fn keeps(&self, max_time: i64) -> bool {
+        self.local.as_ref().is_none_or(|local| !local.keeps_only_for_others(max_time))
+    }
+
+    fn check_retention(&self, offer: &CopyOffer) -> Result<(), CopyError> {
+        let Some((local, max_time)) = self.local.as_ref().zip(offer.max_time) else { return Ok(()) };
+        if local.would_delete(BlockSize { id: offer.block, max_time, bytes: offer.bytes })? {
+            return Err(CopyError::refused(
+                "its retention would delete the block. Give all nodes the same retention",
+            ));
+        }
+        Ok(())
     }
 
     fn check_space(&self, offer: &CopyOffer) -> Result<(), CopyError> {
@@ -132,41 +171,36 @@ impl CopyReceiver {
     /// What is wrong with the block. Its files are deleted then, and it can be sent again.
     pub async fn end(&self, end: CopyEnd) -> Result<(), CopyError> {
         let (id, dir) = (end.block, self.dir(end.block));
-        if !self.storage.view().contains_samples_of(id) {
+        if !self.holds(id) {
+            let max_time = BlockMeta::read(&dir).ok().map(|meta| meta.max_time);
+            self.check_retention(&CopyOffer { block: id, bytes: end.files.values().sum(), max_time })?;
             let from = dir.clone();
-            let checked = self.storage.pool.run(move || verify(&from, &end.files, id)).await?;
+            let checked = self.storage.pool.run(move || check_files(&from, &end.files, id)).await?;
             if checked.is_err() {
                 let _ = fs::remove_dir_all(&dir);
             }
             checked?;
-            match self.storage.own_root() {
-                None => upload_copy(&self.storage, &dir).await?,
-                Some(root) => {
-                    let (block, root) = (BlockEntry { id, path: dir.clone() }, root.to_owned());
-                    self.storage.pool.run(move || link_block(&block, &root)).await??;
+            self.set_aside_damaged(id, &dir).await?;
+            // An unreadable description fails the import.
+            BlockMeta::read(&dir).iter().for_each(|meta| self.storage.expect_copy(meta));
+            match self.storage.import(BlockSource::Directory(&dir, Check::Samples), None).await {
+                Err(ImportError::Unreadable(e)) => {
+                    let _ = fs::remove_dir_all(&dir);
+                    return Err(CopyError::step(format!("block {id} is corrupted"), e));
                 }
-            }
+                imported => imported.map_err(StorageError::from)?,
+            };
             let view = self.storage.catalogue.refresh().await?;
             if !view.contains_samples_of(id) {
                 return Err(CopyError::Refused(format!("block {id} is not in the bucket")));
             }
-            if let Some(meta) = view.blocks().get(&id) {
-                self.note_unchecked(meta);
+            if view.blocks().contains_key(&id) {
                 self.storage.block_pool.get(id).await.map_err(|e| CopyError::not_opened(id, e))?;
             }
             tracing::info!(block = %id, "received a copy of a block");
         }
         let _ = fs::remove_dir_all(&dir);
         Ok(())
-    }
-
-    fn note_unchecked(&self, meta: &BlockMeta) {
-        let mut unchecked = self.unchecked.lock();
-        if unchecked.add_range(meta.min_time, meta.max_time - 1)
-            && let Err(e) = unchecked.save()
-        {
-            tracing::warn!(err = %e, "could not note a copy; it is not removed if it is surplus");
-        }
     }
 }
 
@@ -187,8 +221,8 @@ fn write_part(dir: &Path, part: &CopyPart, data: &[u8]) -> Result<(), CopyError>
     file.write_all(data).map_err(failed)
 }
 
-/// Checks the files of a block and syncs them.
-fn verify(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), CopyError> {
+/// Checks that the files are those that were sent as block `id`, and syncs them.
+fn check_files(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), CopyError> {
     let came = file_sizes(dir)?;
     if came != *files {
         let [came, files] = [&came, files].map(|sizes| {
@@ -198,14 +232,10 @@ fn verify(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), CopyError> {
             "files of block {id} differ from those sent: received {came}; expected {files}"
         )));
     }
-    let block = Block::open(dir)?;
-    if block.meta().ulid != id {
-        return Err(CopyError::Refused(format!(
-            "the files sent as block {id} belong to block {}",
-            block.meta().ulid
-        )));
+    let found = BlockMeta::read(dir)?.ulid;
+    if found != id {
+        return Err(CopyError::Refused(format!("the files sent as block {id} belong to block {found}")));
     }
-    block.verify().map_err(|e| CopyError::step(format!("block {id} is corrupted"), e))?;
     for name in files.keys() {
         let path = dir.join(name);
         File::open(&path)

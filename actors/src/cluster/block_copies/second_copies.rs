@@ -1,36 +1,37 @@
-//! Gives data that only this node holds a second copy, for which another node can answer.
+//! Compares declared time ranges with the other nodes, and copies what only this node or its zone holds of them.
 //!
 //! Works on the time ranges of `UnreplicatedTracker`: the first minutes of a cluster, the moments after a node was lost,
-//! and the time of nodes that were removed for good. `copy_plan` decides what is next. The part that is in the head is
-//! written to a temporary block without removing anything from the head. The copy goes to the bucket if another node
-//! reads that, otherwise to another node. When a range has its second copy, it is removed from the tracker on disk,
-//! then in gossip, so peers no longer count it as missing when this node is down.
+//! scrapes that a peer lacks, and the time of nodes that were removed for good. `copy_plan` decides what is next. The
+//! part that is in the head is written to a temporary block without removing anything from the head. What other nodes
+//! lack goes to the bucket if another node reads that, otherwise to another node. When a range has its second copy, it
+//! is removed from the tracker on disk, then in gossip, so peers no longer count it as missing when this node is down.
 //!
 //! Safety: a range is only removed up to the first sample that may have come too late for the copy, and only when the
 //! receiving node has published that it holds data of that time, or this node which block in the bucket has it.
 //!
 //! Bounds: one block at a time, at the rate limit of `sender`; writing the head takes at most a fifth of the time.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
-use koios_cluster::view::removed_nodes::CopyBacklog;
+use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Gossip, Member, TimeRange};
 use koios_model::timestamp::rfc3339;
 use koios_objstore::block_transfer::fetch_block;
+use koios_peer::NodeReports;
 use koios_runtime::{Backoff, Tasks, until_tick};
 use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::cut_block;
 
 use super::CopyError;
+use super::block_comparison::{BlockComparison, LossesOfPeers};
+use super::block_ledger::BlockCopies;
 use super::copy_plan::{CopyPass, CopyStep, due_ranges, next_step, split_at_blocks};
-use super::file_sizes;
-use super::placement::{CopyPlacement, PlacementSetup};
-use super::sender::BYTES_PER_SECOND;
-use super::shared_copies::upload_copy;
+use super::placement::{CopyPlacement, PlacedBlock, PlacementSetup};
+use super::scrape_ledger::SingleRanges;
 use crate::cluster::UnreplicatedRanges;
 use crate::cluster::membership::peers_have_catalogue_now;
 use crate::store::NodeStorage;
@@ -42,7 +43,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an error.
 const RETRY: Duration = Duration::from_secs(10);
 /// After the head was copied, the pause is this many times as long as writing its blocks took.
-const REST_SHARE: u32 = 4;
+pub(super) const REST_SHARE: u32 = 4;
 /// Longest pause while samples come that are too late for each copy.
 const LATE_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How long a node may take to publish that it holds a copy, or sees it in the bucket.
@@ -51,7 +52,21 @@ const PUBLISHED: Duration = Duration::from_secs(10);
 /// enough to change the bucket node by node, and does not fill their disks with its history.
 const LONE_BUCKET_AGE_MS: i64 = 6 * 3_600_000;
 
-/// Dependencies of `SecondCopies`.
+/// How much earlier or later than this node hears of it a peer may have stopped scraping, milliseconds.
+const NOTICE_MS: i64 = 5_000;
+/// Pause before ranges are compared again that got no copy in another zone, milliseconds.
+const ZONE_RETRY_MS: i64 = 60_000;
+
+/// The longest times of the scrape jobs, milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct ScrapeTimes {
+    /// Between two scrapes.
+    pub interval_ms: i64,
+    /// From the timestamp of a scrape until it is stored.
+    pub late_ms: i64,
+}
+
+/// Dependencies of the loops that make second copies.
 #[derive(Clone)]
 pub struct SecondCopiesSetup {
     /// Sends copies to other nodes.
@@ -60,10 +75,31 @@ pub struct SecondCopiesSetup {
     pub unreplicated: UnreplicatedRanges,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
-    /// How long after its timestamp a scraped sample may be stored, milliseconds: the longest scrape timeout.
-    pub late_ms: Arc<dyn Fn() -> i64 + Send + Sync>,
+    /// What the nodes say of themselves.
+    pub reports: NodeReports,
+    /// The times of the current scrape jobs.
+    pub scrape_times: Arc<dyn Fn() -> ScrapeTimes + Send + Sync>,
     /// Whether each target is meant to be scraped by several nodes.
     pub shares: bool,
+}
+
+impl SecondCopiesSetup {
+    /// By how much samples of a scrape may be older than the scrape, milliseconds.
+    pub(super) fn scrape_lag_ms(&self) -> i64 {
+        let storage = &self.placement.storage;
+        storage.router.scrape_lag().min(storage.heads.stats().map_or(0, |s| s.out_of_order_window_ms))
+    }
+
+    /// Checks that another node has each sample of a block, and waits until peers count on that node.
+    pub(super) async fn confirm(&self, meta: &BlockMeta, placed: &PlacedBlock) -> Result<(), CopyError> {
+        if placed.copies == 0 {
+            return Err(CopyError::Refused(format!("block {}: {}", meta.ulid, placed.faults.join("; "))));
+        }
+        for (node, from) in &placed.receivers {
+            wait_until_published(&self.gossip, node, *from).await?;
+        }
+        Ok(())
+    }
 }
 
 /// The loop that makes second copies, with the progress of its current pass.
@@ -78,16 +114,15 @@ pub struct SecondCopies {
     /// Pauses after passes whose copy covered nothing.
     late_backoff: Backoff,
     is_zone_safe: bool,
+    /// Ranges of the zone wait until then, wall-clock milliseconds.
+    zone_retry_ms: i64,
     /// Whether the current pass copies to the bucket.
     is_to_bucket: bool,
-}
-
-/// Where copies go.
-enum Destination {
-    /// To the shared bucket, which another node reads.
-    Bucket,
-    /// To other nodes.
-    Nodes(CopyPlacement),
+    /// A time of the head that is compared although it is not declared.
+    doubt: Option<TimeRange>,
+    /// Names and generations of the ready peers.
+    ready: BTreeSet<(String, u64)>,
+    losses: LossesOfPeers,
 }
 
 /// Nodes that accept copies.
@@ -97,8 +132,15 @@ pub fn receivers(view: &ClusterView) -> Vec<Arc<Member>> {
 }
 
 impl SecondCopies {
-    /// Starts the loop. After a panic it begins a new pass over the ranges that are left.
+    /// Starts this loop and those that compare all the time. After a panic it begins a new pass over the ranges that
+    /// are left.
     pub fn start(setup: SecondCopiesSetup, tasks: &Tasks) {
+        if setup.shares {
+            tasks.supervise("scrape-comparison", setup.clone(), super::scrape_comparison::run);
+        }
+        if setup.placement.storage.own_bucket {
+            tasks.supervise("block-comparison", setup.clone(), BlockComparison::run);
+        }
         tasks.supervise("second-copies", setup, |setup| Self::new(setup).run());
     }
 
@@ -111,7 +153,11 @@ impl SecondCopies {
             spent: Duration::ZERO,
             late_backoff: Backoff::new(2 * CHECK_INTERVAL, LATE_PAUSE_MAX),
             is_zone_safe: true,
+            zone_retry_ms: 0,
             is_to_bucket: false,
+            doubt: None,
+            ready: BTreeSet::new(),
+            losses: LossesOfPeers::default(),
         }
     }
 
@@ -124,44 +170,96 @@ impl SecondCopies {
     }
 
     async fn round(&mut self) -> Duration {
-        let s = &self.setup;
-        let (view, now) = (s.gossip.view(), self.storage.clock.now_ms());
-        let mut due = due_ranges(s.unreplicated.node.lock().ranges(), now, self.late_ms(), s.shares);
-        let me = view.local_member().filter(|m| m.is_ready() && !due.is_empty());
-        let destination = me.and_then(|me| self.destination(&view, me));
-        let is_to_bucket = matches!(destination, Some(Destination::Bucket));
-        if !self.storage.own_bucket && !is_to_bucket {
-            due.iter_mut().for_each(|r| r.from = r.from.max(now - LONE_BUCKET_AGE_MS));
-            due.retain(|r| r.from <= r.until);
-        }
+        let (view, now) = (self.setup.gossip.view(), self.storage.clock.now_ms());
+        self.add_doubts(&view, now);
+        let nodes = receivers(&view);
+        let is_reader =
+            |m: &Arc<Member>| m.is_ready() && view.local_member().is_some_and(|me| me.shares_bucket_with(m));
+        let is_to_bucket = !self.storage.own_bucket && view.members.values().any(is_reader);
         if std::mem::replace(&mut self.is_to_bucket, is_to_bucket) != is_to_bucket {
             self.start_pass();
         }
-        let Some((me, to)) = me.zip(destination).filter(|_| !due.is_empty()) else {
+        let me = view.local_member().filter(|m| m.is_ready() && (is_to_bucket || !nodes.is_empty()));
+        let due = me.map(|me| self.due_ranges(me, &nodes, now)).unwrap_or_default();
+        if due.is_empty() {
             self.start_pass();
             self.pass.blocks.clear();
             self.is_zone_safe = true;
-            self.publish_backlog(None);
+        }
+        let late_ms = self.late_ms();
+        let doubt = self.doubt.take_if(|r| me.is_some() && r.until.saturating_add(late_ms) <= now);
+        let Some(me) = me.filter(|_| doubt.is_some() || !due.is_empty()) else {
             return until_tick(CHECK_INTERVAL);
         };
-        match self.step(&due, me, &to).await {
-            Ok(pause) => pause,
-            Err(why) => {
-                tracing::warn!(err = why.to_string(), "data of this node has no second copy yet, will retry");
-                self.start_pass();
-                RETRY
-            }
-        }
+        let to = CopyPlacement::new(self.setup.placement.clone(), nodes);
+        let done = match doubt {
+            Some(range) => self.compare_doubt(range, me, &to).await,
+            None => self.step(&due, me, &to).await,
+        };
+        done.unwrap_or_else(|why| {
+            tracing::warn!(err = why.to_string(), "data of this node has no second copy yet, will retry");
+            self.start_pass();
+            RETRY
+        })
     }
 
-    fn destination(&self, view: &ClusterView, me: &Member) -> Option<Destination> {
-        let has_reader = view.members.values().any(|m| m.is_ready() && me.shares_bucket_with(m));
-        if has_reader && !self.storage.own_bucket {
-            return Some(Destination::Bucket);
+    fn due_ranges(&self, me: &Member, nodes: &[Arc<Member>], now: i64) -> Vec<TimeRange> {
+        let SingleRanges { node: mut ranges, zone } = self.setup.unreplicated.declared();
+        // While the range of the zone grows, the cluster has too few zones for its loss to be a normal day.
+        let can_spread = self.is_to_bucket || nodes.iter().any(|m| m.record.zone != me.record.zone);
+        if can_spread && now >= self.zone_retry_ms && zone.iter().all(|r| r.until < i64::MAX) {
+            ranges.extend(zone);
         }
-        let nodes = receivers(view);
-        (!nodes.is_empty())
-            .then(|| Destination::Nodes(CopyPlacement::new(self.setup.placement.clone(), nodes)))
+        let mut due = due_ranges(&TimeRange::merged(ranges), now, self.late_ms(), self.setup.shares);
+        if !self.storage.own_bucket && !self.is_to_bucket {
+            due.iter_mut().for_each(|r| r.from = r.from.max(now - LONE_BUCKET_AGE_MS));
+            due.retain(|r| r.from <= r.until);
+        }
+        due
+    }
+
+    /// Notes the times of which peers may lack what `up` does not show. One has lost a block, or its process has ended:
+    /// who scrapes in its place does not know the series of the last scrape, and writes no staleness markers for them.
+    fn add_doubts(&mut self, view: &ClusterView, now: i64) {
+        let ready = view.peers().filter(|m| m.is_ready()).map(|m| (m.name.clone(), m.generation)).collect();
+        let has_lost_peer = !std::mem::replace(&mut self.ready, ready).is_subset(&self.ready);
+        let mut doubts = self.losses.new_ones(view, &self.setup.reports);
+        if has_lost_peer
+            && self.setup.shares
+            && view.local_member().is_some_and(|me| me.record.targets != Some(0))
+        {
+            let until = now + (self.setup.scrape_times)().interval_ms + NOTICE_MS;
+            doubts.push(TimeRange { from: now - NOTICE_MS, until });
+            // `Membership` does not see a quick restart. A long interval must not hold up the next one.
+            let first = TimeRange { from: now - NOTICE_MS, until: until.min(now + TAKEOVER_MS) };
+            if let Err(why) =
+                self.setup.unreplicated.declare(&SingleRanges { node: vec![first], zone: Vec::new() })
+            {
+                tracing::warn!(err = %why, "could not save which time ranges have only one copy");
+            }
+        }
+        let both =
+            |a: TimeRange, b: TimeRange| TimeRange { from: a.from.min(b.from), until: a.until.max(b.until) };
+        self.doubt = self.doubt.into_iter().chain(doubts).reduce(both);
+    }
+
+    /// Copies what peers lack of a time of the head. If that fails, the time is declared.
+    async fn compare_doubt(
+        &mut self,
+        range: TimeRange,
+        me: &Member,
+        to: &CopyPlacement,
+    ) -> Result<Duration, CopyError> {
+        let Some(head) = self.storage.heads.stats() else { return Ok(CHECK_INTERVAL) };
+        let part = TimeRange { from: range.from.max(head.min_time), until: range.until.min(head.max_time) };
+        if part.from <= part.until {
+            self.start_pass();
+            if let Err(why) = self.copy_head(part, me, to).await {
+                self.setup.unreplicated.declare(&SingleRanges { node: vec![part], zone: Vec::new() })?;
+                return Err(why);
+            }
+        }
+        Ok(Duration::ZERO)
     }
 
     fn start_pass(&mut self) {
@@ -170,15 +268,14 @@ impl SecondCopies {
 
     /// How long after its timestamp a sample may be stored.
     fn late_ms(&self) -> i64 {
-        let window = self.storage.heads.stats().map_or(0, |s| s.out_of_order_window_ms);
-        (self.setup.late_ms)() + self.storage.router.scrape_lag().min(window)
+        (self.setup.scrape_times)().late_ms + self.setup.scrape_lag_ms()
     }
 
     async fn step(
         &mut self,
         due: &[TimeRange],
         me: &Member,
-        to: &Destination,
+        to: &CopyPlacement,
     ) -> Result<Duration, CopyError> {
         if self.settled_ms.is_none() {
             self.settle().await?;
@@ -191,25 +288,15 @@ impl SecondCopies {
         if !catalogue.was_read() {
             return Ok(CHECK_INTERVAL);
         }
-        let sound = |m: &&Arc<BlockMeta>| !catalogue.damaged_blocks().contains_key(&m.ulid);
-        // The copy of a head is a second copy already, for as long as that head exists.
-        let heads: Vec<String> = receivers(&self.setup.gossip.view()).iter().map(|m| m.head_id()).collect();
-        let is_single =
-            |m: &&Arc<BlockMeta>| m.copied_head().is_none_or(|head| !heads.iter().any(|h| h == head));
-        let blocks: Vec<Arc<BlockMeta>> = match to {
-            Destination::Bucket => Vec::new(),
-            Destination::Nodes(_) => {
-                catalogue.active_blocks().filter(sound).filter(is_single).cloned().collect()
-            }
-        };
+        let blocks = self.blocks(&catalogue);
         match next_step(due, Some(held).filter(|h| h.from <= h.until), &blocks, &self.pass) {
             CopyStep::Wait => return Ok(CHECK_INTERVAL),
-            CopyStep::Head(part) => self.copy_head(part, me, to).await?,
+            CopyStep::Head(part) => {
+                self.copy_head(part, me, to).await?;
+                self.pass.head = Some(part);
+            }
             CopyStep::Block(m) => {
-                self.publish_backlog(Some(self.backlog(due, &blocks)));
-                if let Destination::Nodes(placement) = to {
-                    self.copy_block(&m, me, placement).await?;
-                }
+                self.copy_block(&m, me, to).await?;
                 self.pass.blocks.insert(m.ulid);
             }
             // Blocks that are on their way from a former bucket are not in this list yet.
@@ -219,6 +306,18 @@ impl SecondCopies {
         Ok(Duration::ZERO)
     }
 
+    /// The blocks that a declared range waits for.
+    fn blocks(&self, catalogue: &Arc<CatalogueView>) -> Vec<Arc<BlockMeta>> {
+        if !self.storage.own_bucket {
+            let sound = |m: &&Arc<BlockMeta>| !catalogue.damaged_blocks().contains_key(&m.ulid);
+            return catalogue.active_blocks().filter(|_| !self.is_to_bucket).filter(sound).cloned().collect();
+        }
+        self.setup.unreplicated.follow_blocks(catalogue, self.storage.clock.now_ms());
+        // The others are published as having one copy anyway, and `BlockComparison` copies them.
+        let ledger = self.setup.unreplicated.blocks.lock();
+        ledger.blocks().filter(|(_, copies)| *copies != BlockCopies::Single).map(|(m, _)| m.clone()).collect()
+    }
+
     async fn settle(&mut self) -> Result<(), CopyError> {
         let now = self.storage.clock.now_ms();
         self.storage.router.settle().await.map_err(CopyError::storage)?;
@@ -226,10 +325,10 @@ impl SecondCopies {
         Ok(())
     }
 
-    /// Writes a time range of the head to blocks, one for each replica slot and tenant, and copies them.
-    async fn copy_head(&mut self, part: TimeRange, me: &Member, to: &Destination) -> Result<(), CopyError> {
+    /// Writes a time range of the head to blocks, one for each replica slot and tenant, and copies what others lack.
+    async fn copy_head(&mut self, part: TimeRange, me: &Member, to: &CopyPlacement) -> Result<(), CopyError> {
         let (clock, out_dir) = (self.storage.clock.clone(), self.setup.placement.out_dir.clone());
-        if let Destination::Bucket = to {
+        if self.is_to_bucket {
             self.storage.bucket.check_writable()?;
         }
         // Otherwise the head could be truncated while it is read.
@@ -242,35 +341,30 @@ impl SecondCopies {
             from = rfc3339(part.from),
             until = rfc3339(part.until),
             blocks = made.len(),
-            "copying a part of the head"
+            "comparing a part of the head"
         );
-        match to {
-            Destination::Bucket => {
-                // Deletions of series wait for the lock too, and then find the blocks in the bucket.
-                for meta in &made {
-                    upload_copy(&self.storage, &out_dir.join(meta.ulid.to_string())).await?;
-                    self.setup.placement.stats.copies.fetch_add(1, Ordering::Relaxed);
-                }
-                drop(nothing_is_cut);
-            }
-            Destination::Nodes(placement) => {
-                drop(nothing_is_cut);
-                for meta in &made {
-                    self.place(&out_dir.join(meta.ulid.to_string()), meta, me, placement).await?;
-                }
+        // Deletions of series wait for the lock too, and then find the blocks in the bucket.
+        let nothing_is_cut = self.is_to_bucket.then_some(nothing_is_cut);
+        let mut uploaded = None;
+        for meta in &made {
+            let dir = out_dir.join(meta.ulid.to_string());
+            if self.is_to_bucket {
+                uploaded = to.upload_lacking(&dir, meta, me).await?.or(uploaded);
+            } else {
+                self.place(&dir, meta, me, to).await?;
             }
         }
+        drop(nothing_is_cut);
         let _ = std::fs::remove_dir_all(&out_dir);
-        if let (Destination::Bucket, Some(last)) = (to, made.last()) {
+        if let Some(last) = uploaded {
             self.storage.catalogue.refresh().await?;
             wait_for_peers(
                 &*peers_have_catalogue_now(&self.setup.gossip, &self.storage.catalogue.view),
                 PUBLISHED,
             )
             .await;
-            self.setup.gossip.update_record(|r| r.copies.get_or_insert_default().add_upload(last.ulid, part));
+            self.setup.gossip.update_record(|r| r.copies.get_or_insert_default().add_upload(last, part));
         }
-        self.pass.head = Some(part);
         Ok(())
     }
 
@@ -314,7 +408,7 @@ impl SecondCopies {
         placed
     }
 
-    /// Makes sure that another node has each series of a block.
+    /// Makes sure that another node has each sample of a block.
     async fn place(
         &mut self,
         dir: &Path,
@@ -323,13 +417,8 @@ impl SecondCopies {
         to: &CopyPlacement,
     ) -> Result<(), CopyError> {
         let placed = to.place(dir, meta, Some(me)).await;
-        if placed.copies == 0 {
-            return Err(CopyError::Refused(format!("block {}: {}", meta.ulid, placed.faults.join("; "))));
-        }
+        self.setup.confirm(meta, &placed).await?;
         self.is_zone_safe &= placed.is_zone_safe;
-        for node in &placed.receivers {
-            wait_until_published(&self.setup.gossip, node, meta.min_time).await?;
-        }
         Ok(())
     }
 
@@ -366,6 +455,7 @@ impl SecondCopies {
             let changed = if self.is_zone_safe || self.is_to_bucket {
                 zone.remove_range(range.from, until)
             } else {
+                self.zone_retry_ms = self.storage.clock.now_ms() + ZONE_RETRY_MS;
                 zone.add_range(range.from, until)
             };
             if changed {
@@ -384,18 +474,6 @@ impl SecondCopies {
             "data of this node has a second copy now"
         );
         Ok(pause)
-    }
-
-    fn backlog(&self, due: &[TimeRange], blocks: &[Arc<BlockMeta>]) -> CopyBacklog {
-        let overlaps = |m: &&Arc<BlockMeta>| due.iter().any(|r| m.min_time <= r.until && m.max_time > r.from);
-        let left = blocks.iter().filter(overlaps).filter(|m| !self.pass.has(m));
-        let size = |m: &Arc<BlockMeta>| file_sizes(&self.storage.bucket.local_block_dir(m.ulid)?).ok();
-        let bytes: u64 = left.filter_map(size).flat_map(|files| files.into_values()).sum();
-        CopyBacklog::estimate(bytes, BYTES_PER_SECOND)
-    }
-
-    fn publish_backlog(&self, backlog: Option<CopyBacklog>) {
-        self.setup.gossip.update_record(|r| r.copies.get_or_insert_default().backlog = backlog);
     }
 }
 

@@ -44,7 +44,8 @@ pub async fn send_block(
     stats: &CopyStats,
 ) -> Result<(), CopyError> {
     let files = file_sizes(dir)?;
-    let state = target.offer(&CopyOffer { block: id, bytes: files.values().sum() }).await?;
+    let max_time = Some(koios_block::BlockMeta::read(dir)?.max_time);
+    let state = target.offer(&CopyOffer { block: id, bytes: files.values().sum(), max_time }).await?;
     if state.held {
         return Ok(());
     }

@@ -2,23 +2,19 @@
 
 use std::path::Path;
 
-use koios_block::BlockMeta;
+use koios_store::block_import::{BlockSource, Check};
 
 use super::CopyError;
-use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
-use crate::store::NodeStorage;
-use crate::upload::former_buckets::for_shared_bucket;
+use crate::store::{NodeStorage, StorageError};
 
 /// Uploads the block in `dir` as data of this cluster. Queries see it after the next refresh of the catalogue.
 ///
 /// # Errors
 /// The error of the disk or the object store. It is safe to repeat the call.
 pub(super) async fn upload_copy(storage: &NodeStorage, dir: &Path) -> Result<(), CopyError> {
-    let meta = for_shared_bucket(&BlockMeta::read(dir)?, storage, true);
-    match publish(&storage.bucket, dir, &meta, &BlockOrigin::of_node(&storage.node)).await?.0 {
-        PublishOutcome::Published => Ok(()),
-        PublishOutcome::IdTaken => {
-            Err(CopyError::Refused(format!("the upload of block {} was aborted from outside", meta.ulid)))
-        }
-    }
+    Ok(storage
+        .import(BlockSource::Directory(dir, Check::Index), None)
+        .await
+        .map(drop)
+        .map_err(StorageError::from)?)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use koios_block::{Block, BlockMeta, BlockMetaExtras};
-use koios_cluster::{Member, UnreplicatedTracker};
+use koios_cluster::Member;
 use koios_model::{Labels, SystemClock};
 use parking_lot::Mutex;
 
@@ -37,8 +37,7 @@ impl Taker {
         let (dir, runtime) = (tempfile::tempdir().unwrap(), testing::runtime(SystemClock::shared()));
         let storage = testing::with_catalogue(&runtime, testing::storage(&runtime, dir.path()).await);
         storage.catalogue.refresh().await.unwrap();
-        let unchecked = Arc::new(Mutex::new(UnreplicatedTracker::open(dir.path())));
-        let receiver = CopyReceiver { storage, stops: Arc::default(), unchecked };
+        let receiver = CopyReceiver { storage, local: None, stops: Arc::default() };
         let (parts, (streams, damages, alone)) = (AtomicUsize::new(usize::MAX), Default::default());
         Arc::new(Self { dir, receiver, parts, streams, damages, alone, _runtime: runtime })
     }
@@ -155,13 +154,13 @@ async fn parts_belong_into_their_block() {
     }
     let part = CopyPart { block: id(1), file: "index".into(), offset: 5 };
     assert!(taker.receiver.part(part, vec![1]).await.unwrap_err().to_string().contains("begins at 5"));
-    let offer = CopyOffer { block: id(1), bytes: u64::MAX };
+    let offer = CopyOffer { block: id(1), bytes: u64::MAX, max_time: None };
     assert!(taker.receiver.offer(&offer).refused.contains("no room"));
     taker.receiver.stops.store(true, Ordering::Relaxed);
     assert!(taker.receiver.offer(&CopyOffer { bytes: 1, ..offer }).refused.contains("shutting down"));
 }
 
-pub(super) fn member(name: &str, zone: &str) -> Arc<Member> {
+fn member(name: &str, zone: &str) -> Arc<Member> {
     Arc::new(koios_cluster::testing::member(name, zone, 1))
 }
 
@@ -198,6 +197,25 @@ async fn only_series_with_too_few_holders_are_sent() {
     }
     let placed = placement.place(&dir, &own, None).await;
     assert_eq!((placed.copies, series()), (2, 6), "for a node that leaves, both have all");
+}
+
+#[actix::test]
+async fn only_the_samples_that_no_node_has_are_sent() {
+    let (source, takers) = (tempfile::tempdir().unwrap(), [Taker::open().await, Taker::open().await]);
+    let extras = || crate::upload::block_uploader::block_meta_extras(&Labels::empty(), Default::default());
+    let own = write_block(source.path(), 1, &["a", "b"], 0..50_000, extras());
+    for (taker, times) in takers.iter().zip([-9_000..20_000, 21_000..90_000]) {
+        write_block(&taker.dir.path().join("bucket"), 2, &["a", "b"], times, extras());
+        taker.receiver.storage.catalogue.refresh().await.unwrap();
+    }
+    let placement = placement(&takers, vec![member("0", "x"), member("1", "y")], source.path());
+    let (dir, me) = (source.path().join(id(1).to_string()), member("me", "z"));
+    let placed = placement.place(&dir, &own, Some(&me)).await;
+    assert!(placed.copies == 1 && placed.is_zone_safe);
+    let views = Vec::from_iter(takers.iter().map(|t| t.receiver.storage.view()));
+    let copies = views.iter().flat_map(|v| v.active_blocks()).filter(|m| m.ulid != id(2));
+    let copies = Vec::from_iter(copies.map(|m| (m.min_time, m.max_time, m.stats.num_samples)));
+    assert_eq!(copies, [(20_000, 20_901, 20)]);
 }
 
 #[actix::test]

@@ -113,6 +113,7 @@ impl DepartureState {
         if !has_reader || !self.setup.storage.view().status().former().is_empty() {
             return Ok(());
         }
+        self.setup.unreplicated.set_scrapes(Default::default());
         for tracker in [&self.setup.unreplicated.node, &self.setup.unreplicated.zone] {
             let mut tracker = tracker.lock();
             tracker.clear();

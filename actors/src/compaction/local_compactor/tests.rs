@@ -9,11 +9,12 @@ use koios_block::{Block, BlockEntry, BlockMetaExtras, list_blocks};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::level_ranges;
 use koios_compact::retention::Retention;
-use koios_model::ManualClock;
+use koios_model::{ManualClock, Matcher};
 use koios_store::CatalogueView;
 
 use super::super::local_bucket::LocalBucketSetup;
 use super::*;
+use crate::compaction::shared_bucket::delete_series::SeriesDeletion;
 use crate::testing::{self, STEP, id};
 
 const RANGE: i64 = 20_000;
@@ -63,6 +64,10 @@ impl Bench {
         LocalCompactor: Handler<BoundedMessage<M>>,
     {
         self.local.compactor.ask(m, Duration::from_secs(60)).await.unwrap()
+    }
+
+    async fn delete(&self, sets: &[Vec<Matcher>], range: (i64, i64)) -> u64 {
+        self.local.delete(&SeriesDeletion::new(sets, range, self.local.storage.own_blocks())).await.unwrap()
     }
 
     async fn refresh(&self) -> Arc<CatalogueView> {
@@ -244,10 +249,7 @@ async fn coarse_blocks_outlive_raw_ones_by_the_retention_of_resolutions() {
 async fn deleted_series_vanish_at_once_and_for_good_after_cleaning() {
     let bench = Bench::open(five_blocks(), Retention::default(), Duration::ZERO).await;
     let sets = vec![vec![Matcher::equal("__name__", "a"), Matcher::equal("replica", "")]];
-    let touched = bench
-        .ask(DeleteSeries { sets, mint: RANGE / 2, maxt: 3 * RANGE / 2 - STEP, scope: None })
-        .await
-        .unwrap();
+    let touched = bench.delete(&sets, (RANGE / 2, 3 * RANGE / 2 - STEP)).await;
     assert_eq!(touched, 2, "one series in two blocks");
     let left = |counted: &BTreeMap<String, BTreeMap<i64, usize>>| (counted["a"].len(), counted["b"].len());
     let all = (5 * RANGE / STEP) as usize;
@@ -265,8 +267,7 @@ async fn deleted_series_vanish_at_once_and_for_good_after_cleaning() {
     let kept = list_blocks(&snapshot).unwrap();
     assert_eq!(kept.iter().map(tombstones).sum::<usize>(), 2, "the snapshot is as it was");
     assert!(bench.ask(CleanTombstones).await.unwrap().is_empty());
-    let everything = DeleteSeries { sets: vec![vec![]], mint: i64::MIN, maxt: i64::MAX, scope: None };
-    assert_eq!(bench.ask(everything).await.unwrap(), 10);
+    assert_eq!(bench.delete(&[vec![]], (i64::MIN, i64::MAX)).await, 10);
     assert_eq!(bench.ask(CleanTombstones).await.unwrap().len(), 5);
     assert!(bench.counted(&*bench.refresh().await).await.is_empty());
     assert!(bench.on_disk().is_empty(), "nothing was left to write");
@@ -292,7 +293,7 @@ async fn questions_during_rounds_count_each_sample_once() {
     for _ in 0..4 {
         // Rewritten, although none of the counted samples is deleted.
         let sets = vec![vec![Matcher::equal("__name__", "a")]];
-        bench.ask(DeleteSeries { sets, mint: 1, maxt: STEP - 1, scope: None }).await.unwrap();
+        bench.delete(&sets, (1, STEP - 1)).await;
         bench.ask(CompactNow).await.unwrap();
         bench.ask(CleanTombstones).await.unwrap();
         bench.clock.advance_ms(60_000);

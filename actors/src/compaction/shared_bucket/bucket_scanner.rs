@@ -52,7 +52,7 @@ pub struct BucketScanner {
 pub struct BucketSnapshot {
     /// Blocks with a `meta.json`.
     pub blocks: BTreeMap<BlockId, BlockState>,
-    /// Those of them that have missing files.
+    /// Those of them that have missing files, or tombstones that cannot be read.
     pub short: BTreeSet<BlockId>,
     /// Blocks whose `meta.json` cannot be read, with the reason.
     pub damaged: BTreeMap<BlockId, String>,
@@ -126,7 +126,10 @@ impl BucketScanner {
             if has_tombstones(bytes) {
                 // `meta.json` never changes, but the number of deleted ranges does.
                 let mut meta = (**meta).clone();
-                meta.stats.num_tombstones = self.deleted_ranges(*id, bytes).await?;
+                match self.deleted_ranges(*id, bytes).await {
+                    Err(why) if why.is_bad_data() => drop(snapshot.short.insert(*id)),
+                    ranges => meta.stats.num_tombstones = ranges?,
+                }
                 seen.meta = meta.into();
             }
             if files.marked {

@@ -4,8 +4,8 @@
 //! An upload counts as abandoned when nothing was written to it for `age_ms`, by the clock of the object
 //! store. First its commit record is created as "aborted", then its files are deleted. A process that returns
 //! to the upload then finds that the block can never become valid (`koios_compact::coordination::cleanup`).
-//! Retention of the records: commit records 30 days, plan claims 2 days, series deletions and merge
-//! checkpoints 7 days, leases 7 days after their last heartbeat.
+//! Retention of the records: commit records 30 days, `released_deletions` 7 days, leases 7 days after their last
+//! heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,26 +14,26 @@ use std::sync::Arc;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
 use koios_compact::coordination::cleanup::{self, PartialBlockAction};
 use koios_compact::coordination::decision::{self, BlockDecision};
-use koios_compact::coordination::{lease, plan_claim};
+use koios_compact::coordination::lease;
 use koios_model::BlockId;
 use koios_objstore::block_transfer::{META, delete_block, remove_empty};
+use koios_store::installations::{BlockOwner, BlockOwners};
 
-use super::delete_series;
 use super::leases::LeaseManager;
-use super::pending_deletions;
 use super::publish::{complete_publish, list_block_objects, read_decision};
-use super::resume_merge;
+use super::released_deletions;
 use crate::store::{StorageError, objects};
 
 const DAY_MS: i64 = 86_400_000;
 /// How long an upload may make no progress, milliseconds: 48 hours, as in Thanos.
 pub const PARTIAL_UPLOAD_AGE_MS: i64 = 2 * DAY_MS;
 const KEYS_MS: i64 = 30 * DAY_MS;
-const CLAIMS_MS: i64 = 2 * DAY_MS;
 const CHAINS_MS: i64 = 7 * DAY_MS;
+/// Versions up to 0.2.0 keep claims and checkpoints of merges here. They are of no use once the upload is abandoned.
+const MERGE_STATE_FOLDERS: [&str; 2] = ["_koios/plan/", "_koios/resume/"];
 
-/// Runs the cleanup. `leases` names this node in its records, and `dir` is a temporary directory. Returns the
-/// number of blocks whose remains were deleted.
+/// Runs the cleanup. `leases` names this node in its records, and `dir` is a temporary directory. `owners` says
+/// which blocks are those of other installations. Returns the number of blocks whose remains were deleted.
 ///
 /// # Errors
 /// The error of the object store. Finished deletions are kept.
@@ -41,6 +41,7 @@ pub async fn remove_partial_uploads(
     leases: &Arc<LeaseManager>,
     dir: &Path,
     age_ms: i64,
+    owners: Option<&BlockOwners>,
 ) -> Result<usize, StorageError> {
     let bucket = &leases.bucket;
     // Lists the commit records before the files. A block that already has a commit record and still lacks
@@ -56,10 +57,14 @@ pub async fn remove_partial_uploads(
         .collect();
     let blocks = block_objects::group_by_block(objects);
     let mut removed = 0;
+    // An upload does not say whose it is, so the settings of one installation must not cut off that of another.
+    let is_shared = owners.is_some_and(BlockOwners::has_others);
+    let age_ms = if is_shared { age_ms.max(PARTIAL_UPLOAD_AGE_MS) } else { age_ms };
     for (id, lying) in &blocks {
         let described = lying.has(META) && lying.check_files(None).data;
         if !described && now_ms.saturating_sub(lying.newest_ms) > age_ms {
-            removed += usize::from(remove_partial_block(leases, dir, *id, lying, keys.contains(id)).await?);
+            removed +=
+                usize::from(remove_partial_block(leases, dir, *id, lying, keys.contains(id), owners).await?);
         }
     }
     if bucket.local_root().is_some() {
@@ -80,12 +85,16 @@ async fn remove_partial_block(
     id: BlockId,
     lying: &BlockObjects,
     has_key: bool,
+    owners: Option<&BlockOwners>,
 ) -> Result<bool, StorageError> {
     let bucket = &leases.bucket;
     let mut decision = if has_key { read_decision(bucket, id).await? } else { None };
     let mut lying = lying.clone();
     loop {
         let meta = decision.as_ref().and_then(BlockDecision::meta);
+        if owners.zip(meta.as_ref()).is_some_and(|(owners, meta)| owners.of(meta) == BlockOwner::Other) {
+            return Ok(false);
+        }
         match cleanup::partial_block_action(
             lying.check_files(meta.as_ref()),
             decision.as_ref().map(BlockDecision::verdict),
@@ -115,7 +124,7 @@ async fn remove_partial_block(
     }
 }
 
-/// Commit records, claims and leases that are no longer needed. `own` are the objects of Koios with the times
+/// Commit records and leases that are no longer needed. `own` are the objects of Koios with the times
 /// of their last changes.
 fn expired_keys(own: &[(String, i64)], blocks: &BTreeMap<BlockId, BlockObjects>, now_ms: i64) -> Vec<String> {
     let mut chains: BTreeMap<&str, (i64, Vec<&str>)> = BTreeMap::new();
@@ -126,8 +135,8 @@ fn expired_keys(own: &[(String, i64)], blocks: &BTreeMap<BlockId, BlockObjects>,
             if age_ms > KEYS_MS && !blocks.contains_key(&id) {
                 gone.push(path.clone());
             }
-        } else if path.starts_with(plan_claim::FOLDER) && age_ms > CLAIMS_MS
-            || [delete_series::FOLDER, pending_deletions::FOLDER, resume_merge::FOLDER]
+        } else if MERGE_STATE_FOLDERS.iter().any(|f| path.starts_with(f)) && age_ms > PARTIAL_UPLOAD_AGE_MS
+            || [released_deletions::FOLDER, released_deletions::DUE_FOLDER]
                 .iter()
                 .any(|f| path.starts_with(f))
                 && age_ms > CHAINS_MS
@@ -185,10 +194,14 @@ mod tests {
         };
         bucket.create_if_absent(&decision::key(id(2)), commit.to_json()).await.unwrap();
         std::fs::create_dir_all(dir.path().join(id(5).to_string()).join("chunks")).unwrap();
-        assert_eq!(remove_partial_uploads(&leases, side.path(), 60_000).await.unwrap(), 0, "all too young");
+        assert_eq!(
+            remove_partial_uploads(&leases, side.path(), 60_000, None).await.unwrap(),
+            0,
+            "all too young"
+        );
         assert!(!dir.path().join(id(5).to_string()).exists(), "an empty directory");
         // Everything was written within this second, so with a negative age all of it is old enough.
-        assert_eq!(remove_partial_uploads(&leases, side.path(), -60_000).await.unwrap(), 2);
+        assert_eq!(remove_partial_uploads(&leases, side.path(), -60_000, None).await.unwrap(), 2);
         let mut left: Vec<String> = bucket.list("").await.unwrap().into_iter().map(|o| o.0).collect();
         left.sort();
         let blocks: Vec<&String> = left.iter().filter(|p| !p.starts_with("_koios")).collect();
@@ -200,7 +213,7 @@ mod tests {
         );
     }
 
-    /// One of two committed outputs without a `meta.json` has an unreadable index. It stays hidden and does
+    /// One of two outputs that version 0.2.0 has committed without a `meta.json` has an unreadable index. It stays hidden and does
     /// not stop the cleanup.
     #[tokio::test]
     async fn what_is_finished_late_lacks_what_was_deleted_since() {
@@ -217,7 +230,7 @@ mod tests {
                 std::fs::write(from.join("index"), vec![0; bytes as usize]).unwrap();
             }
             koios_objstore::block_transfer::upload_data(bucket, &from, id).await.unwrap();
-            pending_deletions::mark_pending(bucket, id, &BTreeSet::new()).await.unwrap();
+            bucket.put(&format!("_koios/due/{id}"), "[]").await.unwrap();
             crate::compaction::shared_bucket::publish::commit_block(bucket, &meta, &Default::default())
                 .await
                 .unwrap();
@@ -227,15 +240,13 @@ mod tests {
             (0, 400),
             &OwnBlocks::none(Labels::default()),
         );
-        objects::write_json(bucket, &format!("{}/{}", delete_series::FOLDER, id(3)), &deletion)
-            .await
-            .unwrap();
-        assert_eq!(remove_partial_uploads(&leases, side.path(), -60_000).await.unwrap(), 0);
+        objects::write_json(bucket, &format!("_koios/deletion/{}", id(3)), &deletion).await.unwrap();
+        assert_eq!(remove_partial_uploads(&leases, side.path(), -60_000, None).await.unwrap(), 0);
         let gone = async |n| read_tombstones(bucket, id(n)).await.unwrap().len();
         let described = async |n| list_block_objects(bucket, id(n)).await.unwrap().has(META);
         assert_eq!((gone(1).await, described(1).await), (0, false));
         assert_eq!((gone(2).await, described(2).await), (1, true));
-        assert_eq!(pending_deletions::list_pending(bucket).await.unwrap(), [id(1)]);
+        assert_eq!(released_deletions::list_due(bucket).await.unwrap(), [id(1)]);
     }
 
     #[test]
@@ -244,10 +255,10 @@ mod tests {
         let own = [
             (decision::key(a), 0),
             (decision::key(b), 0),
-            (plan_claim::key("old"), 38 * DAY_MS),
-            (plan_claim::key("new"), 39 * DAY_MS),
-            (resume_merge::checkpoint_key(a), 32 * DAY_MS),
-            (resume_merge::checkpoint_key(b), 34 * DAY_MS),
+            ("_koios/plan/old".to_owned(), 38 * DAY_MS),
+            ("_koios/plan/new".to_owned(), 39 * DAY_MS),
+            (format!("_koios/resume/{a}/standing"), 32 * DAY_MS),
+            (format!("_koios/resume/{b}/standing"), 39 * DAY_MS),
             (lease::key("g", 1), 0),
             (lease::key("g", 2), 39 * DAY_MS),
             (lease::key("h", 1), 0),
@@ -256,7 +267,10 @@ mod tests {
         ];
         let gone = expired_keys(&own, &[(a, BlockObjects::default())].into(), 40 * DAY_MS + 1);
         let dead = [lease::key("h", 1), lease::heartbeat_key("h", 1)];
-        assert_eq!(gone[..3], [decision::key(b), plan_claim::key("old"), resume_merge::checkpoint_key(a)]);
+        assert_eq!(
+            gone[..3],
+            [decision::key(b), "_koios/plan/old".to_owned(), format!("_koios/resume/{a}/standing")]
+        );
         assert_eq!(gone[3..], dead);
     }
 }

@@ -13,6 +13,7 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Wrap
 use koios_cluster::{Gossip, ranked};
 use koios_model::Labels;
 use koios_objstore::BucketAccess;
+use koios_store::OwnBlocks;
 use tokio::task::JoinError;
 
 use super::scheduler::{CompactionScheduler, RunningWork, round_interval_ms};
@@ -29,6 +30,8 @@ pub struct SharedCompactorSetup {
     pub worker: WorkerContext,
     /// The blocks and marks that this node knows.
     pub catalogue: CatalogueHandle,
+    /// Says which blocks belong to other installations; `None` to compact them too.
+    pub own_blocks: Option<OwnBlocks>,
     /// Takes the leases over groups.
     pub leases: Arc<LeaseManager>,
     /// The policies.
@@ -86,6 +89,7 @@ impl SharedCompactor {
         actix::spawn(async move {
             let bucket = &setup.worker.bucket;
             bucket.wait_for_access(BucketAccess::Writable).await;
+            bucket.wait_for_installation().await;
             if !bucket.is_conditional() && !setup.is_only_node {
                 let why = "the object store does not support conditional writes. Set koios.compact.only_node to \
                      the one node that should compact";

@@ -1,34 +1,36 @@
-//! Deletes series from a shared bucket: each block gets a tombstone file, as in the data directory of
-//! Prometheus. Queries respect it at once, and the next compaction applies it.
+//! Deletes series from a bucket, the node's own or a shared one: each block gets a tombstone file, as in the data
+//! directory of Prometheus. Queries respect it at once, and the next compaction applies it.
 //!
-//! A lease allows one deletion at a time. A merge that opened its source blocks before a deletion must not
-//! make the deleted samples visible again. So each deletion is recorded first (`_koios/deletion/<ULID>`), for
-//! every process that publishes an output later (`pending_deletions`). This module owns that record. Blocks
-//! that cannot be read are skipped and named in the error. Bound: records are kept for 7 days, which is
-//! longer than any merge.
+//! One deletion runs at a time, under a lease in a shared bucket. A merge that has read its sources before must not make
+//! the samples visible again. So a merge looks at their tombstones after it has committed its output, and drops that if
+//! they have changed (`shared_backend`). A deletion looks for committed outputs after it has written its tombstones. One
+//! of the two sees the other. Blocks that cannot be read are skipped and named in the error.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_block::{BlockMeta, Tombstones};
+use koios_block::{Block, BlockMeta, Tombstones};
+use koios_compact::coordination::decision::BlockDecision;
 use koios_compact::coordination::lease::LeaseWatcher;
 use koios_compact::{DeletionScope, add_deletions};
 use koios_model::matcher::MatchType;
 use koios_model::{BlockId, Labels, Matcher};
 use koios_objstore::Bucket;
-use koios_objstore::block_transfer::META;
+use koios_objstore::block_transfer::{META, fetch_file};
 use koios_store::block_visibility::TOMBSTONES;
+use koios_store::installations::BlockOwner;
 use koios_store::served_block::{ExternalLabelMode, match_external_labels};
 use koios_store::{BlockPool, OwnBlocks, PrefetchDepth, PrefetchRequest};
 use koios_tsdb::HeadDeletion;
 use serde::{Deserialize, Serialize};
 
-use super::leases::{LeaseGuard, LeaseManager};
-use crate::store::{StorageError, objects};
+use super::leases::LeaseManager;
+use super::publish::{list_block_objects, read_decision};
+use super::released_deletions;
+use crate::store::{DataError, StorageError, objects};
 
-/// Folder of the records.
-pub const FOLDER: &str = "_koios/deletion";
 /// Lease that allows one deletion at a time.
 const GROUP: &str = "deletions";
 const PAUSE: Duration = Duration::from_millis(100);
@@ -46,7 +48,7 @@ pub struct SeriesDeletion {
     cluster: Option<String>,
     /// First and last deleted timestamp, milliseconds.
     pub(crate) range: (i64, i64),
-    /// When it was requested, milliseconds. Without it, the time in the name of the record counts.
+    /// When it was requested, milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_ms: Option<i64>,
     /// The blocks to delete from; `None` for all.
@@ -75,10 +77,18 @@ impl SeriesDeletion {
         self.sets.iter().map(|set| set.iter().map(one).collect()).collect()
     }
 
+    /// The same deletion for a WAL that has missed it.
+    pub(crate) fn in_head(&self) -> Result<HeadDeletion, StorageError> {
+        let ((mint, maxt), at) = (self.range, self.requested_ms.unwrap_or(i64::MAX));
+        // The limit on timestamps is for a WAL without arrival times.
+        Ok(HeadDeletion { sets: self.matchers()?, mint, maxt: maxt.min(at), arrived_until_ms: at })
+    }
+
     /// The matchers for the series in a block. Sets that cannot match because of its external labels are left
     /// out.
     pub(crate) fn inside(&self, meta: &BlockMeta) -> Result<Vec<Vec<Matcher>>, StorageError> {
-        if self.scope.as_ref().is_some_and(|scope| !scope.contains(meta)) {
+        let is_in_scope = self.scope.as_ref().is_none_or(|scope| scope.contains(meta));
+        if !is_in_scope || !meta.overlaps(self.range.0, self.range.1) {
             return Ok(Vec::new());
         }
         let labels = Labels::from_pairs(self.own.iter().map(|(n, v)| (n.as_str(), v.as_str())));
@@ -89,23 +99,6 @@ impl SeriesDeletion {
         let home = own.visible_labels(meta);
         Ok(self.matchers()?.iter().filter_map(|set| match_external_labels(&home, set)).collect())
     }
-}
-
-/// The recorded deletions, for samples that were not in the bucket when they happened.
-///
-/// # Errors
-/// The error of the object store, or a record that cannot be read.
-pub async fn recorded_deletions(bucket: &Bucket) -> Result<Vec<HeadDeletion>, StorageError> {
-    let mut all = Vec::new();
-    for (path, _) in bucket.list(FOLDER).await? {
-        let name = path.rsplit('/').next().and_then(|name| name.parse::<BlockId>().ok());
-        let at = name.map_or(i64::MAX, |id| i64::try_from(id.timestamp_ms()).unwrap_or(i64::MAX));
-        let Some(deletion) = objects::read_json::<SeriesDeletion>(bucket, &path).await? else { continue };
-        let ((mint, maxt), at) = (deletion.range, deletion.requested_ms.unwrap_or(at));
-        // The limit on timestamps is for a WAL without arrival times.
-        all.push(HeadDeletion { sets: deletion.matchers()?, mint, maxt: maxt.min(at), arrived_until_ms: at });
-    }
-    Ok(all)
 }
 
 /// Reads the tombstones of a block.
@@ -119,83 +112,72 @@ pub async fn read_tombstones(bucket: &Bucket, id: BlockId) -> Result<Tombstones,
     Tombstones::decode(&bytes).map_err(|e| StorageError::context(format!("block {id}"), e))
 }
 
-/// Writes the tombstones of a block, if there are any. The caller must hold the deletion lease.
+/// Deletes series from a shared bucket, as `delete_in_blocks`. `has_released_nodes`: whether a process of a version up
+/// to 0.2.0 may be merging its blocks.
 ///
 /// # Errors
-/// The error of the object store.
-pub(super) async fn write_tombstones(
-    bucket: &Bucket,
-    id: BlockId,
-    tombstones: &Tombstones,
-) -> Result<(), StorageError> {
-    if tombstones.is_empty() {
-        return Ok(());
-    }
-    Ok(bucket.put(&format!("{id}/{TOMBSTONES}"), tombstones.encode()).await?)
+/// As `delete_in_blocks`.
+pub async fn delete_series(
+    leases: &Arc<LeaseManager>,
+    block_pool: &BlockPool,
+    dir: &Path,
+    deletion: &SeriesDeletion,
+    has_released_nodes: bool,
+) -> Result<u64, StorageError> {
+    let pass = || delete_in_blocks(&leases.bucket, block_pool, dir, deletion);
+    let work = async {
+        let first = pass().await;
+        if !has_released_nodes {
+            return first;
+        }
+        // A merge that begins after this record reads the tombstones. One that ends before it is in the second pass.
+        released_deletions::write(leases, deletion).await?;
+        let second = pass().await;
+        Ok(first? + second?)
+    };
+    with_deletion_lease(leases, work).await
 }
 
-/// Deletes series from the blocks of the bucket that are in its scope. Returns the number of affected series, counted per block: a
-/// series in three blocks counts as three.
+/// Deletes series from the blocks that are in the scope of a deletion. No other deletion may run in the bucket. `dir` is
+/// a temporary directory. Returns the number of affected series, counted per block.
 ///
 /// # Errors
 /// The error of the object store, or the blocks that cannot be read. It is safe to repeat the deletion.
-pub async fn delete_series(
+pub(crate) async fn delete_in_blocks(
     bucket: &Bucket,
     block_pool: &BlockPool,
-    leases: &Arc<LeaseManager>,
+    dir: &Path,
     deletion: &SeriesDeletion,
 ) -> Result<u64, StorageError> {
-    let guard = acquire_deletion_lease(leases).await?;
-    let mut pass = DeletionPass::default();
-    // The first record is for the recovery of WALs, should this process stop. A merge that sees it may still read
-    // the old tombstones of its sources, so a second one follows when they are written.
-    for _ in 0..2 {
-        let name =
-            BlockId::from_parts(leases.clock.now_ms().max(0) as u64, u128::from(leases.clock.mono_ns()));
-        objects::write_json(bucket, &format!("{FOLDER}/{name}"), deletion).await?;
-        pass.delete_in_new_blocks(bucket, block_pool, deletion).await?;
-        if pass.touched == 0 {
-            break;
-        }
-    }
-    guard.release().await;
-    if pass.refused.is_empty() { Ok(pass.touched) } else { Err(pass.refused.join("; ").into()) }
-}
-
-/// How far a deletion has come through the bucket.
-#[derive(Default)]
-struct DeletionPass {
-    done: BTreeSet<BlockId>,
-    touched: u64,
-    refused: Vec<String>,
-}
-
-impl DeletionPass {
-    /// Repeats until no new block appears. A process that publishes a block later finds the record.
-    async fn delete_in_new_blocks(
-        &mut self,
-        bucket: &Bucket,
-        block_pool: &BlockPool,
-        deletion: &SeriesDeletion,
-    ) -> Result<(), StorageError> {
-        loop {
-            let listed = bucket.list_blocks().await?;
-            let fresh: Vec<BlockId> = listed.into_iter().filter(|id| self.done.insert(*id)).collect();
-            if fresh.is_empty() {
-                return Ok(());
+    let (mut done, mut refused, mut touched) = (BTreeSet::new(), Vec::new(), 0);
+    // One listing is not trusted: that of a directory leaves out an entry that the disk fails to describe.
+    let mut is_repeated = false;
+    loop {
+        let before = touched;
+        for id in bucket.list_blocks().await? {
+            if done.contains(&id) {
+                continue;
             }
-            for id in fresh {
-                match delete_in(bucket, block_pool, id, deletion).await {
-                    Ok(series) => self.touched += series,
-                    Err(why) => self.refused.push(format!("block {id}: {why}")),
-                }
+            match delete_in(bucket, block_pool, dir, id, deletion).await {
+                Ok(None) => continue,
+                Ok(Some(series)) => touched += series,
+                Err(why) => refused.push(format!("block {id}: {why}")),
             }
+            done.insert(id);
         }
+        // Only a listing after the last tombstone has all outputs that were made without it.
+        if touched == before && is_repeated {
+            return if refused.is_empty() { Ok(touched) } else { Err(refused.join("; ").into()) };
+        }
+        is_repeated = true;
     }
 }
 
-/// Waits until no other deletion is running and takes the deletion lease.
-pub(super) async fn acquire_deletion_lease(leases: &Arc<LeaseManager>) -> Result<LeaseGuard, StorageError> {
+/// Waits until no other deletion is running, and does `work` under the deletion lease.
+pub(super) async fn with_deletion_lease<T>(
+    leases: &Arc<LeaseManager>,
+    work: impl Future<Output = Result<T, StorageError>>,
+) -> Result<T, StorageError> {
     let mut watch = LeaseWatcher::default();
     loop {
         let terms = leases.list_terms().await?.remove(GROUP).unwrap_or_default();
@@ -203,7 +185,9 @@ pub(super) async fn acquire_deletion_lease(leases: &Arc<LeaseManager>) -> Result
         if let Some(term) = watch.update(leases.clock.mono_ns(), seen, 0)
             && let Some(guard) = leases.try_acquire(GROUP, term, "series deletion").await?
         {
-            return Ok(guard);
+            let result = work.await;
+            guard.release().await;
+            return result;
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -220,24 +204,96 @@ pub async fn count_matching_series(
 ) -> Result<u64, StorageError> {
     let mut touched = 0;
     for id in bucket.list_blocks().await? {
-        touched += match_block(bucket, block_pool, id, deletion)
-            .await
-            .map_err(|e| StorageError::context(format!("block {id}"), e))?
-            .0;
+        let count = async {
+            let Some(meta) = read_meta(bucket, id).await? else { return Ok(0) };
+            Ok::<_, StorageError>(match_block(bucket, block_pool, &meta, deletion).await?.0)
+        };
+        touched += count.await.map_err(|e| StorageError::context(format!("block {id}"), e))?;
     }
     Ok(touched)
 }
 
+async fn read_meta(bucket: &Bucket, id: BlockId) -> Result<Option<BlockMeta>, StorageError> {
+    let json = objects::read(bucket, &format!("{id}/{META}")).await?;
+    let meta = json.map(|json| BlockMeta::parse(&json)).transpose();
+    Ok(meta.map_err(|e| DataError::Corrupted(format!("{META}: {e}")))?)
+}
+
+/// Returns the number of affected series; `None` for a block that is being uploaded or deleted.
 async fn delete_in(
     bucket: &Bucket,
     block_pool: &BlockPool,
+    dir: &Path,
     id: BlockId,
     deletion: &SeriesDeletion,
-) -> Result<u64, StorageError> {
-    let (touched, tombstones) = match_block(bucket, block_pool, id, deletion).await?;
+) -> Result<Option<u64>, StorageError> {
+    let is_named = deletion.scope.as_ref().is_none_or(|scope| scope.0.contains(&id.to_string()));
+    let meta = match read_meta(bucket, id).await {
+        Ok(Some(meta)) => meta,
+        Ok(None) => return delete_in_output(bucket, block_pool, dir, id, deletion).await,
+        Err(why) if why.is_bad_data() && !is_named => return Ok(Some(0)),
+        Err(why) => return Err(why),
+    };
+    let (touched, tombstones) = match_block(bucket, block_pool, &meta, deletion).await?;
     if touched > 0 {
-        write_tombstones(bucket, id, &tombstones).await?;
+        bucket.put(&format!("{id}/{TOMBSTONES}"), tombstones.encode()).await?;
         block_pool.reload_tombstones(id).await?;
+    }
+    Ok(Some(touched))
+}
+
+/// As `delete_in`, for the output of a compaction that is committed and has no `meta.json` yet.
+async fn delete_in_output(
+    bucket: &Bucket,
+    block_pool: &BlockPool,
+    dir: &Path,
+    id: BlockId,
+    deletion: &SeriesDeletion,
+) -> Result<Option<u64>, StorageError> {
+    let is_output = |d: &BlockDecision| matches!(d, BlockDecision::Commit { group, .. } if !group.is_empty());
+    let Some(meta) = read_decision(bucket, id).await?.filter(is_output).and_then(|d| d.meta()) else {
+        return Ok(None);
+    };
+    if deletion.inside(&meta)?.is_empty()
+        || block_pool.own_blocks().owner(&meta) == BlockOwner::Other
+        || !list_block_objects(bucket, id).await?.check_files(Some(&meta)).complete
+    {
+        return Ok(Some(0));
+    }
+    match delete_by_index(bucket, dir, &meta, vec![deletion.clone()]).await {
+        // No query can read it either.
+        Err(why) if why.is_bad_data() => Ok(Some(0)),
+        touched => touched.map(Some),
+    }
+}
+
+/// Deletes from a block that the block pool may not know, with a copy of its index in the temporary directory `dir`.
+pub(super) async fn delete_by_index(
+    bucket: &Bucket,
+    dir: &Path,
+    meta: &BlockMeta,
+    deletions: Vec<SeriesDeletion>,
+) -> Result<u64, StorageError> {
+    let (id, copy, meta) = (meta.ulid, dir.to_owned(), meta.clone());
+    let matched = async {
+        let mut tombstones = read_tombstones(bucket, id).await?;
+        fetch_file(bucket, &format!("{id}/index"), &dir.join("index")).await?;
+        let work = move || {
+            std::fs::create_dir_all(copy.join("chunks")).map_err(StorageError::file(&copy))?;
+            meta.write(&copy)?;
+            let (block, mut touched) = (Block::open(&copy)?, 0);
+            for deletion in deletions {
+                touched += add_deletions(&block, &mut tombstones, &deletion.inside(&meta)?, deletion.range)?;
+            }
+            Ok::<_, StorageError>((touched, tombstones))
+        };
+        tokio::task::spawn_blocking(work).await?
+    };
+    let matched = matched.await;
+    let _ = tokio::fs::remove_dir_all(dir).await;
+    let (touched, tombstones) = matched?;
+    if touched > 0 {
+        bucket.put(&format!("{id}/{TOMBSTONES}"), tombstones.encode()).await?;
     }
     Ok(touched)
 }
@@ -246,16 +302,12 @@ async fn delete_in(
 async fn match_block(
     bucket: &Bucket,
     block_pool: &BlockPool,
-    id: BlockId,
+    meta: &BlockMeta,
     deletion: &SeriesDeletion,
 ) -> Result<(u64, Tombstones), StorageError> {
-    let nothing = (0, Tombstones::default());
-    // Without a `meta.json`, the block is being uploaded or deleted.
-    let Some(json) = objects::read(bucket, &format!("{id}/{META}")).await? else { return Ok(nothing) };
-    let meta = BlockMeta::parse(&json).map_err(StorageError::other)?;
-    let inside = deletion.inside(&meta)?;
-    if inside.is_empty() || !meta.overlaps(deletion.range.0, deletion.range.1) {
-        return Ok(nothing);
+    let (id, inside) = (meta.ulid, deletion.inside(meta)?);
+    if inside.is_empty() || block_pool.own_blocks().owner(meta) == BlockOwner::Other {
+        return Ok((0, Tombstones::default()));
     }
     let mut block = block_pool.get(id).await?;
     for set in deletion.matchers()? {
@@ -278,3 +330,6 @@ async fn match_block(
     };
     tokio::task::spawn_blocking(work).await?
 }
+
+#[cfg(test)]
+mod tests;

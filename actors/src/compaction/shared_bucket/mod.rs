@@ -1,9 +1,9 @@
 //! Compaction of a bucket that other nodes use too. Carries out the decisions of
 //! `koios_compact::coordination`.
 //!
-//! `leases` decides which node works on a group. `plan_claims` and `resume_merge` let a node continue the
-//! interrupted work of another one. `block_merger` and `upload_stream` write an output block to the bucket,
-//! `publish` makes it visible, and `pending_deletions` applies series deletions that arrived meanwhile.
+//! `leases` decides which node works on a group.
+//! `block_merger` and `upload_stream` write an output block to the bucket,
+//! `publish` makes it visible, and `delete_series` writes tombstones.
 //! `shared_backend` combines these for the worker (`group_worker`), which runs the steps of a plan
 //! one after the other. `cleanup` deletes what interrupted processes left behind. `compactor` is the actor of
 //! a node that runs the rounds of `scheduler`. The command `koios bucket compact --once` uses the same code.
@@ -16,10 +16,8 @@ pub mod compactor;
 pub mod delete_series;
 pub mod leases;
 mod metrics;
-mod pending_deletions;
-mod plan_claims;
 pub mod publish;
-mod resume_merge;
+pub(crate) mod released_deletions;
 pub mod scheduler;
 mod shared_backend;
 mod upload_stream;

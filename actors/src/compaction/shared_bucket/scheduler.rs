@@ -21,6 +21,7 @@ use koios_compact::coordination::thanos_streams::ThanosStreams;
 use koios_model::BlockId;
 use koios_peer::{PeerCalls, Raw, api_calls};
 use koios_status::overview::compaction::{self as shown, Backlog, GroupList, GroupState};
+use koios_store::installations::{BlockOwner, BlockOwners};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -193,14 +194,26 @@ struct CompactionGroup {
 }
 
 impl CompactionConfig {
-    /// All groups of a scanned bucket.
-    fn groups(&self, snapshot: &BucketSnapshot, now_ms: i64) -> Vec<CompactionGroup> {
+    /// The groups of a scanned bucket, without the blocks of other installations.
+    fn groups(
+        &self,
+        snapshot: &BucketSnapshot,
+        owners: Option<&BlockOwners>,
+        now_ms: i64,
+    ) -> Vec<CompactionGroup> {
+        let may_change = |m: &BlockMeta| match owners.map_or(BlockOwner::Own, |owners| owners.of(m)) {
+            BlockOwner::Own => true,
+            BlockOwner::Producer => self.others.is_some(),
+            BlockOwner::Other => false,
+        };
         let of = |policy: &CompactionPolicy, foreign: bool| -> Vec<CompactionGroup> {
             let wanted = |m: &BlockMeta| {
-                m.is_foreign() == foreign && self.selector.as_ref().is_none_or(|s| s.matches(m, now_ms))
+                m.is_foreign() == foreign
+                    && may_change(m)
+                    && self.selector.as_ref().is_none_or(|s| s.matches(m, now_ms))
             };
             let blocks = snapshot.blocks.values().filter(|s| wanted(&s.meta)).cloned();
-            let group = |(family, blocks): (koios_compact::coordination::plan_claim::GroupLabels, _)| {
+            let group = |(family, blocks): (koios_compact::coordination::group::GroupLabels, _)| {
                 CompactionGroup { id: family.id(), about: family.text(), blocks, policy: policy.clone() }
             };
             policy.groups(blocks).into_iter().map(group).collect()
@@ -266,11 +279,17 @@ impl CompactionScheduler {
         self.run_cleanup(rank).await
     }
 
+    /// The owners of these blocks. They are derived anew, so that no block is newer than they are.
+    fn owners<'a>(&self, blocks: impl Iterator<Item = &'a BlockMeta>) -> Option<BlockOwners> {
+        Some(self.setup.own_blocks.as_ref()?.owners_by_records()?.with_blocks(blocks))
+    }
+
     /// Updates the status of the groups with pending steps, and starts those whose turn has come. Returns true if it
     /// has stopped at such a group, because `snapshot` is an estimate.
     async fn visit_groups(&mut self, snapshot: &BucketSnapshot, basis: Basis) -> Result<bool, StorageError> {
         let (now_ms, clean) = (self.setup.worker.clock.now_ms(), basis == Basis::Scan { clean: true });
-        let mut groups = self.setup.config.groups(snapshot, now_ms);
+        let owners = self.owners(snapshot.blocks.values().map(|s| &*s.meta));
+        let mut groups = self.setup.config.groups(snapshot, owners.as_ref(), now_ms);
         if self.setup.config.others.is_none() {
             self.leave_streams_to_thanos(&mut groups, snapshot, clean);
         }
@@ -447,10 +466,13 @@ impl CompactionScheduler {
         let guard = self.setup.leases.try_acquire(CLEANUP_GROUP, term, "partial uploads").await?;
         let Some(guard) = guard else { return Ok(()) };
         self.cleaned_ns = Some(now_ns);
+        let view = self.setup.catalogue.view.load_full();
+        let owners = self.owners(view.blocks().values().map(|meta| &**meta));
         let removed = remove_partial_uploads(
             &self.setup.leases,
             &self.setup.worker.scratch.join(CLEANUP_GROUP),
             self.setup.config.abandoned_ms,
+            owners.as_ref(),
         )
         .await;
         guard.release().await;

@@ -1,4 +1,4 @@
-//! Compaction backend for a bucket that other nodes use too: leases, claims, uploads.
+//! Compaction backend for a bucket that other nodes use too: leases and uploads.
 //!
 //! Owns what a run needs: the lease, the temporary directory, and what must be done after an output is
 //! published. `block_merger` writes and uploads an output, `publish` makes it valid. The plan and the worker
@@ -9,30 +9,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_block::{BlockError, BlockMeta};
+use koios_block::BlockMeta;
 use koios_compact::CompactError;
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::merge_budget::MergeBudget;
 use koios_model::timestamp::rfc3339;
-use koios_model::{BlockId, Clock, Labels, RequestMemory, failpoint};
+use koios_model::{BlockId, Clock, ErrorCode, HasErrorCode, Labels, RequestMemory, failpoint};
 use koios_objstore::Bucket;
-use koios_objstore::block_transfer::delete_block;
+use koios_objstore::block_transfer::{delete_block, upload_data};
 use koios_store::READ_WINDOWS_BYTES;
+use koios_store::block_visibility::TOMBSTONES;
 use koios_store::disk_room::NoRoom;
 use koios_store::write_marks::BlockMark;
 
-use super::block_merger::{BlockMerger, MergeOrder};
+use super::block_merger::BlockMerger;
 use super::leases::LeaseGuard;
-use super::pending_deletions::{
-    apply_new_deletions, clear_pending, list_deletions, list_pending, mark_pending,
-};
-use super::plan_claims::{ClaimResult, claim_plan};
-use super::publish::{BlockOrigin, PublishOutcome, complete_publish, publish};
-use super::resume_merge::{delete_checkpoint, delete_partial_output};
+use super::publish::{BlockOrigin, PublishOutcome, commit_block, complete_publish, write_meta};
+use super::released_deletions::list_due;
 use crate::compaction::group_worker::{
     CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkReport, WorkStopped,
 };
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 use koios_scheduler::ComputePool;
 
 /// Shared by all runs on a bucket.
@@ -54,7 +51,7 @@ pub struct WorkerContext {
     pub make_room: Arc<dyn Fn(u64) -> Result<(), NoRoom> + Send + Sync>,
     /// Temporary directory. Each run has its own subdirectory.
     pub scratch: PathBuf,
-    /// Size of an output segment, bytes. After each segment a merge can be resumed.
+    /// Size of an output segment, bytes.
     pub segment_bytes: u64,
     /// Name of this node.
     pub by: String,
@@ -67,12 +64,12 @@ pub struct SharedBackend {
     context: WorkerContext,
     guard: LeaseGuard,
     merger: BlockMerger,
-    /// Origin of the last output.
+    /// Origin of the outputs.
     origin: BlockOrigin,
-    /// Series deletions recorded before its source blocks were opened.
-    deletions: BTreeSet<String>,
-    /// Id of that output, and whether the bucket has a checkpoint of its merge.
-    begun: (BlockId, bool),
+    /// The source blocks of the last output, with their tombstone files from before they were opened.
+    sources: Vec<(BlockId, Option<Vec<u8>>)>,
+    /// Id of that output.
+    begun: BlockId,
 }
 
 impl GroupWorker<SharedBackend> {
@@ -88,9 +85,10 @@ impl GroupWorker<SharedBackend> {
         failed: BTreeSet<BlockId>,
     ) -> Result<Self, StorageError> {
         let merger = BlockMerger::new(&context, guard.group())?;
-        let (origin, deletions, begun) =
-            (BlockOrigin::default(), BTreeSet::new(), (BlockId::from_parts(0, 0), false));
-        let backend = SharedBackend { context, guard, merger, origin, deletions, begun };
+        let origin =
+            BlockOrigin { group: guard.group().to_owned(), term: guard.term(), by: context.by.clone() };
+        let (sources, begun) = (Vec::new(), BlockId::from_parts(0, 0));
+        let backend = SharedBackend { context, guard, merger, origin, sources, begun };
         Ok(Self::over(backend, policy, blocks, failed))
     }
 
@@ -102,8 +100,8 @@ impl GroupWorker<SharedBackend> {
         &mut self,
         on_step: &(dyn Fn(&CompactionStep) + Send + Sync),
     ) -> Result<(), WorkStopped> {
-        for id in list_pending(&self.backend.context.bucket).await? {
-            // The process that published the block stopped too early, or is about to finish it.
+        for id in list_due(&self.backend.context.bucket).await? {
+            // The process of version 0.2.0 that published the block stopped too early, or is about to finish it.
             let Some(seen) = self.blocks.get(&id).filter(|s| s.deletion_ms.is_none()) else { continue };
             let (meta, dir) = (seen.meta.clone(), self.backend.merger.block_dir(id));
             if !complete_publish(self.backend.guard.leases(), &dir, &meta).await? {
@@ -122,6 +120,21 @@ impl GroupWorker<SharedBackend> {
 }
 
 impl SharedBackend {
+    async fn tombstone_file(&self, id: BlockId) -> Result<Option<Vec<u8>>, StorageError> {
+        Ok(objects::read(&self.context.bucket, &format!("{id}/{TOMBSTONES}")).await?)
+    }
+
+    /// Whether no series were deleted in the source blocks since they were opened.
+    async fn are_sources_unchanged(&self) -> Result<bool, StorageError> {
+        for (id, before) in &self.sources {
+            if self.tombstone_file(*id).await? != *before {
+                tracing::info!(block = %id, "series were deleted during a compaction, which begins again");
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// An id that no other attempt uses.
     fn new_block_id(&self, sources: &[BlockId]) -> BlockId {
         let text: Vec<String> = sources.iter().map(ToString::to_string).collect();
@@ -165,18 +178,7 @@ impl CompactionBackend for SharedBackend {
     }
 
     async fn make(&mut self, order: OutputOrder<'_>) -> Result<StepOutput, WorkStopped> {
-        let OutputOrder { step, write, estimate, known } = order;
-        let output = self.new_block_id(step.sources());
-        let (group, by) = (self.guard.group().to_owned(), self.context.by.clone());
-        let origin = BlockOrigin { group, by, term: self.guard.term(), ..BlockOrigin::default() };
-        let claim = claim_plan(self.guard.leases(), origin, step, output, self.merger.dir(), |id| {
-            known.contains(&id)
-        });
-        let (origin, from) = match claim.await? {
-            ClaimResult::Started(origin, from) => (origin, from.map(|taken| *taken)),
-            ClaimResult::AlreadyMade(meta) => return Ok(StepOutput::Existing(meta)),
-        };
-        self.origin = origin;
+        let OutputOrder { step, write, estimate } = order;
         // Every merge acquires memory first, then disk space, so two merges cannot block each other.
         let memory_bytes = estimate.as_ref().map_or(0, |e| e.memory_bytes);
         let disk_bytes = estimate.map_or(0, |e| e.streamed(self.context.segment_bytes, READ_WINDOWS_BYTES));
@@ -184,17 +186,16 @@ impl CompactionBackend for SharedBackend {
         let _disk = self.context.disk.acquire(disk_bytes).await;
         (self.context.make_room)(disk_bytes)?;
         self.check()?;
-        self.deletions = match &from {
-            // The resumed part does not include later deletions.
-            Some((kept, _)) => kept.deletions.clone(),
-            None => list_deletions(&self.context.bucket).await?,
-        };
-        let order =
-            MergeOrder { sources: step.sources().to_vec(), output, deletions: self.deletions.clone(), from };
-        let made = self.merger.merge(&self.context, order, self.guard.cancel_check(), write).await?;
+        self.sources.clear();
+        for id in step.sources() {
+            self.sources.push((*id, self.tombstone_file(*id).await?));
+        }
+        self.begun = self.new_block_id(step.sources());
+        failpoint::crash_point("compaction begun");
+        let may_go_on = self.guard.cancel_check();
+        let made = self.merger.merge(&self.context, step.sources(), self.begun, may_go_on, write).await?;
         failpoint::crash_point("compaction built");
-        self.begun = (output, made.paused);
-        Ok(StepOutput::New { blocks: made.blocks, read: made.read, written: made.written })
+        Ok(made)
     }
 
     /// Uploads the rest of the output from the temporary directory and publishes it.
@@ -207,31 +208,38 @@ impl CompactionBackend for SharedBackend {
             thanos.other.insert("upload_time".to_owned(), time.into());
         }
         let bucket = &self.context.bucket;
-        // Applies deletions recorded since the source blocks were opened: before the output is visible, and
-        // once more after that.
-        let known = apply_new_deletions(self.guard.leases(), &dir, &meta, &self.deletions).await?;
-        mark_pending(bucket, meta.ulid, &known).await?;
-        let (outcome, bytes) = publish(bucket, &dir, &meta, &self.origin).await?;
-        if outcome == PublishOutcome::Published {
-            apply_new_deletions(self.guard.leases(), &dir, &meta, &known).await?;
-        }
-        clear_pending(bucket, meta.ulid).await?;
+        let bytes = upload_data(bucket, &dir, meta.ulid).await?;
         let _ = std::fs::remove_dir_all(&dir);
-        if self.begun == (meta.ulid, true) {
-            delete_checkpoint(bucket, meta.ulid).await?;
+        failpoint::crash_point("compaction uploaded");
+        // The second look is the one that `delete_series` relies on. The first is for a crash before it, after which
+        // `cleanup` would publish the output.
+        let is_valid = self.are_sources_unchanged().await?
+            && commit_block(bucket, &meta, &self.origin).await? == PublishOutcome::Published
+            && self.are_sources_unchanged().await?;
+        if !is_valid {
+            delete_block(bucket, meta.ulid).await?;
+            return Ok(None);
         }
-        Ok((outcome == PublishOutcome::Published).then_some((meta, bytes)))
+        write_meta(bucket, meta.ulid, &meta.to_json()).await?;
+        failpoint::crash_point("compaction described");
+        Ok(Some((meta, bytes)))
     }
 
     async fn set_aside(&mut self, _: BlockMark, _: BlockId, why: &CompactError) -> Result<bool, WorkStopped> {
-        let transient = matches!(why, CompactError::Source { source: BlockError::Io { source, .. }, .. }
-            if source.kind() != std::io::ErrorKind::NotFound);
-        if transient {
-            return Err(why.to_string().into());
-        }
+        let is_of_data = match why {
+            CompactError::Source { source, .. } if source.is_corruption() => true,
+            // Another version may read it, and a missing file may come back.
+            CompactError::Source { source, .. }
+                if source.is_bad_data() || source.code() == ErrorCode::NotFound =>
+            {
+                false
+            }
+            CompactError::Source { .. } => return Err(why.to_string().into()),
+            _ => true,
+        };
         // The next attempt uses other source blocks.
-        delete_partial_output(&self.context.bucket, self.begun.0).await?;
-        Ok(true)
+        delete_block(&self.context.bucket, self.begun).await?;
+        Ok(is_of_data)
     }
 
     async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {

@@ -8,6 +8,7 @@
 //! over. Bound: 8 messages. After a panic it starts again with the configuration that was applied last.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,13 +19,16 @@ use koios_config::{GlobalConfig, ScrapeConfig};
 use koios_kubernetes::operator::{OperatorObjects, OperatorOptions};
 use koios_model::Labels;
 use koios_notifier::Notifier;
+use koios_placement::loopback_claims::{LoopbackUse, Machines};
 use koios_runtime::until_tick;
 use koios_scrape::{TargetCache, TargetGroup, group_list};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::alertmanager_discovery::AlertmanagerDiscovery;
+use super::failing_scrapes::FailingScrapes;
 use super::job_sources::{DiscoveredGroups, JobSources};
+use super::loopback_targets::{self, LoopbackTargets, LoopbackUses};
 use super::pool::{self, PoolSetup, ScrapePool, SetJobTargets, StopPool};
 use super::scrape_metrics::{NOTIFY, SCRAPE};
 use super::shared_sources::SharedSources;
@@ -58,6 +62,8 @@ pub struct DiscoverySetup {
     pub notifier: Arc<Notifier>,
     /// Gets the failures of sources, for `/cluster`.
     pub problems: Arc<NodeProblems>,
+    /// The directory with the state of the cluster.
+    pub state_dir: PathBuf,
 }
 
 /// The jobs of a configuration.
@@ -69,6 +75,10 @@ pub struct ScrapeJobs {
     pub own: Option<Arc<ScrapeConfig>>,
     /// Defaults for the jobs of the operator's objects.
     pub global: GlobalConfig,
+    /// Whether the configuration came from another node.
+    pub is_followed: bool,
+    /// Its other sections that name a server at a loopback address.
+    pub loopback_sections: Vec<&'static str>,
 }
 
 struct DiscoveredJob {
@@ -82,6 +92,7 @@ struct DiscoveredJob {
     pending_until_ns: u64,
     /// Hashes of the targets that the pool got last.
     keys: Vec<u64>,
+    loopback: LoopbackUses,
     /// The job is no longer in the configuration.
     is_leaving: bool,
 }
@@ -92,6 +103,8 @@ pub struct Discovery {
     jobs: BTreeMap<String, DiscoveredJob>,
     alertmanagers: AlertmanagerDiscovery,
     operator: Option<OperatorObjects>,
+    loopback: LoopbackTargets,
+    failing: FailingScrapes,
     stopped: bool,
     _exit_guard: ExitGuard,
 }
@@ -101,6 +114,8 @@ impl Discovery {
     pub fn new(setup: DiscoverySetup, exit_guard: ExitGuard) -> Self {
         Self {
             operator: setup.operator.as_ref().map(|options| setup.sources.kubernetes.open_operator(options)),
+            loopback: LoopbackTargets::open(&setup.state_dir),
+            failing: FailingScrapes::default(),
             setup,
             jobs: BTreeMap::new(),
             alertmanagers: AlertmanagerDiscovery::default(),
@@ -158,6 +173,7 @@ impl Discovery {
             posted_restarts: 0,
             pending_until_ns: 0,
             keys: Vec::new(),
+            loopback: Vec::new(),
             is_leaving: false,
         }
     }
@@ -196,6 +212,9 @@ impl Discovery {
         self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.peers);
         let mut changed = self.end_jobs();
         self.alertmanagers.poll(&self.setup, &mut warnings);
+        let (members, reports) = (self.setup.pool.peers.gossip.view(), self.setup.pool.peers.peers.reports());
+        let machines =
+            self.loopback.learn(&members, reports, jobs.is_followed, self.setup.pool.clock.now_ms());
         for (name, job) in &mut self.jobs {
             let mut found = if job.is_leaving {
                 DiscoveredGroups::default()
@@ -205,8 +224,10 @@ impl Discovery {
             if jobs.own.as_ref().is_some_and(|o| o.job_name == *name) {
                 found.lists.push(group_list([own_group(&view)]));
             }
-            changed |= job.post(found, &self.setup.pool);
+            changed |= job.post(found, &self.setup.pool, &mut self.loopback, machines.as_ref());
         }
+        self.loopback.publish(reports, self.jobs.values().map(|job| &job.loopback));
+        self.report_peers(&members, &jobs);
         self.report(warnings);
         if changed {
             let keys: TargetKeys = self.jobs.values().flat_map(|job| job.keys.iter().copied()).collect();
@@ -215,16 +236,29 @@ impl Discovery {
         self.setup.knowledge.update();
     }
 
+    /// Shows on `/cluster` where the nodes do not reach the same servers.
+    fn report_peers(&mut self, view: &ClusterView, jobs: &ScrapeJobs) {
+        let DiscoverySetup { pool, problems, .. } = &self.setup;
+        let mut uses = self.jobs.values().flat_map(|job| &job.loopback);
+        let leaves_targets = uses.any(|(_, decision)| *decision == Some(LoopbackUse::Never));
+        let [of_targets, of_servers] = loopback_targets::problems(view, jobs, leaves_targets);
+        problems.set("loopback targets", of_targets);
+        problems.set("loopback servers", of_servers);
+        let (reports, now_ms) = (pool.peers.peers.reports(), pool.clock.now_ms());
+        problems.set("scrapes of peers", self.failing.check(view, &pool.target_registry, reports, now_ms));
+    }
+
     /// Shows the failures of sources and the invalid objects of the operator on `/cluster` and `/targets`.
     fn report(&self, mut failures: BTreeSet<String>) {
         let advice =
             "check that server or file, and its entry in the configuration. /targets lists all failures";
-        self.setup.problems.set("service discovery", Problem::first_of(&failures, advice));
+        self.setup
+            .problems
+            .set("service discovery", failures.iter().map(|cause| Problem::degraded(cause, advice)));
         // Such an object belongs to one team, and says nothing about the health of the cluster.
         let invalid = Vec::from_iter(self.operator.iter().flat_map(OperatorObjects::invalid_objects));
-        let note =
-            Problem::first_of(&invalid, "correct the object").map(|p| Problem::note(&p.cause, p.advice));
-        self.setup.problems.set("operator objects", note);
+        let notes = invalid.iter().map(|cause| Problem::note(cause, "correct the object".to_owned()));
+        self.setup.problems.set("operator objects", notes);
         failures.extend(invalid);
         self.setup.pool.target_registry.set_warnings(failures);
     }
@@ -252,12 +286,19 @@ impl Discovery {
 
 impl DiscoveredJob {
     /// Sends the targets to the pool if they changed. Returns whether they were sent.
-    fn post(&mut self, found: DiscoveredGroups, pool: &PoolSetup) -> bool {
+    fn post(
+        &mut self,
+        found: DiscoveredGroups,
+        pool: &PoolSetup,
+        loopback: &mut LoopbackTargets,
+        machines: Option<&Machines<'_>>,
+    ) -> bool {
         if found.is_pending && pool.clock.mono_ns() < self.pending_until_ns {
             return false;
         }
         let restarts = self.supervisor.restarts();
-        if self.last.as_ref().is_some_and(|last| last.is_same(&found)) && self.posted_restarts == restarts {
+        let is_posted = self.posted_restarts == restarts && loopback.is_current(&self.loopback, machines);
+        if is_posted && self.last.as_ref().is_some_and(|last| last.is_same(&found)) {
             self.last = Some(found);
             return false;
         }
@@ -265,7 +306,8 @@ impl DiscoveredJob {
         let name = &config.job_name;
         metrics.record_discovered(SCRAPE, name, found.count(), pool.clock.now_ms());
         let seconds = metrics.jobs.lock().entry(name.clone()).or_default().sync_seconds.clone();
-        let set = Arc::new(seconds.time(|| self.cache.update(config, &found.lists)));
+        let mut set = seconds.time(|| self.cache.update(config, &found.lists));
+        let uses = loopback.apply(config, &mut set, machines);
         metrics.target_limit_exceeded.inc_by(u64::from(set.limit_error.is_some()));
         if let Some(job) = metrics.jobs.lock().get_mut(name) {
             job.syncs += 1;
@@ -281,9 +323,10 @@ impl DiscoveredJob {
             );
         }
         let keys = set.active.iter().map(|t| t.key).collect();
-        let is_sent = self.mailbox.send(SetJobTargets { config: config.clone(), set }).is_ok();
+        let is_sent = self.mailbox.send(SetJobTargets { config: config.clone(), set: Arc::new(set) }).is_ok();
         if is_sent {
             (self.last, self.keys, self.posted_restarts) = (Some(found), keys, restarts);
+            self.loopback = uses;
         }
         is_sent
     }

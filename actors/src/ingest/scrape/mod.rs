@@ -8,12 +8,14 @@
 mod alertmanager_discovery;
 pub mod discover_once;
 pub mod discovery;
+mod failing_scrapes;
 pub mod failure_log;
 pub mod first_scrapes;
 pub mod handover_notices;
 pub mod job_reports;
 mod job_sources;
 pub mod kubernetes_sources;
+mod loopback_targets;
 mod peer_messages;
 mod polled_client;
 pub mod polled_sources;

@@ -52,6 +52,10 @@ pub struct PoolSetup {
     pub replicas: u8,
     /// Writes the samples to the shards of this node.
     pub router: ShardRouter,
+    /// Which new series they take.
+    pub series_limit: Arc<koios_tsdb::SeriesLimit>,
+    /// Pages are charged to it when they grow.
+    pub memory: Arc<koios_model::RequestMemory>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
     /// For targets that are not scraped over HTTP.

@@ -92,6 +92,7 @@ impl ScrapeWriter {
         let series = bytes / self.series_bytes;
         let read = move |me: &mut Self| {
             me.state.reconfigure(settings);
+            me.state.limit_new_series(me.setup.series_limit.offered_max());
             me.batch.clear();
             let body = fetched.body.as_ref().map(Page::body).map_err(Clone::clone);
             let report = me.state.ingest(due, body, seconds, &mut me.batch);
@@ -107,6 +108,7 @@ impl ScrapeWriter {
             pause.await;
         }
         let (mut me, mut stored) = me.write().await?;
+        me.count_skipped();
         if let Some(up) = reports.first_mut() {
             if stored.is_err() || me.refused.contains_key(&RejectReason::SeriesLimit) {
                 up.v = 0.0;
@@ -120,6 +122,20 @@ impl ScrapeWriter {
         }
         let refused = std::mem::take(&mut me.refused);
         Ok((me, ScrapeOutcome { report, seconds, stored, refused }))
+    }
+
+    /// Counts the samples that the scrape has left out as refused, for the same reason as those that it offered.
+    fn count_skipped(&mut self) {
+        if let Some((samples, example)) = self.state.skipped() {
+            let why = self
+                .refused
+                .keys()
+                .copied()
+                .find(|why| why.refuses_series())
+                .unwrap_or(RejectReason::NoMemory);
+            self.setup.series_limit.count_refused(why, example, *samples);
+            *self.refused.entry(why).or_default() += samples;
+        }
     }
 
     /// Writes staleness markers for all series, because the target is gone.
@@ -198,8 +214,13 @@ impl ScrapeWriter {
                     self.batch.push(batch[at].clone());
                 }
                 // The end of a series that was never stored.
-                RejectReason::SeriesLimit if is_stale(batch[at].v) => {}
-                _ => *self.refused.entry(why).or_default() += 1,
+                _ if why.refuses_series() && is_stale(batch[at].v) => {}
+                _ => {
+                    *self.refused.entry(why).or_default() += 1;
+                    if why.refuses_series() {
+                        self.state.forget(batch[at].series);
+                    }
+                }
             }
         }
     }

@@ -58,6 +58,8 @@ pub(super) struct Scraper {
     writer: Option<Box<ScrapeWriter>>,
     /// Whether the next fetch runs on the network runtime.
     is_heavy: bool,
+    /// Size of the last page of which no series was refused, bytes. So much is fetched even when memory is short.
+    usual_bytes: u64,
     last_due: i64,
     /// When the last scrape with the current interval began, monotonic nanoseconds.
     last_start_ns: Option<u64>,
@@ -92,6 +94,7 @@ impl Scraper {
             last_start_ns: None,
             timer: None,
             is_heavy: false,
+            usual_bytes: 0,
             last_due: i64::MIN,
             stopping: false,
             ends: false,
@@ -136,9 +139,11 @@ impl Scraper {
         }
         let timeout = timeout_when_late(target.timeout_ms, target.interval_ms, late.max(0));
         let net = (self.is_heavy || job.builds_clients).then(|| self.setup.net.clone());
+        // Buffers grow by half.
+        let memory = self.setup.memory.request_beyond(self.usual_bytes * 2);
         let work = async move {
             // Boxed, so that the large future is not copied.
-            let fetch = Box::pin(async move { job.fetcher.fetch(&target, timeout).await });
+            let fetch = Box::pin(async move { job.fetcher.fetch_within(&target, timeout, memory).await });
             match net {
                 Some(net) => net.spawn(fetch).await,
                 None => Ok(fetch.await),
@@ -194,12 +199,17 @@ impl Scraper {
             }
         }
         self.setup.target_registry.metrics.record_scrape(&report);
+        if report.up && !refused.keys().any(|why| why.refuses_series()) {
+            self.usual_bytes = report.body_size.max(0) as u64;
+        }
         for (why, samples) in refused {
             self.setup.target_registry.metrics.record_rejected(why, samples);
-            tracing::warn!(url = %self.target.url, samples, reason = %why, "samples rejected");
-            if why == RejectReason::SeriesLimit {
-                report.up = false;
-                let notice = self.setup.router.series_notice();
+            if !why.refuses_series() {
+                tracing::warn!(url = %self.target.url, samples, reason = %why, "samples rejected");
+            } else {
+                // A target is not down because one of its metrics has too many series.
+                report.up &= why != RejectReason::SeriesLimit;
+                let notice = self.setup.router.series_notice().filter(|_| why == RejectReason::SeriesLimit);
                 let why = notice.map_or_else(|| why.to_string(), |notice| notice.to_string());
                 report.error = Some(format!(
                     "{} could not be stored: {why}",

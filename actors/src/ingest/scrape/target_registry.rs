@@ -12,7 +12,7 @@ use koios_config::ScrapeConfig;
 use koios_model::metadata::MetricMetadata;
 use koios_model::timestamp::rfc3339;
 use koios_model::{Matcher, ReplicaSlot};
-use koios_scrape::{SharedFamilies, Target, TargetSet, TargetStatus};
+use koios_scrape::{SharedFamilies, Target, TargetHealth, TargetSet, TargetStatus};
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
@@ -167,6 +167,20 @@ impl TargetRegistry {
             }
         }
         out
+    }
+
+    /// The targets whose last scrape has succeeded, by key, and the keys of those whose last scrape has failed.
+    pub(super) fn by_health(&self) -> (BTreeMap<u64, Arc<ActiveTarget>>, Vec<u64>) {
+        let (mut up, mut down) = (BTreeMap::new(), Vec::new());
+        for target in self.targets() {
+            let health = target.status.lock().health;
+            match health {
+                TargetHealth::Up => drop(up.insert(target.key, target)),
+                TargetHealth::Down => down.push(target.key),
+                TargetHealth::Unknown => {}
+            }
+        }
+        (up, down)
     }
 
     fn targets(&self) -> Vec<Arc<ActiveTarget>> {

@@ -8,11 +8,12 @@ use koios_model::duration::format_duration;
 use koios_model::{ErrorCode, HasErrorCode, Reloadable};
 use koios_remote::WriteLimits;
 use koios_remote::import::{ImportError, ImportRequest, decode_part, label_limits, time_range};
+use koios_store::block_import::cluster_labels;
 use koios_tenant::{TenantRetention, TenantScope};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{SeriesImporter, block_description};
+use super::SeriesImporter;
 use crate::cluster::block_copies::second_copies::receivers;
 use crate::cluster::membership::peers_have_catalogue;
 use crate::compaction::policy::{compaction_policy, local_policy};
@@ -107,8 +108,8 @@ impl HistoryImport {
         if !storage.own_bucket {
             return peers_have_catalogue(&view, storage.view().digest());
         }
-        let tracker = self.importer.unreplicated.node.lock();
-        receivers(&view).is_empty() || tracker.ranges().iter().all(|r| r.until < first || r.from > last)
+        let single = self.importer.unreplicated.all().node;
+        receivers(&view).is_empty() || single.iter().all(|r| r.until < first || r.from > last)
     }
 
     /// One sentence for each retention by time that has ended for a sample of the time `t`.
@@ -116,7 +117,7 @@ impl HistoryImport {
         let storage = &self.importer.storage;
         let age_ms = storage.clock.now_ms().saturating_sub(t);
         let local_ms = if storage.own_bucket { self.retention.get().time_ms } else { 0 };
-        let [raw_ms, ..] = *self.policy.retention_for(&block_description(storage, tenant).labels);
+        let [raw_ms, ..] = *self.policy.retention_for(&cluster_labels(storage.own_blocks(), tenant));
         let limits = [
             (local_ms, "samples", "--storage.tsdb.retention.time"),
             (raw_ms, "raw samples", "retention_raw in koios.compact"),

@@ -10,6 +10,7 @@ use koios_block::{BlockEntry, BlockError, BlockMetaExtras, BlockWriter};
 use koios_cluster::Gossip;
 use koios_model::{BlockId, ReplicaSlot};
 use koios_remote::import::{BlockSeries, time_range};
+use koios_store::block_import::Check;
 use tokio::sync::Mutex;
 
 use super::BlockImporter;
@@ -29,7 +30,7 @@ pub struct SeriesImporter {
 }
 
 impl SeriesImporter {
-    /// An importer that declares in `unreplicated` what only this node holds.
+    /// An importer that publishes `unreplicated` before it responds.
     pub fn new(blocks: BlockImporter, unreplicated: UnreplicatedRanges, gossip: Arc<Gossip>) -> Self {
         Self { storage: blocks.storage.clone(), blocks: Arc::new(Mutex::new(blocks)), unreplicated, gossip }
     }
@@ -56,14 +57,12 @@ impl SeriesImporter {
             let dir = blocks.staging.join("new");
             std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
             let block = blocks.on_pool(move || write_block(&dir, id, &series, first, last + 1)).await?;
-            blocks.import(block, tenant.as_deref()).await?;
-            me.storage.catalogue.refresh().await?;
-            if me.storage.own_bucket {
-                // Only this node has the block. The declaration has it copied to another.
-                me.unreplicated.node.lock().add_range(first, last + 1);
-                me.unreplicated.node.lock().save().map_err(StorageError::other)?;
-                me.unreplicated.publish(&me.gossip);
-            }
+            let imported = blocks.import(&block, tenant.as_deref(), Check::Index).await;
+            let _ = std::fs::remove_dir_all(&blocks.staging);
+            imported?;
+            let catalogue = me.storage.catalogue.refresh().await?;
+            me.unreplicated.follow_blocks(&catalogue, me.storage.clock.now_ms());
+            me.unreplicated.publish(&me.gossip);
             Ok::<(), StorageError>(())
         };
         self.storage.net.spawn(work).await?

@@ -12,7 +12,7 @@ use koios_block::crc32c;
 use serde::{Deserialize, Serialize};
 
 use super::WalFileKey;
-use crate::store::StorageError;
+use crate::store::DataError;
 
 const MAGIC: &[u8; 8] = b"KOIOSSHP";
 const VERSION: u8 = 1;
@@ -53,6 +53,9 @@ pub struct ArchiveObjectIndex {
     /// time, milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settled: Option<i64>,
+    /// Older samples of the node are in blocks, milliseconds. Not from versions up to 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest: Option<i64>,
 }
 
 /// Joins an index and the bytes that it describes into one object.
@@ -73,32 +76,32 @@ pub fn encode(index: &ArchiveObjectIndex, stretches: &[Vec<u8>]) -> Vec<u8> {
 ///
 /// # Errors
 /// What is wrong with the object.
-pub fn decode(bytes: &[u8]) -> Result<(ArchiveObjectIndex, Vec<&[u8]>), StorageError> {
-    let Some((head, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
-        return Err("archived WAL object is truncated".into());
-    };
-    if head[..8] != *MAGIC || head[8] != VERSION {
-        return Err("object is not an archived WAL of a known version".into());
+pub fn decode(bytes: &[u8]) -> Result<(ArchiveObjectIndex, Vec<&[u8]>), DataError> {
+    let corrupted = |what: &str| DataError::Corrupted(what.to_owned());
+    let (head, rest) =
+        bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(|| corrupted("it is truncated"))?;
+    if head[..8] != *MAGIC {
+        return Err(corrupted("it is no object of a WAL archive"));
+    }
+    if head[8] != VERSION {
+        return Err(DataError::UnknownVersion(head[8]));
     }
     let number = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-    let Some((json, mut data)) = rest.split_at_checked(number(12) as usize) else {
-        return Err("index of an archived WAL object is truncated".into());
-    };
+    let (json, mut data) =
+        rest.split_at_checked(number(12) as usize).ok_or_else(|| corrupted("its index is truncated"))?;
     if crc32c(json) != number(16) {
-        return Err("index of an archived WAL object has a wrong checksum".into());
+        return Err(corrupted("its index has a wrong checksum"));
     }
-    let index: ArchiveObjectIndex = serde_json::from_slice(json)
-        .map_err(|e| StorageError::context("index of an archived WAL object", e))?;
+    let index: ArchiveObjectIndex = serde_json::from_slice(json)?;
     if index.parts.len() > PARTS_MAX {
-        return Err(format!("archived WAL object has more than {PARTS_MAX} parts").into());
+        return Err(corrupted("it has too many parts"));
     }
     let mut stretches = Vec::with_capacity(index.parts.len());
     for part in &index.parts {
-        let Some((own, behind)) = data.split_at_checked(part.bytes as usize) else {
-            return Err("part of an archived WAL object is truncated".into());
-        };
+        let (own, behind) =
+            data.split_at_checked(part.bytes as usize).ok_or_else(|| corrupted("a part is truncated"))?;
         if crc32c(own) != part.crc {
-            return Err("part of an archived WAL object has a wrong checksum".into());
+            return Err(corrupted("a part has a wrong checksum"));
         }
         stretches.push(own);
         data = behind;
@@ -116,7 +119,7 @@ mod tests {
         let file = WalFileKey { shard: 1, checkpoint: false, number: 7 };
         let part = ArchivePart { file, offset: 24, bytes: 9, last: false, crc: crc32c(&stretch) };
         let external = BTreeMap::from([("dc".into(), "a".into())]);
-        let index = ArchiveObjectIndex { external, parts: vec![part], settled: None };
+        let index = ArchiveObjectIndex { external, parts: vec![part], settled: None, oldest: None };
         let object = encode(&index, std::slice::from_ref(&stretch));
         let json = r#"{"external":{"dc":"a"},"parts":[{"file":{"shard":1,"checkpoint":false,"number":7},"offset":24,"bytes":9,"last":false,"crc":3808858755}]}"#;
         let mut want = b"KOIOSSHP\x01\0\0\0".to_vec();

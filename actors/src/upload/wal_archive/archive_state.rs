@@ -166,10 +166,11 @@ impl ArchiveState {
         has_lost
     }
 
-    /// Records that an object was deleted from the bucket.
+    /// Records that an object was deleted from the bucket. If it was needed, all files count as not archived.
     pub fn record_removed(&mut self, number: u64) {
+        let was_needed = !self.obsolete_objects().contains(&number);
         self.objects.retain(|o| o.number != number);
-        if self.objects.is_empty() {
+        if self.objects.is_empty() || was_needed {
             self.files.clear();
             return;
         }

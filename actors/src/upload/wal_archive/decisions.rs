@@ -51,6 +51,28 @@ impl RecoveredBlocks {
     }
 }
 
+/// Says that only a part of an archive could be read. The archive then gets no commit record, and stays.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncompleteRecovery {
+    /// First and last time of the samples that may be missing, milliseconds.
+    pub missing: (i64, i64),
+    /// The first thing that could not be read.
+    pub cause: String,
+    /// `ArchivedObjects::attempt` of the last attempts. Another one is made when there is a new value.
+    pub attempts: Vec<String>,
+    /// When the last one was made, milliseconds.
+    pub tried_ms: i64,
+}
+
+impl IncompleteRecovery {
+    const NAME: &str = "incomplete";
+
+    /// Path of the record in the bucket.
+    pub fn key(log: &WalId) -> String {
+        format!("{}/{}", log.decisions(), Self::NAME)
+    }
+}
+
 /// Reads the commit record of a WAL.
 ///
 /// # Errors
@@ -144,6 +166,15 @@ pub struct ArchivedObjects {
     pub numbers: Vec<u64>,
     /// When the newest was written, milliseconds by the clock of the store.
     pub written_ms: i64,
+    /// Their total size.
+    pub bytes: u64,
+}
+
+impl ArchivedObjects {
+    /// Changes when an object is replaced, added or deleted, and with the version of Koios.
+    pub fn attempt(&self) -> String {
+        format!("{}/{}/{}/{}", env!("CARGO_PKG_VERSION"), self.numbers.len(), self.bytes, self.written_ms)
+    }
 }
 
 async fn list_objects(
@@ -151,12 +182,13 @@ async fn list_objects(
     folder: &str,
 ) -> Result<BTreeMap<WalId, ArchivedObjects>, StorageError> {
     let mut logs: BTreeMap<WalId, ArchivedObjects> = BTreeMap::new();
-    for (path, _, written_ms) in bucket.objects(folder).await? {
+    for (path, bytes, written_ms) in bucket.objects(folder).await? {
         if let Some((log, name)) = parse_path(&path, WAL_FOLDER)
             && let Ok(number) = name.parse()
         {
             let objects = logs.entry(log).or_default();
             objects.numbers.push(number);
+            objects.bytes += bytes;
             objects.written_ms = objects.written_ms.max(written_ms);
         }
     }
@@ -174,12 +206,12 @@ pub async fn list_archived_objects(
     list_objects(bucket, WAL_FOLDER).await
 }
 
-/// The numbers of the objects of one WAL, ascending.
+/// The objects of one WAL.
 ///
 /// # Errors
 /// When the object store does not respond.
-pub async fn list_object_numbers(bucket: &Bucket, log: &WalId) -> Result<Vec<u64>, StorageError> {
-    Ok(list_objects(bucket, &log.folder()).await?.remove(log).unwrap_or_default().numbers)
+pub async fn list_wal_objects(bucket: &Bucket, log: &WalId) -> Result<ArchivedObjects, StorageError> {
+    Ok(list_objects(bucket, &log.folder()).await?.remove(log).unwrap_or_default())
 }
 
 /// Decisions about a WAL, as far as a listing of the bucket shows them.
@@ -189,6 +221,8 @@ pub struct WalDecisions {
     pub last: Option<u64>,
     /// Whether there is a commit record.
     pub committed: bool,
+    /// Whether there is an `IncompleteRecovery`.
+    pub is_incomplete: bool,
 }
 
 /// All WALs with decisions.
@@ -202,6 +236,7 @@ pub async fn list_decisions(bucket: &Bucket) -> Result<BTreeMap<WalId, WalDecisi
         let decided = logs.entry(log).or_default();
         decided.last = decided.last.max(name.parse().ok());
         decided.committed |= name == "block";
+        decided.is_incomplete |= name == IncompleteRecovery::NAME;
     }
     Ok(logs)
 }

@@ -6,6 +6,7 @@ use koios_block::Block;
 use koios_model::{Clock, Labels, ManualClock, ReplicaSlot};
 use koios_objstore::Bucket;
 use koios_placement::wal_recovery::SILENCE_NS;
+use koios_store::BucketIssue;
 use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey, Shard, ShardOptions};
 
 use super::*;
@@ -57,18 +58,7 @@ impl World {
     }
 
     async fn adopter(&self, node: &str) -> WalRecovery {
-        WalRecovery {
-            storage: testing::with_catalogue(&self.runtime, self.storage(node).await),
-            generation: 5,
-            shard: ShardOptions::new("", 0),
-            silence_ns: SILENCE_NS,
-            ready: Arc::new(|| true),
-            urgent_silence_ns: SILENCE_NS,
-            view: Arc::new(Arc::default),
-            cluster: Arc::new(|| None),
-            shipper: Arc::new(WalArchiveStats { log: 99.into(), ..Default::default() }),
-            stats: Arc::default(),
-        }
+        testing::wal_recovery(testing::with_catalogue(&self.runtime, self.storage(node).await))
     }
 
     /// Writes the decision with which `b` takes over the first WAL of `a`.
@@ -151,6 +141,7 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
     c.scan_archives(&mut of_c).await.unwrap();
     assert_eq!(world.in_blocks().await, (2, 150));
     assert_eq!(world.objects().await, 0);
+    assert!(c.storage.view().archives().unknown.is_empty(), "the warning ends with the recovery");
     for (node, memory) in [(&c, &mut of_c), (&b, &mut of_b)] {
         node.scan_archives(memory).await.unwrap();
         assert_eq!(node.storage.view().archives().recovered_until, settled, "every node finds out");
@@ -158,7 +149,7 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
     // `b` was only paused and does the recovery too. The committed blocks stay, and it leaves none of its
     // own.
     let before = world.bucket.list_blocks().await.unwrap();
-    b.adopt(&first_wal(), 1).await.unwrap();
+    b.adopt(&first_wal()).await.unwrap();
     assert_eq!(world.bucket.list_blocks().await.unwrap(), before);
     assert_eq!(world.in_blocks().await, (2, 150));
 }
@@ -180,7 +171,7 @@ async fn a_node_whose_log_was_adopted_begins_another() {
     let second = WalId { log: 8, ..first_wal() };
     let seen = decisions::read_wal_state(&world.bucket, &second).await.unwrap();
     assert_eq!(resume_action(&second, 7, &seen), ResumeAction::Continue);
-    world.adopter("c").await.adopt(&second, 0).await.unwrap();
+    world.adopter("c").await.adopt(&second).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 71));
 }
 
@@ -206,7 +197,7 @@ async fn an_old_ledger_catches_up_and_a_checkpoint_frees_objects() {
     world.ship(&shipper, &mut memory).await;
     assert_eq!(memory.ledger.as_ref().unwrap().object_numbers(), [3]);
     assert_eq!(world.objects().await, 1);
-    world.adopter("b").await.adopt(&first_wal(), 3).await.unwrap();
+    world.adopter("b").await.adopt(&first_wal()).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 31));
 }
 
@@ -221,6 +212,110 @@ async fn an_archive_that_another_program_deleted_is_uploaded_again() {
     world.bucket.delete(&first_wal().segment_key(0)).await.unwrap();
     world.append(60);
     world.ship(&shipper, &mut memory).await;
-    world.adopter("b").await.adopt(&first_wal(), 2).await.unwrap();
+    world.adopter("b").await.adopt(&first_wal()).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 80));
+}
+
+/// Scans as often as a recovery needs, with `wait_ns` after the first scan. Returns the first error.
+async fn scan(
+    world: &World,
+    node: &WalRecovery,
+    memory: &mut Watching,
+    wait_ns: u64,
+) -> Result<(), StorageError> {
+    node.scan_archives(memory).await?;
+    world.clock.advance_ms(wait_ns / 1_000_000);
+    node.scan_archives(memory).await?;
+    node.scan_archives(memory).await
+}
+
+fn problem(node: &WalRecovery) -> String {
+    node.storage.view().status().notices().remove(&BucketIssue::Recovery).map(|n| n.cause).unwrap_or_default()
+}
+
+#[actix::test]
+async fn an_archive_that_cannot_be_read_is_kept_and_recovered_when_it_can() {
+    type Damage = fn(&mut Vec<u8>);
+    let damages: [(Damage, &str); 3] = [
+        (|object| object[8] = 2, "format version 2 is unknown"),
+        (|object| *object.last_mut().unwrap() ^= 1, "a part has a wrong checksum"),
+        (Vec::clear, "objects are missing"),
+    ];
+    for (damage, cause) in damages {
+        let mut world = World::new().await;
+        let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+        for _ in 0..3 {
+            world.append(10);
+            world.ship(&shipper, &mut memory).await;
+        }
+        let key = first_wal().segment_key(1);
+        let intact = world.bucket.get(&key).await.unwrap();
+        let mut damaged = intact.to_vec();
+        damage(&mut damaged);
+        world.bucket.delete(&key).await.unwrap();
+        if !damaged.is_empty() {
+            world.bucket.put(&key, damaged).await.unwrap();
+        }
+        let objects = world.objects().await;
+        let (b, c) = (world.adopter("b").await, world.adopter("c").await);
+        let (mut of_b, mut of_c) = (Watching::new(SILENCE_NS), Watching::new(SILENCE_NS));
+        for (node, memory) in [(&b, &mut of_b), (&c, &mut of_c)] {
+            scan(&world, node, memory, SILENCE_NS).await.unwrap();
+            assert_eq!((world.in_blocks().await, world.objects().await), ((1, 10), objects), "{cause}");
+            let coverage = node.storage.view().archives().clone();
+            let (from, until) = coverage.unreadable[&first_wal()];
+            assert!(from <= T0 + 11_000 && until >= T0 + 30_000 && coverage.recovered_until.is_empty());
+            assert!(problem(node).contains(cause), "{}", problem(node));
+        }
+
+        // A later time of writing makes it another attempt. The file system may need a moment for that.
+        let tried = decisions::list_wal_objects(&world.bucket, &first_wal()).await.unwrap().attempt();
+        while decisions::list_wal_objects(&world.bucket, &first_wal()).await.unwrap().attempt() == tried {
+            world.bucket.put(&key, intact.clone()).await.unwrap();
+        }
+        scan(&world, &b, &mut of_b, 0).await.unwrap();
+        assert_eq!((world.in_blocks().await, world.objects().await), ((2, 40), 0), "{cause}");
+        assert_eq!((b.storage.view().archives().unreadable.len(), problem(&b)), (0, String::new()));
+    }
+}
+
+#[actix::test]
+async fn a_node_that_fails_leaves_the_archive_to_its_peers() {
+    let mut world = World::new().await;
+    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+    world.append(10);
+    world.ship(&shipper, &mut memory).await;
+    let (b, mut of_b) = (world.adopter("b").await, Watching::new(SILENCE_NS));
+    let in_the_way = world.dir.path().join("adopting");
+    std::fs::write(&in_the_way, "").unwrap();
+    assert!(!scan(&world, &b, &mut of_b, SILENCE_NS).await.unwrap_err().is_bad_data());
+    assert!(
+        problem(&b).contains("adopting") && b.storage.view().archives().unknown.contains_key(&first_wal())
+    );
+    assert_eq!((world.in_blocks().await, world.objects().await), ((0, 0), 1));
+
+    std::fs::remove_file(in_the_way).unwrap();
+    let members = koios_cluster::testing::view_of("c", [koios_cluster::testing::member("b", "z", 1)]);
+    let members = Arc::new(members);
+    let c = WalRecovery { view: Arc::new(move || members.clone()), ..world.adopter("c").await };
+    scan(&world, &c, &mut Watching::new(SILENCE_NS), 2 * SILENCE_NS).await.unwrap();
+    assert_eq!((world.in_blocks().await, world.objects().await), ((1, 10), 0), "although b is alive");
+    b.scan_archives(&mut of_b).await.unwrap();
+    assert_eq!(problem(&b), "");
+}
+
+#[actix::test]
+async fn the_wal_of_a_lost_disk_stays_known_as_recovered() {
+    let mut world = World::new().await;
+    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+    world.append(10);
+    world.ship(&shipper, &mut memory).await;
+    let settled = BTreeMap::from([("a".to_owned(), world.clock.now_ms() - SKEW_MS)]);
+    for name in ["a", "a", "b"] {
+        let (node, mut memory) = (world.adopter(name).await, Watching::new(SILENCE_NS));
+        for _ in 0..2 {
+            scan(&world, &node, &mut memory, 0).await.unwrap();
+        }
+        assert_eq!(node.storage.view().archives().recovered_until, settled);
+    }
 }

@@ -45,8 +45,11 @@ async fn failing_sources_keep_their_targets_and_are_reported_once() {
     std::fs::write(dir.path().join("new"), "[{")
         .and_then(|()| std::fs::rename(dir.path().join("new"), &file))
         .unwrap();
-    // The file, the HTTP server, and the five kinds of objects.
-    until_equal(true, async || cluster_mentions(&api, "(and 6 more)").await).await;
+    for cause in
+        ["from the file", "from `http_sd_configs`", "scrapeconfigs: status 404", "probes: status 404"]
+    {
+        until_equal(true, async || cluster_mentions(&api, cause).await).await;
+    }
     let requests = http.requests.lock().len();
     until_equal(true, async || Ok(http.requests.lock().len() > requests + 1)).await;
     assert_eq!(active_targets(&api).await.unwrap().len(), 3);

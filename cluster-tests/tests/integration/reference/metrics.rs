@@ -125,7 +125,7 @@ async fn busy_node(dir: &Path, target: &Exporter, kubernetes: &ApiServer, other:
             "kubernetes_sd_configs": [kubernetes.entry(json!({ "role": "service" }))],
         }],
         "remote_write": [{ "url": format!("http://{}", other.addr) }],
-        "koios": { "receive": { "accept_ha_samples": true } },
+        "koios": { "receive": { "accept_ha_samples": true }, "storage": { "max_series_per_metric": 1 } },
     });
     let limits = json!({ "limits": { "max_global_series_per_user": 1 } });
     let node = NodeSpec::new("busy", dir)
@@ -138,6 +138,8 @@ async fn busy_node(dir: &Path, target: &Exporter, kubernetes: &ApiServer, other:
     push.headers.push(("X-Scope-OrgID", "limited"));
     let reply = push.to(node.spec.http()).await.unwrap();
     assert_eq!(reply.status, 400, "{}", reply.body);
+    let second = Push::v1(vec![named("a", &[(ms(), 1.0)])]).to(node.spec.http()).await.unwrap();
+    assert_eq!(second.status, 400, "the tenant has the one series of this metric: {}", second.body);
     node
 }
 

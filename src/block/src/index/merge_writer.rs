@@ -12,14 +12,13 @@ use std::sync::Arc;
 
 use koios_chunk::varint::put_uvarint;
 use koios_model::Labels;
-use serde::{Deserialize, Serialize};
 
 use super::spool::{ALL_SERIES, Label, PostingsSpool, Spool};
 use super::tables::Symbols;
 use super::writer::{IndexFile, encode_chunks, in_order, out_of_order, put_bytes};
 use super::{ChunkRef, HEADER_BYTES, INDEX_FILE, MAGIC, SERIES_ALIGN, Toc, VERSION};
 use crate::crc::crc32c;
-use crate::decoder::{BlockDecoder, damaged};
+use crate::decoder::BlockDecoder;
 use crate::error::BlockError;
 use crate::mmap::FileBytes;
 
@@ -31,15 +30,6 @@ const CHECKS_MAX: u32 = 1 << 10;
 /// offset.
 const LIST_BYTES: u64 = 22;
 const SYMBOLS_SPOOL: &str = "symbols.spool";
-
-/// State of a writer between two series.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct IndexCheckpoint {
-    /// Size of the index file at that time.
-    pub(crate) bytes: u64,
-    series_max: u64,
-    last: Vec<(u32, u32)>,
-}
 
 /// Writes the index file of a merge. Series must come in order.
 pub struct MergeIndexWriter {
@@ -154,58 +144,6 @@ impl MergeIndexWriter {
                 named.push((self.symbols.get((*name).into())?, self.symbols.get((*value).into())?));
             }
             return Err(out_of_order(&Labels::from_sorted(named), after));
-        }
-        Ok(())
-    }
-
-    /// Flushes the file and returns the current state. With it and the bytes from `series_start` to the current end
-    /// of the file, another writer with the same symbols can continue (`resume`).
-    ///
-    /// # Errors
-    /// `BlockError::Io`.
-    pub(crate) fn checkpoint(&mut self) -> Result<IndexCheckpoint, BlockError> {
-        self.out.flush()?;
-        let last = self.last.clone().unwrap_or_default();
-        Ok(IndexCheckpoint { bytes: self.out.at, series_max: self.series_max, last })
-    }
-
-    /// Continues from the checkpoint of another writer. `entries` are files that together contain its series
-    /// entries, in order. This writer must be new.
-    ///
-    /// # Errors
-    /// `BlockError::Damaged` when the entries do not match the checkpoint, `Io`.
-    pub(crate) fn resume(
-        &mut self,
-        checkpoint: IndexCheckpoint,
-        entries: &[PathBuf],
-    ) -> Result<(), BlockError> {
-        for path in entries {
-            self.replay(&FileBytes::map(path)?)?;
-        }
-        if self.out.at != checkpoint.bytes {
-            return Err(damaged(INDEX_FILE, self.out.at, "series of an interrupted merge are missing"));
-        }
-        self.series_max = checkpoint.series_max;
-        self.last = (checkpoint.series_max > 0).then_some(checkpoint.last);
-        Ok(())
-    }
-
-    /// Adds series entries from the file of another index, each with the padding before it.
-    fn replay(&mut self, bytes: &FileBytes) -> Result<(), BlockError> {
-        let (start, mut labels, mut behind) = (self.out.at, Vec::new(), bytes.page_releaser(0));
-        while self.out.at - start < bytes.len() as u64 {
-            let offset = self.out.at.next_multiple_of(SERIES_ALIGN) - start;
-            let mut entry = BlockDecoder::framed_uvarint(bytes, INDEX_FILE, offset)?;
-            labels.clear();
-            for _ in 0..entry.uvarint()? {
-                let (name, value) = (entry.uvarint()?, entry.uvarint()?);
-                if name.max(value) >= u64::from(self.symbols.count) {
-                    return Err(entry.damaged("a series names a symbol that does not exist"));
-                }
-                labels.push((name as u32, value as u32));
-            }
-            self.append(&labels, entry.rest())?;
-            behind.passed(offset);
         }
         Ok(())
     }

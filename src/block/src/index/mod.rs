@@ -12,7 +12,6 @@ mod spool;
 mod tables;
 mod writer;
 
-pub(crate) use merge_writer::IndexCheckpoint;
 pub use merge_writer::MergeIndexWriter;
 pub use reader::{IndexReader, LabelsPosition, LastLabels, SeriesEntry};
 pub use writer::IndexWriter;

@@ -198,10 +198,6 @@ impl IndexFile {
         self.write(&crc.finish().to_be_bytes())
     }
 
-    pub(super) fn flush(&mut self) -> Result<(), BlockError> {
-        self.file.flush().map_err(BlockError::io("write", &self.path))
-    }
-
     pub(super) fn finish(self) -> Result<u64, BlockError> {
         let file = self.file.into_inner().map_err(|e| BlockError::io("write", &self.path)(e.into_error()))?;
         let file = file.into_inner();

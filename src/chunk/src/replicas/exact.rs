@@ -33,8 +33,10 @@ pub fn wins(a: (ReplicaSlot, f64), b: (ReplicaSlot, f64), is_up: bool) -> bool {
     if is_stale(a.1) != is_stale(b.1) {
         return is_stale(b.1);
     }
-    if is_up && a.1 != b.1 {
-        return a.1 > b.1;
+    // NaN is the least, or the result would depend on the order of merging.
+    let level = |v: f64| if v.is_nan() { f64::NEG_INFINITY } else { v };
+    if is_up && level(a.1) != level(b.1) {
+        return level(a.1) > level(b.1);
     }
     if a.0 != b.0 { a.0 < b.0 } else { a.1.to_bits() > b.1.to_bits() }
 }

@@ -95,16 +95,10 @@ pub struct PeerBook {
 }
 
 impl PeerBook {
-    /// Opens the book in `dir`. A damaged book is renamed and not used: it only holds hints, no data.
+    /// Opens the book in `dir`. A damaged book is set aside and not used: it only holds hints, no data.
     pub fn open(dir: &Path) -> Self {
         let path = dir.join("peers.json");
-        let peers = match std::fs::read_to_string(&path) {
-            Ok(text) => serde_json::from_str(&text).unwrap_or_else(|e| {
-                tracing::warn!(path = %path.display(), err = %e, "saved list of known peers is corrupted; starting with an empty list");
-                BTreeMap::new()
-            }),
-            Err(_) => BTreeMap::new(),
-        };
+        let peers = crate::state_file::read(&path).unwrap_or_default();
         Self { path, peers, heard: BTreeSet::new(), dirty: false, has_unsaved_peer: false }
     }
 

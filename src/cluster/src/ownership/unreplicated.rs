@@ -55,7 +55,8 @@ impl UnreplicatedTracker {
     fn open_file(path: PathBuf, until: i64) -> Self {
         let ranges = match std::fs::read_to_string(&path) {
             Ok(text) => serde_json::from_str(&text).unwrap_or_else(|_| vec![TimeRange { from: 0, until }]),
-            Err(_) => Vec::new(),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            Err(_) => vec![TimeRange { from: 0, until }],
         };
         Self::from_ranges(path, ranges)
     }

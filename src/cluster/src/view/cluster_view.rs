@@ -98,6 +98,8 @@ pub struct ClusterView {
     pub known: Arc<KnownTargets>,
     /// Notices about this node's own place in the cluster.
     pub notices: Vec<Notice>,
+    /// When this node last heard other unreplicated ranges of each member, wall-clock milliseconds.
+    pub declared_ms: BTreeMap<String, i64>,
     /// The result of `ring_hash`.
     pub known_ring_hash: KnownRingHash,
 }

@@ -23,6 +23,18 @@ pub const TARGETS_MAX: usize = 900_000;
 /// Hexadecimal digits of a target hash.
 const DIGITS: usize = 16;
 
+/// The upper 24 bits of the key of a target that only the nodes of one machine can scrape.
+const MACHINE_BOUND: u64 = 0x7f_0001;
+
+/// The key that tells all nodes that a target belongs to one machine. No other one is expected to know or to replace it.
+pub fn machine_bound_key(key: u64) -> u64 {
+    MACHINE_BOUND << 40 | key >> 24
+}
+
+fn is_machine_bound(key: u64) -> bool {
+    key >> 40 == MACHINE_BOUND
+}
+
 /// A set of target hashes, sorted and without duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TargetKeys {
@@ -149,6 +161,9 @@ impl KnownTargets {
 
     /// Like `may_own`, for a target of this node. One that is new here is probably reaching the other node too.
     pub fn may_own_soon(&self, node: &str, key: u64, interval_ms: i64) -> bool {
+        if is_machine_bound(key) {
+            return self.has(node, key);
+        }
         self.may_own(node, key) || self.earlier.as_ref().is_some_and(|e| e.is_new(key, interval_ms))
     }
 
@@ -194,7 +209,8 @@ impl KnownTargets {
             let others: Vec<_> = ready.filter(|m| m.name != me.name && also(m)).collect();
             let sets: Vec<_> = others.iter().map(|m| self.nodes.get(&m.name).map(|n| &n.keys)).collect();
             let has_all = |keys: &Option<&Arc<TargetKeys>>| keys.is_none_or(|k| Arc::ptr_eq(k, &own.keys));
-            let has = |key: u64| sets.iter().flatten().any(|keys| keys.contains(key));
+            let has =
+                |key: u64| is_machine_bound(key) || sets.iter().flatten().any(|keys| keys.contains(key));
             sets.iter().any(has_all) || own.keys.iter().all(has)
         };
         let zone = &me.record.zone;
@@ -230,7 +246,9 @@ impl KnownTargets {
             if covered.iter().any(|c| Arc::ptr_eq(c, &node.keys)) {
                 continue;
             }
-            let is_wanted = |k: &u64| !dropped.contains(k) && !covered.iter().any(|c| c.contains(*k));
+            let is_wanted = |k: &u64| {
+                !is_machine_bound(*k) && !dropped.contains(k) && !covered.iter().any(|c| c.contains(*k))
+            };
             for key in node.keys.iter().filter(is_wanted) {
                 found.entry(key).or_default().push((m.name.clone(), why.clone()));
             }

@@ -32,6 +32,9 @@ pub struct Problem {
 
 /// Start of the cause of a note.
 const NOTE: &str = "note: ";
+/// Most problems of one subject, and the longest cause in characters. They travel in the reports of a node.
+const PROBLEMS_MAX: usize = 20;
+const CAUSE_CHARS_MAX: usize = 1000;
 
 impl Problem {
     /// Something that may be intended. It is shown, and does not change the health of the cluster.
@@ -39,16 +42,9 @@ impl Problem {
         Self { is_failing: false, cause: format!("{NOTE}{cause}"), advice }
     }
 
-    /// The first of some causes of one kind, which refuse nothing; `None` if there is none.
-    pub fn first_of<'a>(causes: impl IntoIterator<Item = &'a String>, advice: &str) -> Option<Self> {
-        // Problems travel with every health call.
-        const CAUSE_CHARS_MAX: usize = 500;
-        let mut causes = causes.into_iter();
-        let mut cause: String = causes.next()?.chars().take(CAUSE_CHARS_MAX).collect();
-        if let more @ 1.. = causes.count() {
-            cause += &format!(" (and {more} more)");
-        }
-        Some(Self { is_failing: false, cause, advice: advice.to_owned() })
+    /// A problem that refuses nothing.
+    pub fn degraded(cause: &str, advice: &str) -> Self {
+        Self { is_failing: false, cause: cause.to_owned(), advice: advice.to_owned() }
     }
 
     /// Whether it is a `note`.
@@ -57,22 +53,42 @@ impl Problem {
     }
 }
 
-/// The current problems of this node, at most one for each subject.
+/// The current problems of this node, by subject.
 #[derive(Debug, Default)]
-pub struct NodeProblems(Mutex<BTreeMap<&'static str, Problem>>);
+pub struct NodeProblems(Mutex<BTreeMap<&'static str, Vec<Problem>>>);
 
 impl NodeProblems {
-    /// Sets the problem of a subject, or removes it.
-    pub fn set(&self, subject: &'static str, problem: Option<Problem>) {
-        let mut all = self.0.lock();
-        match problem {
-            Some(problem) => all.insert(subject, problem),
-            None => all.remove(subject),
-        };
+    /// Replaces the problems of a subject. Of too many, the last one that is kept says how many more there are.
+    pub fn set(&self, subject: &'static str, problems: impl IntoIterator<Item = Problem>) {
+        let mut problems = problems.into_iter();
+        let mut kept = Vec::from_iter(problems.by_ref().take(PROBLEMS_MAX));
+        for Problem { cause, .. } in &mut kept {
+            cause.truncate(cause.char_indices().nth(CAUSE_CHARS_MAX).map_or(cause.len(), |(at, _)| at));
+        }
+        if let (Some(last), more @ 1..) = (kept.last_mut(), problems.count()) {
+            last.cause += &format!(" (and {more} more)");
+        }
+        self.0.lock().insert(subject, kept);
     }
 
     /// The problems in the order of their subjects.
     pub fn list(&self) -> Vec<Problem> {
-        self.0.lock().values().cloned().collect()
+        self.0.lock().values().flatten().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_problem_of_a_subject_is_listed_up_to_a_bound() {
+        let problems = NodeProblems::default();
+        problems.set("a", (0..25).map(|n| Problem::degraded(&n.to_string(), "")));
+        problems.set("b", [Problem::degraded(&"ä".repeat(2000), "")]);
+        let causes = Vec::from_iter(problems.list().into_iter().map(|problem| problem.cause));
+        assert_eq!(causes[18..], ["18", "19 (and 5 more)", &"ä".repeat(CAUSE_CHARS_MAX)]);
+        problems.set("a", None);
+        assert_eq!(problems.list().len(), 1);
     }
 }

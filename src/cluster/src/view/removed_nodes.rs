@@ -193,8 +193,7 @@ impl CopyRecord {
 
 /// The removed nodes stored in `dir`. Without a readable file there are none; peers list them again.
 pub fn load(dir: &Path) -> Vec<RemovedNode> {
-    let text = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
-    serde_json::from_str(&text).unwrap_or_default()
+    crate::state_file::read(&dir.join(FILE)).unwrap_or_default()
 }
 
 /// Stores the removed nodes in `dir`.

@@ -30,7 +30,7 @@ pub enum BlockDecision {
     Commit {
         /// Its whole meta.json.
         meta: String,
-        /// The plan that it was made by.
+        /// Empty. Versions up to 0.2.0 name a plan here, and cannot read a key without the field.
         plan: String,
         /// The group of the lease under which it was made.
         group: String,

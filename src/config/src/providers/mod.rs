@@ -8,9 +8,9 @@ mod mechanisms;
 mod reader;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use crate::cluster_part::secret_sources;
+use crate::http_client::is_loopback_address;
 use crate::http_client::{HttpClientConfig, SecretSource};
 use crate::secrets::secret::MaskedUrl;
 
@@ -60,17 +60,7 @@ impl ProviderConfig {
     pub fn is_local(&self) -> bool {
         let keys =
             ["host", "server", "servers", "url"].into_iter().filter(|key| self.options.contains_key(key));
-        keys.flat_map(|key| self.texts(key)).any(|address| {
-            let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
-            let authority = rest.split('/').next().and_then(|a| a.rsplit('@').next()).unwrap_or(rest);
-            let host = authority
-                .rsplit_once(':')
-                .filter(|(_, port)| !port.ends_with(']'))
-                .map_or(authority, |(host, _)| host);
-            scheme == "unix"
-                || host == "localhost"
-                || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-        })
+        keys.flat_map(|key| self.texts(key)).any(is_loopback_address)
     }
 
     fn setting(&self, key: &str) -> Option<&Setting> {

@@ -10,14 +10,14 @@ use koios_actors::compaction::policy::slot_naming;
 use koios_actors::compaction::shared_bucket::CompactionStats;
 use koios_actors::store::node_bucket::KNOWN_BLOCKS;
 use koios_actors::store::{
-    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, NodeStorage,
+    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, NodeStorage, ScrubSetup,
     SharedListing, WarmupState, block_loader, shared_listing,
 };
 use koios_actors::upload::recently_cut::RecentlyCutBlocks;
 use koios_actors::upload::{BlockUploader, BlockUploaderSetup, WalArchivingStats};
 use koios_cluster::Gossip;
 use koios_compact::disk_usage::file_system_bytes;
-use koios_compact::retention::Retention;
+use koios_compact::retention::{Retention, RetentionHold};
 use koios_model::Reloadable;
 use koios_objstore::Bucket;
 use koios_peer::{PeerCalls, PeerClients};
@@ -37,6 +37,8 @@ pub struct BlockComponents {
     pub warmup_state: Arc<WarmupState>,
     /// Retention of the node's own bucket.
     pub retention: Reloadable<Retention>,
+    /// What no retention deletes, because the cluster does not agree on it.
+    pub hold: Reloadable<RetentionHold>,
     pub compaction: BucketCompaction,
     /// Statistics of compaction in the shared bucket.
     pub shared_compaction: Arc<CompactionStats>,
@@ -64,9 +66,11 @@ impl BlockComponents {
         me: &Identity,
         runtime: Arc<NodeRuntime>,
         ingest: &IngestComponents,
+        cluster: &super::ClusterComponents,
         bucket: Bucket,
     ) -> Self {
         let (dir, store) = (&settings.args.storage_path, &settings.config.koios.store);
+        let block_ledger = cluster.unreplicated.blocks.clone();
         let external = Reloadable::from(settings.config.external_labels().clone());
         // All blocks of Koios in a node's own bucket are those of its cluster, also from before it joined.
         let ring = (!settings.own_bucket).then(|| settings.ring.clone());
@@ -98,6 +102,7 @@ impl BlockComponents {
             block_range_ms: settings.config.koios.storage.block_range_ms,
             cutting: Arc::default(),
             recently_cut: RecentlyCutBlocks::open(dir.join("cluster").join("moved"), runtime.clock.clone()),
+            block_ledger,
             bucket,
             own_bucket: settings.own_bucket,
             catalogue,
@@ -107,11 +112,12 @@ impl BlockComponents {
             net: runtime.net.clone(),
             clock: runtime.clock.clone(),
         });
-        let retention = Reloadable::from(settings.retention);
+        let (retention, hold) = (Reloadable::from(settings.retention), Reloadable::from(RetentionHold::ALL));
         Self {
-            compaction: super::compaction::open(settings, me, &runtime, &storage, retention.clone()),
+            compaction: super::compaction::open(settings, me, &runtime, &storage, retention.clone(), &hold),
             storage,
             retention,
+            hold,
             warmup_state: Arc::default(),
             shared_compaction: Arc::default(),
             cuts_failed: Arc::default(),
@@ -137,7 +143,7 @@ impl BlockComponents {
         CatalogueActor::start(&self.runtime, self.storage.clone(), setup);
     }
 
-    /// Starts the actor that loads this node's blocks before queries need them, and shares the listing with peers.
+    /// Starts to load this node's blocks before queries need them, to scrub them, and to share the listing with peers.
     pub fn open_store(&self, cluster: &ClusterComponents, gossip: &Arc<Gossip>, peers: &Arc<PeerClients>) {
         SharedListing { storage: self.storage.clone(), gossip: gossip.clone(), peers: peers.clone() }
             .start(&self.runtime.tasks);
@@ -148,15 +154,28 @@ impl BlockComponents {
             peers: peers.clone(),
         };
         BlockLoader::start(&self.runtime, setup);
+        let scrub = ScrubSetup {
+            storage: self.storage.clone(),
+            local: self.compaction.own().cloned(),
+            gossip: gossip.clone(),
+            reports: peers.reports().clone(),
+        };
+        scrub.start(&self.runtime.tasks);
     }
 
     /// Starts the uploader. `wal_id` identifies the WAL that its blocks come from.
-    pub fn open_uploader(&self, wal_id: &str, gossip: &Arc<Gossip>) -> Mailbox<BlockUploader> {
+    pub fn open_uploader(
+        &self,
+        wal_id: &str,
+        gossip: &Arc<Gossip>,
+        ingest: &super::IngestComponents,
+    ) -> Mailbox<BlockUploader> {
         let setup = BlockUploaderSetup {
             storage: self.storage.clone(),
             writer: format!("{}/{wal_id}", self.storage.node),
             peers_see: peers_have_catalogue_now(gossip, &self.storage.catalogue.view),
             failures: self.cuts_failed.clone(),
+            early_cuts: koios_actors::upload::early_cut::EarlyCuts::new(ingest.series_limit.clone()),
         };
         BlockUploader::start(&self.runtime, setup)
     }

@@ -13,7 +13,7 @@ use koios_actors::store::NodeStorage;
 use koios_cluster::Gossip;
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::merge_budget::MergeBudget;
-use koios_compact::retention::Retention;
+use koios_compact::retention::{Retention, RetentionHold};
 use koios_model::Reloadable;
 
 use super::{BlockComponents, NodeRuntime};
@@ -31,6 +31,7 @@ pub(super) fn open(
     runtime: &NodeRuntime,
     storage: &Arc<NodeStorage>,
     retention: Reloadable<Retention>,
+    hold: &Reloadable<RetentionHold>,
 ) -> BucketCompaction {
     let Some(root) = storage.own_root() else {
         if settings.args.retention_time.is_some() || settings.config.storage.tsdb.retention_time_ms.is_some()
@@ -54,6 +55,7 @@ pub(super) fn open(
         memory: runtime.memory.clone(),
         policy: CompactionPolicy {
             tenant_retention: settings.tenant_retention(),
+            hold: hold.clone(),
             ..local_policy(&settings.config, settings.retention.time_ms)
         },
         retention,
@@ -78,7 +80,11 @@ impl BlockComponents {
             return CompactionStop::default();
         }
         let policy = match compaction_policy(&settings.config) {
-            Ok(policy) => CompactionPolicy { tenant_retention: settings.tenant_retention(), ..policy },
+            Ok(policy) => CompactionPolicy {
+                tenant_retention: settings.tenant_retention(),
+                hold: self.hold.clone(),
+                ..policy
+            },
             Err(why) => {
                 tracing::error!(err = %why, "compaction is off on this node");
                 return CompactionStop::default();
@@ -101,6 +107,7 @@ impl BlockComponents {
                 stop: Arc::default(),
             },
             catalogue: self.storage.catalogue.clone(),
+            own_blocks: (!takes_all).then(|| self.storage.own_blocks().clone()),
             leases: leases.clone(),
             config: CompactionConfig {
                 selector: takes_all.then(|| settings.selector.clone()),

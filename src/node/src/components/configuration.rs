@@ -65,6 +65,9 @@ pub fn start_loader(
         peers: frontend.querier().coordinator().peers.clone(),
         calls: components.cluster.calls.clone(),
         events: events.clone(),
+        problems: components.queries.problems.clone(),
+        storage: components.blocks.storage.clone(),
+        hold: components.blocks.hold.clone(),
         clock: components.runtime.clock.clone(),
     };
     let loader = ConfigLoaderHandle::start(&components.runtime, setup, &settings.config);
@@ -118,7 +121,7 @@ impl ConfiguredComponents {
     /// Applies this node's file. The components that can refuse a value come first.
     async fn apply_file(&self, settings: &Settings) -> Result<(), ApplyError> {
         self.security.check(&settings.config)?;
-        self.ingest.reload_head_limits(settings).await?;
+        self.ingest.reload_head_limits(&settings.config).await?;
         self.apply_shared(&settings.config).await?;
         self.retention.set(settings.retention);
         self.frontend.set_query_log(settings.config.global.query_log_file.as_deref());
@@ -153,6 +156,15 @@ impl ConfigurableNode for ConfiguredComponents {
         self.apply_shared(config).await?;
         log_unsupported(config);
         Ok(())
+    }
+
+    async fn apply_settings(&self, config: &Config) -> Result<(), ApplyError> {
+        self.retention.set(crate::settings::storage::retention(&self.args, config)?);
+        let files = self.args.tenants.limit_files();
+        if let Some(tenancy) = self.ingest.tenancy.as_ref().filter(|_| files.paths.is_empty()) {
+            tenancy.limits.set(files.table(&config.tenant_limits)?);
+        }
+        Ok(self.ingest.reload_head_limits(config).await?)
     }
 
     async fn scrape_own_nodes(&self) -> Result<(), ApplyError> {

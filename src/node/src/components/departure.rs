@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use koios_actors::admin::{AdminActions, AdminSetup};
-use koios_actors::cluster::block_copies::{CopyExchange, PlacementSetup, SecondCopiesSetup, SurplusCopies};
+use koios_actors::cluster::block_copies::{CopyExchange, PlacementSetup, ScrapeTimes, SecondCopiesSetup};
 use koios_actors::cluster::departure::{DepartureHandle, DepartureSetup};
 use koios_actors::cluster::{CopyReceiver, NodeRemoval, SecondCopies};
 use koios_cluster::Gossip;
 use koios_peer::PeerClients;
-use parking_lot::Mutex;
 
 use super::NodeComponents;
 use crate::identity::Identity;
@@ -36,16 +35,15 @@ impl DepartureComponents {
         peers: &Arc<PeerClients>,
     ) -> Self {
         let NodeComponents { runtime, blocks, cluster, .. } = components;
-        let unchecked =
-            SurplusCopies::open_unchecked(&blocks.storage.dir.join("cluster"), runtime.clock.now_ms());
         let admin = admin_actions(settings, me, components, gossip, peers);
         let copies = Arc::new(CopyExchange {
             receiver: CopyReceiver {
                 storage: blocks.storage.clone(),
+                local: blocks.compaction.own().cloned(),
                 stops: Arc::default(),
-                unchecked: Arc::new(Mutex::new(unchecked)),
             },
             peers: Arc::new(components.queries.peer_clients(settings)),
+            checked_peers: peers.clone(),
             deletions: admin.deletions.clone(),
             gossip: gossip.clone(),
             unreplicated: cluster.unreplicated.clone(),
@@ -65,7 +63,7 @@ impl DepartureComponents {
         let actor = DepartureHandle::start(setup, runtime);
         let removal = Arc::new(NodeRemoval {
             gossip: gossip.clone(),
-            unreplicated: cluster.unreplicated.node.clone(),
+            unreplicated: cluster.unreplicated.clone(),
             state_dir: settings.args.storage_path.join("cluster"),
             after_ms: settings.config.koios.cluster.dead_node_retention_ms,
             clock: runtime.clock.clone(),
@@ -78,19 +76,6 @@ impl DepartureComponents {
         copies.register(calls);
         actor.register(calls);
         Self { admin, copies, actor, removal }
-    }
-
-    /// Starts to remove surplus copies, if the bucket belongs to this node alone. Its catalogue must run.
-    pub fn start_surplus_removal(&self, components: &NodeComponents) {
-        let Some(local) = components.blocks.compaction.own() else { return };
-        let surplus = SurplusCopies {
-            deletions: self.admin.deletions.clone(),
-            local: local.clone(),
-            unchecked: self.copies.receiver.unchecked.clone(),
-            gossip: self.copies.gossip.clone(),
-            connect: self.copies.connector(),
-        };
-        surplus.start(&components.runtime.tasks);
     }
 }
 
@@ -138,10 +123,14 @@ fn second_copies(
         placement: placement(settings, copies, "cut-copies"),
         unreplicated: cluster.unreplicated.clone(),
         gossip: copies.gossip.clone(),
-        late_ms: Arc::new(move || {
+        reports: cluster.calls.reports().clone(),
+        scrape_times: Arc::new(move || {
             let jobs = applied.lock();
-            let longest = jobs.configured.iter().chain(&jobs.own).map(|j| j.scrape_timeout_ms).max();
-            longest.unwrap_or(0) + STORING_MS
+            let all = || jobs.configured.iter().chain(&jobs.own);
+            ScrapeTimes {
+                interval_ms: all().map(|j| j.scrape_interval_ms).max().unwrap_or(0),
+                late_ms: all().map(|j| j.scrape_timeout_ms).max().unwrap_or(0) + STORING_MS,
+            }
         }),
         shares: settings.config.koios.scrape.replicas > 1,
     }

@@ -13,9 +13,8 @@ use koios_cluster::join::own_addresses::KnownAddresses;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::join::received_calls::Callers;
 use koios_cluster::join::{Contacts, Joiner, LocalMembership, duplicate_name};
-use koios_cluster::{Gossip, GossipOptions, Membership, NodeRecord, UnreplicatedTracker, join};
+use koios_cluster::{Gossip, GossipOptions, Membership, NodeRecord, join};
 use koios_objstore::Bucket;
-use parking_lot::Mutex;
 
 use super::ClusterComponents;
 use crate::identity::Identity;
@@ -193,9 +192,8 @@ async fn check_with_peers(
 /// it is empty.
 fn unread_head(settings: &Settings, cluster: &ClusterComponents) -> HeadSummary {
     let min_time = settings.args.storage_path.join("head").exists().then_some(0);
-    let ranges = |tracker: &Mutex<UnreplicatedTracker>| tracker.lock().ranges().to_vec();
-    let (unreplicated, zone_unreplicated) =
-        (ranges(&cluster.unreplicated.node), ranges(&cluster.unreplicated.zone));
+    let single = cluster.unreplicated.all();
+    let (unreplicated, zone_unreplicated) = (single.node, single.zone);
     let losses = cluster.losses.lock();
     let (holes, lost_alone) = (losses.ranges().to_vec(), losses.unreplicated_ranges().to_vec());
     HeadSummary { min_time, unreplicated, zone_unreplicated, holes, lost_alone, ..HeadSummary::default() }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::configuration::jobs;
+use koios_actors::ingest::metric_limits::NodeMetricLimits;
 use koios_actors::ingest::scrape::discovery;
 use koios_actors::ingest::scrape::discovery::{Discovery, DiscoverySetup, ScrapeJobs};
 use koios_actors::ingest::scrape::first_scrapes::FirstScrapes;
@@ -16,7 +17,10 @@ use koios_actors::ingest::scrape::{
     job_reports,
 };
 use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter, head_reports, snapshots};
+use koios_actors::store::NodeStorage;
+use koios_actors::upload::head_start;
 use koios_cluster::{Gossip, TimeRange};
+use koios_config::Config;
 use koios_model::Reloadable;
 use koios_peer::PeerClients;
 use koios_scheduler::Work;
@@ -66,14 +70,16 @@ impl IngestComponents {
             0 => SeriesLimit::default().max() * cores as u64,
             n => n,
         };
-        let shards = (0..cores).map(|_| Mailbox::new("shard", koios_actors::ingest::shard::BOUND)).collect();
+        // The WAL of each shard is replayed, also if the last process had more cores.
+        let count = (cores..).find(|n| !shard_options(settings, *n).dir.exists()).unwrap_or(cores);
+        let shards = (0..count).map(|_| Mailbox::new("shard", koios_actors::ingest::shard::BOUND)).collect();
         Self {
             tenancy: settings.tenancy.clone(),
             pending_copies: Arc::default(),
             wal_corruptions: Arc::default(),
-            heads: Arc::new(HeadViews::new(cores)),
+            heads: Arc::new(HeadViews::new(count)),
             series_limit: Arc::new(SeriesLimit::new(series_max)),
-            head_limits: head_limits(settings).into(),
+            head_limits: head_limits(&settings.config).into(),
             router: ShardRouter::new(shards)
                 .with_start_timestamps(settings.features.encodings.start_timestamps),
             target_registry: Arc::default(),
@@ -90,21 +96,32 @@ impl IngestComponents {
         ShardOptions { series_limit: self.series_limit.clone(), ..shard_options(settings, number) }
     }
 
+    /// Applies the limits on the series of each metric.
+    pub fn limit_metrics(&self, settings: &Settings, gossip: &Gossip) {
+        let (of_node, tenancy) = (settings.config.koios.storage.max_series_per_metric, self.tenancy.clone());
+        if of_node > 0 || tenancy.is_some() {
+            let limits =
+                NodeMetricLimits { of_node, tenancy, views: gossip.subscribe(), heads: self.heads.clone() };
+            self.series_limit.limit_metrics(Box::new(limits));
+        }
+    }
+
     /// Replays the WAL of all shards in parallel and starts the shards.
     ///
     /// # Errors
     /// The first shard that cannot be opened.
-    pub async fn open_shards(&self, settings: &Settings, cluster: &ClusterComponents) -> Result<(), String> {
-        let mut opened = Vec::new();
-        for number in 0..self.heads.shards() {
-            let (options, clock) = (self.live_shard_options(settings, number), self.runtime.clock.clone());
-            let pool = self.runtime.pool.clone();
-            opened.push(async move { pool.run(move || Shard::open(options, clock)).await });
-        }
+    pub async fn open_shards(
+        &self,
+        settings: &Settings,
+        storage: &Arc<NodeStorage>,
+        cluster: &ClusterComponents,
+    ) -> Result<(), String> {
+        let options =
+            (0..self.heads.shards()).map(|number| self.live_shard_options(settings, number)).collect();
+        let opened =
+            head_start::open(storage, options, &self.runtime.memory).await.map_err(|e| e.to_string())?;
         let mut lost = Vec::new();
-        for (number, shard) in futures::future::join_all(opened).await.into_iter().enumerate() {
-            let (shard, report) =
-                shard.map_err(|e| e.to_string())?.map_err(|e| format!("shard {number}: {e}"))?;
+        for (number, (shard, report)) in opened.into_iter().enumerate() {
             self.wal_corruptions.fetch_add(report.damaged.len() as u64, Ordering::Relaxed);
             for d in &report.damaged {
                 tracing::error!(
@@ -163,8 +180,8 @@ impl IngestComponents {
     ///
     /// # Errors
     /// A value is out of range, or a shard does not run.
-    pub async fn reload_head_limits(&self, settings: &Settings) -> Result<(), String> {
-        let limits = head_limits(settings);
+    pub async fn reload_head_limits(&self, config: &Config) -> Result<(), String> {
+        let limits = head_limits(config);
         if limits != self.head_limits.get() {
             for shard in self.router.shards() {
                 shard
@@ -199,12 +216,8 @@ impl IngestComponents {
         sources.register(calls);
         self.handover_notices.register(calls);
         self.scrape_load.register(calls, peer_notifier.clone());
-        job_reports::register(
-            calls,
-            &self.target_registry,
-            self.scrape_load.clone(),
-            components.notifier.clone(),
-        );
+        let (registry, notifier) = (&self.target_registry, components.notifier.clone());
+        job_reports::register(calls, registry, self.scrape_load.clone(), notifier);
         head_reports::register(calls, &self.heads, self.target_registry.clone());
         let setup = DiscoverySetup {
             pool: PoolSetup {
@@ -212,6 +225,8 @@ impl IngestComponents {
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
                 router: self.router.clone(),
+                series_limit: self.series_limit.clone(),
+                memory: self.runtime.memory.clone(),
                 clock: self.runtime.clock.clone(),
                 net: self.runtime.net.clone(),
                 direct: koios_security::own_scrape::fetcher(
@@ -242,6 +257,7 @@ impl IngestComponents {
             knowledge,
             notifier: components.notifier.clone(),
             problems: components.queries.problems.clone(),
+            state_dir: settings.args.storage_path.join("cluster"),
         };
         let mailbox = Mailbox::new("discovery", discovery::BOUND);
         // A thread of its own, because relabelling a large job takes seconds.
@@ -282,9 +298,9 @@ pub fn shard_options(settings: &Settings, number: usize) -> ShardOptions {
     }
 }
 
-fn head_limits(settings: &Settings) -> SetHeadLimits {
-    let ShardOptions { out_of_order_window_ms, exemplars_max, .. } = shard_options(settings, 0);
-    SetHeadLimits { out_of_order_window_ms, exemplars_max }
+fn head_limits(config: &Config) -> SetHeadLimits {
+    let exemplars_max = of_a_shard(config.storage.max_exemplars);
+    SetHeadLimits { out_of_order_window_ms: config.out_of_order_window_ms(), exemplars_max }
 }
 
 /// Divides a limit for the node by the number of shards. There is one shard per core.

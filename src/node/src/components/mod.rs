@@ -69,12 +69,13 @@ impl NodeComponents {
         let (queues, config) = (settings.args.alerting.queue_options(), settings.notifier.clone());
         crate::settings::alerting::check_external_labels(&config, settings.node_name.as_deref());
         let ingest = Arc::new(IngestComponents::open(settings, runtime.clone()));
+        let cluster = ClusterComponents::open(settings, runtime.clone(), security.clone());
         Self {
             notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.tasks.clone()),
             events: EventLog::new(runtime.clock.clone()),
-            blocks: BlockComponents::open(settings, me, runtime.clone(), &ingest, bucket),
+            blocks: BlockComponents::open(settings, me, runtime.clone(), &ingest, &cluster, bucket),
             ingest,
-            cluster: ClusterComponents::open(settings, runtime.clone(), security.clone()),
+            cluster,
             queries: QueryComponents::open(settings, runtime.clone(), security.peers.clone()),
             otlp: settings.args.otlp.apply(&settings.config.otlp).into(),
             runtime,

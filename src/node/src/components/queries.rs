@@ -35,6 +35,7 @@ pub struct QueryComponents {
     connector: Arc<dyn PeerConnector>,
     /// Statistics of the fragments that this node served.
     pub served: Arc<ServedStats>,
+    head_states: Arc<koios_query::HeadStates>,
     /// Endpoints outside the cluster.
     pub endpoints: Arc<EndpointSet>,
     /// Requests of other nodes that are served or wait.
@@ -63,6 +64,7 @@ impl QueryComponents {
         Self {
             connector,
             served: Arc::default(),
+            head_states: Arc::default(),
             endpoints: Arc::new(endpoints),
             peer_requests,
             problems: Arc::default(),
@@ -153,6 +155,7 @@ impl QueryComponents {
         };
         LocalQuerier {
             head: ingest.heads.clone(),
+            head_states: self.head_states.clone(),
             block_pool: blocks.storage.block_pool.clone(),
             catalogue: blocks.storage.catalogue.view.clone(),
             pool: Arc::new(QueryCompute(self.runtime.pool.for_work(Work::Query))),

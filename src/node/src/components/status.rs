@@ -41,6 +41,7 @@ impl NodeComponents {
             router: self.ingest.router.clone(),
             memory: self.runtime.memory.clone(),
             gossip: gossip.clone(),
+            state_dir: self.blocks.storage.dir.join("cluster"),
             problems: self.queries.problems.clone(),
         };
         limit_watcher.start(&self.runtime.tasks);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use koios_actors::cluster::membership::peers_have_catalogue_now;
 use koios_actors::store::bucket_memory::KnownBucket;
+use koios_actors::store::installation::{Installation, InstallationSetup};
 use koios_actors::store::{NodeBucket, NodeBucketSetup, StorageError, metrics};
 use koios_actors::upload::former_buckets::start::{FormerReaders, copier_rank};
 use koios_actors::upload::prometheus_import;
@@ -27,16 +28,22 @@ pub async fn open_bucket(
         storage: settings.args.storage_path.clone(),
         config: settings.bucket.clone(),
         yaml: settings.bucket_yaml.clone(),
-        cluster: (!settings.own_bucket).then(|| settings.ring.cluster().to_owned()),
+        is_private: settings.own_bucket,
+        cluster: (!settings.own_bucket && settings.stores_samples())
+            .then(|| settings.ring.cluster().to_owned()),
     };
     NodeBucket::open(setup, clock, net).await
 }
 
 impl BlockComponents {
     /// Imports the storage directory if it is that of a Prometheus. The shards must not be open yet.
-    pub async fn import_prometheus(&self, settings: &Settings) -> Result<(), StorageError> {
+    pub async fn import_prometheus(
+        &self,
+        settings: &Settings,
+        cluster: &super::ClusterComponents,
+    ) -> Result<(), StorageError> {
         let shards = (0..self.storage.heads.shards()).map(|n| shard_options(settings, n)).collect();
-        prometheus_import::run(&self.storage, shards).await
+        prometheus_import::run(&self.storage, shards, &cluster.losses).await
     }
 
     /// Has queries read the former buckets and starts to copy their blocks into the current one.
@@ -57,6 +64,27 @@ impl BlockComponents {
             rank: copier_rank(gossip.clone(), clock, settings.own_bucket, settings.retention.time_ms),
         };
         readers.start(&self.runtime.tasks, known, self.storage.clone(), setup).await;
+    }
+
+    /// The installation of this node in its bucket, which is not known yet.
+    pub fn installation(
+        &self,
+        settings: &Settings,
+        born: u64,
+        gossip: &Arc<Gossip>,
+        bucket: &NodeBucket,
+    ) -> Arc<Installation> {
+        let ring = settings.ring.clone();
+        Installation::new(InstallationSetup {
+            storage: self.storage.clone(),
+            gossip: gossip.clone(),
+            cluster: Arc::new(move || ring.membership().cluster()),
+            born,
+            is_guest: !settings.stores_samples(),
+            replaces_thanos: settings.args.replaces_thanos,
+            compacts_all_blocks: settings.args.overrides.compacts_all_blocks,
+            was_here_before: bucket.was_used_without_installations(),
+        })
     }
 
     /// An importer that uses the directory `staging` below the storage path.

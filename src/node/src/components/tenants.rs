@@ -28,7 +28,12 @@ pub fn start(
     let Some(tenancy) = settings.tenancy.clone() else { return };
     let tasks = &components.runtime.tasks;
     let problems = components.queries.problems.clone();
-    settings.args.tenants.limit_files().follow(tasks, tenancy.clone(), problems.clone());
+    settings.args.tenants.limit_files().follow(
+        tasks,
+        tenancy.clone(),
+        settings.configuration.clone(),
+        problems.clone(),
+    );
     UsageExchange { tenancy: tenancy.clone(), gossip: gossip.clone(), peers: peers.clone(), problems }
         .start(tasks);
     let heads = components.ingest.heads.clone();

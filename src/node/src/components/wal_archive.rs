@@ -43,7 +43,10 @@ impl BlockComponents {
         let recovery = WalRecovery {
             storage: self.storage.clone(),
             generation: me.generation.value,
-            shard: shard_options(settings, 0),
+            shard: koios_tsdb::ShardOptions {
+                replay_memory: self.runtime.memory.clone(),
+                ..shard_options(settings, 0)
+            },
             silence_ns: silence_ns(),
             urgent_silence_ns: URGENT_SILENCE_NS.max(interval_ns.saturating_mul(3)).min(silence_ns()),
             ready: archiver.ready.clone(),

@@ -18,7 +18,6 @@ use koios_query::Querier;
 use koios_remote::Receiver;
 use koios_runtime::TaskStatus;
 use koios_telemetry::{MetricWriter, Registry, process_collector};
-use koios_tsdb::SeriesLimit;
 
 use crate::components::NodeComponents;
 use crate::version::{REVISION, VERSION};
@@ -48,7 +47,8 @@ impl MetricSources {
         e.gauge("prometheus_build_info", "Version of Koios on this node.", &build, 1.0);
         ingest.heads.export(e);
         ingest.target_registry.export(e);
-        limits(e, &ingest.series_limit, &runtime.memory);
+        koios_actors::status::export_series_limits(e, &ingest.series_limit);
+        request_memory(e, &runtime.memory);
         if let Some(local) = blocks.compaction.own() {
             blocks::local_bucket(e, &local.stats);
         }
@@ -123,12 +123,7 @@ fn reloads(e: &mut MetricWriter, status: LoadStatus, corruptions: f64) {
     );
 }
 
-/// Limits of the node that refuse samples or requests.
-fn limits(e: &mut MetricWriter, series: &SeriesLimit, memory: &RequestMemory) {
-    let help = "Maximum number of series in the head.";
-    e.gauge("koios_head_series_max", help, &[], series.max() as f64);
-    let help = "Total number of samples refused because the head had its maximum number of series.";
-    e.counter("koios_head_series_limit_refused_samples_total", help, &[], series.refused() as f64);
+fn request_memory(e: &mut MetricWriter, memory: &RequestMemory) {
     let help = "Memory that queries and other requests can still take.";
     e.gauge("koios_request_memory_available_bytes", help, &[], memory.available() as f64);
     let help = "Total number of times that there was no memory for a request.";

@@ -7,6 +7,7 @@
 pub mod agent;
 pub mod alerting;
 pub mod cli;
+mod cluster_settings;
 pub mod features;
 #[cfg(test)]
 mod flags_tests;
@@ -93,7 +94,8 @@ impl Settings {
     /// # Errors
     /// An error message for the terminal: what failed, where, why, and how to fix it.
     pub fn read(args: RunArgs) -> Result<Self, String> {
-        let (config, found) = select_config(&args)?;
+        let (mut config, found) = select_config(&args)?;
+        let shared = cluster_settings::open(&args, &mut config)?;
         let k = &config.koios;
         // Kubernetes sets a variable for a label that the pod lacks to the empty text.
         let zone = args.zone.clone().filter(|zone| !zone.is_empty());
@@ -119,7 +121,7 @@ impl Settings {
         let joins = !join.is_empty() || !peers.is_empty();
         let (ring, secret) = key_ring(&args, &config, joins)?;
         let ring = Arc::new(ring);
-        let configuration = NodeConfiguration::new(found, &args.storage_path, ring.clone(), joins);
+        let configuration = NodeConfiguration::new(found, shared, &args.storage_path, ring.clone(), joins);
         let timeout = duration("query.timeout", &args.query_timeout, k.query.timeout_ms)?;
         let lookback_ms =
             duration("query.lookback-delta", &args.query_lookback_delta, k.query.lookback_delta_ms)?;
@@ -178,6 +180,11 @@ impl Settings {
     pub fn partial_response(&self) -> bool {
         let asked = self.args.query_partial_response.unwrap_or(self.config.koios.query.partial_response);
         asked && !self.args.no_query_partial_response
+    }
+
+    /// Whether the node stores samples that it scrapes, receives or records.
+    pub fn stores_samples(&self) -> bool {
+        ["scrape", "receive", "rules"].iter().any(|role| self.roles.has(role))
     }
 
     /// The retention of each tenant, which follows the files of limits.

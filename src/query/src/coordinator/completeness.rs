@@ -15,6 +15,10 @@ use koios_store::CatalogueView;
 
 use crate::request::missing_range::{MissingRange, REASON_SEPARATOR, Remedy};
 
+/// The longest range that is brief, milliseconds. The loss of one peer makes a node declare about 45 s, and the default
+/// lookback bridges 5 minutes.
+const BRIEF_MS: i64 = 120_000;
+
 /// A node that could not be asked in this query.
 #[derive(Clone, Debug)]
 pub struct AbsentNode {
@@ -62,30 +66,38 @@ impl AbsentNode {
     /// The archived WALs of nodes that this cluster does not know, as one absent node that held everything alone.
     pub fn from_archives(view: &ClusterView, catalogue: &CatalogueView) -> Option<Self> {
         let archives = catalogue.archives();
-        let unknown = || archives.unknown.iter().filter(|(log, _)| !is_known(view, log));
-        let (name, reason, until) = match unknown().map(|(_, until)| *until).max() {
-            Some(until) => {
-                let nodes: BTreeSet<&str> = unknown().map(|(log, _)| log.node.as_str()).collect();
-                let first = nodes.first().copied().unwrap_or_default();
-                let more =
-                    if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
-                (format!("the archived WAL of {first}{more}"), "is not recovered yet", until)
+        let unknown = archives.unknown.iter().map(|(log, until)| (log, (i64::MIN, *until)));
+        let unreadable = archives.unreadable.iter().map(|(log, range)| (log, *range));
+        let open = Vec::from_iter(unknown.chain(unreadable).filter(|(log, _)| !is_known(view, log)));
+        let mut ranges =
+            Vec::from_iter(open.iter().map(|(_, (from, until))| TimeRange { from: *from, until: *until }));
+        let (name, reason, remedy) = if let Some((first, _)) = open.first() {
+            let name = match BTreeSet::from_iter(open.iter().map(|(log, _)| &log.node)).len() - 1 {
+                0 => format!("the archived WAL of {}", first.node),
+                more => format!("the archived WAL of {} and {more} more", first.node),
+            };
+            if archives.unknown.contains_key(*first) {
+                (name, "is not recovered yet", Remedy::RecoverWal)
+            } else {
+                (name, "cannot be read completely", Remedy::RestoreArchive)
             }
+        } else {
             // A bucket that was not read at all has a warning of its own.
-            None => {
-                let until = archives.unlisted_until.filter(|_| catalogue.was_read())?;
-                ("the WAL archive".to_owned(), "is not read yet", until)
-            }
+            ranges.push(TimeRange {
+                from: i64::MIN,
+                until: archives.unlisted_until.filter(|_| catalogue.was_read())?,
+            });
+            ("the WAL archive".to_owned(), "is not read yet", Remedy::RecoverWal)
         };
         Some(Self {
             name,
-            from: Some(i64::MIN),
-            until,
-            unreplicated: vec![(i64::MIN, until)],
+            from: ranges.iter().map(|r| r.from).min(),
+            until: ranges.iter().map(|r| r.until).max()?,
+            unreplicated: to_pairs(&TimeRange::merged(ranges)),
             zone: None,
             zone_unreplicated: Vec::new(),
             reason: reason.to_owned(),
-            remedy: Remedy::RecoverWal,
+            remedy,
         })
     }
 
@@ -173,27 +185,33 @@ fn intersect(a: (i64, i64), b: (i64, i64)) -> Option<(i64, i64)> {
 /// Time ranges in `[mint, maxt]` that may lack data because of absent nodes, in time order.
 pub fn missing_ranges(absent: &[AbsentNode], mint: i64, maxt: i64) -> Vec<MissingRange> {
     let mut gaps = Vec::new();
-    let held = |a: &AbsentNode| intersect((a.from?, a.until), (mint, maxt));
+    let mut add = |whole: (i64, i64), holders: &[&AbsentNode], reason: &str, remedy: Remedy| {
+        gaps.extend(intersect(whole, (mint, maxt)).map(|(from, until)| MissingRange {
+            from,
+            until,
+            holders: holders.iter().map(|node| node.name.clone()).collect(),
+            reason: reason.to_owned(),
+            remedy,
+            is_brief: whole.1.saturating_sub(whole.0) <= BRIEF_MS,
+        }));
+    };
+    let held = |a: &AbsentNode| Some((a.from?, a.until));
     for (i, a) in absent.iter().enumerate() {
-        let Some(range) = held(a) else { continue };
-        for (from, until) in a.unreplicated.iter().filter_map(|unreplicated| intersect(range, *unreplicated))
-        {
-            let (holders, reason) = (vec![a.name.clone()], a.reason.clone());
-            gaps.push(MissingRange { from, until, holders, reason, remedy: a.remedy });
+        let Some(range) = held(a).filter(|range| intersect(*range, (mint, maxt)).is_some()) else { continue };
+        for alone in a.unreplicated.iter().filter_map(|unreplicated| intersect(range, *unreplicated)) {
+            add(alone, &[a], &a.reason, a.remedy);
         }
         // A node that is absent and also lost data before does not make a pair with itself.
         for b in absent[i + 1..].iter().filter(|b| b.name != a.name) {
             let Some(range) = held(b).and_then(|other| intersect(range, other)) else { continue };
-            for (from, until) in a.missing_with_both(b, range) {
-                let holders = vec![a.name.clone(), b.name.clone()];
-                let reason = if a.reason == b.reason {
-                    a.reason.clone()
-                } else {
-                    [&*a.reason, &*b.reason].join(REASON_SEPARATOR)
-                };
+            let reason = if a.reason == b.reason {
+                a.reason.clone()
+            } else {
+                [&*a.reason, &*b.reason].join(REASON_SEPARATOR)
+            };
+            for both in a.missing_with_both(b, range) {
                 // One of the two is enough.
-                let remedy = a.remedy.min(b.remedy);
-                gaps.push(MissingRange { from, until, holders, reason, remedy });
+                add(both, &[a, b], &reason, a.remedy.min(b.remedy));
             }
         }
     }
@@ -282,6 +300,15 @@ mod tests {
     }
 
     #[test]
+    fn a_range_is_brief_by_its_whole_length() {
+        let is_brief = |list: &[AbsentNode]| missing_ranges(list, 50, 60)[0].is_brief;
+        let node = |name, unreplicated: &[_]| absent(name, 0, i64::MAX, unreplicated);
+        assert!(is_brief(&[node("a", &[(0, BRIEF_MS)])]));
+        assert!(!is_brief(&[node("a", &[(0, BRIEF_MS + 1)])]));
+        assert!(!is_brief(&[node("a", &[]), node("b", &[])]));
+    }
+
+    #[test]
     fn an_adopted_log_leaves_only_its_tail_missing() {
         let recovered_until = [("a".to_owned(), 700)].into();
         let archives = ArchiveCoverage { recovered_until, ..ArchiveCoverage::default() };
@@ -314,6 +341,18 @@ mod tests {
     }
 
     #[test]
+    fn of_a_wal_that_cannot_be_read_only_its_time_is_missing() {
+        use crate::testing::{member, view};
+        let unreadable = [(koios_placement::WalId { node: "b".into(), log: 7 }, (200, 500))].into();
+        let archives = ArchiveCoverage { unreadable, ..ArchiveCoverage::default() };
+        let catalogue = CatalogueView::default().with_archives(archives.into());
+        let absent = AbsentNode::from_archives(&view("a", vec![member("a", "B")]), &catalogue);
+        let gaps = missing_ranges(absent.as_slice(), 0, 900);
+        assert_eq!(Vec::from_iter(gaps.iter().map(|gap| (gap.from, gap.until))), [(200, 500)]);
+        assert_eq!(gaps[0].reason_text(), "the archived WAL of b cannot be read completely");
+    }
+
+    #[test]
     fn a_copy_in_the_bucket_counts_when_it_is_seen() {
         use crate::testing::{member, view};
         let (mut b, id) = (member("b", "B"), koios_model::BlockId::from_parts(1, 1));
@@ -330,8 +369,15 @@ mod tests {
     fn one_is_and_two_are() {
         let gap = |holders: &[&str], reason: &str| {
             let holders = holders.iter().map(|h| (*h).to_owned()).collect();
-            MissingRange { from: 0, until: 1, holders, reason: reason.into(), remedy: Remedy::Wait }
-                .reason_text()
+            MissingRange {
+                from: 0,
+                until: 1,
+                holders,
+                reason: reason.into(),
+                remedy: Remedy::Wait,
+                is_brief: false,
+            }
+            .reason_text()
         };
         assert_eq!(gap(&["a"], "is dead"), "a is dead");
         assert_eq!(gap(&["a", "b"], "is dead; does not answer"), "a and b are dead; do not answer");

@@ -121,7 +121,7 @@ fn missing_range(range: (i64, i64), endpoint: &Endpoint, reason: String) -> Miss
     let ((from, until), holders) = (range, vec![endpoint.display_name()]);
     let is_history = endpoint.client.remote_source().is_some_and(|source| !source.reads_recent());
     let remedy = if is_history { Remedy::CheckHistory } else { Remedy::CheckEndpoint };
-    MissingRange { from, until, holders, reason, remedy }
+    MissingRange { from, until, holders, reason, remedy, is_brief: false }
 }
 
 /// The request to a server of `remote_read:`, if the select concerns it.

@@ -79,16 +79,17 @@ pub fn plan_fragments(
     FragmentPlan { fragments: by_node.into_values().collect(), absent }
 }
 
-/// Nodes that can serve a whole bucket, best first.
+/// Nodes that can serve a whole bucket, best first. One that still joins is among them: it does not count as absent, and
+/// may be the only one on its bucket.
 pub fn bucket_representatives(
     view: &ClusterView,
     bucket: &str,
     ejected: &dyn Fn(&Member) -> bool,
 ) -> Vec<Arc<Member>> {
     let on_it: Vec<Arc<Member>> =
-        view.members.values().filter(|m| m.can_answer() && m.record.bucket == bucket).cloned().collect();
+        view.members.values().filter(|m| m.serves_own_data() && m.record.bucket == bucket).cloned().collect();
     let mut representatives = ranked(&on_it, xxh64(bucket.as_bytes(), 0));
-    representatives.sort_by_key(|m| ejected(m));
+    representatives.sort_by_key(|m| (!m.can_answer(), ejected(m)));
     representatives
 }
 
@@ -272,6 +273,18 @@ mod tests {
         let f = plan(&v, &[], &|_| false, (0, 10));
         assert_eq!(f.fragments.iter().filter(|p| p.whole_bucket).count(), 1);
         assert!(!f.fragments.iter().any(|p| p.whole_bucket && p.node.name == "a"));
+    }
+
+    #[test]
+    fn a_node_that_joins_is_asked_for_a_bucket_that_only_it_has() {
+        let joining = |name, bucket| {
+            let mut m = member(name, bucket);
+            m.record.state = NodeState::Joining;
+            m
+        };
+        let v = view("a", vec![member("a", "B"), joining("b", "F"), joining("c", "G"), member("d", "G")]);
+        let asked = plan(&v, &[], &|_| false, (0, 10)).fragments.into_iter().filter(|p| p.whole_bucket);
+        assert_eq!(Vec::from_iter(asked.map(|p| p.node.name.clone())), ["b", "d"]);
     }
 
     #[test]

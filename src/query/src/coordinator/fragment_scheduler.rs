@@ -285,6 +285,7 @@ impl FragmentScheduler {
                             MissingReason::Loading => Remedy::CheckBucket,
                             _ => Remedy::Wait,
                         },
+                        is_brief: false,
                     });
                 }
             }
@@ -406,7 +407,7 @@ impl FragmentScheduler {
             return;
         }
         let reason = format!("cannot be read: {why}");
-        self.gaps.push(MissingRange { from, until, holders: vec![holder], reason, remedy });
+        self.gaps.push(MissingRange { from, until, holders: vec![holder], reason, remedy, is_brief: false });
     }
 
     /// Reports the whole time range of the select as missing.
@@ -417,6 +418,7 @@ impl FragmentScheduler {
             holders,
             reason: reason.to_owned(),
             remedy: Remedy::Wait,
+            is_brief: false,
         });
     }
 

@@ -24,6 +24,7 @@ pub mod pushdown;
 pub mod querier;
 pub mod query_client;
 pub mod remote_read;
+mod returning_nodes;
 pub mod select;
 mod tenants;
 pub mod unread_bucket;

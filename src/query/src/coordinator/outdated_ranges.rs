@@ -91,6 +91,7 @@ mod tests {
             holders,
             reason: "is dead".into(),
             remedy: Remedy::StartNode,
+            is_brief: false,
         }];
         remove_outdated(&mut gaps, &select, 300, &SelectedSeries::List(list));
         gaps.len()

@@ -153,12 +153,18 @@ impl Querier {
         } else {
             Arc::new(QueryPlan::new(&query.expr, &params)?)
         };
-        let (view, exclude_local) = request.options.filter_view(setup.view.clone());
+        let mint = plan.selects().iter().map(|select| select.min_time_ms).min().unwrap_or(i64::MAX);
+        let view = self.after_returns(setup.view.clone(), mint, end_ms).await;
+        let (view, exclude_local) = request.options.filter_view(view);
+        let mut id = self.query_id();
+        if let Some(me) = setup.view.local_member().filter(|_| plan.selects().len() > 1) {
+            id = format!("{:x}/{id}", xxhash_rust::xxh64::xxh64(me.name.as_bytes(), me.generation));
+        }
         let run = RunningQuery {
             view,
             exclude_local,
             resolution_ms: query.resolution_ms,
-            id: self.query_id(),
+            id,
             plan,
             query: request.query.clone(),
             options: request.options.clone(),

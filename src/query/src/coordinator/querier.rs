@@ -410,7 +410,8 @@ impl Querier {
         request: &MetadataRequest,
     ) -> Result<(Vec<Labels>, Vec<MissingRange>), QueryError> {
         let (mut all, mut gaps) = (Vec::new(), Vec::new());
-        let (view, exclude_local) = request.options.filter_view(self.view());
+        let (view, exclude_local) =
+            request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
         for matchers in &request.selectors {
             let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
             let selected = self.coordinator.select(&view, &select, SeriesForm::Labels).await?;
@@ -434,7 +435,8 @@ impl Querier {
         let everything = [Vec::new()];
         let selectors = if request.selectors.is_empty() { &everything[..] } else { &request.selectors };
         let (mut all, mut gaps) = (Vec::new(), Vec::new());
-        let (view, exclude_local) = request.options.filter_view(self.view());
+        let (view, exclude_local) =
+            request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
         for matchers in selectors {
             let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
             let (words, more) = self.coordinator.label_values(&view, &select, name).await?;

@@ -65,7 +65,8 @@ impl Querier {
             },
             ..self.select_within_limits(self.query_id(), asked, mint, maxt)
         };
-        let (view, select) = (self.view(), self.restricted(select, tenants.as_ref()));
+        let view = self.after_returns(self.view(), select.mint, select.maxt).await;
+        let select = self.restricted(select, tenants.as_ref());
         let mut work = std::pin::pin!(self.coordinator.select(&view, &select, SeriesForm::Chunks));
         let worked = tokio::time::timeout(select.timeout, &mut work).await;
         let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;

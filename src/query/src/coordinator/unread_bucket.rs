@@ -35,6 +35,7 @@ pub fn unread_bucket(
         holders: vec![format!("the bucket of {}", view.me)],
         reason: reason.to_owned(),
         remedy,
+        is_brief: false,
     })
 }
 

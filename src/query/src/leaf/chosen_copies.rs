@@ -1,6 +1,6 @@
 //! The copies that the coordinator has chosen on a holder, and the reading of their chunks.
 
-use koios_chunk::{InternedList, Times};
+use koios_chunk::InternedList;
 
 use crate::leaf::head_copies::{HeldCopies, declined};
 use crate::request::copies::{CopyBits, CopyChunks};
@@ -10,11 +10,9 @@ use crate::request::fragment_limits::chunk_memory_bytes;
 impl HeldCopies {
     /// The copies of these groups, and these listed ones.
     pub(super) fn choose(&self, groups: &CopyBits, listed: &CopyBits) -> ChosenCopies {
-        let mut chosen = Vec::from_iter(
-            (0..self.len()).map(|at| if self.is_in(groups, at) { IN_GROUP } else { NOT_CHOSEN }),
-        );
-        for (_, (at, kind)) in self.listed.iter().enumerate().filter(|(n, _)| listed.has(*n)) {
-            chosen[*at as usize] = *kind;
+        let mut chosen = Vec::from_iter((0..self.len()).map(|at| self.is_in(groups, at)));
+        for (_, at) in self.listed.iter().enumerate().filter(|(n, _)| listed.has(*n)) {
+            chosen[*at as usize] = true;
         }
         ChosenCopies(chosen)
     }
@@ -25,10 +23,7 @@ impl HeldCopies {
         chosen: &ChosenCopies,
         wanted: impl Fn(usize) -> bool,
     ) -> Result<InternedList, QueryError> {
-        let listed = |at: usize| self.kinds.get(chosen.0[at] as usize).map(|kind| kind.times);
-        let times = |at: usize| listed(at).or_else(|| self.times.get(at).copied()).unwrap_or(Times::Unknown);
-        let list =
-            self.found.read(&|at| (chosen.has(at) && wanted(at)).then(|| times(at))).map_err(declined)?;
+        let list = self.found.read(&|at| chosen.has(at) && wanted(at)).map_err(declined)?;
         self.memory.add(chunk_memory_bytes(&list.chunks))?;
         Ok(list)
     }
@@ -47,15 +42,12 @@ impl HeldCopies {
     }
 }
 
-/// For each position of a copy: the position of the kind with which it was listed, `IN_GROUP` or `NOT_CHOSEN`.
-pub(super) struct ChosenCopies(Vec<u32>);
-
-const NOT_CHOSEN: u32 = u32::MAX;
-const IN_GROUP: u32 = u32::MAX - 1;
+/// For each position of a copy, whether it is chosen.
+pub(super) struct ChosenCopies(Vec<bool>);
 
 impl ChosenCopies {
     #[inline]
     pub(super) fn has(&self, at: usize) -> bool {
-        self.0[at] != NOT_CHOSEN
+        self.0[at]
     }
 }

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use hashbrown::HashMap;
-use koios_chunk::{CopyDetail, SeriesCopy, Times};
+use koios_chunk::{CopyDetail, SeriesCopy};
 use koios_model::{ReplicaSlot, cooperative};
 
 use crate::leaf::head_copies::{HeldCopies, declined};
@@ -52,10 +52,9 @@ impl HeldCopies {
     /// Summarizes the copies in the head by their targets and times. There must be no others.
     pub(super) fn summarize_targets(&mut self) -> Result<CopyGroups, QueryError> {
         let (targets, window, mut summary) = (self.found.targets(), self.window(), TargetGroups::default());
-        self.memory.add((size_of::<Times>() * targets.len()) as u64)?;
-        (self.groups, self.times) = (vec![None; targets.len()], vec![Times::Unknown; targets.len()]);
+        self.groups = vec![None; targets.len()];
         self.found.describe(&|_| true, CopyDetail::Times, &mut |at, copy| {
-            (self.groups[at], self.times[at]) = (Some(summary.add(&window, targets[at], &copy)), copy.times);
+            self.groups[at] = Some(summary.add(&window, targets[at], &copy));
         });
         let summary = summary.finish();
         check_slots(summary.groups.iter().filter_map(|group| group.slot))?;
@@ -90,7 +89,7 @@ impl HeldCopies {
         check_slots(kinds.iter().map(|kind| kind.slot))?;
         cooperative::yield_now();
         all.sort_unstable_by_key(|copy| copy.0);
-        (self.listed, self.kinds) = (all.iter().map(|copy| (copy.3, copy.2)).collect(), kinds.clone());
+        self.listed = all.iter().map(|copy| copy.3).collect();
         let copies =
             all.into_iter().map(|(hash, digest, kind, _)| ListedCopy { hash, digest, kind }).collect();
         Ok(CopyList { copies, kinds })

@@ -62,7 +62,7 @@ impl HeldCopies {
         let mut merged: HashSet<u64> = (self.in_head()..self.len()).filter_map(hash).collect();
         merged.extend(order.additions.iter().map(|copy| copy.hash));
         let mut before = None;
-        let listed = self.listed.iter().filter_map(|(at, _)| hash(*at as usize));
+        let listed = self.listed.iter().filter_map(|at| hash(*at as usize));
         merged.extend(listed.filter(|hash| before.replace(*hash) == Some(*hash)));
         merged
     }

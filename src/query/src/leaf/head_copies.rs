@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::leaf::described_copies::check_slots;
 use crate::leaf::local_querier::LocalQuerier;
-use crate::request::copies::{CopyAnswer, CopyKind, CopyReply, CopyStep};
+use crate::request::copies::{CopyAnswer, CopyReply, CopyStep};
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, SeriesForm};
 use crate::request::fragment_limits::memory_bytes;
@@ -39,11 +39,8 @@ pub(crate) struct HeldCopies {
     blocks: Vec<BlockId>,
     /// The group of each copy that had samples; empty if they were not summarized.
     pub(super) groups: Vec<Option<u16>>,
-    /// The times of each copy, if they were summarized by these.
-    pub(super) times: Vec<Times>,
-    /// For each copy of the list that was sent: its position, and that of its kind.
-    pub(super) listed: Vec<(u32, u32)>,
-    pub(super) kinds: Vec<CopyKind>,
+    /// The position of each copy of the list that was sent.
+    pub(super) listed: Vec<u32>,
     pub(super) memory: Arc<MemoryUse>,
 }
 
@@ -133,9 +130,7 @@ impl LocalQuerier {
             block_copies: Vec::new(),
             blocks,
             groups: Vec::new(),
-            times: Vec::new(),
             listed: Vec::new(),
-            kinds: Vec::new(),
             memory: Arc::new(self.memory.request()),
         })
     }
@@ -167,7 +162,8 @@ impl HeldCopies {
 
     /// Finds the copies in the head, and makes one copy of all that the blocks have of a series and slot.
     fn find(&mut self, querier: &LocalQuerier) -> Result<(), QueryError> {
-        self.found = querier.head.find(&self.matchers, &self.window()).map_err(declined)?;
+        let head = querier.head_states.head_for(&querier.head, &self.request.scope);
+        self.found = head.find(&self.matchers, &self.window()).map_err(declined)?;
         self.in_blocks.sort_by(|a, b| (&a.labels, a.slot).cmp(&(&b.labels, b.slot)));
         self.in_blocks.dedup_by(|later, first| {
             let is_same = later.slot == first.slot && later.labels == first.labels;

@@ -19,6 +19,7 @@ use koios_store::{
 use tokio::time::Instant;
 
 use crate::leaf::fragment_reader::{FragmentReader, StopReason, parts_needed};
+use crate::leaf::head_states::HeadStates;
 use crate::request::error::QueryError;
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, LabelValues, MissingPart, MissingReason,
@@ -36,6 +37,8 @@ use koios_scheduler::request_queue::RequestKind;
 pub struct LocalQuerier {
     /// Samples that are not in a block yet.
     pub head: Arc<dyn HeadReader>,
+    /// The states of the head that running queries read.
+    pub head_states: Arc<HeadStates>,
     /// Open blocks.
     pub block_pool: Arc<BlockPool>,
     /// The known blocks of the bucket.
@@ -91,7 +94,8 @@ impl LocalQuerier {
         let (mut answer, mut tally) = (FragmentResponse::default(), FragmentSize::default());
         let memory = Arc::new(self.memory.request());
         if scope.own {
-            let (head, scope, wanted) = (self.head.clone(), scope.clone(), matchers.clone());
+            let head = self.head_states.head_for(&self.head, scope);
+            let (scope, wanted) = (scope.clone(), matchers.clone());
             let (limits, external, memory) = (self.limits.clone(), self.head_labels(&scope), memory.clone());
             let read = run_cancellable(&*self.pool, move |stop| {
                 let (scope, limits) = (&scope, &*limits);

@@ -1,6 +1,6 @@
 //! The leaf: answers requests from the data that this node can read, for peers and for its own coordinator.
 //!
-//! Owns the reading of the head and of blocks (`local_querier`, `fragment_reader`), the evaluation of parts of queries
+//! Owns the reading of the head and of blocks (`local_querier`, `fragment_reader`, `head_states`), the evaluation of parts of queries
 //! (`head_copies`, `described_copies`, `chosen_copies`, `evaluate`), and
 //! their gRPC side (`query_server`, `head_server`, `small_selects`).
 //! Asks no other node.
@@ -11,6 +11,7 @@ mod evaluate;
 mod fragment_reader;
 pub(crate) mod head_copies;
 mod head_server;
+pub mod head_states;
 mod local_health;
 pub mod local_querier;
 pub mod query_server;

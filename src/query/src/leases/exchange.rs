@@ -19,9 +19,6 @@ use super::{GrantedLeases, HeldLeases, Holder, Lease, LeaseTime, Promise, Revoca
 use crate::request::fragment::FragmentRequest;
 use crate::traits::HeadReader;
 
-/// Samples usually arrive within this time, so no promise is made about later ones. Milliseconds.
-const SETTLED_MS: i64 = 20_000;
-
 koios_peer::peer_call! {
     /// Name and generation of a node, and the number below which its leases are void.
     Revoke = Read("revoke_leases", (String, u64, u64)) -> ();
@@ -75,7 +72,7 @@ impl Leases {
 
     /// Promises that no series of the head matches an equality matcher, if that is so. The head must be open.
     pub(crate) fn promise_lack(&self, holder: &Holder, label: &Matcher) -> Option<u64> {
-        let (view, promise) = (self.view(), Promise::Lacks(label.name.clone(), label.value.clone()));
+        let (view, promise) = (self.view(), Promise(label.name.clone(), label.value.clone()));
         let mut granted = self.granted.lock();
         if self.head.matching_at_most(std::slice::from_ref(label)) > 0 {
             return None;
@@ -83,25 +80,10 @@ impl Leases {
         granted.grant(&view, holder, promise, self.clock.mono_ns())
     }
 
-    /// Promises that no sample of a past time range changes. Call it before the state that it is about is read.
-    pub fn promise_no_change(&self, holder: &Holder, (mint, maxt): (i64, i64)) -> Option<u64> {
-        if maxt > self.clock.now_ms().saturating_sub(SETTLED_MS) {
-            return None;
-        }
-        let view = self.view();
-        self.granted.lock().grant(&view, holder, Promise::Unchanged(mint, maxt), self.clock.mono_ns())
-    }
-
-    /// Revokes the leases that a change breaks, after it has become readable. `range` has the times of the samples that
-    /// were written or deleted. Returns the number for `until_revoked`.
-    pub fn record_change(self: &Arc<Self>, range: Option<(i64, i64)>, may_create_series: bool) -> u64 {
-        let is_broken = |promise: &Promise| match promise {
-            Promise::Lacks(name, value) => {
-                may_create_series && self.head.matching_at_most(&[Matcher::equal(name, value)]) > 0
-            }
-            Promise::Unchanged(mint, maxt) => {
-                range.is_some_and(|(from, until)| from <= *maxt && *mint <= until)
-            }
+    /// Revokes the leases that new series break, after these have become readable. Returns the number for `until_revoked`.
+    pub fn record_change(self: &Arc<Self>, may_create_series: bool) -> u64 {
+        let is_broken = |Promise(name, value): &Promise| {
+            may_create_series && self.head.matching_at_most(&[Matcher::equal(name, value)]) > 0
         };
         let mut granted = self.granted.lock();
         for revocation in granted.revoke(self.clock.mono_ns(), &is_broken) {
@@ -144,22 +126,17 @@ impl Leases {
 
     /// Whether no peer leaves out this node although its head has a series for the query by now.
     pub fn are_kept(self: &Arc<Self>) -> bool {
-        self.blocked_for(self.record_change(None, true)).is_none()
+        self.blocked_for(self.record_change(true)).is_none()
     }
 
     /// The current moment, for leases.
-    pub fn now(&self) -> LeaseTime {
+    pub(crate) fn now(&self) -> LeaseTime {
         LeaseTime::now(&*self.clock)
     }
 
     /// See `HeldLeases::add`.
     pub(crate) fn hold(&self, node: &Member, label: &Matcher, lease: Lease) {
         self.held.lock().add(node, label, lease, self.now());
-    }
-
-    /// Whether a lease of `node` holds.
-    pub fn is_valid(&self, node: &Member, lease: &Lease) -> bool {
-        self.held.lock().is_valid(node, lease, self.now())
     }
 
     /// Whether `node` has promised that it has nothing for a request.

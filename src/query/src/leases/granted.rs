@@ -14,14 +14,9 @@ const PROMISES_MAX: usize = 256;
 /// A holder that did not confirm a revocation gets no lease for this long, so that it delays writes once. Nanoseconds.
 const DISTRUST_NS: u64 = 60_000_000_000;
 
-/// What a lease says about the data of the node that grants it.
+/// What a lease says about the node that grants it: no series of its head has this label name and value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Promise {
-    /// No series of the head has this label name and value.
-    Lacks(String, String),
-    /// No sample is written or deleted in this inclusive time range, milliseconds.
-    Unchanged(i64, i64),
-}
+pub struct Promise(pub String, pub String);
 
 /// Name and generation of the process that holds a lease.
 pub type Holder = (String, u64);

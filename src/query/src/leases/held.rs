@@ -45,7 +45,7 @@ pub struct Lease {
 
 impl Lease {
     /// Whether it has run out. It may be revoked earlier.
-    pub fn is_over(&self, now: LeaseTime) -> bool {
+    fn is_over(&self, now: LeaseTime) -> bool {
         !self.asked.is_recent(now)
     }
 }
@@ -102,7 +102,7 @@ impl HeldLeases {
     }
 
     /// Whether a lease of `node` holds.
-    pub fn is_valid(&self, node: &Member, lease: &Lease, now: LeaseTime) -> bool {
+    fn is_valid(&self, node: &Member, lease: &Lease, now: LeaseTime) -> bool {
         let peer = self.peers.get(&process_key(&node.name, node.generation));
         !lease.is_over(now) && peer.is_none_or(|peer| lease.number >= peer.revoked)
     }

@@ -17,7 +17,7 @@ fn holder() -> Holder {
 }
 
 fn lacks(value: usize) -> Promise {
-    Promise::Lacks("n".to_owned(), value.to_string())
+    Promise("n".to_owned(), value.to_string())
 }
 
 fn label(value: usize) -> Matcher {

@@ -12,7 +12,7 @@ use crate::samples::symbol_list::SymbolList;
 /// Which part of a node's data is requested, and how much of it at most.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FragmentRequest {
-    /// Id of the query, for logs.
+    /// Id of the query. That of a query with several selects has a `/`, and is unique in the cluster.
     pub query_id: String,
     /// First sample time, inclusive, milliseconds.
     pub mint: i64,
@@ -43,6 +43,11 @@ pub struct FragmentRequest {
 }
 
 impl FragmentRequest {
+    /// Whether other requests with the same id must see the same state of the head.
+    pub(crate) fn has_several_selects(&self) -> bool {
+        self.query_id.contains('/')
+    }
+
     /// What is read, as the statistics of a query call it.
     pub(crate) fn source_kind(&self) -> &'static str {
         match (self.own, self.whole_bucket || !self.blocks.is_empty()) {

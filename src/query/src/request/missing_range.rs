@@ -32,6 +32,8 @@ pub enum Remedy {
     CheckBucket,
     /// A block has to be restored or given up.
     RestoreBlock,
+    /// Objects of an archived WAL have to be restored or given up.
+    RestoreArchive,
     /// A node lost its disk.
     RestoreDisk,
 }
@@ -49,6 +51,8 @@ pub struct MissingRange {
     pub reason: String,
     /// What can be done about it.
     pub remedy: Remedy,
+    /// Whether all of it, also beyond the times of the query, is no longer than some missed scrapes.
+    pub is_brief: bool,
 }
 
 impl MissingRange {
@@ -88,12 +92,14 @@ impl MissingRange {
         match self.remedy {
             Remedy::Wait => "wait and try again".to_owned(),
             Remedy::RecoverWal => {
-                "wait two minutes. If the message stays, check that this node can write to the bucket, and whether \
-                 that node runs without a connection to this one"
+                "wait two minutes. If the message stays, read on /cluster why the recovery fails, and check \
+                 whether that node runs without a connection to this one"
                     .to_owned()
             }
             Remedy::ReduceLoad => REDUCE_LOAD.to_owned(),
-            Remedy::CheckEndpoint | Remedy::CheckHistory => format!("start {any} again, or check the network to it"),
+            Remedy::CheckEndpoint | Remedy::CheckHistory => {
+                format!("start {any} again, or check the network to it")
+            }
             Remedy::CheckNode => format!("check whether {any} is overloaded, and the network to it"),
             Remedy::StartNode => {
                 let name = if let [one] = &self.holders[..] { one } else { "NAME" };
@@ -113,6 +119,7 @@ impl MissingRange {
             Remedy::RestoreBlock => {
                 "restore the block from a backup, or mark it for deletion with `koios bucket mark`".to_owned()
             }
+            Remedy::RestoreArchive => "restore or delete the objects that /cluster names".to_owned(),
             Remedy::RestoreDisk => {
                 "restore the data directory of that node from a backup; without one this data is lost"
                     .to_owned()
@@ -156,6 +163,7 @@ mod tests {
             holders: vec![format!("block {n}")],
             reason: reason.into(),
             remedy: Remedy::CheckStore,
+            is_brief: false,
         };
         let silent = "cannot be read: s does not answer";
         let all = [5, 1, 2, 3, 4, 7].map(|n| range(n, silent)).into_iter().chain([range(6, "is corrupted")]);
@@ -173,6 +181,7 @@ mod tests {
             holders: vec!["a".into(), "b".into()],
             reason: "is dead".into(),
             remedy: Remedy::StartNode,
+            is_brief: false,
         };
         assert_eq!(
             missing.to_warning(),

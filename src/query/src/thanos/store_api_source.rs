@@ -146,7 +146,8 @@ impl ClusterSource for StoreApiSource {
             ClientView { labels, matchers }
         });
         let reads = if request.labels_only { Reads::Labels } else { Reads::Samples };
-        let (view, select) = (self.querier.view(), self.select_params(request, reads));
+        let select = self.select_params(request, reads);
+        let view = self.querier.after_returns(self.querier.view(), select.mint, select.maxt).await;
         let mut response =
             with_warnings(self.querier.coordinator().select_unmerged(&view, &select, form).await)?;
         if let Some(client) = client {
@@ -161,7 +162,8 @@ impl ClusterSource for StoreApiSource {
     }
 
     async fn label_values(&self, request: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
-        let (view, select) = (self.querier.view(), self.select_params(request, Reads::Labels));
+        let select = self.select_params(request, Reads::Labels);
+        let view = self.querier.after_returns(self.querier.view(), select.mint, select.maxt).await;
         let found = self.querier.coordinator().label_values(&view, &select, name).await;
         with_warnings(found.map(|(values, gaps)| (values.to_vec(), gaps)))
     }

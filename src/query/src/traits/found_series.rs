@@ -35,12 +35,11 @@ pub trait FoundSeries: Send + Sync {
         visit: &mut dyn FnMut(usize, SeriesCopy),
     );
 
-    /// Labels and chunks, at least as new as when they were described. `wanted` returns the times that were reported for a
-    /// position, or `None` if it is not read.
+    /// Labels and chunks of the wanted series. Like `describe`, it sees the head as it was when they were found.
     ///
     /// # Errors
     /// When the head cannot answer.
-    fn read(&self, wanted: &dyn Fn(usize) -> Option<Times>) -> Result<InternedList, HeadError>;
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError>;
 }
 
 /// The result of a select, for a head that does not know the times of its samples.
@@ -79,9 +78,9 @@ impl FoundSeries for SelectedSeries {
         }
     }
 
-    fn read(&self, wanted: &dyn Fn(usize) -> Option<Times>) -> Result<InternedList, HeadError> {
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError> {
         let series =
-            self.list.series.iter().enumerate().filter_map(|(at, s)| wanted(at).map(|_| *s)).collect();
+            self.list.series.iter().enumerate().filter(|(at, _)| wanted(*at)).map(|(_, s)| *s).collect();
         Ok(InternedList { series, ..self.list.clone() })
     }
 }

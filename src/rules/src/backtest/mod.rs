@@ -10,8 +10,8 @@ mod variant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use koios_model::Labels;
 use koios_model::duration::format_duration;
+use koios_model::{Labels, MemoryUse, NoMemory};
 use koios_promql::syntax::ast::ValueType;
 use koios_promql::{MatrixSeries, VectorSample};
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ use crate::backfill::{check_range_query, points};
 use crate::rule::Rule;
 use crate::rule_file::read_rules;
 use crate::status::seconds;
-use variant::Variant;
+use variant::{ALERT_BYTES, Variant};
 
 /// Most combinations of threshold, `for` and `keep_firing_for`.
 const VARIANTS_MAX: usize = 36;
@@ -37,8 +37,14 @@ const QUERY_SAMPLES: usize = 1_000_000;
 
 /// Why a backtest cannot be made, and what to change.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct BacktestError(String);
+pub enum BacktestError {
+    /// The rule, the range or the number of variants must change.
+    #[error("{0}")]
+    Invalid(String),
+    /// Its alerts do not fit into the memory.
+    #[error(transparent)]
+    NoMemory(#[from] NoMemory),
+}
 
 /// The evaluation times, both ends included. Milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +100,8 @@ pub struct Backtest {
     range: BacktestRange,
     expressions: Vec<Expression>,
     samples: usize,
+    /// The most bytes that were charged for the alerts so far.
+    charged: usize,
 }
 
 /// Removes repeated values, and keeps the order.
@@ -114,27 +122,28 @@ impl BacktestRule {
         let rule = json!({ "alert": self.name, "expr": expr, "for": hold, "keep_firing_for": keep, "labels": self.labels });
         let file = koios_config::to_yaml(&json!({ "groups": [{ "name": "backtest", "rules": [rule] }] }));
         let mut groups = read_rules("", &file).map_err(|e| {
-            BacktestError(
+            BacktestError::Invalid(
                 e.what.split_once("group \"backtest\": ").map_or(&*e.what, |(_, why)| why).to_owned(),
             )
         })?;
         let rule = Arc::into_inner(groups.remove(0).rules.remove(0)).expect("BUG: a new rule has one owner");
-        check_range_query(&rule).map_err(|e| BacktestError(e.to_string()))?;
+        check_range_query(&rule).map_err(|e| BacktestError::Invalid(e.to_string()))?;
         Ok(rule)
     }
 
     /// The expression for each threshold, that of the rule first.
     fn expressions(&self) -> Result<Vec<(Option<f64>, String)>, BacktestError> {
-        let mut parsed = koios_promql::parse(&self.expr).map_err(|e| BacktestError(e.to_string()))?;
+        let mut parsed =
+            koios_promql::parse(&self.expr).map_err(|e| BacktestError::Invalid(e.to_string()))?;
         if !matches!(parsed.value_type(), ValueType::Vector | ValueType::Scalar) {
-            return Err(BacktestError(
+            return Err(BacktestError::Invalid(
                 "the expression of an alert must give an instant vector or a scalar".to_owned(),
             ));
         }
         let own = threshold::find(&mut parsed);
         if own.is_none() && !self.thresholds.is_empty() {
             let why = "the expression has no threshold to replace. It must end in a comparison with a number, like `> 5`";
-            return Err(BacktestError(why.to_owned()));
+            return Err(BacktestError::Invalid(why.to_owned()));
         }
         let others = distinct(self.thresholds.iter().copied().filter(|other| Some(*other) != own));
         let others = others.into_iter().take(VARIANTS_MAX).map(|other| {
@@ -156,7 +165,7 @@ impl Backtest {
         let [holds, keeps] = [&given.for_ms, &given.keep_firing_ms].map(|all| distinct(all.iter().copied()));
         let texts = given.expressions()?;
         if texts.len() * holds.len() * keeps.len() > VARIANTS_MAX {
-            return Err(BacktestError(format!(
+            return Err(BacktestError::Invalid(format!(
                 "there are more than {VARIANTS_MAX} combinations. Try fewer values"
             )));
         }
@@ -166,12 +175,12 @@ impl Backtest {
         let (start, end) = (steps_of(range.start_ms), i128::from(range.end_ms.div_euclid(step_ms)));
         let first = start - longest(&holds) - longest(&keeps) - 1;
         if end < start {
-            return Err(BacktestError(
+            return Err(BacktestError::Invalid(
                 "no evaluation falls between start and end. Choose a longer range".to_owned(),
             ));
         } else if end - first > EVALUATIONS_MAX.into() || i64::try_from(first * i128::from(step_ms)).is_err()
         {
-            return Err(BacktestError(format!(
+            return Err(BacktestError::Invalid(format!(
                 "the range and the durations need more than {EVALUATIONS_MAX} evaluations. Shorten them, or choose a \
                  longer step"
             )));
@@ -185,7 +194,7 @@ impl Backtest {
             let rule = Arc::new(given.read(&text, 0, 0)?);
             expressions.push(Expression { threshold, rule, variants, next_ms: first_ms, steps: 60 });
         }
-        Ok(Self { given, range, expressions, samples: 0 })
+        Ok(Self { given, range, expressions, samples: 0, charged: 0 })
     }
 
     /// The expression and times of the query whose result `add` needs next; `None` at the end.
@@ -199,27 +208,48 @@ impl Backtest {
     /// Takes the result of `next_query`.
     ///
     /// # Errors
-    /// If the results have too many samples in all.
-    pub fn add(&mut self, result: &[MatrixSeries]) -> Result<(), BacktestError> {
+    /// If the results have too many samples in all, or `memory` has no room for the alerts.
+    pub fn add(&mut self, result: &[MatrixSeries], memory: &MemoryUse) -> Result<(), BacktestError> {
         let Some((_, part)) = self.next_query() else { return Ok(()) };
+        let done = self.expressions.iter().take_while(|e| e.next_ms > part.end_ms);
+        let done_bytes: usize = done.flat_map(|e| &e.variants).map(Variant::bytes).sum();
         let Some(next) = self.expressions.iter_mut().find(|e| e.next_ms <= part.end_ms) else {
             return Ok(());
         };
         let samples: usize = result.iter().map(|s| s.floats.iter().count() + s.histograms.len()).sum();
         self.samples += samples * next.variants.len();
         if self.samples > SAMPLES_MAX {
-            return Err(BacktestError(format!(
+            return Err(BacktestError::Invalid(format!(
                 "the alerts are active in more than {SAMPLES_MAX} evaluations of series. Choose a shorter range, a longer \
                  step or fewer variants"
             )));
         }
-        let results = results_by_step(&next.rule, &self.given.external, result, part);
-        for (step, result) in (0..).zip(results) {
+        let mut charge = |bytes: usize| {
+            let new = (done_bytes + bytes).saturating_sub(self.charged);
+            self.charged += new;
+            memory.add(new as u64)
+        };
+        let mut cursors = Vec::from_iter(result.iter().map(|s| (&s.labels, points(s).peekable(), None)));
+        let are_constant = !next.rule.labels.values().any(|text| may_change(text));
+        for t_ms in (0..part.evaluations()).map(|step| part.start_ms + step * part.step_ms) {
             koios_model::cooperative::yield_now();
-            let t_ms = part.start_ms + step * part.step_ms;
+            let mut bytes =
+                next.variants.iter().map(Variant::bytes).sum::<usize>() + size_of_val(&cursors[..]);
+            // `None` where two series get the same labels, which fails an evaluation.
+            let mut alerts = Some(AlertResult::new());
+            for (series, points, last) in &mut cursors {
+                let Some((_, value)) = points.next_if(|(t, _)| *t == t_ms) else { continue };
+                let sample = || VectorSample { labels: (*series).clone(), t_ms, value };
+                let labels: Labels =
+                    last.take().unwrap_or_else(|| alert_labels(&next.rule, sample(), &self.given.external));
+                bytes += labels.heap_bytes() + ALERT_BYTES * (1 + next.variants.len());
+                charge(bytes)?;
+                *last = are_constant.then(|| labels.clone());
+                alerts.take_if(|alerts| alerts.insert(labels, AlertContent::default()).is_some());
+            }
             next.variants
                 .iter_mut()
-                .for_each(|variant| variant.advance(result.clone(), t_ms, self.given.limit));
+                .for_each(|variant| variant.advance(alerts.clone(), t_ms, self.given.limit));
         }
         next.next_ms = part.end_ms.saturating_add(part.step_ms);
         next.steps = ((QUERY_SAMPLES / result.len().max(1)) as i64).clamp(1, QUERY_STEPS_MAX);
@@ -227,48 +257,30 @@ impl Backtest {
     }
 
     /// `data` of the response. The first variant is the rule as it was given.
-    pub fn finish(self) -> Value {
+    ///
+    /// # Errors
+    /// If `memory` has no room for it.
+    pub fn finish(self, memory: &MemoryUse) -> Result<Value, BacktestError> {
+        memory.add(
+            self.expressions.iter().flat_map(|e| &e.variants).map(Variant::response_bytes).sum::<usize>()
+                as u64,
+        )?;
         let variants = self.expressions.into_iter().flat_map(|Expression { threshold, variants, .. }| {
             variants.into_iter().map(move |variant| variant.finish(threshold))
         });
-        json!({
+        Ok(json!({
             "name": self.given.name,
             "start": seconds(self.range.start_ms),
             "end": seconds(self.range.end_ms),
             "step": seconds(self.range.step_ms),
             "variants": Value::from_iter(variants),
-        })
+        }))
     }
 }
 
-/// The alerts of each step. `None` where two series get the same labels, which fails an evaluation.
-fn results_by_step(
-    rule: &Arc<Rule>,
-    external: &(Labels, String),
-    result: &[MatrixSeries],
-    part: BacktestRange,
-) -> Vec<Option<AlertResult>> {
-    // Otherwise the labels of a series are the same at all steps.
-    let may_change = |text: &String| {
-        let mut actions = text.split("{{").skip(1).map(|rest| rest.split("}}").next().unwrap_or(rest).trim());
-        let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        !actions.all(|action| action.strip_prefix("$labels.").is_some_and(is_name))
-    };
-    let are_constant = !rule.labels.values().any(may_change);
-    let mut steps = vec![Some(AlertResult::new()); part.evaluations() as usize];
-    for series in result {
-        koios_model::cooperative::yield_now();
-        let mut last = None;
-        for (t_ms, value) in points(series) {
-            let sample = || VectorSample { labels: series.labels.clone(), t_ms, value };
-            let labels = last
-                .take()
-                .filter(|_| are_constant)
-                .unwrap_or_else(|| alert_labels(rule, sample(), external));
-            let step = &mut steps[((t_ms - part.start_ms) / part.step_ms) as usize];
-            step.take_if(|alerts| alerts.insert(labels.clone(), AlertContent::default()).is_some());
-            last = Some(labels);
-        }
-    }
-    steps
+/// Whether a label template may give a series another text at another step.
+fn may_change(text: &str) -> bool {
+    let mut actions = text.split("{{").skip(1).map(|rest| rest.split("}}").next().unwrap_or(rest).trim());
+    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    !actions.all(|action| action.strip_prefix("$labels.").is_some_and(is_name))
 }

@@ -12,6 +12,9 @@ use crate::status::seconds;
 
 /// Parts into which the range is divided for a picture of it.
 const TIMELINE_PARTS: i64 = 240;
+/// About what an alert takes in a map, without its labels, and what a firing takes as JSON values. Bytes.
+pub(super) const ALERT_BYTES: usize = 200;
+const FIRING_JSON_BYTES: usize = 2000;
 
 /// The time in which one alert fired. Milliseconds.
 struct Firing {
@@ -39,6 +42,7 @@ pub(super) struct Variant {
     /// The last `firings_max` that ended.
     firings: VecDeque<Firing>,
     firings_max: usize,
+    firings_bytes: usize,
 }
 
 impl Variant {
@@ -55,7 +59,24 @@ impl Variant {
             timeline: vec![0; range.evaluations().min(TIMELINE_PARTS) as usize],
             firings: VecDeque::new(),
             firings_max,
+            firings_bytes: 0,
         }
+    }
+
+    fn labels(&self) -> impl Iterator<Item = &Labels> {
+        self.alerts.0.keys().chain(self.firings.iter().map(|firing| &firing.labels))
+    }
+
+    /// About how much memory it takes, at most.
+    pub fn bytes(&self) -> usize {
+        let alerts: usize = self.alerts.0.keys().map(|labels| labels.heap_bytes() + ALERT_BYTES).sum();
+        alerts + self.firings_bytes + self.distinct.capacity() * 16
+    }
+
+    /// The same for the result of `finish`, as values and as text.
+    pub fn response_bytes(&self) -> usize {
+        let listed = self.labels().take(self.firings_max.saturating_mul(2));
+        listed.map(|labels| 3 * labels.heap_bytes() + FIRING_JSON_BYTES).sum()
     }
 
     /// Takes one evaluation. `result` is `None` if it failed, and `limit` is that of the group.
@@ -89,9 +110,12 @@ impl Variant {
         self.count += 1;
         self.distinct.insert(labels.hash64());
         self.longest_ms = self.longest_ms.max(resolved_at.unwrap_or(end_ms) - fired_at.max(start_ms));
+        self.firings_bytes += labels.heap_bytes() + ALERT_BYTES;
         self.firings.push_back(Firing { labels, active_at: alert.active_at, fired_at, resolved_at });
-        if self.firings.len() > self.firings_max {
-            self.firings.pop_front();
+        if self.firings.len() > self.firings_max
+            && let Some(oldest) = self.firings.pop_front()
+        {
+            self.firings_bytes -= oldest.labels.heap_bytes() + ALERT_BYTES;
         }
     }
 

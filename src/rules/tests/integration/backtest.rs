@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::executor::block_on;
 use koios_model::ManualClock;
+use koios_model::MemoryUse;
 use koios_promql::promqltest::read_series;
 use koios_promql::{MemorySeries, QueryControl, QueryParams, QueryPlan, QueryValue, parse};
 use koios_rules::backtest::{Backtest, BacktestRange, BacktestRule};
@@ -34,9 +35,9 @@ fn backtest(rule: BacktestRule, range: BacktestRange, data: &[Arc<MemorySeries>]
         let plan = QueryPlan::new(&parse(expr).unwrap(), &params).unwrap();
         let output = plan.evaluate(plan.inputs_from(data.iter(), None), &QueryControl::new()).unwrap();
         let QueryValue::Matrix(result) = output.value else { panic!("no matrix") };
-        backtest.add(&result).unwrap();
+        backtest.add(&result, &MemoryUse::default()).unwrap();
     }
-    backtest.finish()
+    backtest.finish(&MemoryUse::default()).unwrap()
 }
 
 /// The firings of a variant, and its failed evaluations, as a node would have had them.

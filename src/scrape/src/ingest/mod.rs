@@ -14,6 +14,7 @@
 
 mod labels;
 mod metadata;
+mod new_series;
 mod rows;
 mod scrape_cache;
 mod slab;
@@ -31,6 +32,7 @@ use koios_model::{Exemplar, Labels, LabelsBuilder, METRIC_NAME, cooperative, sta
 
 use labels::Labeller;
 pub use metadata::{FamilyTable, SharedFamilies};
+use new_series::NewSeries;
 pub use scrape_cache::CacheIndex;
 use scrape_cache::ScrapeCache;
 
@@ -176,13 +178,31 @@ pub struct ScrapeLoopState {
     /// The report series that were written so far, in the order of `REPORT_SERIES`.
     report_series: Vec<CacheIndex>,
     exemplars: Vec<(CacheIndex, Exemplar, bool)>,
+    new_series: NewSeries,
 }
 
 impl ScrapeLoopState {
     /// The state for a target with these public labels, with an empty cache.
     pub fn new(target: Labels, settings: Arc<IngestSettings>) -> Self {
-        let (families, report_series, exemplars) = Default::default();
-        Self { cache: ScrapeCache::new(Labeller { target, settings }), families, report_series, exemplars }
+        let (families, report_series, exemplars, new_series) = Default::default();
+        let cache = ScrapeCache::new(Labeller { target, settings });
+        Self { cache, families, report_series, exemplars, new_series }
+    }
+
+    /// Has each scrape skip its new series after the first `max`.
+    pub fn limit_new_series(&mut self, max: u64) {
+        self.new_series.max = max;
+    }
+
+    /// The number of samples of new series that the last scrape has skipped, and one of these series.
+    pub fn skipped(&self) -> Option<&(u64, Labels)> {
+        self.new_series.skipped.as_ref()
+    }
+
+    /// Forgets a series of the latest output that the storage has refused.
+    pub fn forget(&mut self, series: CacheIndex) {
+        self.new_series.note_refused(self.cache.labels_of(series).metric_name());
+        self.cache.forget(series);
     }
 
     /// Applies new settings. The labels of exposed series are computed again; which series are live is kept.
@@ -208,6 +228,7 @@ impl ScrapeLoopState {
         out: &mut Vec<ScrapedSample>,
     ) -> ScrapeReport {
         self.cache.begin();
+        self.new_series.begin();
         self.exemplars.clear();
         let mut report = ScrapeReport::default();
         let start = out.len();
@@ -389,6 +410,9 @@ impl BodyReader<'_> {
     #[cold]
     fn create(&mut self, sample: &ParsedSample<'_>) -> Option<()> {
         match self.state.cache.labeller().labels(sample.series, sample.kind) {
+            Ok(Some(labels)) if self.report.error.is_none() && !self.state.new_series.offer(&labels) => {
+                self.report.post_relabel += 1;
+            }
             Ok(labels) if self.report.error.is_none() => {
                 self.report.series_added += u64::from(labels.is_some());
                 self.state.cache.insert(sample, labels);

@@ -151,6 +151,11 @@ impl Rows {
         kept
     }
 
+    /// Has the next `sweep` remove a row.
+    pub fn forget(&mut self, row: u32) {
+        self.rows[row].kept = false;
+    }
+
     /// Removes the rows that the last successful body did not contain, and their pieces. Calls `remains` with each other
     /// row that leads to a series.
     pub fn sweep(&mut self, mut remains: impl FnMut(u32, CacheIndex)) {

@@ -172,6 +172,15 @@ impl ScrapeCache {
         };
     }
 
+    /// Has a slot removed before the next body, without a staleness marker. Call it after `end`.
+    pub fn forget(&mut self, series: CacheIndex) {
+        let slot = &mut self.slots[series.0];
+        if slot.row != NONE {
+            self.rows.forget(slot.row);
+            (slot.live, self.sweep) = (false, true);
+        }
+    }
+
     /// Removes rows that the last successful body did not contain, and slots without rows.
     fn sweep(&mut self) {
         let mut row_of = vec![NONE; self.slots.bound()];

@@ -302,3 +302,15 @@ fn metadata_and_exemplars() {
     }
     assert!(families.lock().is_empty());
 }
+
+#[test]
+fn of_a_refused_metric_few_new_series_are_offered_again() {
+    let (mut s, ids) = (state(""), String::from_iter((0..5000).map(|id| format!("a{{id=\"{id}\"}} 1\n"))));
+    s.limit_new_series(3000);
+    let (out, report) = ingest(&mut s, 1000, &ids);
+    assert_eq!((report.up, report.post_relabel, out.len(), s.skipped().unwrap().0), (true, 5000, 3005, 2000));
+    out[10..3000].iter().for_each(|sample| s.forget(sample.series));
+    let (lines, report) = scrape(&mut s, 2000, &format!("{ids}b 2\n"));
+    assert_eq!((lines.len(), lines[1010].as_str(), report.stale, s.cached()), (1011, "b 2 @2000", 0, 1011));
+    assert_eq!(scrape(&mut s, 3000, &ids).0.len(), 4011, "all were taken this time, and `b` ends");
+}

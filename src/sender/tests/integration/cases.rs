@@ -14,7 +14,7 @@ use prost::Message;
 use crate::world::{World, metric};
 
 fn cause(world: &World) -> String {
-    world.queue.trouble(&world.log(0).unwrap()).map(|trouble| trouble.cause).unwrap_or_default()
+    world.queue.troubles(&world.log(0).unwrap()).into_iter().map(|trouble| trouble.cause).collect()
 }
 
 #[test]

@@ -8,9 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::join_all;
-use koios_model::BlockId;
-use koios_objstore::ObjstoreError;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -22,8 +19,6 @@ use crate::prefetch::{PrefetchPlan, PrefetchRequest, PrefetchResult};
 use crate::served_block::SharedBlock;
 use crate::sparse_block::SparseBlock;
 
-/// Silent blocks that are checked at the same time.
-const CHECKS: usize = 16;
 /// Time between two looks at the room on the disk.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const ROOM_CHECKS_PER_MINUTE: u32 = 240;
@@ -197,16 +192,5 @@ impl BlockPool {
         if disk.now().is_short() {
             self.cache.shrink(self, None, |_| disk.now().has_step());
         }
-    }
-
-    /// Asks the store again for blocks for which it did not answer.
-    pub async fn check_silent(&self) {
-        let check = |(id, path): (BlockId, String)| async move {
-            let read = self.fetcher.bucket.get_range(&path, 0..1).await;
-            if !matches!(read, Err(ObjstoreError::NoAnswer { .. })) {
-                self.silent.remove(id);
-            }
-        };
-        join_all(self.silent.some(CHECKS).into_iter().map(check)).await;
     }
 }

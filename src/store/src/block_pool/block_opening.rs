@@ -130,7 +130,7 @@ impl BlockPool {
             ),
             None => self.open_cached(id).await.map(|(block, sparse)| (block, Some(sparse)))?,
         };
-        self.damaged.lock().remove(&id);
+        self.damaged.lock().retain(|block, damage| *block != id || damage.is_from_scrub);
         Ok(self.serve(id, block, sparse))
     }
 

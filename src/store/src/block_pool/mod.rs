@@ -3,12 +3,14 @@
 //! A block of a local bucket is opened in place. Of any other block only the parts that queries need are fetched, into
 //! the cache directory (`crate::sparse_block`, `crate::prefetch`), or into memory if the disk does not take them. Data
 //! that fails verification is fetched once more. A block that still fails is refused with the reason and recorded as
-//! damaged; other blocks are not affected. `block_opening` opens blocks, `block_fetching` fetches what a query reads.
+//! damaged; other blocks are not affected. `block_opening` opens blocks, `block_fetching` fetches what a query reads,
+//! `block_scrub` checks blocks without a query.
 //! No lock is held for one block while another is fetched. Bounds: 4,096 open blocks, of which the least recently used
 //! is closed first; requests as in `range_fetcher`.
 
 mod block_fetching;
 mod block_opening;
+mod block_scrub;
 mod tombstone_tokens;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -54,6 +56,8 @@ struct DamageRecord {
     why: String,
     /// Earliest time to fetch the block again, monotonic nanoseconds.
     until_ns: u64,
+    /// Whether it is in parts that opening the block does not read. Queries still get the sound ones.
+    is_from_scrub: bool,
 }
 
 /// The open blocks of one bucket. Clones share them.
@@ -177,7 +181,7 @@ impl BlockPool {
         self.open.lock().remove(&id);
         let mut damaged = self.damaged.lock();
         if damaged.len() < DAMAGED_MAX || damaged.contains_key(&id) {
-            damaged.insert(id, DamageRecord { why, until_ns });
+            damaged.insert(id, DamageRecord { why, until_ns, is_from_scrub: false });
         }
     }
 
@@ -194,7 +198,7 @@ impl BlockPool {
         self.damaged.lock().iter().map(|(id, d)| (*id, d.why.clone())).collect()
     }
 
-    /// Blocks for which the object store does not answer, each with the reason. Queries lack them.
+    /// Blocks for which the object store does not answer or that it refuses, each with the reason. Queries lack them.
     pub fn silent(&self) -> BTreeMap<BlockId, String> {
         self.silent.reasons()
     }

@@ -216,6 +216,21 @@ async fn what_stays_damaged_is_put_aside_and_not_fetched_each_time() {
     assert!(r.block_pool.damaged().is_empty());
 }
 
+/// The store refuses, or has lost a file. That is reported without a query, and is no damage.
+#[tokio::test]
+async fn a_block_that_the_store_does_not_send_is_named_until_it_does() {
+    let (b, r) = with_blocks(1).await;
+    b.faulty.set(vec![StoreFault::Denied]);
+    assert!(r.read(1).await.is_err() && r.block_pool.silent().contains_key(&id(1)));
+    b.faulty.set(Vec::new());
+    assert!(r.block_pool.probe(id(1)).await && r.block_pool.silent().is_empty());
+    b.bucket.delete(&format!("{}/chunks/000001", id(1))).await.unwrap();
+    assert!(!r.block_pool.probe(id(1)).await);
+    r.block_pool.get(id(1)).await.unwrap();
+    assert!(r.block_pool.silent()[&id(1)].contains("chunks/000001"), "although the index can be read");
+    assert!(r.block_pool.damaged().is_empty());
+}
+
 /// The fetched copy on the local disk is damaged.
 #[tokio::test]
 async fn a_copy_that_rots_is_fetched_again() {

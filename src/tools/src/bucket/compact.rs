@@ -24,7 +24,6 @@ use koios_compact::DedupMode;
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::coordination::lease::TTL_MS;
 use koios_compact::merge_budget::MergeBudget;
-use koios_compact::resumable_merge::SEGMENT_BYTES;
 use koios_model::duration::parse_duration;
 use koios_model::size::{format_size, parse_size};
 use koios_model::{BlockId, Clock, RequestMemory, SystemClock};
@@ -216,7 +215,7 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
         disk: MergeBudget::new(u64::MAX, 1),
         make_room: Arc::new(|_| Ok(())),
         scratch: job.scratch,
-        segment_bytes: SEGMENT_BYTES,
+        segment_bytes: koios_config::Config::default().koios.compact.segment_bytes,
         by: leases.owner.clone(),
         stop,
     };
@@ -227,7 +226,7 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
     drop(progress);
     let cleaned = match (job.removes_partial_uploads, &done) {
         (true, Ok(_)) => {
-            cleanup::remove_partial_uploads(&leases, &context.scratch, PARTIAL_UPLOAD_AGE_MS).await
+            cleanup::remove_partial_uploads(&leases, &context.scratch, PARTIAL_UPLOAD_AGE_MS, None).await
         }
         _ => Ok(0),
     };

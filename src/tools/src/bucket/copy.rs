@@ -1,21 +1,19 @@
 //! `koios bucket replicate` and `upload-blocks`: bring blocks into a bucket, from another one or from a directory.
 //!
-//! `meta.json` is written last, and a block that the bucket has is skipped, so both go on after an interruption. One
-//! block at a time is on the local disk. The sources are not changed.
+//! A block that the bucket has is skipped, so both go on after an interruption (`koios_store::block_import`).
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use koios_block::list_blocks;
 use koios_block::meta::ThanosMeta;
-use koios_block::{Block, list_blocks};
 use koios_model::duration::parse_duration;
 use koios_model::format::counted;
 use koios_model::{BlockId, Clock};
-use koios_objstore::{Bucket, block_transfer};
-use koios_store::block_visibility::TOMBSTONES;
-use koios_tsdb::prometheus_import::import_block;
+use koios_objstore::Bucket;
+use koios_store::block_import::{BlockSource, Check, ImportTarget, Labelling, import_block};
 
 use super::selector::SelectorArgs;
 use super::{BucketArgs, ListedBlock, matchers, open, print_damaged, read};
@@ -108,10 +106,6 @@ impl ReplicateArgs {
     }
 }
 
-async fn has_block(bucket: &Bucket, id: BlockId) -> ToolResult<bool> {
-    Ok(bucket.find(&format!("{id}/{}", block_transfer::META)).await?.is_some())
-}
-
 /// Copies blocks, once or until the process ends.
 pub(super) async fn replicate(args: &ReplicateArgs, clock: &dyn Clock, out: &mut dyn Write) -> ToolResult {
     let to = BucketArgs {
@@ -145,31 +139,30 @@ async fn replicate_once(
     let (found, damaged) = read(from).await?;
     print_damaged(&damaged);
     let (chosen, mut copied) = (args.chosen(found, clock.now_ms())?, 0);
+    let scratch = tempfile::tempdir()?;
     for id in chosen.iter().map(|block| block.meta.ulid) {
-        if has_block(to, id).await? {
-            continue;
-        }
-        let scratch = tempfile::tempdir()?;
-        let dir = block_transfer::fetch_block(from, scratch.path(), id).await?;
-        // Marks concern the other bucket.
-        for path in std::fs::read_dir(&dir)?.flatten().map(|entry| entry.path()).filter(|path| path.is_file())
-        {
-            if ![block_transfer::META, "index", TOMBSTONES].iter().any(|name| path.ends_with(name)) {
-                std::fs::remove_file(path)?;
-            }
-        }
-        upload_checked(to, &dir, id, out).await?;
-        copied += 1;
+        let source = BlockSource::Bucket { bucket: from, id, scratch: scratch.path(), rate: None };
+        copied += usize::from(upload_new(id, source, Labelling::Keep, to, out).await?);
     }
     let there = chosen.len() - copied;
     let were = if there == 1 { "was" } else { "were" };
     write_line(out, &format!("{} copied, {there} {were} there", counted(copied, "block")))
 }
 
-async fn upload_checked(bucket: &Bucket, dir: &Path, id: BlockId, out: &mut dyn Write) -> ToolResult {
-    Block::open(dir).map_err(|e| format!("block {id}: {e}"))?;
-    block_transfer::upload_block(bucket, dir, id).await?;
-    write_line(out, &format!("uploaded {id}"))
+/// Uploads block `id` unless the bucket has it. Returns whether it did.
+async fn upload_new(
+    id: BlockId,
+    source: BlockSource<'_>,
+    labelling: Labelling<'_>,
+    bucket: &Bucket,
+    out: &mut dyn Write,
+) -> ToolResult<bool> {
+    let target = ImportTarget::Plain(bucket);
+    if target.has_block(id).await? {
+        return Ok(false);
+    }
+    import_block(source, labelling, target).await.map_err(|e| format!("block {id}: {e}"))?;
+    write_line(out, &format!("uploaded {id}")).map(|()| true)
 }
 
 /// Uploads the blocks of a directory.
@@ -185,15 +178,10 @@ pub(super) async fn upload(args: &UploadArgs, clock: &dyn Clock, out: &mut dyn W
                 out,
                 &format!("skipped {}: it is compacted; add --shipper.upload-compacted", block.id),
             )?;
-        } else if !has_block(&bucket, block.id).await? {
-            // Beside the block its files are linked, and elsewhere copied.
-            let scratch = tempfile::tempdir_in(&args.path).or_else(|_| tempfile::tempdir())?;
-            let dir = import_block(&block, scratch.path(), &thanos)?;
-            let mut meta = koios_block::BlockMeta::read(&dir)?;
-            meta.thanos.iter_mut().for_each(|own| own.labels.clone_from(&thanos.labels));
-            meta.write(&dir)?;
-            upload_checked(&bucket, &dir, block.id, out).await?;
-            uploaded += 1;
+        } else {
+            let source = BlockSource::Directory(&block.path, Check::Index);
+            uploaded +=
+                usize::from(upload_new(block.id, source, Labelling::Producer(&thanos), &bucket, out).await?);
         }
     }
     write_line(out, &format!("{} uploaded", counted(uploaded, "block")))

@@ -8,12 +8,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use koios_actors::ingest::scrape::discover_once::discover_once;
 use koios_cluster::join::handshake::Caller;
-use koios_cluster::{JoinProblem, KeyRing, join};
+use koios_cluster::{JoinProblem, join};
 use koios_config::{AlertmanagerConfig, MaskedUrl};
 use koios_dns::{Address, AddressBook};
 use koios_model::{BlockId, LabelsBuilder, SystemClock};
 use koios_objstore::rights::MissingRight;
-use koios_objstore::{Bucket, BucketConfig, ObjstoreError, Provider};
+use koios_objstore::{Bucket, BucketConfig, Provider};
 use koios_scrape::target::ADDRESS;
 use tokio::time::timeout;
 
@@ -71,8 +71,8 @@ pub(super) async fn seeds(setup: &NodeSetup) -> Vec<Finding> {
 }
 
 /// The bucket of a node that has not started. `None` is its own directory.
-pub(super) async fn configured_bucket(config: Option<&BucketConfig>, ring: &KeyRing) -> Vec<Finding> {
-    let Some(config) = config else { return open_bucket(None, ring).await };
+pub(super) async fn configured_bucket(config: Option<&BucketConfig>) -> Vec<Finding> {
+    let Some(config) = config else { return open_bucket(None).await };
     if let Provider::Filesystem(dir) = &config.provider
         && !dir.is_dir()
     {
@@ -85,7 +85,7 @@ pub(super) async fn configured_bucket(config: Option<&BucketConfig>, ring: &KeyR
         }];
     }
     let why = match timeout(TIMEOUT, Bucket::open_for_test(config.clone())).await {
-        Ok(Ok(bucket)) => return open_bucket(Some(bucket), ring).await,
+        Ok(Ok(bucket)) => return open_bucket(Some(bucket)).await,
         Ok(Err(e)) => e.to_string(),
         Err(_) => "no answer".to_owned(),
     };
@@ -93,17 +93,15 @@ pub(super) async fn configured_bucket(config: Option<&BucketConfig>, ring: &KeyR
 }
 
 /// `None` is the node's own directory.
-pub(super) async fn open_bucket(bucket: Option<Bucket>, ring: &KeyRing) -> Vec<Finding> {
+pub(super) async fn open_bucket(bucket: Option<Bucket>) -> Vec<Finding> {
     let Some(bucket) = bucket else {
         return vec![Finding::skipped("bucket", "none is configured, so blocks stay on the local disk")];
     };
     let (clock, place) = (SystemClock::shared(), bucket.place());
     let before = clock.now_ms();
     let unique = BlockId::from_parts(before.unsigned_abs(), RandomState::new().hash_one(before).into());
-    let test = async {
-        (bucket.test_rights(unique).await, clock.now_ms(), bucket.check_owner(ring.cluster()).await)
-    };
-    let Ok((rights, after, owner)) = timeout(TIMEOUT, test).await else {
+    let test = async { (bucket.test_rights(unique).await, clock.now_ms()) };
+    let Ok((rights, after)) = timeout(TIMEOUT, test).await else {
         return vec![Finding::failure(
             "bucket",
             format!("{place} does not answer within {} s", TIMEOUT.as_secs()),
@@ -130,9 +128,6 @@ pub(super) async fn open_bucket(bucket: Option<Bucket>, ring: &KeyRing) -> Vec<F
                 .map(|ms| clock_lead(before - 1000, ms, after));
             findings.extend(lead.map(|ms| Finding::of_clock(ms, "the object store")));
         }
-    }
-    if let Err(error @ ObjstoreError::OtherCluster { .. }) = owner {
-        findings.push(Finding::of_error(Level::Failure, "bucket", &error));
     }
     findings
 }

@@ -1,13 +1,13 @@
 //! The result of finding series by matchers, which can then be described and read several times and in parts.
 //!
 //! Holds series references, so it survives a renumbering of the index. A series that was removed meanwhile is
-//! left out: its samples are in a block by then. `read` agrees with what `describe` returned before: a series
-//! that has ceased to be regular is cut at the end that was reported.
+//! left out: its samples are in a block by then. Invariant: all calls see the state of each shard in which the series
+//! were found, whatever is appended between them.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use koios_chunk::{Chunk, ChunkError, CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times, Window};
+use koios_chunk::{CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times, Window};
 use koios_model::label_table::LabelTable;
 use koios_model::{Labels, MatchType, Matcher, ReplicaSlot, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -15,10 +15,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::classes::KnownClasses;
 use super::digest;
 use super::index::{HeadIndex, NO_CELL};
-use super::isolation::VisibleBatches;
+use super::isolation::IsolationReader;
 use super::open_chunk::OpenChunkCopies;
-use super::series::{SeriesState, push_clipped};
-use super::view::{HeadView, PIECE};
+use super::series::SeriesState;
+use super::view::{HeadState, HeadView, PIECE};
 use crate::error::TsdbError;
 
 /// Series of some shards that satisfied the matchers, with or without samples. Each has a position.
@@ -32,6 +32,7 @@ pub struct FoundSeries {
 
 struct FoundInShard {
     view: Arc<HeadView>,
+    reader: Arc<IsolationReader>,
     /// That of the index when the series were found.
     epoch: u64,
     positions: Range<usize>,
@@ -71,9 +72,14 @@ impl HeadView {
 impl FoundSeries {
     /// Finds the series that satisfy all matchers. Looks only at the index.
     pub fn new(views: Vec<Arc<HeadView>>, matchers: &[Matcher], window: Window) -> Self {
+        Self::in_states(views.into_iter().map(HeadState::of).collect(), matchers, window)
+    }
+
+    /// Like `new`, for earlier states of the shards.
+    pub fn in_states(states: Vec<HeadState>, matchers: &[Matcher], window: Window) -> Self {
         let (mut shards, mut series, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
         let mut has_only_pushed_slot = true;
-        for view in views {
+        for HeadState { view, reader } in states {
             let (first, mut epoch) = (series.len(), 0);
             loop {
                 let done = view.for_each_piece(matchers, &mut |index, piece| {
@@ -92,7 +98,7 @@ impl FoundSeries {
                 series.truncate(first);
                 hashes.truncate(first);
             }
-            shards.push(FoundInShard { view, epoch, positions: first..series.len() });
+            shards.push(FoundInShard { view, reader, epoch, positions: first..series.len() });
         }
         Self { window, shards, series, hashes, has_only_pushed_slot }
     }
@@ -154,7 +160,7 @@ impl FoundSeries {
         let window = &self.window;
         for shard in &self.shards {
             let (view, mut health) = (&shard.view, None);
-            let (reader, settings) = (view.isolation.read(), (view.rule(), view.encodings.start_timestamps));
+            let (reader, settings) = (&shard.reader, (view.rule(), view.encodings.start_timestamps));
             for piece in shard.pieces() {
                 let index = view.index.read();
                 let health = health.get_or_insert_with(|| health_series(&index, detail));
@@ -208,14 +214,14 @@ impl FoundSeries {
         out
     }
 
-    /// The series for whose positions `wanted` returns the times that were reported.
+    /// The series at the positions that are wanted.
     ///
     /// # Errors
     /// `TsdbError::Chunk` when a chunk of the head does not decode.
-    pub fn read(&self, wanted: &dyn Fn(usize) -> Option<Times>) -> Result<InternedList, TsdbError> {
+    pub fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, TsdbError> {
         let (mut out, mut open) = (InternedList::default(), OpenChunkCopies::default());
         for shard in &self.shards {
-            let reader = shard.view.isolation.read();
+            let (Window { mint, maxt, .. }, sees, rule) = (self.window, shard.reader.sees, shard.view.rule());
             let mut labels: Option<(u64, Arc<LabelTable>)> = None;
             for piece in shard.pieces() {
                 let index = shard.view.index.read();
@@ -223,10 +229,12 @@ impl FoundSeries {
                 labels.take_if(|(epoch, _)| *epoch != index.epoch);
                 let (_, table) = labels.get_or_insert_with(|| (index.epoch, index.pairs.clone()));
                 let mut failure = None;
-                let places = piece.filter_map(|at| Some((wanted(at)?, self.series[at].place(&index)?)));
-                index.lock_each(places, SeriesState::prefetch, |times, indexed, state| {
+                let places = piece
+                    .filter(|at| wanted(*at))
+                    .filter_map(|at| Some(((), self.series[at].place(&index)?)));
+                index.lock_each(places, SeriesState::prefetch, |(), indexed, state| {
                     let first = out.chunks.len();
-                    match shard.chunks(state, &self.window, reader.sees, times, &mut open, &mut out.chunks) {
+                    match state.read_with(mint, maxt, sees, rule, &mut open, &mut out.chunks) {
                         Ok(()) if out.chunks.len() == first => {}
                         Ok(()) => out.push(table, indexed.run, indexed.hash, indexed.slot, first),
                         Err(e) => failure = Some(e),
@@ -254,27 +262,6 @@ impl FoundInShard {
             cooperative::yield_now();
             from..end.min(from + PIECE)
         })
-    }
-
-    #[inline]
-    fn chunks(
-        &self,
-        series: &SeriesState,
-        &Window { mint, maxt, .. }: &Window,
-        sees: VisibleBatches,
-        times: Times,
-        open: &mut OpenChunkCopies,
-        out: &mut Vec<Chunk>,
-    ) -> Result<(), ChunkError> {
-        let rule = self.view.rule();
-        match times {
-            Times::Regular { first, last, .. } if !series.is_regular_since(first) => {
-                let mut whole = Vec::new();
-                series.read(mint, maxt, sees, rule, &mut whole)?;
-                whole.into_iter().try_for_each(|chunk| push_clipped(chunk, i64::MIN, last, out))
-            }
-            _ => series.read_with(mint, maxt, sees, rule, open, out),
-        }
     }
 }
 

@@ -130,23 +130,6 @@ impl HeadIndex {
             && pairs.next().is_none()
     }
 
-    /// Whether the label names of the pairs ascend, as they do in `Labels`.
-    pub(crate) fn is_label_order(&self, pairs: &[PairId]) -> bool {
-        let name = |p: PairId| &*self.pairs[p as usize].name;
-        pairs.windows(2).all(|w| name(w[0]) < name(w[1]))
-            && pairs.iter().all(|&p| !self.pairs[p as usize].value.is_empty())
-    }
-
-    /// Removes pairs that no series has. They remain after a replay when the records of their series were lost.
-    pub(crate) fn remove_unused_pairs(&mut self) {
-        for id in 0..self.pairs.len() as PairId {
-            let pair = &self.pairs[id as usize];
-            if self.postings(id).is_empty() && self.find_pair(&pair.name, &pair.value) == Some(id) {
-                self.remove_pair(id);
-            }
-        }
-    }
-
     /// Labels of a series.
     pub(crate) fn labels(&self, series: &IndexedSeries) -> Labels {
         self.labels_of(self.pairs_of(series))

@@ -8,6 +8,7 @@
 //! One large batch may be applied in parts, with others between them. Readers see those, but nothing of the open one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
@@ -50,20 +51,20 @@ impl VisibleBatches {
 
 /// Batch numbers of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Isolation(Mutex<Inner>);
+pub(crate) struct Isolation(Arc<Mutex<Inner>>);
 
 /// A running reader.
-pub(crate) struct IsolationReader<'a> {
-    isolation: &'a Isolation,
+pub(crate) struct IsolationReader {
+    isolation: Arc<Mutex<Inner>>,
     pub(crate) sees: VisibleBatches,
 }
 
 impl Isolation {
-    pub(crate) fn read(&self) -> IsolationReader<'_> {
+    pub(crate) fn read(&self) -> IsolationReader {
         let mut inner = self.0.lock();
         let sees = VisibleBatches { upto: inner.committed, except: inner.open.unwrap_or(u64::MAX) };
         *inner.readers.entry(sees.complete_until()).or_default() += 1;
-        IsolationReader { isolation: self, sees }
+        IsolationReader { isolation: self.0.clone(), sees }
     }
 
     /// Starts the next batch. Returns its number, and the newest batch up to which every running reader sees all
@@ -104,9 +105,9 @@ impl Inner {
     }
 }
 
-impl Drop for IsolationReader<'_> {
+impl Drop for IsolationReader {
     fn drop(&mut self) {
-        let mut inner = self.isolation.0.lock();
+        let mut inner = self.isolation.lock();
         let key = self.sees.complete_until();
         if let Some(n) = inner.readers.get_mut(&key) {
             *n -= 1;

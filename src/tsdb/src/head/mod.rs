@@ -34,4 +34,4 @@ pub(crate) mod view;
 pub use found::FoundSeries;
 pub use stats::{Cardinality, HeadStats};
 pub use totals::HeadTotals;
-pub use view::HeadView;
+pub use view::{HeadState, HeadView};

@@ -75,6 +75,10 @@ impl SeriesState {
         *self = Self { id, before_batch: i64::MIN, ..Self::default() };
     }
 
+    pub(crate) fn last_batch(&self) -> u64 {
+        self.last_batch
+    }
+
     pub(crate) fn last_time(&self) -> Option<i64> {
         self.open.as_ref().map(OpenChunk::last_time)
     }
@@ -166,10 +170,10 @@ impl SeriesState {
         if let (HeadValue::Float(v), start) = v.split_start() {
             return self.append(t, *v, start, rule);
         }
-        match v.split_start().0 {
-            HeadValue::Histogram(h) if !is_stale(h.sum) => self.regular.add(self.last_time(), t),
-            HeadValue::FloatHistogram(h) if !h.is_stale() => self.regular.add(self.last_time(), t),
-            _ => self.regular.end(),
+        if v.is_stale() {
+            self.regular.end()
+        } else {
+            self.regular.add(self.last_time(), t)
         }
         let Some(next) = OpenChunk::append_histogram(self.open.as_mut(), t, v, rule) else { return 0 };
         self.close_open();
@@ -246,12 +250,6 @@ impl SeriesState {
             }
             _ => Some(Times::Unknown),
         }
-    }
-
-    /// Whether the series still has regular samples from `first` on, and no out-of-order samples.
-    pub(crate) fn is_regular_since(&self, first: i64) -> bool {
-        let since = self.last_time().and_then(|last| self.regular.first(last));
-        since.is_some_and(|since| since <= first) && self.late.is_none()
     }
 
     /// Removes the samples within `mint..=maxt`.

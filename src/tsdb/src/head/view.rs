@@ -2,9 +2,10 @@
 //!
 //! A `HeadView` may be kept for any time and used from any thread. A select reads a few hundred series at a
 //! time, so that adding a new series never waits long for the index lock. Invariant: each call sees the state
-//! between two batches, never a part of a batch.
+//! between two batches, never a part of a batch. A `HeadState` sees the same one in all its calls.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use koios_chunk::{Chunk, InternedList, SeriesChunks};
@@ -16,7 +17,7 @@ use super::changes::HeadChanges;
 use super::classes::KnownClasses;
 use super::exemplars::ExemplarRing;
 use super::index::{HeadIndex, NO_CELL};
-use super::isolation::Isolation;
+use super::isolation::{Isolation, IsolationReader, VisibleBatches};
 use super::open_chunk::OpenChunkCopies;
 use super::series::{ChunkRule, SeriesState};
 use super::stats::{Counters, HeadStats, series_by_value};
@@ -53,6 +54,35 @@ pub struct HeadView {
 impl std::fmt::Debug for HeadView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "HeadView(shard {}, {:?})", self.shard, self.stats())
+    }
+}
+
+/// The samples that a shard had at one moment. While it is kept, the shard remembers which samples came later.
+#[derive(Clone)]
+pub struct HeadState {
+    /// The shard.
+    pub view: Arc<HeadView>,
+    pub(super) reader: Arc<IsolationReader>,
+}
+
+impl HeadState {
+    /// The state of a shard now.
+    pub fn of(view: Arc<HeadView>) -> Self {
+        Self { reader: Arc::new(view.isolation.read()), view }
+    }
+
+    /// `HeadView::select_into` for this state.
+    ///
+    /// # Errors
+    /// Like `HeadView::select`.
+    pub fn select_into(
+        &self,
+        matchers: &[Matcher],
+        range: (i64, i64),
+        out: &mut InternedList,
+        add: &mut dyn FnMut(&[Chunk]) -> bool,
+    ) -> Result<(), TsdbError> {
+        self.view.select_visible(self.reader.sees, matchers, range, out, add)
     }
 }
 
@@ -119,10 +149,21 @@ impl HeadView {
         out: &mut InternedList,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<(), TsdbError> {
+        let reader = self.isolation.read();
+        self.select_visible(reader.sees, matchers, (mint, maxt), out, add)
+    }
+
+    fn select_visible(
+        &self,
+        sees: VisibleBatches,
+        matchers: &[Matcher],
+        (mint, maxt): (i64, i64),
+        out: &mut InternedList,
+        add: &mut dyn FnMut(&[Chunk]) -> bool,
+    ) -> Result<(), TsdbError> {
         let (series_before, chunks_before, rule) = (out.series.len(), out.chunks.len(), self.rule());
         let mut copies = OpenChunkCopies::default();
         loop {
-            let reader = self.isolation.read();
             // Every series that is visited is older than the first visit, so one table has the labels of all.
             let (mut table, mut goes_on) = (None, true);
             let done = self.for_each_piece(matchers, &mut |index, piece| {
@@ -136,7 +177,7 @@ impl HeadView {
                     SeriesState::prefetch,
                     |(), series, state| {
                         let first = out.chunks.len();
-                        match state.read_with(mint, maxt, reader.sees, rule, &mut copies, &mut out.chunks) {
+                        match state.read_with(mint, maxt, sees, rule, &mut copies, &mut out.chunks) {
                             Ok(()) if out.chunks.len() == first => {}
                             Ok(()) => out.push(table, series.run, series.hash, series.slot, first),
                             Err(e) => failure = Some(e),
@@ -163,6 +204,30 @@ impl HeadView {
             out.series.truncate(series_before);
             out.chunks.truncate(chunks_before);
         }
+    }
+
+    /// Hash of the labels and chunks of the series that satisfy all matchers. `wanted` gets that hash, and returns the
+    /// first and last time to read, or `None` to leave the series out. A series may come more than once.
+    ///
+    /// # Errors
+    /// Like `select`.
+    pub fn select_by_hash(
+        &self,
+        matchers: &[Matcher],
+        wanted: &dyn Fn(u64) -> Option<(i64, i64)>,
+    ) -> Result<Vec<(u64, Vec<Chunk>)>, TsdbError> {
+        let (reader, rule, mut found) = (self.isolation.read(), self.rule(), Vec::new());
+        let mut visit = |index: &HeadIndex, ordinal: u32| {
+            let series = &index.series[ordinal as usize];
+            if let Some(((mint, maxt), cell)) = wanted(series.hash).zip(index.cell(series.cell)) {
+                let mut chunks = Vec::new();
+                cell.lock().read(mint, maxt, reader.sees, rule, &mut chunks)?;
+                found.extend((!chunks.is_empty()).then_some((series.hash, chunks)));
+            }
+            Ok(())
+        };
+        while self.for_each_matching(matchers, &mut visit)?.is_err() {}
+        Ok(found)
     }
 
     /// Slot and labels of the series with this reference, while the shard has it.

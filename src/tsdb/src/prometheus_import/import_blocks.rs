@@ -1,13 +1,9 @@
-//! Imports a block of a Prometheus: the same files, with a new `meta.json`.
-//!
-//! Files are linked instead of copied where the file system supports it. Neither side writes to them again. The
-//! block keeps its id and its compaction history and gets a `thanos` section, which a block in a bucket needs.
+//! The blocks of a Prometheus that can be imported, and the times that they cover.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use koios_block::meta::{FileEntry, ThanosMeta};
-use koios_block::{Block, BlockEntry, BlockError, BlockMeta, list_blocks, sync_dir};
+use koios_block::{Block, BlockEntry, BlockError, BlockMeta, list_blocks};
+use koios_model::{ErrorCode, HasErrorCode};
 
 use crate::error::TsdbError;
 
@@ -43,6 +39,13 @@ impl BlockTimes {
         }
     }
 
+    /// First and last time of what cannot be imported: the blocks that cannot be read and, if the WAL `is_damaged`, all
+    /// after the blocks up to `newest`.
+    pub fn missing(&self, is_damaged: bool, newest: i64) -> Vec<(i64, i64)> {
+        let of_wal = is_damaged.then(|| (self.until.unwrap_or(0).min(newest), newest));
+        self.lost.iter().map(|(from, to)| (*from, to - 1)).chain(of_wal).collect()
+    }
+
     /// Whether an ordinary sample of this time is left to the blocks.
     pub(super) fn include(&self, t: i64) -> bool {
         self.until.is_some_and(|until| t < until)
@@ -53,68 +56,17 @@ impl BlockTimes {
 /// Lists the blocks of a data directory: those that can be opened, and those that cannot.
 ///
 /// # Errors
-/// `TsdbError::Block` when the directory cannot be listed.
+/// `TsdbError::Block` when the directory cannot be listed, or this machine fails to read a block.
 pub fn importable_blocks(dir: &Path) -> Result<(Vec<BlockEntry>, Vec<DamagedBlock>), TsdbError> {
     let (mut sound, mut damaged) = (Vec::new(), Vec::new());
     for entry in list_blocks(dir)? {
         match Block::open(&entry.path) {
             Ok(_) => sound.push(entry),
-            Err(e) => damaged.push((entry, e)),
+            Err(e) if e.is_bad_data() || e.code() == ErrorCode::NotFound => damaged.push((entry, e)),
+            Err(e) => return Err(e.into()),
         }
     }
     Ok((sound, damaged))
-}
-
-/// Creates a copy of the block below `into`, with the `thanos` section. The block's directory appears complete or
-/// not at all. An existing one of the same name is replaced.
-///
-/// # Errors
-/// `TsdbError::Io`, `Block`. Nothing is left behind under the block's name.
-pub fn import_block(block: &BlockEntry, into: &Path, thanos: &ThanosMeta) -> Result<PathBuf, TsdbError> {
-    let target = into.join(block.id.to_string());
-    let tmp = into.join(format!("{}.tmp-for-creation", block.id));
-    for old in [&tmp, &target] {
-        if old.exists() {
-            fs::remove_dir_all(old).map_err(TsdbError::io("remove", old))?;
-        }
-    }
-    let chunks = tmp.join("chunks");
-    fs::create_dir_all(&chunks).map_err(TsdbError::io("create", &chunks))?;
-    let mut files = Vec::new();
-    let segments = block.path.join("chunks");
-    for entry in fs::read_dir(&segments).map_err(TsdbError::io("list", &segments))? {
-        let name = entry.map_err(TsdbError::io("list", &segments))?.file_name();
-        files.push(format!("chunks/{}", name.to_string_lossy()));
-    }
-    files.sort();
-    files.push("index".to_owned());
-    if block.path.join("tombstones").exists() {
-        files.push("tombstones".to_owned());
-    }
-    let mut entries = Vec::new();
-    for name in &files {
-        let (from, to) = (block.path.join(name), tmp.join(name));
-        if fs::hard_link(&from, &to).is_err() {
-            fs::copy(&from, &to).map_err(TsdbError::io("copy", &from))?;
-            File::open(&to).and_then(|f| f.sync_all()).map_err(TsdbError::io("sync", &to))?;
-        }
-        let size_bytes = fs::metadata(&to).map_err(TsdbError::io("stat", &to))?.len();
-        if name != "tombstones" {
-            entries.push(FileEntry { rel_path: name.clone(), size_bytes, ..FileEntry::default() });
-        }
-    }
-    let mut meta = BlockMeta::read(&block.path)?;
-    if meta.thanos.is_none() {
-        entries.push(FileEntry { rel_path: "meta.json".to_owned(), ..FileEntry::default() });
-        let segment_files = files.iter().filter_map(|f| f.strip_prefix("chunks/")).map(str::to_owned);
-        meta.thanos =
-            Some(ThanosMeta { segment_files: segment_files.collect(), files: entries, ..thanos.clone() });
-    }
-    sync_dir(&chunks)?;
-    meta.write(&tmp)?;
-    fs::rename(&tmp, &target).map_err(TsdbError::io("rename", &tmp))?;
-    sync_dir(into)?;
-    Ok(target)
 }
 
 #[cfg(test)]
@@ -152,5 +104,9 @@ mod tests {
         let found = times();
         let included: Vec<i64> = (0..45).step_by(5).filter(|t| found.include(*t)).collect();
         assert_eq!(included, [0, 5, 10, 15], "the log may have what the damaged block had");
+        assert_eq!(
+            (found.missing(false, 99), found.missing(true, 99)),
+            (vec![(20, 29)], vec![(20, 29), (30, 99)])
+        );
     }
 }

@@ -298,9 +298,7 @@ impl Shard {
     }
 
     fn create(&mut self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Result<u32, RejectReason> {
-        if !self.table.counted.try_add(labels) {
-            return Err(RejectReason::SeriesLimit);
-        }
+        self.table.counted.try_add(labels)?;
         let cell = self.table.allocate(self.next_id, hash);
         self.next_id += 1;
         self.staged.pending.push(PendingSeries { cell, slot, labels: labels.clone() });

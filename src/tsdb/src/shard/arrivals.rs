@@ -102,7 +102,8 @@ impl Shard {
     }
 
     fn read_segment(&self, number: u64) -> Result<Option<Vec<u8>>, TsdbError> {
-        let path = segment_path(&self.wal_dir(), number);
+        let own = segment_path(&self.wal_dir(), number);
+        let path = if own.exists() { own } else { segment_path(&self.replayed_dir, number) };
         match fs::read(&path) {
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
             read => read.map(Some).map_err(TsdbError::io("read", &path)),

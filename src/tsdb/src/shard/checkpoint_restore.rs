@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 
-use super::Shard;
 use super::series_table::series_hash;
+use super::{Shard, WalPart};
 use crate::head::closed_chunk::MappedFile;
 use crate::head::index::PairId;
 use crate::wal::checkpoint_series::{CheckpointSeriesRecord, decode_pairs, decode_series};
@@ -18,18 +18,27 @@ const GAP_MAX: u64 = 1 << 20;
 /// One in this many hashes is checked.
 const CHECK_INTERVAL: u64 = 4096;
 
+/// A label pair enters the index with its first series, so a part of the series needs only its own.
+#[derive(Clone, Copy)]
+enum StoredPair<'a> {
+    Lost,
+    Text(&'a str, &'a str),
+    Interned(PairId),
+}
+
 /// State while the records of a checkpoint are read.
-pub(super) struct CheckpointRestore {
+pub(super) struct CheckpointRestore<'a> {
     /// The mapped file, which chunks refer to instead of copying their data.
     pub(super) file: MappedFile,
-    pairs: Vec<Option<PairId>>,
+    /// By their numbers in the file.
+    pairs: Vec<StoredPair<'a>>,
     /// The pairs of the current series.
     own_pairs: Vec<PairId>,
     seen: u64,
     hashes_differ: bool,
 }
 
-impl CheckpointRestore {
+impl<'a> CheckpointRestore<'a> {
     /// Starts the restore of a mapped checkpoint.
     pub(super) fn new(file: Bytes) -> Self {
         Self {
@@ -41,38 +50,54 @@ impl CheckpointRestore {
         }
     }
 
-    pub(super) fn pairs(&mut self, shard: &Shard, body: &[u8]) -> Result<(), BadRecord> {
+    pub(super) fn pairs(&mut self, body: &'a [u8]) -> Result<(), BadRecord> {
         let (first, pairs) = decode_pairs(body)?;
         let known = self.pairs.len() as u64;
         if first > known + GAP_MAX {
             return Err(BadRecord("label pairs are numbered too far ahead"));
         }
         let first = first as usize;
-        if self.pairs.get(first).is_some_and(Option::is_some) {
+        if !matches!(self.pairs.get(first), None | Some(StoredPair::Lost)) {
             return Ok(());
         }
-        self.pairs.resize(self.pairs.len().max(first + pairs.len()), None);
-        let mut index = shard.view.index.write();
+        self.pairs.resize(self.pairs.len().max(first + pairs.len()), StoredPair::Lost);
         for (place, (name, value)) in self.pairs[first..].iter_mut().zip(pairs) {
-            *place = Some(index.intern(name, value));
+            *place = StoredPair::Text(name, value);
         }
         Ok(())
     }
 
-    pub(super) fn series(&mut self, shard: &mut Shard, body: &[u8]) -> Result<(), BadRecord> {
-        let CheckpointSeriesRecord { id, slot, mut hash, pairs } = decode_series(body)?;
-        let (numbers, pairs) = (pairs, &mut self.own_pairs);
-        pairs.clear();
-        for number in numbers {
-            let pair = self.pairs.get(number as usize).copied().flatten();
-            pairs.push(pair.ok_or(BadRecord("series with a label pair that is lost"))?);
+    pub(super) fn series(&mut self, shard: &mut Shard, body: &[u8], part: WalPart) -> Result<(), BadRecord> {
+        let CheckpointSeriesRecord { id, slot, mut hash, pairs: numbers } = decode_series(body)?;
+        if !part.contains(id) {
+            return Ok(());
         }
         let mut index = shard.view.index.write();
         if id == 0 || index.series.last().is_some_and(|last| last.id >= id) {
             return Err(BadRecord("series of a checkpoint do not ascend"));
         }
-        if !index.is_label_order(pairs) {
-            return Err(BadRecord("labels of a series are not sorted"));
+        // Nothing is interned for a series that is not restored.
+        let mut previous = None;
+        for number in &numbers {
+            let (name, value) = match self.pairs.get(*number as usize) {
+                Some(StoredPair::Text(name, value)) => (*name, *value),
+                Some(StoredPair::Interned(pair)) => index.pairs.text(*pair),
+                _ => return Err(BadRecord("series with a label pair that is lost")),
+            };
+            if value.is_empty() || previous.replace(name) >= Some(name) {
+                return Err(BadRecord("labels of a series are not sorted"));
+            }
+        }
+        let pairs = &mut self.own_pairs;
+        pairs.clear();
+        for number in numbers {
+            let stored = &mut self.pairs[number as usize];
+            if let StoredPair::Text(name, value) = *stored {
+                *stored = StoredPair::Interned(index.intern(name, value));
+            }
+            if let StoredPair::Interned(pair) = *stored {
+                pairs.push(pair);
+            }
         }
         if self.hashes_differ || self.seen.is_multiple_of(CHECK_INTERVAL) {
             let stored = std::mem::replace(&mut hash, series_hash(slot, &index.labels_of(pairs)));

@@ -68,13 +68,23 @@ impl Shard {
         ids.sort_unstable();
         ids.dedup();
         let stones = if ids.is_empty() { Vec::new() } else { self.plan_tombstones(&ids, deletion)? };
+        let series = if stones.is_empty() { 0 } else { ids.len() as u64 };
+        Ok(DeleteReport { lsn: self.write_tombstones(&stones, (mint, maxt))?, series })
+    }
+
+    /// Records tombstones within `mint..=maxt` in the WAL, and applies them.
+    pub(super) fn write_tombstones(
+        &mut self,
+        stones: &[Tombstone],
+        (mint, maxt): (i64, i64),
+    ) -> Result<Lsn, TsdbError> {
         if stones.is_empty() {
-            return Ok(DeleteReport { lsn: self.wal.lsn(), series: 0 });
+            return Ok(self.wal.lsn());
         }
         self.ensure_writable()?;
         self.wal.rotate()?;
         self.frames.clear();
-        for stone in &stones {
+        for stone in stones {
             put_frame(&mut self.frames, |out| tombstones::encode(out, stone));
         }
         let lsn = self.wal.write(&self.frames)?;
@@ -83,8 +93,7 @@ impl Shard {
         let applied: Vec<_> = stones.iter().map(|stone| self.apply_tombstone(stone)).collect();
         self.update_counters();
         self.view.changes.lock().record(mint.max(oldest), maxt.min(newest));
-        applied.into_iter().collect::<Result<(), _>>()?;
-        Ok(DeleteReport { lsn, series: ids.len() as u64 })
+        applied.into_iter().collect::<Result<(), _>>().map(|()| lsn)
     }
 
     /// One tombstone for each time range. Without samples that arrived after the deletion there is one range.

@@ -8,6 +8,7 @@ mod arrivals;
 mod checkpoint;
 mod checkpoint_restore;
 mod delete;
+mod ended_series;
 mod exemplars;
 mod head_gc;
 mod metadata;
@@ -23,14 +24,17 @@ mod snapshot;
 mod spill_chunks;
 mod truncate;
 mod wal_damage;
+mod wal_part;
 mod wal_repair;
 
 pub use append::OpenBatch;
 pub use checkpoint::{CheckpointJob, CheckpointReport};
 pub use delete::{DeleteReport, HeadDeletion};
+pub use ended_series::EndedSeries;
 pub use replay::ReplayReport;
 pub use truncate::TruncateReport;
 pub use wal_damage::WalDamage;
+pub use wal_part::WalPart;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -57,6 +61,8 @@ pub struct Shard {
     clock: Arc<dyn Clock>,
     view: Arc<HeadView>,
     wal: Wal,
+    /// The directory of the WAL that was replayed. Only for a part it is not that of `wal`.
+    replayed_dir: PathBuf,
     table: SeriesTable,
     /// Reference for the next new series.
     next_id: u64,
@@ -79,6 +85,8 @@ pub struct Shard {
     body: Vec<u8>,
     /// The WAL is being rewritten after a failed sync; nothing is accepted.
     sealed: bool,
+    /// WAL files that must be in the quarantine before a checkpoint replaces them.
+    to_quarantine: Vec<String>,
     spill: ChunkSpill,
     /// The running truncation.
     sweep: Option<HeadGc>,
@@ -94,7 +102,7 @@ impl Shard {
     /// Opens a shard in its directory and replays its WAL. Creates the shard if it does not exist.
     ///
     /// # Errors
-    /// `TsdbError` for options out of bounds and for directories that cannot be read or written. Damage in the WAL
+    /// `TsdbError` for options out of bounds, lack of memory, and directories that cannot be read or written. Damage in the WAL
     /// is not an error; it is listed in the report.
     pub fn open(opts: ShardOptions, clock: Arc<dyn Clock>) -> Result<(Self, ReplayReport), TsdbError> {
         Self::open_on(opts, clock, Arc::new(OsDisk))
@@ -109,7 +117,8 @@ impl Shard {
         clock: Arc<dyn Clock>,
         disk: Arc<dyn Disk>,
     ) -> Result<(Self, ReplayReport), TsdbError> {
-        let (shard, report) = replay::open(opts, clock, disk)?;
+        let dir = opts.dir.join(WAL_DIR);
+        let (shard, report) = replay::open(opts, clock, disk, &dir, WalPart::WHOLE)?;
         let (min, max) = shard.sample_times();
         shard.view.changes.lock().record(min, max);
         Ok((shard, report))

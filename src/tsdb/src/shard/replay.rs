@@ -1,7 +1,7 @@
 //! Opens a shard: reads the newest snapshot or checkpoint, then every WAL segment after it.
 //!
 //! No content of the files makes this fail. Damaged parts are counted and reported with the time range that
-//! may lack samples, and their files are copied to `quarantine/`. Everything readable before and after is
+//! may lack samples, and their files are kept in `quarantine/`. Everything readable before and after is
 //! restored. A torn end of the last segment is normal after a crash and is cut off; it is damage if it was
 //! synced or has valid records. After damage, or when a series occurred twice, a new checkpoint replaces the
 //! old files, so that the next start does not depend on them.
@@ -10,23 +10,23 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use koios_model::{Clock, Exemplar};
+use koios_model::{Clock, Exemplar, MemoryUse};
 
 use super::arrivals::decode_arrival;
 use super::checkpoint::{TEMPORARY_NAMES, remove_replaced};
-use super::quarantine::move_to_quarantine;
 use super::replay_floats::ReplayFloats;
 use super::series_table::SeriesTable;
 use super::snapshot::remove_snapshots;
 use super::spill_chunks::PIECE;
 use super::wal_damage::{LostSamples, Times, WalDamage};
-use super::{Shard, WAL_DIR};
+use super::{Shard, WAL_DIR, WalPart};
 use crate::disk::Disk;
 use crate::error::TsdbError;
 use crate::head::HeadView;
 use crate::head::out_of_order::BatchVisibility;
 use crate::head::spill::ChunkSpill;
 use crate::options::ShardOptions;
+use crate::series_limit::SERIES_BYTES;
 use crate::types::HeadValue;
 use crate::wal::Wal;
 use crate::wal::fields::BadRecord;
@@ -40,6 +40,9 @@ use crate::wal::segment::{
 use crate::wal::start_timestamps::StartColumn;
 use crate::wal::synced_position::SyncedPosition;
 use crate::wal::{exemplars, histograms, tombstones};
+
+/// What a replayed sample is charged, bytes.
+const SAMPLE_BYTES: u64 = 2;
 
 /// Result of a replay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,60 +74,69 @@ impl ReplayReport {
     }
 }
 
+/// Replays `part` of the WAL in `dir`.
 pub(super) fn open(
     opts: ShardOptions,
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
+    dir: &Path,
+    part: WalPart,
 ) -> Result<(Shard, ReplayReport), TsdbError> {
     opts.check()?;
-    let dir = opts.dir.join(WAL_DIR);
-    fs::create_dir_all(&dir).map_err(TsdbError::io("create", &dir))?;
+    let own_dir = opts.dir.join(WAL_DIR);
+    for dir in [dir, &own_dir] {
+        fs::create_dir_all(dir).map_err(TsdbError::io("create", dir))?;
+    }
     for tmp in TEMPORARY_NAMES.map(|name| dir.join(name)).into_iter().filter(|tmp| tmp.exists()) {
         fs::remove_file(&tmp).map_err(TsdbError::io("remove", &tmp))?;
     }
-    let (_, checkpoints) = list(&dir).map_err(TsdbError::io("list", &dir))?;
+    let (_, checkpoints) = list(dir).map_err(TsdbError::io("list", dir))?;
     let start = checkpoints.last().copied().unwrap_or(0);
     // Left over when a crash came between renaming the checkpoint and deleting these.
-    remove_replaced(&dir, start)?;
-    let (mut segments, _) = list(&dir).map_err(TsdbError::io("list", &dir))?;
-    let torn_bytes = remove_empty_segment(&dir, &mut segments)?;
-    let synced = SyncedPosition::read(&dir).filter(|s| s.segment >= start);
+    remove_replaced(dir, start)?;
+    let (mut segments, _) = list(dir).map_err(TsdbError::io("list", dir))?;
+    let torn_bytes = remove_empty_segment(dir, &mut segments)?;
+    let synced = SyncedPosition::read(dir).filter(|s| s.segment >= start);
 
     let last = segments.last().copied().max(synced.map(|s| s.segment));
     let next_segment = last.map_or(start.max(1), |last| last + 1);
-    let wal = Wal::start(opts.shard, &dir, disk, next_segment, opts.wal.segment_bytes)?;
-    let mut replay = WalReplay::new(empty_shard(opts, clock, wal), synced);
-    let mut snapshot = remove_snapshots(&dir, |number| number > start && segments.contains(&number))?;
+    let wal = Wal::start(opts.shard, &own_dir, disk, next_segment, opts.wal.segment_bytes)?;
+    let mut replay = WalReplay::new(empty_shard(opts, clock, wal, dir), synced, part);
+    let mut snapshot = remove_snapshots(dir, |number| number > start && segments.contains(&number))?;
     if let Some(number) = snapshot
-        && (replay.checkpoint(&snapshot_path(&dir, number), number).is_err() || replay.report.lost_data())
+        && match replay.checkpoint(&snapshot_path(dir, number), number) {
+            Err(e @ TsdbError::NoMemory(_)) => return Err(e),
+            read => read.is_err() || replay.report.lost_data(),
+        }
     {
         tracing::warn!(shard = replay.shard.opts.shard, "the snapshot is damaged; replaying the WAL instead");
         let Shard { opts, clock, wal, .. } = replay.shard;
-        replay = WalReplay::new(empty_shard(opts, clock, wal), synced);
-        snapshot = remove_snapshots(&dir, |_| false)?;
+        replay = WalReplay::new(empty_shard(opts, clock, wal, dir), synced, part);
+        snapshot = remove_snapshots(dir, |_| false)?;
     }
     replay.report.torn_bytes += torn_bytes;
     let mut next = snapshot.or(checkpoints.last().copied()).or(segments.first().copied()).unwrap_or(1);
     if snapshot.is_some() {
         segments.retain(|number| *number >= next);
     } else if !checkpoints.is_empty() {
-        replay.checkpoint(&checkpoint_path(&dir, start), start)?;
+        replay.checkpoint(&checkpoint_path(dir, start), start)?;
     } else if next > 1 {
         replay.damage("checkpoint".to_owned(), 0, 0, "checkpoint is missing");
     }
     for (i, &number) in segments.iter().enumerate() {
         replay.missing_segments(next, number);
-        replay.segment(&dir, number, i + 1 == segments.len())?;
+        replay.segment(dir, number, i + 1 == segments.len())?;
         next = number + 1;
     }
     replay.missing_segments(next, synced.map_or(0, |s| s.segment + 1));
-    replay.finish(&dir)
+    replay.finish()
 }
 
-fn empty_shard(opts: ShardOptions, clock: Arc<dyn Clock>, wal: Wal) -> Shard {
+fn empty_shard(opts: ShardOptions, clock: Arc<dyn Clock>, wal: Wal, replayed_dir: &Path) -> Shard {
     Shard {
         view: Arc::new(HeadView::new(&opts)),
         wal,
+        replayed_dir: replayed_dir.to_owned(),
         clock,
         table: SeriesTable::new(opts.series_limit.clone()),
         next_id: 1,
@@ -139,6 +151,7 @@ fn empty_shard(opts: ShardOptions, clock: Arc<dyn Clock>, wal: Wal) -> Shard {
         frames: Vec::new(),
         body: Vec::new(),
         sealed: false,
+        to_quarantine: Vec::new(),
         sweep: None,
         spill: ChunkSpill::new(&opts.dir, opts.spill),
         opts,
@@ -170,6 +183,10 @@ fn segment_name(number: u64) -> String {
 pub(super) struct WalReplay {
     pub(super) shard: Shard,
     pub(super) report: ReplayReport,
+    /// The series that are restored. Records of others are skipped.
+    pub(super) part: WalPart,
+    memory: MemoryUse,
+    charged: u64,
     /// References that lead to the cell of another one, because their series occurs twice in the WAL or out of order.
     pub(super) aliases: Vec<u64>,
     has_deletions: bool,
@@ -180,7 +197,7 @@ pub(super) struct WalReplay {
     /// Samples before this time do not count, as the checkpoint says.
     pub(super) gc_before: i64,
     pub(super) lost: LostSamples,
-    /// Damaged files to copy to the quarantine.
+    /// Files to keep in the quarantine.
     pub(super) quarantine: Vec<String>,
     pub(super) floats: ReplayFloats,
     /// Start timestamps for the next record, if nothing is missing before it.
@@ -193,12 +210,15 @@ pub(super) struct WalReplay {
 }
 
 impl WalReplay {
-    fn new(shard: Shard, synced: Option<SyncedPosition>) -> Self {
+    fn new(shard: Shard, synced: Option<SyncedPosition>, part: WalPart) -> Self {
         let reach = (shard.opts.block_range_ms / 2).max(shard.opts.out_of_order_window_ms);
         Self {
             lost: LostSamples::new(synced.map_or(i64::MIN, |s| s.oldest), reach),
             synced,
             gc_before: i64::MIN,
+            part,
+            memory: shard.opts.replay_memory.request(),
+            charged: 0,
             shard,
             report: ReplayReport::default(),
             aliases: Vec::new(),
@@ -211,6 +231,14 @@ impl WalReplay {
             bounds: (i64::MAX, i64::MIN),
             chunks: 0,
         }
+    }
+
+    /// Charges the memory of what was restored since the last call.
+    pub(super) fn charge(&mut self) -> Result<(), TsdbError> {
+        let bytes = self.shard.table.len() as u64 * SERIES_BYTES + self.report.samples * SAMPLE_BYTES;
+        let new = bytes.saturating_sub(self.charged);
+        self.charged += new;
+        Ok(self.memory.add(new)?)
     }
 
     /// Records a part that is damaged or missing, with its samples.
@@ -262,7 +290,8 @@ impl WalReplay {
     fn segment(&mut self, dir: &Path, number: u64, last: bool) -> Result<(), TsdbError> {
         let path = segment_path(dir, number);
         let name = segment_name(number);
-        let bytes = fs::read(&path).map_err(TsdbError::io("read", &path))?;
+        // Mapped, because the segments of all shards together may be larger than the memory.
+        let bytes = koios_block::map_file(&path)?;
         self.floats.new_segment();
         self.starts.clear();
         let frames = match WalFrameReader::open(&bytes, SegmentKind::Log, number) {
@@ -274,8 +303,10 @@ impl WalReplay {
             }
         };
         let synced = self.synced_bytes(number, bytes.len());
-        let (mut damaged, mut mended) = (false, false);
+        let (mut damaged, mut mended, unknown_before) = (false, false, self.report.unknown_samples);
+        let mut torn_at = None;
         for found in frames {
+            self.charge()?;
             let corrected = match found {
                 SegmentItem::Bad { offset, bytes: length, .. } => {
                     corrected_record(&bytes[offset..offset + length]).map(|record| (offset, record))
@@ -296,7 +327,7 @@ impl WalReplay {
                     if last && offset >= synced && offset + length == bytes.len() =>
                 {
                     self.report.torn_bytes += length as u64;
-                    truncate_file(&path, offset as u64)?;
+                    torn_at = Some(offset as u64);
                     continue;
                 }
                 SegmentItem::Bad { offset, bytes, what } => (offset, bytes, Err(BadRecord(what))),
@@ -310,10 +341,13 @@ impl WalReplay {
             damaged = true;
             self.damage(name.clone(), bytes.len(), synced - bytes.len(), "end of the segment is missing");
         }
-        if damaged || mended {
+        // An intact segment is the only copy of the samples whose series were in a damaged file.
+        let has_unread = self.report.lost_data() && self.report.unknown_samples > unknown_before;
+        if damaged || mended || has_unread {
             self.quarantine.push(name);
         }
-        Ok(())
+        drop(bytes);
+        torn_at.map_or(Ok(()), |offset| truncate_file(&path, offset))
     }
 
     /// Applies a record. `after_damage`: earlier records of the segment are lost, so values relative to them cannot
@@ -393,7 +427,10 @@ impl WalReplay {
         let shard = &mut self.shard;
         shard.next_id = shard.next_id.max(id.saturating_add(1));
         let Some(cell) = shard.table.cell_of(id) else {
-            self.report.unknown_samples += 1;
+            self.report.unknown_samples += u64::from(self.part.contains(id));
+            if self.report.lost_data() && self.part.contains(id) {
+                self.lost.lose((t, t));
+            }
             return;
         };
         if t <= shard.table.hot[cell as usize].last_t {
@@ -418,7 +455,7 @@ impl WalReplay {
         }
     }
 
-    fn finish(mut self, dir: &Path) -> Result<(Shard, ReplayReport), TsdbError> {
+    fn finish(mut self) -> Result<(Shard, ReplayReport), TsdbError> {
         self.append_all_waiting();
         self.shard.spill_cells(&mut self.closed);
         let Self { mut shard, mut report, aliases, before, gc_before, quarantine, bounds, .. } = self;
@@ -436,8 +473,9 @@ impl WalReplay {
         shard.syncer().set_oldest(shard.min_valid);
         report.series = shard.table.len() as u64;
         shard.view.counters.set_series(report.series);
-        if !aliases.is_empty() || report.lost_data() {
-            match move_to_quarantine(dir, &quarantine).and_then(|()| shard.begin_checkpoint()?.run()) {
+        if (!aliases.is_empty() || report.lost_data()) && shard.replayed_dir == shard.wal_dir() {
+            shard.to_quarantine = quarantine;
+            match shard.begin_checkpoint().and_then(|job| job.run()) {
                 // The shard can be read, and the repair writes the checkpoint when there is room.
                 Err(e) if e.is_disk_full() => shard.sealed = true,
                 written => drop(written?),

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use super::WalPart;
 use super::arrivals::decode_arrival;
 use super::checkpoint_restore::CheckpointRestore;
 use super::metadata::FAMILIES_MAX;
@@ -19,6 +20,8 @@ use crate::wal::{exemplars, metadata};
 
 /// Minimum size of a series in a checkpoint, bytes.
 const SERIES_BYTES_MIN: usize = 24;
+/// The tables are made for all series at once if this much memory is available for each, bytes.
+const RESERVED_BYTES: u64 = 200;
 
 impl WalReplay {
     /// Restores a checkpoint or a snapshot.
@@ -35,6 +38,7 @@ impl WalReplay {
         };
         let (mut bad, mut end, mut restoring) = (false, None, CheckpointRestore::new(bytes.clone()));
         for found in frames {
+            self.charge()?;
             let (offset, length, restored) = match found {
                 SegmentItem::Record(payload) => {
                     (0, payload.len(), self.checkpoint_record(payload, &bytes, &mut restoring))
@@ -60,17 +64,16 @@ impl WalReplay {
         }
         self.lost.checkpoint(self.bounds.1);
         if bad {
-            self.shard.view.index.write().remove_unused_pairs();
             self.quarantine.push(name);
         }
         Ok(())
     }
 
-    fn checkpoint_record(
+    fn checkpoint_record<'a>(
         &mut self,
-        payload: &[u8],
+        payload: &'a [u8],
         file: &Bytes,
-        restoring: &mut CheckpointRestore,
+        restoring: &mut CheckpointRestore<'a>,
     ) -> Result<Option<u64>, BadRecord> {
         let body = &payload[1..];
         match payload[0] {
@@ -84,9 +87,13 @@ impl WalReplay {
                     None if head.series == 0 => self.after_old_stop(head.min_valid),
                     None => {}
                 }
-                let room =
-                    usize::try_from(head.series).unwrap_or(usize::MAX).min(file.len() / SERIES_BYTES_MIN);
-                self.shard.table.reserve(&mut self.shard.view.index.write(), room);
+                let series = head.series.min((file.len() / SERIES_BYTES_MIN) as u64) / self.part.count;
+                // Without this memory the replay soon ends, and says why.
+                if self.part != WalPart::NONE
+                    && series * RESERVED_BYTES < self.shard.opts.replay_memory.available()
+                {
+                    self.shard.table.reserve(&mut self.shard.view.index.write(), series as usize);
+                }
             }
             record::SERIES => self.series(body)?,
             record::ARRIVAL => self.shard.last_arrival = decode_arrival(body)?,
@@ -94,8 +101,8 @@ impl WalReplay {
                 let (chunks, open_state) = record::decode_chunks(body, file)?;
                 self.restore_chunks(chunks, open_state, &restoring.file)?;
             }
-            record::PAIRS => restoring.pairs(&self.shard, body)?,
-            record::OWNER => restoring.series(&mut self.shard, body)?,
+            record::PAIRS => restoring.pairs(body)?,
+            record::OWNER => restoring.series(&mut self.shard, body, self.part)?,
             record::LATE_CHUNKS => self.restore_late(record::decode_chunks(body, file)?.0)?,
             record::OWNED_EXEMPLARS => self.restore_exemplars(exemplars::decode_owned(body)?),
             record::METADATA => self.metadata(body)?,
@@ -126,6 +133,9 @@ impl WalReplay {
         open_state: &[u8],
         file: &MappedFile,
     ) -> Result<(), BadRecord> {
+        if !self.part.contains(record.id) {
+            return Ok(());
+        }
         let cell = self.shard.table.cell_of(record.id).ok_or(BadRecord("chunks of an unknown series"))?;
         let rule = self.shard.rule();
         let mut state = self.shard.table.series(cell);
@@ -147,6 +157,9 @@ impl WalReplay {
     }
 
     fn restore_late(&mut self, record: record::ChunksRecord) -> Result<(), BadRecord> {
+        if !self.part.contains(record.id) {
+            return Ok(());
+        }
         let cell = self.shard.table.cell_of(record.id).ok_or(BadRecord("chunks of an unknown series"))?;
         let rule = self.shard.rule();
         let mut state = self.shard.table.series(cell);

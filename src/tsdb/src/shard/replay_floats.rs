@@ -126,8 +126,10 @@ impl WalReplay {
             times = widened(times, t);
             let Some(cell) = self.shard.table.cell_of(id) else {
                 self.shard.next_id = self.shard.next_id.max(id.saturating_add(1));
-                self.report.unknown_samples += 1;
-                unknown_times = widened(unknown_times, t);
+                if self.part.contains(id) {
+                    self.report.unknown_samples += 1;
+                    unknown_times = widened(unknown_times, t);
+                }
                 continue;
             };
             let (page, start) = (cell as usize / PAGE, starts.get(at));

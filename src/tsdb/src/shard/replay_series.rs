@@ -26,7 +26,7 @@ impl WalReplay {
         std::hint::black_box(hashes.iter().filter_map(|hash| shard.table.find(*hash, |_, _| true)).count());
         for ((recorded, slot, labels), hash) in list.series.iter().cloned().zip(hashes) {
             shard.next_id = shard.next_id.max(recorded.saturating_add(1));
-            if shard.table.cell_of(recorded).is_some() {
+            if shard.table.cell_of(recorded).is_some() || !self.part.contains(recorded) {
                 continue;
             }
             pairs.clear();

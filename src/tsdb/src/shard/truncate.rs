@@ -95,6 +95,7 @@ impl Shard {
     /// # Errors
     /// `TsdbError::Unavailable`, `Poisoned`.
     pub fn begin_checkpoint(&mut self) -> Result<CheckpointJob, TsdbError> {
+        self.fill_quarantine()?;
         self.wal.rotate()?;
         Ok(self.checkpoint_job())
     }

@@ -21,6 +21,7 @@ impl Shard {
     /// # Errors
     /// `TsdbError::Unavailable` when no segment can be created. The shard stays as it is.
     pub fn begin_repair(&mut self) -> Result<CheckpointJob, TsdbError> {
+        self.fill_quarantine()?;
         self.wal = self.wal.restart()?;
         self.sealed = true;
         Ok(self.checkpoint_job())

@@ -151,6 +151,31 @@ fn damage_in_the_middle_is_quarantined_and_the_rest_kept() {
     }
 }
 
+/// A later version wrote the first `unknown` segments. They are kept however many they are, and so are the others,
+/// whose series are named only there.
+#[test]
+fn files_of_an_unknown_version_are_all_kept_and_their_time_is_missing() {
+    for unknown in [1, usize::MAX] {
+        let dir = tempfile::tempdir().unwrap();
+        filled(dir.path(), 800, 1024);
+        let mut files = Vec::from_iter(segments(dir.path()).into_iter().map(|p| (fs::read(&p).unwrap(), p)));
+        files.retain(|(bytes, _)| bytes.len() > 24);
+        assert!(files.len() > 16, "{} segments", files.len());
+        for (bytes, path) in files.iter_mut().take(unknown) {
+            bytes[8] = 2;
+            let crc = koios_block::crc32c(&bytes[..20]);
+            bytes[20..24].copy_from_slice(&crc.to_le_bytes());
+            fs::write(path, bytes).unwrap();
+        }
+        let (from, until) = open(dir.path()).1.lost.unwrap();
+        assert!(from <= 0 && until >= 7991, "{from} to {until}");
+        for (bytes, path) in files {
+            let kept = dir.path().join("wal/quarantine").join(path.file_name().unwrap());
+            assert_eq!(fs::read(&kept).ok(), Some(bytes), "{}", kept.display());
+        }
+    }
+}
+
 /// Each segment is removed in turn, and the checkpoint: the report says what is missing and of which time,
 /// once.
 #[test]

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::path::Path;
 
-use koios_chunk::{CopyDetail, Times, Window};
+use koios_chunk::{CopyDetail, InternedList, Window};
 use koios_model::Matcher;
-use koios_tsdb::{FoundSeries, Shard};
+use koios_tsdb::{FoundSeries, HeadState, Shard};
 use proptest::prelude::*;
 
 use crate::common::{batch, entry, open_late};
@@ -52,7 +52,7 @@ fn copies(shard: &Shard, window: Window) -> BTreeMap<u64, (NonZeroU64, Vec<(i64,
     found.describe(&|_| true, CopyDetail::Digest, &mut |_, copy| {
         copies.insert(copy.hash, (copy.digest.unwrap(), Vec::new()));
     });
-    for series in found.read(&|_| Some(Times::Unknown)).unwrap().into_series() {
+    for series in found.read(&|_| true).unwrap().into_series() {
         let samples = series.read(window.mint, window.maxt).unwrap();
         let copy = copies.get_mut(&series.labels.hash64()).expect("what is read was described");
         copy.1.extend(samples.iter().map(|s| (s.t, s.v.to_bits())));
@@ -116,4 +116,23 @@ fn the_class_of_a_series_is_computed_once_for_each_function() {
     let (one, all) = (targets(&[Matcher::equal("job", "job1")]), targets(&[]));
     assert!(all[1] == one[0] && all[0] != one[0], "{all:?}");
     assert_eq!(classes(&[], 2, 5), [9; SERIES], "targets are kept beside them");
+}
+
+#[test]
+fn found_series_are_read_in_the_state_in_which_they_were_found() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut shard = open_late(dir.path(), LATE_MS);
+    shard.append(&batch(vec![entry(0, 1000, 1.0.into()), entry(1, 1000, 1.0.into())])).unwrap();
+    let (state, window) = (HeadState::of(shard.view()), Window { mint: 0, maxt: 9000, newest_at: None });
+    let found = FoundSeries::new(vec![shard.view()], &[], window);
+    for t in [2000, 3000, 500] {
+        shard.append(&batch(vec![entry(0, t, 1.0.into()), entry(2, t, 1.0.into())])).unwrap();
+    }
+    let mut selected = InternedList::default();
+    state.select_into(&[], (0, 9000), &mut selected, &mut |_| true).unwrap();
+    let found_later = FoundSeries::in_states(vec![state], &[], window);
+    for list in [found.read(&|_| true).unwrap(), found_later.read(&|_| true).unwrap(), selected] {
+        let times = list.into_series().map(|s| Vec::from_iter(s.read(0, 9000).unwrap().iter().map(|s| s.t)));
+        assert_eq!(Vec::from_iter(times), [[1000], [1000]]);
+    }
 }

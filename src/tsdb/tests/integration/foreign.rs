@@ -7,13 +7,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use common::far_clock;
-use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockMetaExtras, list_blocks};
 use koios_chunk::{Chunk, Encoding, SeriesChunks};
 use koios_model::{BlockId, Labels, ReplicaSlot};
-use koios_tsdb::prometheus_import::{
-    PrometheusWal, WalImport, import_block, importable_blocks, is_prometheus_dir, read_head_chunks,
-};
+use koios_tsdb::prometheus_import::{PrometheusWal, WalImport, is_prometheus_dir, read_head_chunks};
 use koios_tsdb::{Shard, ShardOptions, cut_block};
 
 fn data() -> PathBuf {
@@ -52,7 +49,7 @@ fn move_in(dir: &Path, shards: u16) -> Vec<Shard> {
 /// The same chunks in the same order, byte for byte: the head closed them at the same samples as Prometheus.
 #[test]
 fn the_log_cuts_into_the_block_that_prometheus_cut() {
-    assert!(is_prometheus_dir(&data()) && is_prometheus_dir(&snapshot_dir()));
+    assert!(is_prometheus_dir(&data()).unwrap() && is_prometheus_dir(&snapshot_dir()).unwrap());
     let entry = list_blocks(&snapshot_dir()).unwrap().remove(0);
     let theirs = Block::open(&entry.path).unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -99,22 +96,4 @@ fn head_chunks_of_the_directory_are_read() {
     let path = data().join("chunks_head/000001");
     let (chunks, bad) = read_head_chunks(&std::fs::read(path).unwrap().into());
     assert_eq!((chunks.len(), bad), (0, None));
-}
-
-#[test]
-fn blocks_are_adopted_by_link_and_keep_their_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let (sound, damaged) = importable_blocks(&snapshot_dir()).unwrap();
-    assert!(sound.len() == 1 && damaged.is_empty());
-    let labels = BTreeMap::from([("replica".to_owned(), "0".to_owned())]);
-    let thanos = ThanosMeta { labels, source: "koios".to_owned(), ..ThanosMeta::default() };
-    for _ in 0..2 {
-        let at = import_block(&sound[0], dir.path(), &thanos).unwrap();
-        let block = Block::open(&at).unwrap();
-        assert_eq!((block.meta().ulid, block.meta().slot()), (sound[0].id, ReplicaSlot(0)));
-        let before = Block::open(&sound[0].path).unwrap();
-        assert_eq!(block.meta().stats, before.meta().stats);
-        assert!(before.meta().thanos.is_none(), "the original is untouched");
-        assert_eq!(block.verify().unwrap(), before.verify().unwrap());
-    }
 }

@@ -15,6 +15,7 @@ mod golden;
 mod histograms;
 mod late;
 mod matchers;
+mod memory;
 mod metadata;
 mod model;
 mod replay;

@@ -3,11 +3,11 @@
 import { useMemo, type ReactNode } from "react";
 import { get, href } from "../../api/client";
 import type { Labels } from "../../api/types";
-import { useLoad } from "../../api/useLoad";
+import { useApi, useLoad } from "../../api/useLoad";
 import { Chart } from "../../chart/Chart";
 import { linePlot, toLines } from "../../chart/lines";
 import { DataTable, numberColumn } from "../../components/DataTable";
-import { Empty, Loaded } from "../../components/feedback";
+import { Empty, Loaded, Notice } from "../../components/feedback";
 import { ApplyInput, Choice, RangeInput, TimeInput } from "../../components/inputs";
 import { Card } from "../../components/layout";
 import { Meter } from "../../components/values";
@@ -15,6 +15,7 @@ import { labelName, labelValue, quote, selector } from "../../lib/labels";
 import { setParams, useParam } from "../../lib/location";
 import { formatDuration, now, parseDuration, parseTime } from "../../lib/time";
 import { formatCount } from "../../lib/units";
+import type { Cluster } from "../../shell/Header";
 import {
   countHistory,
   countSeries,
@@ -27,6 +28,7 @@ import {
 } from "./counts";
 
 const STEPS = 12;
+const REFUSALS_REFRESH_MS = 10_000;
 
 type TableProps = { title: string; counts: Count[]; scope: Scope; name: (labels: Labels) => ReactNode };
 
@@ -147,6 +149,18 @@ function Counts(props: Breakdown) {
   );
 }
 
+/** Refused series are in no count, so the page says whose they are. */
+function RefusedSources() {
+  const issues = useApi<Cluster>("cluster", {}, REFUSALS_REFRESH_MS).value?.data.health.issues ?? [];
+  return issues
+    .filter(({ cause }) => cause.includes(" refuses new series of "))
+    .map(({ cause, advice }) => (
+      <Notice key={cause} tone="bad" title={`${cause}. `}>
+        To fix it: {advice}
+      </Notice>
+    ));
+}
+
 export function CardinalityPage() {
   const [match] = useParam("match");
   const [by, setBy] = useParam("by", "__name__");
@@ -189,6 +203,7 @@ export function CardinalityPage() {
         <RangeInput value={range} onChange={(range) => setParams({ range: formatDuration(range) })} />
         <TimeInput label="End" value={fixedEnd} step={range / 2} onChange={(end) => setParams({ end: end ?? "" })} />
       </div>
+      <RefusedSources />
       <Loaded from={breakdown}>
         {(data) =>
           data.counts.length ? (

@@ -121,7 +121,17 @@ impl GossipTask {
             if is_same && Arc::ptr_eq(&current.known, &known) {
                 return false;
             }
+            let declared_ms = |(name, m): (&String, &Arc<Member>)| {
+                let (old, new) = (&current.members.get(name)?.record.head, &m.record.head);
+                let is_same =
+                    old.unreplicated == new.unreplicated && old.zone_unreplicated == new.zone_unreplicated;
+                let at_ms =
+                    if is_same { *current.declared_ms.get(name)? } else { self.options.clock.now_ms() };
+                Some((name.clone(), at_ms))
+            };
+            let declared_ms = members.iter().filter_map(declared_ms).collect();
             *current = Arc::new(ClusterView {
+                declared_ms,
                 seq: current.seq + 1,
                 me,
                 cluster: self.options.ring.cluster().to_owned(),
@@ -167,11 +177,14 @@ impl GossipTask {
         out
     }
 
-    /// Counts identities and looks for another process with the same name.
+    /// Counts identities, lists those that are heard, and looks for another process with the same name.
     fn update_health(&mut self, now_ns: u64) {
         let bytes: u64 = self.heard.keys().map(|id| id.node_id.len() as u64 + ID_BYTES).sum();
         self.health.identity_count.store(self.heard.len() as u64, Ordering::Relaxed);
         self.health.identity_bytes.store(bytes, Ordering::Relaxed);
+        let beating =
+            self.heard.iter().filter(|(id, _)| self.heartbeats.is_beating(id, self.options.interval, now_ns));
+        *self.health.beating.lock() = beating.map(|(id, h)| (id.node_id.to_string(), h.process)).collect();
         let own_past = |id: &&ChitchatId| {
             id.node_id == self.id.node_id && id.gossip_advertise_addr == self.id.gossip_advertise_addr
         };

@@ -39,7 +39,10 @@ const SELECTORS_CHECKED: usize = 10;
 
 impl From<BacktestError> for ApiError {
     fn from(error: BacktestError) -> Self {
-        Self::bad_data(error.to_string())
+        match error {
+            BacktestError::Invalid(why) => Self::bad_data(why),
+            BacktestError::NoMemory(why) => koios_query::QueryError::from(why).into(),
+        }
     }
 }
 
@@ -217,6 +220,7 @@ async fn run(
     caller: Caller,
 ) -> Result<(String, BTreeSet<String>), ApiError> {
     let (querier, mut warnings) = (frontend.querier(), empty_selectors(&frontend, &whole).await?);
+    let memory = Arc::new(querier.coordinator().local_querier.memory.request());
     while let Some((expr, BacktestRange { start_ms, end_ms, .. })) = backtest.next_query() {
         let request = QueryRequest { query: expr.to_owned(), start_ms, end_ms, ..whole.clone() };
         let response = frontend.query(request, caller.clone()).await?.response;
@@ -224,9 +228,10 @@ async fn run(
         let QueryValue::Matrix(result) = response.output.value else {
             return Err(ApiError::internal("a range query returned no matrix"));
         };
-        backtest = querier.run_on_pool(move || backtest.add(&result).map(|()| backtest)).await??;
+        let memory = memory.clone();
+        backtest = querier.run_on_pool(move || backtest.add(&result, &memory).map(|()| backtest)).await??;
     }
-    Ok((querier.run_on_pool(move || backtest.finish().to_string()).await?, warnings))
+    Ok((querier.run_on_pool(move || backtest.finish(&memory).map(|data| data.to_string())).await??, warnings))
 }
 
 /// Warnings for the selectors without series. A rule that never fires for that reason would look like a quiet one.

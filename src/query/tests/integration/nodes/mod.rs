@@ -253,6 +253,7 @@ impl Cluster {
             let cache = dir.path().join(format!("cache-{name}"));
             let (pool, head) = (Arc::new(Pool::default()), Arc::new(head));
             let local_querier = LocalQuerier {
+                head_states: Arc::default(),
                 head: head.clone(),
                 block_pool: Arc::new(BlockPool::new(bucket.unwrap(), cache, Labels::from_pairs([OWN_LABEL]))),
                 catalogue: Arc::new(arc_swap::ArcSwap::from(catalogue.clone())),

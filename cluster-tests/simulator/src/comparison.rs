@@ -1,0 +1,104 @@
+//! The comparison of scrapes in the simulation: the real ledger, with one series for each target as its `up`.
+//!
+//! A round takes one tick. A peer whose answer has not come by the next one has not answered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use koios_actors::cluster::block_copies::Holdings;
+use koios_actors::cluster::block_copies::scrape_ledger::{
+    PeerContact, ScrapeLedger, ScrapeRound, SingleRanges,
+};
+use koios_compact::series_holdings::{LackingSamples, SampleRank, SeriesBatch};
+
+use super::copies::LATE_MS;
+use super::node::{Bug, Process};
+use super::types::{BlockData, Ms, Msg, SCRAPED};
+
+/// The state of the comparison.
+#[derive(Debug)]
+pub struct ScrapeComparison {
+    ledger: ScrapeLedger,
+    /// The open question to each node: its number, and its series.
+    asked: BTreeMap<usize, (u64, Vec<u64>)>,
+    answered: BTreeSet<String>,
+    /// What is published.
+    pub(super) single: SingleRanges,
+}
+
+impl ScrapeComparison {
+    /// Begins with the scrapes from `floor` on.
+    pub fn new(floor: Ms) -> Self {
+        let (asked, answered, single) = Default::default();
+        Self { ledger: ScrapeLedger::new(floor), asked, answered, single }
+    }
+}
+
+/// The best rank at each time of a series, of all slots.
+pub(super) fn ranked(data: &BlockData, series: u16, from: Ms) -> Vec<(Ms, SampleRank)> {
+    let mut best: BTreeMap<Ms, SampleRank> = BTreeMap::new();
+    for (t, v) in data.iter().filter(|(key, _)| key.0 == series).flat_map(|(_, all)| all.range(from..)) {
+        let rank = SampleRank::of(*v, true);
+        best.entry(*t).and_modify(|known| *known = rank.max(*known)).or_insert(rank);
+    }
+    best.into_iter().collect()
+}
+
+impl Process {
+    /// Ends the last round and begins the next.
+    pub(super) fn compare_scrapes(&mut self) {
+        if self.common.bug == Bug::MissedScrapesUnnoticed {
+            return;
+        }
+        let (node, zone) = (self.unreplicated.ranges().to_vec(), self.zone_unreplicated.ranges().to_vec());
+        let declared = &SingleRanges { node, zone };
+        let round = ScrapeRound { now_ms: self.wall, late_ms: LATE_MS, lag_ms: 0, declared };
+        let ScrapeComparison { ledger, asked, answered, single } = &mut self.scrapes;
+        let contact =
+            |node: &str| if answered.contains(node) { PeerContact::Answered } else { PeerContact::Away };
+        let due = ledger.end_round(&round, &contact);
+        due.node.iter().for_each(|r| _ = self.unreplicated.add_range(r.from, r.until));
+        due.zone.iter().for_each(|r| _ = self.zone_unreplicated.add_range(r.from, r.until));
+        (*single, self.disk.scrapes_compared) = (ledger.single_ranges(&round), Some(ledger.compared_until()));
+        (*asked, *answered) = Default::default();
+        for series in SCRAPED..SCRAPED + self.common.targets.len() as u16 {
+            for (t, rank) in ranked(&self.head, series, ledger.next_time(series.into())) {
+                let rank = if self.common.bug == Bug::FailedScrapesCount { SampleRank::MARKER } else { rank };
+                ledger.add(series.into(), (t, rank), &round);
+            }
+        }
+        for peer in self.view.clone().peers().filter(|m| m.can_answer()) {
+            let (batch, hashes) = self.scrapes.ledger.question(&peer.name);
+            if batch.is_empty() {
+                self.scrapes.answered.insert(peer.name.clone());
+                continue;
+            }
+            let (to, id) = (self.index_of(&peer.name), self.fresh_id());
+            self.scrapes.asked.insert(to, (id, hashes));
+            self.send(to, Msg::WhichLacking { id, batch: Rc::new(batch) });
+        }
+    }
+
+    /// Answers from the head and the own bucket.
+    pub(super) fn tell_lacking(&mut self, to: usize, id: u64, batch: &SeriesBatch) {
+        let mut lacking = LackingSamples::new(batch);
+        for data in self.disk.blocks.values().map(|(_, data)| &**data).chain([&self.head]) {
+            for series in BTreeSet::from_iter(data.keys().map(|key| key.0)) {
+                if let Some((from, _)) = lacking.wanted(series.into()) {
+                    lacking.add_samples(series.into(), &ranked(data, series, from));
+                }
+            }
+        }
+        self.send(to, Msg::Lacking { id, holdings: lacking.finish() });
+    }
+
+    /// Takes the answer of a peer.
+    pub(super) fn lacking(&mut self, from: usize, id: u64, holdings: Holdings) {
+        let Some((_, hashes)) = self.scrapes.asked.get(&from).filter(|(asked, _)| *asked == id) else {
+            return self.block_answered(from, id, holdings);
+        };
+        let (name, zones) = (&self.common.names[from], &self.common.zones);
+        self.scrapes.ledger.answered(name, zones[from] == zones[self.me], hashes, &holdings, self.wall);
+        self.scrapes.answered.insert(name.clone());
+    }
+}

@@ -1,0 +1,151 @@
+//! Nodes compare what they hold and copy what differs, however it came to differ, and no more than that. Afterwards a
+//! node can be lost without a warning.
+
+use std::path::Path;
+use std::time::Duration;
+
+use koios_block::{BlockMeta, list_blocks};
+use koios_cluster_tests::api::now;
+use koios_cluster_tests::exporter::Behaviour;
+use koios_cluster_tests::push::{Push, ms, series};
+use koios_cluster_tests::test_blocks::write_block_at;
+use koios_cluster_tests::{Exporter, Node, NodeSpec, scratch, until};
+use koios_model::{Labels, SampleColumns};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const SERIES: u64 = 200;
+/// The pushed and the imported samples are this old, milliseconds.
+const AGE_MS: i64 = 600_000;
+
+async fn push(node: &Node, name: &str, t: i64) {
+    let one = |n: u64| series(&[("__name__", name), ("n", &n.to_string())], &[(t, 1.0)]);
+    until("the write", TIMEOUT, || async {
+        let reply = Push::v1((0..SERIES).map(one).collect()).to(node.spec.http()).await?;
+        if reply.status == 204 { Ok(()) } else { Err(reply.body) }
+    })
+    .await;
+}
+
+/// The blocks with the time `t` that no other block replaces.
+fn blocks_on_disk(node: &Node, t: i64) -> Vec<BlockMeta> {
+    let blocks = list_blocks(&node.spec.dir.join("bucket")).unwrap_or_default();
+    let metas: Vec<BlockMeta> = blocks.iter().filter_map(|b| BlockMeta::read(&b.path).ok()).collect();
+    let counts = |m: &&BlockMeta| m.overlaps(t, t) && !metas.iter().any(|other| other.supersedes(m));
+    metas.iter().filter(counts).cloned().collect()
+}
+
+async fn settle(nodes: &[Node]) {
+    for api in nodes.iter().map(Node::api) {
+        until("all are ready", TIMEOUT, || api.all_ready(nodes.len())).await;
+    }
+    for api in nodes.iter().map(Node::api) {
+        until("everything has two copies", TIMEOUT, || api.has_two_copies()).await;
+    }
+}
+
+/// Nodes that each have a directory of their own for this configuration.
+fn specs(dir: &Path, count: usize, config: &str) -> Vec<NodeSpec> {
+    let spec = |n: usize| {
+        let file = dir.join(format!("config{n}/koios.yml"));
+        std::fs::create_dir(file.parent().expect("a directory")).expect("a directory");
+        std::fs::write(&file, config).expect("configuration");
+        // The checker expects that the samples of a block stay in its bucket.
+        NodeSpec::new(&format!("n{n}"), dir).config(&file).without_block_checks()
+    };
+    let first = spec(0);
+    [first.clone()].into_iter().chain((1..count).map(|n| spec(n).join(&first))).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_disk_adds_no_copies_of_what_two_nodes_have() {
+    let dir = scratch();
+    let config = "{scrape_configs: [], koios: {storage: {block_range: 10s, out_of_order_window: 5s}}}";
+    let mut nodes = Vec::from_iter(specs(dir.path(), 5, config).iter().map(NodeSpec::start));
+    for api in nodes.iter().map(Node::api) {
+        until("all are ready", TIMEOUT, || api.all_ready(5)).await;
+    }
+    let t = ms() - AGE_MS;
+    push(&nodes[0], "orders", t).await;
+    nodes[4].kill();
+    std::fs::remove_dir_all(&nodes[4].spec.dir).expect("its disk");
+    nodes[4] = nodes[4].spec.start();
+    until("the heads are compared", TIMEOUT, || async {
+        let has_compared = |node: &Node| node.log().contains("is gone for good");
+        nodes[..4].iter().all(has_compared).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    settle(&nodes).await;
+    // Later samples let the nodes cut their heads.
+    push(&nodes[0], "later", ms()).await;
+    until("the blocks have two or three copies", TIMEOUT, || async {
+        let samples: u64 =
+            nodes.iter().flat_map(|node| blocks_on_disk(node, t)).map(|m| m.stats.num_samples).sum();
+        if (2 * SERIES..=3 * SERIES).contains(&samples) { Ok(()) } else { Err(format!("{samples} samples")) }
+    })
+    .await;
+    nodes[1].kill();
+    let found = nodes[0].api().number("sum(count_over_time(orders[5m]))", t as f64 / 1000.0 + 1.0).await;
+    assert_eq!(found, Ok(SERIES as f64));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_is_copied_however_it_came_and_again_when_its_copy_is_gone() {
+    let (dir, t) = (scratch(), ms() - 100 * AGE_MS);
+    let specs = specs(dir.path(), 3, "scrape_configs: []");
+    let mut samples = SampleColumns::default();
+    samples.push(t, 7.0);
+    let series = [(Labels::from_pairs([("__name__", "orders")]), samples)];
+    write_block_at(&specs[0].dir.join("bucket"), (t, t + 1), series);
+    let mut nodes = vec![specs[0].start()];
+    let first = nodes[0].api();
+    until("the block counts as having one copy", TIMEOUT, || async {
+        (first.metric("koios_single_copy_bytes").await? > 0.0).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    nodes.extend(specs[1..].iter().map(NodeSpec::start));
+    settle(&nodes).await;
+    let copies =
+        |nodes: &[Node]| Vec::from_iter((1..3).filter(|n| !blocks_on_disk(&nodes[*n], t).is_empty()));
+    let [holder] = copies(&nodes)[..] else { panic!("copies on {:?}", copies(&nodes)) };
+
+    nodes[holder].kill();
+    let id = blocks_on_disk(&nodes[holder], t)[0].ulid;
+    std::fs::remove_dir_all(specs[holder].dir.join("bucket").join(id.to_string())).expect("the copy");
+    nodes[holder] = specs[holder].start();
+    until("another copy", TIMEOUT, || async { copies(&nodes).first().map(drop).ok_or_else(String::new) })
+        .await;
+    settle(&nodes).await;
+    nodes[0].kill();
+    assert_eq!(nodes[1].api().number("orders", t as f64 / 1000.0 + 1.0).await, Ok(7.0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scrapes_that_the_other_owner_fails_at_are_reported_and_copied() {
+    let (dir, target) = (scratch(), Exporter::start("t", Behaviour::Series(10)).await);
+    let config = format!(
+        "{{global: {{scrape_interval: 1s}}, scrape_configs: [{{job_name: probe, \
+         authorization: {{credentials_file: token}}, static_configs: [{{targets: ['{}']}}]}}]}}",
+        target.addr
+    );
+    let specs = specs(dir.path(), 2, &config);
+    let token = |n: usize| dir.path().join(format!("config{n}/token"));
+    (0..2).for_each(|n| std::fs::write(token(n), "token").expect("a token"));
+    let mut nodes = Vec::from_iter(specs.iter().map(NodeSpec::start));
+    settle(&nodes).await;
+
+    std::fs::remove_file(token(1)).expect("the token");
+    let (begun, survivor) = (now(), nodes[1].api());
+    until("the first node says that it has the only copy", TIMEOUT, || async {
+        survivor.has_two_copies().await.err().map(drop).ok_or_else(String::new)
+    })
+    .await;
+    std::fs::write(token(1), "token").expect("a token");
+    settle(&nodes).await;
+    let (end, query) =
+        (now() - 3.0, |what: &str| format!("sum(sum_over_time({what}[{:.0}s]))", now() - begun + 9.0));
+    let queries = [query("up"), query("probe_value").replace("sum_over", "count_over")];
+    let before = [survivor.number(&queries[0], end).await, survivor.number(&queries[1], end).await];
+    assert!(before.iter().all(Result::is_ok), "{before:?}");
+    nodes[0].kill();
+    assert_eq!([survivor.number(&queries[0], end).await, survivor.number(&queries[1], end).await], before);
+}

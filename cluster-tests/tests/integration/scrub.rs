@@ -1,0 +1,51 @@
+//! The scrub finds a damaged block without a query, and a cluster replaces it.
+
+use std::path::PathBuf;
+
+use koios_cluster_tests::api::now;
+use koios_cluster_tests::wait::until_equal;
+use koios_cluster_tests::{NodeSpec, scratch};
+
+use super::cluster_settings::{page_says, write_history};
+
+/// Flips a bit in the last chunk of the node's only block. Returns the file and its sound content.
+fn damage(spec: &NodeSpec) -> (PathBuf, Vec<u8>) {
+    let block = koios_block::list_blocks(&spec.dir.join("bucket")).unwrap().remove(0);
+    let segment = block.path.join("chunks/000001");
+    let sound = std::fs::read(&segment).unwrap();
+    let mut bytes = sound.clone();
+    bytes[sound.len() - 6] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+    (segment, sound)
+}
+
+#[tokio::test]
+async fn a_damaged_block_is_reported_until_it_has_a_replacement() {
+    let dir = scratch();
+    // Without a file the nodes would scrape themselves, and have further blocks.
+    let file = dir.path().join("empty.yml");
+    std::fs::write(&file, "{}").unwrap();
+    let first = NodeSpec::new("a", dir.path()).config(&file).without_block_checks();
+    write_history(&first, &[5]);
+    let (segment, sound) = damage(&first);
+    let mut a = first.start();
+    page_says(&a, "is corrupted").await;
+    assert_eq!(a.api().metric("koios_bucket_blocks_damaged").await, Ok(1.0));
+    a.kill();
+    std::fs::write(&segment, &sound).unwrap();
+
+    let (mut a, mut b) = (first.start(), NodeSpec::new("b", dir.path()).join(&first).start());
+    b.ready().await;
+    until_equal(1.0, async || b.api().metric("koios_bucket_blocks").await).await;
+    until_equal((), async || a.api().has_two_copies().await).await;
+    a.kill();
+    damage(&first);
+    let a = first.start();
+    until_equal(1, async || Ok(std::fs::read_dir(first.dir.join("quarantine")).map_or(0, Iterator::count)))
+        .await;
+    until_equal(Some(sound), async || Ok(std::fs::read(&segment).ok())).await;
+    until_equal(0.0, async || a.api().metric("koios_bucket_blocks_damaged").await).await;
+    page_says(&a, "healthy").await;
+    b.kill();
+    until_equal(7.0, async || a.api().number("last_over_time(orders[1d])", now() - 3600.0).await).await;
+}

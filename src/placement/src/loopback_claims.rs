@@ -1,0 +1,175 @@
+//! Decides whether a node scrapes a target at a loopback address, and with which labels. Pure.
+//!
+//! Such an address means another target on each machine. So only the nodes of a machine whose file names it scrape it.
+//! The first of these machines has a claim to the labels as they are written; the others add their address. All nodes
+//! keep all claims, and the earliest one wins, so the labels are not given to another machine when the first is gone.
+//!
+//! Nodes are on one machine if they advertise the same IP address. Bound: `CLAIMS_MAX` claims beyond those in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use koios_cluster::{ClusterView, ConfigurationSource, Member};
+use serde::{Deserialize, Serialize};
+
+const CLAIMS_MAX: usize = 4096;
+/// While another machine may make the same claim, a claim begins this much later, so that only the winner uses it.
+const CONTEST_MS: i64 = 5_000;
+
+/// How a node scrapes a loopback target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoopbackUse {
+    /// With its labels as they are.
+    AsWritten,
+    /// With the address of this machine in its labels.
+    WithAddress(IpAddr),
+    /// Not at all: it belongs to another machine.
+    Never,
+    /// Not yet.
+    Undecided,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Claim {
+    /// Unix milliseconds.
+    since_ms: i64,
+    node: String,
+    /// The address that the node had then.
+    ip: IpAddr,
+}
+
+/// The claims by the hash of the labels of their target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoopbackClaims(BTreeMap<u64, Claim>);
+
+/// What a node knows of the machines of its cluster.
+pub struct Machines<'a> {
+    view: &'a ClusterView,
+    me: &'a Member,
+    /// Whether a file on this machine has the node's jobs.
+    has_file: bool,
+    /// Whether another machine has a file.
+    is_contested: bool,
+    may_claim: bool,
+    now_ms: i64,
+}
+
+/// Whether two nodes have the same loopback interface.
+pub fn share_machine(a: &Member, b: &Member) -> bool {
+    let (a, b) = (a.record.rpc.ip(), b.record.rpc.ip());
+    a == b || (a.is_loopback() && b.is_loopback())
+}
+
+/// The peers that have a file, each with its digest.
+fn files(view: &ClusterView) -> impl Iterator<Item = (&Member, u64)> {
+    let all = view.peers().filter_map(|m| Some((&**m, m.record.configuration?)));
+    all.filter(|(_, c)| c.source == ConfigurationSource::File).map(|(m, c)| (m, c.digest))
+}
+
+/// Whether the configuration that this node follows is the file of a peer on its machine.
+pub fn has_file_on_machine(view: &ClusterView) -> bool {
+    let Some(me) = view.local_member() else { return false };
+    let followed = me.record.configuration.map(|c| c.digest);
+    files(view).any(|(m, digest)| share_machine(me, m) && Some(digest) == followed)
+}
+
+impl<'a> Machines<'a> {
+    /// `is_followed`: the jobs came from the cluster. `knows_claims`: the peers have told theirs.
+    pub fn new(view: &'a ClusterView, is_followed: bool, knows_claims: bool, now_ms: i64) -> Option<Self> {
+        let me = view.local_member()?;
+        let has_file = !is_followed || has_file_on_machine(view);
+        let is_contested = files(view).any(|(m, _)| m.is_alive() && !share_machine(me, m));
+        let may_claim = !is_followed && knows_claims && me.is_ready();
+        Some(Self { view, me, has_file, is_contested, may_claim, now_ms })
+    }
+}
+
+impl LoopbackClaims {
+    /// How to scrape the target whose labels have this hash. Claims the labels if they are free.
+    pub fn decide(&mut self, labels: u64, machines: &Machines<'_>) -> LoopbackUse {
+        let &Machines { view, me, now_ms, .. } = machines;
+        let ip = me.record.rpc.ip();
+        if machines.may_claim {
+            let since_ms = now_ms + if machines.is_contested { CONTEST_MS } else { 0 };
+            self.0.entry(labels).or_insert_with(|| Claim { since_ms, node: me.name.clone(), ip });
+        }
+        let claim = self.0.get(&labels);
+        // A node takes its claims along when its address changes.
+        let is_here =
+            |claim: &Claim| view.members.get(&claim.node).map_or(claim.ip == ip, |m| share_machine(me, m));
+        match claim {
+            Some(claim) if is_here(claim) && claim.since_ms <= now_ms => LoopbackUse::AsWritten,
+            Some(claim) if is_here(claim) => LoopbackUse::Undecided,
+            _ if !machines.has_file => LoopbackUse::Never,
+            Some(_) if !ip.is_loopback() => LoopbackUse::WithAddress(ip),
+            _ => LoopbackUse::Undecided,
+        }
+    }
+
+    /// Adds the claims of a peer.
+    pub fn merge(&mut self, other: Self) {
+        for (labels, claim) in other.0 {
+            if self.0.get(&labels).is_none_or(|known| claim < *known) {
+                self.0.insert(labels, claim);
+            }
+        }
+    }
+
+    /// Drops the oldest claims beyond the bound, except those for `in_use`.
+    pub fn limit(&mut self, in_use: impl Iterator<Item = u64>) {
+        if self.0.len() > CLAIMS_MAX {
+            let in_use = BTreeSet::from_iter(in_use);
+            let mut newest = Vec::from_iter(self.0.iter().map(|(labels, claim)| (claim.since_ms, *labels)));
+            newest.sort_unstable_by(|a, b| b.cmp(a));
+            for (_, labels) in newest[CLAIMS_MAX..].iter().filter(|(_, labels)| !in_use.contains(labels)) {
+                self.0.remove(labels);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_cluster::ConfigurationRecord;
+    use koios_cluster::testing::{member, view_of};
+
+    use super::LoopbackUse::{AsWritten, Never, Undecided, WithAddress};
+    use super::*;
+
+    /// Each node is a name, the last byte of its address, and whether it has a file. The first one decides.
+    fn decide(claims: &mut LoopbackClaims, nodes: &[(&str, u8, bool)], now_ms: i64) -> LoopbackUse {
+        let node = |&(name, host, has_file): &(&str, u8, bool)| {
+            let mut m = member(name, "z", 1);
+            m.record.rpc.set_ip([10, 0, 0, host].into());
+            let source = if has_file { ConfigurationSource::File } else { ConfigurationSource::Cluster };
+            m.record.configuration = Some(ConfigurationRecord { source, ..ConfigurationRecord::default() });
+            m
+        };
+        let view = view_of(nodes[0].0, nodes.iter().map(node));
+        claims.decide(7, &Machines::new(&view, !nodes[0].2, true, now_ms).unwrap())
+    }
+
+    #[test]
+    fn the_labels_stay_with_the_first_machine_also_when_it_is_gone() {
+        let (first, claims) = (("a", 1, true), &mut LoopbackClaims::default());
+        assert_eq!(decide(claims, &[("b", 2, false), first], 0), Never);
+        assert_eq!(decide(claims, &[first, ("b", 2, false)], 0), AsWritten);
+        assert_eq!(decide(claims, &[("b", 2, false), first], 1), Never);
+        assert_eq!(decide(claims, &[("beside", 1, false)], 1), AsWritten);
+        assert_eq!(decide(claims, &[("a", 9, true)], 1), AsWritten, "a new address");
+        let own = WithAddress([10, 0, 0, 3].into());
+        assert_eq!(decide(claims, &[("c", 3, true)], 1), own);
+        assert_eq!(decide(claims, &[("beside-c", 3, false), ("c", 3, true)], 1), own);
+    }
+
+    #[test]
+    fn of_two_claims_at_once_only_one_is_used() {
+        let (a, b) = (("a", 1, true), ("b", 2, true));
+        let (mut of_a, mut of_b) = (LoopbackClaims::default(), LoopbackClaims::default());
+        assert_eq!((decide(&mut of_a, &[a, b], 1), decide(&mut of_b, &[b, a], 0)), (Undecided, Undecided));
+        of_a.merge(of_b.clone());
+        of_b.merge(of_a.clone());
+        assert_eq!(decide(&mut of_a, &[a, b], 2), WithAddress([10, 0, 0, 1].into()));
+        assert_eq!(decide(&mut of_b, &[b, a], CONTEST_MS), AsWritten);
+    }
+}
