@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU8;
 
 use actix::{Actor, Context};
 use koios_model::{Clock, RequestMemory};
+use koios_remote::SampleAccounts;
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -39,6 +40,8 @@ pub struct NodeRuntime {
     pub pool: ComputePool,
     /// Memory that queries, remote write and other requests share.
     pub memory: Arc<RequestMemory>,
+    /// What became of the samples on each path in and out.
+    pub accounts: Arc<SampleAccounts>,
     /// How far the node has come with starting or stopping.
     pub readiness: Arc<AtomicU8>,
     actors: Mutex<Vec<StartedActor>>,
@@ -48,6 +51,7 @@ impl NodeRuntime {
     /// Creates a compute thread for each of the `cores`, and no actors.
     pub fn new(clock: Arc<dyn Clock>, net: Handle, memory: Arc<RequestMemory>, cores: usize) -> Self {
         Self {
+            accounts: Arc::new(SampleAccounts::new(clock.clone())),
             clock,
             tasks: Tasks::new(net.clone()),
             net,

@@ -5,6 +5,7 @@
 //! - Samples of new series of one source (`refused_sources`). The watcher also measures the memory for them.
 //! - Samples that the disk does not take.
 //! - Queries and other requests for which there was no memory.
+//! - Samples that were dropped on any path in or out (`sample_accounts`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use koios_runtime::{Tasks, Ticker};
 use koios_tsdb::{RejectReason, SeriesLimit};
 use tokio::sync::Mutex;
 
-use super::refused_sources;
+use super::{refused_sources, sample_accounts};
+use crate::actix_ext::NodeRuntime;
 use crate::ingest::{HeadViews, ShardRouter};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,8 +38,8 @@ pub struct LimitWatcher {
     pub heads: Arc<HeadViews>,
     /// Knows the errors of the disk, and gets the error for targets.
     pub router: ShardRouter,
-    /// The memory of requests.
-    pub memory: Arc<RequestMemory>,
+    /// Has the memory of requests and the sample accounts.
+    pub runtime: Arc<NodeRuntime>,
     /// For the name of the node.
     pub gossip: Arc<Gossip>,
     /// The directory of the state files.
@@ -124,12 +126,15 @@ impl LimitWatcher {
                 watcher.check_sources(&mut findings.logged);
                 watcher.check_series(&mut findings.fullness).await;
                 watcher.check_memory_and_disk(&mut findings);
+                let drops =
+                    sample_accounts::problems(&watcher.runtime.accounts, watcher.runtime.clock.now_ms());
+                watcher.problems.set("unstored samples", drops);
             }
         });
     }
 
     fn measure(&self) {
-        self.limit.tick(self.memory.available(), koios_runtime::free_memory::used_bytes());
+        self.limit.tick(self.runtime.memory.available(), koios_runtime::free_memory::used_bytes());
     }
 
     fn check_sources(&self, logged: &mut BTreeSet<String>) {
@@ -150,8 +155,8 @@ impl LimitWatcher {
 
     fn check_memory_and_disk(&self, findings: &mut Findings) {
         let me = &self.gossip.view().me;
-        let earlier = std::mem::replace(&mut findings.failed_requests, self.memory.failed());
-        let shortage = (earlier < findings.failed_requests).then(|| memory_problem(me, &self.memory));
+        let earlier = std::mem::replace(&mut findings.failed_requests, self.runtime.memory.failed());
+        let shortage = (earlier < findings.failed_requests).then(|| memory_problem(me, &self.runtime.memory));
         self.problems.set("memory", findings.memory.update(shortage));
         self.problems.set("state files", koios_cluster::state_file::problem(me, &self.state_dir));
         let error = self.router.take_storage_error();

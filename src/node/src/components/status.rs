@@ -39,7 +39,7 @@ impl NodeComponents {
             limit: self.ingest.series_limit.clone(),
             heads: self.ingest.heads.clone(),
             router: self.ingest.router.clone(),
-            memory: self.runtime.memory.clone(),
+            runtime: self.runtime.clone(),
             gossip: gossip.clone(),
             state_dir: self.blocks.storage.dir.join("cluster"),
             problems: self.queries.problems.clone(),

@@ -48,6 +48,7 @@ impl MetricSources {
         ingest.heads.export(e);
         ingest.target_registry.export(e);
         koios_actors::status::export_series_limits(e, &ingest.series_limit);
+        koios_actors::status::export_sample_accounts(e, &runtime.accounts);
         request_memory(e, &runtime.memory);
         if let Some(local) = blocks.compaction.own() {
             blocks::local_bucket(e, &local.stats);
