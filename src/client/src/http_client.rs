@@ -4,6 +4,7 @@
 //! fields. Certificate files are checked before each use, and the client is created again when they have changed.
 //! Secret files are read at each use. Invariant: secrets appear only in headers marked as sensitive, never in messages.
 
+use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use reqwest::{
 };
 
 use crate::credentials::CredentialCache;
-use crate::oauth2;
+use crate::{oauth2, server_name};
 
 /// Maximum size of a secret or certificate file, in bytes.
 const FILE_MAX: u64 = 1 << 20;
@@ -32,6 +33,9 @@ const REDIRECTS_MAX: usize = 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of idle connections per host.
 const IDLE_PER_HOST: usize = 2;
+/// With `server_name`, each host has a client. So many are kept, while they have been used within this time.
+const CLIENTS_MAX: usize = 4096;
+const CLIENT_IDLE_NS: u64 = 300_000_000_000;
 /// A token is renewed this long before it expires.
 const TOKEN_MARGIN: Duration = Duration::from_secs(10);
 
@@ -72,12 +76,21 @@ pub enum HttpError {
 /// Modification time and size of each file with a certificate or key.
 type Stamp = Vec<Option<(SystemTime, u64)>>;
 
+/// What requests must have in common to share a client.
+#[derive(PartialEq, Eq, Hash)]
+struct ClientKey {
+    /// See `RedirectRules`.
+    keeps_method: bool,
+    /// Host and port to connect to, if the URL has `server_name` in their place.
+    address: Option<String>,
+}
+
 /// An HTTP client with its configuration. Share it, because it pools connections.
 pub struct HttpClient {
     config: HttpClientConfig,
     clock: Arc<dyn Clock>,
-    /// With the state of the files that it was created from.
-    built: Mutex<Option<(Client, Stamp)>>,
+    /// Each with the state of the files that it was created from, and when it was last used.
+    built: Mutex<HashMap<ClientKey, (Client, Stamp, u64)>>,
     /// Value of `Authorization` from a token endpoint.
     token: CredentialCache<String>,
     /// All connections go to this socket, whatever the host of the URL.
@@ -95,7 +108,7 @@ impl HttpClient {
         Self {
             config,
             clock,
-            built: Mutex::new(None),
+            built: Mutex::default(),
             token,
             unix_socket: None,
             is_only_http2: false,
@@ -142,44 +155,49 @@ impl HttpClient {
     pub async fn request(&self, method: reqwest::Method, url: &str) -> Result<RequestBuilder, HttpError> {
         let invalid = |e| HttpError::Config(format!("{:?}: {e}", MaskedUrl::new(url).to_string()));
         let mut parsed = Url::parse(url).map_err(invalid)?;
-        let Some(name) = self.config.tls.server_name.as_deref().filter(|_| parsed.scheme() == "https") else {
-            return self.authorize(self.client()?.request(method, parsed)).await;
+        let keeps_method = !method.is_safe();
+        let differs = |name: &&str| parsed.scheme() == "https" && parsed.host_str() != Some(name);
+        let Some(name) = self.config.tls.server_name.as_deref().filter(differs) else {
+            let client = self.client(ClientKey { keeps_method, address: None }, &parsed)?;
+            return self.authorize(client.request(method, parsed)).await;
         };
         // TLS verifies the host of the URL, so that becomes `server_name`, and the header `Host` keeps the real one.
-        let client = if self.unix_socket.is_some() {
-            self.client()?
-        } else {
-            self.pinned_client(&parsed, name).await?
-        };
-        parsed.set_host(Some(name)).map_err(|e| HttpError::Config(format!("server_name {name:?}: {e}")))?;
-        let authority = url.split("://").nth(1).and_then(|rest| rest.split(['/', '?']).next());
-        let host = authority.and_then(|authority| authority.rsplit('@').next()).unwrap_or_default();
+        let host = parsed[url::Position::BeforeHost..url::Position::AfterPort].to_owned();
+        let address = if parsed.port().is_some() { host.clone() } else { format!("{host}:443") };
+        if !name.parse().is_ok_and(|ip| parsed.set_ip_host(ip).is_ok()) {
+            parsed
+                .set_host(Some(name))
+                .map_err(|e| HttpError::Config(format!("server_name {name:?}: {e}")))?;
+        }
+        let key = ClientKey { keeps_method, address: self.unix_socket.is_none().then_some(address) };
+        let client = self.client(key, &parsed)?;
         self.authorize(client.request(method, parsed).header(HOST, host)).await
     }
 
-    fn client(&self) -> Result<Client, HttpError> {
-        let stamp = stamp(&self.config.tls);
-        if let Some((client, _)) = self.built.lock().as_ref().filter(|(_, known)| *known == stamp) {
+    fn client(&self, key: ClientKey, url: &Url) -> Result<Client, HttpError> {
+        let (stamp, now_ns) = (stamp(&self.config.tls), self.clock.mono_ns());
+        if let Some((client, _, used_ns)) = self.built.lock().get_mut(&key).filter(|built| built.1 == stamp) {
+            *used_ns = now_ns;
             return Ok(client.clone());
         }
-        let mut b = builder(&self.config.tls, &self.config.proxy, &self.config)?;
+        // HTTP/2 would send the server name as the authority.
+        let enable_http2 = if key.address.is_some() { self.is_only_http2 } else { self.config.enable_http2 };
+        let config = HttpClientConfig { enable_http2, ..self.config.clone() };
+        let redirects = RedirectRules { keeps_method: key.keeps_method, ..RedirectRules::of(&config) };
+        let mut b =
+            (self.settings)(builder(&config.tls, &config.proxy, &config)?.redirect(redirects.policy()));
         if let Some(path) = &self.unix_socket {
             b = b.unix_socket(path.as_path());
         }
-        let client = finish((self.settings)(b))?;
-        *self.built.lock() = Some((client.clone(), stamp));
+        if let (Some(address), Some(name)) = (&key.address, url.host()) {
+            b = server_name::connect_to(b, name, address, &config, redirects)?;
+        }
+        let (client, mut built) = (finish(b)?, self.built.lock());
+        built.retain(|other, (_, _, used_ns)| *other != key && now_ns < *used_ns + CLIENT_IDLE_NS);
+        if built.len() < CLIENTS_MAX {
+            built.insert(key, (client.clone(), stamp, now_ns));
+        }
         Ok(client)
-    }
-
-    /// A client that resolves `name` to the addresses of the real host.
-    async fn pinned_client(&self, url: &Url, name: &str) -> Result<Client, HttpError> {
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        let found = tokio::net::lookup_host((host, url.port_or_known_default().unwrap_or(443))).await;
-        let addresses: Vec<_> =
-            found.map_err(|e| HttpError::Config(format!("lookup {host}: {e}")))?.collect();
-        let config = HttpClientConfig { enable_http2: self.is_only_http2, ..self.config.clone() };
-        let plain = builder(&config.tls, &config.proxy, &config)?;
-        finish(plain.resolve_to_addrs(name, &addresses))
     }
 
     async fn authorize(&self, mut request: RequestBuilder) -> Result<RequestBuilder, HttpError> {
@@ -366,18 +384,22 @@ fn stamp(tls: &TlsConfig) -> Stamp {
     [&tls.ca, &tls.cert, &tls.key].into_iter().flatten().map(of_file).collect()
 }
 
-fn finish(builder: ClientBuilder) -> Result<Client, HttpError> {
+pub(crate) fn finish(builder: ClientBuilder) -> Result<Client, HttpError> {
     builder.build().map_err(|e| HttpError::Config(reason(&e)))
 }
 
-fn builder(tls: &TlsConfig, proxy: &ProxyConfig, c: &HttpClientConfig) -> Result<ClientBuilder, HttpError> {
+pub(crate) fn builder(
+    tls: &TlsConfig,
+    proxy: &ProxyConfig,
+    c: &HttpClientConfig,
+) -> Result<ClientBuilder, HttpError> {
     let mut b = Client::builder()
         // `read_body` decompresses bodies, because it limits their size.
         .no_gzip()
         .connect_timeout(CONNECT_TIMEOUT)
         .pool_max_idle_per_host(IDLE_PER_HOST)
         .tls_backend_rustls();
-    b = b.redirect(redirects(c)).retry(retries());
+    b = b.redirect(RedirectRules::of(c).policy()).retry(retries());
     if !c.enable_http2 {
         b = b.http1_only();
     }
@@ -413,25 +435,40 @@ fn builder(tls: &TlsConfig, proxy: &ProxyConfig, c: &HttpClientConfig) -> Result
     Ok(b)
 }
 
-/// Redirect policy. The client itself drops `Authorization` when a redirect leads to another host, but it does not know
-/// of secrets in additional headers. So with such headers, redirects to another host are refused.
-fn redirects(c: &HttpClientConfig) -> redirect::Policy {
-    if !c.follow_redirects {
-        return redirect::Policy::none();
+/// Which redirects are followed.
+#[derive(Clone, Copy)]
+pub(crate) struct RedirectRules {
+    pub follows: bool,
+    /// Only 307 and 308 are followed. The others would turn a POST into a GET without a body, whose success says nothing
+    /// about the data. The caller gets their status.
+    pub keeps_method: bool,
+    /// The key of the configuration that forbids other hosts.
+    pub same_host_because: Option<&'static str>,
+}
+
+impl RedirectRules {
+    /// The client itself drops `Authorization` on the way to another host, but it does not know of secrets in additional
+    /// headers.
+    fn of(c: &HttpClientConfig) -> Self {
+        let same_host_because = (!c.headers.is_empty()).then_some("http_headers");
+        Self { follows: c.follow_redirects, keeps_method: true, same_host_because }
     }
-    if c.headers.is_empty() {
-        return redirect::Policy::limited(REDIRECTS_MAX);
+
+    pub fn policy(self) -> redirect::Policy {
+        redirect::Policy::custom(move |attempt| {
+            let (first, next) = (attempt.previous().first(), attempt.url());
+            let is_same = first.is_some_and(|f| f.host_str() == next.host_str() && f.port() == next.port());
+            if !self.follows || self.keeps_method && !matches!(attempt.status().as_u16(), 307 | 308) {
+                attempt.stop()
+            } else if let Some(key) = self.same_host_because.filter(|_| !is_same) {
+                attempt.error(format!("a redirect to another host is not followed with {key} set"))
+            } else if attempt.previous().len() > REDIRECTS_MAX {
+                attempt.error("too many redirects")
+            } else {
+                attempt.follow()
+            }
+        })
     }
-    redirect::Policy::custom(|attempt| {
-        let first = attempt.previous().first();
-        let same = first
-            .is_some_and(|f| f.host_str() == attempt.url().host_str() && f.port() == attempt.url().port());
-        match (same, attempt.previous().len() > REDIRECTS_MAX) {
-            (true, false) => attempt.follow(),
-            (true, true) => attempt.error("too many redirects"),
-            (false, _) => attempt.error("a redirect to another host is not followed with http_headers set"),
-        }
-    })
 }
 
 /// Converts the TLS version. Versions before 1.2 are not supported and mean 1.2.
@@ -496,6 +533,30 @@ mod tests {
             }
         };
         tokio::select! { () = server => panic!("the server has ended"), () = requests => {} }
+    }
+
+    #[tokio::test]
+    async fn a_post_follows_only_the_redirects_that_keep_its_body() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        // The path is the status.
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut head = Vec::with_capacity(1024);
+                stream.read_buf(&mut head).await.unwrap();
+                let status = &std::str::from_utf8(&head).unwrap().split('/').nth(1).unwrap()[..3];
+                let response = format!("HTTP/1.1 {status} X\r\nlocation: /200\r\nconnection: close\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let http = HttpClient::new(HttpClientConfig::default(), koios_model::ManualClock::at(0));
+        for (status, of_post) in [(301, 301), (302, 302), (303, 303), (307, 200), (308, 200)] {
+            for (method, wanted) in [(reqwest::Method::GET, 200), (reqwest::Method::POST, of_post)] {
+                let request = http.request(method, &format!("{url}/{status}")).await.unwrap();
+                assert_eq!(request.send().await.unwrap().status().as_u16(), wanted);
+            }
+        }
     }
 
     #[tokio::test]

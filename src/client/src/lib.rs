@@ -15,6 +15,7 @@ pub mod google;
 mod google_login;
 pub mod http_client;
 pub mod oauth2;
+mod server_name;
 pub mod tokens;
 
 pub use api::ApiError;

@@ -167,7 +167,7 @@ impl Provider {
     }
 
     fn api(&self, base: impl Into<String>) -> Api<'_> {
-        Api::new(&self.http, base).timeout(self.request_timeout())
+        Api::new(&self.http, base).for_discovery().timeout(self.request_timeout())
     }
 
     fn tokens(&self) -> TokenClient<'_> {

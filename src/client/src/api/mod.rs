@@ -45,6 +45,7 @@ pub struct Api<'a> {
     headers: Vec<(&'static str, String)>,
     timeout: Duration,
     list_marks: &'static ListMarks,
+    is_discovery: bool,
     received: AtomicU64,
 }
 
@@ -62,7 +63,7 @@ pub enum Paging<'a> {
 }
 
 impl<'a> Api<'a> {
-    /// The API below the URL `base`.
+    /// The API of a login below the URL `base`.
     pub fn new(client: &'a HttpClient, base: impl Into<String>) -> Self {
         let headers = vec![
             ("user-agent", concat!("Koios/", env!("CARGO_PKG_VERSION")).into()),
@@ -75,6 +76,7 @@ impl<'a> Api<'a> {
             headers,
             timeout: DEFAULT_TIMEOUT,
             list_marks: &[],
+            is_discovery: false,
             received: AtomicU64::new(0),
         }
     }
@@ -83,6 +85,11 @@ impl<'a> Api<'a> {
     pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.headers.push((name, value.into()));
         self
+    }
+
+    /// Makes the advice in errors speak of service discovery instead of a login.
+    pub fn for_discovery(self) -> Self {
+        Self { is_discovery: true, ..self }
     }
 
     /// Sets the time limit of each request.
@@ -163,7 +170,7 @@ impl<'a> Api<'a> {
             let why = format!("the answers exceed {} MiB; narrow the list with filters", RECEIVED_MAX >> 20);
             return Err(ApiError::from(why).context(&place));
         }
-        Ok(Reply { place, status, headers, body })
+        Ok(Reply { place, status, headers, body, is_discovery: self.is_discovery })
     }
 
     /// Sends a GET request.

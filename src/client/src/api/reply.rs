@@ -20,6 +20,7 @@ pub struct Reply {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Vec<u8>,
+    pub(super) is_discovery: bool,
 }
 
 impl Reply {
@@ -60,8 +61,11 @@ impl Reply {
     pub fn bytes(&self) -> Result<&[u8]> {
         let fix = match self.status.as_u16() {
             200..300 => return Ok(&self.body),
+            300..400 => "; it is a redirect, so check the address",
+            400 | 404 | 422 if !self.is_discovery => "; check the settings of this login",
             400 | 404 | 422 => "; check the address, names and filters of this service discovery",
             401 | 403 => "; check the credentials and their permissions",
+            429 if !self.is_discovery => "; the provider limits the rate of logins",
             429 => "; raise `refresh_interval`",
             _ => "",
         };
@@ -118,5 +122,28 @@ impl Reply {
         let content =
             parse_xml(self.bytes()?).ok().and_then(|mut document| document.get_mut(root).map(Value::take));
         content.ok_or_else(|| self.unexpected(&format!("an XML document <{root}>")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_login_does_not_speak_of_discovery() {
+        for (status, word) in
+            [(StatusCode::BAD_REQUEST, "discovery"), (StatusCode::TOO_MANY_REQUESTS, "refresh")]
+        {
+            for is_discovery in [false, true] {
+                let (place, headers, body) = Default::default();
+                let why =
+                    Reply { place, status, headers, body, is_discovery }.text().unwrap_err().to_string();
+                assert_eq!(
+                    (why.contains(word), why.contains("login")),
+                    (is_discovery, !is_discovery),
+                    "{why}"
+                );
+            }
+        }
     }
 }

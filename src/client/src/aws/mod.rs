@@ -56,6 +56,9 @@ impl Signer {
     /// There is no region, or there are no credentials.
     pub async fn sign(&self, request: &mut Request, service: &str) -> Result<()> {
         let service = self.config.service_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(service);
+        // Prometheus removes a slash at the end too.
+        let path = request.url().path().trim_end_matches('/').to_owned();
+        request.url_mut().set_path(&path);
         self.signature(service).await?.sign(request)
     }
 

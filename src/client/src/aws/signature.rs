@@ -47,6 +47,11 @@ impl Signature<'_> {
 
     pub(super) fn sign(&self, request: &mut Request) -> Result<()> {
         let Credentials { key_id, secret, session_token } = &self.credentials;
+        // AWS checks the signature against the path without empty segments.
+        while request.url().path().contains("//") {
+            let path = request.url().path().replace("//", "/");
+            request.url_mut().set_path(&path);
+        }
         let time = format!("{:.15}Z", rfc3339(self.now_ms).replace(['-', ':'], ""));
         set_header(request, "x-amz-date", &time)?;
         if let Some(token) = session_token {
@@ -103,4 +108,21 @@ fn canonical_request(request: &Request) -> (String, String) {
         sha256(request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default()),
     ];
     (lines.join("\n"), names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_cleaned_before_it_is_signed_and_sent() {
+        let credentials = Credentials { key_id: "a".into(), secret: "b".into(), session_token: None };
+        let signature = Signature { credentials, region: "x", service: "aps", now_ms: 0 };
+        let [clean, joined] = ["http://h/a/b%20c?d=//", "http://h//a///./b%20c?d=//"].map(|url| {
+            let mut request = Request::new(reqwest::Method::POST, url.parse().unwrap());
+            signature.sign(&mut request).unwrap();
+            (request.url().to_string(), request.headers()["authorization"].clone())
+        });
+        assert_eq!((&*clean.0, &clean), ("http://h/a/b%20c?d=//", &joined));
+    }
 }
