@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use koios_block::{BlockEntry, remove_block};
@@ -52,6 +52,8 @@ pub struct LocalBucketStats {
     pub expired_by_time: AtomicU64,
     /// Blocks deleted because of the retention size.
     pub expired_by_size: AtomicU64,
+    /// The end of the newest block that was deleted for either reason, milliseconds; 0 before the first.
+    pub expired_until_ms: AtomicI64,
     /// Blocks whose files were deleted.
     pub removed: AtomicU64,
     /// Total size of all blocks at the last check, bytes.

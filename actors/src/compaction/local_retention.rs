@@ -36,6 +36,9 @@ impl LocalBucket {
                 "deleting a block because of the retention"
             );
         }
+        for block in view.active_blocks().filter(|block| gone.iter().any(|(id, _)| *id == block.ulid)) {
+            self.stats.expired_until_ms.fetch_max(block.max_time, Ordering::Relaxed);
+        }
         self.retire(&gone.iter().map(|(id, _)| *id).collect::<Vec<_>>()).await?;
         Ok(gone.len())
     }

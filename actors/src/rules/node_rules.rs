@@ -108,6 +108,7 @@ impl NodeRules {
                 file: String::new(),
                 group: String::new(),
                 writer: setup.writer,
+                account: runtime.accounts.open("rules", ""),
                 pool: runtime.pool.for_work(Work::Query),
                 tenancy: setup.tenancy,
                 limits: write_limits(&config.koios.receive),

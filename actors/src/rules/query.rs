@@ -10,7 +10,8 @@ use koios_query::request::missing_range::{MissingRange, Remedy};
 use koios_query::{QueryError, QueryOptions, QueryRequest};
 use koios_remote::tenant_write::TenantWrite;
 use koios_remote::{
-    PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, WriteBackend, WriteLimits,
+    DropReason, PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, SampleAccount,
+    WriteBackend, WriteLimits,
 };
 use koios_rules::backend::to_vector;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
@@ -22,6 +23,14 @@ use koios_upstream::query_apis::QueryApis;
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;
 
+const NOT_WRITTEN: DropReason = DropReason::rejected(
+    "write_failed",
+    "the storage did not take them",
+    "see the error of the rule on /rules",
+);
+/// The series has a sample at this time or later, which is normal when a new owner repeats an evaluation.
+const EVALUATED_BEFORE: DropReason = DropReason::intended("evaluated_before");
+
 /// The backend of a rule group.
 #[derive(Clone)]
 pub struct RuleStorage {
@@ -32,6 +41,8 @@ pub struct RuleStorage {
     pub file: String,
     pub group: String,
     pub writer: Arc<dyn WriteBackend>,
+    /// Counts what becomes of the results.
+    pub account: SampleAccount,
     pub pool: ComputePool,
     pub tenancy: Option<Arc<Tenancy>>,
     /// The limits of remote write, which hold for the rules of tenants too.
@@ -46,12 +57,20 @@ impl RuleStorage {
         self.tenancy.as_ref().map(|tenancy| tenancy.scope(mark)).or_else(without_limits)
     }
 
-    /// Stores some samples. Returns the first that was refused, and why.
+    /// Counts `count` dropped samples of one evaluation, of which `sample` is one.
+    fn count_dropped(&self, reason: DropReason, count: usize, sample: &VectorSample) {
+        let example = || format!("{} of the group {:?}", sample.labels.metric_name(), self.group);
+        self.account.count_dropped(reason, count as u64, Some((sample.t_ms, sample.t_ms)), example);
+    }
+
+    /// Stores some samples. Returns the first that was refused, and why. Counts them unless it fails.
     async fn write_part(&self, samples: &[VectorSample]) -> Result<Option<String>, PushError> {
         let mark = split_name(&self.file).0;
         if let Some(sample) = samples.iter().find(|s| mark.is_some() && !self.limits.allows(&s.labels)) {
             let rest = Vec::from_iter(samples.iter().filter(|s| self.limits.allows(&s.labels)).cloned());
             Box::pin(self.write_part(&rest)).await?;
+            self.account.count((samples.len() - rest.len()) as u64, 0, 0);
+            self.count_dropped(PushRejectReason::LabelLimit.into(), samples.len() - rest.len(), sample);
             let name = sample.labels.metric_name();
             return Ok(Some(format!(
                 "a series of {name:.200}: its labels exceed the limits in koios.receive"
@@ -70,8 +89,13 @@ impl RuleStorage {
                 (self.writer.push(Arc::new(batch)).await?, None)
             }
         };
-        // These two are normal when a new owner repeats an evaluation.
         let is_error = |why| !matches!(why, PushRejectReason::Duplicate | PushRejectReason::OutOfOrder);
+        self.account.count(samples.len() as u64, (samples.len() - outcome.rejected.len()) as u64, 0);
+        for run in outcome.rejected.chunk_by(|a, b| a.1 == b.1) {
+            let (at, why) = run[0];
+            let reason = if is_error(why) { why.into() } else { EVALUATED_BEFORE };
+            self.count_dropped(reason, run.len(), &samples[at as usize]);
+        }
         let first = outcome.rejected.into_iter().find(|(_, why)| is_error(*why));
         Ok(first.map(|(at, why)| {
             format!(
@@ -167,15 +191,25 @@ impl RuleBackend for RuleStorage {
         }
     }
 
+    fn abandon_write(&self, samples: &[VectorSample]) {
+        if let Some(first) = samples.first() {
+            self.account.count(samples.len() as u64, 0, 0);
+            self.count_dropped(NOT_WRITTEN, samples.len(), first);
+        }
+    }
+
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
         let mut refused = None;
-        for part in samples.chunks(WRITE_SAMPLES_MAX) {
+        for (number, part) in samples.chunks(WRITE_SAMPLES_MAX).enumerate() {
             let first = self.write_part(part).await.map_err(|e| {
                 let why = format!("cannot store the result: {e}");
                 let is_limit = matches!(
                     e,
                     PushError::RateLimited { .. } | PushError::TooLarge(_) | PushError::Refused(_)
                 );
+                if is_limit {
+                    self.abandon_write(&samples[number * WRITE_SAMPLES_MAX..]);
+                }
                 if is_limit && self.tenancy.is_some() {
                     RuleFailure::Invalid(why)
                 } else {

@@ -1,6 +1,7 @@
 //! Connects the senders of queues to the cluster: calls to the logs of all nodes, and selects of stored samples.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,10 +14,11 @@ use koios_query::request::query_options::ADDRESS_LABEL;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
 use koios_sender::messages::{LogReply, LogRequest};
 use koios_sender::queue::{NoReply, SelectError, StoredSelect, StoredSeries};
-use koios_sender::{ArrivalLog, Cluster, Head, TimeRange};
+use koios_sender::{ArrivalLog, Cluster, Head, TargetMetadata, TimeRange};
 use koios_tenant::STORED_LABEL;
 use koios_tsdb::SeriesRef;
 
+use crate::compaction::LocalBucket;
 use crate::ingest::HeadViews;
 use crate::ingest::scrape::TargetRegistry;
 
@@ -30,7 +32,9 @@ koios_peer::peer_call! {
 }
 
 /// The head of this node, with the metadata of its targets.
+#[derive(Clone)]
 pub(super) struct LocalHead {
+    pub own_bucket: Option<Arc<LocalBucket>>,
     pub heads: Arc<HeadViews>,
     pub targets: Arc<TargetRegistry>,
 }
@@ -55,8 +59,20 @@ impl Head for LocalHead {
         all.flat_map(|series| series.exemplars.into_iter().map(move |e| (series.labels.clone(), e))).collect()
     }
 
-    fn metadata(&self) -> Vec<(String, MetricMetadata)> {
-        let scraped = self.targets.metadata(None, usize::MAX, 1).into_iter();
+    fn target_metadata(&self) -> TargetMetadata {
+        let mut all = TargetMetadata::default();
+        for (labels, families) in self.targets.families() {
+            all.add(&labels, families.lock().all());
+        }
+        all
+    }
+
+    fn expired_until_ms(&self) -> Option<i64> {
+        Some(self.own_bucket.as_ref()?.stats.expired_until_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0)
+    }
+
+    fn metadata(&self, with_scraped: bool) -> Vec<(String, MetricMetadata)> {
+        let scraped = with_scraped.then(|| self.targets.metadata(None, usize::MAX, 1)).into_iter().flatten();
         // A target must not give its families to a tenant by their names.
         let scraped = scraped.filter(|(family, _)| !family.starts_with(STORED_LABEL));
         let scraped = scraped.filter_map(|(family, mut entries)| Some((family, entries.pop_first()?)));
@@ -70,6 +86,8 @@ pub(super) struct NodeCluster {
     pub peers: Arc<PeerClients>,
     pub calls: PeerCalls,
     pub querier: Arc<Querier>,
+    /// `koios.compact.retention_raw`; 0 keeps everything.
+    pub raw_retention_ms: AtomicI64,
 }
 
 impl NodeCluster {
@@ -98,6 +116,11 @@ impl Cluster for NodeCluster {
             })
         };
         reply.map(|reply| (reply.header, reply.data))
+    }
+
+    fn is_past_retention(&self, tenant: Option<&str>, age_ms: i64) -> bool {
+        (1..age_ms).contains(&self.raw_retention_ms.load(Ordering::Relaxed))
+            || self.querier.tenancy().is_some_and(|tenancy| tenancy.retention().has_expired(tenant, age_ms))
     }
 
     async fn select(&self, select: StoredSelect<'_>) -> Result<StoredSeries, SelectError> {

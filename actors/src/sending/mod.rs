@@ -9,6 +9,7 @@ mod cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_cluster::ownership::ranked;
@@ -17,15 +18,17 @@ use koios_config::Config;
 use koios_model::Clock;
 use koios_peer::{PeerCalls, PeerClients, Report};
 use koios_query::Querier;
+use koios_remote::SampleAccounts;
 use koios_runtime::{TaskHandle, Tasks, next_tick};
 use koios_sender::request::HttpReceiver;
-use koios_sender::{ArrivalLog, Process, Queue, QueueStatus, Session, Trouble};
+use koios_sender::{ArrivalLog, Process, Queue, QueueIdentity, QueueStatus, Session, Trouble};
 use koios_telemetry::Registry;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::actix_ext::NodeRuntime;
+use crate::compaction::LocalBucket;
 use crate::ingest::HeadViews;
 use crate::ingest::scrape::TargetRegistry;
 use cluster::{LocalHead, NodeCluster};
@@ -37,11 +40,19 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const FLUSH_INTERVAL: Duration = Duration::from_millis(50);
 const STATE_FILE: &str = "remote-write.json";
 
-/// The ids of the queues that a node would send.
+/// The queues that a node would send.
 #[derive(Serialize, Deserialize)]
-struct QueuesReport(BTreeSet<u64>);
+struct QueuesReport(Vec<QueueIdentity>);
 
 impl Report for QueuesReport {
+    const NAME: &'static str = "remote_write_identities";
+}
+
+/// The same for version 0.2.0.
+#[derive(Serialize, Deserialize)]
+struct PositionsReport(BTreeSet<u64>);
+
+impl Report for PositionsReport {
     const NAME: &'static str = "remote_write_queues";
 }
 
@@ -61,6 +72,8 @@ pub struct SendingSetup {
     pub heads: Arc<HeadViews>,
     /// Has the metadata of scraped families.
     pub targets: Arc<TargetRegistry>,
+    /// Knows what the retention has deleted, if the node has no shared bucket.
+    pub own_bucket: Option<Arc<LocalBucket>>,
     /// What `/cluster` shows.
     pub problems: Arc<NodeProblems>,
     /// The storage directory.
@@ -72,6 +85,8 @@ pub struct SendingSetup {
 /// The remote write queues of this node.
 pub struct RemoteWriteQueues {
     log: Arc<ArrivalLog>,
+    head: LocalHead,
+    accounts: Arc<SampleAccounts>,
     cluster: Arc<NodeCluster>,
     problems: Arc<NodeProblems>,
     flush_deadline: Duration,
@@ -99,6 +114,7 @@ impl RemoteWriteQueues {
             querier,
             heads,
             targets,
+            own_bucket,
             problems,
             storage,
             flush_deadline,
@@ -106,10 +122,13 @@ impl RemoteWriteQueues {
         let me = Process { node: gossip.view().me.clone(), generation };
         let open = || Arc::new(ArrivalLog::open(me, storage.join(STATE_FILE), runtime.clock.clone()));
         let log = heads.arrivals.get_or_init(open).clone();
-        LocalHead { heads, targets }.register(log.clone(), &calls);
+        let head = LocalHead { own_bucket, heads, targets };
+        head.clone().register(log.clone(), &calls);
         let queues = Arc::new(Self {
             log,
-            cluster: Arc::new(NodeCluster { gossip, peers, calls, querier }),
+            head,
+            accounts: runtime.accounts.clone(),
+            cluster: Arc::new(NodeCluster { gossip, peers, calls, querier, raw_retention_ms: 0.into() }),
             problems,
             flush_deadline,
             tasks: runtime.tasks.clone(),
@@ -131,13 +150,17 @@ impl RemoteWriteQueues {
     pub fn apply(self: &Arc<Self>, config: &Config) {
         let default_tenant = self.cluster.querier.tenancy().map(|tenancy| tenancy.default_tenant.as_str());
         let default_tenant = default_tenant.unwrap_or(koios_tenant::DEFAULT_TENANT);
-        let (ids, mut running) = (Queue::ids(&config.remote_write), self.running.lock());
-        self.announce(ids.iter().copied().collect());
+        self.cluster.raw_retention_ms.store(config.koios.compact.retention_ms[0], Ordering::Relaxed);
+        let (all, mut running) = (QueueIdentity::of_entries(&config.remote_write), self.running.lock());
+        let ids = self.announce(&all);
         let mut before = std::mem::take(&mut *running);
-        for (id, entry) in ids.into_iter().zip(&config.remote_write) {
+        for ((id, identity), entry) in ids.into_iter().zip(&all).zip(&config.remote_write) {
+            let identities = identity.with_siblings(&all);
             let status = match before.remove(&id) {
                 Some(same)
-                    if same.0.config == *entry && same.0.external_labels == *config.external_labels() =>
+                    if same.0.config == *entry
+                        && same.0.identities == identities
+                        && same.0.external_labels == *config.external_labels() =>
                 {
                     running.insert(id, same);
                     continue;
@@ -146,10 +169,11 @@ impl RemoteWriteQueues {
                     task.stop();
                     changed.status.clone()
                 }
-                None => Arc::new(QueueStatus::new(id, entry.name.as_deref())),
+                None => Arc::new(QueueStatus::new(id, entry.name.as_deref(), &self.accounts)),
             };
             let queue = Arc::new(Queue {
                 id,
+                identities,
                 config: entry.clone(),
                 tenant: entry.tenant.clone().filter(|tenant| tenant != default_tenant),
                 external_labels: config.external_labels().clone(),
@@ -161,7 +185,10 @@ impl RemoteWriteQueues {
             let task = self.tasks.supervise("remote-write-queue", state, |(queues, queue)| queues.run(queue));
             running.insert(id, (queue, task));
         }
-        before.values().for_each(|(_, task)| task.stop());
+        for (removed, task) in before.values() {
+            task.stop();
+            removed.report_removal(&self.log);
+        }
     }
 
     /// For a node that takes no more samples: waits until its samples are sent, but not for a receiver that fails. Then it
@@ -174,22 +201,34 @@ impl RemoteWriteQueues {
             }
         };
         let _ = tokio::time::timeout(self.flush_deadline, flush).await;
-        self.apply(&Config::default());
+        self.announce(&[]);
+        std::mem::take(&mut *self.running.lock()).values().for_each(|(_, task)| task.stop());
         let log = self.log.clone();
         let _ = self.tasks.net().spawn_blocking(move || log.close()).await;
     }
 
-    fn announce(&self, ids: BTreeSet<u64>) {
-        self.log.set_queues(ids.clone());
-        self.cluster.calls.reports().publish(Some(&QueuesReport(ids)));
+    /// Returns the ids of the queues.
+    fn announce(&self, queues: &[QueueIdentity]) -> Vec<u64> {
+        let (ids, reports) = (self.log.set_queues(queues), self.cluster.calls.reports());
+        reports.publish(Some(&QueuesReport(queues.to_vec())));
+        reports.publish(Some(&PositionsReport(queues.iter().map(|queue| queue.position).collect())));
+        ids
     }
 
     fn queues(&self) -> Vec<Arc<Queue>> {
         self.running.lock().values().map(|(queue, _)| queue.clone()).collect()
     }
 
-    fn queues_of(&self, node: &Member) -> Option<BTreeSet<u64>> {
-        self.cluster.calls.reports().get::<QueuesReport>(node).map(|report| report.0)
+    /// The queues of a node, by the ids that they have here.
+    fn queues_of(&self, node: &Member) -> Option<Vec<u64>> {
+        let reports = self.cluster.calls.reports();
+        let queues = match reports.get::<QueuesReport>(node) {
+            Some(report) => report.0,
+            None => {
+                reports.get::<PositionsReport>(node)?.0.into_iter().map(QueueIdentity::at_position).collect()
+            }
+        };
+        Some(self.log.ids_of(&queues))
     }
 
     async fn run(self: Arc<Self>, queue: Arc<Queue>) {
@@ -236,11 +275,11 @@ impl RemoteWriteQueues {
     async fn maintain(self: Arc<Self>) {
         loop {
             if self.log.is_on() {
-                let (view, log) = (self.cluster.gossip.view(), self.log.clone());
+                let (view, log, head) = (self.cluster.gossip.view(), self.log.clone(), self.head.clone());
                 let of_peers =
                     view.living_peers().filter_map(|peer| self.queues_of(peer)).flatten().collect();
                 let work = move || {
-                    log.maintain(&of_peers);
+                    log.maintain(&of_peers, &head);
                     log.file_error()
                 };
                 let unsaved =

@@ -245,3 +245,40 @@ async fn logins_headers_and_a_reload() {
         1
     );
 }
+
+#[tokio::test]
+async fn the_accounts_of_scrapes_rules_and_a_queue_balance() {
+    let (root, receiver) = (scratch(), HttpRecorder::start(200, "").await);
+    let target = HttpRecorder::start(200, "a 1\na 1\nunwanted 1\nahead 1 99999999999999\n").await;
+    let rules = json!({ "groups": [{ "name": "a", "rules": [{ "record": "b", "expr": "vector(1)" }] }] });
+    let without = |name: &str| json!([{ "source_labels": ["__name__"], "regex": name, "action": "drop" }]);
+    let config = json!({
+        "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
+        "rule_files": [write(root.path(), "rules.yml", &rules)],
+        "scrape_configs": [{
+            "job_name": "a",
+            "fallback_scrape_protocol": "PrometheusText0.0.4",
+            "static_configs": [{ "targets": [target.addr] }],
+            "metric_relabel_configs": without("unwanted"),
+        }],
+        "remote_write": [{ "url": format!("http://{}", receiver.addr), "write_relabel_configs": without("up") }],
+    });
+    let node = NodeSpec::new("a", root.path()).config(&write(root.path(), "a.yml", &config)).start();
+    shows(&node, &["note: scrape dropped", "twice in one scrape", "too far in the future", "ahead"]).await;
+    for (path, has_drops) in [("scrape", true), ("rules", false), ("remote_write_queue", true)] {
+        until(path, TIMEOUT, || async {
+            let metrics = node.api().metrics().await?;
+            let sums = ["received", "stored", "repeated", "dropped"].map(|outcome| {
+                let parts = [format!("koios_samples_{outcome}_total"), format!("path=\"{path}\"")];
+                let found =
+                    metrics.iter().filter(|(series, _)| parts.iter().all(|part| series.contains(part)));
+                found.map(|(_, value)| *value as u64).sum::<u64>()
+            });
+            let [received, stored, repeated, dropped] = sums;
+            let is_right =
+                stored > 0 && (dropped > 0 || !has_drops) && received == stored + repeated + dropped;
+            if is_right { Ok(()) } else { Err(format!("{sums:?}")) }
+        })
+        .await;
+    }
+}

@@ -23,7 +23,8 @@ const EXAMPLE_KEPT_MS: i64 = 60_000;
 pub enum DropKind {
     /// Valid samples are missing. `/cluster` shows a problem.
     Lost,
-    /// The samples are invalid or exceed a limit. `/cluster` shows a note, which does not change its health.
+    /// The samples were refused, as invalid or for a limit or failure that has its own report.
+    /// `/cluster` shows a note, which does not change its health.
     Rejected,
     /// The configuration asks for it. It is only counted.
     Intended,
@@ -183,7 +184,7 @@ impl SampleAccount {
     }
 
     /// Counts dropped samples, with their oldest and newest timestamp if they are known. `example` names one of the series
-    /// or sources, without secrets. It is seldom called, and must not use the account.
+    /// or sources, without secrets. It is seldom called.
     pub fn count_dropped(
         &self,
         reason: impl Into<DropReason>,
@@ -209,14 +210,18 @@ impl SampleAccount {
         if now_ms - drops.last_ms >= RECENT_MS {
             *drops = none_recent(drops.total);
         }
-        if drops.recent == 0 || drops.last_ms / EXAMPLE_KEPT_MS != now_ms / EXAMPLE_KEPT_MS {
-            drops.example = truncate_text(example()).replace(char::is_control, " ");
-        }
+        let needs_example = drops.recent == 0 || drops.last_ms / EXAMPLE_KEPT_MS != now_ms / EXAMPLE_KEPT_MS;
         drops.total += samples;
         drops.recent += samples;
         drops.last_ms = now_ms;
         let both = drops.timestamps.into_iter().chain(timestamps);
         drops.timestamps = both.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+        drop(totals);
+        if needs_example {
+            // Without the lock, because making labels may give way to other work.
+            let example = truncate_text(example()).replace(char::is_control, " ");
+            self.totals.lock().drops.entry(reason.name).and_modify(|drops| drops.example = example);
+        }
     }
 
     /// What is counted so far.

@@ -64,6 +64,9 @@ pub trait RuleBackend: Send + Sync {
     /// Stores samples. One for a time at which its series has a value is ignored.
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure>;
 
+    /// Learns that a write that has failed is not repeated.
+    fn abandon_write(&self, _samples: &[VectorSample]) {}
+
     /// Runs a long computation where it delays nothing else.
     async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure>;
 }

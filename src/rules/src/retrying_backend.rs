@@ -90,7 +90,11 @@ impl RuleBackend for RetryingBackend<'_> {
     }
 
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
-        self.retry(|| self.inner.write(samples), |()| true).await
+        let result = self.retry(|| self.inner.write(samples), |()| true).await;
+        if let Err(RuleFailure::Unavailable(_)) = result {
+            self.inner.abandon_write(samples);
+        }
+        result
     }
 
     async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {

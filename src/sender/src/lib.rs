@@ -8,8 +8,10 @@
 //! Knows neither gossip nor queries: the caller implements `Cluster`. Starts no tasks.
 //!
 //! Invariant: a sample that a head has stored is in a log after its cursor, or its time is in a range that will be read
-//! from the storage, or a receiver has answered a request with it.
+//! from the storage, or a receiver has answered a request with it, or it is reported as dropped (`drops`).
 
+mod drops;
+mod identity;
 pub mod messages;
 pub mod node;
 mod progress;
@@ -19,8 +21,10 @@ pub mod request;
 mod status;
 mod time_ranges;
 
+pub use identity::QueueIdentity;
 pub use node::{ArrivalLog, Head};
 pub use progress::{Process, Progress};
 pub use queue::{Cluster, Queue, Session};
+pub use records::TargetMetadata;
 pub use status::{QueueStatus, Trouble};
 pub use time_ranges::{TimeRange, TimeRanges};

@@ -2,12 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Progress, TimeRange, TimeRanges};
+use crate::{Progress, QueueIdentity, TimeRange, TimeRanges};
 
 /// A request to the log of one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LogRequest {
+    /// `QueueIdentity::position`, for version 0.2.0.
     pub(crate) queue: u64,
+    /// `Queue::identities`. Version 0.2.0 sends none.
+    #[serde(default)]
+    pub(crate) identities: Vec<QueueIdentity>,
+    /// Whether scraped metadata is wanted for each target instead of by name.
+    #[serde(default)]
+    pub(crate) by_target: bool,
     /// The node keeps it, unless it has a newer one.
     pub(crate) progress: Option<Progress>,
     pub(crate) wanted: LogContent,
@@ -54,4 +61,8 @@ pub struct LogReply {
     pub(crate) times: TimeRanges,
     /// Times of samples that may not be sent and are no longer in the log.
     pub(crate) lost: TimeRanges,
+    /// The retention of the node has deleted blocks that reach up to this time.
+    pub(crate) expired_until_ms: Option<i64>,
+    /// Where the metadata of targets begins in the data.
+    pub(crate) targets_at: Option<usize>,
 }

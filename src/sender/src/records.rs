@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use koios_chunk::IntHistogram;
 use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
 use koios_model::histogram::CUSTOM_SCHEMA;
@@ -13,6 +14,7 @@ use koios_model::metadata::{MetricKind, MetricMetadata};
 use koios_model::{Exemplar, FloatHistogram, Labels, ReplicaSlot};
 use koios_remote::encode_v2::{put_float_histogram, put_int_histogram};
 use koios_tsdb::{AppendResult, HeadValue, SampleEntry};
+use xxhash_rust::xxh64::xxh64;
 
 use crate::TimeRange;
 
@@ -184,6 +186,61 @@ pub(crate) fn get_metadata<'a>(input: &mut &'a [u8]) -> Option<(&'a str, MetricM
     let kind = MetricKind::from_u8(*input.split_off_first()?).unwrap_or_default();
     let (family, help, unit) = (get_text(input)?, get_text(input)?.to_owned(), get_text(input)?.to_owned());
     Some((family, MetricMetadata { kind, help, unit }))
+}
+
+/// What a series has in common with its target.
+pub(crate) fn source_of(labels: &Labels) -> u64 {
+    xxh64(labels.value("instance").as_bytes(), xxh64(labels.value("job").as_bytes(), 0))
+}
+
+/// The metric families of the targets of a node. A family that many targets expose is there once.
+#[derive(Default)]
+pub struct TargetMetadata {
+    /// The `source_of` each target.
+    sources: Vec<u64>,
+    /// Positions in `sources`, by the bytes of a family.
+    families: HashMap<Vec<u8>, Vec<u8>>,
+}
+
+impl TargetMetadata {
+    /// Adds a target with these labels.
+    pub fn add<'a>(
+        &mut self,
+        target: &Labels,
+        families: impl Iterator<Item = (&'a str, &'a MetricMetadata)>,
+    ) {
+        let mut family = Vec::new();
+        for (name, metadata) in families {
+            family.clear();
+            put_metadata(&mut family, name, metadata);
+            put_uvarint(self.families.entry_ref(&family[..]).or_default(), self.sources.len() as u64);
+        }
+        self.sources.push(source_of(target));
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_uvarint(out, self.sources.len() as u64);
+        self.sources.iter().for_each(|source| put_uvarint(out, *source));
+        for (family, targets) in &self.families {
+            out.extend_from_slice(family);
+            put_part(out, targets);
+        }
+    }
+}
+
+/// Visits each family with the sources of its targets. Returns the sources of all targets.
+pub(crate) fn decode_target_metadata(
+    mut bytes: &[u8],
+    mut visit: impl FnMut(&str, MetricMetadata, Vec<u64>),
+) -> Option<Vec<u64>> {
+    let input = &mut bytes;
+    let sources: Vec<u64> = (0..get_uvarint(input)?).map(|_| get_uvarint(input)).collect::<Option<_>>()?;
+    while let Some((name, metadata)) = get_metadata(input) {
+        let mut positions = get_part(input)?;
+        let targets = std::iter::from_fn(|| sources.get(get_uvarint(&mut positions)? as usize).copied());
+        visit(name, metadata, targets.collect());
+    }
+    Some(sources)
 }
 
 fn put_labels(out: &mut Vec<u8>, labels: &Labels) {

@@ -3,17 +3,21 @@
 //! Counters count what this node has sent. The times come from the progress, so that every node shows those of the cluster.
 
 use koios_model::timestamp::rfc3339;
+use koios_remote::{DropReason, SampleAccount, SampleAccounts};
 use koios_telemetry::{Counter, DURATION_BUCKETS, Gauge, Histogram, MetricWriter};
 use parking_lot::Mutex;
 
+use crate::drops::{GAPS, GapReason, OMISSION_LABELS, Omission};
 use crate::records::Sample;
-use crate::{ArrivalLog, Progress, Queue};
+use crate::{ArrivalLog, Progress, Queue, TimeRange};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// A failure that goes on is shown after this time.
 const SHOWN_AFTER_NS: u64 = 3 * SECOND_NS;
 /// A refusal is shown for this time, and logged once in it.
 const REFUSAL_SHOWN_NS: u64 = 60 * SECOND_NS;
+/// A gap is shown for this time.
+const GAP_SHOWN_NS: u64 = 600 * SECOND_NS;
 /// A queue counts as behind when it has not reached this much before the present, milliseconds.
 const BEHIND_MS: i64 = 15_000;
 /// It is shown as behind from this delay on, milliseconds.
@@ -34,19 +38,6 @@ impl Kind {
     }
 }
 
-/// Why something is not sent.
-#[derive(Clone, Copy)]
-pub(crate) enum DropReason {
-    Relabelled,
-    TooOld,
-    CustomBuckets,
-    /// The entry does not ask for this kind, which Prometheus does not count.
-    NotWanted,
-}
-
-/// Values of the label `reason`, in the order of `DropReason`.
-const DROP_REASONS: [&str; 3] = ["dropped_series", "too_old", "nhcb_in_rw1_not_supported"];
-
 /// What goes wrong, and the fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
@@ -64,14 +55,43 @@ struct KindCounters {
     sent: Counter,
     failed: Counter,
     retried: Counter,
-    dropped: [Counter; DROP_REASONS.len()],
+    dropped: [Counter; OMISSION_LABELS.len()],
     pending: Gauge,
+}
+
+/// The gaps for one reason.
+#[derive(Default)]
+struct Gaps {
+    total_ms: Counter,
+    /// From the first to the last time of the recent ones, and when the last one was found.
+    recent: Mutex<Option<(TimeRange, u64)>>,
+}
+
+impl Gaps {
+    fn recent(&self, now_ns: u64) -> Option<TimeRange> {
+        self.recent.lock().filter(|(_, found_ns)| now_ns < found_ns + GAP_SHOWN_NS).map(|(range, _)| range)
+    }
+}
+
+fn gap_trouble(reason: DropReason, (from, until): TimeRange) -> Trouble {
+    Trouble {
+        cause: format!(
+            "has lost the unsent samples from {} to {}, because {}",
+            rfc3339(from),
+            rfc3339(until),
+            reason.text
+        ),
+        advice: reason.advice.to_owned(),
+    }
 }
 
 /// The counters and troubles of one queue on this node. They outlast a reload.
 pub struct QueueStatus {
     /// The label `remote_name`.
     pub name: String,
+    /// What became of the samples that this node has read for the queue, copies included.
+    pub account: SampleAccount,
+    gaps: [Gaps; GAPS.len()],
     kinds: [KindCounters; 3],
     durations: Histogram,
     is_sender: Gauge,
@@ -91,9 +111,12 @@ pub struct QueueStatus {
 
 impl QueueStatus {
     /// Nothing is counted yet. An entry without a name gets six digits of its id, as in Prometheus.
-    pub fn new(id: u64, name: Option<&str>) -> Self {
+    pub fn new(id: u64, name: Option<&str>, accounts: &SampleAccounts) -> Self {
+        let name = name.map_or_else(|| format!("{:06x}", id >> 40), str::to_owned);
         Self {
-            name: name.map_or_else(|| format!("{:06x}", id >> 40), str::to_owned),
+            account: accounts.open("remote_write_queue", &name),
+            name,
+            gaps: Default::default(),
             kinds: Default::default(),
             durations: Histogram::new([DURATION_BUCKETS, &[25.0, 60.0, 120.0, 300.0]].concat().into()),
             is_sender: Gauge::default(),
@@ -142,7 +165,7 @@ impl QueueStatus {
         self.count(counts, |kind| &kind.failed);
     }
 
-    pub(crate) fn count_dropped(&self, kind: Kind, reason: DropReason, count: u64) {
+    pub(crate) fn count_dropped(&self, kind: Kind, reason: Omission, count: u64) {
         if let Some(counter) = self.kinds[kind as usize].dropped.get(reason as usize) {
             counter.inc_by(count);
         }
@@ -186,17 +209,39 @@ impl QueueStatus {
 }
 
 impl Queue {
-    /// What goes wrong, if this node sends the queue. A loss comes first.
+    /// Counts, logs and shows that samples of these times will never be sent.
+    pub(crate) fn report_gap(&self, reason: GapReason, (from, until): TimeRange) {
+        let (gaps, now_ns) = (&self.status.gaps[reason as usize], self.clock.mono_ns());
+        gaps.total_ms.inc_by(until.abs_diff(from).saturating_add(1));
+        let all = gaps.recent(now_ns).map_or((from, until), |known| (known.0.min(from), known.1.max(until)));
+        *gaps.recent.lock() = Some((all, now_ns));
+        self.status.log(&gap_trouble(GAPS[reason as usize], (from, until)));
+    }
+
+    /// Logs the backlog of a queue that leaves the configuration, if this node sends it.
+    pub fn report_removal(&self, log: &ArrivalLog) {
+        let is_behind = |p: &Progress| self.status.is_retrying() || p.stored_ranges().next().is_some();
+        if let Some(progress) = log.progress(self.id).filter(|p| p.sender == *log.process() && is_behind(p)) {
+            let (queue, since) = (&self.status.name, rfc3339(progress.reached_ms()));
+            tracing::warn!(
+                queue,
+                since,
+                "a removed remote write queue has unsent samples. To send them, put its entry back within ten minutes"
+            );
+        }
+    }
+
+    /// The gaps that this node has found, and what goes wrong if it sends the queue. A loss comes first.
     pub fn troubles(&self, log: &ArrivalLog) -> Vec<Trouble> {
         let (status, now_ns) = (&self.status, self.clock.mono_ns());
-        let Some(progress) = log.progress(self.id).filter(|_| status.is_sender.get() > 0.0) else {
-            return Vec::new();
-        };
+        let progress = log.progress(self.id).filter(|_| status.is_sender.get() > 0.0);
+        let gaps = GAPS.into_iter().zip(&status.gaps);
+        let gaps = gaps.filter_map(|(reason, gaps)| Some(gap_trouble(reason, gaps.recent(now_ns)?)));
         let lasting =
             |place: &TroubleSince| place.lock().clone().filter(|(_, ns)| now_ns >= ns + SHOWN_AFTER_NS);
         let refused = status.refused.lock().clone().filter(|(_, at_ns)| now_ns < at_ns + REFUSAL_SHOWN_NS);
         let waiting = lasting(&status.retrying).or_else(|| lasting(&status.unreadable));
-        let waiting = waiting.map(|(trouble, _)| trouble).or_else(|| self.lag(&progress));
+        let waiting = waiting.map(|(trouble, _)| trouble).or_else(|| self.lag(&progress?));
         // The query of a URL may have a key.
         let url = self.config.url.to_string();
         let url = url.split('?').next().unwrap_or_default();
@@ -204,7 +249,7 @@ impl Queue {
             cause: format!("remote write queue {:?} to {url} {cause}", status.name),
             advice,
         };
-        refused.map(|(trouble, _)| trouble).into_iter().chain(waiting).map(named).collect()
+        gaps.chain(refused.map(|(trouble, _)| trouble)).chain(waiting).map(named).collect()
     }
 
     fn lag(&self, progress: &Progress) -> Option<Trouble> {
@@ -232,12 +277,16 @@ impl Queue {
             let name = |end: &str| format!("prometheus_remote_storage_{kind}_{end}");
             for (end, which, counter) in [
                 ("total", "in all requests, repeated ones included", &counters.sent),
-                ("failed_total", "that the receiver has refused for good", &counters.failed),
+                (
+                    "failed_total",
+                    "that the receiver has refused for good or has not confirmed",
+                    &counters.failed,
+                ),
                 ("retried_total", "in requests that had to be repeated", &counters.retried),
             ] {
                 out.counter(&name(end), &format!("Total number of {what} {which}."), labels, counter.get());
             }
-            for (reason, counter) in DROP_REASONS.into_iter().zip(&counters.dropped) {
+            for (reason, counter) in OMISSION_LABELS.into_iter().zip(&counters.dropped) {
                 let help = format!("Total number of {what} that were not sent, by reason.");
                 out.counter(
                     &name("dropped_total"),
@@ -249,6 +298,14 @@ impl Queue {
             let help =
                 format!("Number of {what} in memory that wait for a response. The backlog does not count.");
             out.gauge(&name("pending"), &help, labels, counters.pending.get());
+        }
+        for (reason, gaps) in GAPS.iter().zip(&status.gaps) {
+            out.counter(
+                "koios_remote_write_queue_lost_seconds_total",
+                "Total length of the times whose samples were deleted or unreadable before they were sent.",
+                &[labels[0], labels[1], ("reason", reason.name)],
+                gaps.total_ms.get() / 1000.0,
+            );
         }
         self.export_requests(labels, out);
         self.export_gauges(log, labels, out);

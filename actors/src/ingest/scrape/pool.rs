@@ -52,6 +52,8 @@ pub struct PoolSetup {
     pub replicas: u8,
     /// Writes the samples to the shards of this node.
     pub router: ShardRouter,
+    /// Counts what becomes of the samples.
+    pub account: koios_remote::SampleAccount,
     /// Which new series they take.
     pub series_limit: Arc<koios_tsdb::SeriesLimit>,
     /// Pages are charged to it when they grow.

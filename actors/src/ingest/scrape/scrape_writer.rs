@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use koios_model::{ReplicaSlot, is_stale};
+use koios_remote::DropReason;
 use koios_scheduler::compute_pool::ComputeError;
 use koios_scrape::{
     CacheIndex, FetchResult, IngestSettings, NativeHistogram, Page, ScrapeLoopState, ScrapeReport,
@@ -18,6 +19,7 @@ use tokio::time::Sleep;
 
 use super::pool::PoolSetup;
 use super::target_registry::ActiveTarget;
+use crate::ingest::local_push::to_push_reason;
 use crate::ingest::{
     ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, WriteKey, WriteResult,
 };
@@ -27,6 +29,22 @@ const INLINE_SERIES: usize = 5000;
 /// Bounds for the estimated length of an exposed series, bytes. A page may have more series than its last one suggests.
 const SERIES_BYTES_MIN: usize = 64;
 const SERIES_BYTES_MAX: usize = 256;
+
+const RELABELLED: DropReason = DropReason::intended("relabelled");
+/// The series was never stored, or another scraper has continued it.
+const NEEDLESS_MARKER: DropReason = DropReason::intended("needless_staleness_marker");
+const FAILED: DropReason = DropReason::rejected(
+    "failed_scrape",
+    "the page is invalid or exceeds a limit",
+    "see the error on /targets",
+);
+const EXPOSED_TWICE: DropReason = DropReason::rejected(
+    "exposed_twice",
+    "a series is twice in one scrape",
+    "correct the target, or the metric_relabel_configs that make two series equal",
+);
+const NOT_WRITTEN: DropReason =
+    DropReason::rejected("write_failed", "the storage did not take them", "see the log of the node");
 
 /// What became of a scrape.
 pub(super) struct ScrapeOutcome {
@@ -108,7 +126,7 @@ impl ScrapeWriter {
             pause.await;
         }
         let (mut me, mut stored) = me.write().await?;
-        me.count_skipped();
+        me.count_left_out(due, &report);
         if let Some(up) = reports.first_mut() {
             if stored.is_err() || me.refused.contains_key(&RejectReason::SeriesLimit) {
                 up.v = 0.0;
@@ -124,8 +142,15 @@ impl ScrapeWriter {
         Ok((me, ScrapeOutcome { report, seconds, stored, refused }))
     }
 
-    /// Counts the samples that the scrape has left out as refused, for the same reason as those that it offered.
-    fn count_skipped(&mut self) {
+    /// Counts the exposed samples that were not offered to the storage. Skipped new series are refused for the same reason
+    /// as those that were offered.
+    fn count_left_out(&mut self, due: i64, report: &ScrapeReport) {
+        if report.up {
+            self.count_dropped(RELABELLED, report.scraped - report.post_relabel, due);
+            self.count_dropped(EXPOSED_TWICE, report.duplicates, due);
+        } else {
+            self.count_dropped(FAILED, report.scraped, due);
+        }
         if let Some((samples, example)) = self.state.skipped() {
             let why = self
                 .refused
@@ -135,6 +160,16 @@ impl ScrapeWriter {
                 .unwrap_or(RejectReason::NoMemory);
             self.setup.series_limit.count_refused(why, example, *samples);
             *self.refused.entry(why).or_default() += samples;
+            self.count_dropped(to_push_reason(why).into(), if report.up { *samples } else { 0 }, due);
+        }
+    }
+
+    fn count_dropped(&self, reason: DropReason, samples: u64, t: i64) {
+        if samples > 0 {
+            self.setup.account.count(samples, 0, 0);
+            self.setup
+                .account
+                .count_dropped(reason, samples, Some((t, t)), || self.state.target().to_string());
         }
     }
 
@@ -190,7 +225,10 @@ impl ScrapeWriter {
             let (me, writes) = self.compute(count, |me| me.writes()).await?;
             let written = match me.setup.router.write(writes, me.affinity).await {
                 Ok(written) => written,
-                Err(e) => return Ok((me, Err(e))),
+                Err(e) => {
+                    me.count_dropped(NOT_WRITTEN, count as u64, me.batch.last().map_or(0, |sample| sample.t));
+                    return Ok((me, Err(e)));
+                }
             };
             (self, ()) = me.compute(count, move |me| me.take_result(&written)).await?;
             if self.batch.is_empty() {
@@ -207,6 +245,7 @@ impl ScrapeWriter {
         for (sample, id) in batch.iter().zip(&written.ids).filter(|(_, id)| id.is_some()) {
             self.state.set_reference(sample.series, id.map(|id| id.0));
         }
+        self.count_written(&batch, written);
         for &(at, why) in &written.rejected {
             match why {
                 RejectReason::UnknownRef => {
@@ -223,6 +262,26 @@ impl ScrapeWriter {
                 }
             }
         }
+    }
+
+    /// Counts the samples of a batch, but for those that are written again.
+    fn count_written(&self, batch: &[ScrapedSample], written: &WriteResult) {
+        let reason = |&(at, why): &(usize, RejectReason)| match why {
+            RejectReason::UnknownRef => None,
+            _ if is_stale(batch[at].v) => Some(NEEDLESS_MARKER),
+            _ => Some(DropReason::from(to_push_reason(why))),
+        };
+        let mut received = batch.len();
+        for run in written.rejected.chunk_by(|a, b| reason(a) == reason(b)) {
+            let times = run.iter().map(|(at, _)| batch[*at].t);
+            let times = times.clone().min().zip(times.max());
+            let example = || self.state.labels_of(batch[run[0].0].series).to_string();
+            match reason(&run[0]) {
+                Some(reason) => self.setup.account.count_dropped(reason, run.len() as u64, times, example),
+                None => received -= run.len(),
+            }
+        }
+        self.setup.account.count(received as u64, (batch.len() - written.rejected.len()) as u64, 0);
     }
 
     /// Writes the exemplars of a scrape after its samples, because exemplars need existing series.

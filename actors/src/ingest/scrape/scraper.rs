@@ -36,7 +36,7 @@ const INLINE_FAILURE_SECONDS: f64 = 1.0;
 pub struct JobContext {
     /// Fetches the metrics.
     pub fetcher: Fetcher,
-    /// Whether each request builds a TLS client, which is too slow for the thread of the scrapers.
+    /// Whether the first request to each target builds a TLS client, which is too slow for the thread of the scrapers.
     pub builds_clients: bool,
     /// Settings for parsing and relabelling.
     pub settings: Arc<IngestSettings>,

@@ -143,6 +143,14 @@ impl TargetRegistry {
         out
     }
 
+    /// Labels and metric families of each target.
+    pub fn families(&self) -> Vec<(koios_model::Labels, SharedFamilies)> {
+        self.targets()
+            .iter()
+            .map(|target| (target.status.lock().labels.clone(), target.families.clone()))
+            .collect()
+    }
+
     /// The entries of `/api/v1/targets/metadata`: of one family or of all, for the targets whose labels match all
     /// matchers; at most `limit`.
     pub fn target_metadata(&self, matchers: &[Matcher], metric: Option<&str>, limit: usize) -> Vec<Value> {

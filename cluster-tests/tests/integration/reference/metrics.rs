@@ -28,6 +28,7 @@ const PREFIXES: [&str; 4] = ["koios_", "process_", "prometheus_", "thanos_"];
 const METRIC_GROUPS: &[Group] = &[
     ("Node and process", &PREFIXES),
     ("Cluster", &["koios_cluster_", "koios_gossip_", "koios_peer_", "koios_safe_to_stop"]),
+    ("Samples in and out", &["koios_samples_"]),
     ("Scraping", &["koios_scrape_", "prometheus_target_"]),
     ("Service discovery", &["koios_sd_", "prometheus_sd_"]),
     (
@@ -124,7 +125,10 @@ async fn busy_node(dir: &Path, target: &Exporter, kubernetes: &ApiServer, other:
             "eureka_sd_configs": [{ "server": format!("http://{}", other.addr) }],
             "kubernetes_sd_configs": [kubernetes.entry(json!({ "role": "service" }))],
         }],
-        "remote_write": [{ "url": format!("http://{}", other.addr) }],
+        "remote_write": [{
+            "url": format!("http://{}", other.addr),
+            "write_relabel_configs": [{ "source_labels": ["__name__"], "regex": "up", "action": "drop" }],
+        }],
         "koios": { "receive": { "accept_ha_samples": true }, "storage": { "max_series_per_metric": 1 } },
     });
     let limits = json!({ "limits": { "max_global_series_per_user": 1 } });

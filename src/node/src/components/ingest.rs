@@ -221,6 +221,7 @@ impl IngestComponents {
         head_reports::register(calls, &self.heads, self.target_registry.clone());
         let setup = DiscoverySetup {
             pool: PoolSetup {
+                account: components.runtime.accounts.open("scrape", ""),
                 tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,

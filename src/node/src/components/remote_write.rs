@@ -130,6 +130,7 @@ pub fn start_queues(
         querier: querier.clone(),
         heads: components.ingest.heads.clone(),
         targets: components.ingest.target_registry.clone(),
+        own_bucket: components.blocks.compaction.own().cloned(),
         problems: components.queries.problems.clone(),
         storage: settings.args.storage_path.clone(),
         flush_deadline: Duration::from_millis(settings.args.sending.flush_deadline_ms.unsigned_abs()),

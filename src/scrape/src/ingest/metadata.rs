@@ -3,6 +3,8 @@
 //!
 //! Targets expose the same metadata in the same order every time. So each line is first compared, by its hash, with the
 //! line at the same position in the previous scrape.
+//!
+//! Two families may have one name: in OpenMetrics, the gauge `x` and the counter `x_total` are both called `x`.
 
 use std::sync::Arc;
 
@@ -24,12 +26,19 @@ const KEEP_SCRAPES: u32 = 10;
 /// The families of a target, shared by its scrape loop and the API.
 pub type SharedFamilies = Arc<Mutex<FamilyTable>>;
 
+#[derive(Clone, Debug, Default)]
+struct Family {
+    metadata: MetricMetadata,
+    /// Number of the last scrape that exposed it, and of the samples before it in that scrape.
+    seen: (u32, u64),
+}
+
 /// Metadata of families by name.
 #[derive(Debug, Default)]
 pub struct FamilyTable {
-    /// Each with the number of the last scrape that exposed it.
-    families: Slab<(MetricMetadata, u32)>,
-    by_name: HashMap<String, u32>,
+    families: Slab<Family>,
+    /// The first family with the name, and the last. They are usually the same.
+    by_name: HashMap<String, [u32; 2]>,
     scrape: u32,
     /// Hash and family of each metadata line, for the previous scrape and the current one.
     lines: Vec<(u64, u32)>,
@@ -48,32 +57,47 @@ impl FamilyTable {
     }
 
     fn sweep(&mut self) {
-        self.families.retain(|_, (_, seen)| self.scrape.wrapping_sub(*seen) <= KEEP_SCRAPES);
-        self.by_name.retain(|_, index| self.families.get(*index).is_some());
+        self.families.retain(|_, family| self.scrape.wrapping_sub(family.seen.0) <= KEEP_SCRAPES);
+        self.by_name.retain(|_, [first, last]| {
+            if self.families.get(*last).is_none() {
+                *last = *first;
+            }
+            self.families.get(*first).is_some()
+        });
         // The lines may refer to removed families.
         self.lines.clear();
     }
 
-    pub(super) fn record(&mut self, metadata: MetadataLine<'_>) {
+    /// Records a line that follows this many samples.
+    pub(super) fn record(&mut self, metadata: MetadataLine<'_>, samples: u64) {
         let hash = hash(metadata);
         if let Some((_, index)) = self.lines.get(self.next.len()).filter(|(h, _)| *h == hash) {
-            self.families[*index].1 = self.scrape;
+            self.families[*index].seen = (self.scrape, samples);
             self.next.push((hash, *index));
             return;
         }
         let (MetadataLine::Kind(name, _) | MetadataLine::Help(name, _) | MetadataLine::Unit(name, _)) =
             metadata;
-        let index = match self.by_name.get(name) {
-            Some(index) => *index,
-            None if self.families.len() >= FAMILIES_MAX => return,
+        let is_full = self.families.len() >= FAMILIES_MAX;
+        let has_ended = |family: &Family| family.seen.0 == self.scrape && family.seen.1 < samples;
+        let index = match self.by_name.get_mut(name) {
+            Some([first, last]) if has_ended(&self.families[*first]) => {
+                if first == last && !is_full {
+                    // A copy, because some targets write the lines of one family between its samples.
+                    *last = self.families.insert(self.families[*first].clone());
+                }
+                *last
+            }
+            Some([first, _]) => *first,
+            None if is_full => return,
             None => {
-                let index = self.families.insert(Default::default());
-                self.by_name.insert(name.to_owned(), index);
+                let index = self.families.insert(Family::default());
+                self.by_name.insert(name.to_owned(), [index; 2]);
                 index
             }
         };
-        let (family, seen) = &mut self.families[index];
-        *seen = self.scrape;
+        let Family { metadata: family, seen } = &mut self.families[index];
+        *seen = (self.scrape, samples);
         match metadata {
             MetadataLine::Kind(_, kind) => family.kind = kind,
             MetadataLine::Help(_, text) => assign(&mut family.help, text),
@@ -84,11 +108,18 @@ impl FamilyTable {
         }
     }
 
-    /// The family with this name, or else all families in arbitrary order.
+    /// The family with this name, or else all families in arbitrary order. Of two with one name, it is the last.
     pub fn select(&self, name: Option<&str>) -> impl Iterator<Item = (&str, &MetricMetadata)> {
         let one = name.and_then(|name| self.by_name.get_key_value(name));
         let all = name.is_none().then_some(&self.by_name).into_iter().flatten();
-        one.into_iter().chain(all).map(|(name, i)| (name.as_str(), &self.families[*i].0))
+        one.into_iter().chain(all).map(|(name, [_, last])| (name.as_str(), &self.families[*last].metadata))
+    }
+
+    /// All families, also two with one name.
+    pub fn all(&self) -> impl Iterator<Item = (&str, &MetricMetadata)> {
+        let hidden = self.by_name.iter().filter(|(_, [first, last])| first != last);
+        self.select(None)
+            .chain(hidden.map(|(name, [first, _])| (name.as_str(), &self.families[*first].metadata)))
     }
 
     /// Number of families.
@@ -116,4 +147,27 @@ fn assign(to: &mut String, text: &str) {
         end -= 1;
     }
     text[..end].clone_into(to);
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_model::metadata::MetricKind::{Counter, Gauge};
+
+    use super::*;
+
+    #[test]
+    fn two_families_with_one_name_are_kept_while_both_are_exposed() {
+        let mut table = FamilyTable::default();
+        for kinds in [&[Counter][..], &[Gauge, Counter], &[Counter, Gauge], &[Gauge], &[]] {
+            for _ in 0..=2 * KEEP_SCRAPES {
+                table.begin();
+                for (kind, samples) in kinds.iter().zip(0..) {
+                    table.record(MetadataLine::Help("x", kind.as_str()), samples);
+                    table.record(MetadataLine::Kind("x", *kind), samples);
+                }
+            }
+            let found = Vec::from_iter(table.all().map(|(_, family)| (family.kind, &*family.help)));
+            assert_eq!(found, Vec::from_iter(kinds.iter().rev().map(|kind| (*kind, kind.as_str()))));
+        }
+    }
 }

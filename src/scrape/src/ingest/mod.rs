@@ -355,7 +355,7 @@ impl SampleSink for BodyReader<'_> {
     }
 
     fn metadata(&mut self, metadata: MetadataLine<'_>) {
-        self.state.families.lock().record(metadata);
+        self.state.families.lock().record(metadata, self.report.scraped);
     }
 
     #[inline]

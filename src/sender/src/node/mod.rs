@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::messages::{LogContent, LogReply, LogRequest};
 use crate::records::{self, SHARD_BITS};
-use crate::{Process, Progress, TimeRange};
+use crate::{Process, Progress, QueueIdentity, TargetMetadata, TimeRange};
 use recent::RecentBatches;
 use state_file::StateFile;
 
@@ -29,8 +29,12 @@ pub trait Head {
     fn series(&self, shard: u16, id: SeriesRef) -> Option<(ReplicaSlot, Labels)>;
     /// The exemplars of these times, each with the labels of its series.
     fn exemplars(&self, times: TimeRange) -> Vec<(Labels, Exemplar)>;
-    /// The metadata of scraped and pushed families, by their stored names.
-    fn metadata(&self) -> Vec<(String, MetricMetadata)>;
+    /// The metadata of pushed families, and if wanted of scraped ones, by their stored names.
+    fn metadata(&self, with_scraped: bool) -> Vec<(String, MetricMetadata)>;
+    /// The families of each target.
+    fn target_metadata(&self) -> TargetMetadata;
+    /// The end of the newest block that the retention has deleted in this process, milliseconds.
+    fn expired_until_ms(&self) -> Option<i64>;
 }
 
 /// The samples that have arrived on this node lately, and the progress of all queues.
@@ -106,17 +110,24 @@ impl ArrivalLog {
         self.recent.lock().push(batch, None);
     }
 
-    /// Sets the queues that this node would send. A new one begins with the next sample.
-    pub fn set_queues(&self, queues: BTreeSet<u64>) {
+    /// Sets the queues that this node would send, and returns their ids. A new one begins with the next sample.
+    pub fn set_queues(&self, entries: &[QueueIdentity]) -> Vec<u64> {
         let mut recent = self.recent.lock();
-        recent.set_queues(queues);
+        let ids = recent.set_queues(entries);
         self.is_on.store(recent.has_queues(), Ordering::SeqCst);
+        ids
+    }
+
+    /// The ids that this node has for the queues of another node.
+    pub fn ids_of(&self, entries: &[QueueIdentity]) -> Vec<u64> {
+        self.recent.lock().ids_of(entries)
     }
 
     /// Drops old batches, forgets queues that no node has had for a while, and writes the file if it is outdated. Call it
     /// every second, with the queues of the peers. It waits for the disk.
-    pub fn maintain(&self, queues_of_peers: &BTreeSet<u64>) {
+    pub fn maintain(&self, queues_of_peers: &BTreeSet<u64>, head: &dyn Head) {
         let mut recent = self.recent.lock();
+        recent.note_expired(head.expired_until_ms());
         recent.expire(queues_of_peers);
         self.is_on.store(recent.has_queues(), Ordering::SeqCst);
         if recent.needs_saving() {
@@ -155,8 +166,13 @@ impl ArrivalLog {
 
     /// Answers the sender of a queue.
     pub fn answer(&self, request: LogRequest, head: &dyn Head) -> (LogReply, Vec<u8>) {
-        let LogRequest { queue, progress, wanted } = request;
+        let LogRequest { queue, mut identities, by_target, progress, wanted } = request;
+        if identities.is_empty() {
+            identities.push(QueueIdentity::at_position(queue));
+        }
         let mut recent = self.recent.lock();
+        recent.note_expired(head.expired_until_ms());
+        let queue = recent.ids_of(&identities)[0];
         let mut reply = LogReply {
             generation: self.me.generation,
             has_queue: recent.would_send(queue),
@@ -164,7 +180,8 @@ impl ArrivalLog {
         };
         if let Some(progress) = progress {
             self.is_on.store(true, Ordering::SeqCst);
-            reply.newer = recent.accept(queue, progress, self.has_samples.load(Ordering::SeqCst));
+            reply.newer =
+                recent.accept(queue, identities[0], progress, self.has_samples.load(Ordering::SeqCst));
         } else if matches!(wanted, LogContent::Nothing) {
             reply.newer = recent.progress(queue).cloned();
         }
@@ -187,9 +204,13 @@ impl ArrivalLog {
             }),
             LogContent::Exemplars(times) => data = records::encode_exemplars(&head.exemplars(times)),
             LogContent::Metadata => {
-                head.metadata()
+                head.metadata(!by_target)
                     .iter()
                     .for_each(|(family, entry)| records::put_metadata(&mut data, family, entry));
+                if by_target {
+                    reply.targets_at = Some(data.len());
+                    head.target_metadata().encode(&mut data);
+                }
             }
             LogContent::Nothing | LogContent::Unsent { .. } | LogContent::Sent { .. } => {}
         }

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use koios_model::Clock;
 
 use super::state_file::{StoredQueue, StoredState};
+use crate::identity::{KnownQueue, find_ids};
 use crate::messages::LogReply;
-use crate::{Process, Progress, TimeRange, TimeRanges};
+use crate::{Process, Progress, QueueIdentity, TimeRange, TimeRanges};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// How long a batch stays. The next sender finds in this time what a dead one has sent.
@@ -39,6 +40,7 @@ pub(super) struct Batch {
 /// What this node knows of one queue.
 #[derive(Default)]
 struct QueueMark {
+    identity: QueueIdentity,
     progress: Option<Progress>,
     /// The batches before this one are older than the queue.
     start: u64,
@@ -74,15 +76,18 @@ pub(super) struct RecentBatches {
     own: BTreeSet<u64>,
     /// The times that the file expects, and those of the file that is being written.
     expected: [TimeRanges; 2],
+    /// The end of the newest block that the retention has deleted.
+    expired_until_ms: Option<i64>,
     is_changed: bool,
     is_closed: bool,
 }
 
 impl RecentBatches {
     pub fn new(me: Process, stored: StoredState, clock: Arc<dyn Clock>) -> Self {
-        let mark = |(id, StoredQueue { progress, unsent })| {
+        let mark = |(id, StoredQueue { identity, progress, unsent })| {
+            let identity = identity.unwrap_or(QueueIdentity::at_position(id));
             let lost = unsent.iter().chain(stored.expected.iter()).collect();
-            (id, QueueMark { progress, lost, used_ns: clock.mono_ns(), ..QueueMark::default() })
+            (id, QueueMark { identity, progress, lost, used_ns: clock.mono_ns(), ..QueueMark::default() })
         };
         Self {
             me,
@@ -94,6 +99,7 @@ impl RecentBatches {
             bytes: 0,
             own: BTreeSet::new(),
             expected: Default::default(),
+            expired_until_ms: stored.expired_until_ms,
             is_changed: false,
             is_closed: false,
         }
@@ -145,13 +151,38 @@ impl RecentBatches {
         }
     }
 
-    pub fn set_queues(&mut self, queues: BTreeSet<u64>) {
-        let (start, used_ns) = (self.end(), self.clock.mono_ns());
-        for queue in &queues {
-            self.marks.entry(*queue).or_insert_with(|| QueueMark { start, used_ns, ..QueueMark::default() });
+    /// The id that this node has for each entry of one configuration. An unknown queue gets one that is free.
+    pub fn ids_of(&self, entries: &[QueueIdentity]) -> Vec<u64> {
+        let known = |(id, mark): (&u64, &QueueMark)| KnownQueue {
+            id: *id,
+            identity: mark.identity,
+            is_own: self.own.contains(id),
+        };
+        let free = |mut id: u64| {
+            while self.marks.contains_key(&id) {
+                // The first digits are the name of a queue that has none.
+                id = id.wrapping_add(1 << 40);
+            }
+            id
+        };
+        let found = find_ids(entries, &Vec::from_iter(self.marks.iter().map(known)));
+        found.into_iter().zip(entries).map(|(id, entry)| id.unwrap_or_else(|| free(entry.position))).collect()
+    }
+
+    pub fn set_queues(&mut self, entries: &[QueueIdentity]) -> Vec<u64> {
+        let (start, used_ns, ids) = (self.end(), self.clock.mono_ns(), self.ids_of(entries));
+        for (id, identity) in ids.iter().zip(entries) {
+            let new = || QueueMark { start, used_ns, ..QueueMark::default() };
+            self.marks.entry(*id).or_insert_with(new).identity = *identity;
         }
-        self.is_changed |= self.own != queues;
-        self.own = queues;
+        self.is_changed |= self.has_queues();
+        self.own = ids.iter().copied().collect();
+        ids
+    }
+
+    pub fn note_expired(&mut self, until_ms: Option<i64>) {
+        self.is_changed |= until_ms > self.expired_until_ms;
+        self.expired_until_ms = self.expired_until_ms.max(until_ms);
     }
 
     pub fn expire(&mut self, queues_of_peers: &BTreeSet<u64>) {
@@ -167,13 +198,20 @@ impl RecentBatches {
     }
 
     /// Keeps the progress of a queue, or returns the newer one that this node has.
-    pub fn accept(&mut self, queue: u64, progress: Progress, has_samples: bool) -> Option<Progress> {
+    pub fn accept(
+        &mut self,
+        queue: u64,
+        identity: QueueIdentity,
+        progress: Progress,
+        has_samples: bool,
+    ) -> Option<Progress> {
         let (start, now_ms) = (self.end(), self.clock.now_ms());
         let mark = self.marks.entry(queue).or_insert_with(|| {
             // The queue is older than this node's knowledge of it.
             let unlogged =
                 has_samples.then(|| (progress.since_ms.max(self.started_ms) - LATE_MARGIN_MS, now_ms));
             QueueMark {
+                identity,
                 start,
                 lost: unlogged.into_iter().collect(),
                 lost_until: u64::MAX,
@@ -181,6 +219,9 @@ impl RecentBatches {
             }
         });
         mark.used_ns = self.clock.mono_ns();
+        if identity.is_complete() && !self.own.contains(&queue) {
+            mark.identity = identity;
+        }
         let cursor = progress.next_batch(&self.me);
         match &mark.progress {
             Some(known) if known.is_newer_than(&progress) => return Some(known.clone()),
@@ -214,7 +255,7 @@ impl RecentBatches {
         (reply.first, reply.end) =
             sent_from.map_or((unsent, end), |from| (from.clamp(first, unsent), unsent));
         if sent_from.is_none() {
-            reply.lost = mark.lost.clone();
+            (reply.lost, reply.expired_until_ms) = (mark.lost.clone(), self.expired_until_ms);
             mark.lost_until = mark.lost_until.min(end);
         }
         let wanted = || self.from(reply.first).take((reply.end - reply.first) as usize);
@@ -249,13 +290,15 @@ impl RecentBatches {
             (
                 *id,
                 StoredQueue {
+                    identity: Some(mark.identity),
                     progress: mark.progress.clone(),
                     unsent: mark.lost.iter().chain(logged).collect(),
                 },
             )
         };
         let expected = TimeRanges::from_iter((!self.is_closed).then(|| self.forecast()));
-        let state = StoredState::new(self.marks.iter().map(queue).collect(), expected.clone());
+        let state =
+            StoredState::new(self.marks.iter().map(queue).collect(), expected.clone(), self.expired_until_ms);
         (self.expected[1], self.is_changed) = (expected, false);
         state
     }

@@ -9,12 +9,15 @@ use std::path::PathBuf;
 use koios_model::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use crate::{Progress, TimeRanges};
+use crate::{Progress, QueueIdentity, TimeRanges};
 
 const VERSION: u32 = 1;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct StoredQueue {
+    /// Version 0.2.0 has none: its id is the position.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity: Option<QueueIdentity>,
     pub progress: Option<Progress>,
     /// Times of this node's samples that were not sent when the file was written.
     pub unsent: TimeRanges,
@@ -26,11 +29,18 @@ pub(super) struct StoredState {
     pub queues: BTreeMap<u64, StoredQueue>,
     /// Times of the samples that may have arrived after the file was written.
     pub expected: TimeRanges,
+    /// The end of the newest block that the retention of this node has deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expired_until_ms: Option<i64>,
 }
 
 impl StoredState {
-    pub fn new(queues: BTreeMap<u64, StoredQueue>, expected: TimeRanges) -> Self {
-        Self { version: VERSION, queues, expected }
+    pub fn new(
+        queues: BTreeMap<u64, StoredQueue>,
+        expected: TimeRanges,
+        expired_until_ms: Option<i64>,
+    ) -> Self {
+        Self { version: VERSION, queues, expected, expired_until_ms }
     }
 
     fn parse(bytes: &[u8]) -> io::Result<Self> {

@@ -2,7 +2,7 @@
 //!
 //! A step reads one shard of the series for one window of time. Both sizes follow the data, so that memory does not depend on
 //! the length of the backlog. While data cannot be read the queue waits, but not for long: then it sends what there is,
-//! and sends these times again when they are complete.
+//! and sends these times again when they are complete. Times that it gives up, or that the retention has deleted, are reported.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,9 @@ use koios_chunk::{ChunkError, SeriesChunks, StoredSample, StoredValue};
 use koios_model::timestamp::rfc3339;
 
 use super::series_table::NO_SERIES;
-use super::session::Replaced;
+use super::session::{NodeReply, Replaced};
 use super::{SelectError, Session, StoredSelect, StoredSeries, compute};
+use crate::drops::GapReason;
 use crate::messages::LogContent;
 use crate::progress::Window;
 use crate::records::{self, EncodedHistogram, Record, Sample};
@@ -34,6 +35,8 @@ const PATIENCE_NS: u64 = 120_000_000_000;
 const CHECK_INTERVAL_NS: u64 = 60_000_000_000;
 /// Incomplete times are given up at this age, milliseconds.
 const INCOMPLETE_AGE_MAX_MS: i64 = 48 * 60 * MINUTE_MS;
+/// How far before a window a sample is looked for, to show that the retention has not come so far, milliseconds.
+const EARLIER_SAMPLES_MS: i64 = 24 * 60 * MINUTE_MS;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The sizes of the next window, and the waiting for data.
@@ -62,7 +65,8 @@ impl Session {
         let Some(window) = self.progress.window.or_else(|| self.next_window()) else {
             return Ok(Duration::ZERO);
         };
-        let times = (self.first_unread(window).await?, window.range.1);
+        let (logs, _) = self.ask_all(LogContent::Unsent { bytes: 0 }).await?;
+        let times = (Self::first_unread(window, &logs), window.range.1);
         let Some(stored) = self.read_window(window, times).await else { return Ok(Duration::ZERO) };
         let is_retry =
             self.backlog.retried.is_some_and(|(from, until)| (from..=until).contains(&window.range.0));
@@ -71,6 +75,7 @@ impl Session {
         }
         self.progress.backlog.remove_until(window.range.1);
         if window.next == 0 {
+            self.report_expired(window, &stored, &logs).await;
             self.read_exemplars(window.range).await;
         }
         let (samples, is_whole) = self.send_stored(&stored.series, times).await;
@@ -84,6 +89,9 @@ impl Session {
                 "remote write has sent a part of its backlog without all data"
             );
             self.progress.incomplete.extend(Some(window.range).filter(|_| !is_retry));
+        }
+        if !is_whole || is_retry && stored.missing.is_some() {
+            self.queue.report_gap(GapReason::Unreadable, window.range);
         }
         self.queue.status.incomplete_reads.inc_by((stored.missing.is_some() || !is_whole).into());
         self.progress.window = Some(Window { next: window.next + 1, ..window }).filter(|w| w.next < w.shards);
@@ -101,14 +109,35 @@ impl Session {
 
     /// Where the select for a window begins. Samples that have arrived since the backlog was made may be older than the
     /// window, and the window may have the next samples of their series.
-    async fn first_unread(&self, window: Window) -> Result<i64, Replaced> {
-        let (replies, _) = self.ask_all(LogContent::Unsent { bytes: 0 }).await?;
-        let unread = replies.iter().flat_map(|(_, reply, _)| reply.times.iter().chain(reply.lost.iter()));
+    fn first_unread(window: Window, logs: &[NodeReply]) -> i64 {
+        let unread = logs.iter().flat_map(|(_, reply, _)| reply.times.iter().chain(reply.lost.iter()));
         let oldest = window.range.0.saturating_sub(if window.shards < SHARDS_MAX { WINDOW_MS.1 } else { 0 });
-        Ok(unread
+        unread
             .filter(|range| range.1 >= oldest)
             .map(|range| range.0.max(oldest))
-            .fold(window.range.0, i64::min))
+            .fold(window.range.0, i64::min)
+    }
+
+    /// Reports the beginning of a window if the retention has deleted it: the retention reaches so far, and neither that time
+    /// nor the time before it has a sample.
+    async fn report_expired(&self, window: Window, stored: &StoredSeries, logs: &[NodeReply]) {
+        let from = window.range.0;
+        let first = stored.series.iter().flat_map(|series| &series.chunks).map(|chunk| chunk.min_time).min();
+        let mut until = window.range.1.min(first.map_or(i64::MAX, |first| first.saturating_sub(1)));
+        let age_ms = self.queue.clock.now_ms().saturating_sub(from);
+        if !self.cluster.is_past_retention(self.queue.tenant.as_deref(), age_ms) {
+            let expired = logs.iter().filter_map(|(_, reply, _)| reply.expired_until_ms).max();
+            until = until.min(expired.unwrap_or(i64::MIN));
+        }
+        if until < from {
+            return;
+        }
+        let earlier = Window { range: (from.saturating_sub(EARLIER_SAMPLES_MS), from), ..window };
+        match self.cluster.select(StoredSelect { series_max: 100, ..self.select_of(earlier) }).await {
+            Ok(found) if !found.series.is_empty() => {}
+            Err(SelectError::TooLarge(_)) => {}
+            _ => self.queue.report_gap(GapReason::Retention, (from, until)),
+        }
     }
 
     /// `None` if the sizes were changed for another attempt.
@@ -207,7 +236,9 @@ impl Session {
                 self.lost.add(range);
                 self.backlog.retried = Some(range);
             }
-            _ if range.1 < now_ms - INCOMPLETE_AGE_MAX_MS => {}
+            _ if range.1 < now_ms - INCOMPLETE_AGE_MAX_MS => {
+                self.queue.report_gap(GapReason::Unreadable, range)
+            }
             _ => return,
         }
         self.progress.incomplete.remove_until(range.1);
@@ -217,7 +248,7 @@ impl Session {
         if !self.queue.config.send_exemplars {
             return;
         }
-        for batch in self.collect(LogContent::Exemplars(times)).await {
+        for (_, _, batch) in self.collect(LogContent::Exemplars(times)).await {
             compute(batch.len() / 100, || {
                 records::decode_batch(&batch, |record| {
                     if let Record::Exemplar(series, exemplar) = record {
@@ -249,7 +280,7 @@ impl Session {
                 }
             });
             count += samples.len();
-            self.send(samples).await;
+            self.send(samples, true).await;
         }
         (count, is_whole)
     }

@@ -10,7 +10,7 @@ use hashbrown::HashSet;
 use super::series_table::NO_SERIES;
 use super::session::{NodeReply, Replaced};
 use super::{Session, compute};
-use crate::messages::{LogContent, LogRequest};
+use crate::messages::LogContent;
 use crate::progress::Cursor;
 use crate::records::{self, Record, Sample};
 
@@ -65,7 +65,7 @@ impl Session {
             return Ok(Duration::ZERO);
         };
         drop(pages);
-        let sent = self.send(samples).await;
+        let sent = self.send(samples, false).await;
         let read_ms = now_ms.saturating_sub_unsigned(age_min.unwrap_or(0));
         self.table.age(read_ms.saturating_sub(self.progress.read_ms).clamp(0, PAUSE_MS.1).unsigned_abs());
         self.progress.read_ms = read_ms;
@@ -175,8 +175,7 @@ impl Session {
         let references = Vec::from_iter(unknown.iter().map(|(_, r)| *r).filter(|r| seen.insert(*r)));
         for references in references.chunks(LABELS_MAX) {
             let wanted = LogContent::Labels { references: references.to_vec() };
-            let asked =
-                self.cluster.ask(node, &LogRequest { queue: self.queue.id, progress: None, wanted }).await;
+            let asked = self.cluster.ask(node, &self.queue.request(None, wanted)).await;
             let (_, data) =
                 asked.ok().filter(|(reply, _)| reply.generation == generation).ok_or(Unusable::Away)?;
             let mut input = &data[..];

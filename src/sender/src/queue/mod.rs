@@ -19,18 +19,19 @@ use async_trait::async_trait;
 use koios_chunk::SeriesChunks;
 use koios_config::{RemoteWriteConfig, RemoteWriteProtocol};
 use koios_model::{Clock, Labels};
-use xxhash_rust::xxh64::xxh64;
 
-use crate::messages::{LogReply, LogRequest};
+use crate::messages::{LogContent, LogReply, LogRequest};
 use crate::request::Receiver;
-use crate::{QueueStatus, TimeRange};
-pub(crate) use metadata::FamilyMetadata;
+use crate::{Progress, QueueIdentity, QueueStatus, TimeRange};
+use metadata::FamilyMetadata;
 pub use session::Session;
 
 /// One entry of `remote_write:`, ready to be sent.
 pub struct Queue {
-    /// The same on all nodes, and after a reload.
+    /// From `ArrivalLog::set_queues`. It outlasts a reload, and may be another one on other nodes.
     pub id: u64,
+    /// From `QueueIdentity::with_siblings`.
+    pub identities: Vec<QueueIdentity>,
     /// The entry.
     pub config: RemoteWriteConfig,
     /// Whose samples are sent; `None` is the default tenant.
@@ -46,16 +47,10 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// The id of each entry. It follows from the tenant and the name. An entry without a name has its URL instead, without
-    /// a password, and its position among the entries that are equal so far.
-    pub fn ids(entries: &[RemoteWriteConfig]) -> Vec<u64> {
-        let key = |entry: &RemoteWriteConfig| {
-            let name = entry.name.clone().unwrap_or_else(|| entry.url.with_query());
-            format!("{}\n{name}", entry.tenant.as_deref().unwrap_or_default())
-        };
-        let keys = Vec::from_iter(entries.iter().map(key));
-        let earlier = |at: usize| keys[..at].iter().filter(|key| **key == keys[at]).count() as u64;
-        (0..keys.len()).map(|at| xxh64(keys[at].as_bytes(), earlier(at))).collect()
+    fn request(&self, progress: Option<Progress>, wanted: LogContent) -> LogRequest {
+        // Targets belong to the default tenant.
+        let (identities, by_target) = (self.identities.clone(), self.is_v2() && self.tenant.is_none());
+        LogRequest { queue: identities[0].position, identities, by_target, progress, wanted }
     }
 
     pub(crate) fn is_v2(&self) -> bool {
@@ -121,6 +116,9 @@ pub trait Cluster: Send + Sync {
 
     /// `ArrivalLog::answer` of a node, within a few seconds.
     async fn ask(&self, node: &str, request: &LogRequest) -> Result<(LogReply, Vec<u8>), NoReply>;
+
+    /// Whether the retention of a tenant, or that of raw blocks, allows deleting samples of this age.
+    fn is_past_retention(&self, tenant: Option<&str>, age_ms: i64) -> bool;
 
     /// Reads heads and blocks.
     async fn select(&self, select: StoredSelect<'_>) -> Result<StoredSeries, SelectError>;

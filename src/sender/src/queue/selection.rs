@@ -10,8 +10,9 @@ use koios_model::{Exemplar, Labels, is_stale};
 use super::Queue;
 use super::sent_times::Arrival;
 use super::series_table::{NO_SERIES, Series, SeriesTable};
+use crate::drops::{OMISSIONS, Omission};
 use crate::records::Sample;
-use crate::status::{DropReason, Kind};
+use crate::status::Kind;
 use crate::{Progress, TimeRanges};
 
 /// The most exemplars of one series that wait for a sample.
@@ -25,6 +26,10 @@ pub(crate) struct Selection {
     pub late: Vec<Sample>,
     /// By series.
     pub exemplars: HashMap<u32, Vec<Exemplar>>,
+    /// Number of samples that are copies of others.
+    copies: u64,
+    /// For each `Omission`, the number of samples and one of their series.
+    omitted: [(u64, u32); OMISSIONS.len()],
 }
 
 impl Series {
@@ -34,16 +39,16 @@ impl Series {
     }
 
     /// Why a sample is not sent, if it is not.
-    fn drop_reason(&mut self, sample: &Sample, queue: &Queue) -> Option<DropReason> {
+    fn drop_reason(&mut self, sample: &Sample, queue: &Queue) -> Option<Omission> {
         if self.labels.is_empty() {
-            return Some(DropReason::Relabelled);
+            return Some(Omission::Relabelled);
         }
         let reason = match &sample.histogram {
             _ if queue.is_v2() => None,
             // The marker that ends a series of histograms.
-            _ if self.is_unsupported && is_stale(sample.v) => Some(DropReason::NotWanted),
-            Some(_) if !queue.config.send_native_histograms => Some(DropReason::NotWanted),
-            Some(histogram) if histogram.has_custom_buckets => Some(DropReason::CustomBuckets),
+            _ if self.is_unsupported && is_stale(sample.v) => Some(Omission::NotWanted),
+            Some(_) if !queue.config.send_native_histograms => Some(Omission::NotWanted),
+            Some(histogram) if histogram.has_custom_buckets => Some(Omission::CustomBuckets),
             _ => None,
         };
         self.is_unsupported = reason.is_some();
@@ -65,7 +70,7 @@ impl SeriesTable {
         let status = &self.queue.status;
         if series.labels.is_empty() {
             series.newest_exemplar_ms = Some(exemplar.t);
-            return status.count_dropped(Kind::Exemplar, DropReason::Relabelled, 1);
+            return status.count_dropped(Kind::Exemplar, Omission::Relabelled, 1);
         }
         let waiting = self.exemplars.entry(number).or_default();
         if !waiting.contains(&exemplar) {
@@ -73,7 +78,7 @@ impl SeriesTable {
         }
         if waiting.len() > EXEMPLARS_MAX {
             waiting.remove(0);
-            status.count_dropped(Kind::Exemplar, DropReason::TooOld, 1);
+            status.count_dropped(Kind::Exemplar, Omission::TooOld, 1);
         }
     }
 
@@ -95,6 +100,7 @@ impl SeriesTable {
     pub(super) fn select(&mut self, mut samples: Vec<Sample>, hold_after: i64) -> Selection {
         samples.retain(|sample| sample.series != NO_SERIES);
         samples.append(&mut self.held);
+        let offered = samples.len();
         samples.sort_by_key(|sample| (sample.series, sample.t));
         samples.dedup_by(|other, kept| {
             let is_copy = (other.series, other.t) == (kept.series, kept.t);
@@ -105,11 +111,18 @@ impl SeriesTable {
             }
             is_copy
         });
-        let mut selection = Selection::default();
+        let mut selection = Selection { copies: (offered - samples.len()) as u64, ..Selection::default() };
         for of_series in samples.chunk_by_mut(|a, b| a.series == b.series) {
             self.select_of_series(of_series, hold_after, &mut selection);
         }
         samples.retain(|sample| sample.series != NO_SERIES);
+        // The others are counted when the receiver has answered.
+        let decided = offered - samples.len() - selection.late.len() - self.held.len();
+        let account = &self.queue.status.account;
+        account.count(decided as u64, 0, selection.copies);
+        for (reason, (count, series)) in OMISSIONS.into_iter().zip(selection.omitted) {
+            account.count_dropped(reason, count, None, || self.series[series as usize].name.to_string());
+        }
         Selection { in_order: samples, ..selection }
     }
 
@@ -126,13 +139,19 @@ impl SeriesTable {
                 self.held.push(sample.clone());
             } else if let arrival @ (Arrival::InOrder | Arrival::Late) = series.sent.insert(sample.t) {
                 match series.drop_reason(sample, &self.queue) {
-                    Some(reason) => self.queue.status.count_dropped(Kind::of(sample), reason, 1),
+                    Some(reason) => {
+                        self.queue.status.count_dropped(Kind::of(sample), reason, 1);
+                        selection.omitted[reason as usize] =
+                            (selection.omitted[reason as usize].0 + 1, number);
+                    }
                     None if arrival == Arrival::Late => selection.late.push(sample.clone()),
                     None => {
                         last_sent = Some(at);
                         continue;
                     }
                 }
+            } else {
+                selection.copies += 1;
             }
             sample.series = NO_SERIES;
         }

@@ -7,6 +7,7 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
+use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels, LabelsBuilder};
 use koios_tenant::STORED_LABEL;
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -14,8 +15,10 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use super::Queue;
 use super::references::References;
 use super::sent_times::SentTimes;
-use crate::records::Sample;
+use crate::drops::Omission;
+use crate::records::{Sample, source_of};
 use crate::request::encode_labels;
+use crate::status::Kind;
 
 /// In place of the number of a series: the sample is not for this queue.
 pub(crate) const NO_SERIES: u32 = u32::MAX;
@@ -28,6 +31,12 @@ pub(crate) struct Series {
     pub labels: Box<[u8]>,
     /// The stored metric name.
     pub name: Arc<str>,
+    /// The `source_of` the stored labels.
+    pub(super) source: u64,
+    /// For version 2.0, with the version of `FamilyMetadata` that it is from, and whether its own target has exposed it.
+    pub metadata: Option<Arc<MetricMetadata>>,
+    pub(super) metadata_version: u32,
+    pub(super) has_own_metadata: bool,
     pub(super) sent: SentTimes,
     pub(super) newest_exemplar_ms: Option<i64>,
     pub(super) is_up: bool,
@@ -47,8 +56,9 @@ pub(crate) struct SeriesTable {
     /// By node, with the generation of its process.
     by_node: HashMap<String, (u64, References)>,
     names: HashSet<Arc<str>>,
-    /// Whether a metric name was added since this was last cleared.
+    /// Whether a metric name or a series was added since these were last cleared.
     pub(super) has_new_name: bool,
+    pub(super) has_new_series: bool,
     /// Samples that wait for the other replica slot.
     pub(super) held: Vec<Sample>,
     /// Exemplars that wait for a sample of their series.
@@ -68,6 +78,7 @@ impl SeriesTable {
             by_node: HashMap::new(),
             names: HashSet::new(),
             has_new_name: false,
+            has_new_series: false,
             held: Vec::new(),
             exemplars: HashMap::new(),
             since_removal_ms: 0,
@@ -88,6 +99,7 @@ impl SeriesTable {
         let series = Series {
             labels: self.sent_labels(stored).map(|labels| encode_labels(&labels)).unwrap_or_default(),
             name: self.intern(stored.metric_name()),
+            source: source_of(stored),
             is_up: stored.metric_name() == "up",
             is_used: true,
             ..Series::default()
@@ -97,6 +109,7 @@ impl SeriesTable {
             self.series.len() as u32 - 1
         });
         self.series[number as usize] = series;
+        self.has_new_series = true;
         self.by_hash.insert(hash, number);
         number
     }
@@ -141,7 +154,9 @@ impl SeriesTable {
         self.held.iter().for_each(|sample| self.series[sample.series as usize].is_used = true);
         let is_used = |number: u32| self.series.get(number as usize).is_some_and(|series| series.is_used);
         self.by_node.retain(|_, (_, references)| references.retain(is_used));
-        self.exemplars.retain(|number, _| is_used(*number));
+        for (_, waiting) in self.exemplars.extract_if(|number, _| !is_used(*number)) {
+            self.queue.status.count_dropped(Kind::Exemplar, Omission::TooOld, waiting.len() as u64);
+        }
         self.by_hash.retain(|_, number| {
             let series = &mut self.series[*number as usize];
             let was_used = std::mem::take(&mut series.is_used);

@@ -46,7 +46,7 @@ impl Session {
     pub async fn begin(queue: Arc<Queue>, cluster: Arc<dyn Cluster>, me: &Process) -> Option<Self> {
         // Also nodes that seem to be down: this one may have been paused.
         let nodes = Vec::from_iter(cluster.nodes().into_iter().map(|(name, _)| name));
-        let inquiry = LogRequest { queue: queue.id, progress: None, wanted: LogContent::Nothing };
+        let inquiry = queue.request(None, LogContent::Nothing);
         let (replies, _) = ask(&*cluster, nodes, &inquiry).await;
         let known = replies.iter().filter_map(|(_, reply, _)| reply.newer.as_ref());
         let newest = known.reduce(|a, b| if b.is_newer_than(a) { b } else { a }).cloned();
@@ -96,18 +96,20 @@ impl Session {
     }
 
     /// Sends those of the samples that were not sent before, and returns their number.
-    pub(super) async fn send(&mut self, samples: Vec<Sample>) -> usize {
+    pub(super) async fn send(&mut self, samples: Vec<Sample>, is_backlog: bool) -> usize {
         let is_alone = self.cluster.nodes().len() < 2;
         let hold_after = if is_alone { i64::MAX } else { self.queue.clock.now_ms() - HOLD_MS };
         let selection = compute(samples.len(), || self.table.select(samples, hold_after));
-        self.update_metadata().await;
-        let newest = self.delivery.send(&selection, &self.table, &self.metadata).await;
+        if self.queue.is_v2() {
+            self.update_metadata(&selection).await;
+        }
+        let newest = self.delivery.send(&selection, &self.table, is_backlog).await;
         self.progress.newest_sent_ms = self.progress.newest_sent_ms.max(newest);
         selection.in_order.len()
     }
 
     pub(super) fn request(&self, wanted: LogContent) -> LogRequest {
-        LogRequest { queue: self.queue.id, progress: Some(self.progress.clone()), wanted }
+        self.queue.request(Some(self.progress.clone()), wanted)
     }
 
     /// Gives the progress to the nodes that can answer. Returns their replies, and whether one has no log.
@@ -119,11 +121,9 @@ impl Session {
         Ok((replies, lacks_log))
     }
 
-    /// The data of the nodes that answer a request that concerns no log.
-    pub(super) async fn collect(&self, wanted: LogContent) -> Vec<Vec<u8>> {
-        let request = LogRequest { queue: self.queue.id, progress: None, wanted };
-        let (replies, _) = ask(&*self.cluster, self.answering(), &request).await;
-        replies.into_iter().map(|(_, _, data)| data).collect()
+    /// The replies of the nodes that answer a request that concerns no log.
+    pub(super) async fn collect(&self, wanted: LogContent) -> Vec<NodeReply> {
+        ask(&*self.cluster, self.answering(), &self.queue.request(None, wanted)).await.0
     }
 
     pub(super) fn answering(&self) -> Vec<String> {

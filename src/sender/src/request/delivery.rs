@@ -18,11 +18,12 @@ use koios_runtime::Backoff;
 
 use super::encode::{self, StepData};
 use super::outcome::{self, Outcome, Refusal};
+use crate::drops::{OMISSIONS, Omission, PROBABLY_REPEATED, REFUSED};
+use crate::queue::Queue;
 use crate::queue::selection::Selection;
 use crate::queue::series_table::SeriesTable;
-use crate::queue::{FamilyMetadata, Queue};
 use crate::records::Sample;
-use crate::status::{DropReason, Kind};
+use crate::status::Kind;
 
 /// The requests of a step should be answered within this time, seconds.
 const STEP_SECONDS: f64 = 0.5;
@@ -53,6 +54,11 @@ fn counts(samples: &[Sample], step: StepData<'_>) -> [u64; 3] {
         counts[Kind::Exemplar as usize] += step.exemplars(std::slice::from_ref(sample)).len() as u64;
     }
     counts
+}
+
+/// The oldest and the newest time.
+fn times(samples: &[Sample]) -> Option<(i64, i64)> {
+    samples.iter().map(|sample| (sample.t, sample.t)).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
 }
 
 /// Parts of whole series with at most `size` samples. A series with more is a part of its own.
@@ -90,8 +96,8 @@ impl Delivery {
     }
 
     /// Returns the time of the newest sample that the receiver has stored so far.
-    pub async fn send(&self, selection: &Selection, table: &SeriesTable, metadata: &FamilyMetadata) -> i64 {
-        let (step, status) = (StepData { selection, table, metadata }, &self.queue.status);
+    pub async fn send(&self, selection: &Selection, table: &SeriesTable, is_backlog: bool) -> i64 {
+        let (step, status) = (StepData { selection, table, is_backlog }, &self.queue.status);
         self.halvings_left.store(HALVINGS_MAX, Relaxed);
         status.late.inc_by(selection.late.len() as u64);
         status.add_pending(counts(&selection.in_order, step), 1.0);
@@ -145,9 +151,9 @@ impl Delivery {
             let may_repeat =
                 |(from, until_ns)| !is_late && newest >= from && self.queue.clock.mono_ns() < until_ns;
             let may_repeat = self.repeats.is_some_and(may_repeat);
+            let mut stored = sent[0] + sent[1];
             match refusal {
-                None if sent == [0; 3] => {}
-                None => _ = self.newest_ms.fetch_max(newest, Relaxed),
+                None => {}
                 Some(Refusal { is_for_one_sample: true, .. })
                     if samples.len() > 1 && (may_repeat || self.halvings_left.fetch_sub(1, Relaxed) > 0) =>
                 {
@@ -158,17 +164,45 @@ impl Delivery {
                 }
                 Some(Refusal { trouble, written, is_of_order, .. }) => {
                     status.count_failed([0, 1, 2].map(|kind| sent[kind].saturating_sub(written[kind])));
-                    if !(may_repeat && is_of_order) {
+                    let (is_repeat, refused) = (
+                        may_repeat && is_of_order,
+                        stored.saturating_sub(written[0]).saturating_sub(written[1]),
+                    );
+                    stored -= refused;
+                    // Which samples of a larger request it was, only the receiver can say.
+                    let example = || match samples {
+                        [_] => step.describe(samples),
+                        _ => format!("when it {}", trouble.cause),
+                    };
+                    let reason = if is_repeat { PROBABLY_REPEATED } else { REFUSED };
+                    status.account.count_dropped(reason, refused, times(samples), example);
+                    if !is_repeat {
                         status.set_refused(trouble, self.queue.clock.mono_ns());
                     }
                 }
             }
-            for kind in Kind::ALL {
-                status.count_dropped(kind, DropReason::TooOld, all[kind as usize] - sent[kind as usize]);
+            if stored > 0 {
+                self.newest_ms.fetch_max(newest, Relaxed);
+            }
+            status.account.count(samples.len() as u64, stored, 0);
+            if sent != all {
+                self.count_too_old(samples, sent, step);
             }
             status.add_pending(all, -1.0);
         }
         self.part_ns.store((3 * self.part_ns.load(Relaxed) + busy_ns) / 4, Relaxed);
+    }
+
+    /// Counts what `sample_age_limit` has taken out of a request, of which `sent` was left.
+    fn count_too_old(&self, samples: &[Sample], sent: [u64; 3], step: StepData<'_>) {
+        let (status, all, mut old) = (&self.queue.status, counts(samples, step), samples.to_vec());
+        for kind in Kind::ALL {
+            status.count_dropped(kind, Omission::TooOld, all[kind as usize] - sent[kind as usize]);
+        }
+        old.sort_by_key(|sample| sample.t);
+        old.truncate(samples.len() - (sent[0] + sent[1]) as usize);
+        let reason = OMISSIONS[Omission::TooOld as usize];
+        status.account.count_dropped(reason, old.len() as u64, times(&old), || step.describe(&old));
     }
 
     /// Repeats a request until the answer is final. Returns the counts of its last attempt, which leave out the samples that
@@ -198,7 +232,7 @@ impl Delivery {
             let encode = if self.queue.is_v2() { encode::v2 } else { encode::v1 };
             let bytes = body.get_or_insert_with(|| encode(&samples, step)).clone();
             let (size, begun_ns) = (bytes.len(), clock.mono_ns());
-            let outcome = outcome::of(receiver.post(bytes, attempt).await, &self.queue);
+            let outcome = outcome::of(receiver.post(bytes, attempt).await, sent, &self.queue);
             let took_ns = clock.mono_ns().saturating_sub(begun_ns);
             status.count_request(sent, took_ns);
             let refusal = match outcome {
@@ -229,7 +263,7 @@ impl Delivery {
             let (body, count) = (encode::v1_metadata(part), part.len() as u64);
             status.metadata_sent.inc_by(count);
             status.metadata_bytes.inc_by(body.len() as u64);
-            match outcome::of(self.queue.receiver.post(body, 0).await, &self.queue) {
+            match outcome::of(self.queue.receiver.post(body, 0).await, [0; 3], &self.queue) {
                 Outcome::Stored => {}
                 Outcome::Refused(_) => status.metadata_failed.inc_by(count),
                 Outcome::Retry(..) => return status.metadata_retried.inc_by(count),

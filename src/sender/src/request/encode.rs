@@ -1,6 +1,7 @@
 //! The bodies of requests, in both protocol versions (prometheus.io, "Remote-Write 1.0" and "Remote-Write 2.0").
 //!
-//! Neighbouring samples of one series and one kind share an entry. The labels of a series are copied for version 1.0. For
+//! An entry has one sample, as those of Prometheus have. Only in a backlog, the samples of one series and one kind share an entry.
+//! The labels of a series are copied for version 1.0. For
 //! version 2.0, a label that the previous series has in the same place is not looked up. Nothing is allocated for a sample.
 
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels};
 use koios_remote::encode_v2::{put_bytes, put_double, put_int};
 
-use crate::queue::FamilyMetadata;
 use crate::queue::selection::Selection;
 use crate::queue::series_table::{Series, SeriesTable};
 use crate::records::Sample;
@@ -22,7 +22,7 @@ use crate::records::Sample;
 pub(super) struct StepData<'a> {
     pub selection: &'a Selection,
     pub table: &'a SeriesTable,
-    pub metadata: &'a FamilyMetadata,
+    pub is_backlog: bool,
 }
 
 impl<'a> StepData<'a> {
@@ -30,6 +30,15 @@ impl<'a> StepData<'a> {
     pub fn exemplars(&self, samples: &[Sample]) -> &'a [Exemplar] {
         let carrier = samples.last().filter(|sample| sample.has_exemplars);
         carrier.and_then(|sample| self.selection.exemplars.get(&sample.series)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The labels of the series of the first sample, as the receiver gets them.
+    pub fn describe(&self, samples: &[Sample]) -> String {
+        let pairs = fields(&self.series(samples).labels).filter_map(|label| {
+            let mut texts = fields(label).map(String::from_utf8_lossy);
+            texts.next().zip(texts.next())
+        });
+        Labels::from_pairs(Vec::from_iter(pairs)).to_string()
     }
 
     fn series(&self, samples: &[Sample]) -> &'a Series {
@@ -58,8 +67,10 @@ fn fields(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn entries(samples: &[Sample]) -> impl Iterator<Item = &[Sample]> {
-    samples.chunk_by(|a, b| a.series == b.series && a.histogram.is_some() == b.histogram.is_some())
+fn entries(samples: &[Sample], is_backlog: bool) -> impl Iterator<Item = &[Sample]> {
+    samples.chunk_by(move |a, b| {
+        is_backlog && a.series == b.series && a.histogram.is_some() == b.histogram.is_some()
+    })
 }
 
 fn put_samples(out: &mut Vec<u8>, part: &mut Vec<u8>, samples: &[Sample], is_v2: bool) {
@@ -90,10 +101,11 @@ fn compress(message: &[u8]) -> Bytes {
 
 /// A `prometheus.WriteRequest`.
 pub(super) fn v1(samples: &[Sample], step: StepData<'_>) -> Bytes {
-    let size: usize =
-        entries(samples).map(|entry| step.series(entry).labels.len() + 20 * entry.len() + 4).sum();
+    let size: usize = entries(samples, step.is_backlog)
+        .map(|entry| step.series(entry).labels.len() + 20 * entry.len() + 4)
+        .sum();
     let (mut out, mut rest, mut part) = (Vec::with_capacity(size), Vec::new(), Vec::new());
-    for entry in entries(samples) {
+    for entry in entries(samples, step.is_backlog) {
         rest.clear();
         put_samples(&mut rest, &mut part, entry, false);
         for exemplar in step.exemplars(entry) {
@@ -185,8 +197,8 @@ pub(super) fn v2(samples: &[Sample], step: StepData<'_>) -> Bytes {
     let mut symbols = Symbols::default();
     symbols.number(b"");
     let (mut body, mut series, mut part) = (Vec::with_capacity(64 * samples.len()), Vec::new(), Vec::new());
-    let (mut name, mut metadata) = (None, Vec::new());
-    for entry in entries(samples) {
+    let (mut previous, mut metadata) = (None, Vec::new());
+    for entry in entries(samples, step.is_backlog) {
         let stored = step.series(entry);
         series.clear();
         part.clear();
@@ -196,9 +208,10 @@ pub(super) fn v2(samples: &[Sample], step: StepData<'_>) -> Bytes {
         step.exemplars(entry)
             .iter()
             .for_each(|exemplar| put_bytes(&mut series, 4, &symbols.exemplar(exemplar)));
-        if !name.replace(&stored.name).is_some_and(|previous| Arc::ptr_eq(previous, &stored.name)) {
+        let current = stored.metadata.as_ref().map(Arc::as_ptr);
+        if std::mem::replace(&mut previous, current) != current {
             metadata.clear();
-            if let Some(MetricMetadata { kind, help, unit }) = step.metadata.of(&stored.name) {
+            if let Some(MetricMetadata { kind, help, unit }) = stored.metadata.as_deref() {
                 put_int(&mut metadata, 1, *kind as u64);
                 put_int(&mut metadata, 3, symbols.number(help.as_bytes()));
                 put_int(&mut metadata, 4, symbols.number(unit.as_bytes()));

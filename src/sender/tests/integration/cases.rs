@@ -121,6 +121,7 @@ fn what_is_repeated_and_what_is_shown() {
         ("", 429, 1, false, "loses samples, because it gets HTTP status 429: text"),
         ("", 400, 1, false, "loses samples, because it gets HTTP status 400: text"),
         ("", 401, 1, false, "loses samples, because it gets HTTP status 401"),
+        ("", 302, 1, false, "loses samples, because it gets HTTP status 302, a redirect"),
         (v2, 204, 1, false, "without a count of written samples"),
         ("queue_config: {sample_age_limit: 15s}", 500, 1, false, "gets HTTP status 500"),
     ] {
@@ -198,4 +199,117 @@ fn series_that_were_idle_for_hours_keep_their_labels_apart() {
         world.run(40 * 60);
     }
     assert_eq!(["a", "b", "c"].map(|name| world.received(&metric(name))), times);
+}
+
+const V2: &str = "protobuf_message: io.prometheus.write.v2.Request, send_exemplars: true";
+
+#[test]
+fn success_needs_the_counts_of_the_receiver_and_no_web_page() {
+    for (keys, written, text, stored, shown) in [
+        (V2, Some([2, 1, 1]), "", 3, ""),
+        (V2, Some([u64::MAX; 3]), "", 3, ""),
+        (V2, Some([1, 1, 1]), "", 2, "confirms only 1 of 2 float samples"),
+        (V2, Some([2, 0, 1]), "", 2, "confirms only 0 of 1 native histograms"),
+        (V2, Some([2, 1, 0]), "", 3, "confirms only 0 of 1 exemplars"),
+        ("", Some([0; 3]), "", 2, ""),
+        ("", None, "\n<!DOCTYPE html>Log in", 0, "with a web page"),
+    ] {
+        let mut world = World::new(1, 1, keys);
+        let (t, response) =
+            (world.now_ms(), Response { status: 200, text: text.into(), written, retry_after: None });
+        world.shared.received.lock().next.push(response);
+        for (name, v) in [("a", 1.0.into()), ("b", 1.0.into()), ("h", HeadValue::Histogram(Arc::default()))] {
+            world.append(0, 0, &metric(name), t, v);
+        }
+        world.log(0).unwrap().add_exemplars(&[(metric("a"), Exemplar { labels: metric("e"), t, v: 1.0 })]);
+        world.run(15);
+        let (totals, cause) = (world.queue.status.account.totals(), cause(&world));
+        assert_eq!((totals.received, totals.stored, totals.dropped()), (3, stored, 3 - stored), "{cause}");
+        assert!(cause.ends_with(shown) && cause.is_empty() == shown.is_empty(), "{cause}");
+    }
+}
+
+#[test]
+fn a_series_has_the_metadata_of_its_target() {
+    use MetricKind::{Counter, Gauge, Summary, Unknown};
+    let mut world = World::new(1, 2, V2);
+    let family = |name, kind| (name, MetricMetadata { kind, ..MetricMetadata::default() });
+    for (node, job, families) in [
+        (0, "a", vec![family("x", Counter), family("x", Gauge), family("y", Gauge)]),
+        (1, "b", vec![family("y", Summary)]),
+        (1, "untyped", Vec::new()),
+    ] {
+        world.shared.nodes.lock()[node].targets.push((Labels::from_pairs([("job", job)]), families));
+    }
+    for (job, name, kind) in [
+        ("a", "x", Gauge),
+        ("a", "x_total", Counter),
+        ("a", "y", Gauge),
+        ("a", "y_count", Unknown),
+        ("b", "y", Summary),
+        ("b", "y_count", Summary),
+        ("untyped", "x", Unknown),
+        ("federated", "x", Gauge),
+        ("federated", "y", Unknown),
+    ] {
+        world.append(0, 0, &metric(name).with("job", job), world.now_ms(), 1.0);
+        world.run(10);
+        let request =
+            v2::Request::decode(&world.shared.received.lock().requests.pop().unwrap().1[..]).unwrap();
+        assert_eq!(request.timeseries[0].metadata.as_ref().unwrap().r#type, kind as i32, "{name} of {job}");
+    }
+}
+
+/// A world whose only node has stored a sample every ten seconds for ten minutes, which the receiver has missed.
+fn with_backlog() -> (World, i64) {
+    let mut world = World::new(1, 1, "");
+    world.run(1);
+    let first = world.now_ms();
+    world.shared.received.lock().is_away = true;
+    for _ in 0..60 {
+        world.append(0, 0, &metric("a"), world.now_ms(), 1.0);
+        world.run(10);
+    }
+    (world, first)
+}
+
+#[test]
+fn only_in_a_backlog_an_entry_has_several_samples() {
+    let (mut world, _) = with_backlog();
+    world.shared.received.lock().is_away = false;
+    let sizes = |world: &mut World| {
+        world.run(60);
+        let requests = std::mem::take(&mut world.shared.received.lock().requests).into_iter();
+        let entries =
+            requests.flat_map(|(_, message)| v1::WriteRequest::decode(&message[..]).unwrap().timeseries);
+        Vec::from_iter(entries.map(|entry| entry.samples.len()))
+    };
+    assert!(sizes(&mut world).iter().any(|size| *size > 1));
+    (0..3).for_each(|ms| _ = world.append(0, 0, &metric("a"), world.now_ms() + ms, 1.0));
+    assert_eq!(sizes(&mut world), [1, 1, 1]);
+}
+
+#[test]
+fn what_the_retention_deletes_of_a_backlog_is_reported_with_its_times() {
+    for (is_of_tenant, is_deleted) in [(false, true), (true, true), (false, false), (true, false)] {
+        let (mut world, first) = with_backlog();
+        let until = first + 300_000;
+        if is_of_tenant {
+            *world.shared.retention_ms.lock() = 300_000;
+        } else {
+            world.shared.nodes.lock()[0].expired_until_ms = Some(until);
+        }
+        world.delete_before(0, if is_deleted { until } else { first });
+        world.run(2);
+        world.kill(0);
+        world.shared.nodes.lock()[0].expired_until_ms = None;
+        world.start(0);
+        world.shared.received.lock().is_away = false;
+        world.run(60);
+        let [from, to] = [first, until - 1].map(koios_model::timestamp::rfc3339);
+        let (cause, gap) =
+            (cause(&world), format!("from {from} to {to}, because the retention has deleted them"));
+        assert!(if is_deleted { cause.ends_with(&gap) } else { cause.is_empty() }, "{cause} is not {gap}");
+        assert_eq!(world.received(&metric("a")).len(), if is_deleted { 30 } else { 60 });
+    }
 }

@@ -14,16 +14,18 @@ use koios_chunk::{ChunkPacker, SeriesChunks, StoredValue};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Clock, Exemplar, Labels, ManualClock, ReplicaSlot};
 use koios_proto::{prometheus as v1, write_v2 as v2};
+use koios_remote::SampleAccounts;
 use koios_sender::messages::{LogReply, LogRequest};
 use koios_sender::queue::{NoReply, SelectError, StoredSelect, StoredSeries};
 use koios_sender::request::{PostError, Receiver, Response};
-use koios_sender::{ArrivalLog, Cluster, Head, Process, Queue, QueueStatus, Session, TimeRange};
+use koios_sender::{
+    ArrivalLog, Cluster, Head, Process, Queue, QueueIdentity, QueueStatus, Session, TargetMetadata, TimeRange,
+};
 use koios_tsdb::{AppendResult, HeadValue, SampleEntry, SeriesKey, SeriesRef};
 use parking_lot::Mutex;
 use prost::Message;
 
 pub const TICK_MS: u64 = 250;
-const QUEUE: u64 = 1;
 
 pub struct Rng(pub u64);
 
@@ -44,6 +46,10 @@ pub struct Node {
     /// The position is the reference.
     series: Vec<(ReplicaSlot, Labels, BTreeMap<i64, f64>)>,
     pub metadata: Vec<(String, MetricMetadata)>,
+    pub targets: Vec<(Labels, Vec<(&'static str, MetricMetadata)>)>,
+    pub expired_until_ms: Option<i64>,
+    /// Whether its configuration has another entry with the same URL before the queue.
+    has_other_queue: bool,
 }
 
 impl Head for Node {
@@ -55,7 +61,19 @@ impl Head for Node {
         Vec::new()
     }
 
-    fn metadata(&self) -> Vec<(String, MetricMetadata)> {
+    fn target_metadata(&self) -> TargetMetadata {
+        let mut all = TargetMetadata::default();
+        for (labels, families) in &self.targets {
+            all.add(labels, families.iter().map(|(name, metadata)| (*name, metadata)));
+        }
+        all
+    }
+
+    fn expired_until_ms(&self) -> Option<i64> {
+        self.expired_until_ms
+    }
+
+    fn metadata(&self, _: bool) -> Vec<(String, MetricMetadata)> {
         self.metadata.clone()
     }
 }
@@ -68,6 +86,11 @@ pub struct Received {
     /// Responses that come before all others.
     pub next: Vec<Response>,
     pub samples: BTreeMap<Labels, BTreeMap<i64, f64>>,
+    /// Number of the next responses that get lost after their request was stored.
+    pub lost_responses: u32,
+    /// Samples that a sender was told are stored, and that it was told are refused for good.
+    pub confirmed: u64,
+    pub refused: u64,
     pub twice: usize,
     pub out_of_order: usize,
     /// Time and uncompressed message of each request.
@@ -80,11 +103,22 @@ pub struct Shared {
     pub received: Mutex<Received>,
     /// More series in a select are too many.
     pub series_max: Mutex<usize>,
+    /// Pairs of nodes that cannot reach each other.
+    pub cut_links: Mutex<Vec<[usize; 2]>>,
+    /// The retention of the tenant.
+    pub retention_ms: Mutex<i64>,
     is_v2: bool,
     rng: Mutex<Rng>,
 }
 
-struct Handle(Arc<Shared>);
+/// The world as one node sees it.
+struct Handle(Arc<Shared>, usize);
+
+impl Handle {
+    fn reaches(&self, node: usize) -> bool {
+        !self.0.cut_links.lock().iter().any(|link| [[self.1, node], [node, self.1]].contains(link))
+    }
+}
 
 async fn sleep(clock: &ManualClock, pause: Duration) {
     let until_ms = clock.now_ms() + pause.as_millis() as i64;
@@ -123,31 +157,45 @@ impl Shared {
         all
     }
 
-    fn receive(&self, body: &[u8]) -> Result<Response, PostError> {
+    /// Returns the response with the numbers of samples that it confirms and refuses for good. It refuses the metric `bad`.
+    fn receive(&self, body: &[u8]) -> Result<(Response, u64, u64), PostError> {
         let received = &mut *self.received.lock();
         if received.is_away {
             return Err(PostError::Transport("connection refused".into()));
         }
         let message = snap::raw::Decoder::new().decompress_vec(body).unwrap();
-        let samples = self.decode(&message);
+        let mut samples = self.decode(&message);
+        let sent = samples.len() as u64;
+        samples.retain(|(labels, ..)| labels.metric_name() != "bad");
+        let good = samples.len() as u64;
         received.requests.push((self.clock.now_ms(), message));
         if let Some(response) = received.next.pop() {
-            return Ok(response);
+            return Ok((response, 0, 0));
         }
         let is_late =
             |all: &BTreeMap<i64, f64>, t: i64| all.last_key_value().is_some_and(|(last, _)| t < *last);
         let has_late = samples
             .iter()
             .any(|(labels, t, _)| received.samples.get(labels).is_some_and(|all| is_late(all, *t)));
-        if received.is_strict && has_late {
-            return Ok(Response { status: 400, text: "out of order sample\n".into(), ..Response::default() });
+        if received.is_strict && (has_late || good < sent) {
+            let text = if has_late { "out of order sample\n" } else { "out of bounds\n" };
+            return Ok((
+                Response { status: 400, text: text.into(), ..Response::default() },
+                0,
+                (sent == 1).into(),
+            ));
         }
         for (labels, t, v) in samples {
             let all = received.samples.entry(labels).or_default();
             received.out_of_order += usize::from(is_late(all, t));
             received.twice += usize::from(all.insert(t, v).is_some());
         }
-        Ok(Response { status: 204, written: self.is_v2.then_some([1, 0, 0]), ..Response::default() })
+        if received.lost_responses > 0 {
+            received.lost_responses -= 1;
+            return Err(PostError::Transport("connection reset".into()));
+        }
+        let written = self.is_v2.then_some([good, 0, 0]);
+        Ok((Response { status: 204, written, ..Response::default() }, good, sent - good))
     }
 }
 
@@ -156,7 +204,10 @@ impl Receiver for Handle {
     async fn post(&self, body: Bytes, _: u32) -> Result<Response, PostError> {
         let response = self.0.receive(&body);
         self.0.maybe_pause(16).await;
-        response
+        let ((response, confirmed, refused), mut received) = (response?, self.0.received.lock());
+        received.confirmed += confirmed;
+        received.refused += refused;
+        Ok(response)
     }
 
     async fn wait(&self, pause: Duration) {
@@ -172,30 +223,36 @@ impl Cluster for Handle {
             .lock()
             .iter()
             .enumerate()
-            .map(|(at, node)| (at.to_string(), node.log.is_some()))
+            .map(|(at, node)| (at.to_string(), node.log.is_some() && self.reaches(at)))
             .collect()
     }
 
     async fn ask(&self, node: &str, request: &LogRequest) -> Result<(LogReply, Vec<u8>), NoReply> {
         let reply = {
-            let node = &self.0.nodes.lock()[node.parse::<usize>().unwrap()];
+            let at: usize = node.parse().unwrap();
+            let node = &self.0.nodes.lock()[at];
             let request = serde_json::from_str(&serde_json::to_string(request).unwrap()).unwrap();
-            let log = node.log.as_ref().ok_or(NoReply::Away)?;
+            let log = node.log.as_ref().filter(|_| self.reaches(at)).ok_or(NoReply::Away)?;
             if node.is_old { Err(NoReply::NoLog) } else { Ok(log.answer(request, node)) }
         };
         self.0.maybe_pause(8).await;
         reply
     }
 
+    fn is_past_retention(&self, _: Option<&str>, age_ms: i64) -> bool {
+        age_ms > *self.0.retention_ms.lock()
+    }
+
     async fn select(&self, select: StoredSelect<'_>) -> Result<StoredSeries, SelectError> {
         self.0.maybe_pause(2).await;
         let (mut series, mut readable, mut all) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-        for node in self.0.nodes.lock().iter() {
+        for (at, node) in self.0.nodes.lock().iter().enumerate() {
+            let is_readable = node.log.is_some() && self.reaches(at);
             for (slot, labels, samples) in &node.series {
                 let mut packer = ChunkPacker::new(120);
                 for (t, v) in samples.range(select.times.0..=select.times.1) {
                     all.insert((labels.hash64(), *t));
-                    if node.log.is_some() {
+                    if is_readable {
                         readable.insert((labels.hash64(), *t));
                         packer.push(*t, &StoredValue::Float(*v));
                     }
@@ -219,6 +276,7 @@ impl Cluster for Handle {
 
 pub struct World {
     pub shared: Arc<Shared>,
+    /// That of the node that has loaded its configuration last. All nodes share its status.
     pub queue: Arc<Queue>,
     senders: Vec<Option<Pin<Box<dyn Future<Output = ()>>>>>,
     dir: tempfile::TempDir,
@@ -236,15 +294,18 @@ impl World {
             received: Mutex::default(),
             series_max: Mutex::new(usize::MAX),
             is_v2: config.protocol == koios_config::RemoteWriteProtocol::V2,
+            cut_links: Mutex::default(),
+            retention_ms: Mutex::new(i64::MAX),
             rng: Mutex::new(Rng(seed)),
         });
         let queue = Arc::new(Queue {
-            id: QUEUE,
+            id: 0,
+            identities: Vec::new(),
             tenant: config.tenant.clone(),
             config,
             external_labels: Labels::from_pairs([("site", "eu")]),
-            receiver: Box::new(Handle(shared.clone())),
-            status: Arc::new(QueueStatus::new(QUEUE, None)),
+            receiver: Box::new(Handle(shared.clone(), 0)),
+            status: Arc::new(QueueStatus::new(0, None, &SampleAccounts::new(shared.clock.clone()))),
             clock: shared.clock.clone(),
         });
         // Thousands of syncs take no time in memory.
@@ -264,22 +325,45 @@ impl World {
 
     /// Starts a node unless it runs.
     pub fn start(&mut self, at: usize) {
-        let node = &mut self.shared.nodes.lock()[at];
+        let mut nodes = self.shared.nodes.lock();
+        let node = &mut nodes[at];
         if node.log.is_some() {
             return;
         }
         node.generation += 1;
         let me = Process { node: at.to_string(), generation: node.generation };
-        let log = ArrivalLog::open(me.clone(), self.dir.path().join(&me.node), self.shared.clock.clone());
-        log.set_queues([QUEUE].into());
-        node.log = Some(Arc::new(log));
+        let file = self.dir.path().join(&me.node);
+        node.log = Some(Arc::new(ArrivalLog::open(me, file, self.shared.clock.clone())));
+        let has_other_queue = node.has_other_queue;
+        drop(nodes);
+        self.reload(at, has_other_queue);
+    }
+
+    /// Changes the configuration of a node, which ends its session. Nobody sends the other queue.
+    pub fn reload(&mut self, at: usize, has_other_queue: bool) {
+        self.shared.nodes.lock()[at].has_other_queue = has_other_queue;
+        let Some(log) = self.log(at) else { return };
+        let mut entries = vec![self.queue.config.clone(); 2];
+        entries[0].headers.push(("X-Api-Key".into(), "other".into()));
+        let (all, me) =
+            (QueueIdentity::of_entries(&entries[usize::from(!has_other_queue)..]), log.process().clone());
+        self.queue = Arc::new(Queue {
+            id: log.set_queues(&all).pop().unwrap(),
+            identities: all.last().unwrap().with_siblings(&all),
+            config: self.queue.config.clone(),
+            tenant: self.queue.tenant.clone(),
+            external_labels: self.queue.external_labels.clone(),
+            receiver: Box::new(Handle(self.shared.clone(), at)),
+            status: self.queue.status.clone(),
+            clock: self.queue.clock.clone(),
+        });
         let (queue, shared) = (self.queue.clone(), self.shared.clone());
         self.senders[at] = Some(Box::pin(async move {
             loop {
                 let is_old = shared.nodes.lock()[at].is_old;
                 if !is_old
                     && let Some(mut session) =
-                        Session::begin(queue.clone(), Arc::new(Handle(shared.clone())), &me).await
+                        Session::begin(queue.clone(), Arc::new(Handle(shared.clone(), at)), &me).await
                 {
                     queue.status.set_sender(true);
                     while let Some(pause) = session.step().await {
@@ -289,6 +373,11 @@ impl World {
                 sleep(&shared.clock, Duration::from_secs(5)).await;
             }
         }));
+    }
+
+    /// Deletes the stored samples of a node that are older than `t`.
+    pub fn delete_before(&self, node: usize, t: i64) {
+        self.shared.nodes.lock()[node].series.iter_mut().for_each(|series| series.2.retain(|at, _| *at >= t));
     }
 
     pub fn kill(&mut self, node: usize) {
@@ -317,7 +406,8 @@ impl World {
             let Some(sender) = sender else { continue };
             assert!(sender.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
             if self.shared.clock.now_ms() % 1000 == 0 {
-                self.shared.nodes.lock()[node].log.iter().for_each(|log| log.maintain(&BTreeSet::new()));
+                let node = &self.shared.nodes.lock()[node];
+                node.log.iter().for_each(|log| log.maintain(&BTreeSet::new(), node));
             }
         }
         self.shared.clock.advance_ms(TICK_MS);

@@ -53,7 +53,14 @@ impl ExemplarRing {
         if !e.is_short() {
             return Err(ExemplarRejectReason::LabelsTooLong);
         }
-        last.or_else(|| self.newest(id)).map_or(Ok(true), |last| follows(last, e))
+        let order = last.or_else(|| self.newest(id)).map_or(Ok(true), |last| follows(last, e));
+        if order.is_err() && self.contains(id, e) { Ok(false) } else { order }
+    }
+
+    fn contains(&self, id: u64, e: &Exemplar) -> bool {
+        let Some(ExemplarSeries { exemplars, .. }) = self.owners.get(&id) else { return false };
+        let first = exemplars.partition_point(|stored| stored.t < e.t);
+        exemplars.range(first..).take_while(|stored| stored.t == e.t).any(|stored| stored == e)
     }
 
     /// The last exemplar of a series.
@@ -210,6 +217,7 @@ mod tests {
         assert_eq!(add(&mut ring, 1, e(9, 1.0, "b")), Err(ExemplarRejectReason::OutOfOrder));
         assert_eq!(add(&mut ring, 1, e(10, 0.5, "b")), Err(ExemplarRejectReason::OutOfOrder));
         assert_eq!(add(&mut ring, 1, e(10, 2.0, "b")), Ok(true));
+        assert_eq!(add(&mut ring, 1, e(10, 1.0, "a")), Ok(false), "not only the newest may be repeated");
         assert_eq!(add(&mut ring, 2, e(1, 2.0, "b")), Ok(true), "series do not disturb each other");
         assert_eq!(add(&mut ring, 1, e(11, 0.0, &"x".repeat(124))), Err(ExemplarRejectReason::LabelsTooLong));
         assert_eq!(add(&mut ExemplarRing::new(0), 1, e(10, 1.0, "a")), Err(ExemplarRejectReason::Disabled));

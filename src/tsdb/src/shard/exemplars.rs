@@ -29,7 +29,6 @@ impl Shard {
         // The last exemplar of each series in this batch, which the next one is checked against.
         let mut staged: Vec<(u64, u32, &Exemplar)> = Vec::new();
         let mut newest: HashMap<u64, &Exemplar> = HashMap::new();
-        let mut out_of_order = 0;
         for (at, entry) in entries.iter().enumerate() {
             match self.check_exemplar(entry, &newest) {
                 Ok(Some((id, ordinal))) => {
@@ -37,10 +36,7 @@ impl Shard {
                     newest.insert(id, &entry.exemplar);
                 }
                 Ok(None) => {}
-                Err(why) => {
-                    out_of_order += u64::from(why == ExemplarRejectReason::OutOfOrder);
-                    answer.rejected.push((at, why));
-                }
+                Err(why) => answer.rejected.push((at, why)),
             }
         }
         if !staged.is_empty() {
@@ -55,7 +51,11 @@ impl Shard {
             let series = &index.series[ordinal as usize];
             ring.push(id, exemplar.clone(), || (series.slot, index.labels(series)));
         }
-        (0..out_of_order).for_each(|_| ring.note_out_of_order());
+        drop((ring, index));
+        // One that seemed out of order may repeat an earlier one of this batch, which the ring has by now.
+        answer.rejected.retain(|(at, _)| self.check_exemplar(&entries[*at], &HashMap::new()) != Ok(None));
+        let out_of_order = answer.rejected.iter().filter(|(_, why)| *why == ExemplarRejectReason::OutOfOrder);
+        out_of_order.for_each(|_| self.view.exemplars.write().note_out_of_order());
         Ok(answer)
     }
 
