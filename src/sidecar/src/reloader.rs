@@ -225,8 +225,12 @@ mod tests {
         args.write_output().unwrap();
         let want = format!("a: {}\nb: ${{1}}\n", std::env::var("PATH").unwrap());
         assert_eq!(fs::read_to_string(&output).unwrap(), want);
-        fs::write(&source, "a: $(NOT_SET_ANYWHERE)").unwrap();
-        assert!(args.write_output().unwrap_err().contains("NOT_SET_ANYWHERE"));
+        let anchors = format!("# $(IN_A_COMMENT)\nb: &b [1]\nc:\n{}", "- *b\n".repeat(200));
+        for rest in ["", &anchors, "b: [invalid\n"] {
+            fs::write(&source, format!("{rest}a: $(NOT_SET_ANYWHERE)")).unwrap();
+            let why = args.write_output().unwrap_err();
+            assert!(why.contains("in.gz: the environment has no variable NOT_SET_ANYWHERE"), "{why}");
+        }
         assert_eq!(fs::read_to_string(&output).unwrap(), want, "the last good one stays");
     }
 

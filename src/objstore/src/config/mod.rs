@@ -149,7 +149,10 @@ impl BucketConfig {
         base: &Path,
         env: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ObjstoreError> {
-        let yaml = expand(yaml, env)?;
+        let yaml = expand(yaml, env).map_err(|UnsetVariable(name)| {
+            let fix = "set it, or write the value into the file";
+            config_error("", &format!("the environment has no variable {name}"), fix)
+        })?;
         Self::read(&yaml, base, env).map_err(|error| match error {
             ObjstoreError::Config { place, cause, fix } => {
                 config_error(&place, &koios_config::hide_secrets(&yaml, &cause), &fix)
@@ -202,33 +205,42 @@ fn hedging(raw: RawHedging) -> Result<Option<HedgingConfig>, ObjstoreError> {
     Ok(raw.enabled.then_some(HedgingConfig { up_to, quantile }))
 }
 
+/// A file names this environment variable, which is not set.
+#[derive(Debug, thiserror::Error)]
+#[error("the environment has no variable {0}. Set it, or write the value into the file")]
+pub struct UnsetVariable(String);
+
 /// Replaces `$(NAME)` by the variable's value, as Thanos does in this file. One in a comment need not be set.
 ///
 /// # Errors
 /// If a variable is not set.
-pub fn expand(yaml: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<String, ObjstoreError> {
-    let (mut out, mut rest) = (String::with_capacity(yaml.len()), yaml);
-    let mut unset = Vec::new();
-    while let Some(start) = rest.find("$(") {
-        let Some(len) = rest[start..].find(')') else { break };
-        let name = &rest[start + 2..start + len];
-        let is_name = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-        out.push_str(&rest[..start]);
-        let written = &rest[start..=start + len];
-        let value = if is_name { env(name) } else { None };
-        if is_name && value.is_none() {
-            unset.push(name);
+pub fn expand(yaml: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<String, UnsetVariable> {
+    let mut parts = yaml.split("$(");
+    let (mut out, mut unset) = (parts.next().unwrap_or_default().to_owned(), Vec::new());
+    let is_name =
+        |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    for part in parts {
+        let variable = part.split_once(')').filter(|(name, _)| is_name(name));
+        if let Some((value, rest)) = variable.and_then(|(name, rest)| Some((env(name)?, rest))) {
+            out.extend([&*value, rest]);
+        } else {
+            unset.extend(variable.map(|(name, _)| name));
+            out.extend(["$(", part]);
         }
-        out.push_str(value.as_deref().unwrap_or(written));
-        rest = &rest[start + len + 1..];
     }
-    out.push_str(rest);
-    let values = serde_saphyr::from_str::<serde_json::Value>(&out).unwrap_or_default().to_string();
-    if let Some(name) = unset.iter().find(|name| values.contains(&format!("$({name})"))) {
-        let fix = "set it, or write the value into the file";
-        return Err(config_error("", &format!("the environment has no variable {name}"), fix));
+    if unset.is_empty() {
+        return Ok(out);
     }
-    Ok(out)
+    // The library gives up on large files. Then only what is certainly a comment counts as one.
+    let values = serde_saphyr::from_str::<serde_json::Value>(&out)
+        .map_or_else(|_| out.lines().map(without_comment).collect(), |values| values.to_string());
+    let used = unset.into_iter().find(|name| values.contains(&format!("$({name})")));
+    used.map_or(Ok(out), |name| Err(UnsetVariable(name.to_owned())))
+}
+
+fn without_comment(line: &str) -> &str {
+    let before = if line.starts_with('#') { "" } else { line.split(" #").next().unwrap_or(line) };
+    if before.contains(['"', '\'']) { line } else { before }
 }
 
 /// Parses the `config` section of a provider.
