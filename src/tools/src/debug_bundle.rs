@@ -4,12 +4,13 @@
 //! matters most when nodes are down. The nodes mask secrets as on their pages. A bundle is passed on to others, so it
 //! also lacks the values of headers and of URL parameters, and the labels of service discovery: these can hold anything.
 
+mod masking;
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use koios_config::Secret;
 use koios_model::timestamp::rfc3339;
 use serde_json::Value;
 
@@ -50,9 +51,6 @@ const NODE_FILES: &[(&str, &str)] = &[
     (PROFILE_FILE, "/debug/pprof/profile"),
 ];
 const PROFILE_FILE: &str = "cpu.pb.gz";
-
-/// The sections of the configuration whose values are sent as headers or URL parameters.
-const SENT_SECTIONS: [&str; 4] = ["endpoint_params:", "headers:", "http_headers:", "params:"];
 
 #[derive(Debug, clap::Subcommand)]
 pub enum DebugCommand {
@@ -113,8 +111,8 @@ pub(crate) async fn run(
         match content {
             Ok(bytes) if name.ends_with(".gz") => files.push((name, bytes)),
             Ok(bytes) => {
-                let text = mask_url_parameters(&String::from_utf8_lossy(&bytes));
-                let text = if name.ends_with(".yml") { mask_sent_sections(&text) } else { text };
+                let text = masking::mask_urls(&String::from_utf8_lossy(&bytes));
+                let text = if name.ends_with(".yml") { masking::mask_config(&text) } else { text };
                 files.push((name, text.into_bytes()));
             }
             Err(why) => missing.push(format!("{name}: {why}\n")),
@@ -127,7 +125,7 @@ pub(crate) async fn run(
             missing.len(),
             first.trim_end()
         );
-        files.push(("missing.txt".to_owned(), missing.concat().into_bytes()));
+        files.push(("missing.txt".to_owned(), masking::mask_urls(&missing.concat()).into_bytes()));
     }
     write_archive(&path, &files).map_err(cannot_write)?;
     println!("wrote {}", path.display());
@@ -151,48 +149,6 @@ fn without_discovered_labels(body: Vec<u8>) -> ToolResult<Vec<u8>> {
         target.shift_remove("discoveredLabels");
     }
     Ok(serde_json::to_vec(&response)?)
-}
-
-/// Masks the value of each parameter of each URL in a text. JSON, YAML and logs keep their syntax.
-fn mask_url_parameters(text: &str) -> String {
-    let (mut masked, mut rest) = (String::with_capacity(text.len()), text);
-    while let Some(start) = rest.find("://") {
-        let tail = &rest[start..];
-        // JSON may have `\u0026` for `&`. Any other escape is that of a quote or a line break.
-        let is_end = |(at, c): &(usize, char)| {
-            c.is_whitespace() || *c == '"' || (*c == '\\' && !tail[*at..].starts_with("\\u"))
-        };
-        let end = tail.char_indices().find(is_end).map_or(tail.len(), |(at, _)| at);
-        let query = tail[..end].find('?').unwrap_or(end);
-        let mask = |pair: &str| {
-            pair.split_once('=')
-                .map_or_else(|| pair.to_owned(), |(name, _)| format!("{name}={}", Secret::MASK))
-        };
-        masked += &rest[..start + query];
-        masked += &Vec::from_iter(tail[query..end].split('&').map(mask)).join("&");
-        rest = &tail[end..];
-    }
-    masked + rest
-}
-
-/// Masks the values in `SENT_SECTIONS`. A node writes its configuration with one value on each line.
-fn mask_sent_sections(yaml: &str) -> String {
-    let (mut masked, mut section_indent) = (String::new(), None::<usize>);
-    for line in yaml.lines() {
-        let content = line.trim_start_matches([' ', '-']);
-        let indent = line.len() - content.len();
-        section_indent = section_indent.filter(|outer| indent > *outer);
-        if section_indent.is_none() || content.ends_with(':') {
-            masked += line;
-        } else {
-            let is_item = line[..indent].contains('-');
-            let key_bytes = content.find(": ").filter(|_| !is_item).map_or(0, |at| at + 2);
-            masked.extend([&line[..indent + key_bytes], Secret::MASK]);
-        }
-        masked.push('\n');
-        section_indent = section_indent.or(SENT_SECTIONS.contains(&content).then_some(indent));
-    }
-    masked
 }
 
 async fn node_files(client: &ToolClient, url: &str, node: &str, seconds: u64) -> Vec<Entry> {
@@ -244,27 +200,6 @@ fn write_archive(path: &Path, files: &[(String, Vec<u8>)]) -> std::io::Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parameters_of_urls_are_masked() {
-        for (text, want) in [
-            ("http://a/b?key=1&x&p=2 http://c/d=e?", "http://a/b?key=<secret>&x&p=<secret> http://c/d=e?"),
-            (r#"{"u":"http://a?k=é\u0026l=2","v":"?a=b"}"#, r#"{"u":"http://a?k=<secret>","v":"?a=b"}"#),
-            (r#"msg="at \"http://a?k=1\"""#, r#"msg="at \"http://a?k=<secret>\"""#),
-        ] {
-            assert_eq!(mask_url_parameters(text), want);
-        }
-    }
-
-    #[test]
-    fn values_of_headers_and_params_are_masked() {
-        let yaml =
-            "a:\n- headers:\n    X-Key: ONE\n- url: b\n  params:\n    key:\n    - \"TWO: 2\"\n  c: d\n";
-        assert_eq!(
-            mask_sent_sections(yaml),
-            yaml.replace("ONE", "<secret>").replace("\"TWO: 2\"", "<secret>")
-        );
-    }
 
     #[test]
     fn names_stay_inside_the_archive_and_fit_its_header() {
