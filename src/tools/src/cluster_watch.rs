@@ -24,12 +24,13 @@ pub(crate) async fn run(url: &str, params: &[(&str, String)], client: &ClientArg
             Err(why) => return Err(why),
         };
         has_answered = true;
+        let text = crate::output::without_codes(&text);
         let size = terminal.size_checked().filter(|_| terminal.is_term());
         let shown = size.map_or_else(
             || format!("{text}\n"),
             |(rows, columns)| screen(&text, rows.into(), columns.into()),
         );
-        print!("{shown}");
+        crate::output::print(shown.as_bytes());
         if crate::output::is_closed() {
             return Ok(true);
         }

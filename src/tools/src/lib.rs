@@ -43,7 +43,7 @@ pub use unsupported_config::unsupported_settings;
 type ToolResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 fn write_line(out: &mut dyn std::io::Write, line: &str) -> ToolResult {
-    writeln!(out, "{line}").map_err(output_error)
+    writeln!(out, "{}", output::without_codes(line)).map_err(output_error)
 }
 
 fn output_error(error: std::io::Error) -> Box<dyn std::error::Error + Send + Sync> {

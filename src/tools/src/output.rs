@@ -2,13 +2,15 @@
 //!
 //! That is no error, and changes no exit status: a check still fails, and work on a bucket is finished. The macros
 //! replace those of the standard library, which panic. A command that only prints stops with `ReaderLeft`.
+//!
+//! The macros print no escape codes, whoever made the text. Own colours go through the function `print`.
 
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
 macro_rules! print {
-    ($($text:tt)*) => { $crate::output::print(format!($($text)*).as_bytes()) };
+    ($($text:tt)*) => { $crate::output::print($crate::output::without_codes(&format!($($text)*)).as_bytes()) };
 }
 
 macro_rules! println {
@@ -18,7 +20,8 @@ macro_rules! println {
 
 macro_rules! eprintln {
     ($($text:tt)*) => {{
-        let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{}\n", format_args!($($text)*)));
+        let line = $crate::output::without_codes(&format!($($text)*)) + "\n";
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
     }};
 }
 
@@ -78,7 +81,19 @@ pub(crate) fn terminal_width() -> Option<usize> {
     terminal.is_term().then(|| usize::from(terminal.size().1))
 }
 
-/// Replaces control characters with escapes, so that a text from a server cannot command the terminal.
+/// Escapes the control characters that are no line end or tab. The escapes are those of JSON, which so keeps its value.
+pub(crate) fn without_codes(text: &str) -> String {
+    let (mut out, mut start) = (String::with_capacity(text.len()), 0);
+    for (at, c) in text.char_indices().filter(|(_, c)| c.is_control() && !matches!(c, '\n' | '\t')) {
+        if !text[at..].starts_with("\r\n") {
+            out += &format!("{}\\u{:04x}", &text[start..at], u32::from(c));
+            start = at + c.len_utf8();
+        }
+    }
+    out + &text[start..]
+}
+
+/// Escapes all control characters, for a text that must stay in its line or its cell.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.into() }).collect()
 }

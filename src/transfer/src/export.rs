@@ -4,12 +4,12 @@
 //! is cut back to the end of the last complete window. With gzip, each window is a member of its own for that reason.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Seek, SeekFrom, Write};
+use std::io::{self, BufWriter, IsTerminal, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use koios_model::SystemClock;
+use koios_model::{Labels, SystemClock};
 
 use crate::checkpoint::{Checkpoint, State};
 use crate::copy::{ServerCopy, Sink};
@@ -55,7 +55,14 @@ impl Export {
         };
         let is_compressed = output.as_ref().and_then(|path| path.extension()).is_some_and(|end| end == "gz");
         let file = file.map_err(TransferError::io(&name))?;
-        let mut sink = Output { name, file, is_durable: replaced.is_some(), is_compressed, window: None };
+        let mut sink = Output {
+            name,
+            is_terminal: file.is_terminal(),
+            file,
+            is_durable: replaced.is_some(),
+            is_compressed,
+            window: None,
+        };
         let (source, selection, now_ms) = (&source, &selection, SystemClock::shared().now_ms());
         let copy = ServerCopy { source, selection, span_ms: SPAN_MS, now_ms, what: "exporting", reporter };
         copy.run(&mut sink, &mut checkpoint).await?;
@@ -104,6 +111,7 @@ struct Output {
     /// Whether the file has a checkpoint.
     is_durable: bool,
     is_compressed: bool,
+    is_terminal: bool,
     window: Option<Window>,
 }
 
@@ -143,7 +151,13 @@ impl Output {
 }
 
 impl Sink for Output {
-    async fn add(&mut self, series: Series, state: &mut State) -> Result {
+    async fn add(&mut self, mut series: Series, state: &mut State) -> Result {
+        if self.is_terminal {
+            // OpenMetrics has no escapes for the codes that a terminal would execute.
+            let shown = |text: &str| text.replace(|c: char| c.is_control() && c != '\n', "\u{fffd}");
+            series.labels =
+                Labels::from_pairs(series.labels.iter().map(|(name, value)| (shown(name), shown(value))));
+        }
         self.write(|out| {
             write_series(out, &series.labels, &series.chunks, (i64::MIN, i64::MAX), &mut state.counts)
         })

@@ -98,3 +98,16 @@ async fn a_terminal_gets_tables_and_graphs() {
     let long = shown(format!("range --start={START} --end={} a", START + 5000));
     assert!(long.lines().all(|line| line.chars().count() <= 80) && long.contains('█'), "{long}");
 }
+
+#[tokio::test]
+async fn no_command_prints_the_escape_codes_of_a_server() {
+    let dir = scratch();
+    let node = NodeSpec::new("n", dir.path()).start();
+    node.ready().await;
+    let proxy = super::rewriting_proxy(node.spec.http(), "served by", "\x1b[2J\r\u{9b}2J");
+    let status = output(dir.path(), &format!("$K cluster status --url={proxy}"));
+    assert!(status.contains("\\u001b[2J\\u000d\\u009b2J"), "{status}");
+    let json = output(dir.path(), &format!("$K query instant --url={proxy} '\"\\u009b\"'"));
+    let value: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert!(!json.contains('\u{9b}') && value["data"]["result"][1] == "\u{9b}", "{json}");
+}

@@ -110,7 +110,8 @@ pub(super) fn print(mut findings: Vec<Finding>, is_json: bool) -> bool {
         };
         let node = if node.is_empty() { String::new() } else { format!("{node}: ") };
         let lines = Vec::from_iter(format!("{node}{message}").lines().map(printable));
-        println!("{mark}  {:<13}  {}", printable(subject), lines.join(&format!("\n{:21}", "")));
+        crate::output::print(mark.to_string().as_bytes());
+        println!("  {:<13}  {}", printable(subject), lines.join(&format!("\n{:21}", "")));
         if !fix.is_empty() {
             println!("{:21}fix: {}", "", printable(fix));
         }
