@@ -19,7 +19,7 @@ use opentelemetry_sdk::trace::SpanData;
 use prost::Message;
 
 const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
-const HTTP_PATH: &str = "/v1/traces";
+pub(crate) const HTTP_PATH: &str = "/v1/traces";
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// The statuses after which the OTLP specification asks for a retry.
 const RETRY_HTTP: [u16; 4] = [429, 502, 503, 504];

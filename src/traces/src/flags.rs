@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use koios_config::{Config, TracingConfig, parse_thanos_tracing};
 
+use crate::environment::Environment;
+
 /// See the module documentation.
 #[derive(clap::Args, Clone, Debug)]
 pub struct TracingArgs {
@@ -23,7 +25,8 @@ impl TracingArgs {
             tracing::warn!(err, "--tracing.config or --tracing.config-file has no effect");
             None
         });
-        crate::QUEUE.configure(flagged.or_else(|| config.tracing.clone()));
+        let configured = flagged.or_else(|| config.tracing.clone());
+        crate::QUEUE.configure(Environment(&|name| std::env::var(name).ok()).apply(configured));
     }
 
     fn read(&self) -> Result<Option<TracingConfig>, String> {

@@ -1,4 +1,4 @@
-//! Sends the traces of this process to an OpenTelemetry collector, for `tracing:` and Thanos' `--tracing.config`.
+//! Sends the traces of this process to an OpenTelemetry collector, for `tracing:`, Thanos' `--tracing.config` and `OTEL_*`.
 //!
 //! Other crates make spans with `koios_telemetry::requests` and do not know OpenTelemetry. `tracer` decides which requests are
 //! traced, `queue` keeps the spans that have ended, and `collector` sends them. Like the log, all this belongs to the process.
@@ -6,6 +6,7 @@
 //! Invariant: no request waits for the collector.
 
 mod collector;
+mod environment;
 mod flags;
 mod queue;
 mod tracer;
