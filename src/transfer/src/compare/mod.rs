@@ -130,9 +130,11 @@ impl Comparison {
         for path in &files {
             if all.read(path, 0, &servers[0], options).await? == 0 {
                 let why = "it has no query. Name rule files, dashboards of Grafana or a query log";
-                return Err(TransferError::input(path.display(), why));
+                let origin = path.display().to_string();
+                all.extend([Query { origin, text: Err(why.to_owned()), times: options.times }])?;
             }
         }
+        all.passed_over.iter().for_each(|line| print(&one_line(line, SHOWN_CHARS)));
         reporter.begin("comparing", Some(all.queries.len() as u64), 0);
         let compared = all.queries.iter().map(async |query| (query, compare(&servers, query, options).await));
         let mut outcomes = futures::stream::iter(compared).buffered(concurrency.max(1)).enumerate();
@@ -164,6 +166,8 @@ struct QueryList {
     queries: Vec<Query>,
     seen: HashSet<(String, Times)>,
     text_bytes: usize,
+    /// A line for each file in a directory that has given no query.
+    passed_over: Vec<String>,
 }
 
 impl QueryList {
@@ -195,6 +199,9 @@ impl QueryList {
                 async |label: &str, selector: &str| label_values(old, label, selector, options.times).await;
             let queries = file.queries(options, lookup).await?;
             let count = queries.len();
+            if count == 0 && depth > 0 {
+                self.passed_over.push(format!("no query: {}", path.display()));
+            }
             return self.extend(queries).map(|()| count);
         }
         let entries = path.read_dir().and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
@@ -204,8 +211,14 @@ impl QueryList {
         for path in paths {
             let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
             let has_queries = [".yml", ".yaml", ".json", ".rules"].iter().any(|end| name.ends_with(end));
-            if !name.starts_with('.') && if path.is_dir() { depth < DEPTH_MAX } else { has_queries } {
+            if name.starts_with('.') {
+                continue;
+            }
+            let is_read = if path.is_dir() { depth < DEPTH_MAX } else { has_queries };
+            if is_read {
                 count += Box::pin(self.read(&path, depth + 1, old, options)).await?;
+            } else {
+                self.passed_over.push(format!("not read: {}", path.display()));
             }
         }
         Ok(count)

@@ -4,6 +4,8 @@
 //! targets and annotations of dashboards in rows of any depth. A query need not be valid for Koios: that it is refused
 //! there is a difference like any other.
 
+mod embedded;
+
 use std::collections::HashMap;
 use std::io::Read;
 
@@ -92,7 +94,20 @@ impl QueryFile {
             let Times { start, end, step } = query.times;
             query.times = Times { start: options.times.end - (end - start), end: options.times.end, step };
         }
-        for document in &self.documents {
+        let mut documents = Vec::new();
+        for document in self.documents {
+            let mut files = Vec::new();
+            embedded::find("", &document, &mut files);
+            for (name, text) in files {
+                let origin = format!("{}, {}", self.name, one_line(name, SHOWN_CHARS));
+                match text.and_then(|text| Self::read(name, text.as_bytes()).map_err(|e| e.to_string())) {
+                    Ok(file) => documents.extend(file.documents.into_iter().map(|d| (origin.clone(), d))),
+                    Err(why) => queries.push(Query { origin, text: Err(why), times: options.times }),
+                }
+            }
+            documents.push((self.name.clone(), document));
+        }
+        for (origin, document) in &documents {
             // The API of Grafana and its Kubernetes objects have the dashboard in a field.
             let dashboard =
                 ["dashboard", "spec"].iter().find_map(|field| document.get(field)).unwrap_or(document);
@@ -102,7 +117,7 @@ impl QueryFile {
             for (target, scope) in
                 targets.iter().filter(|(_, scope)| variables.is_prometheus(scope.datasource))
             {
-                let query = query_of(&self.name, target, scope, &variables, options);
+                let query = query_of(origin, target, scope, &variables, options);
                 text_bytes += query.text.as_ref().map_or(0, String::len);
                 check_size(&self.name, queries.len(), text_bytes)?;
                 queries.push(query);

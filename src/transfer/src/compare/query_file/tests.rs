@@ -121,3 +121,20 @@ fn a_log_gives_the_last_occurrence_of_each_query() {
     let why = queries(&format!("{log}\n{}", lines[0]), &options()).unwrap_err().to_string();
     assert_eq!(why, "f, line 6: the line is not an entry of a query log");
 }
+
+#[test]
+fn files_inside_manifests() {
+    let variables = json!({ "list": [{ "name": "m", "type": "constant", "query": "up" }] });
+    let dashboard =
+        json!({ "templating": variables, "panels": [{ "targets": [{ "expr": "$m" }] }] }).to_string();
+    let rules = "groups: [{rules: [{record: r, expr: x}]}]";
+    let list = json!({ "items": [
+        { "kind": "ConfigMap", "data": { "a.json": dashboard, "b.yml": rules, "c.ini": "[a" } },
+        { "kind": "GrafanaDashboard", "metadata": { "name": "d" }, "spec": { "json": dashboard } },
+        { "kind": "GrafanaDashboard", "metadata": { "name": "e" }, "spec": { "url": "u" } },
+        { "kind": "ConfigMap", "data": { "cut.json": dashboard[..dashboard.len() - 1] } },
+    ] });
+    let all = shown(&list.to_string());
+    assert!(all[0].starts_with("f, e | url is not read") && all[1].contains("invalid JSON"), "{all:?}");
+    assert_eq!(all[2..], ["f, a.json | up | 30", "f, b.yml, r | x | 30", "f, d | up | 30"]);
+}
