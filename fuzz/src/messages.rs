@@ -131,5 +131,7 @@ pub fn remote_read(input: &[u8]) -> bool {
         bytes.chunks(7).all(|piece| reader.push(piece).is_ok()) && reader.finish().is_ok()
     });
     let packed = snap::raw::Encoder::new().compress_vec(input).expect("snappy");
-    framed | decode_sampled(&packed, &LIMITS).is_ok() | ReadRequest::open(&packed).is_ok()
+    framed
+        | decode_sampled(&packed, &LIMITS, Some(&Default::default())).is_ok()
+        | ReadRequest::open(&packed).is_ok()
 }

@@ -85,7 +85,8 @@ async fn two_servers_read_each_other_and_count_each_sample_once() {
 struct FixedServer {
     addr: SocketAddr,
     body: Arc<Mutex<Vec<u8>>>,
-    head: Arc<Mutex<String>>,
+    /// Head and body of the last request.
+    request: Arc<Mutex<(String, Vec<u8>)>>,
     _task: JoinSet<()>,
 }
 
@@ -93,19 +94,57 @@ impl FixedServer {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (addr, mut task) = (listener.local_addr().unwrap(), JoinSet::new());
-        let (body, head) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(String::new())));
-        let (next, last) = (body.clone(), head.clone());
+        let (body, request) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::default()));
+        let (next, last) = (body.clone(), request.clone());
         task.spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let Some(request) = read_request(&mut stream).await else { continue };
-                *last.lock() = request.head.to_lowercase();
+                *last.lock() = (request.head.to_lowercase(), request.body.to_vec());
                 let body = next.lock().clone();
                 let head =
                     format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
                 let _ = stream.write_all(&[head.as_bytes(), &body].concat()).await;
             }
         });
-        Self { addr, body, head, _task: task }
+        Self { addr, body, request, _task: task }
+    }
+}
+
+#[tokio::test]
+async fn a_bad_row_costs_only_itself_and_requests_have_hints() {
+    let (root, server) = (scratch(), FixedServer::start().await);
+    configure(root.path(), "n", server.addr, "remote_timeout: 1m");
+    let (node, t) = (start(NodeSpec::new("n", root.path())).await, ms() - 1000);
+    let of = |shop: &str, rows: &[(i64, f64)]| series(&[("__name__", "old"), ("shop", shop)], rows);
+    let mut damaged = of("c", &[(t, 100.0)]);
+    damaged.histograms.push(pb::Histogram { schema: -100, timestamp: t - 1, ..Default::default() });
+    let rows = [(t, 9.0), (t - 5, 1.0), (t - 5, 1.0), (t, 2.0)];
+    let timeseries = vec![of("a", &rows), of("BAD", &[(t, 10.0)]), of("BAD", &[(t, 10.0)]), damaged];
+    let mut response = pb::ReadResponse { results: vec![pb::QueryResult { timeseries }] }.encode_to_vec();
+    while let Some(at) = response.windows(3).position(|bytes| bytes == b"BAD") {
+        response[at] = 0xff;
+    }
+    *server.body.lock() = snap::raw::Encoder::new().compress_vec(&response).unwrap();
+    let params = [("query", "sum(sum_over_time(old[1h]))"), ("partial_response", "true")];
+    let (_, answer) = node.api().get("/api/v1/query", &params).await.unwrap();
+    assert!(answer.contains(",\"113\"]") && answer.contains("1 sample left out as damaged"), "{answer}");
+
+    let (head, body) = server.request.lock().clone();
+    assert_eq!(head.matches("user-agent: koios/").count(), 1, "{head}");
+    let body = snap::raw::Decoder::new().decompress_vec(&body).unwrap();
+    let query = pb::ReadRequest::decode(&body[..]).unwrap().queries.remove(0);
+    let (start_ms, end_ms) = (query.start_timestamp_ms, query.end_timestamp_ms);
+    let want = pb::ReadHints {
+        func: "sum_over_time".into(),
+        range_ms: 3_600_000,
+        start_ms,
+        end_ms,
+        ..Default::default()
+    };
+    assert_eq!(query.hints, Some(want));
+    let (_, metrics) = node.api().get("/metrics", &[]).await.unwrap();
+    for reason in ["conflict", "damaged"] {
+        assert!(metrics.contains(&format!("path=\"remote_read\",reason=\"{reason}\"")), "{reason}");
     }
 }
 
@@ -119,7 +158,7 @@ async fn a_response_of_samples_is_read_and_a_harmful_one_is_a_warning() {
     let good = snap::raw::Encoder::new().compress_vec(&response.encode_to_vec()).unwrap();
     *server.body.lock() = good.clone();
     assert_eq!(node.api().number("old", now()).await, Ok(3.0));
-    let head = server.head.lock().clone();
+    let head = server.request.lock().0.clone();
     assert!(head.contains("x-team: shop") && head.contains("authorization: bearer word"), "{head}");
 
     let client = reqwest::Client::builder().no_proxy().build().unwrap();

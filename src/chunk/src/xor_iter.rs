@@ -34,8 +34,11 @@ impl<'a> XorIter<'a> {
         Ok(Self { r, state: XorState::default(), count, bytes: bytes.len(), repeats: false })
     }
 
-    /// Like `new`, for counter aggregates, in which a time may occur twice.
-    pub(crate) fn repeating(bytes: &'a [u8]) -> Result<Self, ChunkError> {
+    /// Like `new`, for counter aggregates and chunks of other servers, in which a time may occur twice.
+    ///
+    /// # Errors
+    /// As for `new`.
+    pub fn repeating(bytes: &'a [u8]) -> Result<Self, ChunkError> {
         Ok(Self { repeats: true, ..Self::new(bytes)? })
     }
 

@@ -89,7 +89,8 @@ impl PrometheusClient {
         let url = format!("{}/api/v1/read", self.base);
         let request = self.client.request(Method::POST, &url).await.map_err(|e| e.to_string())?;
         let _permit = self.permits.acquire().await.map_err(|e| e.to_string())?;
-        let limits = ReadLimits { response: limits, frame_bytes: FRAME_BYTES_MAX, take: &|_| true };
+        let limits =
+            ReadLimits { response: limits, frame_bytes: FRAME_BYTES_MAX, take: &|_| true, account: None };
         let read = read_series(request.timeout(RESPONSE_TIMEOUT), query, &limits).await;
         read.map(|response| response.found).map_err(|e| e.to_string())
     }

@@ -4,7 +4,6 @@
 //! `remote_read:` sources of queries. `query_apis` lets other servers evaluate the expressions of rules, as Thanos Ruler
 //! does. Responses are checked, not trusted, and all have a limit.
 
-mod checked_chunks;
 pub mod query_apis;
 pub mod read_request;
 pub mod remote_reads;

@@ -7,6 +7,7 @@ use koios_chunk::SeriesChunks;
 use koios_client::body::{BodyError, read_body};
 use koios_client::http_client::{execute_repeatable, reason};
 use koios_model::protobuf::varint;
+use koios_remote::SampleAccount;
 use koios_remote::read::chunked_response::CONTENT_TYPE;
 use koios_remote::read::client::{
     FrameReader, ReadResponseError, ReadResponseLimits, decode_sampled, encode_request,
@@ -31,6 +32,8 @@ pub struct ReadLimits<'a> {
     pub frame_bytes: usize,
     /// Asks for more memory, bytes. Returns false if there is none.
     pub take: &'a (dyn Fn(u64) -> bool + Send + Sync),
+    /// Counts invalid samples, which are left out. Without it, they are an error.
+    pub account: Option<SampleAccount>,
 }
 
 /// Why a remote read has no result. No message has the URL, which may contain a password.
@@ -80,6 +83,7 @@ pub async fn read_series(
         .header("Content-Type", "application/x-protobuf")
         .header("Content-Encoding", "snappy")
         .header("Accept-Encoding", "snappy")
+        .header("User-Agent", concat!("Koios/", env!("CARGO_PKG_VERSION")))
         .header("X-Prometheus-Remote-Read-Version", "0.1.0")
         .body(encode_request(query, ResponseType::Chunks))
         .build_split();
@@ -113,7 +117,9 @@ async fn read_frames(
     mut response: Response,
     limits: &ReadLimits<'_>,
 ) -> Result<Vec<SeriesChunks>, ReadError> {
-    let mut reader = FrameReader::new(limits.response).with_frame_limit(limits.frame_bytes);
+    let mut reader = FrameReader::new(limits.response)
+        .with_frame_limit(limits.frame_bytes)
+        .with_account(limits.account.clone());
     while let Some(piece) = response.chunk().await? {
         let before = reader.memory_bytes();
         reader.push(&piece)?;
@@ -137,7 +143,8 @@ async fn read_samples(
     // A block of snappy begins with its decompressed length.
     let claimed = varint(&mut &body[..]).unwrap_or(0);
     limits.take_memory(claimed.saturating_mul(SAMPLED_MEMORY_FACTOR))?;
-    off_network_threads(move || decode_sampled(&body, &of_response)).await
+    let account = limits.account.clone();
+    off_network_threads(move || decode_sampled(&body, &of_response, account.as_ref())).await
 }
 
 /// Runs work whose time grows with the response.

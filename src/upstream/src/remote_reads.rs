@@ -13,9 +13,12 @@ use koios_chunk::SeriesChunks;
 use koios_client::HttpClient;
 use koios_cluster::{ClusterView, NodeProblems, Problem};
 use koios_config::RemoteReadConfig;
+use koios_model::format::counted;
 use koios_model::{Clock, Labels, MatchType, Matcher, ReplicaSlot};
 use koios_remote::read::ReadQuery;
+use koios_remote::read::checked_chunks::{DAMAGED, checked, count_samples};
 use koios_remote::read::client::ReadResponseLimits;
+use koios_remote::{SampleAccount, SampleAccounts};
 use koios_store::CatalogueView;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::remote_source::RemoteSource;
@@ -24,7 +27,6 @@ use koios_store::storeapi::{SeriesRequest, WithWarnings};
 use parking_lot::Mutex;
 use reqwest::Method;
 
-use crate::checked_chunks::checked;
 use crate::read_request::{ReadError, ReadLimits, off_network_threads, read_series};
 
 /// Without `read_recent`, a server is still asked for this long after the oldest local sample, milliseconds. Prometheus
@@ -53,6 +55,8 @@ pub struct RemoteReads {
     pub oldest: OldestSample,
     /// Gets the servers that fail.
     pub problems: Arc<NodeProblems>,
+    /// Has an account for each server.
+    pub accounts: Arc<SampleAccounts>,
     /// Maximum size of a response, bytes.
     pub bytes_max: u64,
     /// For the lifetime of tokens.
@@ -65,8 +69,10 @@ impl RemoteReads {
         self.problems.set(PROBLEM, None);
         let failures = Arc::new(Failures { by_name: Mutex::default(), problems: self.problems.clone() });
         let server = |config: &RemoteReadConfig| -> Arc<dyn RemoteSource> {
+            let name = config.name.clone().unwrap_or_else(|| crate::shown_url(config.url.reveal()));
             Arc::new(RemoteServer {
-                name: config.name.clone().unwrap_or_else(|| crate::shown_url(config.url.reveal())),
+                account: self.accounts.open("remote_read", &name),
+                name,
                 client: HttpClient::new(config.http.clone(), self.clock.clone()),
                 config: config.clone(),
                 oldest: self.oldest.clone(),
@@ -120,6 +126,7 @@ struct RemoteServer {
     name: String,
     config: RemoteReadConfig,
     client: HttpClient,
+    account: SampleAccount,
     oldest: OldestSample,
     bytes_max: u64,
     failures: Arc<Failures>,
@@ -160,17 +167,21 @@ impl RemoteServer {
         for (name, value) in &self.config.headers {
             post = post.header(name, value);
         }
-        let query = ReadQuery { mint, maxt, matchers: request.matchers.clone(), ..ReadQuery::default() };
+        let query =
+            ReadQuery { mint, maxt, matchers: request.matchers.clone(), hints: request.hints.clone() };
+        let account = SampleAccount::default();
         let limits = ReadLimits {
             response: ReadResponseLimits { series: limits.series_max, bytes: self.bytes_max },
             frame_bytes: usize::try_from(self.config.chunked_read_limit).unwrap_or(usize::MAX),
             take: limits.take,
+            account: Some(account.clone()),
         };
-        let WithWarnings { found, warnings } = read_series(post, &query, &limits).await?;
+        let WithWarnings { found, mut warnings } = read_series(post, &query, &limits).await?;
         let check = move || {
             let mut kept = Vec::with_capacity(found.len());
             for SeriesChunks { labels, chunks, .. } in found {
-                let chunks = checked(chunks, mint, maxt)?;
+                let chunks = checked(&labels, chunks, (mint, maxt), &account);
+                account.count(0, count_samples(&chunks), 0);
                 if !chunks.is_empty() {
                     kept.push(SeriesChunks {
                         labels,
@@ -179,9 +190,21 @@ impl RemoteServer {
                     });
                 }
             }
-            Ok(kept)
+            Ok((kept, account.totals()))
         };
-        Ok(WithWarnings { found: off_network_threads(check).await?, warnings })
+        let (found, totals) = off_network_threads(check).await?;
+        self.account.count(totals.received, totals.stored, totals.repeated);
+        for drops in totals.drops.into_values() {
+            if drops.reason == DAMAGED {
+                warnings.push(format!(
+                    "{} left out as damaged, such as {}",
+                    counted(drops.total, "sample"),
+                    drops.example
+                ));
+            }
+            self.account.count_dropped(drops.reason, drops.total, drops.timestamps, || drops.example);
+        }
+        Ok(WithWarnings { found, warnings })
     }
 }
 

@@ -111,7 +111,7 @@ async fn select(
 ) -> Result<(Vec<ReadResult>, Vec<MissingRange>), ApiError> {
     let mut bytes_left = querier.limits().fetch_bytes_max;
     let (mut all, mut gaps) = (Vec::with_capacity(queries.len()), Vec::new());
-    for ReadQuery { mint, maxt, matchers, func, range_ms } in queries {
+    for ReadQuery { mint, maxt, matchers, hints } in queries {
         let mut list = MergedList::default();
         querier.note_use(koios_usage::Reader::RemoteRead, koios_usage::Reads::Samples, tenants, &matchers);
         if mint <= maxt {
@@ -119,8 +119,8 @@ async fn select(
                 matchers,
                 mint,
                 maxt,
-                func,
-                range_ms,
+                func: hints.func,
+                range_ms: hints.range_ms,
                 bytes_max: bytes_left,
                 partial,
                 tenants: tenants.cloned(),

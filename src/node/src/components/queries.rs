@@ -124,6 +124,7 @@ impl QueryComponents {
             endpoints: self.endpoints.clone(),
             oldest: Arc::new(move || oldest_own_sample(&gossip.view(), &catalogue.load())),
             problems: self.problems.clone(),
+            accounts: self.runtime.accounts.clone(),
             bytes_max: settings.config.koios.query.max_bytes,
             clock: self.runtime.clock.clone(),
         };

@@ -15,6 +15,8 @@ use futures::future::join_all;
 use koios_chunk::replicas::{FIVE_MINUTES, HOUR};
 use koios_chunk::{Aggregate, SeriesChunks};
 use koios_model::{Labels, Matcher, ReplicaSlot};
+use koios_promql::SelectHints;
+use koios_proto::prometheus::ReadHints;
 use koios_store::endpoints::{Endpoint, EndpointSet};
 use koios_store::storeapi::client::{EndpointInfo, ResponseLimits};
 use koios_store::storeapi::{SeriesRequest, WithWarnings};
@@ -129,14 +131,21 @@ fn remote_request(
     endpoint: &Arc<Endpoint>,
     mut request: SeriesRequest,
     own: &Labels,
-    label_mode: ExternalLabelMode,
+    select: &SelectParams,
 ) -> Option<EndpointRequest> {
+    let SelectHints { func, grouping, by, range_ms, step_ms } = select.hints.clone();
+    // An instant query has the step 1 here, and 0 in Prometheus.
+    let step_ms = if step_ms > 1 { step_ms } else { 0 };
+    request.hints = ReadHints { func, grouping, by, range_ms, step_ms, ..ReadHints::default() };
     if !translate_tenants(endpoint, &mut request.matchers) {
         return None;
     }
     let added = endpoint.client.remote_source()?.narrow(&mut request, own)?;
-    let home =
-        if matches!(label_mode, ExternalLabelMode::WithoutClusterLabels) { added } else { Labels::empty() };
+    let home = if matches!(select.label_mode, ExternalLabelMode::WithoutClusterLabels) {
+        added
+    } else {
+        Labels::empty()
+    };
     let (endpoint, info) = (endpoint.clone(), endpoint.info.clone()?);
     Some(EndpointRequest { endpoint, info, request, home, partly: PartlySharedLabels::default() })
 }
@@ -217,7 +226,7 @@ fn matching_endpoints(
     }
     let remotes = endpoints.remote_reads();
     let remotes = remotes.iter().filter(|e| !select.outside.skips_remote_read && wanted(e.client.address()));
-    found.requests.extend(remotes.filter_map(|e| remote_request(e, request.clone(), own, select.label_mode)));
+    found.requests.extend(remotes.filter_map(|e| remote_request(e, request.clone(), own, select)));
     found
 }
 

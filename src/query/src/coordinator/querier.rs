@@ -358,6 +358,7 @@ impl Querier {
                     counted_by: s.counted_by().map(<[String]>::to_vec),
                     ..SampleReader::default()
                 },
+                hints: s.hints.clone(),
                 exclude_local: run.exclude_local,
                 outside: run.options.endpoint_options(),
                 pending: run.pending.clone(),

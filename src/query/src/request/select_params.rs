@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use koios_model::Matcher;
+use koios_promql::SelectHints;
 use koios_store::ExternalLabelMode;
 
 use crate::request::fragment::FragmentShard;
@@ -42,6 +43,8 @@ pub struct SelectParams {
     pub exclude_local: bool,
     /// Options for endpoints beside the cluster.
     pub outside: EndpointOptions,
+    /// What the query does with the samples.
+    pub hints: SelectHints,
     /// The requests that are running, for the error when the time is over.
     pub pending: PendingRequests,
     /// Receives where the data came from.
@@ -53,6 +56,7 @@ impl Default for SelectParams {
     fn default() -> Self {
         Self {
             query_id: String::new(),
+            hints: SelectHints::default(),
             mint: i64::MIN,
             maxt: i64::MAX,
             matchers: Vec::new(),

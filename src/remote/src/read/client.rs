@@ -3,17 +3,22 @@
 //! Owns the limits for responses of other programs (`ReadResponseLimits`) and the messages about invalid ones. Frames
 //! are decoded as they arrive, so a response is never in memory both as bytes and as series. Invariants: no memory is
 //! allocated for a length that a frame claims before its bytes have arrived. A frame with a wrong checksum ends the
-//! response. A series that continues in the next frame becomes one series.
+//! response. A series that continues in the next frame becomes one series. With an account, a chunk or a histogram
+//! that is invalid is left out and counted; without one it ends the response. Bytes of labels that are not UTF-8 become U+FFFD.
 
-use std::str::from_utf8;
+use std::borrow::Cow;
 
 use bytes::{Buf, Bytes, BytesMut};
 use koios_block::crc32c;
 use koios_chunk::{Chunk, Encoding, SeriesChunks, encode};
 use koios_model::{Labels, MatchType, ReplicaSlot, SampleColumns};
+use koios_proto::prometheus::ReadHints;
+use prost::Message;
 
+use super::checked_chunks::{count_damaged, each_time_once};
 use super::chunked_response::SAMPLES_PER_CHUNK;
 use super::request::{ReadQuery, ResponseType};
+use crate::SampleAccount;
 use crate::batch::PushValue;
 use crate::batch_builder::read_sample;
 use crate::decode_v1::read_label;
@@ -79,6 +84,11 @@ pub fn encode_request(query: &ReadQuery, wanted: ResponseType) -> Vec<u8> {
         put_bytes(&mut part, 3, m.value.as_bytes());
         put_bytes(&mut inner, 3, &part);
     }
+    if query.hints != ReadHints::default() {
+        // Prometheus reads the times of the hints, and not those of the query.
+        let hints = ReadHints { start_ms: query.mint, end_ms: query.maxt, ..query.hints.clone() };
+        put_bytes(&mut inner, 4, &hints.encode_to_vec());
+    }
     let mut message = Vec::with_capacity(inner.len() + 16);
     put_bytes(&mut message, 1, &inner);
     put_bytes(&mut message, 2, if wanted == ResponseType::Chunks { &[1, 0] } else { &[0] });
@@ -94,13 +104,20 @@ pub struct FrameReader {
     bytes: u64,
     memory_bytes: u64,
     found: Vec<SeriesChunks>,
+    account: Option<SampleAccount>,
 }
 
 impl FrameReader {
     /// A reader for a new response.
     pub fn new(limits: ReadResponseLimits) -> Self {
         let (waiting, bytes, memory_bytes, found) = Default::default();
-        Self { waiting, limits, frame_bytes_max: FRAME_BYTES_MAX, bytes, memory_bytes, found }
+        Self { waiting, limits, frame_bytes_max: FRAME_BYTES_MAX, bytes, memory_bytes, found, account: None }
+    }
+
+    /// Leaves invalid chunks out, and counts them in the account.
+    #[must_use]
+    pub fn with_account(self, account: Option<SampleAccount>) -> Self {
+        Self { account, ..self }
     }
 
     /// Refuses frames that are longer than this, bytes.
@@ -179,7 +196,7 @@ impl FrameReader {
             if number != 1 {
                 continue;
             }
-            let series = chunked(message, value.bytes()?)?;
+            let series = chunked(message, value.bytes()?, self.account.as_ref())?;
             self.bytes += series.chunks.iter().map(|c| c.data.len() as u64).sum::<u64>();
             let lists = size_of::<SeriesChunks>() + size_of::<Chunk>() * series.chunks.capacity();
             self.memory_bytes += (lists + series.labels.heap_bytes()) as u64;
@@ -206,34 +223,58 @@ fn add(
     Ok(())
 }
 
+/// The samples of a series that are left out: their number, their first and last time, and the first reason.
+#[derive(Default)]
+struct Invalid(Option<(u64, (i64, i64), String)>);
+
+impl Invalid {
+    fn add(&mut self, samples: u64, (first, last): (i64, i64), why: String) {
+        let (count, times, _) = self.0.get_or_insert((0, (first, last), why));
+        (*count, *times) = (*count + samples, (times.0.min(first), times.1.max(last)));
+    }
+
+    fn report(self, labels: &Labels, account: Option<&SampleAccount>) -> Result<(), ReadResponseError> {
+        let Some((samples, times, why)) = self.0 else { return Ok(()) };
+        account
+            .map(|account| count_damaged(account, labels, samples, times, &why))
+            .ok_or(ReadResponseError::Broken(why))
+    }
+}
+
 /// Decodes a `ChunkedSeries`. Its chunk data references `frame` without a copy.
-fn chunked(frame: &Bytes, message: &[u8]) -> Result<SeriesChunks, ReadResponseError> {
-    let (mut labels, mut chunks) = (Vec::new(), Vec::new());
+fn chunked(
+    frame: &Bytes,
+    message: &[u8],
+    account: Option<&SampleAccount>,
+) -> Result<SeriesChunks, ReadResponseError> {
+    let (mut labels, mut chunks, mut invalid) = (Vec::new(), Vec::new(), Invalid::default());
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
         match number {
             1 if labels.len() <= LABELS_MAX => labels.push(label(value)?),
-            2 => chunks.push(chunk(frame, value.bytes()?)?),
+            2 => chunks.extend(chunk(frame, value.bytes()?, &mut invalid)?),
             _ => {}
         }
     }
-    Ok(SeriesChunks { labels: named(&labels)?, slot: ReplicaSlot::FOREIGN, chunks })
+    let labels = named(labels)?;
+    invalid.report(&labels, account)?;
+    Ok(SeriesChunks { labels, slot: ReplicaSlot::FOREIGN, chunks })
 }
 
-fn named(labels: &[(&str, &str)]) -> Result<Labels, ReadResponseError> {
+fn named(labels: Vec<(Cow<'_, str>, Cow<'_, str>)>) -> Result<Labels, ReadResponseError> {
     if labels.len() > LABELS_MAX {
         Err(ReadResponseError::TooMuch { what: "labels in a series", max: LABELS_MAX as u64 })
     } else {
-        Ok(Labels::from_pairs(labels.iter().copied()))
+        Ok(Labels::from_pairs(labels))
     }
 }
 
-fn label(field: FieldValue<'_>) -> Result<(&str, &str), ProtobufError> {
+fn label(field: FieldValue<'_>) -> Result<(Cow<'_, str>, Cow<'_, str>), ProtobufError> {
     let (name, value) = read_label(field.bytes()?)?;
-    from_utf8(name).ok().zip(from_utf8(value).ok()).ok_or("a label is not UTF-8")
+    Ok((String::from_utf8_lossy(name), String::from_utf8_lossy(value)))
 }
 
-fn chunk(frame: &Bytes, message: &[u8]) -> Result<Chunk, ReadResponseError> {
+fn chunk(frame: &Bytes, message: &[u8], invalid: &mut Invalid) -> Result<Option<Chunk>, ProtobufError> {
     let (mut min_time, mut max_time, mut kind, mut data) = (0, 0, 0, &[][..]);
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
@@ -246,13 +287,16 @@ fn chunk(frame: &Bytes, message: &[u8]) -> Result<Chunk, ReadResponseError> {
         }
     }
     let encoding = u8::try_from(kind).ok().and_then(Encoding::from_u8).filter(|e| *e != Encoding::Aggregate);
-    let Some(encoding) = encoding else {
-        return Err(ReadResponseError::Broken(format!("chunk encoding {kind} is unknown")));
+    let why = match encoding {
+        None => format!("chunk encoding {kind} is unknown"),
+        Some(_) if min_time > max_time || data.len() < 2 => "a chunk without samples".to_owned(),
+        Some(encoding) => {
+            return Ok(Some(Chunk { min_time, max_time, encoding, data: frame.slice_ref(data) }));
+        }
     };
-    if min_time > max_time || data.len() < 2 {
-        return Err("a chunk without samples".into());
-    }
-    Ok(Chunk { min_time, max_time, encoding, data: frame.slice_ref(data) })
+    let samples = koios_chunk::sample_count(encoding.unwrap_or(Encoding::Xor), data).unwrap_or(0).max(1);
+    invalid.add(samples as u64, (min_time, max_time), why);
+    Ok(None)
 }
 
 /// Decodes a response of samples and encodes its series into chunks.
@@ -262,6 +306,7 @@ fn chunk(frame: &Bytes, message: &[u8]) -> Result<Chunk, ReadResponseError> {
 pub fn decode_sampled(
     body: &[u8],
     limits: &ReadResponseLimits,
+    account: Option<&SampleAccount>,
 ) -> Result<Vec<SeriesChunks>, ReadResponseError> {
     let room = usize::try_from(limits.bytes).unwrap_or(usize::MAX).min(u32::MAX as usize);
     let message = decompress_snappy(body, room).map_err(|e| ReadResponseError::Broken(e.to_string()))?;
@@ -274,7 +319,7 @@ pub fn decode_sampled(
         let mut all = FieldIter::of(value.bytes()?);
         while let Some((number, value)) = all.next()? {
             if number == 1 {
-                add(&mut found, sampled(value.bytes()?, message.len())?, limits)?;
+                add(&mut found, sampled(value.bytes()?, message.len(), account)?, limits)?;
             }
         }
     }
@@ -282,8 +327,12 @@ pub fn decode_sampled(
 }
 
 /// Decodes a `TimeSeries`; only its labels and samples are used.
-fn sampled(message: &[u8], mut parts: usize) -> Result<SeriesChunks, ReadResponseError> {
-    let (mut labels, mut columns) = (Vec::new(), SampleColumns::default());
+fn sampled(
+    message: &[u8],
+    mut parts: usize,
+    account: Option<&SampleAccount>,
+) -> Result<SeriesChunks, ReadResponseError> {
+    let (mut labels, mut columns, mut invalid) = (Vec::new(), SampleColumns::default(), Invalid::default());
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
         match number {
@@ -299,25 +348,19 @@ fn sampled(message: &[u8], mut parts: usize) -> Result<SeriesChunks, ReadRespons
                     PushValue::FloatHistogram(h) => columns.push_histogram(s.t, h.clone()),
                 },
                 histogram::HistogramReadResult::Bad(t, why) => {
-                    return Err(ReadResponseError::Broken(format!("histogram at {t}: {why}")));
+                    invalid.add(1, (t, t), format!("histogram at {t}: {why}"));
                 }
                 histogram::HistogramReadResult::Budget => return Err("more buckets than bytes".into()),
             },
             _ => {}
         }
     }
-    // A message contains all floats before the histograms.
-    let columns = if columns.times.is_sorted() { columns } else { in_time_order(&columns) };
+    let labels = named(labels)?;
+    invalid.report(&labels, account)?;
+    // A message contains all floats before the histograms, and a table may have a row twice.
+    let columns = each_time_once(&labels, columns, &account.cloned().unwrap_or_default());
     let chunks = if columns.is_empty() { Vec::new() } else { encode(&columns, SAMPLES_PER_CHUNK) };
-    Ok(SeriesChunks { labels: named(&labels)?, slot: ReplicaSlot::FOREIGN, chunks })
-}
-
-fn in_time_order(columns: &SampleColumns) -> SampleColumns {
-    let mut order: Vec<usize> = (0..columns.len()).collect();
-    order.sort_by_key(|i| columns.times[*i]);
-    let mut sorted = SampleColumns::default();
-    order.into_iter().for_each(|i| sorted.push_from(columns, i));
-    sorted
+    Ok(SeriesChunks { labels, slot: ReplicaSlot::FOREIGN, chunks })
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! Invariants: the size of an allocation never depends on what a request claims. A response of frames contains only
 //! chunk encodings that every client knows.
 
+pub mod checked_chunks;
 pub mod chunked_response;
 pub mod client;
 pub mod request;

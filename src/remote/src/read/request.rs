@@ -4,6 +4,7 @@
 
 use koios_model::MatcherBudget;
 use koios_model::{MatchType, Matcher};
+use koios_proto::prometheus::ReadHints;
 
 use crate::decompress::{DecompressError, decompress_snappy};
 use koios_model::protobuf::{FieldIter, ProtobufError, each_uint};
@@ -35,10 +36,8 @@ pub struct ReadQuery {
     pub maxt: i64,
     /// Label matchers.
     pub matchers: Vec<Matcher>,
-    /// Hint: the function around the client's selector; empty for none.
-    pub func: String,
-    /// Hint: the range of the client's selector, milliseconds; 0 for none.
-    pub range_ms: i64,
+    /// What the client does with the samples. Its times are not used: they are those above.
+    pub hints: ReadHints,
 }
 
 /// A decoded remote read request.
@@ -172,8 +171,8 @@ fn read_hints(message: &[u8], query: &mut ReadQuery) -> Result<(), ProtobufError
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
         match number {
-            2 => query.func = String::from_utf8_lossy(value.bytes()?).into_owned(),
-            7 => query.range_ms = value.int()?,
+            2 => query.hints.func = String::from_utf8_lossy(value.bytes()?).into_owned(),
+            7 => query.hints.range_ms = value.int()?,
             _ => {}
         }
     }

@@ -79,6 +79,8 @@ pub struct SeriesRequest {
     pub keeps_slots: bool,
     /// Koios clusters through which the request came.
     pub via: Vec<String>,
+    /// For servers of `remote_read:`: what the query does with the samples.
+    pub hints: koios_proto::prometheus::ReadHints,
 }
 
 /// A result, with warnings about missing data.

@@ -166,7 +166,7 @@ async fn receive(
 ) -> Result {
     if !content_type(&response).contains("streamed") {
         let limits = ReadResponseLimits { series: u64::MAX, bytes: SAMPLED_BYTES_MAX };
-        let all = decode_sampled(&server.body(response).await?, &limits);
+        let all = decode_sampled(&server.body(response).await?, &limits, None);
         return all.map_err(|e| server.error(Fault::Refused, e))?.into_iter().try_for_each(add);
     }
     // A server that fails in the middle of a response appends its message to the frames.

@@ -47,13 +47,13 @@ fn samples_and_histograms_come_back_as_they_were() {
         Arc::new(FloatHistogram { count: 3.5, sum: 9.0, schema: 1, positive, ..FloatHistogram::default() });
     let mut mixed = columns(5);
     mixed.push_histogram(2500, h.clone());
-    let mixed = in_time_order(&mixed);
+    let mixed = each_time_once(&Labels::empty(), mixed, &SampleAccount::default());
     let (a, b) = (Labels::from_pairs([("__name__", "a")]), Labels::from_pairs([("__name__", "b")]));
     let mut answer = SampledResponseWriter::new(10_000, 1 << 20);
     answer.push(&a, &columns(300)).unwrap();
     answer.push(&b, &mixed).unwrap();
     answer.end_query();
-    let found = decode_sampled(&answer.finish().unwrap(), &LIMITS).unwrap();
+    let found = decode_sampled(&answer.finish().unwrap(), &LIMITS, None).unwrap();
     assert_eq!(found[0].chunks.len(), 3, "chunks of 120");
     assert_eq!(read(&found)[0].1.len(), 300);
     let mut back = SampleColumns::default();
@@ -86,7 +86,7 @@ fn what_is_damaged_or_too_much_is_refused() {
     let none = ReadResponseLimits { series: 0, ..LIMITS };
     assert_eq!(all(&bytes, none).unwrap_err(), ReadResponseError::TooMuch { what: "series", max: 0 });
     assert!(all(&[0xff; 9], LIMITS).is_err() && all(&[0xff, 0xff, 0xff, 0x7f], LIMITS).is_err());
-    assert!(decode_sampled(b"no snappy", &LIMITS).is_err());
+    assert!(decode_sampled(b"no snappy", &LIMITS, None).is_err());
 }
 
 proptest! {
@@ -112,9 +112,9 @@ proptest! {
     #[test]
     fn any_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = FrameReader::new(LIMITS).push(&bytes);
-        let _ = decode_sampled(&bytes, &LIMITS);
-        let _ = sampled(&bytes, 100);
-        let _ = chunked(&Bytes::from(bytes.clone()), &bytes);
+        let _ = decode_sampled(&bytes, &LIMITS, None);
+        let _ = sampled(&bytes, 100, None);
+        let _ = chunked(&Bytes::from(bytes.clone()), &bytes, None);
     }
 }
 
@@ -122,7 +122,8 @@ proptest! {
 fn chunks_of_the_encodings_1_to_6_are_accepted() {
     for number in 0..8 {
         let message = Bytes::from(vec![0x18, number, 0x22, 3, 0, 0, 0]);
-        let got = super::chunk(&message, &message).ok().map(|c| c.encoding as u8);
+        let got =
+            super::chunk(&message, &message, &mut Invalid::default()).unwrap().map(|c| c.encoding as u8);
         assert_eq!(got, (1..=6).contains(&number).then_some(number));
     }
 }
