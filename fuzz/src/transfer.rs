@@ -11,7 +11,7 @@ use koios_transfer::compare::query_file::QueryFile;
 use koios_transfer::compare::{CompareOptions, Times};
 use koios_transfer::lines::Lines;
 use koios_transfer::source::victoria_metrics::parse_line;
-use koios_transfer::text::{LINE_BYTES_MAX, TextReader};
+use koios_transfer::text::{FileOptions, LINE_BYTES_MAX, TextReader};
 
 use crate::texts::bytes;
 
@@ -19,14 +19,22 @@ const NOW_MS: i64 = 1_800_000_000_000;
 
 pub fn text_seeds() -> Vec<Vec<u8>> {
     let text = "# TYPE h histogram\r\nh_bucket{le=\"1\",\"é\"=\"\\\"\"} 1 1.5 # {id=\"x\"} 0.5\nm NaN -7\nm 1e3 1700000000\n# EOF\n";
+    let dump = "{__name__=\"m\", a=\"\\xff\"} 1 1000\n{__name__=\"m\"} {count:1, sum:2} 2000\n";
+    let table = "Title\nDate;Time;shop;m\n13/01/2026;1:00 PM +01;\"a\n\"\"b\";1.234,5\n46000,5;;é;(7)\n";
     // One block that is stored as it is, and the checksum and length of its text.
     let gzip = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01\x0c\0\xf3\xffm 1 1\n# EOF\n\xa5\x78\x60\x72\x0c\0\0\0";
-    vec![text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect(), gzip.to_vec()]
+    vec![
+        text.into(),
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        gzip.to_vec(),
+        dump.into(),
+        table.into(),
+    ]
 }
 
 pub fn text(input: &[u8]) -> bool {
-    let selection = Selection::default();
-    let mut reader = TextReader::new(&selection, WriteLimits::default(), NOW_MS, usize::MAX);
+    let (selection, options) = (Selection::default(), FileOptions::default());
+    let mut reader = TextReader::new(&selection, &options, WriteLimits::default(), NOW_MS, usize::MAX);
     let read = Lines::open("f", input, LINE_BYTES_MAX).and_then(|lines| reader.read(lines, |_| {}));
     read.is_ok() && reader.finish().is_ok()
 }
@@ -75,7 +83,7 @@ pub fn response_seeds() -> Vec<Vec<u8>> {
 pub fn response(input: &[u8]) -> bool {
     let other = Answer::parse(&response_seeds()[1], &[]).expect("BUG: a seed is valid");
     let compared = Answer::parse(input, &[]).map(|answer| answer.differences(&other, 1e-9));
-    parse_line(input).is_some() | compared.is_ok()
+    parse_line(&String::from_utf8_lossy(input)).is_some() | compared.is_ok()
 }
 
 pub fn query_file_seeds() -> Vec<Vec<u8>> {

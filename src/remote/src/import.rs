@@ -10,7 +10,9 @@ use koios_model::{Labels, SampleColumns};
 use koios_tenant::names::stored_labels;
 use koios_tenant::{Resource, TenantScope};
 
+use crate::DropReason;
 use crate::limits::WriteLimits;
+use crate::read::checked_chunks::{CONFLICT, DAMAGED};
 use crate::read::client::{FrameReader, ReadResponseError, ReadResponseLimits};
 
 /// Path of the route below `/api/v1`.
@@ -34,6 +36,28 @@ const FRAME_BYTES_MAX: usize = 8 << 20;
 const PIECE_BYTES: usize = 64 << 10;
 /// Characters of a series in a message.
 const SHOWN_CHARS: usize = 200;
+
+/// A line or a cell of a file is no sample.
+pub const UNREADABLE: DropReason =
+    DropReason::rejected("unreadable", "unreadable text", "correct the file and import it again");
+/// A series is invalid or exceeds a limit.
+pub const REFUSED_SERIES: DropReason = DropReason::rejected(
+    "refused_series",
+    "series that is invalid or exceeds a limit",
+    "correct the series or raise the limit, and import it again",
+);
+/// See `check_time`.
+pub const INVALID_TIME: DropReason =
+    DropReason::rejected("invalid_time", "time out of bounds", "check the unit and the zone of the times");
+/// The text of a dump lacks the schema of a histogram.
+pub const DUMPED_HISTOGRAM: DropReason =
+    DropReason::rejected("dumped_histogram", "native histogram in a dump", "import it from a running server");
+/// Why `koios import` skips samples. It tells the node their numbers at its end.
+pub const SKIP_REASONS: [DropReason; 6] =
+    [UNREADABLE, REFUSED_SERIES, INVALID_TIME, DUMPED_HISTOGRAM, DAMAGED, CONFLICT];
+
+/// What a client has not sent: the number of repeats, and for each reason its name, its samples and their times.
+pub type UnsentSamples = (u64, Vec<(String, u64, Option<(i64, i64)>)>);
 
 /// Why a part, or a series for one, is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,6 +108,8 @@ pub struct ImportRequest {
     pub body: Vec<u8>,
     /// First and last time of the import that the client asks about, milliseconds.
     pub range: Option<(i64, i64)>,
+    /// From the parameter `unsent`, which is JSON.
+    pub unsent: UnsentSamples,
 }
 
 /// First and last time of all samples, milliseconds.

@@ -36,9 +36,10 @@ pub enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Import history of any age into a running cluster, from OpenMetrics files or from a running Prometheus, Mimir,
-    /// Thanos or VictoriaMetrics. The same command goes on after an interruption. The node needs
-    /// --web.enable-admin-api.
+    /// Import history of any age into a running cluster.
+    ///
+    /// It comes from files, or from a running Prometheus, Mimir, Thanos or VictoriaMetrics. The same command goes on
+    /// after an interruption. The exit status is 3 if some samples were skipped. The node needs --web.enable-admin-api.
     Import(crate::transfer::ImportArgs),
     /// Write the samples of a running cluster as OpenMetrics text. With --output, the same command goes on after an
     /// interruption.

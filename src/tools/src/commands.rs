@@ -58,8 +58,8 @@ fn dispatch(command: Command, program: &Program<'_>) -> ExitCode {
         Command::Test { what: TestCommand::Rules(args) } => rule_files::test(&args),
         Command::Check { what: CheckCommand::Rules(args) } => rule_files::check(&args),
         Command::Rules { what, client } => run_async(rule_backfill::run(what, &client)),
-        Command::Import(args) => run_async(args.run()),
-        Command::Export(args) => run_async(args.run()),
+        Command::Import(args) => run_with_code(args.run()),
+        Command::Export(args) => run_with_code(args.run()),
         Command::Compare(args) => args.run(),
         Command::Tsdb { what } => exit_code(tsdb::run(what).map(|()| true)),
         Command::Bucket { what } => exit_code(bucket::run(what).map(|()| true)),
@@ -104,13 +104,18 @@ fn exit_code(result: ToolResult<bool>) -> ExitCode {
 }
 
 fn run_async(command: impl Future<Output = ToolResult<bool>>) -> ExitCode {
+    run_with_code(async { Ok(exit_code(command.await)) })
+}
+
+fn run_with_code(command: impl Future<Output = ToolResult<ExitCode>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    exit_code(runtime.map_err(Into::into).and_then(|runtime| {
+    let result = runtime.map_err(Into::into).and_then(|runtime| {
         let result = runtime.block_on(command);
         // A lookup of a name that has timed out would delay the end.
         runtime.shutdown_background();
         result
-    }))
+    });
+    result.unwrap_or_else(|why| exit_code(Err(why)))
 }
 
 async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> {

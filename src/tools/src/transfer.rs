@@ -4,22 +4,28 @@ mod compare;
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use clap::Args;
 use koios_model::Labels;
 use koios_model::format::counted;
 use koios_transfer::export::Export;
 use koios_transfer::import::{Import, ImportInput};
-use koios_transfer::{GivenTime, Reporter, Selection, ServerAddress, TransferError};
+use koios_transfer::text::{CsvOptions, FileOptions};
+use koios_transfer::{GivenTime, Reporter, Selection, ServerAddress, Skipped, TransferError};
 
 pub use self::compare::CompareArgs;
 use crate::ToolResult;
 use crate::client::{ClientArgs, has_port, node_url, read_config};
 use crate::progress::ProgressLine;
 
+/// The exit status if some samples were skipped and the others transferred.
+const SOME_SKIPPED: u8 = 3;
+
 #[derive(Args, Debug)]
 pub struct ImportArgs {
-    /// OpenMetrics files, plain or compressed with gzip; - for standard input. Or one server: the URL of Prometheus,
+    /// Files with OpenMetrics, a dump of promtool, JSON lines of VictoriaMetrics or CSV,
+    /// plain or compressed with gzip; - for standard input. Or one server: the URL of Prometheus,
     /// Mimir, VictoriaMetrics or Koios, or grpc://HOST:PORT (with TLS grpcs://) for Thanos.
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<String>,
@@ -36,6 +42,45 @@ pub struct ImportArgs {
     /// Where an unfinished import remembers how far it has come. Default: a file in the working directory.
     #[arg(long = "state.file", value_name = "FILE")]
     state_file: Option<PathBuf>,
+    #[command(flatten)]
+    files: FileArgs,
+}
+
+#[derive(Args, Debug)]
+struct FileArgs {
+    /// The encoding of files that are not UTF-8 or UTF-16, e.g. windows-1251.
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<String>,
+    /// The column with the times. Default: one with a name like time, timestamp or date.
+    #[arg(long = "csv.time", value_name = "COLUMN")]
+    time: Option<String>,
+    /// The metric name of the values. Default: that in the column metric, or in the header.
+    #[arg(long = "csv.metric", value_name = "NAME")]
+    metric: Option<String>,
+    /// A column that is a label although it has numbers. Repeatable.
+    #[arg(long = "csv.label", value_name = "COLUMN")]
+    labels: Vec<String>,
+    /// The decimal mark, if the numbers do not show it.
+    #[arg(long = "csv.decimal", value_name = "MARK", value_parser = ["point", "comma"])]
+    decimal: Option<String>,
+    /// How to read 01/02/2026, if the other dates do not show it.
+    #[arg(long = "csv.date-order", value_name = "ORDER", value_parser = ["day-first", "month-first"])]
+    date_order: Option<String>,
+    /// Read times without a zone in that of this machine, or of the variable TZ. Default: UTC.
+    #[arg(long = "csv.local-time")]
+    is_local_time: bool,
+}
+
+impl FileArgs {
+    fn options(self) -> FileOptions {
+        let Self { encoding, time, metric, labels, decimal, date_order, is_local_time } = self;
+        let has_decimal_comma = decimal.map(|mark| mark == "comma");
+        let is_month_first = date_order.map(|order| order == "month-first");
+        FileOptions {
+            encoding,
+            csv: CsvOptions { time, metric, labels, has_decimal_comma, is_month_first, is_local_time },
+        }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -139,7 +184,7 @@ fn is_server(source: &str) -> bool {
 }
 
 impl ImportArgs {
-    pub(crate) async fn run(self) -> ToolResult<bool> {
+    pub(crate) async fn run(self) -> ToolResult<ExitCode> {
         let input = match &self.sources[..] {
             [url] if is_server(url) => {
                 let file = self.source_config.as_deref();
@@ -152,30 +197,51 @@ impl ImportArgs {
                     "name either files or one server. The node that takes the samples is --url".into()
                 );
             }
-            files => ImportInput::Files(files.iter().map(PathBuf::from).collect()),
+            files => ImportInput::Files(files.iter().map(PathBuf::from).collect(), self.files.options()),
         };
         let (selection, target) = (self.selection.selection()?, self.node.address()?);
-        let samples = Import { input, selection, target, state_file: self.state_file }
+        let (samples, skipped) = Import { input, selection, target, state_file: self.state_file }
             .run(&Terminal::default())
             .await?;
-        println!("{} imported", counted(samples, "sample"));
-        Ok(true)
+        if skipped.repeated > 0 {
+            eprintln!(
+                "koios: {} left out as a repeat or a replica of another",
+                counted(skipped.repeated, "sample")
+            );
+        }
+        let (summary, code) = report(samples, "imported", &skipped);
+        println!("{summary}");
+        Ok(code)
     }
 }
 
 impl ExportArgs {
-    pub(crate) async fn run(self) -> ToolResult<bool> {
+    pub(crate) async fn run(self) -> ToolResult<ExitCode> {
         let (selection, source) = (self.selection.selection()?, self.node.address()?);
         let output = self.output.filter(|path| path != Path::new("-"));
-        let counts = match (Export { source, selection, output }).run(&Terminal::default()).await {
+        let (counts, skipped) = match (Export { source, selection, output }).run(&Terminal::default()).await {
             Err(TransferError::Io { source, .. }) if source.kind() == std::io::ErrorKind::BrokenPipe => {
                 return Err(crate::output_error(source));
             }
             result => result?,
         };
         counts.left_out().inspect(|text| eprintln!("koios: warning: {text}"));
-        eprintln!("{} exported", counted(counts.samples, "sample"));
-        Ok(true)
+        let (summary, code) = report(counts.samples, "exported", &skipped);
+        eprintln!("{summary}");
+        Ok(code)
+    }
+}
+
+/// Lists what was skipped. Returns the last line and the exit status.
+fn report(samples: u64, done: &str, skipped: &Skipped) -> (String, ExitCode) {
+    skipped.paragraphs().iter().for_each(|paragraph| eprintln!("koios: {paragraph}"));
+    let summary = format!("{} {done}", counted(samples, "sample"));
+    match skipped.samples() {
+        0 => (summary, ExitCode::SUCCESS),
+        count => (
+            format!("{summary}, {count} skipped"),
+            if samples == 0 { ExitCode::FAILURE } else { SOME_SKIPPED.into() },
+        ),
     }
 }
 

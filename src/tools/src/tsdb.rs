@@ -78,7 +78,13 @@ fn show(what: TsdbCommand, out: &mut dyn Write) -> ToolResult {
 }
 
 pub(crate) fn selected(selector: &str) -> ToolResult<Vec<Matcher>> {
-    koios_promql::parse_selector(selector).map_err(|e| format!("--match {selector}: {e}").into())
+    // PromQL refuses a selector that matches the empty set, such as `{job!="a"}`.
+    let of_named_series = |error| {
+        koios_promql::parse_selector(&selector.replacen('{', "{__name__!=\"\",", 1)).map_err(|_| error)
+    };
+    koios_promql::parse_selector(selector)
+        .or_else(of_named_series)
+        .map_err(|e| format!("--match {selector}: {e}").into())
 }
 
 /// The time range of a block as promtool prints it.

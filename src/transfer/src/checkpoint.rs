@@ -10,8 +10,8 @@ use koios_model::{SystemClock, atomic_file};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::Reporter;
 use crate::openmetrics::SampleCounts;
+use crate::{Reporter, Skipped};
 
 /// How far a transfer has come.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -25,6 +25,8 @@ pub(crate) struct State {
     /// Length of the next window, milliseconds. With the same windows, a repetition sends the same parts.
     pub window_ms: Option<i64>,
     pub counts: SampleCounts,
+    #[serde(default)]
+    pub skipped: Skipped,
     /// Length of the output file, bytes.
     pub output_bytes: u64,
 }

@@ -5,6 +5,7 @@
 
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
+use koios_remote::WriteLimits;
 use koios_remote::import::{AHEAD_MS_MAX, TIME_MS_MIN};
 
 use crate::checkpoint::{Checkpoint, State};
@@ -68,6 +69,8 @@ pub(crate) struct ServerCopy<'a> {
     /// The longest window, milliseconds. None crosses a multiple of it.
     pub span_ms: i64,
     pub now_ms: i64,
+    /// What the sink allows of labels, if it has limits.
+    pub limits: Option<WriteLimits>,
     /// The label of the progress bar.
     pub what: &'static str,
     pub reporter: &'a dyn Reporter,
@@ -85,7 +88,7 @@ impl ServerCopy<'_> {
             None => {
                 reporter.begin("looking for the oldest sample", None, 0);
                 let given = selection.start.as_ref().map(|start| start.ms.max(TIME_MS_MIN));
-                source.first_time(selection, given, end).await.map(|start| (start, start))?
+                source.first_time(selection, given, end, reporter).await.map(|start| (start, start))?
             }
         };
         let seconds = |t: i64| (t.saturating_sub(start) / 1000).max(0) as u64;
@@ -95,7 +98,7 @@ impl ServerCopy<'_> {
             (Windows { length_ms, length_ms_max: span_ms, span_ms }, Retries::new());
         while next <= end {
             let last = windows.last(next).min(end);
-            let sorter = match source.read(selection, (next, last), reporter).await {
+            let sorter = match source.read(selection, (next, last), self.limits, reporter).await {
                 Ok(sorter) => sorter,
                 Err(error) if error.fault() == Fault::Refused => {
                     if !windows.shrink() {
@@ -104,6 +107,11 @@ impl ServerCopy<'_> {
                         );
                     }
                     windows.length_ms_max = windows.length_ms;
+                    continue;
+                }
+                Err(error) if error.fault() == Fault::Expired => {
+                    let accepted = source.first_time(selection, Some(next), end, reporter).await?;
+                    next = Some(accepted).filter(|accepted| *accepted > next).ok_or(error)?;
                     continue;
                 }
                 Err(error) => {
@@ -117,9 +125,10 @@ impl ServerCopy<'_> {
                 sink.add(series, &mut checkpoint.state).await?;
             }
             sink.flush(&mut checkpoint.state).await?;
+            checkpoint.state.skipped.add(sorted.batch);
             next = last + 1;
             if bytes == 0 && windows.length_ms >= span_ms {
-                next = source.first_time(selection, Some(next), end).await?;
+                next = source.first_time(selection, Some(next), end, reporter).await?;
             }
             windows.adapt(bytes);
             retries = Retries::new();

@@ -12,6 +12,8 @@ pub enum Fault {
     Temporary,
     /// The server has refused this request, perhaps because of a limit. A smaller one may succeed.
     Refused,
+    /// The server refuses a time range that begins before its retention.
+    Expired,
     /// The server has no such route.
     NoRoute,
     /// Only the user can help.

@@ -16,7 +16,7 @@ use crate::copy::{ServerCopy, Sink};
 use crate::openmetrics::{END, SampleCounts, write_series};
 use crate::sorter::Series;
 use crate::source::Source;
-use crate::{Reporter, Result, Selection, ServerAddress, TransferError};
+use crate::{Reporter, Result, Selection, ServerAddress, Skipped, TransferError};
 
 /// The longest window, milliseconds.
 const SPAN_MS: i64 = 48 * 3_600_000;
@@ -37,7 +37,7 @@ impl Export {
     ///
     /// # Errors
     /// See `TransferError`. If the output is a file, the same call goes on where this one has stopped.
-    pub async fn run(self, reporter: &dyn Reporter) -> Result<SampleCounts> {
+    pub async fn run(self, reporter: &dyn Reporter) -> Result<(SampleCounts, Skipped)> {
         let Self { source, selection, output } = self;
         selection.check()?;
         let identity = format!("{} {:?} {}", source.shown(), source.tenant, selection.identity());
@@ -64,14 +64,23 @@ impl Export {
             window: None,
         };
         let (source, selection, now_ms) = (&source, &selection, SystemClock::shared().now_ms());
-        let copy = ServerCopy { source, selection, span_ms: SPAN_MS, now_ms, what: "exporting", reporter };
+        let copy = ServerCopy {
+            source,
+            selection,
+            span_ms: SPAN_MS,
+            now_ms,
+            limits: None,
+            what: "exporting",
+            reporter,
+        };
         copy.run(&mut sink, &mut checkpoint).await?;
         sink.write(|out| out.write_all(END))?;
         sink.flush(&mut checkpoint.state).await?;
         if let Some(path) = replaced {
             std::fs::rename(with_suffix(path, ".partial"), path).map_err(TransferError::io(&sink.name))?;
         }
-        Ok(checkpoint.finish().counts)
+        let state = checkpoint.finish();
+        Ok((state.counts, state.skipped))
     }
 }
 

@@ -1,7 +1,7 @@
 //! `koios import`: sends series to a node in parts, each of which becomes a block.
 //!
-//! Files are read to their end before anything is sent, so a fault in one imports nothing. A part that is sent twice is
-//! stored once, and samples in two parts count once, because nodes unite them by their time.
+//! Files are read to their end before anything is sent, so one that is cut off or ambiguous imports nothing. A part that
+//! is sent twice is stored once, and samples in two parts count once, because nodes unite them by their time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -15,6 +15,7 @@ use koios_model::timestamp::rfc3339;
 use koios_model::{Labels, SampleColumns, SystemClock};
 use koios_remote::WriteLimits;
 use koios_remote::import::{BODY_BYTES_MAX, ImportError, PATH, SERIES_MAX, SPAN_MS_MAX};
+use koios_remote::read::checked_chunks::count_samples;
 use koios_remote::read::{ChunkedResponseWriter, chunked_response};
 use reqwest::Method;
 use reqwest::header::CONTENT_TYPE;
@@ -23,11 +24,11 @@ use serde_json::Value;
 use crate::checkpoint::{Checkpoint, State};
 use crate::copy::{ServerCopy, Sink, progress_text};
 use crate::lines::Lines;
-use crate::server::{Retries, Server};
-use crate::sorter::{MEMORY_BYTES, Series, chunk_bytes, count_samples};
+use crate::server::{Server, retrying};
+use crate::sorter::{MEMORY_BYTES, Series, chunk_bytes};
 use crate::source::Source;
-use crate::text::{CHUNK_SAMPLES, LINE_BYTES_MAX, SLICE_MS, Text, TextReader};
-use crate::{Fault, Reporter, Result, Selection, ServerAddress, TransferError, one_line};
+use crate::text::{CHUNK_SAMPLES, FileOptions, LINE_BYTES_MAX, SLICE_MS, Text, TextReader};
+use crate::{Fault, Reporter, Result, Selection, ServerAddress, Skipped, TransferError, one_line};
 
 /// A part is sent when it has this many bytes in memory, which is more than it has in the request.
 const PART_BYTES: usize = BODY_BYTES_MAX / 4 * 3;
@@ -39,8 +40,8 @@ const REPLICATION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Where the samples of an import come from.
 pub enum ImportInput {
-    /// OpenMetrics files. `-` is the standard input.
-    Files(Vec<PathBuf>),
+    /// Files in a format of `text`. `-` is the standard input.
+    Files(Vec<PathBuf>, FileOptions),
     /// A running server.
     Server(Box<ServerAddress>),
 }
@@ -58,11 +59,11 @@ pub struct Import {
 }
 
 impl Import {
-    /// Runs the import. Returns the number of samples, with those of an interrupted run.
+    /// Runs the import. Returns the number of stored samples and what was skipped, with those of an interrupted run.
     ///
     /// # Errors
     /// See `TransferError`. The same call goes on where this one has stopped.
-    pub async fn run(self, reporter: &dyn Reporter) -> Result<u64> {
+    pub async fn run(self, reporter: &dyn Reporter) -> Result<(u64, Skipped)> {
         let Self { input, selection, target, state_file } = self;
         selection.check()?;
         let now_ms = SystemClock::shared().now_ms();
@@ -73,13 +74,13 @@ impl Import {
             Checkpoint::open(&format!("{identity} {input}"), named)
         };
         let checkpoint = match input {
-            ImportInput::Files(files) => {
+            ImportInput::Files(files, options) => {
                 let text = read_files(
                     &files,
-                    TextReader::new(&selection, node.limits, now_ms, MEMORY_BYTES),
+                    TextReader::new(&selection, &options, node.limits, now_ms, MEMORY_BYTES),
                     reporter,
                 )?;
-                let mut checkpoint = open(text.digest.to_string());
+                let mut checkpoint = open(format!("{} {options:?}", text.digest));
                 node.send_text(text, &mut checkpoint).await?;
                 checkpoint
             }
@@ -87,14 +88,23 @@ impl Import {
                 let mut checkpoint = open(format!("{} {:?}", address.shown(), address.tenant));
                 let source = Source::open(*address, &selection, reporter).await?;
                 let (source, selection, span_ms) = (&source, &selection, node.span_ms);
-                let copy = ServerCopy { source, selection, span_ms, now_ms, what: "importing", reporter };
+                let copy = ServerCopy {
+                    source,
+                    selection,
+                    span_ms,
+                    now_ms,
+                    limits: Some(node.limits),
+                    what: "importing",
+                    reporter,
+                };
                 copy.run(&mut node, &mut checkpoint).await?;
                 checkpoint
             }
         };
         let state = checkpoint.finish();
+        node.report(&state.skipped).await;
         node.wait_for_copies().await;
-        Ok(state.counts.samples)
+        Ok((state.counts.samples, state.skipped))
     }
 }
 
@@ -104,7 +114,7 @@ fn read_files(files: &[PathBuf], mut reader: TextReader<'_>, reporter: &dyn Repo
         let file = (path != Path::new("-")).then(|| path.metadata()).transpose();
         let file = file.map_err(TransferError::io(path.display()))?;
         if file.as_ref().is_some_and(|file| file.is_dir()) {
-            let why = "it is a directory. Name OpenMetrics files, or the URL of a Prometheus that runs on it";
+            let why = "it is a directory. Name files, or the URL of a Prometheus that runs on it";
             return Err(TransferError::input(path.display(), why));
         }
         sizes.push(file.filter(|file| file.is_file()).map(|file| file.len()));
@@ -121,7 +131,9 @@ fn read_files(files: &[PathBuf], mut reader: TextReader<'_>, reporter: &dyn Repo
             )
         };
         let report = |bytes: u64| reporter.advance(done + bytes, format!("{} MiB of {name}", bytes >> 20));
-        reader.read(Lines::open(&name, input, LINE_BYTES_MAX)?, report)?;
+        for note in reader.read(Lines::open(&name, input, LINE_BYTES_MAX)?, report)? {
+            reporter.note(&note);
+        }
         done += size.unwrap_or(0);
     }
     reader.finish()
@@ -154,7 +166,8 @@ async fn post(server: &Server, params: &[(&str, String)], body: Bytes) -> Result
 impl<'a> Uploader<'a> {
     async fn connect(address: ServerAddress, reporter: &'a dyn Reporter) -> Result<Self> {
         let server = Server::new(address);
-        let reply = post(&server, &[], Bytes::new()).await.map_err(|error| match error.fault() {
+        let reply = retrying(reporter, async || post(&server, &[], Bytes::new()).await).await;
+        let reply = reply.map_err(|error| match error.fault() {
             Fault::NoRoute => error.advise("Give --url the HTTP address of a node of Koios 0.2.0 or later"),
             _ => error,
         })?;
@@ -188,13 +201,12 @@ impl<'a> Uploader<'a> {
         let (reporter, total) = (self.reporter, text.sorter.samples);
         checkpoint.announce(reporter);
         let resume_ms = checkpoint.state.done.map_or(i64::MIN, |(_, next)| next);
-        let (mut sorted, mut read, mut united) = (text.sorter.finish()?, 0, 0);
+        let (mut sorted, mut read) = (text.sorter.finish()?, 0);
         // The start of the current slice, and the bytes since the last checkpoint.
         let (mut current_ms, mut bytes) = (None, 0);
         while let Some(series) = sorted.next()? {
             let slice_ms = series.slice * SLICE_MS;
             read += series.read_samples;
-            united += count_samples(&series.chunks);
             if slice_ms < resume_ms {
                 continue;
             }
@@ -218,11 +230,19 @@ impl<'a> Uploader<'a> {
             }
             self.add(series, &mut checkpoint.state).await?;
         }
-        if united < text.samples {
-            let why = "are from a replica, or have the series and the time of another one. Each time is stored once";
-            reporter.note(&format!("warning: {} of {} samples {why}", text.samples - united, text.samples));
-        }
+        // Only now, because a run that goes on reads and counts all lines again.
+        checkpoint.state.skipped.add(sorted.batch);
         self.flush(&mut checkpoint.state).await
+    }
+
+    /// Tells the node what it has not got, for its counters and `/cluster`.
+    async fn report(&self, skipped: &Skipped) {
+        let unsent = [("unsent", serde_json::json!(skipped.for_node()).to_string())];
+        if skipped.repeated + skipped.samples() > 0
+            && let Err(why) = post(&self.server, &unsent, Bytes::new()).await
+        {
+            self.reporter.note(&format!("warning: the node has not counted the skipped samples: {why}"));
+        }
     }
 
     /// Waits until every node answers with the samples, and no longer than half a minute.
@@ -272,13 +292,8 @@ impl Sink for Uploader<'_> {
         if body.is_empty() {
             return Ok(());
         }
-        let (body, job, mut retries) = (Bytes::from(body), [("job", state.job.clone())], Retries::new());
-        let reply = loop {
-            match post(&self.server, &job, body.clone()).await {
-                Ok(reply) => break reply,
-                Err(error) => retries.pause(error, self.reporter).await?,
-            }
-        };
+        let (body, job) = (Bytes::from(body), [("job", state.job.clone())]);
+        let reply = retrying(self.reporter, async || post(&self.server, &job, body.clone()).await).await?;
         state.counts.samples += samples;
         for warning in reply["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
             if self.warnings.insert(warning.to_owned()) {

@@ -1,9 +1,9 @@
 //! Moving history into and out of a cluster, and comparing two servers: `koios import`, `export` and `compare`.
 //!
-//! Samples come from OpenMetrics text (`lines`, `text`) or from a running server (`source`). `selection` chooses and
+//! Samples come from files (`lines`, `text`) or from a running server (`source`). `selection` chooses and
 //! renames their series, and `sorter` brings them into order with bounded memory. `copy` reads a server one time window
 //! after another. The series go to a node (`import`) or into text (`export`, `openmetrics`), and `checkpoint` remembers
-//! how far they have come. `compare` shares only `lines` and `server` with these.
+//! how far they have come. `skipped` lists what they cannot take. `compare` shares only `lines` and `server` with these.
 //!
 //! Has no flags and prints nothing. Invariants: memory does not grow with the size of the input. A checkpoint never names
 //! a time before which a sample is missing.
@@ -18,6 +18,7 @@ pub mod lines;
 pub mod openmetrics;
 mod selection;
 mod server;
+mod skipped;
 mod sorter;
 pub mod source;
 pub mod text;
@@ -25,6 +26,7 @@ pub mod text;
 pub use error::{Fault, Result, TransferError};
 pub use selection::{GivenTime, Selection};
 pub use server::ServerAddress;
+pub use skipped::Skipped;
 
 /// Shows the user how the work goes.
 pub trait Reporter {

@@ -1,10 +1,11 @@
 //! The lines of a file as people save it: UTF-8 or UTF-16, with or without a byte order mark, with any line ends, and
-//! perhaps compressed with gzip. Memory: one line.
+//! perhaps compressed with gzip. A code page can be named, or guessed for lines that are not UTF-8. Memory: one line.
 
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::rc::Rc;
 
+use encoding_rs::{Encoding, WINDOWS_1252};
 use flate2::read::MultiGzDecoder;
 
 use crate::{Result, TransferError};
@@ -32,6 +33,13 @@ pub struct Lines<'a> {
     input: BufReader<Input<'a>>,
     line_end: u8,
     line: String,
+    /// The bytes of the line, if it has replacement characters for some of them.
+    invalid: Option<Vec<u8>>,
+    /// Whether an earlier line was UTF-8 beyond ASCII.
+    has_unicode: bool,
+    /// The encoding that the user has named. UTF-16 and a byte order mark come first.
+    pub(crate) encoding: Option<&'static Encoding>,
+    is_marked: bool,
     line_bytes_max: usize,
     number: u64,
     /// Bytes that were read of the file, and bytes of the lines so far.
@@ -54,7 +62,7 @@ impl<'a> Lines<'a> {
         if let Some((_, format)) = ARCHIVES.iter().find(|(magic, _)| head.starts_with(magic)) {
             return Err(TransferError::input(
                 name,
-                format!("it is compressed with {format}. Unpack it first"),
+                format!("it is compressed with {format}. Unpack it first, or save a workbook as CSV"),
             ));
         }
         // Without a mark the first character tells, because these files begin with ASCII.
@@ -72,6 +80,10 @@ impl<'a> Lines<'a> {
             input: BufReader::with_capacity(PIECE_BYTES, input),
             line_end: if head.contains(&b'\r') && !head.contains(&b'\n') { b'\r' } else { b'\n' },
             line: String::new(),
+            invalid: None,
+            has_unicode: false,
+            encoding: None,
+            is_marked: unit.is_some() || head.starts_with("\u{feff}".as_bytes()),
             line_bytes_max,
             number: 0,
             file_bytes,
@@ -84,6 +96,15 @@ impl<'a> Lines<'a> {
     /// # Errors
     /// The file cannot be read or is a decompression bomb, or the line is too long or no text.
     pub fn advance(&mut self) -> Result<bool> {
+        let has_line = self.advance_lossy()?;
+        let Some(Err(fault)) = self.invalid.as_deref().map(str::from_utf8) else { return Ok(has_line) };
+        let column = fault.valid_up_to() + 1;
+        Err(self.error(format!("byte {column} of the line is not UTF-8. Save the file as UTF-8")))
+    }
+
+    /// As `advance`, with replacement characters for bytes that are not UTF-8.
+    pub(crate) fn advance_lossy(&mut self) -> Result<bool> {
+        self.invalid = None;
         let mut bytes = std::mem::take(&mut self.line).into_bytes();
         bytes.clear();
         let read =
@@ -102,10 +123,42 @@ impl<'a> Lines<'a> {
                 self.error(format!("the file unpacks to more than {RATIO_MAX} times its size. {why}"))
             );
         }
-        self.line = String::from_utf8(bytes).map_err(|e| {
-            let column = e.utf8_error().valid_up_to() + 1;
-            self.error(format!("byte {column} of the line is not UTF-8. Save the file as UTF-8"))
-        })?;
+        self.line = match self.encoding.filter(|_| !self.is_marked) {
+            Some(encoding) => {
+                let (text, has_faults) = encoding.decode_without_bom_handling(&bytes);
+                self.invalid = has_faults.then(|| bytes.clone());
+                text.into_owned()
+            }
+            None => String::from_utf8(bytes).unwrap_or_else(|e| {
+                String::from_utf8_lossy(self.invalid.insert(e.into_bytes())).into_owned()
+            }),
+        };
+        self.has_unicode = self.has_unicode || (self.invalid.is_none() && !self.line.is_ascii());
+        Ok(true)
+    }
+
+    /// Whether the line has replacement characters for some of its bytes.
+    pub(crate) fn is_lossy(&self) -> bool {
+        self.invalid.is_some()
+    }
+
+    /// Whether the line has its end.
+    pub(crate) fn is_ended(&self) -> bool {
+        self.line.ends_with(['\n', '\r'])
+    }
+
+    /// Reads a line that is not UTF-8 as Windows-1252, as spreadsheets save it, unless the encoding is known. Returns
+    /// whether it has done so.
+    pub(crate) fn guess_code_page(&mut self) -> Result<bool> {
+        let is_unknown = self.encoding.is_none() && !self.has_unicode;
+        let Some(bytes) = self.invalid.take_if(|_| is_unknown) else { return Ok(false) };
+        // Western words have few letters beyond ASCII in a row, and none that Windows-1252 lacks.
+        self.line = WINDOWS_1252.decode_without_bom_handling(&bytes).0.into_owned();
+        if bytes.split(u8::is_ascii).any(|run| run.len() > 3)
+            || self.line.contains(|c: char| c.is_control() && !c.is_ascii())
+        {
+            return Err(self.error("the text is not UTF-8. Name its encoding, as in --encoding=windows-1251"));
+        }
         Ok(true)
     }
 

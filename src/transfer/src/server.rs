@@ -1,5 +1,6 @@
 //! Requests to the HTTP API of a server, with its credentials and tenant, and what their failures mean.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use koios_client::http_client::reason;
 use koios_config::{HttpClientConfig, MaskedUrl};
 use koios_model::SystemClock;
 use koios_runtime::Backoff;
-use reqwest::header::CONTENT_TYPE;
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER, USER_AGENT};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
 
@@ -23,6 +24,10 @@ const ERROR_BYTES_MAX: u64 = 64 << 10;
 const MESSAGE_CHARS_MAX: usize = 600;
 /// Number of repetitions after temporary failures. Their pauses last about a minute, enough for a restart.
 const RETRIES_MAX: u32 = 9;
+const RETRY_AFTER_MAX_S: u64 = 300;
+/// Words in the reason for a failed connection that show a wrong setting, which no waiting mends.
+const WRONG_SETTINGS: [&str; 5] =
+    ["certificate", "TLS version", "TLS ciphers", "HTTPS client", "HTTP version"];
 
 /// A server, and how to log in there.
 pub struct ServerAddress {
@@ -47,6 +52,8 @@ impl ServerAddress {
 pub(crate) struct Server {
     pub address: ServerAddress,
     client: HttpClient,
+    /// The pause before the next request, if the server has asked for one.
+    retry_after: Cell<Option<Duration>>,
 }
 
 /// Parameters as a query string or a form.
@@ -61,7 +68,16 @@ pub(crate) fn content_type(response: &Response) -> &str {
 
 impl Server {
     pub fn new(address: ServerAddress) -> Self {
-        Self { client: HttpClient::new(address.config.clone(), SystemClock::shared()), address }
+        let (mut config, is_grpc) = (address.config.clone(), address.url.starts_with("grpc"));
+        config.enable_http2 |= is_grpc;
+        // An HTTP proxy passes gRPC on only inside TLS.
+        config.proxy.from_environment &= !address.url.starts_with("grpc:");
+        let client = HttpClient::new(config, SystemClock::shared());
+        Self {
+            client: if is_grpc { client.only_http2() } else { client },
+            address,
+            retry_after: Cell::new(None),
+        }
     }
 
     pub fn error(&self, fault: Fault, why: impl ToString) -> TransferError {
@@ -78,7 +94,16 @@ impl Server {
     ) -> Result<RequestBuilder> {
         let query = if params.is_empty() { String::new() } else { format!("?{}", encode_params(params)) };
         let url = format!("{}/api/v1{path}{query}", self.address.url.trim_end_matches('/'));
-        let request = self.client.request(method, &url).await.map_err(|e| self.error(Fault::Permanent, e))?;
+        self.request_to(method, &url).await
+    }
+
+    /// A request with the credentials and the tenant.
+    pub async fn request_to(&self, method: Method, url: &str) -> Result<RequestBuilder> {
+        if let Some(pause) = self.retry_after.take() {
+            tokio::time::sleep(pause).await;
+        }
+        let request = self.client.request(method, url).await.map_err(|e| self.error(Fault::Permanent, e))?;
+        let request = request.header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")));
         Ok(self
             .address
             .tenant
@@ -95,18 +120,24 @@ impl Server {
     /// Sends a request. Each status but success is an error.
     pub async fn send(&self, request: RequestBuilder) -> Result<Response> {
         let response = self.wait(request.send()).await?.map_err(|e| {
-            self.error(if e.is_builder() { Fault::Permanent } else { Fault::Temporary }, reason(&e))
+            let why = reason(&e);
+            let is_permanent = e.is_builder() || WRONG_SETTINGS.iter().any(|words| why.contains(words));
+            self.error(if is_permanent { Fault::Permanent } else { Fault::Temporary }, why)
         })?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
+        let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        self.retry_after.set(seconds.map(|seconds| Duration::from_secs(RETRY_AFTER_MAX_S.min(seconds))));
         let body = self.wait(read_body(response, ERROR_BYTES_MAX)).await?.unwrap_or_default();
         let json: Value = serde_json::from_slice(&body).unwrap_or_default();
         let text = String::from_utf8_lossy(&body);
         let fault = match status.as_u16() {
+            _ if text.contains("-denyQueriesOutsideRetention") => Fault::Expired,
+            _ if text.contains("admin APIs disabled") => Fault::Permanent,
             400 | 413 | 422 => Fault::Refused,
-            404 | 405 => Fault::NoRoute,
+            404 | 405 | 501 => Fault::NoRoute,
             408 | 429 | 500.. => Fault::Temporary,
             _ => Fault::Permanent,
         };
@@ -141,6 +172,17 @@ impl Server {
         let json = serde_json::from_slice(&self.body(response).await?).ok();
         let why = "the response is not one of the Prometheus API. Check the port and the path of the URL";
         json.filter(|json: &Value| json["status"] == "success").ok_or_else(|| self.error(Fault::NoRoute, why))
+    }
+}
+
+/// Repeats a step after temporary failures.
+pub(crate) async fn retrying<T>(reporter: &dyn Reporter, step: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let mut retries = Retries::new();
+    loop {
+        match step().await {
+            Ok(result) => return Ok(result),
+            Err(error) => retries.pause(error, reporter).await?,
+        }
     }
 }
 

@@ -16,9 +16,11 @@ use bytes::Bytes;
 use koios_chunk::replicas::{Replica, Replicas};
 use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
 use koios_chunk::{Chunk, Encoding};
-use koios_model::{Labels, ReplicaSlot};
-use koios_remote::import::ImportError;
+use koios_model::{Labels, ReplicaSlot, SampleColumns};
+use koios_remote::import::{ImportError, REFUSED_SERIES};
+use koios_remote::read::checked_chunks::{CONFLICT, DAMAGED, count_samples};
 
+use crate::skipped::Batch;
 use crate::{Result, TransferError};
 
 /// Memory for records that are not in the file yet, bytes.
@@ -48,15 +50,11 @@ pub(crate) struct Series {
     pub read_samples: u64,
 }
 
-pub(crate) fn count_samples(chunks: &[Chunk]) -> u64 {
-    chunks.iter().filter_map(Chunk::sample_count).sum::<usize>() as u64
-}
-
 pub(crate) fn chunk_bytes(chunks: &[Chunk]) -> usize {
     chunks.iter().map(|chunk| chunk.data.len() + OVERHEAD_BYTES).sum()
 }
 
-fn file_error(source: io::Error) -> TransferError {
+pub(crate) fn file_error(source: io::Error) -> TransferError {
     let what =
         format!("a temporary file in {} (TMPDIR sets another directory)", std::env::temp_dir().display());
     TransferError::Io { what, source }
@@ -74,12 +72,23 @@ pub(crate) struct Sorter {
     pub bytes: u64,
     /// Number of their samples.
     pub samples: u64,
+    /// Has them as received, and what was skipped before.
+    pub batch: Batch,
 }
 
 impl Sorter {
     pub fn new(memory_bytes_max: usize) -> Self {
         let (records, run_ends) = (Vec::new(), Vec::new());
-        Self { records, memory_bytes: 0, memory_bytes_max, file: None, run_ends, bytes: 0, samples: 0 }
+        Self {
+            records,
+            memory_bytes: 0,
+            memory_bytes_max,
+            file: None,
+            run_ends,
+            bytes: 0,
+            samples: 0,
+            batch: Batch::default(),
+        }
     }
 
     pub fn push(&mut self, record: Record) -> Result {
@@ -123,8 +132,12 @@ impl Sorter {
             runs.push(BufReader::with_capacity(buffer_bytes, Run { file: file.clone(), at }.take(end - at)));
             at = end;
         }
-        let mut sorted =
-            Sorted { records: self.records.into_iter().peekable(), runs, keys: BinaryHeap::new() };
+        let mut sorted = Sorted {
+            records: self.records.into_iter().peekable(),
+            runs,
+            keys: BinaryHeap::new(),
+            batch: self.batch,
+        };
         (0..sorted.runs.len()).try_for_each(|run| sorted.read_key(run)).map_err(file_error)?;
         Ok(sorted)
     }
@@ -148,27 +161,55 @@ pub(crate) struct Sorted {
     runs: Vec<BufReader<io::Take<Run>>>,
     /// Slice and labels of the next record of each run, and the number of the run.
     keys: BinaryHeap<Reverse<(i64, Labels, usize)>>,
+    /// Has the series so far as stored.
+    pub batch: Batch,
 }
 
 impl Sorted {
     pub fn next(&mut self) -> Result<Option<Series>> {
-        let in_memory = self.records.peek().map(|record| (record.slice, &record.labels));
-        let in_file = self.keys.peek().map(|Reverse((slice, labels, _))| (*slice, labels));
-        let first = in_memory.into_iter().chain(in_file).min().map(|(slice, labels)| (slice, labels.clone()));
-        let Some((slice, labels)) = first else { return Ok(None) };
-        let (mut replicas, mut read_samples, mut bytes) = (Replicas::default(), 0, 0);
+        loop {
+            let in_memory = self.records.peek().map(|record| (record.slice, &record.labels));
+            let in_file = self.keys.peek().map(|Reverse((slice, labels, _))| (*slice, labels));
+            let first =
+                in_memory.into_iter().chain(in_file).min().map(|(slice, labels)| (slice, labels.clone()));
+            let Some((slice, labels)) = first else { return Ok(None) };
+            if let Some(series) = self.unite(slice, labels)? {
+                return Ok(Some(series));
+            }
+        }
+    }
+
+    /// Takes the records of a series. `None` if it is skipped.
+    fn unite(&mut self, slice: i64, labels: Labels) -> Result<Option<Series>> {
+        let (mut records, mut read_samples, mut bytes) = (Vec::new(), 0, 0);
         while let Some((replica, chunks)) = self.take(slice, &labels).map_err(file_error)? {
             read_samples += count_samples(&chunks);
             bytes += chunk_bytes(&chunks);
+            records.push((replica, chunks));
             if read_samples > SERIES_SAMPLES_MAX || bytes > SERIES_BYTES_MAX {
-                let why = "it has too many samples in a short time. Leave it out with --match";
-                return Err(ImportError::series(&labels, why).into());
+                records.clear();
             }
-            replicas.add(Replica { labels_hash: replica, slot: ReplicaSlot::PUSHED }, chunks);
+        }
+        let mut replicas = Replicas::default();
+        for (replica, chunks) in &records {
+            replicas.add(Replica { labels_hash: *replica, slot: ReplicaSlot::PUSHED }, chunks.clone());
         }
         replicas.sort();
-        let united = replicas.unite(labels.metric_name() == "up", &[]);
-        let chunks = united.map_err(|e| ImportError::series(&labels, e))?;
+        let united = if records.is_empty() {
+            Err((REFUSED_SERIES, "it has too many samples in a short time".to_owned()))
+        } else {
+            replicas.unite(labels.metric_name() == "up", &[]).map_err(|e| (DAMAGED, e.to_string()))
+        };
+        let skip = |(reason, why)| {
+            self.batch.skip(reason, read_samples, None, || ImportError::series(&labels, why).to_string())
+        };
+        let Ok(chunks) = united.map_err(skip) else { return Ok(None) };
+        let kept = count_samples(&chunks);
+        // Replicas are expected to differ.
+        let may_conflict = kept < read_samples && records.iter().all(|record| record.0 == records[0].0);
+        let conflicts = if may_conflict { count_conflicts(&records, &chunks) } else { 0 };
+        self.batch.skip(CONFLICT, conflicts, None, || labels.to_string());
+        self.batch.account.count(0, kept, read_samples.saturating_sub(kept + conflicts));
         Ok(Some(Series { slice, labels, chunks, read_samples }))
     }
 
@@ -194,6 +235,21 @@ impl Sorted {
         }
         Ok(())
     }
+}
+
+/// The number of samples in `records` whose time has another float in `kept`.
+fn count_conflicts(records: &[(u32, Vec<Chunk>)], kept: &[Chunk]) -> u64 {
+    let floats = |chunk: &Chunk| {
+        let mut columns = SampleColumns::default();
+        if chunk.encoding == Encoding::Xor {
+            chunk.read(i64::MIN, i64::MAX, &mut columns).expect("BUG: records have checked chunks");
+        }
+        Vec::from_iter(columns.iter().map(|sample| (sample.t, sample.v.to_bits())))
+    };
+    let kept = Vec::from_iter(kept.iter().flat_map(floats));
+    let differs =
+        |(t, v): &(i64, u64)| kept.binary_search_by_key(t, |s| s.0).is_ok_and(|at| kept[at].1 != *v);
+    records.iter().flat_map(|record| &record.1).flat_map(floats).filter(differs).count() as u64
 }
 
 fn read_field(reader: &mut impl Read) -> io::Result<Bytes> {

@@ -1,15 +1,21 @@
 //! The node's side of `koios import`: stores a part, and says what will become of its samples.
 
+use std::collections::VecDeque;
+
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::disk_usage::{dir_bytes, file_system_bytes};
 use koios_compact::retention::Retention;
 use koios_config::Config;
 use koios_model::duration::format_duration;
 use koios_model::{ErrorCode, HasErrorCode, Reloadable};
-use koios_remote::WriteLimits;
-use koios_remote::import::{ImportError, ImportRequest, decode_part, label_limits, time_range};
+use koios_remote::import::{
+    ImportError, ImportRequest, SKIP_REASONS, UnsentSamples, decode_part, label_limits, time_range,
+};
+use koios_remote::read::checked_chunks::count_samples;
+use koios_remote::{SampleAccount, WriteLimits};
 use koios_store::block_import::cluster_labels;
 use koios_tenant::{TenantRetention, TenantScope};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -19,6 +25,11 @@ use crate::cluster::membership::peers_have_catalogue;
 use crate::compaction::policy::{compaction_policy, local_policy};
 use crate::ingest::write_limits;
 use crate::store::StorageError;
+
+/// A part counts as a repeat if it is among this many before it.
+const RECENT_PARTS: usize = 256;
+/// The greatest number of samples that a client is believed, so that sums do not overflow.
+const UNSENT_MAX: u64 = 1 << 40;
 
 /// Why a part is not stored.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +56,8 @@ pub struct HistoryImport {
     policy: CompactionPolicy,
     /// Retention of the node's own bucket.
     retention: Reloadable<Retention>,
+    account: SampleAccount,
+    recent_parts: Mutex<VecDeque<u128>>,
 }
 
 impl HistoryImport {
@@ -54,6 +67,7 @@ impl HistoryImport {
         config: &Config,
         retention: Reloadable<Retention>,
         tenant_retention: TenantRetention,
+        account: SampleAccount,
     ) -> Self {
         let policy = if importer.storage.own_bucket {
             local_policy(config, retention.get().time_ms)
@@ -61,7 +75,14 @@ impl HistoryImport {
             compaction_policy(config).unwrap_or_default()
         };
         let limits = write_limits(&config.koios.receive);
-        Self { importer, limits, policy: CompactionPolicy { tenant_retention, ..policy }, retention }
+        Self {
+            importer,
+            limits,
+            policy: CompactionPolicy { tenant_retention, ..policy },
+            retention,
+            account,
+            recent_parts: Mutex::default(),
+        }
     }
 
     /// Stores the series of the request. Returns `data` and `warnings` of the response.
@@ -69,7 +90,7 @@ impl HistoryImport {
     /// # Errors
     /// See `HistoryImportError`.
     pub async fn import(&self, request: ImportRequest) -> Result<(Value, Vec<String>), HistoryImportError> {
-        let ImportRequest { job, scope, body, range } = request;
+        let ImportRequest { job, scope, body, range, unsent } = request;
         let storage = &self.importer.storage;
         storage.bucket.check_writable().map_err(StorageError::from)?;
         let (limits, now_ms, owner) =
@@ -78,7 +99,9 @@ impl HistoryImport {
             move || decode_part(&body, &limits, owner.as_ref(), now_ms).map(|part| (part, xxh3_128(&body)));
         let (series, digest) = storage.pool.run(decode).await.map_err(StorageError::from)??;
         let (range, tenant) = (time_range(&series).or(range), scope.as_ref().and_then(TenantScope::mark));
+        let samples = series.iter().map(|(_, chunks)| count_samples(chunks)).sum();
         self.importer.import(&format!("{job} {digest}"), tenant.map(str::to_owned), series).await?;
+        self.count(digest ^ xxh3_128(job.as_bytes()), samples, unsent);
         let mut warnings = Vec::new();
         if let Some((first, _)) = range {
             warnings.extend(self.age_warnings(tenant, first));
@@ -93,6 +116,24 @@ impl HistoryImport {
             "isReplicated": range.is_none_or(|range| self.is_replicated(range)),
         });
         Ok((data, warnings))
+    }
+
+    fn count(&self, part: u128, samples: u64, (repeated, skipped): UnsentSamples) {
+        let mut recent = self.recent_parts.lock();
+        let stored = if recent.contains(&part) { 0 } else { samples };
+        if stored > 0 {
+            recent.push_front(part);
+            recent.truncate(RECENT_PARTS);
+        }
+        let repeated = repeated.min(UNSENT_MAX) + samples - stored;
+        self.account.count(stored + repeated, stored, repeated);
+        for (name, samples, times) in skipped {
+            let other =
+                koios_remote::DropReason::rejected("other", "other", "see the output of koios import");
+            let reason = SKIP_REASONS.into_iter().find(|reason| reason.name == name).unwrap_or(other);
+            self.account.count(samples.min(UNSENT_MAX), 0, 0);
+            self.account.count_dropped(reason, samples.min(UNSENT_MAX), times, String::new);
+        }
     }
 
     /// Changes when earlier parts may be gone, so that a client does not go on in an empty cluster.

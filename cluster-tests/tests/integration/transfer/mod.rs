@@ -3,6 +3,7 @@
 mod files;
 mod refusals;
 mod servers;
+mod skipping;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};

@@ -27,11 +27,7 @@ async fn bad_files_and_uploads_store_nothing() {
         (bomb(b"m 1 1\n"), "more than 250 times its size"),
         (bomb(b"\n"), "more than 250 times its size"),
         (bomb(b"a"), "the line has more than"),
-        (b"m 1 1\nm{a=\"\xff\"} 1 1\n# EOF\n".to_vec(), "bad.om, line 2: byte 6 of the line is not UTF-8"),
-        (
-            b"m 1 1\nm 1 99999999999\n# EOF\n".to_vec(),
-            "line 2: the time 5138-11-16T09:46:39.000Z is more than 10",
-        ),
+        (b"m 1 99999999999\n# EOF\n".to_vec(), "line 1: the time 5138-11-16T09:46:39.000Z is more than 10"),
         (b"m 1 1\nm 1 17".to_vec(), "may be cut off"),
     ] {
         std::fs::write(dir.join("bad.om"), bytes).unwrap();

@@ -113,6 +113,13 @@ impl NodeComponents {
     /// What takes the parts of `koios import`.
     pub fn history_import(&self, settings: &Settings, gossip: &Arc<Gossip>) -> HistoryImport {
         let (importer, retention) = (self.series_importer("history-import", gossip), &self.blocks.retention);
-        HistoryImport::new(importer, &settings.config, retention.clone(), settings.tenant_retention())
+        let account = self.runtime.accounts.open("import", "");
+        HistoryImport::new(
+            importer,
+            &settings.config,
+            retention.clone(),
+            settings.tenant_retention(),
+            account,
+        )
     }
 }

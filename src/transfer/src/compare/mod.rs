@@ -266,7 +266,7 @@ async fn compare([old, new]: &[Server; 2], query: &Query, options: &CompareOptio
     let ask = |server| ask(server, text, query.times, &options.ignored_labels);
     let line = |side: &str, error: TransferError| format!("{side} fails: {error}");
     let one_fails = |side, error: TransferError| match error.fault() {
-        Fault::Refused => Outcome::Different(vec![line(side, error)]),
+        Fault::Refused | Fault::Expired => Outcome::Different(vec![line(side, error)]),
         _ => Outcome::NotCompared(vec![line(side, error)]),
     };
     match futures::join!(ask(old), ask(new)) {

@@ -8,22 +8,25 @@
 //!
 //! Invariant: a window is complete or an error. Servers are asked not to answer with a part of their data.
 
+mod grpc_transport;
 mod remote_read;
 mod store_api;
 pub mod victoria_metrics;
 
-use koios_chunk::{Chunk, ChunkPacker};
+use koios_chunk::Chunk;
 use koios_model::Labels;
 use koios_model::timestamp::rfc3339;
-use koios_remote::import::{ImportError, TIME_MS_MIN, sample_times};
+use koios_remote::WriteLimits;
+use koios_remote::import::{ImportError, REFUSED_SERIES, TIME_MS_MIN, check_labels};
+use koios_remote::read::checked_chunks::{checked, count_samples, repacked};
 use koios_remote::read::chunked_response::can_be_sent;
 
 use self::remote_read::RemoteRead;
 use self::store_api::StoreApi;
 use crate::selection::selector_text;
-use crate::server::Server;
+use crate::server::{Server, retrying};
 use crate::sorter::{MEMORY_BYTES, Record, Sorter};
-use crate::text::{CHUNK_SAMPLES, SLICE_MS};
+use crate::text::SLICE_MS;
 use crate::{Fault, Reporter, Result, Selection, ServerAddress};
 
 /// The earliest time at which VictoriaMetrics is asked for series, milliseconds. It takes 0 for the last minutes.
@@ -46,33 +49,29 @@ struct Collector<'a> {
     selection: &'a Selection,
     /// First and last time, inclusive.
     range: (i64, i64),
+    limits: Option<WriteLimits>,
     sorter: Sorter,
 }
 
 impl Collector<'_> {
-    /// Keeps the samples in the range. Servers send whole chunks, and the end of an open one may be a guess.
+    /// Keeps the valid samples in the range.
     fn add(&mut self, labels: Labels, sent: Vec<Chunk>) -> Result {
-        let (range, mut chunks) = (self.range.0..=self.range.1, Vec::with_capacity(sent.len()));
-        for chunk in sent {
-            let times = sample_times(&chunk).map_err(|why| ImportError::series(&labels, why))?;
-            let Some((min_time, max_time)) = times else { continue };
-            let chunk = Chunk { min_time, max_time, ..chunk };
-            if range.contains(&min_time)
-                && range.contains(&max_time)
-                && can_be_sent(std::slice::from_ref(&chunk))
-            {
+        let (batch, mut chunks) = (&mut self.sorter.batch, Vec::with_capacity(sent.len()));
+        for chunk in batch.of_series(|account| checked(&labels, sent, self.range, account)) {
+            if can_be_sent(std::slice::from_ref(&chunk)) {
                 chunks.push(chunk);
-            } else if chunk.overlaps(self.range.0, self.range.1) {
-                let samples = chunk.stored_values().map_err(|why| ImportError::series(&labels, why))?;
-                let mut packer = ChunkPacker::new(2 * CHUNK_SAMPLES as u16);
-                samples.iter().filter(|(t, _)| range.contains(t)).for_each(|(t, v)| packer.push(*t, v));
-                chunks.extend(packer.finish());
+            } else {
+                chunks.extend(repacked(&chunk, self.range).map_err(|why| ImportError::series(&labels, why))?);
             }
         }
-        if chunks.is_empty() {
+        let Some((first, last)) = chunks.first().zip(chunks.last()) else { return Ok(()) };
+        let (labels, replica) = self.selection.rename(labels);
+        if let Some(Err(why)) = self.limits.map(|limits| check_labels(&labels, &limits)) {
+            batch.skip(REFUSED_SERIES, count_samples(&chunks), Some((first.min_time, last.max_time)), || {
+                why.to_string()
+            });
             return Ok(());
         }
-        let (labels, replica) = self.selection.rename(labels);
         self.sorter.push(Record { slice: 0, labels, replica, chunks })
     }
 }
@@ -85,13 +84,16 @@ impl Source {
         reporter: &dyn Reporter,
     ) -> Result<Self> {
         let server = Server::new(address);
-        let api = if server.address.url.starts_with("grpc") {
-            Api::Store(StoreApi::open(&server, selection, reporter).await?)
-        } else if victoria_metrics::is_server(&server).await? {
-            Api::VictoriaMetrics
-        } else {
-            Api::RemoteRead(RemoteRead::open(&server, selection, reporter).await?)
+        let find_api = async || {
+            Ok(if server.address.url.starts_with("grpc") {
+                Api::Store(StoreApi::open(&server, selection, reporter).await?)
+            } else if victoria_metrics::is_server(&server).await? {
+                Api::VictoriaMetrics
+            } else {
+                Api::RemoteRead(RemoteRead::open(&server, selection, reporter).await?)
+            })
         };
+        let api = retrying(reporter, find_api).await?;
         Ok(Self { server, api })
     }
 
@@ -100,9 +102,10 @@ impl Source {
         &self,
         selection: &Selection,
         range: (i64, i64),
+        limits: Option<WriteLimits>,
         reporter: &dyn Reporter,
     ) -> Result<Sorter> {
-        let mut collector = Collector { selection, range, sorter: Sorter::new(MEMORY_BYTES) };
+        let mut collector = Collector { selection, range, limits, sorter: Sorter::new(MEMORY_BYTES) };
         for matchers in selection.server_selectors() {
             match &self.api {
                 Api::RemoteRead(api) => api.read(&self.server, matchers, &mut collector).await?,
@@ -116,24 +119,36 @@ impl Source {
     }
 
     /// A time from `start` on before which the server has no selected sample. It may be after `end`.
-    pub async fn first_time(&self, selection: &Selection, start: Option<i64>, end: i64) -> Result<i64> {
+    pub async fn first_time(
+        &self,
+        selection: &Selection,
+        start: Option<i64>,
+        end: i64,
+        reporter: &dyn Reporter,
+    ) -> Result<i64> {
         let unknown =
             || self.server.error(Fault::Permanent, "it does not tell its oldest sample. Set --start");
         let earliest = match &self.api {
             Api::Store(api) => return start.or(api.oldest_ms).ok_or_else(unknown),
             Api::RemoteRead(api) if !api.has_exact_labels => return start.ok_or_else(unknown),
             Api::RemoteRead(_) => TIME_MS_MIN,
-            Api::VictoriaMetrics => 0,
+            Api::VictoriaMetrics => {
+                victoria_metrics::first_accepted(&self.server, start.unwrap_or(0).max(0), reporter).await?
+            }
         };
         let mut first = start.map_or(earliest, |start| start.max(earliest));
         // A server may say that a long range has series although no part of it has, so this is no bisection.
         let mut step_ms = end.saturating_sub(first) / 2;
         while step_ms >= SLICE_MS && first <= end {
-            match self.may_have_series(selection, first, first + step_ms).await {
+            let ask = async || self.may_have_series(selection, first, end.min(first + step_ms)).await;
+            // With a start, the search only saves time.
+            let found = if start.is_some() { ask().await } else { retrying(reporter, ask).await };
+            match found {
                 Ok(false) => first += step_ms,
                 Ok(true) => step_ms /= 2,
                 Err(error) if error.fault() == Fault::Refused => step_ms /= 2,
                 Err(_) if start.is_some() => break,
+                Err(error) if error.fault() == Fault::Temporary => return Err(error),
                 Err(error) => return Err(error.advise("Set --start")),
             }
         }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use koios_chunk::SeriesChunks;
 use koios_model::{Labels, MatchType, Matcher};
+use koios_remote::SampleAccount;
 use koios_remote::read::client::{FrameReader, ReadResponseLimits, decode_sampled, encode_request};
 use koios_remote::read::{ReadQuery, ResponseType};
 use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE};
@@ -132,11 +133,12 @@ impl RemoteRead {
             let (mint, maxt) = collector.range;
             let response =
                 self.request(server, &ReadQuery { mint, maxt, matchers, ..ReadQuery::default() }).await?;
+            let account = collector.sorter.batch.account.clone();
             let add = |series: SeriesChunks| {
                 let labels = series.labels.filtered(|name| self.external.get(name).is_none() || is_own(name));
                 collector.add(labels, series.chunks)
             };
-            receive(server, response, add).await?;
+            receive(server, response, account, add).await?;
         }
         Ok(())
     }
@@ -162,16 +164,18 @@ impl RemoteRead {
 async fn receive(
     server: &Server,
     mut response: Response,
+    account: SampleAccount,
     mut add: impl FnMut(SeriesChunks) -> Result,
 ) -> Result {
     if !content_type(&response).contains("streamed") {
         let limits = ReadResponseLimits { series: u64::MAX, bytes: SAMPLED_BYTES_MAX };
-        let all = decode_sampled(&server.body(response).await?, &limits, None);
+        let all = decode_sampled(&server.body(response).await?, &limits, Some(&account));
         return all.map_err(|e| server.error(Fault::Refused, e))?.into_iter().try_for_each(add);
     }
     // A server that fails in the middle of a response appends its message to the frames.
     let damaged = |e| server.error(Fault::Temporary, e);
-    let mut frames = FrameReader::new(ReadResponseLimits { series: u64::MAX, bytes: u64::MAX });
+    let mut frames = FrameReader::new(ReadResponseLimits { series: u64::MAX, bytes: u64::MAX })
+        .with_account(Some(account));
     while let Some(piece) = server.piece(&mut response).await? {
         frames.push(&piece).map_err(damaged)?;
         frames.take().into_iter().try_for_each(&mut add)?;

@@ -44,9 +44,12 @@ pub async fn handle(
         Some(_) => Some((params.time("start", None)?, params.time("end", None)?)),
         None => None,
     };
+    let unsent = params.first("unsent").map(serde_json::from_str).transpose();
+    let unsent =
+        unsent.map_err(|e| crate::codec::params::invalid("unsent", &e.to_string()))?.unwrap_or_default();
     let body = collect(&request, body, &state.querier.coordinator().local_querier.memory.request()).await?;
     let import =
-        ImportRequest { job: params.first("job").unwrap_or_default().to_owned(), scope, body, range };
+        ImportRequest { job: params.first("job").unwrap_or_default().to_owned(), scope, body, range, unsent };
     let node = state.node.clone();
     let (data, warnings) = state.run_on_network(async move { node.import(import).await }).await?;
     Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
