@@ -55,7 +55,8 @@ impl Supervisor {
                     panic = ended.recv() => (false, panic.flatten()),
                 };
                 launcher.mailbox.set_address(None);
-                if is_stopped {
+                // At the end of the node, a thread drops its actors in any order, so one may end before the owner of its supervisor.
+                if is_stopped || (panic.is_none() && !launcher.arbiter.spawn_fn(|| ())) {
                     return;
                 }
                 counter.fetch_add(1, Ordering::Relaxed);
@@ -162,6 +163,23 @@ mod tests {
         assert!(addr.send(Poke(true)).await.is_err());
         assert!(addr.send(Poke(false)).await.is_err(), "closed after the panic");
         arbiter.stop();
+    }
+
+    #[actix::test]
+    async fn an_actor_that_ends_with_its_thread_has_not_failed() {
+        let (arbiter, tasks) = (Arbiter::new(), Tasks::current());
+        let mailbox: Mailbox<Touchy> = Mailbox::new("touchy", 8);
+        let supervisor = Supervisor::start(&tasks, mailbox.clone(), arbiter.handle(), |f| Touchy {
+            _exit_guard: Some(f),
+            seen: 0,
+        });
+        assert_eq!(mailbox.ask(Poke(false), Duration::from_secs(60)).await, Ok(1));
+        arbiter.stop();
+        arbiter.join().unwrap();
+        while tasks.statuses()[0].running > 0 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(supervisor.restarts(), 0);
     }
 
     #[actix::test]
