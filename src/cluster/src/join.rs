@@ -16,6 +16,7 @@ pub mod peer_book;
 mod peer_checks;
 pub mod received_calls;
 mod seed_calls;
+mod url_seed;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -82,6 +83,7 @@ pub async fn call(seed: &str, caller: &Caller, keys: &KeyRing) -> Result<Vec<See
 /// # Errors
 /// Why there is none.
 pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
+    let name = &url_seed::cluster_address(name).await?;
     let found = tokio::time::timeout(RESOLVE_TIMEOUT, koios_dns::socket_addresses(name)).await;
     let found = found.map_err(|_| format!("no answer within {RESOLVE_TIMEOUT:?}"))?;
     Ok(found.map_err(|e| e.to_string())?.into_iter().take(ADDRESSES_MAX).collect())
@@ -102,7 +104,7 @@ pub fn names_host(seed: &str, hostname: &str, in_kubernetes: bool) -> bool {
     !seed.is_empty() && (seed == host || (is_first && !is_other))
 }
 
-/// Adds the default port to a seed that has none, unless SRV records give it.
+/// Adds the default port to a seed that has none, unless SRV records or the node behind a URL give it.
 pub fn with_port(seed: &str) -> String {
     let has_port = match seed.rfind(':') {
         Some(i) => {
@@ -112,7 +114,7 @@ pub fn with_port(seed: &str) -> String {
         }
         None => false,
     };
-    if has_port || Address::parse(seed).is_srv() {
+    if has_port || url_seed::is_url(seed) || Address::parse(seed).is_srv() {
         return seed.to_owned();
     }
     if seed.contains(':') && !seed.starts_with('[') {

@@ -82,7 +82,7 @@ pub enum BlocksCommand {
         #[arg(long, value_name = "ULID", required = true)]
         id: Vec<BlockId>,
         /// Reason. It is stored in the mark.
-        #[arg(long, value_name = "TEXT", default_value = "", required_unless_present = "remove")]
+        #[arg(long, value_name = "TEXT", default_value = "")]
         details: String,
         /// Remove the mark.
         #[arg(long)]

@@ -14,12 +14,17 @@ use koios_scrape::{FileDiscovery, TargetSet, static_groups};
 use crate::unsupported_config;
 
 /// Checks all files and prints the result for each.
-pub fn run(files: &[PathBuf]) -> ExitCode {
+pub fn run(files: &[PathBuf], is_syntax_only: bool) -> ExitCode {
     let mut failed = false;
     for file in files {
-        match koios_config::load(file) {
+        // `load` also reports a file that cannot be read.
+        let text = is_syntax_only.then(|| koios_model::read_text(file).ok()).flatten();
+        match text.map_or_else(
+            || koios_config::load(file),
+            |text| koios_config::parse(&text, &file.to_string_lossy()),
+        ) {
             Ok(config) => {
-                let (found, faults) = named_files(&config);
+                let (found, faults) = if is_syntax_only { Default::default() } else { named_files(&config) };
                 let state = if faults.is_empty() { "ok, " } else { "" };
                 println!("{}: {state}{} scrape jobs", file.display(), config.scrape_configs.len());
                 let notes = unsupported_config::unsupported_settings(&config);

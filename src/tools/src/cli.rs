@@ -127,6 +127,9 @@ pub enum CheckCommand {
     Healthy(crate::check::ProbeArgs),
     /// Check configuration files.
     Config {
+        /// Do not read the files that they name, such as rules and secrets.
+        #[arg(long)]
+        syntax_only: bool,
         /// Files.
         #[arg(required = true)]
         files: Vec<PathBuf>,

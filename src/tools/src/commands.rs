@@ -49,7 +49,9 @@ fn dispatch(command: Command, program: &Program<'_>) -> ExitCode {
         }
         Command::Check { what: CheckCommand::Ready(args) } => run_async(check::probe(&args, "/-/ready")),
         Command::Check { what: CheckCommand::Healthy(args) } => run_async(check::probe(&args, "/-/healthy")),
-        Command::Check { what: CheckCommand::Config { files } } => check_config::run(&files),
+        Command::Check { what: CheckCommand::Config { files, syntax_only } } => {
+            check_config::run(&files, syntax_only)
+        }
         Command::Check { what: CheckCommand::WebConfig { files } } => check_config::web(&files),
         Command::Certs(args) => exit_code(crate::certs::run(args).map(|()| true)),
         Command::Cluster { what, client } => run_async(cluster(what, &client)),

@@ -72,7 +72,7 @@ pub enum DebugCommand {
 /// The name of a file in the archive, and its content or why it is missing.
 type Entry = (String, ToolResult<Vec<u8>>);
 
-/// `/api/v1/cluster` without its envelope, and the names of its nodes.
+/// `/api/v1/cluster` without its envelope, and the names of the nodes that have not left.
 pub(crate) async fn cluster_state(client: &ToolClient, url: &str) -> ToolResult<(Value, Vec<String>)> {
     let fix = "Give --url the HTTP address of a Koios node";
     let (status, text) = client.request(reqwest::Method::GET, url, "/api/v1/cluster", &[], TIMEOUT).await?;
@@ -81,7 +81,12 @@ pub(crate) async fn cluster_state(client: &ToolClient, url: &str) -> ToolResult<
     let nodes = data["nodes"]
         .as_array()
         .ok_or_else(|| format!("/api/v1/cluster: {}. {fix}", crate::client::error_message(status, &text)))?;
-    let names = nodes.iter().filter_map(|node| node["name"].as_str()).map(str::to_owned).collect();
+    let names = nodes
+        .iter()
+        .filter(|node| node["state"] != "left")
+        .filter_map(|node| node["name"].as_str())
+        .map(str::to_owned)
+        .collect();
     Ok((data, names))
 }
 

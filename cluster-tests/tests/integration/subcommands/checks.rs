@@ -116,3 +116,15 @@ fn an_expression_is_formatted() {
     let (code, _, errors) = run(dir.path(), "$K promql format 'sum(a'");
     assert!(code == 1 && errors.contains("1:6"), "{errors}");
 }
+
+#[test]
+fn a_check_of_the_syntax_opens_no_other_file() {
+    let dir = scratch();
+    write(dir.path(), "a.yml", "{rule_files: [absent.yml], scrape_config_files: [bad.yml]}");
+    write(dir.path(), "bad.yml", "scrape_configs: 1");
+    let code = |rest: &str| run(dir.path(), &format!("$K check config {rest}")).0;
+    assert_eq!(
+        ["a.yml", "--syntax-only a.yml", "--syntax-only bad.yml", "--syntax-only none"].map(code),
+        [1, 0, 1, 1]
+    );
+}

@@ -147,3 +147,23 @@ async fn a_real_store_and_a_real_alertmanager_pass_unless_they_refuse() {
     let read_only = rewriting_proxy(([127, 0, 0, 1], s3.port).into(), "PUT /koios", "PUT /other");
     assert_named(&check(read_only.port(), "/wrong"), &[("bucket", "s3:PutObject"), ("alertmanagers", "404")]);
 }
+
+#[tokio::test]
+async fn a_node_that_has_left_is_not_checked() {
+    let dir = scratch();
+    let first = NodeSpec::new("n1", dir.path());
+    let (node, mut old) = (
+        first.start(),
+        NodeSpec::new("old", dir.path()).arg(&format!("--join=http://{}/", first.http())).start(),
+    );
+    let api = node.api();
+    until("two nodes", TIMEOUT, || api.all_ready(2)).await;
+    old.STOP;
+    until("the node has left", TIMEOUT, async || {
+        let state = api.data("/api/v1/cluster", &[]).await?["nodes"][1]["state"].to_string();
+        if state == "\"left\"" { Ok(()) } else { Err(state) }
+    })
+    .await;
+    let (_, text, _) = run(dir.path(), &format!("$K doctor --url={}", first.http()));
+    assert!(text.contains("n1: ") && !text.contains("not checked"), "{text}");
+}

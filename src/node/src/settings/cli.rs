@@ -63,7 +63,7 @@ pub struct RunArgs {
     pub receive: super::receive::ReceiveArgs,
     #[command(flatten)]
     pub query_apis: koios_upstream::query_apis::QueryApiArgs,
-    /// Cluster address of a node to join, default port 7946. Repeatable.
+    /// Cluster address of a node to join, default port 7946. Its URL works too. Repeatable.
     #[arg(long = "join", env = "KOIOS_JOIN", value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub join: Vec<String>,
     /// gRPC address of a cluster node, for networks without UDP. List all nodes on every node. Repeatable.

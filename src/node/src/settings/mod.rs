@@ -88,6 +88,12 @@ pub struct Settings {
     pub auto_reload: Option<AutoReload>,
 }
 
+/// Seeds are logged and shown, so they must not have a password.
+fn seeds(given: &[String]) -> Result<Vec<String>, &'static str> {
+    let why = "--join takes no login. Write HOST, or HOST:PORT with the cluster port";
+    if given.iter().any(|seed| seed.contains('@')) { Err(why) } else { Ok(given.to_vec()) }
+}
+
 impl Settings {
     /// Reads the configuration file and combines it with the flags.
     ///
@@ -109,7 +115,7 @@ impl Settings {
         let roles = NodeRoles::parse(if roles.is_empty() { "all" } else { &roles }).map_err(|unknown| {
             format!("--roles: {unknown}. Use all, or some of scrape,receive,store,query,compact,rules")
         })?;
-        let join = if args.join.is_empty() { k.cluster.join.clone() } else { args.join.clone() };
+        let join = seeds(if args.join.is_empty() { &k.cluster.join } else { &args.join })?;
         let peers = static_peers(&args, &config)?;
         let bucket_file =
             args.objstore_config_file.clone().or_else(|| k.storage.objstore_config_file.clone());

@@ -64,7 +64,7 @@ pub struct ProtectArgs {
     #[arg(long, value_name = "ULID", required = true)]
     id: Vec<BlockId>,
     /// Reason. It is stored in the mark.
-    #[arg(long, value_name = "TEXT", default_value = "", required_unless_present = "remove")]
+    #[arg(long, value_name = "TEXT", default_value = "")]
     details: String,
     /// Remove the protection.
     #[arg(long, alias = "release")]
