@@ -22,15 +22,14 @@ const SECONDS_MAX: u64 = 300;
 /// Time for another node to answer, beyond the length of a profile.
 const TIMEOUT_S: u64 = 60;
 
-/// Profiles of Go's runtime. They are answered without samples, because promtool needs all of them.
-const EMPTY_PROFILES: [&str; 4] = ["allocs", "block", "heap", "mutex"];
+/// Profiles of Go's runtime. Tools of Go get the reason as a profile, because promtool stops at any other answer.
+const REFUSED_PROFILES: [&str; 4] = ["allocs", "block", "heap", "mutex"];
 const PROFILES: [&str; 3] = ["profile", "goroutine", "threadcreate"];
 const STATE: [&str; 7] = ["checks", "clock", "config", "flags", "logs", "members", "metrics"];
 
 const INDEX: &str = "\
 /debug/pprof/profile?seconds=30  where the node spends its CPU time
 /debug/pprof/threadcreate        its threads by name; also at /debug/pprof/goroutine
-/debug/pprof/heap                empty, as are allocs, block and mutex
 
 Add the parameter node=NAME for another node of the cluster.
 ";
@@ -77,9 +76,8 @@ fn read(state: &ApiState, name: &str) -> Result<Vec<u8>, CallRefusal> {
         "goroutine" | "threadcreate" => {
             return koios_profile::threads(&*state.clock).map_err(CallRefusal::failed);
         }
-        _ if EMPTY_PROFILES.contains(&name) => {
-            let why = format!("Koios has no {name} profile. Its memory and its queues are in /metrics");
-            return koios_profile::empty(&why, &*state.clock).map_err(CallRefusal::failed);
+        _ if REFUSED_PROFILES.contains(&name) => {
+            return koios_profile::refusal(&refusal(name), &*state.clock).map_err(CallRefusal::failed);
         }
         "logs" => return Ok(koios_telemetry::recent_logs()),
         "clock" => format!("{}\n", state.clock.now_ms()),
@@ -98,10 +96,23 @@ fn read(state: &ApiState, name: &str) -> Result<Vec<u8>, CallRefusal> {
     Ok(text.into_bytes())
 }
 
+fn refusal(name: &str) -> String {
+    format!(
+        "Koios has no {name} profile: it records no stacks of allocations or locks. See /metrics and /cardinality"
+    )
+}
+
 async fn profile(state: web::Data<ApiState>, name: web::Path<String>, request: HttpRequest) -> HttpResponse {
+    let is_go = request
+        .headers()
+        .get("user-agent")
+        .is_some_and(|agent| agent.as_bytes().starts_with(b"Go-http-client"));
     match name.as_str() {
+        name if REFUSED_PROFILES.contains(&name) && !is_go => {
+            plain_text(StatusCode::NOT_FOUND, refusal(name) + "\n")
+        }
         "" => plain_text(StatusCode::OK, INDEX),
-        name if PROFILES.contains(&name) || EMPTY_PROFILES.contains(&name) => {
+        name if PROFILES.contains(&name) || REFUSED_PROFILES.contains(&name) => {
             respond(&state, name, &request, "application/octet-stream").await.unwrap_or_else(|e| e.plain())
         }
         _ => {

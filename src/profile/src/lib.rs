@@ -80,13 +80,14 @@ pub fn threads(clock: &dyn Clock) -> Result<Vec<u8>, ProfileError> {
     Ok(profile.finish()?)
 }
 
-/// A profile without samples, whose comment says `why`.
+/// A profile whose only entry is the text `why`, so that every view of pprof shows it.
 ///
 /// # Errors
 /// It cannot be compressed.
-pub fn empty(why: &str, clock: &dyn Clock) -> Result<Vec<u8>, ProfileError> {
+pub fn refusal(why: &str, clock: &dyn Clock) -> Result<Vec<u8>, ProfileError> {
     let mut profile = ProfileBuilder::new(&[("samples", "count")], clock.now_ms());
     profile.add_comment(why);
+    profile.add_name(why, vec![1]);
     Ok(profile.finish()?)
 }
 

@@ -79,14 +79,22 @@ async fn promtool_collects_profiles_and_metrics() {
     // promtool has no flag for the length of the profile.
     let proxy = rewriting_proxy(node.spec.http(), "?seconds=30", "?seconds=1");
     output(dir.path(), &format!("promtool debug all http://{proxy} && tar -xzf debug.tar.gz"));
-    for (file, text) in
-        [("cpu.pb", "nanoseconds"), ("threadcreate.pb", "wal-sync"), ("metrics.txt", "koios_build_info")]
-    {
+    for (file, text) in [
+        ("heap.pb", "no heap profile"),
+        ("cpu.pb", "nanoseconds"),
+        ("threadcreate.pb", "wal-sync"),
+        ("metrics.txt", "koios_build_info"),
+    ] {
         assert!(output(dir.path(), &format!("cat {file}")).contains(text), "{file}");
     }
-    for (path, status) in
-        [("", 200), ("/", 200), ("/cmdline", 404), ("/profile?seconds=0", 400), ("/heap?node=x", 400)]
-    {
+    for (path, status) in [
+        ("", 200),
+        ("/", 200),
+        ("/cmdline", 404),
+        ("/profile?seconds=0", 400),
+        ("/goroutine?node=x", 400),
+        ("/heap", 404),
+    ] {
         assert_eq!(node.api().get(&format!("/debug/pprof{path}"), &[]).await.unwrap().0, status, "{path}");
     }
 }
