@@ -54,7 +54,8 @@ fn main() -> ExitCode {
 
 fn parse(args: Vec<std::ffi::OsString>, definition: &clap::Command) -> Result<cli::Cli, String> {
     let line = koios_flags::accept(args, definition)?;
-    let matches = definition.clone().get_matches_from(line.args);
+    let matches =
+        definition.clone().try_get_matches_from(line.args).unwrap_or_else(|e| koios_tools::help::exit(&e));
     let mut cli =
         cli::Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.format(&mut definition.clone()).exit());
     cli.run.listed_flags = status_flags::from_command_line(definition, &matches);

@@ -90,25 +90,33 @@ pub enum BlocksCommand {
         #[command(flatten)]
         bucket: BucketArgs,
     },
-    /// Compact, deduplicate and downsample all blocks, apply the retention, and delete marked blocks.
+    /// Compact, deduplicate and downsample all blocks.
+    ///
+    /// It also applies the retention, and deletes marked blocks.
     Compact(Box<CompactArgs>),
     /// Downsample blocks. Dry run by default.
     Downsample(MaintenanceArgs),
-    /// Delete replaced blocks, marked blocks and partial uploads. Dry run by default.
+    /// Delete replaced blocks, marked blocks and partial uploads.
+    ///
+    /// Dry run by default.
     #[command(alias = "gc")]
     Cleanup(CleanupArgs),
-    /// Mark the blocks that are older than a retention for deletion. Dry run by default.
+    /// Mark the blocks that are older than a retention for deletion.
+    ///
+    /// Dry run by default.
     Retention(RetentionRunArgs),
     /// Copy blocks to another bucket.
     Replicate(ReplicateArgs),
     /// Upload the blocks of a local directory, with external labels.
     UploadBlocks(UploadArgs),
-    /// Protect a block from compaction and deletion by Koios, even if it is already marked for deletion.
+    /// Protect a block from compaction and deletion by Koios.
+    ///
+    /// That holds even if it is already marked for deletion.
     #[command(alias = "hold")]
     Protect(ProtectArgs),
     /// Delete series by rewriting blocks. Dry run by default.
     Rewrite(RewriteArgs),
-    /// Let a node use the configured bucket although it knows another one there.
+    /// Let a node use a bucket that is not the one it knows.
     Accept(AcceptArgs),
 }
 

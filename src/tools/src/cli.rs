@@ -41,11 +41,13 @@ pub enum Command {
     /// It comes from files, or from a running Prometheus, Mimir, Thanos or VictoriaMetrics. The same command goes on
     /// after an interruption. The exit status is 3 if some samples were skipped. The node needs --web.enable-admin-api.
     Import(crate::transfer::ImportArgs),
-    /// Write the samples of a running cluster as OpenMetrics text. With --output, the same command goes on after an
-    /// interruption.
+    /// Write the samples of a running cluster as OpenMetrics text.
+    ///
+    /// With --output, the same command goes on after an interruption.
     Export(crate::transfer::ExportArgs),
-    /// Ask two servers the same queries and list the differences. The exit status is 0 if all answers are equal, 1 if
-    /// some differ, and 2 if not all could be compared.
+    /// Ask two servers the same queries and list the differences.
+    ///
+    /// The exit status is 0 if all answers are equal, 1 if some differ, and 2 if not all could be compared.
     Compare(crate::transfer::CompareArgs),
     /// Create and renew the certificates of nodes.
     Certs(crate::certs::CertsArgs),
@@ -68,14 +70,19 @@ pub enum Command {
         #[command(subcommand)]
         what: crate::bucket::BlocksCommand,
     },
-    /// Benchmark scraping, ingestion and queries on this machine. Compares with Prometheus if it is installed.
+    /// Benchmark scraping, ingestion and queries on this machine.
+    ///
+    /// Compares with Prometheus if it is installed.
     Bench(BenchArgs),
-    /// Try Koios: three nodes on this machine, with a month of made-up data. The keys 1, 2 and 3 kill and restart a node.
-    /// Everything is deleted at the end.
+    /// Try Koios: three nodes on this machine, with a month of made-up data.
+    ///
+    /// The keys 1, 2 and 3 kill and restart a node. Everything is deleted at the end.
     Demo(crate::demo::DemoArgs),
-    /// Check ports, clocks, disks, limits, bucket rights and Alertmanagers, and say how to fix what is wrong. Give the
-    /// flags of a node to check this machine before a start, or --url to check all nodes of a running cluster. The exit
-    /// status is 1 if a check fails.
+    /// Check a machine or a cluster, and say how to fix what is wrong.
+    ///
+    /// The checks cover ports, clocks, disks, limits, bucket rights and Alertmanagers. Give the flags of a node to
+    /// check this machine before a start, or --url to check all nodes of a running cluster. The exit status is 1 if a
+    /// check fails.
     Doctor(crate::doctor::DoctorArgs),
     /// Collect what helps to find a fault.
     Debug {
@@ -99,7 +106,7 @@ pub enum Command {
         /// The shell.
         shell: clap_complete::Shell,
     },
-    /// Print the manual page, or write the pages of all commands to a directory.
+    /// Print the manual page, or write all pages to a directory.
     Man {
         /// The directory. It is created.
         directory: Option<PathBuf>,
@@ -116,14 +123,21 @@ pub enum CheckCommand {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Check metrics in a text format for errors and unusual names. The exit status is 1 for an error, and 3 for other
-    /// findings.
+    /// Check metrics in a text format for errors and unusual names.
+    ///
+    /// The exit status is 1 for an error, and 3 for other findings.
     Metrics(crate::check::metrics::MetricsArgs),
-    /// Ask the service discovery of a job once, and print its targets before and after relabelling as JSON.
+    /// Ask the service discovery of a job once.
+    ///
+    /// It prints the targets before and after relabelling as JSON.
     ServiceDiscovery(crate::check::discovery::DiscoveryArgs),
-    /// Check whether a node is ready. The exit status is 0 if it is.
+    /// Check whether a node is ready.
+    ///
+    /// The exit status is 0 if it is.
     Ready(crate::check::ProbeArgs),
-    /// Check whether the process of a node answers. The exit status is 0 if it does.
+    /// Check whether the process of a node answers.
+    ///
+    /// The exit status is 0 if it does.
     Healthy(crate::check::ProbeArgs),
     /// Check configuration files.
     Config {
@@ -138,7 +152,7 @@ pub enum CheckCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the health of the cluster, problems and how to fix them, and all nodes.
+    /// Show the health of the cluster, its problems and its nodes.
     Status {
         /// Show it again every 2 s, until interrupted.
         #[arg(long)]
@@ -171,8 +185,9 @@ pub enum ClusterCommand {
         #[arg(long, value_parser = crate::times::time, allow_hyphen_values = true)]
         end: Option<i64>,
     },
-    /// Forget a dead node that never comes back. The other nodes copy what it shared with them. The running node needs
-    /// --web.enable-lifecycle.
+    /// Forget a dead node that never comes back.
+    ///
+    /// The other nodes copy what it shared with them. The running node needs --web.enable-lifecycle.
     Forget {
         /// Name of the dead node.
         name: String,
@@ -180,11 +195,14 @@ pub enum ClusterCommand {
         #[arg(long, default_value = "http://127.0.0.1:9090")]
         url: String,
     },
-    /// Check whether the node can be stopped without missing data or failing writes. The exit status is 0 if
-    /// it can. Then no other node gets permission to stop until this one has left the cluster, or for 3
-    /// minutes.
+    /// Check whether a node can be stopped safely.
+    ///
+    /// The exit status is 0 if no data would be missing and no write would fail. Then no other node gets permission to
+    /// stop until this one has left the cluster, or for 3 minutes.
     SafeToStop(crate::safe_to_stop::SafeToStopArgs),
-    /// List the metrics that no query or rule has read, with their cost and the relabel rule that drops them.
+    /// List the metrics that no query or rule has read.
+    ///
+    /// It shows their cost and the relabel rule that drops them.
     UnusedMetrics(crate::reports::unused_metrics::UnusedMetricsArgs),
 }
 

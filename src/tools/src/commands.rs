@@ -146,7 +146,7 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> 
         }
     };
     let (status, text) = client.open(true)?.request(method, &url, path, &params, RESPONSE_TIMEOUT).await?;
-    println!("{}", lines(&text).trim_end());
+    println!("{}", output::fitted(&lines(&text)).trim_end());
     Ok(status.is_success())
 }
 

@@ -54,8 +54,10 @@ const PROFILE_FILE: &str = "cpu.pb.gz";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum DebugCommand {
-    /// Write an archive with the state of the cluster, and the recent log, metrics and a CPU profile of each node. It has
-    /// no passwords, tokens or keys.
+    /// Write an archive for finding a fault.
+    ///
+    /// It has the state of the cluster, and the recent log, metrics and a CPU profile of each node. It has no
+    /// passwords, tokens or keys.
     Bundle {
         /// A node's HTTP address.
         #[arg(long, default_value = "http://127.0.0.1:9090")]

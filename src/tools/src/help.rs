@@ -1,5 +1,7 @@
 //! `-h`, `--help`, `version`, `completion` and `man`. All come from the one definition of the command line.
 
+mod examples;
+
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -47,11 +49,11 @@ const USUAL_FLAGS: &[(&str, &str)] = &[
     ("zone", "Copies of data go to different zones"),
 ];
 
-/// Columns by which clap indents the text of a flag, and at most that of a command.
-const FLAG_INDENT: usize = 10;
-const COMMAND_INDENT: usize = 22;
+/// The width of help without a terminal, and the greatest on one. Columns.
+const USUAL_WIDTH: usize = 80;
+const WIDTH_MAX: usize = 120;
 
-/// Puts the flags of a node into groups. If `args` ask for help, it also fits that to the screen.
+/// Puts the flags of a node into groups, and adds the examples.
 pub fn arrange(definition: Command, args: &[OsString]) -> Command {
     let with_heading = |arg: &Arg| (heading(arg.get_long().unwrap_or_default()), arg.get_id().clone());
     let mut flags = Vec::from_iter(definition.get_arguments().map(with_heading));
@@ -64,10 +66,27 @@ pub fn arrange(definition: Command, args: &[OsString]) -> Command {
     if has("-h") {
         command = command.clone().override_help(short_help(&command));
     }
-    match output::terminal_width().filter(|_| has("-h") || has("--help") || has("help")) {
-        Some(width) => wrapped(command, width.clamp(60, 120)),
-        None => command,
+    examples::add(command, "koios")
+}
+
+/// Ends the process with the help or the error of a command line. Clap breaks lines only with a further library.
+pub fn exit(error: &clap::Error) -> ! {
+    use clap::error::ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand};
+    if !matches!(error.kind(), DisplayHelp | DisplayHelpOnMissingArgumentOrSubcommand) {
+        error.exit();
     }
+    let given = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok()).filter(|width| *width > 0);
+    let width = given.unwrap_or_else(|| output::terminal_width().unwrap_or(USUAL_WIDTH).min(WIDTH_MAX));
+    let has_styles = console::colors_enabled() && !error.use_stderr();
+    let text = if has_styles { error.render().ansi().to_string() } else { error.render().to_string() };
+    let text =
+        Vec::from_iter(text.lines().map(|line| output::layout::wrap(line.trim_end(), width))).join("\n");
+    if error.use_stderr() {
+        eprintln!("{text}");
+    } else {
+        output::print((text + "\n").as_bytes());
+    }
+    std::process::exit(error.exit_code())
 }
 
 fn heading(flag: &str) -> &'static str {
@@ -104,30 +123,6 @@ fn short_help(command: &Command) -> String {
     text + "\n`koios --help` lists all flags. `koios help COMMAND` explains a command.\n"
 }
 
-/// Breaks all texts at words, which clap does only with a further library.
-fn wrapped(command: Command, width: usize) -> Command {
-    let about = command.get_about().map(|about| wrap(&about.to_string(), width - COMMAND_INDENT));
-    let command = command.mut_subcommands(|sub| wrapped(sub, width)).mut_args(|arg| {
-        let text = arg.get_help().map(ToString::to_string).unwrap_or_default();
-        // Clap adds the default and the variable behind the text.
-        let has_notes = arg.get_env().is_some() || !arg.get_default_values().is_empty();
-        let end = if has_notes && text.len() > width / 2 { "\n" } else { "" };
-        arg.help(wrap(&text, width - FLAG_INDENT) + end).next_line_help(true)
-    });
-    about.into_iter().fold(command, Command::about)
-}
-
-fn wrap(text: &str, width: usize) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut().filter(|line| line.len() + 1 + word.len() <= width) {
-            Some(line) => *line += &format!(" {word}"),
-            None => lines.push(word.to_owned()),
-        }
-    }
-    lines.join("\n")
-}
-
 pub(crate) fn version(definition: &Command) -> ToolResult<bool> {
     print!("{}", definition.render_version());
     Ok(true)
@@ -158,10 +153,5 @@ mod tests {
             ["grpc.listen-address", "grpc-client-tls-ca", "new"].map(heading),
             ["gRPC flags", "Endpoint flags", OTHER_FLAGS]
         );
-    }
-
-    #[test]
-    fn lines_break_between_words() {
-        assert_eq!(wrap("aa bb cc dddddd e", 5), "aa bb\ncc\ndddddd\ne");
     }
 }

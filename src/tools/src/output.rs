@@ -5,6 +5,8 @@
 //!
 //! The macros print no escape codes, whoever made the text. Own colours go through the function `print`.
 
+pub(crate) mod layout;
+
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 use std::sync::OnceLock;
@@ -79,6 +81,12 @@ impl std::error::Error for ReaderLeft {}
 pub(crate) fn terminal_width() -> Option<usize> {
     let terminal = console::Term::stdout();
     terminal.is_term().then(|| usize::from(terminal.size().1))
+}
+
+/// Fits tables and long lines to the terminal. In a pipe each row stays one line, for scripts.
+pub(crate) fn fitted(text: &str) -> String {
+    // Unit tests print into buffers, whatever standard output is.
+    terminal_width().filter(|_| !cfg!(test)).map_or_else(|| text.to_owned(), |width| layout::fit(text, width))
 }
 
 /// Escapes the control characters that are no line end or tab. The escapes are those of JSON, which so keeps its value.

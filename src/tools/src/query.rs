@@ -62,7 +62,9 @@ enum QueryCommand {
         #[arg(value_name = "EXPR", required = true)]
         words: Vec<String>,
     },
-    /// Run a range query. A terminal shows a small graph for each series.
+    /// Run a range query.
+    ///
+    /// A terminal shows a small graph for each series.
     #[command(override_usage = "koios query range [OPTIONS] [URL] <EXPR>")]
     Range {
         #[command(flatten)]

@@ -19,10 +19,14 @@ const PART_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Subcommand)]
 pub enum RulesCommand {
-    /// Fill the past of recording rules that the cluster has loaded. Prints an estimate first. Times that have a sample
-    /// are left out, so it can be stopped and repeated. The node needs --web.enable-admin-api.
+    /// Fill the past of recording rules that the cluster has loaded.
+    ///
+    /// Prints an estimate first. Times that have a sample are left out, so it can be stopped and repeated. The node
+    /// needs --web.enable-admin-api.
     Backfill(BackfillArgs),
-    /// Show when an alert would have fired, and how often with other thresholds and durations.
+    /// Show when an alert would have fired.
+    ///
+    /// It also shows how often it would have with other thresholds and durations.
     Backtest(crate::reports::backtest::BacktestArgs),
 }
 

@@ -41,12 +41,12 @@ impl Help {
     fn of(command: &str) -> Self {
         let mut koios = Command::new(binary::koios());
         // The help shows the name of the program, and the values of variables that are set.
-        koios.arg0("koios").env_clear();
+        koios.arg0("koios").env_clear().env("COLUMNS", "10000");
         let output = koios.args(command.split(' ').skip(1)).arg("--help").output().unwrap();
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         let text = String::from_utf8(output.stdout).unwrap();
         let (about, rest) = text.split_once("Usage: ").expect(command);
-        let mut lines = rest.lines();
+        let mut lines = rest.lines().take_while(|line| *line != "Examples:");
         let mut help = Self { about: about.trim().to_owned(), ..Self::default() };
         help.usage = Vec::from_iter(lines.by_ref().map(str::trim).take_while(|l| !l.is_empty())).join("\n");
         let mut section = "";

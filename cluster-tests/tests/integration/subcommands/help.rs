@@ -12,7 +12,9 @@ fn the_short_help_fits_a_screen_and_names_every_command() {
     assert!(short.lines().count() <= 24 && short.lines().all(|line| line.len() <= 80), "{short}");
     let commands = long.split_once("Commands:\n").unwrap().1.lines().take_while(|line| !line.is_empty());
     let words = Vec::from_iter(short.split([' ', ',', '\n']));
-    for command in commands.filter_map(|line| line.split_whitespace().next()) {
+    for command in
+        commands.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next())
+    {
         assert!(words.contains(&command), "{command} is not in\n{short}");
     }
     for flag in words.iter().filter_map(|word| word.strip_prefix("--")?.split_once('=')) {
@@ -24,6 +26,26 @@ fn the_short_help_fits_a_screen_and_names_every_command() {
     assert_eq!(output(dir.path(), "$K help check rules"), output(dir.path(), "$K check rules --help"));
     assert!(output(dir.path(), "$K query range -h").contains("--start"));
     assert_eq!(output(dir.path(), "$K version"), output(dir.path(), "$K --version"));
+}
+
+#[test]
+#[ignore = "needs script"]
+fn help_and_tables_fit_a_terminal() {
+    let dir = scratch();
+    let series = [(Labels::from_pairs([("__name__", "a")]), test_blocks::samples(100, |n| n as f64))];
+    test_blocks::write_block(&dir.path().join("data/bucket"), series);
+    for (line, last) in [
+        ("--help", "Examples:"),
+        ("import -h", "Examples:"),
+        ("bucket", "Examples:"),
+        ("bucket ls", "MARKS"),
+        ("tsdb ls -r", "SIZE"),
+    ] {
+        let ended = super::on_terminal(dir.path(), &format!("NO_COLOR=1 $K {line}")).output().unwrap();
+        let text = String::from_utf8(ended.stdout).unwrap();
+        assert!(text.contains(last) && text.lines().all(|line| line.chars().count() <= 80), "{line}: {text}");
+    }
+    assert_eq!(output(dir.path(), "$K bucket ls").lines().count(), 2, "a row is one line in a pipe");
 }
 
 #[test]

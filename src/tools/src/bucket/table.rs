@@ -100,6 +100,7 @@ pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn W
                 let cells: Vec<String> = r.iter().zip(&widths).map(|(c, w)| format!("{c:<w$}")).collect();
                 lines.push(cells.join("  ").trim_end().to_owned());
             }
+            lines = crate::output::fitted(&lines.join("\n")).lines().map(str::to_owned).collect();
         }
     }
     lines.iter().try_for_each(|line| crate::write_line(out, line))

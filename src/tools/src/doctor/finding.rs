@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::output::printable;
+use crate::output::layout::wrap;
+use crate::output::{printable, terminal_width};
 
 /// The subjects in the order in which they are printed.
 const SUBJECTS: [&str; 9] =
@@ -109,12 +110,12 @@ pub(super) fn print(mut findings: Vec<Finding>, is_json: bool) -> bool {
             Level::Failure => console::style("FAIL").red().bold(),
         };
         let node = if node.is_empty() { String::new() } else { format!("{node}: ") };
-        let lines = Vec::from_iter(format!("{node}{message}").lines().map(printable));
+        let mut lines = Vec::from_iter(format!("{node}{message}").lines().map(printable));
+        lines.extend((!fix.is_empty()).then(|| format!("fix: {}", printable(fix))));
+        let room = terminal_width().map_or(usize::MAX, |width| width.saturating_sub(21));
+        let text = Vec::from_iter(lines.iter().map(|line| wrap(line, room))).join("\n");
         crate::output::print(mark.to_string().as_bytes());
-        println!("  {:<13}  {}", printable(subject), lines.join(&format!("\n{:21}", "")));
-        if !fix.is_empty() {
-            println!("{:21}fix: {}", "", printable(fix));
-        }
+        println!("  {:<13}  {}", printable(subject), text.replace('\n', &format!("\n{:21}", "")));
     }
     let counted = |count: usize, word: &str| format!("{count} {word}{}", if count == 1 { "" } else { "s" });
     println!("\n{}, {}", counted(failures, "failure"), counted(warnings, "warning"));

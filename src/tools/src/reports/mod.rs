@@ -53,7 +53,7 @@ fn duration(seconds: &Value) -> String {
 
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let lines = crate::query::table::align(&header, rows.map(Vec::from), console::Alignment::Left);
-    lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect()
+    crate::output::fitted(&String::from_iter(lines.iter().flat_map(|line| [line.trim_end(), "\n"])))
 }
 
 fn print(text: &str) -> ToolResult {

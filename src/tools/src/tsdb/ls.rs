@@ -35,13 +35,11 @@ pub(super) fn write(blocks: &[Block], human: bool, out: &mut dyn Write) -> std::
         (longest + SPACE).max(WIDTH_MIN)
     };
     let widths: Vec<usize> = (0..HEAD.len()).map(width).collect();
-    for row in &rows {
-        for (cell, width) in row.iter().zip(&widths).take(HEAD.len() - 1) {
-            write!(out, "{cell:<width$}")?;
-        }
-        writeln!(out, "{}", row[HEAD.len() - 1])?;
-    }
-    Ok(())
+    let line = |row: &[String; 8]| {
+        let cells = String::from_iter(row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")));
+        cells.trim_end().to_owned() + "\n"
+    };
+    out.write_all(crate::output::fitted(&String::from_iter(rows.iter().map(line))).as_bytes())
 }
 
 /// A time as promtool prints it, whole seconds: `2023-11-14 22:13:20 +0000 UTC`.
