@@ -152,13 +152,13 @@ async fn a_real_store_and_a_real_alertmanager_pass_unless_they_refuse() {
 async fn a_node_that_has_left_is_not_checked() {
     let dir = scratch();
     let first = NodeSpec::new("n1", dir.path());
-    let (node, mut old) = (
+    let (node, old) = (
         first.start(),
-        NodeSpec::new("old", dir.path()).arg(&format!("--join=http://{}/", first.http())).start(),
+        NodeSpec::new("old", dir.path()).arg(format!("--join=http://{}/", first.http())).start(),
     );
     let api = node.api();
     until("two nodes", TIMEOUT, || api.all_ready(2)).await;
-    old.STOP;
+    old.terminate();
     until("the node has left", TIMEOUT, async || {
         let state = api.data("/api/v1/cluster", &[]).await?["nodes"][1]["state"].to_string();
         if state == "\"left\"" { Ok(()) } else { Err(state) }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use koios_cluster_tests::test_blocks::{self, START_MS};
-use koios_cluster_tests::{Node, scratch};
+use koios_cluster_tests::{Node, NodeSpec, scratch};
 use koios_model::Labels;
 
 use super::{on_terminal, output, run, shell};

@@ -33,8 +33,8 @@ koios export --match='{job="node"}' --start=1d --output=node.om.gz
 koios compare prometheus:9090 koios-1:9090 rules/ dashboards/
 koios certs init
 koios certs issue koios-1
-koios certs rotate certs/koios-1 certs/koios-2
-koios certs revoke koios-3 certs/koios-1 certs/koios-2
+koios certs rotate
+koios certs revoke koios-3
 koios test rules alerts_test.yml
 koios test promql rates.test
 koios tsdb ls -r /var/lib/koios
@@ -76,7 +76,8 @@ pub(super) fn add(command: Command, path: &str) -> Command {
         let path = format!("{path} {}", sub.get_name());
         add(sub, &path)
     });
-    command.after_help(format!("Examples:\n  {}", own.join("\n  ")))
+let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+    command.after_help(format!("{before}Examples:\n  {}", own.join("\n  ")))
 }
 
 #[cfg(test)]
