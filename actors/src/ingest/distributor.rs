@@ -392,7 +392,10 @@ impl WriteBackend for Distributor {
             self.check_one_copy(&batch)?;
         }
         self.keep_metadata(&batch, went_along).await;
-        self.retry_when_full(&batch, PushOutcome { rejected: verdict.refused, exemplars_rejected })
+        self.retry_when_full(
+            &batch,
+            PushOutcome { rejected: verdict.refused, exemplars_rejected, ..PushOutcome::default() },
+        )
     }
 }
 

@@ -1,7 +1,7 @@
 //! Sends the samples of each HA pair to the node that owns the pair, which elects the sender (`ha_tracker`).
 //!
-//! The owner is the first of the ready receivers by rendezvous hashing that answers. With one node in charge, no agreement
-//! between nodes is needed, and held samples are stored in their order. A new owner starts with a new election.
+//! The owner is the first of the ready receivers by rendezvous hashing that answers. With one node in charge, held samples
+//! are stored in their order. Nodes that disagree about the owner still agree about the sender (`ha_holders`).
 
 use std::sync::Arc;
 
@@ -77,15 +77,20 @@ impl HaRouter {
             return self.elections.push(sender, batch).await;
         };
         let all = Vec::from_iter(0..batch.samples.len() as u32);
-        let bare =
-            Vec::from_iter((0..).zip(&batch.series).filter(|(_, s)| s.samples.is_empty()).map(|(at, _)| at));
+        let bare = batch.bare_series();
         // The owner may hold the samples for a while, and needs their labels for nodes that do not know them then.
-        to_peer(&client, &owner, &CopySource::with_labels(batch), &all, &bare, false).await
+        match to_peer(&client, &owner, &CopySource::with_labels(batch.clone()), &all, &bare, false).await {
+            Err(_) if client.is_ejected(&owner) => self.elections.push(sender, batch).await,
+            result => result,
+        }
     }
 
     async fn push_part(&self, sender: Option<Sender>, part: BatchPart) -> Result<PushOutcome, PushError> {
         let outcome = match sender {
-            Some(sender) => self.push_to_owner(&sender, Arc::new(part.batch)).await?,
+            Some(sender) => {
+                let outcome = self.push_to_owner(&sender, Arc::new(part.batch)).await?;
+                PushOutcome { of_pairs: (part.numbers.len() - outcome.rejected.len()) as u32, ..outcome }
+            }
             None => self.backend.push(Arc::new(part.batch)).await?,
         };
         Ok(outcome.renumbered(&part.numbers))

@@ -60,6 +60,7 @@ impl LargeAppend {
         let part = shard.append_part(open, &self.batch.entries[from..to])?;
         self.done.lsn = part.lsn;
         self.done.refs.extend(part.refs);
+        self.done.zeros.extend(part.zeros);
         self.done.rejected.extend(part.rejected.into_iter().map(|(at, why)| (from + at, why)));
         Ok(to == self.batch.entries.len())
     }

@@ -164,7 +164,7 @@ impl WriteBackend for LocalPush {
             }
         }
         write.rejected.sort_unstable();
-        let mut outcome = PushOutcome { rejected: write.rejected, exemplars_rejected: 0 };
+        let mut outcome = PushOutcome { rejected: write.rejected, ..PushOutcome::default() };
         if !batch.exemplars.is_empty() {
             outcome.exemplars_rejected = self.exemplars(&batch).await;
         }

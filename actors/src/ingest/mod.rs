@@ -9,6 +9,7 @@ pub mod append_epochs;
 pub mod distributor;
 pub mod error;
 pub mod group_commit;
+pub mod ha_holders;
 pub mod ha_routing;
 pub mod ha_tracker;
 pub mod head_metrics;
@@ -27,6 +28,7 @@ mod send_permits;
 pub mod shard;
 pub mod shard_router;
 pub mod snapshots;
+pub mod stored_series;
 pub mod tenant_series;
 pub mod write_relabel;
 

@@ -92,6 +92,7 @@ mod tests {
 
     use super::super::distributor::tests::member;
     use super::super::distributor::{ReplicaClient, to_peer};
+    use super::super::ha_tracker::tests::Seat;
     use super::super::shard::Truncate;
     use super::super::shard::tests::{TIMEOUT, start};
     use super::super::shard_router::ShardRouter;
@@ -122,7 +123,13 @@ mod tests {
         let shards = LocalPush::new(ShardRouter::new(vec![mailbox.clone()]), cache(), Arc::default());
         let writer = LocalReplicaWriter {
             local: Arc::new(shards.clone()),
-            elections: Arc::new(HaElections::new(Arc::new(shards.clone()), clock.clone(), 1000)),
+            elections: Arc::new(HaElections::new(
+                Arc::new(shards.clone()),
+                Arc::new(Seat::default()),
+                Default::default(),
+                clock.clone(),
+                1000,
+            )),
             shards,
             zone_unreplicated: Arc::new(Mutex::new(UnreplicatedTracker::open_for_zone(dir.path(), false, 0))),
             publish_unreplicated: Arc::new(|| ()),

@@ -80,6 +80,14 @@ impl ShardActor {
     /// Passes samples that have become readable on to remote write.
     pub(super) fn log_arrival(&self, batch: &AppendBatch, result: &AppendResult) {
         if let Some(log) = &self.arrivals {
+            if !result.zeros.is_empty() {
+                let (refs, zeros): (Vec<_>, Vec<_>) = result.zeros.iter().cloned().unzip();
+                log.add_samples(
+                    self.number as u16,
+                    &zeros,
+                    &AppendResult { refs, ..AppendResult::default() },
+                );
+            }
             log.add_samples(self.number as u16, &batch.entries, result);
         }
     }

@@ -35,7 +35,7 @@ struct Relabelled {
     refused: PushOutcome,
 }
 
-fn new_labels(stored: &Labels, rules: &[RelabelRule]) -> Option<Labels> {
+pub(super) fn new_labels(stored: &Labels, rules: &[RelabelRule]) -> Option<Labels> {
     let labels = koios_relabel::process(&stored.without(&[STORED_LABEL]), rules)?;
     Some(stored_labels(labels, stored.get(STORED_LABEL)))
 }
@@ -46,7 +46,10 @@ fn relabel(original: &PushBatch, rules: &[RelabelRule]) -> Relabelled {
     batch.metadata.clone_from(&original.metadata);
     let mut positions = vec![None; original.series.len()];
     for (series, position) in original.series.iter().zip(&mut positions) {
-        let Some(labels) = new_labels(series.labels(), rules) else { continue };
+        let Some(labels) = new_labels(series.labels(), rules) else {
+            refused.relabelled += series.samples.len() as u32;
+            continue;
+        };
         if labels.metric_name().is_empty() {
             refused
                 .rejected
@@ -108,6 +111,7 @@ mod tests {
         let want = PushSeries::new(Labels::from_pairs([("__name__", "kept"), (STORED_LABEL, "shop")]), 0..1);
         assert_eq!((out.batch.series, out.numbers, out.batch.samples[0].t), (vec![want], vec![2], 2));
         assert_eq!(Vec::from_iter(out.batch.exemplars.iter().map(|e| (e.series, e.exemplar.t))), [(0, 2)]);
+        assert_eq!(out.refused.relabelled, 1);
         assert_eq!(out.refused.rejected, [(1, PushRejectReason::InvalidLabels)]);
     }
 }

@@ -61,6 +61,7 @@ mod net_links;
 mod net_partition;
 mod net_process;
 mod net_reach;
+mod net_senders;
 mod net_targets;
 mod notifier;
 mod object_stores;

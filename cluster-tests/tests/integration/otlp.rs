@@ -188,10 +188,53 @@ async fn deltas_add_up_whichever_node_gets_them_and_whichever_dies() {
     }
     let stored =
         until("the totals", TIMEOUT, || async { nodes[0].api().query(r#"{"a.b"}[10m]"#, now()).await }).await;
-    let values = stored["result"][0]["values"].as_array().unwrap().iter().map(|sample| sample[1].clone());
-    assert_eq!(Vec::from_iter(values), Vec::from_iter((1..=sent).map(|n| json!((2 * n).to_string()))));
+    // Where a total is in doubt, it begins again after a zero.
+    let totals = [vec![0], values(&stored)].concat();
+    let steps = totals.windows(2).filter(|two| two[1] > 0).map(|two| two[1] - two[0]);
+    assert_eq!(Vec::from_iter(steps), vec![2; sent as usize], "{totals:?}");
     let late = post(&nodes[1], "/v1/metrics", &[JSON], counter(1, &[start])).await;
     assert!(late.0 == 400 && late.1.contains("a later delta"), "{late:?}");
+}
+
+fn values(data: &Value) -> Vec<i64> {
+    let samples = data["result"][0]["values"].as_array().unwrap();
+    samples.iter().map(|sample| sample[1].as_str().unwrap().parse().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn after_a_kill_a_total_goes_on_or_shows_a_reset_and_refused_deltas_never_count() {
+    let (dir, t) = (scratch(), ms() - 1000);
+    std::fs::write(dir.path().join("limits.yml"), "limits: {ingestion_rate: 1000, ingestion_burst_size: 9}")
+        .unwrap();
+    std::fs::write(dir.path().join("relabel.yml"), "[{target_label: site, replacement: eu}]").unwrap();
+    let spec =
+        spec("n", dir.path(), "").arg("--enable-feature=otlp-deltatocumulative").arg("--tenants.enabled");
+    let spec = spec.arg("--tenants.limits-file=limits.yml").arg("--receive.relabel-config-file=relabel.yml");
+    let (mut node, headers) = (spec.start(), [JSON, ("x-scope-orgid", "a")]);
+    for times in [[t - 2_000_100, t - 2_000_000], [t - 300, t - 200], [t - 200, t - 100]] {
+        node.kill();
+        node = spec.start();
+        node.ready().await;
+        until("the deltas are stored", TIMEOUT, || async {
+            let got = post(&node, "/v1/metrics", &headers, counter(1, &times)).await;
+            if got.1 == "{}" { Ok(()) } else { Err(got.1) }
+        })
+        .await;
+    }
+    for (times, status) in [(Vec::from_iter(t - 20..t), 413), (vec![t], 200), (vec![t, t], 400)] {
+        let got = post(&node, "/v1/metrics", &headers, counter(1, &times)).await;
+        assert_eq!(got.0, status, "{got:?}");
+    }
+    let (_, body) = node
+        .api()
+        .request("GET", "/api/v1/query", &[("query", "a_b_total[1h]")], &headers[1..])
+        .await
+        .unwrap();
+    assert_eq!(values(&serde_json::from_str::<Value>(&body).unwrap()["data"]), [2, 4, 0, 2, 4, 6, 8]);
+    let (_, metrics) = node.api().get("/metrics", &[]).await.unwrap();
+    for drops in [r#"reason="refused_request"} 20"#, r#"reason="conflicting_delta"} 1"#] {
+        assert!(metrics.contains(drops), "{drops}: {metrics}");
+    }
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -220,7 +263,6 @@ async fn bodies_that_cost_much_are_refused_with_little_memory() {
             "10000 attributes",
         ),
         (zstd(inside(&[1, 1, 1, 2], inside(&[5, 1].repeat(2000), Vec::new()))), 400, "3", "nested"),
-        (zstd(inside(&[1, 2, 2, 1], vec![0xff])), 400, "3", "UTF-8"),
         (zstd(gauge(ms() + 86_400_000)), 400, "3", "too far in the future"),
     ] {
         let by_grpc = call(&node, &[("grpc-encoding", encoding)], &body).await;

@@ -164,7 +164,7 @@ async fn labels_as_senders_send_them() {
             series(&[("__name__", "utf.8 näme"), ("lä bel", "x")], &at),
         ])
         .await;
-    assert_eq!((r.status, r.body.as_str()), (204, ""), "version 1 drops what it cannot store");
+    assert!(r.status == 400 && r.body.starts_with("3 refused, 2 stored: 3 invalid labels"), "{r:?}");
     let found =
         site.api.vector("count by (__name__) ({__name__=~\"sorted|twice|unnamed|utf.*\"})", now()).await;
     assert_eq!(found.as_ref().map(|v| v.len()), Ok(2), "{found:?}");
@@ -172,10 +172,10 @@ async fn labels_as_senders_send_them() {
     assert_eq!(site.api.vector("sorted{a=\"1\",z=\"1\",empty=\"\"}", now()).await.map(|v| v.len()), Ok(1));
     let (_, metrics) = site.api.get("/metrics", &[]).await.expect("metrics");
     assert!(metrics.contains("koios_remote_write_series_dropped_total 3"), "{metrics}");
-    // Samples dropped because of a limit are always reported.
-    let long = "x".repeat(20_000);
+    assert!(metrics.contains(r#"path="remote_write",reason="invalid_labels"} 3"#), "{metrics}");
+    let long = "x".repeat(70_000);
     let r = site.send(vec![series(&[("__name__", "long"), ("a", &long)], &at)]).await;
-    assert!(r.status == 400 && r.body.contains("20000 bytes, at most 16384"), "{r:?}");
+    assert!(r.status == 400 && r.body.contains("70000 bytes, at most 65536"), "{r:?}");
 }
 
 fn two(series: Vec<v2::TimeSeries>) -> Push {

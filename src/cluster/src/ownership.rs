@@ -7,6 +7,7 @@
 pub mod lost_ranges;
 pub mod ownership_freeze;
 pub mod replica_placement;
+pub mod state_ring;
 pub mod unreplicated;
 
 use std::sync::Arc;

@@ -251,7 +251,7 @@ impl Default for ReceiveSection {
         Self {
             label_limit: 128,
             label_name_length_limit: 1024,
-            label_value_length_limit: 16 << 10,
+            label_value_length_limit: 64 << 10,
             body_size_limit: BODY_SIZE_MAX,
             accept_ha_samples: false,
             ha_cluster_label: "cluster".into(),

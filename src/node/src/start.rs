@@ -193,7 +193,7 @@ impl RunningNode {
         );
         let events = components.events.clone();
         let WritePath { distributor, receiver, otlp, replica_writer } =
-            WritePath::start(settings, components, gossip, &peers, &registry);
+            WritePath::start(settings, components, gossip, &querier, &registry);
         let rules =
             RuleComponents::start(settings, components, gossip, &peers, &frontend, distributor, &registry);
         let generation = self.me.generation.value;

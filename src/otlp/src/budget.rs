@@ -37,6 +37,11 @@ impl Budget {
         Ok(())
     }
 
+    /// Frees bytes for later steps of this request.
+    pub fn give_back(&mut self, bytes: usize) {
+        self.used -= bytes;
+    }
+
     /// Whether the limit allows so many more bytes. Takes nothing.
     pub fn check(&self, bytes: usize) -> Result<(), OtlpError> {
         if self.used.saturating_add(bytes) <= self.max {

@@ -13,7 +13,7 @@ use koios_config::OtlpConfig;
 use koios_model::{Clock, Reloadable};
 use koios_remote::decompress::{self, DecompressError};
 use koios_remote::tenant_write::TenantWrite;
-use koios_remote::{PushBatch, PushRejectReason, Receiver, WriteLimits};
+use koios_remote::{PushBatch, PushRejectReason, Receiver, SampleAccount, WriteLimits};
 use koios_telemetry::{Counter, CounterVec, Registry};
 use koios_tenant::{Tenancy, TenantScope};
 use prost::bytes::Bytes;
@@ -22,7 +22,7 @@ use crate::budget::{Budget, no_room};
 use crate::decode::{Format, decode};
 use crate::deltas::DeltaTotals;
 use crate::response::{OtlpError, Outcome};
-use crate::settings::Translation;
+use crate::settings::{DeltaMode, Translation};
 use crate::translate::{Translated, translate};
 
 /// What a receiver needs of its node.
@@ -35,6 +35,8 @@ pub struct OtlpSetup {
     pub config: Reloadable<OtlpConfig>,
     /// Adds deltas.
     pub totals: Arc<DeltaTotals>,
+    /// Counts the samples that data points become.
+    pub account: SampleAccount,
     /// `None` without tenants.
     pub tenancy: Option<Arc<Tenancy>>,
     /// Whether the node cannot store samples yet.
@@ -49,6 +51,7 @@ pub struct OtlpReceiver {
     requests: CounterVec,
     points: Counter,
     refused_points: Counter,
+    refused_exemplars: Counter,
     failures: AtomicU64,
 }
 
@@ -84,6 +87,41 @@ pub struct Export {
     tenant: Option<TenantWrite>,
 }
 
+/// Where the batch of a request is stored.
+pub(crate) struct Destination<'a> {
+    setup: &'a OtlpSetup,
+    tenant: Option<&'a TenantWrite>,
+    /// Size of the request.
+    bytes: usize,
+}
+
+impl Destination<'_> {
+    pub fn mark(&self) -> Option<&str> {
+        self.tenant.and_then(|tenant| tenant.scope.mark())
+    }
+
+    /// Returns the rejected samples.
+    pub async fn store(&self, request: &mut Translated) -> Result<Vec<(u32, PushRejectReason)>, OtlpError> {
+        let OtlpSetup { writes, account, .. } = self.setup;
+        Receiver::admit(&request.batch, self.tenant, self.bytes, account)?;
+        let (mut rejected, mut first) = (Vec::new(), 0);
+        while (first as usize) < request.points.len() {
+            let part = Arc::new(request.part(first));
+            let (stored, limits) = writes.store(&part, self.tenant, account).await?;
+            request.exemplars -= part.exemplars.len().saturating_sub(stored.exemplars_rejected as usize);
+            request.limits.extend(limits.iter().map(ToString::to_string));
+            rejected.extend(stored.rejected.into_iter().map(|(number, why)| (first + number, why)));
+            first += part.samples.len() as u32;
+            if request.batch.samples.is_empty() && !rejected.is_empty() {
+                request.batch = Arc::unwrap_or_clone(part);
+            }
+        }
+        request.limits.dedup();
+        request.count_left_out(account);
+        Ok(rejected)
+    }
+}
+
 impl OtlpReceiver {
     /// A receiver whose metrics are in `registry`.
     pub fn new(setup: OtlpSetup, registry: &Registry) -> Self {
@@ -99,7 +137,9 @@ impl OtlpReceiver {
         let points = registry.counter("koios_otlp_data_points_total", help);
         let help = "Total number of OTLP data points that were rejected.";
         let refused_points = registry.counter("koios_otlp_data_points_rejected_total", help);
-        Self { setup, requests, points, refused_points, failures: AtomicU64::new(0) }
+        let help = "Total number of exemplars of OTLP sums and histograms that were not stored.";
+        let refused_exemplars = registry.counter("koios_otlp_exemplars_rejected_total", help);
+        Self { setup, requests, points, refused_points, refused_exemplars, failures: AtomicU64::new(0) }
     }
 
     /// Reads the body of a request. `export` must get the result, also an error.
@@ -179,16 +219,13 @@ impl OtlpReceiver {
             Ok::<_, OtlpError>((read(body, format, &how, &limits, now_ms, &mut budget)?, bytes, budget))
         });
         let (mut request, bytes, mut budget) = read.await.map_err(|e| OtlpError::retry(e.to_string()))??;
-        if !request.deltas.is_empty() {
-            let mark = tenant.as_ref().and_then(|tenant| tenant.scope.mark()).unwrap_or_default();
-            totals.add(mark, &mut request, &mut budget).await?;
-        }
-        let batch = Arc::new(std::mem::take(&mut request.batch));
-        let (stored, limits) = writes.store(&batch, tenant.as_ref(), bytes).await?;
-        if !stored.rejected.is_empty() {
-            request.batch = Arc::unwrap_or_clone(batch);
-        }
-        for (sample, reason) in stored.rejected {
+        let to = Destination { setup: &self.setup, tenant: tenant.as_ref(), bytes };
+        let rejected = if request.deltas.is_empty() {
+            to.store(&mut request).await?
+        } else {
+            totals.store(&mut request, &to, &mut budget).await?
+        };
+        for (sample, reason) in rejected {
             // `target_info` repeats what is known, so the sender need not hear that a sample of it is late.
             let is_late = matches!(
                 reason,
@@ -200,7 +237,8 @@ impl OtlpReceiver {
         }
         self.points.inc_by(request.refusals.sent.into());
         self.refused_points.inc_by(request.refusals.count() as u64);
-        request.refusals.into_outcome(limits.iter().map(ToString::to_string).collect())
+        self.refused_exemplars.inc_by(request.exemplars as u64);
+        request.refusals.into_outcome(request.limits)
     }
 }
 
@@ -255,14 +293,19 @@ fn read(
     now_ms: i64,
     budget: &mut Budget,
 ) -> Result<Translated, OtlpError> {
-    let translated = translate(&decode(body, format, budget)?, how, limits, now_ms, budget)?;
-    budget.keep(
-        translated.batch.memory_bytes() + translated.deltas.iter().map(|delta| delta.bytes()).sum::<usize>(),
-    )?;
+    let mut translated = translate(&decode(body, format, budget)?, how, limits, now_ms, budget)?;
+    if how.deltas != DeltaMode::Cumulative {
+        translated.deltas = Vec::new();
+    }
+    if translated.deltas.is_empty() && !translated.removed.is_empty() {
+        translated.finish();
+    }
+    budget.keep(translated.memory_bytes())?;
     Ok(translated)
 }
 
-/// The batch of a decompressed body under the default limits, without a node. Deltas are not added.
+/// The batch of a decompressed body under the default limits, without a node. Deltas are not added, and a large
+/// request gives only its first part.
 ///
 /// # Errors
 /// Why nothing of the request can be used.
@@ -274,5 +317,8 @@ pub fn read_batch(
 ) -> Result<PushBatch, OtlpError> {
     let limits = WriteLimits::default();
     let budget = &mut Budget::new(None, limits.bytes_in_flight);
-    read(body.to_vec(), format, how, &limits, now_ms, budget).map(|translated| translated.batch)
+    read(body.to_vec(), format, how, &limits, now_ms, budget).map(|mut translated| {
+        translated.finish();
+        translated.part(0)
+    })
 }

@@ -225,6 +225,11 @@ impl PushBatch {
         self.series.get(at).is_some_and(|s| s.samples.contains(&sample)).then_some(at)
     }
 
+    /// Positions of the series that have only exemplars.
+    pub fn bare_series(&self) -> Vec<u32> {
+        (0..).zip(&self.series).filter(|(_, series)| series.samples.is_empty()).map(|(at, _)| at).collect()
+    }
+
     /// For each sample, the position of its series.
     pub fn series_indexes(&self) -> Vec<u32> {
         let mut indexes = Vec::with_capacity(self.samples.len());

@@ -63,17 +63,16 @@ pub struct DecodedWrite {
     pub histograms: u64,
     /// Number of exemplars sent.
     pub exemplars: u64,
-    /// Number of version 1 series dropped without an error, as Prometheus does.
+    /// Number of version 1 series with invalid labels, for the metrics of Prometheus. They are in `faults` too.
     pub dropped_series: u64,
     /// Number of their samples and histograms.
     pub dropped_samples: u64,
-    /// Description of the first of these series, for the log.
-    pub dropped_first: Option<String>,
 }
 
 /// How to treat a series with invalid labels or without samples.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum InvalidSeriesPolicy {
+    /// Version 1: invalid labels are also counted apart, and a series without any data is no error.
     Drop,
     Report,
     /// As `Report`, but a series without any data is no error: another node sends it.
@@ -232,15 +231,11 @@ impl<'a> BatchBuilder<'a> {
         let labels = match self.labels.series(&self.limits) {
             Ok(labels) => labels,
             Err(LabelFault::Budget) => return Err(self.too_many_label_bytes()),
-            Err(LabelFault::Series(PushRejectReason::InvalidLabels, why))
-                if on_invalid == InvalidSeriesPolicy::Drop =>
-            {
-                self.out.dropped_samples += self.discard_series();
-                self.out.dropped_series += 1;
-                self.out.dropped_first.get_or_insert(why);
-                return Ok(());
-            }
             Err(LabelFault::Series(reason, why)) => {
+                if reason == PushRejectReason::InvalidLabels && on_invalid == InvalidSeriesPolicy::Drop {
+                    self.out.dropped_samples += self.samples_here();
+                    self.out.dropped_series += 1;
+                }
                 self.reject_series(reason, why);
                 return Ok(());
             }
@@ -347,10 +342,8 @@ impl<'a> BatchBuilder<'a> {
         if !self.families.insert(name) || !self.labels.charge(name.len() + help.len() + unit.len()) {
             return;
         }
-        let text = |b: &[u8]| std::str::from_utf8(b).ok().map(str::to_owned);
+        let [name, help, unit] = [name, help, unit].map(|text| String::from_utf8_lossy(text).into_owned());
         let kind = u8::try_from(kind).ok().and_then(MetricKind::from_u8).unwrap_or_default();
-        if let (Some(name), Some(help), Some(unit)) = (text(name), text(help), text(unit)) {
-            self.out.batch.metadata.push((name, MetricMetadata { kind, help, unit }));
-        }
+        self.out.batch.metadata.push((name, MetricMetadata { kind, help, unit }));
     }
 }

@@ -1,8 +1,7 @@
 //! Decodes remote write 1.0: `prometheus.WriteRequest`, in place (`proto/prometheus/remote.proto`).
 //!
 //! Generated types would allocate a `String` for every label name and value, twenty for a typical series, only to
-//! discard them at once (`benches/decode.rs` measures both). Series with invalid labels are dropped without an error,
-//! as in Prometheus, and counted. The labels of a series that the cache knows are only hashed.
+//! discard them at once (`benches/decode.rs` measures both). The labels of a series that the cache knows are only hashed.
 
 use std::hash::Hash;
 use std::sync::Arc;

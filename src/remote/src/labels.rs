@@ -1,9 +1,12 @@
 //! Converts label pairs from requests to stored label sets.
 //!
-//! Owns the rules for a label set: it has a metric name, no empty and no repeated names, only UTF-8, and is within the
-//! limits. Pairs are accepted in any order and sorted (Grafana's rule writer sends them unsorted). Labels with empty
+//! Owns the rules for a label set: it has a metric name, no empty and no repeated names, and is within the limits.
+//! Bytes that are not UTF-8 become replacement characters.
+//! Pairs are accepted in any order and sorted (Grafana's rule writer sends them unsorted). Labels with empty
 //! values are left out, as in Prometheus. All resolved label sets of a request share one size limit, because the
 //! references of version 2 let a small request expand to a large one.
+
+use std::collections::BTreeMap;
 
 use koios_model::{Labels, METRIC_NAME};
 
@@ -157,7 +160,21 @@ impl<'a> LabelReader<'a> {
             return Err(LabelFault::Budget);
         }
         let made = Labels::from_sorted_bytes(&mut self.scratch, self.pairs.iter().copied());
-        made.ok_or_else(|| self.invalid("a label name or value is not UTF-8"))
+        made.map_or_else(|| self.build_with_replacements(), Ok)
+    }
+
+    #[cold]
+    fn build_with_replacements(&mut self) -> Result<Labels, LabelFault> {
+        // A replacement character has three bytes.
+        if !self.charge(2 * self.seen.bytes) {
+            return Err(LabelFault::Budget);
+        }
+        let text = String::from_utf8_lossy;
+        let pairs = BTreeMap::from_iter(self.pairs.iter().map(|(name, value)| (text(name), text(value))));
+        if pairs.len() < self.pairs.len() {
+            return Err(self.invalid("two label names differ only in bytes that are not UTF-8"));
+        }
+        Ok(Labels::from_sorted(pairs.iter().map(|(name, value)| (&**name, &**value))))
     }
 
     fn invalid(&self, why: &str) -> LabelFault {
@@ -197,6 +214,18 @@ mod tests {
     }
 
     #[test]
+    fn bytes_that_are_not_utf8_are_replaced() {
+        let got = read(
+            &[(b"__name__", b"up"), (b"\x80", b"caf\xe9"), ("é".as_bytes(), b"1")],
+            &WriteLimits::default(),
+        );
+        assert_eq!(
+            got,
+            Ok(Labels::from_pairs([("__name__", "up"), ("é", "1"), ("\u{fffd}", "caf\u{fffd}")]))
+        );
+    }
+
+    #[test]
     fn what_cannot_be_a_series() {
         let l = WriteLimits::default();
         for (pairs, word) in [
@@ -205,8 +234,7 @@ mod tests {
             (&[(b"__name__", b"x"), (b"a", b"1"), (b"a", b"1")], "\"a\" occurs more than once"),
             (&[(b"__name__", b"x"), (b"a", b""), (b"a", b"1")], "more than once"),
             (&[(b"__name__", b"x"), (b"", b"1")], "no name"),
-            (&[(b"__name__", b"x"), (b"a", b"\xff")], "not UTF-8"),
-            (&[(b"__name__", b"x"), (b"\xc3", b"a")], "not UTF-8"),
+            (&[(b"__name__", b"x"), (b"\xc3", b"a"), (b"\xc4", b"a")], "not UTF-8"),
             (&[], "no metric name"),
         ] {
             let (reason, why) = reason(pairs, &l);

@@ -59,7 +59,7 @@ impl Default for WriteLimits {
             histogram_bytes: 1 << 20,
             labels: 128,
             name_bytes: 1 << 10,
-            value_bytes: 16 << 10,
+            value_bytes: 64 << 10,
             help_bytes: 4 << 10,
         }
     }

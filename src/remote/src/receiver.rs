@@ -17,11 +17,19 @@ use crate::negotiate::{ContentEncoding, WriteFormat, WriteHeaders, WriteProtocol
 use crate::receiver_counters::{ReceiverCounters, RequestOutcome, add};
 use crate::rejections::{PushRejectReason, Rejections, display_labels};
 use crate::request_body::{RequestBody, SpareBuffers};
+use crate::sample_account::{DropReason, SampleAccount};
 use crate::series_cache::SeriesCache;
 use crate::tenant_write::TenantWrite;
-use crate::write_backend::{PushError, PushOutcome, WriteBackend};
+use crate::write_backend::{PushError, PushOutcome, WriteBackend, count_dropped};
 use crate::write_response::{WriteResponse, WrittenCounts};
 use crate::{decode_v1, decode_v2, decompress};
+
+const RELABELLED: DropReason = DropReason::intended("relabelled");
+const REFUSED: DropReason = DropReason::rejected(
+    "refused_request",
+    "the limits of the tenant refuse the whole request",
+    "the log of the sender names the limit. Send smaller requests, or raise it",
+);
 
 /// Receives remote write requests. Share it with `Arc`.
 pub struct Receiver {
@@ -30,6 +38,7 @@ pub struct Receiver {
     accepted: Vec<WriteProtocol>,
     inflight: Arc<InflightBytes>,
     counters: ReceiverCounters,
+    account: SampleAccount,
     cache: Option<Arc<SeriesCache>>,
     spare: Arc<SpareBuffers>,
     only_tenant: Option<String>,
@@ -77,6 +86,7 @@ impl Receiver {
             accepted,
             inflight,
             counters: ReceiverCounters::default(),
+            account: SampleAccount::default(),
             cache: None,
             spare: Arc::default(),
             only_tenant: None,
@@ -87,6 +97,12 @@ impl Receiver {
     #[must_use]
     pub fn with_cache(self, cache: Arc<SeriesCache>) -> Self {
         Self { cache: Some(cache), ..self }
+    }
+
+    /// Counts the samples of remote write in this account.
+    #[must_use]
+    pub fn with_account(self, account: SampleAccount) -> Self {
+        Self { account, ..self }
     }
 
     /// On a node without tenants: the one tenant whose name its external labels give to all samples.
@@ -115,7 +131,27 @@ impl Receiver {
         InflightReservation::empty(&self.inflight, tenant.map(|tenant| &tenant.scope))
     }
 
-    /// Stores a batch that was decoded from `bytes` bytes. Also returns the limits of the tenant that have refused parts of it.
+    /// Applies the limits of a tenant to a request that was decoded from `bytes` bytes. A refusal for good counts in `account`.
+    ///
+    /// # Errors
+    /// Why nothing of it may be stored.
+    pub fn admit(
+        batch: &PushBatch,
+        tenant: Option<&TenantWrite>,
+        bytes: usize,
+        account: &SampleAccount,
+    ) -> Result<(), PushError> {
+        let result =
+            tenant.filter(|_| !batch.is_empty()).map_or(Ok(()), |tenant| tenant.admit(batch, Some(bytes)));
+        if let Err(PushError::Refused(_) | PushError::TooLarge(_)) = result {
+            account.count(batch.samples.len() as u64, 0, 0);
+            count_dropped(account, REFUSED, batch, 0..batch.samples.len() as u32);
+        }
+        result
+    }
+
+    /// Stores an admitted request or a part of it, and counts it in `account`. Also returns the limits of the tenant that
+    /// have refused samples.
     ///
     /// # Errors
     /// When there is no result for each sample.
@@ -123,13 +159,19 @@ impl Receiver {
         &self,
         batch: &Arc<PushBatch>,
         tenant: Option<&'t TenantWrite>,
-        bytes: usize,
+        account: &SampleAccount,
     ) -> Result<(PushOutcome, Vec<&'t Limit>), PushError> {
-        match tenant {
-            _ if batch.is_empty() => Ok(Default::default()),
-            Some(tenant) => tenant.push(&*self.backend, batch, Some(bytes)).await,
-            None => self.backend.push(batch.clone()).await.map(|outcome| (outcome, Vec::new())),
-        }
+        let (outcome, limits) = match tenant {
+            _ if batch.is_empty() => return Ok(Default::default()),
+            Some(tenant) => tenant.push_admitted(&*self.backend, batch).await?,
+            None => (self.backend.push(batch.clone()).await?, Vec::new()),
+        };
+        let received = batch.samples.len() as u32 - outcome.of_pairs;
+        let stored = received.saturating_sub(outcome.relabelled + outcome.rejected.len() as u32);
+        account.count(received.into(), stored.into(), 0);
+        account.count_dropped(RELABELLED, outcome.relabelled.into(), None, String::new);
+        outcome.count_rejected(batch, account);
+        Ok((outcome, limits))
     }
 
     /// Starts a request, of a tenant if the node has tenants.
@@ -284,19 +326,17 @@ impl Receiver {
         add(&c.floats, decoded.floats);
         add(&c.histograms, decoded.histograms);
         add(&c.exemplars, decoded.exemplars);
-        if decoded.dropped_series > 0 {
-            add(&c.dropped_series, decoded.dropped_series);
-            add(&c.dropped_samples, decoded.dropped_samples);
-            if add(&c.requests_with_drops, 1).is_power_of_two() {
-                let (series, first) = (decoded.dropped_series, decoded.dropped_first.unwrap_or_default());
-                tracing::warn!(series, first, "remote write: series with invalid labels dropped");
-            }
-        }
+        add(&c.dropped_series, decoded.dropped_series);
+        add(&c.dropped_samples, decoded.dropped_samples);
         let (batch, mut faults) = (Arc::new(decoded.batch), decoded.faults);
-        let (outcome, limits) = match self.store(&batch, tenant.as_ref(), bytes).await {
+        if let Err(e) = Self::admit(&batch, tenant.as_ref(), bytes, &self.account) {
+            return WriteResponse::from_push_error(&head, e);
+        }
+        let (outcome, limits) = match self.store(&batch, tenant.as_ref(), &self.account).await {
             Ok(outcome) => outcome,
             Err(e) => return WriteResponse::from_push_error(&head, e),
         };
+        faults.count_in(&self.account);
         let stored = count_stored(&batch, &outcome, &mut faults);
         add(&c.exemplars_rejected, decoded.exemplars - stored.exemplars.min(decoded.exemplars));
         PushRejectReason::ALL.iter().for_each(|r| c.reject(*r, faults.count(*r)));

@@ -54,8 +54,6 @@ pub struct ReceiverCounters {
     pub dropped_series: AtomicU64,
     /// Samples and histograms of these series.
     pub dropped_samples: AtomicU64,
-    /// Requests with such series.
-    pub(crate) requests_with_drops: AtomicU64,
 }
 
 impl ReceiverCounters {

@@ -8,6 +8,8 @@ use std::fmt::Write;
 
 use koios_model::Labels;
 
+use crate::sample_account::SampleAccount;
+
 /// Maximum number of rejections quoted in a response; all are counted.
 pub const QUOTED_MAX: usize = 10;
 /// Maximum number of characters of a label set in a response or a log line.
@@ -31,7 +33,7 @@ pub enum PushRejectReason {
     BadHistogram = 5,
     /// The limit for the number of series is reached.
     SeriesLimit = 6,
-    /// Invalid labels: no metric name, an empty or repeated name, no UTF-8, or a reference to an unknown symbol.
+    /// Invalid labels: no metric name, an empty or repeated name, or a reference to an unknown symbol.
     InvalidLabels = 7,
     /// Too many labels, or labels that are too long.
     LabelLimit = 8,
@@ -121,6 +123,17 @@ impl Rejections {
         self.counts[reason as usize] += samples.max(1);
         if self.quoted.len() < QUOTED_MAX {
             self.quoted.push(format!("{}: {}", reason.text(), what()));
+        }
+    }
+
+    /// Counts all of them as received and dropped.
+    pub(crate) fn count_in(&self, account: &SampleAccount) {
+        for reason in PushRejectReason::ALL.into_iter().filter(|reason| self.count(*reason) > 0) {
+            let example =
+                self.quoted.iter().find_map(|quote| quote.strip_prefix(reason.text())?.strip_prefix(": "));
+            account.count(self.count(reason), 0, 0);
+            account
+                .count_dropped(reason, self.count(reason), None, || example.unwrap_or_default().to_owned());
         }
     }
 

@@ -90,7 +90,7 @@ pub fn read_outcome(mut bytes: &[u8], samples: usize) -> Result<PushOutcome, Rep
         }
         rejected.push((sample as u32, reason));
     }
-    Ok(PushOutcome { rejected, exemplars_rejected })
+    Ok(PushOutcome { rejected, exemplars_rejected, ..PushOutcome::default() })
 }
 
 #[cfg(test)]
@@ -194,6 +194,7 @@ mod tests {
         let outcome = PushOutcome {
             rejected: vec![(0, PushRejectReason::TooOld), (299, PushRejectReason::Duplicate)],
             exemplars_rejected: 300,
+            ..PushOutcome::default()
         };
         let bytes = write_outcome(&outcome);
         assert_eq!(bytes, [0xac, 2, 0, 2, 0xab, 2, 1]);

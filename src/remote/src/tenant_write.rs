@@ -49,7 +49,11 @@ pub async fn push_except(
     let part = PushBatch { metadata: batch.metadata.clone(), ..batch.subset(&kept, &bare) };
     let exemplars_rejected = (batch.exemplars.len() - part.exemplars.len()) as u32;
     let outcome = if part.is_empty() { PushOutcome::default() } else { backend.push(Arc::new(part)).await? };
-    Ok(outcome.renumbered(&kept).merged(PushOutcome { rejected, exemplars_rejected }))
+    Ok(outcome.renumbered(&kept).merged(PushOutcome {
+        rejected,
+        exemplars_rejected,
+        ..PushOutcome::default()
+    }))
 }
 
 impl TenantWrite {
@@ -70,7 +74,14 @@ impl TenantWrite {
             .or_else(|| self.exceeded(Resource::LabelValueBytes, || longest(|label| label.1.len())))
     }
 
-    fn admit(&self, tenant: &str, batch: &PushBatch, bytes: Option<usize>) -> Result<(), PushError> {
+    fn name(&self) -> Result<&str, PushError> {
+        let several =
+            || PushError::Refused("samples belong to one tenant. Name only one in the header".to_owned());
+        self.scope.single().ok_or_else(several)
+    }
+
+    pub(crate) fn admit(&self, batch: &PushBatch, bytes: Option<usize>) -> Result<(), PushError> {
+        let tenant = self.name()?;
         let (samples, now_ns) = (batch.samples.len(), self.tenancy.clock.mono_ns());
         let mut table = self.tenancy.usage.lock();
         let full = "this node takes samples of no further tenant. Ask its operator to raise --tenants.max";
@@ -110,10 +121,16 @@ impl TenantWrite {
         batch: &PushBatch,
         bytes: Option<usize>,
     ) -> Result<(PushOutcome, Vec<&Limit>), PushError> {
-        let several =
-            || PushError::Refused("samples belong to one tenant. Name only one in the header".to_owned());
-        let (tenant, mark) = (self.scope.single().ok_or_else(several)?, self.scope.mark());
-        self.admit(tenant, batch, bytes)?;
+        self.admit(batch, bytes)?;
+        self.push_admitted(backend, batch).await
+    }
+
+    pub(crate) async fn push_admitted(
+        &self,
+        backend: &dyn WriteBackend,
+        batch: &PushBatch,
+    ) -> Result<(PushOutcome, Vec<&Limit>), PushError> {
+        let (tenant, mark) = (self.name()?, self.scope.mark());
         let (mut marked, mut refused, mut reached) = (batch.clone(), Vec::new(), BTreeMap::new());
         for series in &mut marked.series {
             let limit = if series.cached().is_some() { None } else { self.label_limit(series.labels()) };

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::batch::PushBatch;
-use crate::rejections::PushRejectReason;
+use crate::rejections::{PushRejectReason, display_labels};
+use crate::sample_account::{DropReason, SampleAccount};
 
 /// Result of storing a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,9 +18,35 @@ pub struct PushOutcome {
     pub rejected: Vec<(u32, PushRejectReason)>,
     /// Number of rejected exemplars, without repeated ones.
     pub exemplars_rejected: u32,
+    /// Number of samples that relabel rules have dropped. For the sender they are stored.
+    pub relabelled: u32,
+    /// Number of samples that are confirmed to the sender of an HA pair. The account of the pairs has their outcome.
+    pub of_pairs: u32,
+}
+
+/// Counts the samples of a batch with these numbers as dropped.
+pub(crate) fn count_dropped(
+    account: &SampleAccount,
+    reason: DropReason,
+    batch: &PushBatch,
+    numbers: impl Iterator<Item = u32> + Clone,
+) {
+    let times =
+        numbers.clone().filter_map(|number| batch.samples.get(number as usize)).map(|sample| sample.t);
+    let first = numbers.clone().next().and_then(|number| batch.series_index(number));
+    account.count_dropped(reason, numbers.count() as u64, times.clone().min().zip(times.max()), || {
+        first.map(|at| display_labels(batch.series[at].labels())).unwrap_or_default()
+    });
 }
 
 impl PushOutcome {
+    /// Counts the rejected samples as dropped.
+    pub fn count_rejected(&self, batch: &PushBatch, account: &SampleAccount) {
+        for same in self.rejected.chunk_by(|a, b| a.1 == b.1) {
+            count_dropped(account, same[0].1.into(), batch, same.iter().map(|(number, _)| *number));
+        }
+    }
+
     /// Turns the outcome for a part of a batch into one for the whole. `numbers` has the number there of each sample of
     /// the part.
     #[must_use]
@@ -32,6 +59,8 @@ impl PushOutcome {
     #[must_use]
     pub fn merged(mut self, other: Self) -> Self {
         self.exemplars_rejected += other.exemplars_rejected;
+        self.relabelled += other.relabelled;
+        self.of_pairs += other.of_pairs;
         self.rejected.extend(other.rejected);
         self.rejected.sort();
         self

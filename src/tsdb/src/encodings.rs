@@ -15,11 +15,18 @@ pub struct HeadEncodings {
     pub start_timestamps: bool,
     /// Whether histograms get the encodings 5 and 6 (`histograms-st-encoding`). If not, they lose start timestamps.
     pub histograms_st: bool,
+    /// Whether a start timestamp becomes a sample of zero (`created-timestamp-zero-ingestion`).
+    pub start_zeros: bool,
     /// Shared by all clones, because a reload may change it.
     xor2: Arc<AtomicBool>,
 }
 
 impl HeadEncodings {
+    /// Whether samples should come with their start timestamps.
+    pub fn reads_starts(&self) -> bool {
+        self.start_timestamps || self.start_zeros
+    }
+
     /// Sets whether all new float chunks are XOR2, here and in all clones.
     pub fn set_xor2(&self, on: bool) {
         self.xor2.store(on, Relaxed);

@@ -117,6 +117,26 @@ impl HeadValue {
         }
     }
 
+    /// Zero in this kind of value. A histogram keeps the layout of its buckets.
+    pub(crate) fn zero_of_kind(&self) -> Self {
+        match self {
+            Self::WithStart(both) => both.0.zero_of_kind(),
+            Self::Float(_) => Self::Float(0.0),
+            Self::Histogram(h) => Self::Histogram(Arc::new(IntHistogram {
+                schema: h.schema,
+                zero_threshold: h.zero_threshold,
+                custom_values: h.custom_values.clone(),
+                ..IntHistogram::default()
+            })),
+            Self::FloatHistogram(h) => Self::FloatHistogram(Arc::new(FloatHistogram {
+                schema: h.schema,
+                zero_threshold: h.zero_threshold,
+                custom_values: h.custom_values.clone(),
+                ..FloatHistogram::default()
+            })),
+        }
+    }
+
     /// Whether the spans match the number of buckets.
     pub(crate) fn is_valid(&self) -> bool {
         match self {
@@ -216,8 +236,10 @@ pub struct ExemplarStats {
 }
 
 /// Result of appending a batch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct AppendResult {
+    /// The samples that `HeadEncodings::start_zeros` has added, with their series.
+    pub zeros: Vec<(SeriesRef, SampleEntry)>,
     /// The batch is durable once the syncer reports at least this position.
     pub lsn: Lsn,
     /// For each entry, the reference to use next time. `SeriesRef::NONE` for a refused entry without a known

@@ -36,7 +36,7 @@ impl Cast {
             Role::Waits(release) => release.notified().await,
             Role::Refuses(why) => {
                 let rejected = (0..samples as u32).map(|n| (n, why)).collect();
-                return Ok(PushOutcome { rejected, exemplars_rejected: 0 });
+                return Ok(PushOutcome { rejected, ..PushOutcome::default() });
             }
             Role::Stores => {}
         }

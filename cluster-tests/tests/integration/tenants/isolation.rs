@@ -83,7 +83,7 @@ async fn limits_hold_for_selectors_subqueries_and_rules() {
     let three = ["a", "b", "c"].map(|name| rule(name, "x")).join(", ");
     for (tenant, rules, why) in [
         ("shop", rule("long", &"x".repeat(101)), "max_label_value_length"),
-        ("other", rule("long", &"x".repeat(20_000)), "koios.receive"),
+        ("other", rule("long", &"x".repeat(70_000)), "koios.receive"),
         ("slow", three, "ingestion_burst_size"),
     ] {
         assert_eq!(store_group(node, tenant, &format!("{{name: g, rules: [{rules}]}}")).await.status, 202);

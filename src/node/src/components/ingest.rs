@@ -81,7 +81,7 @@ impl IngestComponents {
             series_limit: Arc::new(SeriesLimit::new(series_max)),
             head_limits: head_limits(&settings.config).into(),
             router: ShardRouter::new(shards)
-                .with_start_timestamps(settings.features.encodings.start_timestamps),
+                .with_start_timestamps(settings.features.encodings.reads_starts()),
             target_registry: Arc::default(),
             applied: Arc::default(),
             operator_rules: watch::Sender::default(),

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use koios_actors::ingest::ha_holders::ClusterHolders;
 use koios_actors::ingest::ha_routing::{HaRouter, ha_settings};
 use koios_actors::ingest::ha_tracker::HaElections;
 use koios_actors::ingest::partition_guard::PartitionGuard;
+use koios_actors::ingest::stored_series::ClusterSeries;
 use koios_actors::ingest::tenant_series::SeriesLimitedPush;
 use koios_actors::ingest::write_relabel::with_relabelling;
 use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, LocalReplicaWriter, write_limits};
@@ -15,7 +17,6 @@ use koios_actors::sending::{RemoteWriteQueues, SendingSetup};
 use koios_cluster::Gossip;
 use koios_http::Readiness;
 use koios_otlp::{DeltaTotals, OtlpReceiver, OtlpSetup, Translation};
-use koios_peer::PeerClients;
 use koios_peer::ReplicaWriter;
 use koios_query::Querier;
 use koios_remote::{Receiver, SeriesCache, WriteBackend, WriteProtocol};
@@ -41,11 +42,11 @@ impl WritePath {
         settings: &Settings,
         components: &NodeComponents,
         gossip: &Arc<Gossip>,
-        peers: &Arc<PeerClients>,
+        querier: &Arc<Querier>,
         registry: &Registry,
     ) -> Self {
         let NodeComponents { runtime, ingest, cluster, blocks, .. } = components;
-        let receive = &settings.config.koios.receive;
+        let (receive, peers) = (&settings.config.koios.receive, &querier.coordinator().peers);
         let (ranges, publisher) = (cluster.unreplicated.clone(), gossip.clone());
         let publish_unreplicated = Arc::new(move || ranges.publish(&publisher));
         let cache = Arc::new(SeriesCache::new(runtime.clock.clone()));
@@ -67,9 +68,7 @@ impl WritePath {
             .with_tenancy(settings.tenancy.clone())
             .with_replication_factor(settings.args.receive.replication_factor),
         );
-        let elections =
-            HaElections::new(distributor.clone(), runtime.clock.clone(), receive.ha_failover_timeout_ms)
-                .start(&runtime.tasks, registry);
+        let elections = start_elections(settings, components, gossip, querier, distributor.clone(), registry);
         let writer = Arc::new(PartitionGuard {
             writer: Arc::new(HaRouter {
                 backend: distributor.clone(),
@@ -84,7 +83,7 @@ impl WritePath {
         });
         let writes = open_receiver(settings, components, writer, cache);
         let receiver = is_receiver(settings).then(|| writes.clone());
-        let otlp = start_otlp(settings, components, gossip, peers, writes, registry);
+        let otlp = start_otlp(settings, components, gossip, querier, writes, registry);
         let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
             Arc::new(LocalReplicaWriter {
                 local,
@@ -100,6 +99,23 @@ impl WritePath {
     }
 }
 
+fn start_elections(
+    settings: &Settings,
+    components: &NodeComponents,
+    gossip: &Gossip,
+    querier: &Querier,
+    backend: Arc<dyn WriteBackend>,
+    registry: &Registry,
+) -> Arc<HaElections> {
+    let NodeComponents { runtime, cluster, queries, .. } = components;
+    let (peers, clock) = (querier.coordinator().peers.clone(), runtime.clock.clone());
+    let holders = Arc::new(ClusterHolders { peers, views: gossip.subscribe(), clock: clock.clone() });
+    let timeout_ms = settings.config.koios.receive.ha_failover_timeout_ms;
+    let elections =
+        HaElections::new(backend, holders, runtime.accounts.open("ha_pairs", ""), clock, timeout_ms);
+    elections.start(&runtime.tasks, &cluster.calls, queries.problems.clone(), registry)
+}
+
 fn open_receiver(
     settings: &Settings,
     components: &NodeComponents,
@@ -109,7 +125,8 @@ fn open_receiver(
     let (writer, limits) =
         (with_relabelling(writer, &settings.write_relabel), write_limits(&settings.config.koios.receive));
     let receiver =
-        Receiver::new(writer, limits, settings.push_messages.clone(), components.runtime.memory.clone());
+        Receiver::new(writer, limits, settings.push_messages.clone(), components.runtime.memory.clone())
+            .with_account(components.runtime.accounts.open("remote_write", ""));
     Arc::new(receiver.with_cache(cache).with_only_tenant(settings.args.tenants.only_tenant(settings)))
 }
 
@@ -157,13 +174,15 @@ fn start_otlp(
     settings: &Settings,
     components: &NodeComponents,
     gossip: &Gossip,
-    peers: &Arc<PeerClients>,
+    querier: &Arc<Querier>,
     writes: Arc<Receiver>,
     registry: &Registry,
 ) -> Option<Arc<OtlpReceiver>> {
     let clock = components.runtime.clock.clone();
-    let totals =
-        DeltaTotals::start(&components.cluster.calls, peers.clone(), gossip.subscribe(), clock.clone());
+    let storage =
+        Arc::new(ClusterSeries { querier: querier.clone(), relabel: settings.write_relabel.to_vec() });
+    let (calls, peers) = (&components.cluster.calls, querier.coordinator().peers.clone());
+    let totals = DeltaTotals::start(calls, peers, gossip.subscribe(), storage, clock.clone());
     let (features, readiness) = (&settings.features, components.runtime.readiness.clone());
     let (deltas, type_and_unit_labels) = (features.otlp_deltas, features.engine.type_and_unit_labels);
     let setup = OtlpSetup {
@@ -176,6 +195,7 @@ fn start_otlp(
         },
         config: components.otlp.clone(),
         totals,
+        account: components.runtime.accounts.open("otlp", ""),
         tenancy: settings.tenancy.clone(),
         is_starting: Box::new(move || readiness.load(Ordering::Acquire) == Readiness::Starting as u8),
         clock,

@@ -21,6 +21,7 @@ enum FeatureEffect {
     StartTimestamps,
     TypeAndUnitLabels,
     StartStorage,
+    StartZeros,
     HistogramStartEncoding,
     Xor2Encoding,
     OtlpDeltas(DeltaMode),
@@ -36,7 +37,7 @@ pub const AUTO_RELOAD: &str = "auto-reload-config";
 const FLAGS: [(&str, FeatureEffect); 32] = [
     (AUTO_RELOAD, FeatureEffect::AutoReload),
     ("concurrent-rule-eval", FeatureEffect::ConcurrentRules),
-    ("created-timestamp-zero-ingestion", Missing),
+    ("created-timestamp-zero-ingestion", FeatureEffect::StartZeros),
     ("delayed-compaction", Missing),
     ("exemplar-storage", Always),
     ("extra-scrape-metrics", Missing),
@@ -106,6 +107,7 @@ impl Features {
                 FeatureEffect::DelayedNameRemoval => out.engine.delayed_name_removal = true,
                 FeatureEffect::StartTimestamps => out.engine.start_timestamps = true,
                 FeatureEffect::StartStorage => out.encodings.start_timestamps = true,
+                FeatureEffect::StartZeros => out.encodings.start_zeros = true,
                 FeatureEffect::HistogramStartEncoding => out.encodings.histograms_st = true,
                 FeatureEffect::Xor2Encoding => out.xor2_by_default = true,
                 FeatureEffect::OtlpDeltas(mode) if [DeltaMode::Refuse, *mode].contains(&out.otlp_deltas) => {

@@ -5,6 +5,28 @@ use std::borrow::Cow;
 use super::{DEPTH_MAX, too_deep};
 use crate::response::OtlpError;
 
+/// The text of a string. Half of a surrogate pair, which a sender leaves when it shortens a text, becomes a replacement
+/// character.
+fn unescape(mut rest: &str) -> Option<String> {
+    let mut text = String::with_capacity(rest.len());
+    while let Some(at) = rest.find('\\') {
+        text.push_str(&rest[..at]);
+        rest = &rest[at..];
+        let before = rest.len();
+        let units = std::iter::from_fn(|| {
+            let (digits, after) = rest.strip_prefix("\\u")?.split_at_checked(4)?;
+            u16::from_str_radix(digits, 16).ok().inspect(|_| rest = after)
+        });
+        text.extend(char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)));
+        if rest.len() == before {
+            let letter = "\"\\/bfnrt".find(rest.get(1..2)?)?;
+            text.push(b"\"\\/\x08\x0c\n\r\t"[letter].into());
+            rest = &rest[2..];
+        }
+    }
+    Some(text + rest)
+}
+
 /// A position in a JSON text.
 pub(super) struct Tokens<'a> {
     text: &'a str,
@@ -68,8 +90,9 @@ impl<'a> Tokens<'a> {
             }
         }
         let string = if has_escapes {
-            let read = serde_json::from_str::<String>(&self.text[start - 1..=end]);
-            read.map_err(|_| self.invalid("a string has an invalid escape"))?.into()
+            unescape(&self.text[start..end])
+                .ok_or_else(|| self.invalid("a string has an invalid escape"))?
+                .into()
         } else {
             self.text[start..end].into()
         };

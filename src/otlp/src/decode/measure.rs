@@ -21,7 +21,7 @@ pub(super) fn decoded_bytes(request: &[u8], budget: &Budget) -> Result<usize, Ot
     Ok(bytes)
 }
 
-fn broken(why: ProtobufError) -> OtlpError {
+pub(super) fn broken(why: ProtobufError) -> OtlpError {
     OtlpError::Invalid(format!(
         "the body is not an OTLP request with metrics in protobuf: {why}. Check Content-Type and Content-Encoding"
     ))

@@ -7,6 +7,7 @@
 mod json;
 mod json_tokens;
 mod measure;
+mod repair;
 mod schema;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,17 @@ fn too_deep() -> OtlpError {
     ))
 }
 
+/// The text of a body, with replacement characters for bytes that are not UTF-8.
+fn json_text(mut body: Vec<u8>, budget: &mut Budget) -> Result<String, OtlpError> {
+    // JSON begins with ASCII, after a byte order mark or not.
+    let is_utf16 = body.iter().take(4).any(|byte| *byte == 0);
+    if !is_utf16 && str::from_utf8(&body).is_err() {
+        budget.take(repair::GROWTH_MAX * body.len())?;
+        body = String::from_utf8_lossy(&body).into_owned().into_bytes();
+    }
+    koios_model::decode_text(body).map_err(|e| OtlpError::Invalid(format!("the body is {e}")))
+}
+
 pub(crate) fn decode(
     body: Vec<u8>,
     format: Format,
@@ -61,8 +73,7 @@ pub(crate) fn decode(
     let message = match format {
         Format::Protobuf => body,
         Format::Json => {
-            let text =
-                koios_model::decode_text(body).map_err(|e| OtlpError::Invalid(format!("the body is {e}")))?;
+            let text = json_text(body, budget)?;
             let message = json::to_protobuf(&text, budget)?;
             drop(text);
             budget.keep(message.capacity())?;
@@ -71,5 +82,14 @@ pub(crate) fn decode(
     };
     let bytes = measure::decoded_bytes(&message, budget)?;
     budget.take(bytes)?;
-    ExportMetricsServiceRequest::decode(&*message).map_err(|e| OtlpError::Invalid(e.to_string()))
+    if let Ok(request) = ExportMetricsServiceRequest::decode(&*message) {
+        return Ok(request);
+    }
+    budget.keep((1 + repair::GROWTH_MAX) * message.len())?;
+    let mut repaired = Vec::with_capacity(message.len());
+    repair::copy_with_valid_texts(&message, schema::REQUEST, &mut repaired).map_err(measure::broken)?;
+    drop(message);
+    budget.keep(repaired.capacity())?;
+    budget.take(measure::decoded_bytes(&repaired, budget)?)?;
+    ExportMetricsServiceRequest::decode(&*repaired).map_err(|e| OtlpError::Invalid(e.to_string()))
 }

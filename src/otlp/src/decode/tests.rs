@@ -110,7 +110,7 @@ fn wrong_json_is_refused_with_its_place() {
     for (json, why) in [
         (metric(r#"{"gauge":{"dataPoints":[{"asInt":"1.5"}]}}"#), "`as_int` has an invalid value at byte 87"),
         (metric(r#"{"gauge":{"dataPoints":[{"timeUnixNano":-1}]}}"#), "`time_unix_nano` has an invalid"),
-        (metric(r#"{"name":"\ud800"}"#), "invalid escape"),
+        (metric(r#"{"name":"\ud80"}"#), "invalid escape"),
         (metric(r#"{"name":7}"#), "expected `\"`"),
         (r#"{"resourceMetrics":{}}"#.to_owned(), "expected `[`"),
         (r#"{"a":"\"#.to_owned(), "has no end"),
@@ -139,7 +139,7 @@ fn small_bodies_that_stand_for_much_are_refused_before_they_are_decoded() {
 }
 
 #[test]
-fn deep_values_and_invalid_text_are_refused() {
+fn deep_values_are_refused() {
     let lists = |levels: usize| inside(&[1, 1, 1, 2], inside(&[5, 1].repeat(levels), Vec::new()));
     assert!(read(lists(10), Format::Protobuf).is_ok());
     assert!(refusal(lists(1000), Format::Protobuf).contains("nested"));
@@ -148,6 +148,18 @@ fn deep_values_and_invalid_text_are_refused() {
         refusal(value + &r#"{"arrayValue":{"values":["#.repeat(100_000), Format::Json).contains("nested")
     );
     assert!(refusal(r#"{"a":"#.to_owned() + &"[".repeat(100_000), Format::Json).contains("nested"));
-    assert!(refusal(inside(&[1, 2, 2, 1], vec![0xff]), Format::Protobuf).contains("UTF-8"));
-    assert!(refusal(*b"{\"a\":\"\xff\"}", Format::Json).contains("not UTF-8 at byte 6"));
+}
+
+#[test]
+fn text_that_is_not_utf8_gets_replacement_characters() {
+    let json = |name: &[u8]| {
+        [br#"{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":""#, name, b"\"}]}]}]}"].concat()
+    };
+    for (body, format, want) in [
+        (inside(&[1, 2, 2, 1], vec![0xff; 50]), Format::Protobuf, &*"\u{fffd}".repeat(50)),
+        (json(b"caf\xe9"), Format::Json, "caf\u{fffd}"),
+        (json(br"\ud83d\ud83d\ude00\n\\u\ude00."), Format::Json, "\u{fffd}\u{1f600}\n\\u\u{fffd}."),
+    ] {
+        assert_eq!(read(body, format).unwrap().resource_metrics[0].scope_metrics[0].metrics[0].name, want);
+    }
 }

@@ -22,7 +22,7 @@ pub(crate) const TOTAL_BUCKETS_MAX: usize = 160;
 type Side = Vec<(i64, u64)>;
 
 /// See the module documentation. Nodes send it to each other as JSON.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 pub(crate) struct SparseHistogram {
     /// OTLP's scale, or `CUSTOM_SCHEMA`.
     schema: i32,
@@ -83,6 +83,31 @@ impl SparseHistogram {
             side(0, if has_buckets { &point.bucket_counts } else { std::slice::from_ref(&point.count) })?;
         let sum_bits = point.sum.unwrap_or_default().to_bits();
         Ok(Self { schema: CUSTOM_SCHEMA, count: point.count, sum_bits, positive, ..Self::default() })
+    }
+
+    /// The reverse of `to_native`.
+    pub fn of_native(native: &IntHistogram) -> Self {
+        let side = |spans: &[BucketSpan], differences: &[i64]| {
+            let (mut index, mut count) = (-i64::from(native.schema != CUSTOM_SCHEMA), 0i64);
+            let (mut differences, mut side) = (differences.iter(), Side::new());
+            for span in spans {
+                index += i64::from(span.offset);
+                for difference in differences.by_ref().take(span.length as usize) {
+                    count = count.saturating_add(*difference);
+                    side.extend((count > 0).then_some((index, count as u64)));
+                    index += 1;
+                }
+            }
+            side
+        };
+        Self {
+            schema: native.schema,
+            count: native.count,
+            sum_bits: native.sum.to_bits(),
+            zero_count: native.zero_count,
+            positive: side(&native.positive_spans, &native.positive),
+            negative: side(&native.negative_spans, &native.negative),
+        }
     }
 
     /// Number of buckets that are not empty.
@@ -191,16 +216,8 @@ mod tests {
             let all = Vec::from_iter(deltas.iter().flat_map(|(indexes, _)| indexes.clone()));
             prop_assert_eq!(&total, &observed(&all, total.schema));
             prop_assert!(total.buckets() <= TOTAL_BUCKETS_MAX);
-            let native = total.to_native(Arc::default(), CounterReset::default()).unwrap().to_float();
-            let (mut index, mut counts, mut read) = (0, native.positive.counts.iter(), Side::new());
-            for span in &native.positive.spans {
-                index += i64::from(span.offset);
-                for count in counts.by_ref().take(span.length as usize) {
-                    read.extend((*count > 0.0).then_some((index - 1, *count as u64)));
-                    index += 1;
-                }
-            }
-            prop_assert_eq!(read, total.positive);
+            let native = total.to_native(Arc::default(), CounterReset::default()).unwrap();
+            prop_assert_eq!(SparseHistogram::of_native(&native), total);
         }
     }
 }

@@ -10,6 +10,7 @@ mod output;
 mod points;
 #[cfg(test)]
 mod tests;
+mod translated;
 
 use std::collections::HashSet;
 
@@ -20,19 +21,21 @@ use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequ
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::{self as otlp, AggregationTemporality, DataPointFlags};
+use prost::Message;
+use xxhash_rust::xxh64::xxh64;
 
 use self::attributes::{IDENTIFYING, Pairs, attribute_labels, to_labels};
 use self::histogram::SparseHistogram;
-pub(crate) use self::output::Translated;
 use self::output::{Fault, Output, quoted};
 use self::points::PointWriter;
+pub(crate) use self::translated::{INVALID_POINT, Translated};
 use crate::budget::Budget;
 use crate::response::OtlpError;
 use crate::settings::{DeltaMode, Translation};
 
 /// How far a data point may be ahead of the clock, milliseconds, as in the head. It is checked here too, because such a
 /// point would stretch `target_info`, and make all later deltas of its series too old.
-const AHEAD_MAX_MS: i64 = 600_000;
+pub(crate) const AHEAD_MAX_MS: i64 = 600_000;
 /// Most samples of `target_info` for one resource of a request: the newest.
 const INFO_SAMPLES_MAX: i64 = 1000;
 /// Longest name and unit of a metric together, bytes. The parts of a name take much more memory than its text.
@@ -51,6 +54,7 @@ pub(crate) fn translate(
     let output = Output::new(limits, budget);
     let mut translator = Translator { how, output, now_ms, info_samples: HashSet::new() };
     request.resource_metrics.iter().try_for_each(|resource| translator.resource(resource))?;
+    translator.output.done.join_deltas();
     Ok(translator.output.done)
 }
 
@@ -67,6 +71,8 @@ struct ScopeLabels<'a> {
     promoted: &'a Pairs<'a>,
     identity: &'a Pairs<'a>,
     scope: Pairs<'a>,
+    /// Hash of the resource and the scope, if deltas are added.
+    origin: u64,
 }
 
 /// What the data points of a metric share.
@@ -103,12 +109,14 @@ impl Translator<'_> {
         let (identity, promoted) =
             (attributes::identity(attributes), attributes::promoted(attributes, self.how));
         let first = self.output.done.points.len();
+        let origin = self.origin(resource.resource.as_ref(), 0);
         for scope in &resource.scope_metrics {
             let shared = promoted.as_ref().map_err(Fault::clone).and_then(|promoted| {
                 Ok(ScopeLabels {
                     promoted,
                     identity: &identity,
                     scope: attributes::scope_labels(scope, self.how)?,
+                    origin: self.origin(scope.scope.as_ref(), origin),
                 })
             });
             scope.metrics.iter().try_for_each(|metric| self.metric(metric, shared.as_ref()))?;
@@ -118,11 +126,16 @@ impl Translator<'_> {
         match self.target_info(attributes, identity, range) {
             Err(Fault::Request(error)) => return Err(error),
             Err(Fault::Point(why)) => {
-                self.output.done.refusals.add(None, || format!("{TARGET_INFO} is not stored: {why}"))
+                self.output.done.drop_point(None, range.1, || format!("{TARGET_INFO} is not stored: {why}"))
             }
             Ok(()) => {}
         }
         Ok(())
+    }
+
+    fn origin(&self, part: Option<&impl Message>, outer: u64) -> u64 {
+        let part = part.filter(|_| self.how.deltas == DeltaMode::Cumulative);
+        part.map_or(outer, |part| xxh64(&part.encode_to_vec(), outer))
     }
 
     /// Writes `target_info` so that a query finds it at each time from `oldest` to `newest`.
@@ -184,10 +197,10 @@ impl Translator<'_> {
                 Err(Fault::Request(error)) => return Err(error),
                 Err(Fault::Point(why)) => {
                     self.output.truncate(samples);
+                    let t = (point.t_ns / 1_000_000) as i64;
                     self.output
                         .done
-                        .refusals
-                        .add(Some(number), || format!("metric {}: {why}", quoted(&metric.name)));
+                        .drop_point(Some(number), t, || format!("metric {}: {why}", quoted(&metric.name)));
                 }
                 Ok(()) => {}
             }
@@ -280,7 +293,7 @@ impl<'a> Translator<'a> {
                 "{time} is too far in the future. Check the clock of the sender"
             )));
         }
-        let ScopeLabels { promoted, identity, scope } = family.shared;
+        let ScopeLabels { promoted, identity, scope, origin } = family.shared;
         let mut pairs = attribute_labels(attributes.iter(), self.how)?;
         for (name, value) in promoted.iter() {
             let own = pairs.entry((&**name).into()).or_default();
@@ -307,6 +320,7 @@ impl<'a> Translator<'a> {
             labels,
             start_ns,
             t_ns,
+            origin: *origin,
             is_stale,
             deltas: family.deltas,
         })

@@ -1,25 +1,21 @@
-//! The batch of a request while it grows: its limits, which sample belongs to which data point, and what was refused.
+//! The batch of a request while it grows, and its limits.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels};
-use koios_remote::rejections::display_labels;
 use koios_remote::{PushBatch, PushExemplar, PushSample, PushSeries, PushValue, WriteLimits};
-use opentelemetry_proto::tonic::collector::metrics::v1::{
-    ExportMetricsPartialSuccess, ExportMetricsServiceResponse,
-};
 
+use super::translated::{PART_BYTES, Translated};
 use crate::budget::Budget;
-use crate::deltas::Delta;
-use crate::response::{OtlpError, Outcome};
+use crate::response::OtlpError;
 
-/// Most reasons in a response.
-const REASONS_MAX: usize = 5;
 /// Most bytes of a name in a reason.
 const QUOTED_BYTES_MAX: usize = 100;
 /// What a label counts for in `count_work`, beside its bytes.
 const LABEL_WORK: usize = 32;
+/// Shared labels take time but no memory. They count for this part of their bytes.
+const SHARED_DIVISOR: usize = 8;
 /// Memory of a sample without its labels and buckets, with the spare room of the lists that it is in, bytes.
 const SAMPLE_BYTES: usize = 2 * (size_of::<PushSeries>() + size_of::<PushSample>());
 
@@ -41,88 +37,6 @@ impl From<OtlpError> for Fault {
 /// A name from the request for a message.
 pub(super) fn quoted(name: &str) -> String {
     format!("{:?}", &name[..name.floor_char_boundary(QUOTED_BYTES_MAX)])
-}
-
-/// The data points of a request that are not stored.
-#[derive(Debug, Default)]
-pub(crate) struct Refusals {
-    /// Number of all data points.
-    pub sent: u32,
-    points: BTreeSet<u32>,
-    reasons: Vec<String>,
-    /// Reasons that were offered. Looking for different ones has an end.
-    offered: usize,
-}
-
-impl Refusals {
-    /// Refuses a data point by its number. Without one the sender only gets a warning.
-    pub fn add(&mut self, point: Option<u32>, reason: impl FnOnce() -> String) {
-        let is_new = point.is_none_or(|point| self.points.insert(point));
-        if is_new && self.reasons.len() < REASONS_MAX && self.offered < 1000 {
-            self.offered += 1;
-            let reason = reason();
-            if !self.reasons.contains(&reason) {
-                self.reasons.push(reason);
-            }
-        }
-    }
-
-    pub fn count(&self) -> usize {
-        self.points.len()
-    }
-
-    /// A success, a partial success, or an error if no data point is stored. `limits` of the tenant come first, because
-    /// senders log only the start.
-    pub fn into_outcome(self, limits: Vec<String>) -> Outcome {
-        if self.reasons.is_empty() {
-            return Ok(ExportMetricsServiceResponse::default());
-        }
-        let (refused, sent) = (self.count(), self.sent as usize);
-        let reasons = [limits, self.reasons].concat().join("; ");
-        let error_message = if refused == 0 {
-            reasons
-        } else {
-            format!("refused data points: {refused} of {sent}. {reasons}")
-        };
-        if refused == sent && sent > 0 {
-            return Err(OtlpError::Invalid(error_message));
-        }
-        let partial = ExportMetricsPartialSuccess { rejected_data_points: refused as i64, error_message };
-        Ok(ExportMetricsServiceResponse { partial_success: Some(partial) })
-    }
-}
-
-/// A translated request. Each series of the batch has one sample.
-#[derive(Debug, Default)]
-pub(crate) struct Translated {
-    pub batch: PushBatch,
-    /// For each sample, the number of its data point; `None` for `target_info`.
-    pub points: Vec<Option<u32>>,
-    /// The samples that must be replaced with totals.
-    pub deltas: Vec<Delta>,
-    pub refusals: Refusals,
-}
-
-impl Translated {
-    /// Refuses the data point of a sample.
-    pub fn refuse(&mut self, sample: u32, why: &str) {
-        let (labels, t) =
-            (self.batch.series[sample as usize].labels(), self.batch.samples[sample as usize].t);
-        let reason =
-            || format!("{why}: {} at {}", display_labels(labels), koios_model::timestamp::rfc3339(t));
-        self.refusals.add(self.points[sample as usize], reason);
-    }
-
-    /// Removes the samples with these numbers.
-    pub fn remove(&mut self, removed: &BTreeSet<u32>) {
-        if removed.is_empty() {
-            return;
-        }
-        let kept = Vec::from_iter((0..self.points.len() as u32).filter(|sample| !removed.contains(sample)));
-        self.points = kept.iter().map(|sample| self.points[*sample as usize]).collect();
-        self.batch =
-            PushBatch { metadata: std::mem::take(&mut self.batch.metadata), ..self.batch.subset(&kept, &[]) };
-    }
 }
 
 /// Builds a `Translated` within the limits.
@@ -186,7 +100,21 @@ impl<'a> Output<'a> {
         batch.series.push(PushSeries::new(labels, number..number + 1));
         batch.samples.push(sample);
         self.done.points.push(point);
+        self.done.bounds.push(None);
         Ok(())
+    }
+
+    /// In a large request, replaces the labels of the last sample with those that all buckets of its histogram share.
+    pub fn share_labels(&mut self, shared: &Labels, bound: f64) {
+        let Translated { batch, bounds, .. } = &mut self.done;
+        if self.label_bytes > PART_BYTES
+            && let (Some(series), [.., before, last]) = (batch.series.last_mut(), &mut bounds[..])
+        {
+            let freed = if before.is_some() { series.labels().heap_bytes() } else { 0 };
+            (*series, *last) = (PushSeries::new(shared.clone(), series.samples.clone()), Some(bound));
+            self.label_bytes -= freed - freed / SHARED_DIVISOR;
+            self.budget.give_back(freed);
+        }
     }
 
     /// Adds exemplars to the last sample. Those beyond the limit are left out.
@@ -200,10 +128,11 @@ impl<'a> Output<'a> {
 
     /// Removes the samples from this number on.
     pub fn truncate(&mut self, samples: usize) {
-        let Translated { batch, points, deltas, .. } = &mut self.done;
+        let Translated { batch, points, bounds, deltas, .. } = &mut self.done;
         batch.series.truncate(samples);
         batch.samples.truncate(samples);
         points.truncate(samples);
+        bounds.truncate(samples);
         batch.exemplars.truncate(batch.exemplars.partition_point(|e| (e.series as usize) < samples));
         deltas.truncate(deltas.partition_point(|delta| (delta.sample as usize) < samples));
     }

@@ -24,6 +24,8 @@ pub(super) struct PointWriter<'w, 'a> {
     pub labels: Labels,
     pub start_ns: u64,
     pub t_ns: u64,
+    /// Hash of its resource and scope.
+    pub origin: u64,
     /// It has no recorded value, so all its series end.
     pub is_stale: bool,
     /// `None` unless it is a delta.
@@ -38,8 +40,16 @@ impl PointWriter<'_, '_> {
     fn push(&mut self, labels: Labels, v: PushValue, amount: Amount) -> Result<(), Fault> {
         let sample = PushSample { t: self.t(), v, start: (self.start_ns / 1_000_000) as i64 };
         let number = self.output.done.points.len() as u32;
-        let is_added = self.deltas == Some(DeltaMode::Cumulative) && !self.is_stale;
-        let delta = is_added.then(|| Delta::new(number, &labels, &sample, self.t_ns, amount));
+        let is_delta = self.deltas.is_some() && !self.is_stale;
+        let is_finite = || match &sample.v {
+            PushValue::Float(v) => v.is_finite(),
+            PushValue::Histogram(histogram) => histogram.sum.is_finite(),
+            PushValue::FloatHistogram(histogram) => histogram.sum.is_finite(),
+        };
+        if is_delta && self.deltas == Some(DeltaMode::Cumulative) && !is_finite() {
+            return Err(Fault::Point("a delta is NaN or infinite, and all later totals would be".to_owned()));
+        }
+        let delta = is_delta.then(|| Delta::new(number, &labels, &sample, self.t_ns, amount, self.origin));
         self.output.push(Some(self.number), labels, sample)?;
         if let Some(delta) = delta {
             self.output.budget.take(delta.bytes())?;
@@ -56,7 +66,8 @@ impl PointWriter<'_, '_> {
         with_label(&self.labels, METRIC_NAME, &format!("{}{suffix}", self.labels.metric_name()))
     }
 
-    fn exemplars(&self, sent: &[otlp::Exemplar]) -> Vec<Exemplar> {
+    fn exemplars(&mut self, sent: &[otlp::Exemplar]) -> Vec<Exemplar> {
+        self.output.done.exemplars += sent.len();
         sent.iter().take(self.output.limits.exemplars).filter_map(|sent| exemplar(sent, self.t())).collect()
     }
 
@@ -69,7 +80,8 @@ impl PointWriter<'_, '_> {
         };
         self.float(self.labels.clone(), v)?;
         if has_exemplars {
-            self.output.push_exemplars(self.exemplars(&point.exemplars));
+            let exemplars = self.exemplars(&point.exemplars);
+            self.output.push_exemplars(exemplars);
         }
         Ok(())
     }
@@ -96,6 +108,7 @@ impl PointWriter<'_, '_> {
             below = below.saturating_add(*count);
             if bound != f64::INFINITY {
                 self.float(with_label(&labels, "le", &float_f(bound)), below as f64)?;
+                self.output.share_labels(&labels, bound);
                 self.output
                     .push_exemplars(std::iter::from_fn(|| exemplars.pop_if(|e| e.v <= bound)).collect());
             }
@@ -124,7 +137,8 @@ impl PointWriter<'_, '_> {
             (sparse.to_native(bounds.into(), hint).map_err(Fault::Point)?, sparse)
         };
         self.push(self.labels.clone(), PushValue::Histogram(Arc::new(native)), Amount::Histogram(sparse))?;
-        self.output.push_exemplars(self.exemplars(exemplars));
+        let exemplars = self.exemplars(exemplars);
+        self.output.push_exemplars(exemplars);
         Ok(())
     }
 }

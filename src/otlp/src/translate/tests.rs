@@ -216,3 +216,37 @@ fn what_a_resource_adds_has_a_bound() {
         run(&how("promote_all_resource_attributes: true"), &large, &vec![at(NOW_MS); 1000].join(","));
     assert!(refused.unwrap_err().to_string().contains("bytes of labels"));
 }
+
+#[test]
+fn deltas_of_one_series_and_time_become_one_sample() {
+    let metrics = ["3", "10", "\"NaN\""]
+        .map(|v| of_kind("sum", 1, &format!(r#""asDouble":{v},"exemplars":[{{"asInt":1}}]"#)));
+    for (deltas, sent) in [(DeltaMode::Native, 2), (DeltaMode::Cumulative, 3)] {
+        let mut done = run(&Translation { deltas, ..how("") }, "", &metrics[..sent].join(",")).unwrap();
+        assert_eq!(done.finish(), [Some(0), None]);
+        assert_eq!((&done.batch.samples[0].v, done.batch.exemplars.len()), (&PushValue::Float(13.0), 2));
+        done.refuse(0, "too old");
+        assert_eq!(done.refusals.count(), sent);
+    }
+}
+
+#[test]
+fn a_large_batch_of_histograms_with_promoted_attributes_fits_the_default_limits() {
+    let buckets = format!(
+        r#""count":16,"sum":1,"bucketCounts":{:?},"explicitBounds":{:?}"#,
+        [1; 16],
+        Vec::from_iter(0..15)
+    );
+    let point = |n| of_kind("histogram", 2, &format!("{buckets},{}", attributes(&format!("n={n}"))));
+    let resource = format!("service.name=a k8s={} command={}", "k".repeat(1200), "c".repeat(20_000));
+    let metrics = Vec::from_iter((0..12_000).map(point)).join(",");
+    let mut done = run(&how("promote_resource_attributes: [k8s]"), &resource, &metrics).unwrap();
+    assert!(done.memory_bytes() < 128 << 20);
+    let (mut first, mut series) = (0, HashSet::new());
+    while first < done.points.len() {
+        let part = done.part(first as u32);
+        series.extend(part.series.iter().map(koios_remote::PushSeries::hash64));
+        first += part.samples.len();
+    }
+    assert_eq!(series.len(), 12_000 * 18 + 1);
+}

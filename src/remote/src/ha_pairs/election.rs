@@ -1,202 +1,210 @@
-//! The elected sender of one HA pair, and the samples of the others that it has not covered yet.
+//! What a node knows of one HA pair: its elected sender, and for each series which times are stored. Pure.
 //!
-//! The first sender that is heard is elected. Batches of others are held until the elected one has stored later samples.
-//! If it falls silent instead, the held batches are stored, so a failover leaves no gap. Times without `sample` in their
-//! name are monotonic milliseconds.
+//! A sample is dropped only if the same series has stored samples of another sender around it. The election decides who
+//! need not wait: all else of the elected sender is stored at once. Times with `_ms` are monotonic.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use hashbrown::HashMap;
+use koios_model::Labels;
+use koios_model::protobuf::{ProtobufError, fixed64};
 
+use super::coverage::{Coverage, Position};
 use crate::batch::PushBatch;
 
-/// The shards of a sender are not equally far: Prometheus sends a batch that is not full after 5 s. Samples this much
-/// older than the newest stored one may still be missing. Milliseconds.
-const SHARD_LAG_MS: i64 = 5000;
-/// After this many timeouts any other sender is elected, however little it has sent.
-const TIMEOUTS_MAX: i64 = 4;
+/// A series or a pair is forgotten after this time without samples, and no sooner than after `SETTLED_TIMEOUTS`.
+const IDLE_MS: i64 = 3_600_000;
+const SWEEP_INTERVAL_MS: i64 = 60_000;
+/// After this many timeouts, the first known sample of a series is its beginning, and not that of this process.
+const SETTLED_TIMEOUTS: i64 = 4;
+/// Of further series of a pair, the samples of all senders are stored.
+const SERIES_MAX: usize = 20_000_000;
 
-/// A batch that is not stored.
-#[derive(Debug)]
-struct HeldBatch {
-    replica: String,
-    batch: Arc<PushBatch>,
-    newest_sample: i64,
-    bytes: usize,
+/// The term, the elected replica, and the number of its requests. Of two ballots the greater one counts.
+pub type Ballot = (u64, String, u64);
+
+/// What is needed to decide about a sample.
+#[derive(Clone, Copy, Debug)]
+pub struct SampleKey {
+    /// Its number in its batch.
+    pub number: u32,
+    /// Hash of the stored labels.
+    pub series: u64,
+    /// Its timestamp.
+    pub t: i64,
+}
+
+impl SampleKey {
+    /// The keys of all samples.
+    pub fn all(batch: &PushBatch) -> Vec<Self> {
+        let mut keys = Vec::with_capacity(batch.samples.len());
+        for (series, numbers) in batch.series.iter().map(|s| (s.hash64(), s.samples.clone())) {
+            keys.extend(numbers.map(|number| Self { number, series, t: batch.samples[number as usize].t }));
+        }
+        keys
+    }
+}
+
+/// What happens to the samples of a sender. Those in neither list are covered by another sender.
+#[derive(Debug, Default)]
+pub struct Decision {
+    /// To be stored now.
+    pub store: Vec<SampleKey>,
+    /// To be held, because another sender may still cover them.
+    pub hold: Vec<SampleKey>,
+    /// Whether something in `store` is not simply the next sample of its sender, so that other nodes may know better.
+    pub is_doubtful: bool,
 }
 
 /// The state of one pair.
 #[derive(Debug)]
 pub struct Election {
-    elected: String,
-    elected_ms: i64,
+    pub(super) timeout_ms: i64,
+    ballot: Ballot,
+    created_ms: i64,
     heard_ms: i64,
-    /// Time of the newest stored sample.
-    stored_sample: i64,
-    /// Samples up to this time were stored by the sender that was elected before.
-    covered_sample: i64,
-    held: VecDeque<HeldBatch>,
-    held_bytes: usize,
+    swept_ms: i64,
+    /// Each with the time of its last use.
+    series: HashMap<u64, (Coverage, i64)>,
 }
 
-fn newest_sample(batch: &PushBatch) -> i64 {
-    batch.samples.iter().map(|sample| sample.t).max().unwrap_or(i64::MIN)
+/// Never 0.
+pub(super) fn sender_id(replica: &str) -> u32 {
+    (Labels::from_sorted([("replica", replica)]).hash64() as u32).max(1)
 }
 
 impl Election {
-    /// Elects the first sender.
-    pub fn new(replica: &str, now_ms: i64) -> Self {
-        Self {
-            elected: replica.to_owned(),
-            elected_ms: now_ms,
-            heard_ms: now_ms,
-            stored_sample: i64::MIN,
-            covered_sample: i64::MIN,
-            held: VecDeque::new(),
-            held_bytes: 0,
-        }
+    /// Nobody is elected yet. `timeout_ms` is the failover timeout.
+    pub fn new(timeout_ms: i64, now_ms: i64) -> Self {
+        let (ballot, series) = Default::default();
+        Self { timeout_ms, ballot, created_ms: now_ms, heard_ms: now_ms, swept_ms: now_ms, series }
     }
 
-    /// The sender whose samples are stored.
+    /// The elected replica; empty if there is none.
     pub fn elected(&self) -> &str {
-        &self.elected
+        &self.ballot.1
     }
 
-    /// Memory of the held batches, bytes.
-    pub fn held_bytes(&self) -> usize {
-        self.held_bytes
-    }
-
-    /// For how long the elected sender has been silent.
-    pub fn silent_ms(&self, now_ms: i64) -> i64 {
+    pub(super) fn silent_ms(&self, now_ms: i64) -> i64 {
         now_ms - self.heard_ms
     }
 
-    /// For how long it has been elected.
-    pub fn elected_for_ms(&self, now_ms: i64) -> i64 {
-        now_ms - self.elected_ms
+    /// Whether the elected sender has sent nothing for the timeout.
+    pub fn is_silent(&self, now_ms: i64) -> bool {
+        self.silent_ms(now_ms) >= self.timeout_ms
     }
 
-    /// Notes a request. Returns whether its sender is the elected one.
-    pub fn record_request(&mut self, replica: &str, now_ms: i64) -> bool {
-        if replica == self.elected {
-            self.heard_ms = now_ms;
+    /// Notes a request. The first sender is elected.
+    pub fn record_request(&mut self, replica: &str, now_ms: i64) {
+        if self.elected().is_empty() {
+            self.ballot.1 = replica.to_owned();
         }
-        replica == self.elected
-    }
-
-    /// Holds the batch of another sender unless it is covered. Returns false if that would take more than `room` bytes.
-    pub fn hold(&mut self, replica: &str, batch: Arc<PushBatch>, room: usize) -> bool {
-        let (newest_sample, bytes) = (newest_sample(&batch), batch.memory_bytes());
-        if newest_sample <= self.stored_sample.saturating_sub(SHARD_LAG_MS) {
-            return true;
+        if self.elected() == replica {
+            (self.ballot.2, self.heard_ms) = (self.ballot.2.saturating_add(1), now_ms);
         }
-        if bytes > room {
-            return false;
+    }
+
+    /// Elects a sender that has samples to store if the elected one is silent. Returns whether it did.
+    pub fn fail_over(&mut self, replica: &str, now_ms: i64) -> bool {
+        let is_due = self.elected() != replica && self.is_silent(now_ms);
+        if is_due {
+            (self.ballot, self.heard_ms) = ((self.ballot.0.saturating_add(1), replica.to_owned(), 0), now_ms);
         }
-        self.held_bytes += bytes;
-        self.held.push_back(HeldBatch { replica: replica.to_owned(), batch, newest_sample, bytes });
-        true
+        is_due
     }
 
-    /// Elects another sender if that is due, and returns whether it was. Silence alone is not enough: with a scrape
-    /// interval above the timeout, both senders are silent most of the time.
-    pub fn fail_over(&mut self, now_ms: i64, timeout_ms: i64) -> bool {
-        let silent_ms = self.silent_ms(now_ms);
-        let is_ahead =
-            |held: &&HeldBatch| held.newest_sample > self.stored_sample && held.replica != self.elected;
-        let ahead = || self.held.iter().filter(is_ahead);
-        let Some(next) = ahead().next_back().filter(|_| silent_ms >= timeout_ms) else { return false };
-        let samples =
-            ahead().filter(|held| held.replica == next.replica).flat_map(|held| &held.batch.samples);
-        let first =
-            samples.map(|sample| sample.t).filter(|t| *t > self.stored_sample).min().unwrap_or(i64::MAX);
-        if next.newest_sample.saturating_sub(first) < timeout_ms / 2 && silent_ms / TIMEOUTS_MAX < timeout_ms
-        {
-            return false;
-        }
-        self.elected = next.replica.clone();
-        (self.elected_ms, self.heard_ms) = (now_ms, now_ms);
-        self.covered_sample = self.stored_sample.saturating_sub(SHARD_LAG_MS);
-        true
+    pub(super) fn coverage(&self, series: u64) -> Option<&Coverage> {
+        self.series.get(&series).map(|(coverage, _)| coverage)
     }
 
-    /// The oldest held batch of the elected sender. It must be stored before any later one.
-    pub fn next_held(&self) -> Option<Arc<PushBatch>> {
-        self.held.iter().find(|held| held.replica == self.elected).map(|held| held.batch.clone())
-    }
-
-    /// The numbers of the samples of a batch of the elected sender that its predecessor has not covered.
-    pub fn uncovered(&self, batch: &PushBatch) -> Vec<u32> {
-        (0..)
-            .zip(&batch.samples)
-            .filter(|(_, sample)| sample.t > self.covered_sample)
-            .map(|(n, _)| n)
-            .collect()
-    }
-
-    /// Notes that a batch of the elected sender is stored. Samples after `wall_ms` cover nothing.
-    pub fn stored(&mut self, batch: &Arc<PushBatch>, wall_ms: i64) {
-        self.stored_sample = self.stored_sample.max(newest_sample(batch).min(wall_ms));
-        let covered = self.stored_sample.saturating_sub(SHARD_LAG_MS);
-        self.held.retain(|held| {
-            !Arc::ptr_eq(&held.batch, batch) && (held.newest_sample > covered || held.replica == self.elected)
-        });
-        self.held_bytes = self.held.iter().map(|held| held.bytes).sum();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{PushSample, PushValue};
-
-    const TIMEOUT_MS: i64 = 30_000;
-
-    /// The stored sample times if both senders send each sample at once, `b` a third of an interval after `a`.
-    fn stored_times(interval: i64, is_up: impl Fn(&str, i64) -> bool) -> Vec<i64> {
-        let (mut election, mut times) = (Election::new("a", 0), Vec::new());
-        let rounds = (0..1_200_000 / interval).map(|round| round * interval);
-        for (replica, t) in
-            rounds.flat_map(|t| [("a", t), ("b", t + interval / 3)]).filter(|(r, t)| is_up(r, *t))
-        {
-            let samples = vec![PushSample { t, v: PushValue::Float(1.0), start: 0 }];
-            let batch = Arc::new(PushBatch { samples, ..PushBatch::default() });
-            let mut own = election.record_request(replica, t).then(|| batch.clone());
-            assert!(own.is_some() || election.hold(replica, batch, usize::MAX));
-            election.fail_over(t, TIMEOUT_MS);
-            while let Some(batch) = election.next_held().or_else(|| own.take()) {
-                let new = election.uncovered(&batch).into_iter().map(|n| batch.samples[n as usize].t);
-                // The head refuses what is out of order.
-                times.extend(Vec::from_iter(new.filter(|t| times.last().is_none_or(|last| t > last))));
-                election.stored(&batch, t);
+    /// Divides samples of a sender.
+    pub fn decide(&self, replica: &str, keys: &[SampleKey], now_ms: i64) -> Decision {
+        let (sender, is_elected) = (sender_id(replica), self.elected() == replica);
+        let is_settled = (now_ms - self.created_ms) / SETTLED_TIMEOUTS > self.timeout_ms;
+        let mut decision = Decision::default();
+        for key in keys {
+            match self.coverage(key.series).map_or(Position::Gap, |c| c.position(sender, key.t)) {
+                Position::Continues => decision.store.push(*key),
+                Position::Covered => {}
+                position if is_elected || position == Position::Resumes => {
+                    decision.store.push(*key);
+                    decision.is_doubtful = true;
+                }
+                Position::JustBefore if is_settled => {}
+                _ => decision.hold.push(*key),
             }
         }
-        times
+        decision
     }
 
-    #[test]
-    fn one_sender_is_stored_and_a_failover_leaves_no_gap() {
-        for interval in [1000, 15_000, 60_000] {
-            let all = Vec::from_iter((0..1_200_000).step_by(interval as usize));
-            assert_eq!(stored_times(interval, |_, _| true), all, "every {interval} ms");
-            let away = |replica: &str| if replica == "a" { 200_000..500_000 } else { 700_000..1_000_000 };
-            let times = stored_times(interval, |replica, t| !away(replica).contains(&t));
-            assert!(
-                times.windows(2).all(|pair| pair[1] - pair[0] <= interval),
-                "every {interval} ms: {times:?}"
-            );
-            assert!((all.len()..=all.len() + 2).contains(&times.len()), "every {interval} ms: {times:?}");
+    fn entry(&mut self, series: u64, now_ms: i64) -> Option<&mut Coverage> {
+        let entry = match self.series.len() < SERIES_MAX {
+            true => self.series.entry(series).or_default(),
+            false => self.series.get_mut(&series)?,
+        };
+        entry.1 = now_ms;
+        Some(&mut entry.0)
+    }
+
+    /// Notes stored samples. Returns those of series that the elected sender has never had.
+    pub fn record_stored(&mut self, replica: &str, keys: &[SampleKey], now_ms: i64) -> Vec<SampleKey> {
+        let (sender, elected, pause_ms) = (sender_id(replica), sender_id(self.elected()), self.timeout_ms);
+        let mut unshared = Vec::new();
+        for key in keys {
+            if let Some(coverage) = self.entry(key.series, now_ms) {
+                coverage.record(sender, key.t, pause_ms);
+                unshared.extend((!coverage.has_sender(elected)).then_some(*key));
+            }
         }
+        unshared
     }
 
-    #[test]
-    fn held_batches_are_bounded() {
-        let samples = vec![PushSample { t: 1, v: PushValue::Float(1.0), start: 0 }];
-        let (batch, mut election) =
-            (Arc::new(PushBatch { samples, ..PushBatch::default() }), Election::new("a", 0));
-        assert!(!election.hold("b", batch.clone(), 1) && election.held_bytes() == 0);
-        assert!(election.hold("b", batch, 1000) && election.held_bytes() > 0);
-        assert!(!election.fail_over(TIMEOUT_MS, TIMEOUT_MS), "one round of samples");
-        assert!(election.fail_over(TIMEOUTS_MAX * TIMEOUT_MS, TIMEOUT_MS) && election.elected() == "b");
+    /// What this node knows of the election, and of the series of these samples.
+    pub fn message(&self, keys: &[SampleKey]) -> (Ballot, Vec<u8>) {
+        let (mut bytes, unknown) = (Vec::with_capacity(32 * keys.len()), Coverage::default());
+        for same in keys.chunk_by(|a, b| a.series == b.series) {
+            bytes.extend(same[0].series.to_le_bytes());
+            self.coverage(same[0].series).unwrap_or(&unknown).write(&mut bytes);
+        }
+        (self.ballot.clone(), bytes)
+    }
+
+    /// Takes in the message of another node. Returns one with the series of which this node knows more.
+    ///
+    /// # Errors
+    /// If the message is damaged.
+    pub fn merge(
+        &mut self,
+        ballot: Ballot,
+        mut bytes: &[u8],
+        now_ms: i64,
+    ) -> Result<(Ballot, Vec<u8>), ProtobufError> {
+        if ballot > self.ballot {
+            (self.ballot, self.heard_ms) = (ballot, now_ms);
+        }
+        let (mut reply, mut sent, unknown) = (Vec::new(), Coverage::default(), Coverage::default());
+        while !bytes.is_empty() {
+            let series = fixed64(&mut bytes)?;
+            sent.read(&mut bytes)?;
+            // A series that limits refuse must take no memory.
+            if (sent != unknown || self.series.contains_key(&series))
+                && let Some(own) = self.entry(series, now_ms)
+            {
+                own.merge(&sent);
+                if *own != sent {
+                    reply.extend(series.to_le_bytes());
+                    own.write(&mut reply);
+                }
+            }
+        }
+        Ok((self.ballot.clone(), reply))
+    }
+
+    /// Forgets the series that have ended. Returns whether the pair has.
+    pub fn forget_idle(&mut self, now_ms: i64) -> bool {
+        let idle_ms = IDLE_MS.max(self.timeout_ms.saturating_mul(SETTLED_TIMEOUTS));
+        if now_ms - self.swept_ms >= SWEEP_INTERVAL_MS {
+            self.series.retain(|_, (_, used_ms)| now_ms - *used_ms < idle_ms);
+            self.swept_ms = now_ms;
+        }
+        self.series.is_empty() && self.silent_ms(now_ms) >= idle_ms
     }
 }

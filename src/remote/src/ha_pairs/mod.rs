@@ -3,7 +3,9 @@
 //! A series belongs to a pair if it has both labels, as in Mimir. It is stored without the replica label.
 //! The labels of a series that the cache knows are searched for the two, but not decoded.
 
+mod coverage;
 pub mod election;
+pub mod held;
 
 use std::collections::BTreeMap;
 

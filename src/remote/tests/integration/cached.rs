@@ -57,7 +57,7 @@ impl WriteBackend for Head {
         self.batches.lock().unwrap().extend(parts);
         // The response then has the labels of a series.
         let rejected = Vec::from_iter(batch.samples.first().map(|_| (0, PushRejectReason::TooOld)));
-        Ok(PushOutcome { rejected, exemplars_rejected: 0 })
+        Ok(PushOutcome { rejected, ..PushOutcome::default() })
     }
 }
 

@@ -83,13 +83,13 @@ fn both_decode_to_the_same() {
 }
 
 #[test]
-fn version_1_drops_bad_labels_quietly_and_version_2_says_so() {
+fn both_versions_name_series_with_bad_labels() {
     let mut rows = vec![row("good", &[(1, 1.0)]), row("", &[(1, 1.0), (2, 2.0)])];
     rows.push(Row { labels: owned(&[("__name__", "x"), ("a", "1"), ("a", "2")]), ..rows[0].clone() });
     let a = decode_v1(&to_v1(&rows));
     assert_eq!((a.batch.series.len(), a.batch.samples.len(), a.floats), (1, 1, 4));
-    assert_eq!((a.dropped_series, a.faults.is_empty()), (2, true));
-    assert!(a.dropped_first.unwrap().contains("no metric name"));
+    assert_eq!((a.dropped_series, a.faults.count(PushRejectReason::InvalidLabels)), (2, 3));
+    assert!(a.faults.text(1).contains("no metric name"));
     let b = decode_v2(&to_v2(&rows));
     assert_eq!(b.batch, with_starts(a.batch));
     assert_eq!((b.dropped_series, b.faults.count(PushRejectReason::InvalidLabels)), (0, 3));

@@ -62,7 +62,7 @@ fn packed(kind: Kind, rows: &[Row]) -> Vec<u8> {
 #[test]
 fn good_samples_count_and_bad_ones_are_named() {
     let rejected = vec![(1, PushRejectReason::Duplicate), (2, PushRejectReason::TooOld)];
-    let r = receiver(Ok(PushOutcome { rejected, exemplars_rejected: 0 }), WriteLimits::default());
+    let r = receiver(Ok(PushOutcome { rejected, ..PushOutcome::default() }), WriteLimits::default());
     let rows = [row("a", &[(1, 1.0), (2, 1.0)]), row("b", &[(60_000, 1.0)])];
     for kind in Kind::ALL {
         let a = send(&r, headers(kind), &packed(kind, &rows));
@@ -146,7 +146,11 @@ fn headers_decide() {
 #[test]
 fn histograms_and_exemplars_are_counted_apart() {
     let r = receiver(
-        Ok(PushOutcome { rejected: vec![(1, PushRejectReason::OutOfOrder)], exemplars_rejected: 1 }),
+        Ok(PushOutcome {
+            rejected: vec![(1, PushRejectReason::OutOfOrder)],
+            exemplars_rejected: 1,
+            ..PushOutcome::default()
+        }),
         WriteLimits::default(),
     );
     let stale = koios_proto::prometheus::Histogram {

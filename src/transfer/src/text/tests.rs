@@ -74,7 +74,7 @@ fn lines_as_people_write_them() {
 #[test]
 fn faults_are_named_with_their_line() {
     let many = format!("m{{{}}} 1 1", String::from_iter((0..100_000).rev().map(|n| format!("l{n}=\"v\","))));
-    let long = format!("m{{a=\"{}\"}} 1 1", "v".repeat(20_000));
+    let long = format!("m{{a=\"{}\"}} 1 1", "v".repeat(70_000));
     for (line, want) in [
         ("m 1", "expected a value and a timestamp"),
         ("m 1 # {a=\"b\"} 1 2", "expected a value and a timestamp"),
@@ -92,7 +92,7 @@ fn faults_are_named_with_their_line() {
         ("{a=\"b\"} 1 1", "no metric name"),
         ("m-n 1 1", "text after the series"),
         (&many, "thousands of labels"),
-        (&long, "values of 16384 bytes"),
+        (&long, "values of 65536 bytes"),
     ] {
         let why = plain(format!("m 1 1\n{line}\nm 2 2\n# EOF\n"));
         assert!(why.starts_with("m 1 1000\nm 2 2000\nskipped 1 sample") && why.len() < 700, "{want}: {why}");

@@ -152,6 +152,11 @@ impl Shard {
         let ceiling = self.clock.now_ms().saturating_add(self.opts.future_limit_ms);
         let bounds = AppendBounds { floor: self.append_floor(), ceiling, late: self.out_of_order_floor() };
         for (i, entry) in entries.iter().enumerate() {
+            if let HeadValue::WithStart(both) = &entry.v
+                && self.opts.encodings.start_zeros
+            {
+                result.zeros.extend(self.stage_zero(entry, &both.0, both.1, &bounds));
+            }
             let staged = self.stage_one(entry, &bounds);
             result.refs.push(SeriesRef(staged.unwrap_or_else(|(id, why)| {
                 result.rejected.push((i, why));
@@ -160,8 +165,31 @@ impl Shard {
         }
     }
 
+    /// Stages zero at the start timestamp of a sample, if that is recent and after all samples of the series.
+    #[cold]
+    fn stage_zero(
+        &mut self,
+        entry: &SampleEntry,
+        v: &HeadValue,
+        start: i64,
+        bounds: &AppendBounds,
+    ) -> Option<(SeriesRef, SampleEntry)> {
+        let cell = match &entry.series {
+            SeriesKey::Ref(r) => self.table.cell_of(r.0),
+            SeriesKey::New(slot, labels) => self.find_labels(*slot, labels, series_hash(*slot, labels)),
+        };
+        let last_t = cell.map_or(i64::MIN, |cell| self.table.hot[cell as usize].last_t);
+        // An empty head accepts any time, and would then reach back to the start of its oldest target.
+        let after = last_t.max(entry.t.saturating_sub(self.opts.block_range_ms / 2));
+        if start <= after || start >= entry.t || entry.t > bounds.ceiling || v.is_stale() || !v.is_valid() {
+            return None;
+        }
+        let zero = SampleEntry { series: entry.series.clone(), t: start, v: v.zero_of_kind() };
+        Some((SeriesRef(self.stage_one(&zero, bounds).ok()?), zero))
+    }
+
     /// Checks and stages one sample. Returns the series' reference, with the reason when the sample is refused.
-    #[inline]
+    #[inline(always)]
     fn stage_one(&mut self, entry: &SampleEntry, bounds: &AppendBounds) -> Result<u64, (u64, RejectReason)> {
         let mut hash = 0;
         let known = match &entry.series {

@@ -108,3 +108,25 @@ fn newer_encodings_are_written_only_when_asked_for() {
         }
     }
 }
+
+#[test]
+fn each_new_start_timestamp_becomes_one_sample_of_zero() {
+    let (dir, mut encodings) = (tempfile::tempdir().unwrap(), HeadEncodings::default());
+    encodings.start_zeros = true;
+    let mut shard = open(dir.path(), encodings.clone());
+    let h = IntHistogram { count: 1, zero_count: 1, sum: 5.0, ..Default::default() };
+    let values = [
+        HeadValue::Float(5.0),
+        HeadValue::FloatHistogram(h.to_float().into()),
+        HeadValue::Histogram(h.into()),
+    ];
+    for (t, start) in [(20, 10), (20, 10), (30, 10), (40, 25), (50, 45), (60, 60)] {
+        let entries = values.iter().enumerate().map(|(n, v)| entry(n, t, v.clone().with_start(start)));
+        assert_eq!(shard.append(&batch(Vec::from_iter(entries))).unwrap().rejected, []);
+    }
+    let each = [(10, 0.0), (20, 5.0), (30, 5.0), (40, 5.0), (45, 0.0), (50, 5.0), (60, 5.0)];
+    let want = Samples::from_iter((0..3).flat_map(|n| each.map(|(t, v)| ((labels(n), t), (v, 0)))));
+    assert_eq!(samples(&head(&shard)), want);
+    drop(shard);
+    assert_eq!(samples(&head(&open(dir.path(), encodings))), want);
+}
