@@ -10,7 +10,7 @@ pub const MISSED_KEPT_MS: i64 = 1_800_000;
 /// Most missed times that are kept.
 const MISSED_MAX: usize = 2_000;
 /// Longest time for which the present waits while earlier times are evaluated, milliseconds.
-const CATCH_UP_MS: i64 = 10_000;
+const CATCH_UP_MS: i64 = 3_000;
 
 /// Evaluation times at equal distances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub struct EvaluationQueue {
     pub next_ms: i64,
     /// Times for the recording rules only, oldest first.
     missed: VecDeque<i64>,
-    /// Since when each evaluation ended after the next one was due.
+    /// Since when a later time is due than the one that is evaluated.
     late_since: Option<i64>,
     /// Times were skipped since the group was last on time.
     is_overloaded: bool,
@@ -87,6 +87,9 @@ impl EvaluationQueue {
             let first = t_ms.max(newest.saturating_sub(interval.saturating_mul(MISSED_MAX as i64)));
             (first..newest).step_by(interval as usize).for_each(|t| self.add_missed(t));
             (t_ms, self.is_overloaded) = (newest, gives_up);
+        }
+        if t_ms < newest {
+            self.late_since.get_or_insert(now_ms);
         }
         let skipped = (t_ms - self.next_ms) / interval;
         self.next_ms = t_ms + interval;
@@ -150,6 +153,14 @@ mod tests {
         let (times, sent) = run(&mut queue(Some(2000), 5100), 5100..6500, 10, true);
         assert_eq!((times, sent), (vec![2000, 3000, 4000, 5000, 6000], vec![5000, 6000]));
         assert_eq!(queue(Some(90_000), 5100).next_ms, 5000, "the other node has a fast clock");
+    }
+
+    #[test]
+    fn a_takeover_with_much_to_repeat_turns_to_the_present() {
+        let mut queue = queue(Some(0), 60_100);
+        let (times, sent) = run(&mut queue, 60_100..64_000, 800, true);
+        assert_eq!((times, sent), (vec![0, 1000, 2000, 3000, 63_000], vec![63_000]));
+        assert_eq!(queue.take_missed(64_100), Some(4000));
     }
 
     #[test]
