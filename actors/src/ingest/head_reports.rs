@@ -79,6 +79,9 @@ fn metadata(heads: &HeadViews, targets: &TargetRegistry, request: &MetadataReque
 
 /// The statistics of the head, with `limit` entries in each list.
 pub fn tsdb(heads: &HeadViews, limit: usize) -> String {
+    // Counting takes up to 40 bytes for each label pair. The head leaves room for that once.
+    static COUNTING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _alone = COUNTING.lock();
     let found = Cardinality::of(&heads.all().unwrap_or_default(), limit);
     let top = |list: &[(String, u64)]| -> Value {
         list.iter().map(|(name, value)| json!({ "name": name, "value": value })).collect()

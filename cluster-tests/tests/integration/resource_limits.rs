@@ -120,3 +120,20 @@ async fn large_queries_share_what_is_left() {
     let small = api.number("count(load{id=\"i7\"})", now()).await;
     assert_eq!((small, node.running()), (Ok(1.0), true));
 }
+
+/// Lists of series and of label values are charged like queries.
+#[tokio::test]
+async fn lists_for_which_there_is_no_memory_are_refused() {
+    let dir = scratch();
+    let mut first = node(dir.path(), None, "{}").start();
+    first.ready().await;
+    assert_eq!(push(&first, "logins_total", 20_000, &[(ms(), 1.0)]).await.status, 204);
+    first.kill();
+    let node = node(dir.path(), None, "{node: {reserved_memory: 100TB}}").start();
+    node.ready().await;
+    for path in ["/api/v1/series", "/api/v1/label/user/values"] {
+        let (status, body) = node.api().get(path, &[("match[]", "logins_total")]).await.expect("an answer");
+        assert!(status == 503 && body.contains("not enough memory"), "{path} {status}: {body:.300}");
+    }
+    assert!(node.api().data("/api/v1/label/__name__/values", &[]).await.is_ok());
+}

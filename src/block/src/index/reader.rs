@@ -431,6 +431,11 @@ impl IndexReader {
         Ok(out)
     }
 
+    /// Number of values of a label. Reads nothing.
+    pub fn value_count(&self, name: &str) -> usize {
+        self.table.value_count(name)
+    }
+
     /// Releases the pages of the file from memory.
     pub(crate) fn release_pages(&self) {
         self.bytes.release_all_pages();

@@ -180,6 +180,11 @@ impl PostingsTable {
         self.names.iter().map(|n| &*n.name).chain(whole)
     }
 
+    pub(crate) fn value_count(&self, name: &str) -> usize {
+        let whole = self.whole.as_ref().and_then(|w| w.get(name)).map(Vec::len);
+        whole.or_else(|| Some(self.names[self.position(name)?].count)).unwrap_or(0)
+    }
+
     fn position(&self, name: &str) -> Option<usize> {
         self.names.binary_search_by(|n| (*n.name).cmp(name)).ok()
     }

@@ -29,6 +29,10 @@ pub async fn handle(
         series.truncate(limit);
         notes = notes.with_truncation();
     }
+    // The text is a little longer than the labels, and is copied once.
+    let bytes = 3 * series.iter().map(|labels| labels.heap_bytes() as u64).sum::<u64>();
+    let memory = state.querier.coordinator().local_querier.memory.request();
+    memory.add(bytes).map_err(koios_query::QueryError::from)?;
     let mut data = String::new();
     push_list(&mut data, &series, push_labels);
     Ok(success(&data, notes))

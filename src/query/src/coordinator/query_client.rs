@@ -16,7 +16,7 @@ use crate::coordinator::select::Coordinator;
 use crate::leaf::small_selects::SmallSelect;
 use crate::leases::{Lease, are_used};
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues};
-use crate::request::fragment_limits::query_limit_text;
+use crate::request::fragment_limits::{memory_bytes, query_limit_text};
 use crate::request::fragment_pb;
 
 impl Coordinator {
@@ -156,7 +156,12 @@ impl FetchBudget {
 
     /// Adds received bytes; false if a limit is exceeded.
     pub(crate) fn charge(&self, bytes: u64) -> bool {
-        if let Err(e) = self.memory.add(bytes) {
+        self.charge_decoded(bytes, bytes)
+    }
+
+    /// The same for bytes that take more memory.
+    fn charge_decoded(&self, bytes: u64, memory: u64) -> bool {
+        if let Err(e) = self.memory.add(memory) {
             let _ = self.refused.set(e);
             return false;
         }
@@ -185,13 +190,14 @@ fn add_reply(
     scope: &FragmentRequest,
     budget: &FetchBudget,
 ) -> Result<bool, Status> {
-    let mut bytes = 0;
+    let (mut bytes, mut memory) = (0, 0);
     for series in reply.series {
         let series = fragment_pb::series_from_pb(series).map_err(Status::data_loss)?;
         bytes += series.chunks.iter().map(|c| c.data.len() as u64).sum::<u64>();
+        memory += memory_bytes(&series);
         answer.series.push(series);
     }
-    if !budget.charge(bytes) {
+    if !budget.charge_decoded(bytes, memory) {
         return Err(Status::resource_exhausted(query_limit_text("bytes", budget.most, "max_bytes")));
     }
     if answer.series.len() as u64 > scope.series_max {

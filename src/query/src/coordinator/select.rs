@@ -25,7 +25,7 @@ use crate::leaf::small_selects::HeadWork;
 use crate::leases::{Leases, are_used};
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
-use crate::request::fragment_limits::query_limit_text;
+use crate::request::fragment_limits::{query_limit_text, text_memory_bytes};
 use crate::request::missing_range::MissingRange;
 use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
@@ -283,7 +283,9 @@ impl Coordinator {
         let (answers, mut gaps) = inside?;
         gaps.extend(missing);
         let all = answers.into_iter().map(|answer| answer.values).chain([beside.into_iter().collect()]);
-        Ok((TextSet::union_of(all), gaps))
+        let all = TextSet::union_of(all);
+        self.local_querier.memory.request().add(text_memory_bytes(&all))?;
+        Ok((all, gaps))
     }
 
     pub(crate) fn micros_since(&self, begun_us: u64) -> u64 {
@@ -508,6 +510,7 @@ fn merge(
     if !(is_complete && SymbolSeries::can_merge(&of_blocks, &reader)) {
         lists.extend(of_blocks.drain(..).map(SymbolList::into_list));
     }
+    memory.add((lists.iter().map(Vec::len).sum::<usize>() * size_of::<MergedSeries>()) as u64)?;
     let mut list = MergedList::new(lists, reader);
     heads.into_iter().try_for_each(|head| head.merge_into(&mut list, memory))?;
     Ok(if of_blocks.is_empty() {

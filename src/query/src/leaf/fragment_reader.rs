@@ -4,6 +4,8 @@
 //! response from blocks would be too large and should be requested in shards. A damaged block is reported as missing
 //! as a whole; the others are served.
 
+use std::cell::Cell;
+
 use koios_block::BlockError;
 use koios_chunk::{Chunk, InternedSeries, SeriesChunks};
 use koios_model::{Labels, Matcher, MemoryUse, cooperative};
@@ -73,21 +75,26 @@ impl FragmentReader<'_> {
             answer.served.push(DataPart::NodeData);
             return Ok(());
         };
-        let keep = |labels: &Labels| !self.stop.is_set() && scope.shard.contains(labels);
-        let (mut size, mut refused) = (FragmentSize::default(), None);
+        let (mut size, refused) = (FragmentSize::default(), Cell::new(None));
+        let has_room = |bytes: u64| {
+            refused.set(refused.get().or_else(|| self.memory.add(bytes).err()));
+            refused.get().is_none() && !self.stop.is_set()
+        };
+        let keep = |labels: &Labels| {
+            scope.shard.contains(labels) && has_room((size_of::<SeriesChunks>() + labels.heap_bytes()) as u64)
+        };
         let is_over_limit =
             |size: &FragmentSize| scope.shard == FragmentShard::WHOLE && size.series > scope.series_max;
         let mut add = |chunks: &[Chunk]| {
             size.add(chunks);
-            refused = self.memory.add(size_of::<InternedSeries>() as u64 + chunk_memory_bytes(chunks)).err();
-            refused.is_none() && !self.stop.is_set() && !is_over_limit(&size)
+            has_room(size_of::<InternedSeries>() as u64 + chunk_memory_bytes(chunks)) && !is_over_limit(&size)
         };
         let read = if self.form == SeriesForm::Labels {
             head.series(&matchers, scope.mint, scope.maxt, &keep).map(|series| answer.series = series)
         } else {
             head.select(&matchers, scope.mint, scope.maxt, &mut add).map(|list| answer.head = list)
         };
-        if let Some(e) = refused {
+        if let Some(e) = refused.get() {
             return Err(StopReason::LimitExceeded(e.into()));
         }
         if self.stop.is_set() {

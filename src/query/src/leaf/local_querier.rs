@@ -25,7 +25,7 @@ use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, LabelValues, MissingPart, MissingReason,
     SeriesForm,
 };
-use crate::request::fragment_limits::{FragmentLimits, FragmentSize};
+use crate::request::fragment_limits::{FragmentLimits, FragmentSize, STRING_BYTES, text_memory_bytes};
 use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::stats::{ServedStats, count};
 use crate::traits::{CpuPool, HeadError, HeadReader, run_cancellable};
@@ -224,9 +224,11 @@ impl LocalQuerier {
         let blocks = self.prefetch(blocks, &question, late, |_, _| Ok(())).await.unwrap_or_default();
         response.missing.extend(missing);
         if !blocks.is_empty() {
+            let memory = self.memory.request();
             response = run_cancellable(&*self.pool, move |_| {
                 let mut sets = vec![std::mem::take(&mut response.values)];
                 for (block, _) in blocks {
+                    memory.add(block.block().index().value_count(&name) as u64 * STRING_BYTES)?;
                     let read = match name.as_str() {
                         "" => block.label_names(&matchers, (mint, maxt), label_mode),
                         name => block.label_values(name, &matchers, label_mode),
@@ -238,10 +240,11 @@ impl LocalQuerier {
                     ));
                 }
                 response.values = TextSet::union_of(sets);
-                response
+                Ok::<_, QueryError>(response)
             })
-            .await?;
+            .await??;
         }
+        self.memory.request().add(text_memory_bytes(&response.values))?;
         self.add_ranges(&mut response.missing);
         Ok(response)
     }

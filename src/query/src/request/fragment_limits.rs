@@ -41,6 +41,14 @@ pub(crate) fn memory_bytes(series: &SeriesChunks) -> u64 {
     (size_of::<SeriesChunks>() + series.labels.heap_bytes()) as u64 + chunk_memory_bytes(&series.chunks)
 }
 
+/// Memory of a short label value in a list of strings, bytes.
+pub(crate) const STRING_BYTES: u64 = 64;
+
+/// Memory of label names or values as a list of strings, and again as a response, bytes.
+pub(crate) fn text_memory_bytes(texts: &koios_model::TextSet) -> u64 {
+    texts.len() as u64 * STRING_BYTES + 2 * texts.bytes() as u64
+}
+
 /// Memory of chunks that were read, bytes.
 pub(crate) fn chunk_memory_bytes(chunks: &[Chunk]) -> u64 {
     chunks.iter().map(|c| (c.data.len() + size_of::<Chunk>()) as u64).sum()

@@ -76,7 +76,7 @@ pub(super) fn add(command: Command, path: &str) -> Command {
         let path = format!("{path} {}", sub.get_name());
         add(sub, &path)
     });
-let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+    let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
     command.after_help(format!("{before}Examples:\n  {}", own.join("\n  ")))
 }
 
