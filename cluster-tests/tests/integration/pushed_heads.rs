@@ -73,6 +73,14 @@ async fn copies_made(nodes: &[Node]) -> Result<f64, String> {
     Ok(made)
 }
 
+/// Starts the other nodes when the first has samples, so that there is something to copy.
+async fn start_after_first_scrape(specs: &[NodeSpec]) -> Vec<Node> {
+    let first = specs[0].start();
+    let api = first.api();
+    until("a scrape of the first node", TIMEOUT, || api.number("count(probe_value)", now())).await;
+    std::iter::once(first).chain(specs[1..].iter().map(NodeSpec::start)).collect()
+}
+
 /// After one of the targets has failed, so that its series become stale in both slots.
 async fn check_failed_target(pushing: &Api, fetching: &Api) {
     let fewer = async || match pushing.number("count(probe_value)", now()).await? {
@@ -110,7 +118,7 @@ async fn each_series_counts_once_while_a_node_restarts() {
         let spec = NodeSpec::new(&format!("n{i}"), dir.path()).config(&config);
         specs.push(if let Some(first) = specs.first() { spec.join(first) } else { spec });
     }
-    let mut nodes: Vec<Node> = specs.iter().map(NodeSpec::start).collect();
+    let mut nodes = start_after_first_scrape(&specs).await;
     let (pushing, fetching) = (nodes[0].api(), nodes[1].api());
     let all = (TARGETS * SERIES) as f64;
     let counted = async || match pushing.number("count(probe_value)", now()).await? {
