@@ -23,6 +23,7 @@ import "./styles/shell.css";
 import "./styles/components.css";
 import "./styles/query.css";
 import "./styles/chart.css";
+import "./styles/blocks.css";
 import "./styles/reports.css";
 import "./styles/cluster.css";
 import "./styles/holdings.css";

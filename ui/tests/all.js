@@ -5,6 +5,7 @@ import "./query.js";
 import "./graph.js";
 import "./pages.js";
 import "./reports.js";
+import "./layout.js";
 import "./tenants.js";
 import "./cluster.js";
 import "./failures.js";

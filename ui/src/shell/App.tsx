@@ -87,7 +87,7 @@ export function App() {
       <Header isMenuOpen={isMenuOpen} onMenu={() => setMenuOpen(!isMenuOpen)} />
       <div className="frame">
         <Navigation current={page.path} isOpen={isMenuOpen} />
-        <main id="content" className="stack" tabIndex={-1}>
+        <main id="content" className="stack" data-page={page.path} tabIndex={-1}>
           <h1>{page.title}</h1>
           <ErrorBoundary key={page.path}>
             <page.View />
