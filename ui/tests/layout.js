@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { PAST, queryPath } from "./support/browser.js";
 import { END } from "./support/data.js";
 import { layoutFaults } from "./support/layout.js";
-import { scenario } from "./support/scenario.js";
+import { scenario, servers } from "./support/scenario.js";
 import { until } from "./support/servers.js";
 
 /** What the links of the navigation do not show. */
@@ -35,6 +35,16 @@ scenario("layout of every page", async ({ page, open, role }) => {
       });
     }
   }
+});
+
+scenario("a short block at the end of the timeline is visible", async ({ page, open }) => {
+  const { blocks } = await servers.first.data("blocks");
+  await open(`blocks?max-time=${Math.max(...blocks.map((block) => block.minTime)) + 1}`);
+  await page.locator(".block").first().waitFor();
+  const room = await page
+    .locator(".block")
+    .evaluateAll((all) => all.map((one) => one.parentElement.clientWidth - one.offsetLeft));
+  assert(Math.min(...room) >= 3, `${room}`);
 });
 
 scenario("layout faults are found", async ({ page, open }) => {

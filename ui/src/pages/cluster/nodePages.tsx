@@ -22,7 +22,7 @@ export function RuntimePage() {
                 Started: <Time at={info.startTime} />,
                 "Time of the node": <Time at={info.serverTime} />,
                 "Working directory": info.CWD,
-                Processors: info.GOMAXPROCS,
+                "CPU cores": info.GOMAXPROCS,
                 "Raw samples are kept for": info.storageRetention || "unlimited time",
                 "Configuration loaded": <Time at={info.lastConfigTime} />,
                 "Last reload": info.reloadConfigSuccess ? (

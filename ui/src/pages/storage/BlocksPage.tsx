@@ -44,7 +44,11 @@ function Timeline({ blocks, from, until }: { blocks: Block[]; from: number; unti
       data-resolution={resolutionOf(block)}
       data-marked={marksOf(block).length > 0}
       title={[block.ulid, ...marksOf(block)].join(", ")}
-      style={{ left: percent(block.minTime - from), width: percent(block.maxTime - block.minTime) }}
+      // A short block at the end needs room for its least width.
+      style={{
+        left: `min(${percent(block.minTime - from)}, 100% - 4px)`,
+        width: percent(block.maxTime - block.minTime),
+      }}
       onClick={() => open(block)}
     />
   );
