@@ -22,7 +22,7 @@ from manual_setup import SETUP  # noqa: E402
 from manual_terminal import Failure, Terminal  # noqa: E402
 
 FOLDERS = ["start", "migrate", "use", "operate"]
-HOSTS = "127.0.0.1 localhost koios-1 koios-2 koios-3 thanos-store other-koios\n"
+HOSTS = "127.0.0.1 localhost koios-1 koios-2 koios-3 thanos-store other-koios shop\n"
 # The manual uses the names that the makers of these programs give them.
 DEBIAN_NAMES = {"node_exporter": "prometheus-node-exporter", "alertmanager": "prometheus-alertmanager"}
 # Pages mostly wait for their nodes.

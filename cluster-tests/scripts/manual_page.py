@@ -7,7 +7,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[2]
 
 HEADING_OR_BLOCK = re.compile(r"^#+ (?P<heading>[^\n]+)|^```(?P<language>\w*)\n(?P<body>.*?)^```$", re.M | re.S)
-NOT_RUN = re.compile(r"# Not run by the manual's test: (.+)\.")
+NOT_RUN = re.compile(r"<!-- Not run by the manual's test: (.+)\. -->\s*\Z")
 FILE_NAME = re.compile(r"# (\S+)\n")
 # What differs from run to run: ids of blocks, times, durations, sizes, and numbers of more than three digits.
 VARIABLE = re.compile(
@@ -40,16 +40,10 @@ class NotRun:
 Step = File | Command | NotRun
 
 
-def commands(section: str, block: str) -> list[Step]:
+def commands(section: str, block: str, why_not_run: str | None) -> list[Step]:
     """Splits a block at the lines that begin a command. Lines that continue one are indented."""
-    found: list[Step] = []
-    reason = None
-    for text in re.split(r"\n+(?![\s}]|done\b)", block.strip()):
-        if mark := NOT_RUN.fullmatch(text):
-            reason = mark[1]
-        elif not text.startswith("#"):
-            found.append(NotRun(section, text, reason) if reason else Command(section, text))
-    return found
+    texts = [text for text in re.split(r"\n+(?![\s}]|done\b)", block.strip()) if not text.startswith("#")]
+    return [NotRun(section, text, why_not_run) if why_not_run else Command(section, text) for text in texts]
 
 
 def steps(page: str) -> list[Step]:
@@ -59,18 +53,19 @@ def steps(page: str) -> list[Step]:
     found: list[Step] = []
     section, previous_end = "", 0
     for part in HEADING_OR_BLOCK.finditer(text):
-        follows_a_block = not text[previous_end : part.start()].strip()
+        before = text[previous_end : part.start()].strip()
         previous_end = part.end()
         if part["heading"]:
             section = part["heading"]
         elif part["language"] == "sh":
-            found += commands(section, part["body"])
+            mark = NOT_RUN.search(before)
+            found += commands(section, part["body"], mark[1] if mark else None)
         elif part["language"] == "yaml":
             if name := FILE_NAME.match(part["body"]):
                 found.append(File(section, name[1], part["body"]))
         elif part["language"] != "text":
             raise ValueError(f"{page}, {section}: mark the code block as sh, yaml or text")
-        elif follows_a_block and found and isinstance(found[-1], Command):
+        elif not before and found and isinstance(found[-1], Command):
             found[-1].output = part["body"]
     return found
 

@@ -62,6 +62,19 @@ def import_one_shop(terminal: Terminal) -> None:
     run("koios --web.enable-admin-api", """koios import localhost:9091 --match='{shop="a"}'""")(terminal)
 
 
+def shop_with_user_ids(terminal: Terminal) -> None:
+    """Starts a node that scrapes a target with 900 values of one label."""
+    terminal.write("shop/metrics", "".join(f'requests_total{{user="{user}"}} 1\n' for user in range(900)))
+    terminal.write("rules.yml", "groups: []")
+    job = "{job_name: shop, scrape_interval: 5s, static_configs: [{targets: ['shop:8080']}]}"
+    terminal.write("koios.yml", f"{{rule_files: [rules.yml], scrape_configs: [{job}]}}")
+    server = (
+        "from http.server import HTTPServer, SimpleHTTPRequestHandler as Files; "
+        "Files.extensions_map[''] = 'text/plain'; HTTPServer(('127.0.0.1', 8080), Files).serve_forever()"
+    )
+    run(f'(cd shop; python3 -c "{server}") > shop.log 2>&1 &', "koios --web.enable-lifecycle")(terminal)
+
+
 def kill_third_node(terminal: Terminal) -> None:
     terminal.servers.pop(9092).kill()
     terminal.run("curl -s localhost:9090/cluster | grep 'koios-3 is dead'")
@@ -112,6 +125,8 @@ SETUP: dict[str, dict[str, Setup]] = {
         "Take a snapshot": run("rm -r backup", "koios --web.enable-admin-api", has_samples("up")),
         "Restore a snapshot": lose_disk,
     },
+    "docs/operate/cardinality.md": {"": shop_with_user_ids},
+    "docs/operate/slow-queries.md": {"": shop_with_user_ids},
     "docs/operate/certificates.md": {"": run("ln -s koios-ca/cluster-secret koios-ca/join-token .")},
     "docs/operate/diagnosis.md": {"": run(ONE_NODE)},
     "docs/operate/cluster-page.md": {"": run(node(1), node(2), node(3))},

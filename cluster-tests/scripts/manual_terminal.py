@@ -13,7 +13,8 @@ TIMEOUT = 180
 COMPONENTS = "sidecar|store|query|query-frontend|receive|rule|compact"
 SERVER = re.compile(rf"(\S*/)?(koios|prometheus|thanos)(?P<component> ({COMPONENTS}))?(\s+--(?!version)|$)")
 # Commands that change nothing, so that they can be repeated until the cluster has the printed state.
-READS = re.compile(r"curl (?!.*(-X|/admin/))|koios (query|cluster (status|explain)|bucket (ls|inspect)) ?|amtool |grep |ls ")
+READS = re.compile(r"curl (?!.*(-X|/admin/))|(\S*/)?koios (query|cluster (status|explain)|bucket (ls|inspect)) ?|amtool |grep |ls ")
+QUERY = re.compile(r"(\S*/)?koios query \w+(?=\s)(?!.*(\s-o | \| ))", re.S)
 HTTP_PORT = re.compile(r"--(?:web\.listen-address|http-address)=\S*:(\d+)")
 
 
@@ -59,6 +60,9 @@ class Terminal:
         if server := SERVER.match(command):
             self.serve(command, default_port=10902 if server["component"] else 9090)
             return
+        # The output goes to a file here, so the table that a terminal gets has to be asked for.
+        if printed and not printed.startswith("{") and (query := QUERY.match(command)):
+            command = f"{query[0]} -o table{command[query.end() :]}"
         output = ""
 
         def is_as_printed() -> bool:
