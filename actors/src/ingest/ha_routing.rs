@@ -1,7 +1,7 @@
 //! Sends the samples of each HA pair to the node that owns the pair, which elects the sender (`ha_tracker`).
 //!
 //! The owner is the first of the ready receivers by rendezvous hashing that answers. With one node in charge, held samples
-//! are stored in their order. Nodes that disagree about the owner still agree about the sender (`ha_holders`).
+//! are stored in their order. Nodes that disagree about the owner still agree about the sender.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
 //! Stores, holds or drops the samples of HA pairs. The rules are in `koios_remote::ha_pairs`.
 //!
 //! Any node may do so for any pair: it asks the holders of the pair before it decides, and tells them what it has stored
-//! before it confirms (`ha_holders`). A loop stores the held samples that nobody has covered. Bounds: `PAIRS_MAX` pairs, and
+//! before it confirms (`holders`). A loop stores the held samples that nobody has covered. Bounds: `PAIRS_MAX` pairs, and
 //! `HELD_BYTES_MAX` of held batches; beyond them the sender has to try again, and keeps the samples in its own WAL.
 
+pub mod holders;
 mod shard_check;
 #[cfg(test)]
 pub(super) mod tests;
@@ -25,9 +26,9 @@ use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::{MetricWriter, Registry};
 use parking_lot::Mutex;
 
+use self::holders::{MergePair, PairHolders, PairMessage};
 use self::shard_check::ShardCheck;
 use super::distributor::{push_part, unavailable};
-use super::ha_holders::{MergePair, PairHolders, PairMessage};
 
 const PAIRS_MAX: usize = 100_000;
 /// For all pairs, and a quarter of it for one. The last batch may exceed it.

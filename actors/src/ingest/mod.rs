@@ -9,7 +9,6 @@ pub mod append_epochs;
 pub mod distributor;
 pub mod error;
 pub mod group_commit;
-pub mod ha_holders;
 pub mod ha_routing;
 pub mod ha_tracker;
 pub mod head_metrics;

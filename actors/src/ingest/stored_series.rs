@@ -10,7 +10,7 @@ use koios_query::request::fragment::SeriesForm;
 use koios_query::request::query_options::ADDRESS_LABEL;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
 use koios_remote::PushError;
-use koios_remote::series_reader::{SeriesLookup, SeriesReader, StoredChunks};
+use koios_remote::read::series_reader::{SeriesLookup, SeriesReader, StoredChunks};
 use koios_tenant::STORED_LABEL;
 use koios_tenant::names::stored_labels;
 

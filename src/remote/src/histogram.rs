@@ -253,5 +253,4 @@ fn check_sum(h: &IntHistogram) -> Result<(), String> {
 }
 
 #[cfg(test)]
-#[path = "histogram_tests.rs"]
 mod tests;

@@ -38,7 +38,6 @@ pub mod replication;
 mod request_body;
 pub mod sample_account;
 pub mod series_cache;
-pub mod series_reader;
 pub mod tenant_write;
 pub mod write_backend;
 pub mod write_response;

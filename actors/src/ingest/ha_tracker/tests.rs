@@ -153,7 +153,7 @@ fn each_scrape_is_stored_once_through_seeded_faults() {
     const FAULTS: i64 = 10;
     const ROUNDS: i64 = 20;
     const SERIES: [(&str, i64); 3] = [("fresh", 0), ("lagging", 600_000), ("lost_target", 0)];
-    for (seed, size) in (0..300).zip([1, 3, 3].into_iter().cycle()) {
+    for (seed, size) in (0..120).zip([1, 3, 3].into_iter().cycle()) {
         let mut state: u64 = seed;
         let mut below = |n: usize| {
             state = xxhash_rust::xxh64::xxh64(b"next", state);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_actors::ingest::ha_holders::ClusterHolders;
 use koios_actors::ingest::ha_routing::{HaRouter, ha_settings};
 use koios_actors::ingest::ha_tracker::HaElections;
+use koios_actors::ingest::ha_tracker::holders::ClusterHolders;
 use koios_actors::ingest::partition_guard::PartitionGuard;
 use koios_actors::ingest::stored_series::ClusterSeries;
 use koios_actors::ingest::tenant_series::SeriesLimitedPush;

@@ -16,7 +16,7 @@ use koios_cluster::ClusterView;
 use koios_cluster::ownership::state_ring::StateRing;
 use koios_model::Clock;
 use koios_peer::{PeerCalls, PeerClients};
-use koios_remote::series_reader::{SeriesLookup, SeriesReader};
+use koios_remote::read::series_reader::{SeriesLookup, SeriesReader};
 use koios_remote::{DropReason, PushRejectReason};
 use parking_lot::Mutex;
 use tokio::sync::watch;

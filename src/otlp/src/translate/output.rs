@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels};
-use koios_remote::{PushBatch, PushExemplar, PushSample, PushSeries, PushValue, WriteLimits};
+use koios_remote::{PushExemplar, PushSample, PushSeries, PushValue, WriteLimits};
 
 use super::translated::{PART_BYTES, Translated};
 use crate::budget::Budget;

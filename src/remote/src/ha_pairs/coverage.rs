@@ -84,11 +84,16 @@ impl Coverage {
         let goes_on = |run: &Run| {
             run.sender == sender && (self.is_next(*run, t) || t.saturating_sub(run.until) <= pause_ms)
         };
+        // Held samples can come out of order, and then close the gap to the next run.
+        let reach_ms = pause_ms.max(self.interval_ms() * 3 / 2);
+        let next =
+            self.runs.get(at).filter(|run| run.sender == sender && run.from.saturating_sub(t) < reach_ms);
+        let until = next.map_or(t, |run| run.from);
         if self.runs[..at].last().is_some_and(goes_on) {
-            self.runs[at - 1].until = self.runs[at - 1].until.max(t);
+            self.runs[at - 1].until = self.runs[at - 1].until.max(until);
         } else {
             self.runs.reserve_exact(1);
-            self.runs.push(Run { from: t, sender, until: t });
+            self.runs.push(Run { from: t, sender, until });
         }
         if let Some(previous) = previous.filter(|previous| *previous < t) {
             self.interval_ms = t.saturating_sub(previous).min(RUN_KEPT_MS) as u32;

@@ -13,6 +13,7 @@ pub mod chunked_response;
 pub mod client;
 pub mod request;
 pub mod sampled_response;
+pub mod series_reader;
 
 use koios_model::Labels;
 

@@ -13,7 +13,7 @@ use koios_remote::PushError;
 use koios_remote::ha_pairs::election::Ballot;
 use tokio::sync::watch;
 
-use super::distributor::unavailable;
+use crate::ingest::distributor::unavailable;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
