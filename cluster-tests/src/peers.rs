@@ -129,11 +129,16 @@ pub fn alertmanager_pair(
 
 /// Starts Debian's `victoria-metrics` on its data directory, without retention and without a result cache.
 pub fn victoria_metrics(data: &Path) -> PeerProcess {
+    victoria_metrics_with(data, "-retentionPeriod=100y")
+}
+
+/// The same with another flag for the retention, which is a month by default.
+pub fn victoria_metrics_with(data: &Path, flag: &str) -> PeerProcess {
     let [port] = free_ports();
     let args = [
         format!("-httpListenAddr=127.0.0.1:{port}"),
         format!("-storageDataPath={}", data.display()),
-        "-retentionPeriod=100y".to_owned(),
+        flag.to_owned(),
         "-search.disableCache".to_owned(),
         "-search.latencyOffset=0s".to_owned(),
         "-search.maxQueryDuration=5m".to_owned(),

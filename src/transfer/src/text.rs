@@ -131,10 +131,13 @@ impl<'a> TextReader<'a> {
 
     /// Goes to the first line that shows the format. Lines above a header are its title; other formats have none.
     fn find_format(&mut self, lines: &mut Lines<'_>) -> Result<Format<'a>> {
+        // The title `Sales 2025 2026` is a line of OpenMetrics too.
+        let name = lines.name().to_lowercase();
+        let is_table = [".csv", ".tsv"].iter().any(|end| name.trim_end_matches(".gz").ends_with(end));
         let mut above = Vec::new();
         while above.len() < TITLE_LINES_MAX && lines.advance_lossy()? {
             let line = lines.line().trim();
-            if let Some(reader) = SampleLines::recognize(line) {
+            if let Some(reader) = SampleLines::recognize(line).filter(|_| !is_table) {
                 for (number, why) in above {
                     self.series.line = number;
                     self.series.skip(UNREADABLE, 1, why);

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use koios_block::{BlockMetaExtras, BlockWriter};
 use koios_chunk::{ChunkPacker, IntHistogram, StoredValue, pack_buckets};
-use koios_cluster_tests::peers::{prometheus_at, victoria_metrics};
-use koios_cluster_tests::push::{Push, named};
+use koios_cluster_tests::peers::{prometheus_at, victoria_metrics, victoria_metrics_with};
+use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::test_blocks::{START_MS, samples, serving, write_foreign_block};
 use koios_cluster_tests::{Api, Node, free_ports, scratch, until};
 use koios_model::{BlockId, Labels, stale_nan};
@@ -170,4 +170,46 @@ async fn the_replicas_of_a_store_api_become_one_series() {
     let lines = sample_lines(&text);
     assert!(lines.iter().all(|line| line.starts_with("m{cluster=\"eu\"} ")), "{text}");
     assert!((399..=400).contains(&lines.len()), "at most one is lost where the replica changes: {text}");
+}
+
+#[tokio::test]
+async fn grpc_has_the_tls_settings_of_the_client_file() {
+    let root = scratch();
+    let dir = root.path();
+    koios_testing::certs::authority(dir, "ours");
+    let node = spec("n", dir, "")
+        .arg("--grpc-server-tls-cert=ours.pem")
+        .arg("--grpc-server-tls-key=ours.key")
+        .start();
+    node.ready().await;
+    Push::v1(vec![named("m", &[(ms() - 1000, 7.0)])]).to(node.spec.http()).await.unwrap();
+    let export =
+        format!("export --url=grpcs://127.0.0.1:{} --start=1h --http.config.file=c.yml", node.spec.ports[1]);
+    for (tls, status, want) in [
+        ("insecure_skip_verify: true, max_version: TLS12", 0, "1 sample exported"),
+        ("ca_file: ours-ca.pem, server_name: localhost", 0, "1 sample exported"),
+        ("ca_file: ours-ca.pem, server_name: other.test", 1, "set `server_name`"),
+    ] {
+        fs::write(dir.join("c.yml"), format!("tls_config: {{{tls}}}")).unwrap();
+        let text = run(dir, &export, status);
+        assert!(text.contains(want) && !text.contains("Trying again"), "{tls}: {text}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs victoria-metrics"]
+async fn victoria_metrics_that_denies_old_times_is_read_within_its_retention() {
+    let root = scratch();
+    let server = victoria_metrics_with(&root.path().join("data"), "-denyQueriesOutsideRetention");
+    let (old, t) = (SocketAddr::from(([127, 0, 0, 1], server.port)), ms() - 20 * 86_400_000);
+    let (api, push) = (Api::new(old), Push::v1(vec![named("m", &[(t, 1.0)])]));
+    until("VictoriaMetrics", TIMEOUT, || push.clone().to(old)).await;
+    until("its sample", TIMEOUT, async || {
+        api.get("/internal/force_flush", &[]).await?;
+        api.number("count_over_time(m[1h])", (t / 1000 + 60) as f64).await
+    })
+    .await;
+    for start in ["", " --start=90d", " --start=21d"] {
+        assert_has(&run(root.path(), &format!("export --url={old}{start}"), 0), &["1 sample exported"]);
+    }
 }

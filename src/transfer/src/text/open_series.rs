@@ -115,6 +115,20 @@ impl<'a> OpenSeries<'a> {
         self.open_bytes += SAMPLE_BYTES;
     }
 
+    /// For formats with milliseconds. A time in seconds would be stored in January 1970, where nobody looks for it.
+    pub fn push_milliseconds(&mut self, place: usize, t: i64, v: f64) {
+        let is_asked_for = self.selection.start.as_ref().is_some_and(|start| start.ms <= t);
+        if (1_000_000_000..=self.now_ms / 1000).contains(&t) && !is_asked_for {
+            self.skip(
+                INVALID_TIME,
+                1,
+                "a time looks like seconds. Write milliseconds, or set --start=0 for 1970",
+            );
+        } else {
+            self.push(place, t, v);
+        }
+    }
+
     pub fn limit_memory(&mut self) -> Result {
         if self.open_bytes > self.memory_bytes { self.close() } else { Ok(()) }
     }

@@ -128,7 +128,7 @@ fn add_json(line: &str, all: &mut OpenSeries<'_>) -> Result<(), String> {
     let ExportLine { labels, samples, invalid } = parse_line(line).ok_or(NO_EXPORT_LINE)?;
     let place = all.place(&labels.to_string(), || Ok(labels))?;
     if all.is_selected(place, None) {
-        samples.iter().for_each(|sample| all.push(place, sample.t, sample.v));
+        samples.iter().for_each(|sample| all.push_milliseconds(place, sample.t, sample.v));
         all.skip(UNREADABLE, invalid, "a value or a timestamp is not a number");
     }
     Ok(())
@@ -156,9 +156,9 @@ impl Dump {
             None => return Err(invalid(value, "a number")),
             Some(v) if v.is_nan() && was_live && !series.contains("quantile=\"") => {
                 self.markers += 1;
-                all.push(place, t, stale_nan());
+                all.push_milliseconds(place, t, stale_nan());
             }
-            Some(v) => all.push(place, t, if v.is_nan() { normal_nan() } else { v }),
+            Some(v) => all.push_milliseconds(place, t, if v.is_nan() { normal_nan() } else { v }),
         }
         Ok(())
     }

@@ -149,6 +149,16 @@ fn the_same_samples_in_each_format_as_people_save_it() {
 }
 
 #[test]
+fn seconds_in_place_of_milliseconds_are_named() {
+    for line in [
+        r#"{__name__="m"} 1 1768309200"#,
+        r#"{"metric":{"__name__":"m"},"values":[1],"timestamps":[1768309200]}"#,
+    ] {
+        assert!(plain(line).starts_with("skipped 1") && plain(line).contains("looks like seconds"), "{line}");
+    }
+}
+
+#[test]
 fn text_that_is_not_utf8() {
     let replaced = "m{a=\"\u{fffd}\"} 1 1000\n";
     assert_eq!(plain(b"m{a=\"\xff\"} 1 1\n# EOF"), replaced);
