@@ -18,14 +18,16 @@ use super::{NodeDetails, Overview};
 use crate::CoverageLevel;
 
 /// Columns of the lanes.
-const COLUMNS: usize = 72;
+const COLUMNS: usize = 48;
 /// Columns of a graph in the table of all nodes, and on the page of one.
 const GRAPH_COLUMNS: (usize, usize) = (6, 60);
 /// Maximum number of compaction groups.
 const GROUPS_SHOWN: usize = 20;
 const UNKNOWN: &str = "-";
-const LEGEND: &str = "H head  █ raw blocks  ▓ 5m  ░ 1h  ─ loaded from the bucket  ? no details  x node is away  \
-                      ! problem  * other event";
+const LEGEND: [&str; 2] = [
+    "H head, █ raw blocks, ▓ 5m, ░ 1h, ─ loaded from the bucket, ? no details,",
+    "x node is away, + several copies or a bucket, ! problem, * other event",
+];
 
 fn section(title: &str, lines: impl IntoIterator<Item = String>) -> String {
     let lines: String = lines.into_iter().map(|line| format!("  {}\n", line.trim_end())).collect();
@@ -265,16 +267,13 @@ impl Overview {
             let mark = &mut marks[((axis.position(event.at) * COLUMNS as f64) as usize).min(COLUMNS - 1)];
             *mark = if event.level == EventLevel::Problem || *mark == '!' { '!' } else { '*' };
         }
-        let mut rows = vec![vec![
-            "copies".to_owned(),
-            copies_row(&holdings.copies, axis) + "  (+ several, or a bucket)",
-        ]];
+        let mut rows = vec![vec!["copies".to_owned(), copies_row(&holdings.copies, axis)]];
         rows.extend(holdings.lanes.iter().map(|one| vec![one.name.clone(), lane(one, axis)]));
         rows.push(vec!["marks".to_owned(), String::from_iter(marks)]);
         rows.push(vec![String::new(), ages(axis, now_ms)]);
         let (selected, time) = (&holdings.selected, holdings.selected.time);
         let time = if time == now_ms { "the present".to_owned() } else { rfc3339(time) };
-        section("who holds which time", table(&rows).into_iter().chain([LEGEND.to_owned()]))
+        section("who holds which time", table(&rows).into_iter().chain(LEGEND.map(str::to_owned)))
             + &section(
                 &format!("who would answer for {time}"),
                 explanation(selected, selected.time != now_ms),
