@@ -1,5 +1,6 @@
 //! Connects the senders of queues to the cluster: calls to the logs of all nodes, and selects of stored samples.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -12,17 +13,21 @@ use koios_peer::{CallError, PeerCalls, PeerClients, WithData};
 use koios_query::request::fragment::{FragmentShard, SeriesForm};
 use koios_query::request::query_options::ADDRESS_LABEL;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
+use koios_scrape::SharedFamilies;
 use koios_sender::messages::{LogReply, LogRequest};
 use koios_sender::queue::{NoReply, SelectError, StoredSelect, StoredSeries};
 use koios_sender::{ArrivalLog, Cluster, Head, TargetMetadata, TimeRange};
 use koios_tenant::STORED_LABEL;
 use koios_tsdb::SeriesRef;
+use parking_lot::Mutex;
 
 use crate::compaction::LocalBucket;
 use crate::ingest::HeadViews;
 use crate::ingest::scrape::TargetRegistry;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the metadata of a target outlasts it, nanoseconds. Its last samples are sent after it is gone.
+const TARGET_KEPT_NS: u64 = 30_000_000_000;
 /// The most bytes of chunks in one select of a backlog.
 const SELECT_BYTES_MAX: u64 = 256 << 20;
 
@@ -37,9 +42,19 @@ pub(super) struct LocalHead {
     pub own_bucket: Option<Arc<LocalBucket>>,
     pub heads: Arc<HeadViews>,
     pub targets: Arc<TargetRegistry>,
+    /// By the labels of the target, with when it was last scraped here.
+    pub recent_targets: Arc<Mutex<HashMap<Labels, (SharedFamilies, u64)>>>,
 }
 
 impl LocalHead {
+    /// Notes the current targets if a queue may need them, and forgets those that have been gone for a while.
+    pub fn remember_targets(&self, is_needed: bool, now_ns: u64) {
+        let current = is_needed.then(|| self.targets.families()).into_iter().flatten();
+        let mut recent = self.recent_targets.lock();
+        recent.extend(current.map(|(labels, families)| (labels, (families, now_ns))));
+        recent.retain(|_, (_, seen_ns)| now_ns < *seen_ns + TARGET_KEPT_NS);
+    }
+
     /// Answers the senders of all nodes, also that of this one.
     pub fn register(self, log: Arc<ArrivalLog>, calls: &PeerCalls) {
         calls.register_blocking::<ReadArrivals>(move |request| {
@@ -61,7 +76,9 @@ impl Head for LocalHead {
 
     fn target_metadata(&self) -> TargetMetadata {
         let mut all = TargetMetadata::default();
-        for (labels, families) in self.targets.families() {
+        let mut targets = self.recent_targets.lock().clone();
+        targets.extend(self.targets.families().into_iter().map(|(labels, families)| (labels, (families, 0))));
+        for (labels, (families, _)) in targets {
             all.add(&labels, families.lock().all());
         }
         all

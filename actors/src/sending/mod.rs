@@ -122,7 +122,7 @@ impl RemoteWriteQueues {
         let me = Process { node: gossip.view().me.clone(), generation };
         let open = || Arc::new(ArrivalLog::open(me, storage.join(STATE_FILE), runtime.clock.clone()));
         let log = heads.arrivals.get_or_init(open).clone();
-        let head = LocalHead { own_bucket, heads, targets };
+        let head = LocalHead { own_bucket, heads, targets, recent_targets: Arc::default() };
         head.clone().register(log.clone(), &calls);
         let queues = Arc::new(Self {
             log,
@@ -274,6 +274,7 @@ impl RemoteWriteQueues {
 
     async fn maintain(self: Arc<Self>) {
         loop {
+            self.head.remember_targets(self.log.is_on(), self.clock.mono_ns());
             if self.log.is_on() {
                 let (view, log, head) = (self.cluster.gossip.view(), self.log.clone(), self.head.clone());
                 let of_peers =

@@ -304,7 +304,7 @@ impl Queue {
                 "koios_remote_write_queue_lost_seconds_total",
                 "Total length of the times whose samples were deleted or unreadable before they were sent.",
                 &[labels[0], labels[1], ("reason", reason.name)],
-                gaps.total_ms.get() / 1000.0,
+                (gaps.total_ms.get() / 1000.0).ceil(),
             );
         }
         self.export_requests(labels, out);

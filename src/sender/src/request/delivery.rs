@@ -218,6 +218,10 @@ impl Delivery {
         let mut backoff =
             Backoff::new(pause(config.queue.min_backoff_ms), pause(config.queue.max_backoff_ms));
         let (mut samples, mut body, mut attempt) = (Cow::Borrowed(samples), None, 0u32);
+        // Receivers are used to requests in the order of the scrapes.
+        if !step.is_backlog && !samples.is_sorted_by_key(|sample| sample.t) {
+            samples.to_mut().sort_by_key(|sample| sample.t);
+        }
         loop {
             let oldest = clock.now_ms().saturating_sub(config.queue.sample_age_limit_ms);
             if config.queue.sample_age_limit_ms > 0 && samples.iter().any(|sample| sample.t < oldest) {

@@ -101,7 +101,7 @@ pub(super) fn of(result: Result<Response, PostError>, sent: [u64; 3], queue: &Qu
         200..300 | 415 => {
             "the receiver does not seem to know this version of remote write: change protobuf_message"
         }
-        300..400 => NOT_THE_RECEIVER,
+        300..=399 => NOT_THE_RECEIVER,
         404 | 405 => "correct the url in remote_write, or enable remote write in the receiver",
         401 | 403 | 407 => "correct the login of the entry in remote_write",
         413 => "lower queue_config.max_samples_per_send",

@@ -313,3 +313,16 @@ fn what_the_retention_deletes_of_a_backlog_is_reported_with_its_times() {
         assert_eq!(world.received(&metric("a")).len(), if is_deleted { 30 } else { 60 });
     }
 }
+
+#[test]
+fn a_request_is_in_the_order_of_time() {
+    let mut world = World::new(1, 1, "");
+    let t = world.now_ms();
+    for (name, ms) in [("a", 0), ("b", 1), ("a", 2), ("b", 3)] {
+        world.append(0, 0, &metric(name), t + ms, 1.0);
+    }
+    world.run(10);
+    let request = v1::WriteRequest::decode(&world.shared.received.lock().requests[0].1[..]).unwrap();
+    let times = request.timeseries.iter().map(|entry| entry.samples[0].timestamp - t);
+    assert_eq!(Vec::from_iter(times), [0, 1, 2, 3]);
+}
