@@ -10,11 +10,11 @@ use super::NodeConfiguration;
 use crate::ingest::scrape::discovery::ScrapeJobs;
 
 /// The jobs at the start. A joining node without a configuration has no jobs until it knows those of the cluster.
-pub fn initial(configuration: &NodeConfiguration, config: &Config, replaces_thanos: bool) -> ScrapeJobs {
+pub fn initial(configuration: &NodeConfiguration, config: &Config, scrapes_nodes: bool) -> ScrapeJobs {
     if configuration.has_jobs() {
         configured(config)
     } else if configuration.is_decided() {
-        built_in(replaces_thanos)
+        built_in(scrapes_nodes)
     } else {
         ScrapeJobs::default()
     }
@@ -45,9 +45,9 @@ fn loopback_sections(config: &Config) -> Vec<&'static str> {
     sections.into_iter().filter(|(_, has_one)| *has_one).map(|(name, _)| name).collect()
 }
 
-/// The built-in job that scrapes the nodes of the cluster every 15 s. A component of Thanos has no such job.
-pub fn built_in(replaces_thanos: bool) -> ScrapeJobs {
-    if replaces_thanos {
+/// The built-in job that scrapes the nodes of the cluster every 15 s.
+pub fn built_in(scrapes_nodes: bool) -> ScrapeJobs {
+    if !scrapes_nodes {
         return ScrapeJobs::default();
     }
     let text = "scrape_configs: [{job_name: koios, scrape_interval: 15s, scrape_timeout: 10s}]";

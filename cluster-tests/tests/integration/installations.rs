@@ -196,3 +196,12 @@ async fn a_bucket_without_records_stays_with_the_installation_that_wrote_it() {
     until_equal("1", async || values(&production, "in_head").await).await;
     assert_eq!(expired(root), ["test"]);
 }
+
+#[tokio::test]
+async fn a_querier_without_a_file_has_no_target_that_nobody_scrapes() {
+    let dir = scratch();
+    let querier = start(&NodeSpec::new("q", dir.path()).arg("--roles=query,store")).await;
+    let pools = querier.api().data("/api/v1/scrape_pools", &[]).await;
+    assert_eq!(pools, Ok(serde_json::json!({ "scrapePools": [] })));
+    crate::cluster_settings::page_says(&querier, "healthy").await;
+}

@@ -295,7 +295,7 @@ impl PolledSources {
                     labels,
                     targets as f64,
                 );
-                let help = "Always 0: empty target lists are no longer ignored.";
+                let help = "Always 0: an empty target list removes all targets.";
                 e.counter("koios_sd_empty_results_ignored_total", help, labels, 0.0);
                 let help = "Failed requests of HTTP service discovery.";
                 e.counter("prometheus_sd_http_failures_total", help, &labels[1..], metrics.failures.get());

@@ -45,6 +45,7 @@ pub fn start_loader(
         node: Box::new(ConfiguredComponents {
             node: gossip.view().me.clone(),
             args: settings.args.clone(),
+            scrapes_nodes: settings.scrapes_nodes(),
             features: settings.features.clone(),
             ring: settings.ring.clone(),
             ingest: components.ingest.clone(),
@@ -81,6 +82,7 @@ pub fn start_loader(
 struct ConfiguredComponents {
     node: String,
     args: RunArgs,
+    scrapes_nodes: bool,
     features: Features,
     ring: Arc<KeyRing>,
     ingest: Arc<IngestComponents>,
@@ -172,7 +174,7 @@ impl ConfigurableNode for ConfiguredComponents {
         let mut config = Config::default();
         self.args.overrides.apply(&mut config)?;
         self.queues.apply(&config);
-        self.apply_jobs(jobs::built_in(self.args.replaces_thanos)).await
+        self.apply_jobs(jobs::built_in(self.scrapes_nodes)).await
     }
 }
 

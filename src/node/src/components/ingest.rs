@@ -206,7 +206,7 @@ impl IngestComponents {
         sources: &Arc<SharedSources>,
     ) -> Mailbox<Discovery> {
         *self.applied.lock() =
-            jobs::initial(&settings.configuration, &settings.config, settings.args.replaces_thanos);
+            jobs::initial(&settings.configuration, &settings.config, settings.scrapes_nodes());
         let net = &self.runtime.net;
         let knowledge =
             TargetKnowledge::new(gossip.clone(), peers.clone(), net.clone(), self.runtime.clock.clone());

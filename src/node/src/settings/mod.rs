@@ -188,6 +188,11 @@ impl Settings {
         asked && !self.args.no_query_partial_response
     }
 
+    /// Whether the node has the built-in job when it has no other.
+    pub fn scrapes_nodes(&self) -> bool {
+        self.roles.has("scrape") && !self.args.replaces_thanos
+    }
+
     /// Whether the node stores samples that it scrapes, receives or records.
     pub fn stores_samples(&self) -> bool {
         ["scrape", "receive", "rules"].iter().any(|role| self.roles.has(role))
