@@ -108,7 +108,9 @@ impl Run {
                 // The sender gives up on this one.
                 assert!(send_deltas(&self.nodes[hit], self.time() - 100, 1000).await.is_err());
             }
-            Fault::Reload => self.nodes[hit].signal("HUP"),
+            Fault::Reload => {
+                assert_eq!(self.nodes[hit].api().post_form("/-/reload", "").await.unwrap().0, 200)
+            }
             Fault::Silent(_) => {}
         }
         for round in 0..7 {
@@ -173,7 +175,9 @@ async fn run(size: usize, seed: u64, more: &[Fault]) {
     let config = "scrape_configs: [{job_name: none}]\nkoios: {receive: {accept_ha_samples: true, ha_failover_timeout: 2s}}";
     std::fs::write(lab.config(), config).unwrap();
     let specs =
-        Vec::from_iter((0..size).map(|id| lab.spec(id).arg("--enable-feature=otlp-deltatocumulative")));
+        Vec::from_iter((0..size).map(|id| {
+            lab.spec(id).arg("--web.enable-lifecycle").arg("--enable-feature=otlp-deltatocumulative")
+        }));
     let (nodes, serving) = (lab.cluster(&specs).await, (0..size).collect());
     let mut run =
         Run { nodes, lab, rng: Rng::new(seed), serving, start_ms: ms() - 300_000, deltas: Vec::new() };
