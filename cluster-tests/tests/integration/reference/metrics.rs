@@ -142,8 +142,11 @@ async fn busy_node(dir: &Path, target: &Exporter, kubernetes: &ApiServer, other:
     push.headers.push(("X-Scope-OrgID", "limited"));
     let reply = push.to(node.spec.http()).await.unwrap();
     assert_eq!(reply.status, 400, "{}", reply.body);
-    let second = Push::v1(vec![named("a", &[(ms(), 1.0)])]).to(node.spec.http()).await.unwrap();
-    assert_eq!(second.status, 400, "the tenant has the one series of this metric: {}", second.body);
+    // Not the default tenant, whose one series a rule may have taken.
+    let mut push = Push::v1(vec![named("a", &[(ms(), 1.0)])]);
+    push.headers.push(("X-Scope-OrgID", "second"));
+    let reply = push.to(node.spec.http()).await.unwrap();
+    assert!(reply.body.contains("limit of series of the metric"), "{}", reply.body);
     node
 }
 
