@@ -11,6 +11,7 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels, Matcher, ReplicaSlot};
 use koios_peer::{CallError, PeerCalls, PeerClients, WithData};
 use koios_query::request::fragment::{FragmentShard, SeriesForm};
+use koios_query::request::missing_range::Remedy;
 use koios_query::request::query_options::ADDRESS_LABEL;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
 use koios_scrape::SharedFamilies;
@@ -166,6 +167,9 @@ impl Cluster for NodeCluster {
         })?;
         // Blocks of other producers never were in a head of this cluster.
         series.retain(|series| !series.slot.is_foreign());
-        Ok(StoredSeries { series, missing: gaps.first().map(|gap| (gap.reason_text(), gap.advice())) })
+        let gap = gaps.iter().min_by_key(|gap| gap.remedy);
+        let needs_restore = [Remedy::RestoreBlock, Remedy::RestoreArchive, Remedy::RestoreDisk];
+        let is_lost = gap.is_some_and(|gap| needs_restore.contains(&gap.remedy));
+        Ok(StoredSeries { series, missing: gap.map(|gap| (gap.reason_text(), gap.advice())), is_lost })
     }
 }

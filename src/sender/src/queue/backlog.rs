@@ -70,7 +70,7 @@ impl Session {
         let Some(stored) = self.read_window(window, times).await else { return Ok(Duration::ZERO) };
         let is_retry =
             self.backlog.retried.is_some_and(|(from, until)| (from..=until).contains(&window.range.0));
-        if self.waits_for(stored.missing.as_ref().filter(|_| !is_retry)) {
+        if self.waits_for(stored.missing.as_ref().filter(|_| !is_retry && !stored.is_lost)) {
             return Ok(RETRY_PAUSE);
         }
         self.progress.backlog.remove_until(window.range.1);
@@ -149,7 +149,7 @@ impl Session {
             Err(SelectError::TooLarge(_)) if !is_search && self.shrink(window) => None,
             Err(error) if !is_search => {
                 let advice = "see the log of this node, and the limits in koios.query".to_owned();
-                Some(StoredSeries { series: Vec::new(), missing: Some((error.to_string(), advice)) })
+                Some(StoredSeries { missing: Some((error.to_string(), advice)), ..StoredSeries::default() })
             }
             _ => {
                 self.backlog.length_ms = (length_ms(window.range) / 8).max(MINUTE_MS);

@@ -95,6 +95,8 @@ pub struct StoredSeries {
     pub series: Vec<SeriesChunks>,
     /// Why some may be missing, and what helps.
     pub missing: Option<(String, String)>,
+    /// Whether only a restore brings back what is missing, so that the queue would wait in vain.
+    pub is_lost: bool,
 }
 
 /// Why the storage gave no samples.

@@ -167,8 +167,8 @@ fn a_day_of_backlog_arrives_in_order_after_a_restart() {
     assert_eq!((received.twice, received.out_of_order), (0, 0));
 }
 
-#[test]
-fn data_that_cannot_be_read_is_waited_for_and_then_sent_later() {
+/// Two nodes have a backlog each, and the second is dead when the receiver returns.
+fn backlog_with_a_dead_node() -> World {
     let mut world = World::new(1, 2, "");
     world.run(1);
     world.shared.received.lock().is_away = true;
@@ -179,6 +179,21 @@ fn data_that_cannot_be_read_is_waited_for_and_then_sent_later() {
     }
     world.kill(1);
     world.shared.received.lock().is_away = false;
+    world
+}
+
+#[test]
+fn data_of_a_lost_disk_holds_up_no_other() {
+    let mut world = backlog_with_a_dead_node();
+    world.shared.nodes.lock()[1].has_lost_disk = true;
+    world.run(30);
+    assert_eq!(world.received(&metric("of_0")).len(), 10);
+    assert!(cause(&world).contains("could not read all samples"), "{}", cause(&world));
+}
+
+#[test]
+fn data_that_cannot_be_read_is_waited_for_and_then_sent_later() {
+    let mut world = backlog_with_a_dead_node();
     world.run(30);
     assert!(cause(&world).ends_with("waits for its backlog, because a node is dead"), "{}", cause(&world));
     world.run(150);

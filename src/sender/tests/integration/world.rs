@@ -42,6 +42,7 @@ pub struct Node {
     pub log: Option<Arc<ArrivalLog>>,
     /// Like a node of a version without a log.
     pub is_old: bool,
+    pub has_lost_disk: bool,
     generation: u64,
     /// The position is the reference.
     series: Vec<(ReplicaSlot, Labels, BTreeMap<i64, f64>)>,
@@ -270,6 +271,7 @@ impl Cluster for Handle {
         Ok(StoredSeries {
             series,
             missing: (readable != all).then(|| ("a node is dead".into(), "start it".into())),
+            is_lost: self.0.nodes.lock().iter().any(|node| node.has_lost_disk),
         })
     }
 }
