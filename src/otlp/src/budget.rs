@@ -38,7 +38,7 @@ impl Budget {
     }
 
     /// Frees bytes for later steps of this request.
-    pub fn give_back(&mut self, bytes: usize) {
+    pub fn release(&mut self, bytes: usize) {
         self.used -= bytes;
     }
 

@@ -36,7 +36,7 @@ koios_peer::peer_call! {
 
 /// What the holders say of one series.
 #[derive(Clone, Default)]
-pub(super) struct Copies {
+pub(super) struct CachedTotals {
     /// The newest total.
     pub newest: Option<Total>,
     /// Number of holders that have it.
@@ -47,7 +47,7 @@ pub(super) struct Copies {
     is_busy: bool,
 }
 
-impl Copies {
+impl CachedTotals {
     fn add(&mut self, total: Option<Total>) {
         self.locked += 1;
         let Some(total) = total else { return };
@@ -78,7 +78,7 @@ impl<'a> Locks<'a> {
         totals: &'a DeltaTotals,
         tenant: &'a str,
         keys: &'a [u64],
-    ) -> Result<(Self, Vec<Copies>), OtlpError> {
+    ) -> Result<(Self, Vec<CachedTotals>), OtlpError> {
         let (deadline_ns, mut pause_max_ms) = (totals.clock.mono_ns() + WAIT_NS, 8);
         loop {
             let locks = Self::place(totals, tenant, keys);
@@ -123,11 +123,11 @@ impl<'a> Locks<'a> {
         }
     }
 
-    async fn lock_all(&self) -> Vec<Copies> {
+    async fn lock_all(&self) -> Vec<CachedTotals> {
         let calls =
             Vec::from_iter(self.holders.iter().map(|(node, positions)| self.lock_at(node, positions)));
         let (answers, mut copies) =
-            (self.renewing(join_all(calls)).await, vec![Copies::default(); self.keys.len()]);
+            (self.renewing(join_all(calls)).await, vec![CachedTotals::default(); self.keys.len()]);
         for ((_, positions), answer) in self.holders.iter().zip(answers) {
             match answer {
                 Ok(Some(totals)) => {

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::delta::Delta;
 use self::history::{History, Step};
-use self::locks::{Copies, LockTotals, Locks, UnlockTotals, UpdateTotals};
+use self::locks::{CachedTotals, LockTotals, Locks, UnlockTotals, UpdateTotals};
 pub(crate) use self::totals::Amount;
 use self::totals::{Total, TotalTable, Unlock};
 use crate::budget::Budget;
@@ -59,7 +59,7 @@ struct Series<'a> {
 }
 
 impl<'a> Series<'a> {
-    fn new(deltas: &'a [Delta], copies: Copies, ring: &StateRing) -> Self {
+    fn new(deltas: &'a [Delta], copies: CachedTotals, ring: &StateRing) -> Self {
         let is_certain = ring.is_majority(copies.agreeing);
         Self {
             deltas,

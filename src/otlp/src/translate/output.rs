@@ -113,7 +113,7 @@ impl<'a> Output<'a> {
             let freed = if before.is_some() { series.labels().heap_bytes() } else { 0 };
             (*series, *last) = (PushSeries::new(shared.clone(), series.samples.clone()), Some(bound));
             self.label_bytes -= freed - freed / SHARED_DIVISOR;
-            self.budget.give_back(freed);
+            self.budget.release(freed);
         }
     }
 
