@@ -92,6 +92,9 @@ async fn a_hash_ring_becomes_a_cluster_that_keeps_the_replication_factor() {
     let mut first = a.start();
     until_equal(503, status).await;
     let (second, _third) = tokio::join!(started(b), started(c));
+    // A node that is ready before its peers counts as the only holder of that time, until it has compared it.
+    until_equal((), async || second.api().all_ready(3).await).await;
+    until_equal((), async || second.api().has_two_copies().await).await;
     until_equal(204, status).await;
     first.kill();
     until_equal(1.0, async || second.api().number("kept", now()).await).await;
