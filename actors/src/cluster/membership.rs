@@ -163,7 +163,9 @@ impl Membership {
     /// the loss of one peer among many does not count.
     fn peer_counts(&self, view: &ClusterView) -> (usize, usize) {
         let Some(me) = view.local_member().filter(|_| self.setup.replicas > 1) else { return (0, 0) };
-        let ready = view.ready_members("scrape");
+        // The copies of a node that only receives are on other receivers.
+        let only_receives = me.record.roles.has("receive") && !me.record.roles.has("scrape");
+        let ready = view.ready_members(if only_receives { "receive" } else { "scrape" });
         let near = ready.iter().filter(|m| m.name != me.name).count();
         let far = ready.iter().filter(|m| m.record.zone != me.record.zone).count();
         let outlives = survives_zone_loss(&write_ring(view, self.setup.clock.now_ms()));
