@@ -67,6 +67,8 @@ class Mixin(unittest.TestCase):
         wanted = {selector for expr in expressions for selector in SELECTOR.findall(expr)}
         wanted |= {rule["record"] for rule in RULES if "record" in rule} | set(panel_queries())
         self.assertGreater(len(wanted), 80)
+        of_refusals = {expr for expr in wanted if "koios_head_refused_source_samples" in expr}
+        wanted -= of_refusals
 
         def all_have_series():
             wanted.difference_update([expr for expr in wanted if query(LOCAL, expr)])
@@ -79,3 +81,6 @@ class Mixin(unittest.TestCase):
             # The Alertmanager cannot be reached, so the nodes are degraded.
             expected = {"KoiosDiscoveryFailing", "KoiosRuleEvaluationsMissed", "KoiosClusterDegraded"}
             self.assertLessEqual(alerts, expected)
+        wanted |= of_refusals
+        with start_node(9090, {**config, "koios": {"storage": {"max_series_per_metric": 1}}}):
+            until("series of a node that refuses some", all_have_series, seconds=90, pause=2)
