@@ -2,7 +2,7 @@
 
 // By its path, because counters for all of `koios-http` would slow down every target.
 #[allow(dead_code)]
-#[path = "../../src/http/src/raw_urls/rewriter.rs"]
+#[path = "../../src/server/http/src/raw_urls/rewriter.rs"]
 mod rewriter;
 
 pub fn seeds() -> Vec<Vec<u8>> {

@@ -6,10 +6,10 @@ use std::sync::LazyLock;
 use koios_cluster::gossip::gossip_frame::{FrameReassembler, seal};
 use koios_cluster::{KeyRing, NodeRecord, TimeRange};
 use koios_model::Matcher;
-use koios_remote::read::client::{FrameReader, ReadResponseLimits, decode_sampled, encode_request};
-use koios_remote::read::{ReadQuery, ReadRequest, ResponseType, SampledResponseWriter};
-use koios_remote::{PushBatch, PushSample, PushSeries, PushValue, WriteLimits};
-use koios_remote::{decode_v1, decode_v2, encode_v2, replica_messages};
+use koios_remote_api::read::client::{FrameReader, ReadResponseLimits, decode_sampled, encode_request};
+use koios_remote_api::read::{ReadQuery, ReadRequest, ResponseType, SampledResponseWriter};
+use koios_remote_api::{PushBatch, PushSample, PushSeries, PushValue, WriteLimits};
+use koios_remote_api::{decode_v1, decode_v2, encode_v2, replica_messages};
 use koios_scrape::parse::ExpositionFormat;
 
 use crate::storage::{histogram, labels, samples};
@@ -116,9 +116,9 @@ pub fn forwarded_seeds() -> Vec<Vec<u8>> {
 }
 
 pub fn forwarded_write(input: &[u8]) -> bool {
-    koios_remote::forwarded::ForwardedWrite::decode(input).is_ok_and(|write| {
+    koios_remote_api::forwarded::ForwardedWrite::decode(input).is_ok_and(|write| {
         assert!(write.body.len() <= input.len());
-        koios_remote::decode_v1::decode(&write.body, &koios_remote::WriteLimits::default()).is_ok()
+        koios_remote_api::decode_v1::decode(&write.body, &koios_remote_api::WriteLimits::default()).is_ok()
     })
 }
 

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use koios_otlp::{DeltaMode, Format, Translation, read_batch};
-use koios_remote::{WriteLimits, decode_v2, encode_v2};
+use koios_remote_api::{WriteLimits, decode_v2, encode_v2};
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use prost::Message;
 

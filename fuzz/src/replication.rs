@@ -3,11 +3,11 @@
 use std::sync::{Arc, LazyLock};
 
 use koios_model::ManualClock;
-use koios_remote::replication::{
+use koios_remote_api::replication::{
     CopySource, NumberedOutcome, PeerNumbers, PeerProcess, ReceivedCopy, SentCopy,
 };
-use koios_remote::series_cache::CachedSeries;
-use koios_remote::{
+use koios_remote_api::series_cache::CachedSeries;
+use koios_remote_api::{
     PushBatch, PushOutcome, PushRejectReason, PushSample, PushSeries, PushValue, SeriesCache, WriteLimits,
 };
 

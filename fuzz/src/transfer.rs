@@ -2,16 +2,16 @@
 
 use koios_chunk::varint::put_uvarint;
 use koios_chunk::{ChunkPacker, IntHistogram, StoredValue, pack_buckets};
+use koios_import_export::Selection;
+use koios_import_export::compare::answer::Answer;
+use koios_import_export::compare::query_file::QueryFile;
+use koios_import_export::compare::{CompareOptions, Times};
+use koios_import_export::lines::Lines;
+use koios_import_export::source::victoria_metrics::parse_line;
+use koios_import_export::text::{FileOptions, LINE_BYTES_MAX, TextReader};
 use koios_model::Labels;
-use koios_remote::WriteLimits;
-use koios_remote::read::ChunkedResponseWriter;
-use koios_transfer::Selection;
-use koios_transfer::compare::answer::Answer;
-use koios_transfer::compare::query_file::QueryFile;
-use koios_transfer::compare::{CompareOptions, Times};
-use koios_transfer::lines::Lines;
-use koios_transfer::source::victoria_metrics::parse_line;
-use koios_transfer::text::{FileOptions, LINE_BYTES_MAX, TextReader};
+use koios_remote_api::WriteLimits;
+use koios_remote_api::read::ChunkedResponseWriter;
 
 use crate::texts::bytes;
 
@@ -68,7 +68,7 @@ pub fn part(input: &[u8]) -> bool {
     frame.extend(koios_block::crc32c(input).to_be_bytes());
     frame.extend(input);
     let decode =
-        |body| koios_remote::import::decode_part(body, &WriteLimits::default(), None, NOW_MS).is_ok();
+        |body| koios_remote_api::import::decode_part(body, &WriteLimits::default(), None, NOW_MS).is_ok();
     decode(input) | decode(&frame)
 }
 

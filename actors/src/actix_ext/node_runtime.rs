@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU8;
 
 use actix::{Actor, Context};
 use koios_model::{Clock, RequestMemory};
-use koios_remote::SampleAccounts;
+use koios_remote_api::SampleAccounts;
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;

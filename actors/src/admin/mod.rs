@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use koios_cluster::{Gossip, NodeProblems};
 use koios_model::timestamp::rfc3339;
-use koios_peer::{CallRefusal, PeerCalls, PeerClients, api_calls};
+use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients, api_calls};
 use koios_runtime::Tasks;
 
 use crate::compaction::shared_bucket::scheduler::CompactionStats;

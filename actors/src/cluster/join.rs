@@ -18,7 +18,7 @@ use koios_cluster::ownership::replica_placement::{is_known_by_majority, write_ri
 use koios_cluster::{ClusterView, Gossip, JoinProblem, LostRanges, TimeRange, pause_factor};
 use koios_model::Clock;
 use koios_objstore::{Bucket, BucketAccess};
-use koios_peer::{CallRefusal, PeerCalls, PeerClients, Raw};
+use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients, Raw};
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ const RECALLS_MAX: usize = 5;
 /// Longest wait for the first read of the bucket. After that, query results carry a warning.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// Names and generations of the living members that a node sees.
     Members = Read("members", ()) -> Vec<(String, u64)>;
     /// The record of a node, for its static peers.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use koios_cluster::gossip::peer_record;
 use koios_cluster::{Gossip, Liveness, Member, NodeRecord, join};
-use koios_peer::PeerClients;
+use koios_peer_calls::PeerClients;
 use koios_runtime::Tasks;
 
 use super::join::Record;

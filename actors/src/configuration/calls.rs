@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use koios_peer::api_calls::Configurations;
-use koios_peer::{CallRefusal, PeerCalls, Raw, Report};
+use koios_peer_calls::api_calls::Configurations;
+use koios_peer_calls::{CallRefusal, PeerCalls, Raw, Report};
 use serde::{Deserialize, Serialize};
 
 use super::NodeConfiguration;
 use super::differences::ConfigurationSummary;
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The configuration of a node. `content::read_answer` reads the response.
     pub FetchConfiguration = Read("configuration", FetchRequest) -> Raw;
     /// The digests of the parts of a node's configuration, without their content.

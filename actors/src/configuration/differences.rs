@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use koios_cluster::{ClusterView, ConfigurationRecord, ConfigurationSource};
-use koios_peer::PeerClients;
+use koios_peer_calls::PeerClients;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

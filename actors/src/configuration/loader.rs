@@ -14,7 +14,7 @@ use koios_cluster::{Gossip, NodeProblems};
 use koios_compact::retention::RetentionHold;
 use koios_config::Config;
 use koios_model::{Clock, Reloadable};
-use koios_peer::{PeerCalls, PeerClients};
+use koios_peer_calls::{PeerCalls, PeerClients};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::content::ConfigurationContent;

@@ -23,7 +23,7 @@ use super::setting_choice::{SettingState, ValueSource, keeps};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SettingStates(BTreeMap<String, SettingState>);
 
-impl koios_peer::Report for SettingStates {
+impl koios_peer_calls::Report for SettingStates {
     const NAME: &'static str = "settings";
 }
 

@@ -21,7 +21,7 @@ const UNKNOWN_ROUNDS: u32 = 120;
 const ASKED_MAX: usize = 8;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// A node's values of the settings of the cluster.
     FetchSettings = Read("settings", ()) -> SettingStates;
 }

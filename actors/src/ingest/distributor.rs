@@ -5,7 +5,7 @@
 //! a write has a quorum. This module sends the requests and handles responses and timeouts. The quorum is
 //! counted per sample, because the response names single samples. The sender gets its response as
 //! soon as the result of every sample is known; requests that are still in progress continue. `send_permits`
-//! limits their number. `write_plan` divides a batch among the nodes, and `koios_remote::replication` encodes the parts.
+//! limits their number. `write_plan` divides a batch among the nodes, and `koios_remote_api::replication` encodes the parts.
 //!
 //! Some samples have only one copy, because there is only one receiver or the other one of two is down. They
 //! are acknowledged when this node has stored them, has recorded on disk that there is no other copy, and has
@@ -22,10 +22,10 @@ use futures::stream::FuturesUnordered;
 use koios_cluster::ownership::replica_placement::{quorum, write_ring};
 use koios_cluster::{ClusterView, Member, UnreplicatedTracker};
 use koios_model::Clock;
-use koios_peer::PeerClients;
+use koios_peer_calls::PeerClients;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite};
-use koios_remote::replication::{CopySource, PeerNumbers, PeerProcess};
-use koios_remote::{
+use koios_remote_api::replication::{CopySource, PeerNumbers, PeerProcess};
+use koios_remote_api::{
     PushBatch, PushError, PushOutcome, PushRejectReason, PushSample, SeriesCache, WriteBackend,
 };
 use koios_tenant::Tenancy;

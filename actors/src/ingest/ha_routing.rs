@@ -10,9 +10,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use koios_cluster::ownership::ranked;
 use koios_cluster::{ClusterView, Member};
 use koios_config::ReceiveSection;
-use koios_remote::ha_pairs::{BatchPart, HaLabels, Sender};
-use koios_remote::replication::CopySource;
-use koios_remote::{PushBatch, PushError, PushOutcome, SeriesCache, WriteBackend};
+use koios_remote_api::ha_pairs::{BatchPart, HaLabels, Sender};
+use koios_remote_api::replication::CopySource;
+use koios_remote_api::{PushBatch, PushError, PushOutcome, SeriesCache, WriteBackend};
 use koios_tenant::{STORED_LABEL, Tenancy};
 use tokio::sync::watch;
 

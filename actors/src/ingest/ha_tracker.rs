@@ -1,4 +1,4 @@
-//! Stores, holds or drops the samples of HA pairs. The rules are in `koios_remote::ha_pairs`.
+//! Stores, holds or drops the samples of HA pairs. The rules are in `koios_remote_api::ha_pairs`.
 //!
 //! Any node may do so for any pair: it asks the holders of the pair before it decides, and tells them what it has stored
 //! before it confirms (`holders`). A loop stores the held samples that nobody has covered. Bounds: `PAIRS_MAX` pairs, and
@@ -17,11 +17,11 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use koios_cluster::NodeProblems;
 use koios_model::Clock;
-use koios_peer::{CallRefusal, PeerCalls, WithData};
-use koios_remote::ha_pairs::Sender;
-use koios_remote::ha_pairs::election::{Decision, Election, SampleKey};
-use koios_remote::ha_pairs::held::HeldSamples;
-use koios_remote::{PushBatch, PushError, PushOutcome, SampleAccount, WriteBackend};
+use koios_peer_calls::{CallRefusal, PeerCalls, WithData};
+use koios_remote_api::ha_pairs::Sender;
+use koios_remote_api::ha_pairs::election::{Decision, Election, SampleKey};
+use koios_remote_api::ha_pairs::held::HeldSamples;
+use koios_remote_api::{PushBatch, PushError, PushOutcome, SampleAccount, WriteBackend};
 use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::{MetricWriter, Registry};
 use parking_lot::Mutex;

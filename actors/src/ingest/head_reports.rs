@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, format};
-use koios_peer::api_calls::{Exemplars, ExemplarsRequest, Metadata, MetadataRequest, Tsdb};
-use koios_peer::{CallRefusal, PeerCalls, Raw};
+use koios_peer_calls::api_calls::{Exemplars, ExemplarsRequest, Metadata, MetadataRequest, Tsdb};
+use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
 use koios_tenant::names::split_name;
 use koios_tsdb::Cardinality;
 use serde_json::{Value, json};

@@ -13,7 +13,7 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, TextSet};
 use koios_query::FoundSeries;
 use koios_query::{HeadError, HeadReader};
-use koios_sender::ArrivalLog;
+use koios_remote_write_queue::ArrivalLog;
 use koios_tsdb::{self as tsdb, HeadState, HeadStats, HeadView, SeriesExemplars};
 
 use super::head_metrics::WalMetrics;

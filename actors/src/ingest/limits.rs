@@ -1,7 +1,7 @@
 //! The limits of remote write requests.
 
 use koios_config::ReceiveSection;
-use koios_remote::WriteLimits;
+use koios_remote_api::WriteLimits;
 
 /// The limits for a request, from the configuration.
 pub fn write_limits(section: &ReceiveSection) -> WriteLimits {

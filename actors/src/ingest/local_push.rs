@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_model::ReplicaSlot;
-use koios_remote::fingerprint::Fingerprint;
-use koios_remote::replication::NumberedOutcome;
-use koios_remote::series_cache::CachedSeries;
-use koios_remote::{
+use koios_remote_api::fingerprint::Fingerprint;
+use koios_remote_api::replication::NumberedOutcome;
+use koios_remote_api::series_cache::CachedSeries;
+use koios_remote_api::{
     PushBatch, PushError, PushOutcome, PushRejectReason, PushSample, PushValue, SeriesCache, WriteBackend,
 };
 use koios_tsdb::{HeadValue, RejectReason, SeriesLimit};
@@ -207,7 +207,7 @@ pub fn to_push_error(e: IngestError) -> PushError {
 #[cfg(test)]
 mod tests {
     use koios_model::{Labels, ManualClock};
-    use koios_remote::PushSeries;
+    use koios_remote_api::PushSeries;
     use koios_tsdb::{Shard, ShardOptions};
 
     use super::super::shard::Truncate;

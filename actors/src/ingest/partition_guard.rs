@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use koios_cluster::Gossip;
-use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend};
+use koios_remote_api::{PushBatch, PushError, PushOutcome, WriteBackend};
 
 use super::distributor::unavailable;
 use crate::store::CatalogueHandle;

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use koios_remote::receiver_counters::RequestOutcome;
-use koios_remote::{PushRejectReason, Receiver, WriteProtocol};
+use koios_remote_api::receiver_counters::RequestOutcome;
+use koios_remote_api::{PushRejectReason, Receiver, WriteProtocol};
 use koios_telemetry::MetricWriter;
 
 /// Exports the metrics of the receiver.

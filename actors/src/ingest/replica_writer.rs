@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use koios_cluster::UnreplicatedTracker;
 use koios_model::{Clock, RequestMemory};
-use koios_peer::{CallRefusal, ReplicaWriter};
-use koios_remote::ha_pairs::Sender;
-use koios_remote::replica_messages::write_outcome;
-use koios_remote::replication::ReceivedCopy;
-use koios_remote::{PushOutcome, WriteBackend};
+use koios_peer_calls::{CallRefusal, ReplicaWriter};
+use koios_remote_api::ha_pairs::Sender;
+use koios_remote_api::replica_messages::write_outcome;
+use koios_remote_api::replication::ReceivedCopy;
+use koios_remote_api::{PushOutcome, WriteBackend};
 use parking_lot::Mutex;
 
 use super::distributor::declare_unreplicated;
@@ -84,8 +84,8 @@ impl ReplicaWriter for LocalReplicaWriter {
 mod tests {
     use koios_cluster::{Member, TimeRange};
     use koios_model::{Labels, ManualClock};
-    use koios_remote::replication::{CopySource, PeerNumbers};
-    use koios_remote::{
+    use koios_remote_api::replication::{CopySource, PeerNumbers};
+    use koios_remote_api::{
         PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, SeriesCache,
     };
     use koios_tsdb::{Shard, ShardOptions};

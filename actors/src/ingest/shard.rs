@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
 use koios_model::metadata::MetricMetadata;
+use koios_remote_write_queue::ArrivalLog;
 use koios_runtime::Tasks;
-use koios_sender::ArrivalLog;
 use koios_telemetry::Summary;
 use koios_tsdb::{
     AppendBatch, AppendResult, CheckpointJob, EndedSeries, ExemplarAppendResult, ExemplarEntry, HeadDeletion,

@@ -9,8 +9,8 @@ use koios_model::{Labels, MatchType, Matcher};
 use koios_query::request::fragment::SeriesForm;
 use koios_query::request::query_options::ADDRESS_LABEL;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
-use koios_remote::PushError;
-use koios_remote::read::series_reader::{SeriesLookup, SeriesReader, StoredChunks};
+use koios_remote_api::PushError;
+use koios_remote_api::read::series_reader::{SeriesLookup, SeriesReader, StoredChunks};
 use koios_tenant::STORED_LABEL;
 use koios_tenant::names::stored_labels;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use koios_config::RelabelRule;
 use koios_model::Labels;
-use koios_remote::{
+use koios_remote_api::{
     PushBatch, PushError, PushExemplar, PushOutcome, PushRejectReason, PushSeries, WriteBackend,
 };
 use koios_tenant::STORED_LABEL;
@@ -91,7 +91,7 @@ impl WriteBackend for RelabelledWrites {
 #[cfg(test)]
 mod tests {
     use koios_model::Exemplar;
-    use koios_remote::{PushSample, PushValue};
+    use koios_remote_api::{PushSample, PushValue};
 
     use super::*;
 

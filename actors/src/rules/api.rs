@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use koios_cluster::Member;
-use koios_peer::CallError;
+use koios_peer_calls::CallError;
 use koios_query::QueryError;
 use koios_rules::RuleFailure;
 use koios_rules::api::{ClusterRules, GroupDetail};
@@ -49,7 +49,7 @@ pub enum RuleApiError {
     Storage(#[from] StorageError),
 }
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The state of the groups that a node evaluates, or did a moment ago.
     pub RuleStatus = Read("rule_status", StatusRequest) -> StatusPage;
 }

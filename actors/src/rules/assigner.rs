@@ -16,7 +16,7 @@ use actix::{
     ResponseActFuture, WrapFuture,
 };
 use koios_cluster::Member;
-use koios_peer::Report;
+use koios_peer_calls::Report;
 use koios_rules::assignment::{ClusterGroups, GroupProgress, GroupsReport};
 use koios_runtime::until_tick;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that is not ejected has answered some node within about this time, nanoseconds.
 const EJECTION_NS: u64 = 4_000_000_000;
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The groups that a node knows, and how far it has evaluated its own.
     pub RuleGroups = Read("rule_groups", GroupsRequest) -> GroupsReport;
 }

@@ -11,9 +11,9 @@ use koios_config::Config;
 use koios_frontend::Frontend;
 use koios_model::Clock;
 use koios_notifier::Notifier;
-use koios_peer::{PeerCalls, PeerClients};
+use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_query::Querier;
-use koios_remote::WriteBackend;
+use koios_remote_api::WriteBackend;
 use koios_rules::assignment::GroupAssignment;
 use koios_rules::group_task::GroupContext;
 use koios_rules::{RuleOptions, RuleText};
@@ -49,7 +49,7 @@ pub struct RuleSetup {
     /// Runs the queries of rules.
     pub frontend: Arc<Frontend>,
     /// Other servers that run them instead.
-    pub query_apis: Option<Arc<koios_upstream::query_apis::QueryApis>>,
+    pub query_apis: Option<Arc<koios_remote_query::query_apis::QueryApis>>,
     /// Stores the results of rules.
     pub writer: Arc<dyn WriteBackend>,
     /// Sends alerts.

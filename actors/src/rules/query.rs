@@ -8,17 +8,17 @@ use koios_model::{ErrorCode, HasErrorCode, Labels};
 use koios_promql::{SampleValue, VectorSample};
 use koios_query::request::missing_range::{MissingRange, Remedy};
 use koios_query::{QueryError, QueryOptions, QueryRequest};
-use koios_remote::tenant_write::TenantWrite;
-use koios_remote::{
+use koios_remote_api::tenant_write::TenantWrite;
+use koios_remote_api::{
     DropReason, PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, SampleAccount,
     WriteBackend, WriteLimits,
 };
+use koios_remote_query::query_apis::QueryApis;
 use koios_rules::backend::to_vector;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
 use koios_scheduler::{ComputePool, TenantWork};
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
-use koios_upstream::query_apis::QueryApis;
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;

@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use koios_cluster::join::identity::replace_file;
 use koios_model::Clock;
-use koios_peer::{CallError, CallRefusal};
+use koios_peer_calls::{CallError, CallRefusal};
 use koios_rules::RuleError;
 use koios_rules::stored_rules::StoredRules;
 use koios_runtime::Tasks;
@@ -26,7 +26,7 @@ use crate::store::{NodeStorage, StorageError};
 pub const STORED_FILE: &str = "rules.json";
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// Saves a change of the stored rules.
     pub StoreRules = Action("stored_rules", StoredRules) -> ();
 }

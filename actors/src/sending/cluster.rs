@@ -9,15 +9,15 @@ use async_trait::async_trait;
 use koios_cluster::{ClusterView, Gossip, Member};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels, Matcher, ReplicaSlot};
-use koios_peer::{CallError, PeerCalls, PeerClients, WithData};
+use koios_peer_calls::{CallError, PeerCalls, PeerClients, WithData};
 use koios_query::request::fragment::{FragmentShard, SeriesForm};
 use koios_query::request::missing_range::Remedy;
 use koios_query::request::query_options::ADDRESS_LABEL;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
+use koios_remote_write_queue::messages::{LogReply, LogRequest};
+use koios_remote_write_queue::queue::{NoReply, SelectError, StoredSelect, StoredSeries};
+use koios_remote_write_queue::{ArrivalLog, Cluster, Head, TargetMetadata, TimeRange};
 use koios_scrape::SharedFamilies;
-use koios_sender::messages::{LogReply, LogRequest};
-use koios_sender::queue::{NoReply, SelectError, StoredSelect, StoredSeries};
-use koios_sender::{ArrivalLog, Cluster, Head, TargetMetadata, TimeRange};
 use koios_tenant::STORED_LABEL;
 use koios_tsdb::SeriesRef;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ const TARGET_KEPT_NS: u64 = 30_000_000_000;
 /// The most bytes of chunks in one select of a backlog.
 const SELECT_BYTES_MAX: u64 = 256 << 20;
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// What the sender of a remote write queue needs of a node.
     ReadArrivals = Read("remote_write_log", LogRequest) -> WithData<LogReply>;
 }

@@ -1,4 +1,4 @@
-//! The queues of `remote_write:` on this node. The crate `koios_sender` does the work.
+//! The queues of `remote_write:` on this node. The crate `koios_remote_write_queue` does the work.
 //!
 //! Each queue has a loop, which sends while this node is the queue's sender. A sender stays as long as it answers. When it
 //! does not, the first in rendezvous order of the ready nodes that have the queue goes on. Nodes name their queues in a
@@ -16,12 +16,12 @@ use koios_cluster::ownership::ranked;
 use koios_cluster::{Gossip, Member, NodeProblems, Problem};
 use koios_config::Config;
 use koios_model::Clock;
-use koios_peer::{PeerCalls, PeerClients, Report};
+use koios_peer_calls::{PeerCalls, PeerClients, Report};
 use koios_query::Querier;
-use koios_remote::SampleAccounts;
+use koios_remote_api::SampleAccounts;
+use koios_remote_write_queue::request::HttpReceiver;
+use koios_remote_write_queue::{ArrivalLog, Process, Queue, QueueIdentity, QueueStatus, Session, Trouble};
 use koios_runtime::{TaskHandle, Tasks, next_tick};
-use koios_sender::request::HttpReceiver;
-use koios_sender::{ArrivalLog, Process, Queue, QueueIdentity, QueueStatus, Session, Trouble};
 use koios_telemetry::Registry;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

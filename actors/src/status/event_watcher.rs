@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog, diff, observed};
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
-use koios_peer::PeerClients;
+use koios_peer_calls::PeerClients;
 use koios_runtime::{Tasks, Ticker};
 use koios_store::CatalogueView;
 use tokio::sync::{Mutex, watch};

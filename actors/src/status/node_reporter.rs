@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::EventLog;
-use koios_peer::{CallRefusal, PeerCalls};
+use koios_peer_calls::{CallRefusal, PeerCalls};
 use koios_query::Querier;
 use koios_runtime::TaskStatus;
 use koios_status::overview::compaction::{Backlog, CompactionGroup};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use koios_compact::disk_usage::used_and_available_bytes;
 use koios_model::atomic_file;
-use koios_peer::Report;
+use koios_peer_calls::Report;
 use koios_runtime::{free_memory::FreeMemory, until_tick};
 use koios_status::overview::events::{Event, EventLevel, HEALTH};
 use koios_status::overview::load::{INTERVAL_MS, Load, Totals};

@@ -1,7 +1,7 @@
 //! Shows the sample accounts of a node: all figures as metrics, and recent drops on `/cluster`.
 
 use koios_cluster::Problem;
-use koios_remote::{DropKind, SampleAccounts};
+use koios_remote_api::{DropKind, SampleAccounts};
 use koios_telemetry::MetricWriter;
 
 /// A loss lowers the health of the cluster for this time, milliseconds. Then it is a note.
@@ -50,7 +50,7 @@ pub(super) fn problems(accounts: &SampleAccounts, now_ms: i64) -> Vec<Problem> {
 #[cfg(test)]
 mod tests {
     use koios_model::ManualClock;
-    use koios_remote::DropReason;
+    use koios_remote_api::DropReason;
 
     use super::*;
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use koios_cluster::{ClusterView, Member};
 use koios_model::BlockId;
-use koios_peer::{PeerCalls, PeerClients};
+use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_placement::block_unload::{BlockUnload, UnloadAction};
 use koios_placement::block_warmup::{BlockWarmup, WarmupInput};
 use koios_query::coordinator::fragment_plan::{block_owners, nodes_on_bucket};
@@ -188,7 +188,7 @@ impl BlockLoader {
     }
 }
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// Which of the requested blocks the called node has open.
     Loaded = Read("loaded", LoadedRequest) -> Vec<String>;
 }

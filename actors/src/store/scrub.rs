@@ -12,7 +12,7 @@ use koios_block::BlockMeta;
 use koios_cluster::join::identity::replace_file;
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
-use koios_peer::{NodeReports, Report};
+use koios_peer_calls::{NodeReports, Report};
 use koios_runtime::{Tasks, next_tick};
 use serde::{Deserialize, Serialize};
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use koios_cluster::{ClusterView, Gossip, Member, ranked};
 use koios_objstore::BucketAccess;
-use koios_peer::{CallRefusal, PeerCalls, PeerClients, Report};
+use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients, Report};
 use koios_runtime::{Tasks, until_tick};
 use koios_store::PeerListing;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ const OWN_CHANGES_PAUSE_NS: u64 = 5_000_000_000;
 /// After this time a listing that still differs is fetched again, nanoseconds.
 const AGAIN_NS: u64 = 30_000_000_000;
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The blocks and marks that a node knows. A node that cannot read the bucket has no answer.
     ListingCall = Read("listing", ()) -> PeerListing;
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, Member, NodeProblems, Problem};
-use koios_peer::{PeerCalls, PeerClients, Report};
+use koios_peer_calls::{PeerCalls, PeerClients, Report};
 use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::MetricWriter;
 use koios_tenant::{Resource, STORED_LABEL, Tenancy};
@@ -18,7 +18,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 type SampleCounts = BTreeMap<String, u64>;
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The samples of each tenant that a node has admitted. A node without tenants has no answer.
     TenantSamples = Read("tenant_samples", ()) -> SampleCounts;
 }

@@ -26,29 +26,29 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("tsdb", 2, &[]),
     ("compact", 2, &[]),
     ("promql", 2, &[]),
-    ("scrape", 2, &["client"]),
-    ("auth", 2, &["client"]),
+    ("scrape", 2, &["http-client"]),
+    ("auth", 2, &["http-client"]),
     ("dns", 2, &[]),
-    ("discovery", 2, &["client", "dns"]),
-    ("kubernetes", 2, &["client", "scrape"]),
-    ("objstore", 2, &["client"]),
-    ("client", 2, &[]),
+    ("discovery", 2, &["http-client", "dns"]),
+    ("kubernetes", 2, &["http-client", "scrape"]),
+    ("objstore", 2, &["http-client"]),
+    ("http-client", 2, &[]),
     ("scheduler", 2, &[]),
     ("profile", 2, &[]),
-    ("usage", 2, &[]),
+    ("metric-usage", 2, &[]),
     ("cluster", 3, &[]),
     ("notifier", 3, &[]),
     ("traces", 3, &[]),
     ("placement", 4, &[]),
-    ("peer", 4, &[]),
+    ("peer-calls", 4, &[]),
     ("store", 5, &[]),
     ("rules", 5, &[]),
-    ("remote", 5, &[]),
-    ("transfer", 6, &[]),
+    ("remote-api", 5, &[]),
+    ("import-export", 6, &[]),
     ("query", 6, &[]),
-    ("sender", 6, &[]),
+    ("remote-write-queue", 6, &[]),
     ("otlp", 6, &[]),
-    ("upstream", 6, &[]),
+    ("remote-query", 6, &[]),
     ("frontend", 7, &[]),
     ("sidecar", 7, &[]),
     ("status", 7, &[]),
@@ -85,9 +85,9 @@ const LIBRARIES: [(&str, &[&str]); 6] = [
         "tonic",
         &[
             "proto",
-            "peer",
+            "peer-calls",
             "store",
-            "transfer",
+            "import-export",
             "otlp",
             "query",
             "sidecar",
@@ -106,9 +106,9 @@ const CALLS: [(&str, &[&str]); 8] = [
     ("run_interval", &["actors/src/actix_ext/"]),
     ("actix::Supervisor", &["actors/src/actix_ext/"]),
     ("unbounded_channel", &["actors/src/actix_ext/"]),
-    ("Instant::now", &["src/model/src/clock.rs", "src/runtime/", "actors/src/actix_ext/"]),
-    ("SystemTime::now", &["src/model/src/clock.rs"]),
-    ("self_node_state", &["src/cluster/src/gossip/task.rs"]),
+    ("Instant::now", &["src/common/model/src/clock.rs", "src/common/runtime/", "actors/src/actix_ext/"]),
+    ("SystemTime::now", &["src/common/model/src/clock.rs"]),
+    ("self_node_state", &["src/cluster/cluster/src/gossip/task.rs"]),
 ];
 
 const REGISTRIES: [&str; 4] = ["crates.io", "pypi.org", "npmjs.org", "deb.debian.org"];
@@ -157,10 +157,10 @@ pub fn sources() -> Vec<(String, String)> {
 fn manifests() -> BTreeMap<String, Vec<String>> {
     let root = root();
     let mut crates = BTreeMap::new();
-    let mut dirs: Vec<PathBuf> =
-        fs::read_dir(root.join("src")).expect("src").map(|e| e.expect("entry").path()).collect();
+    let inside = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|e| e.expect("entry").path());
+    let mut dirs = Vec::from_iter(inside(root.join("src")).flat_map(inside));
     dirs.extend(
-        ["actors", "proto", "cluster-tests", "cluster-tests/simulator", "cluster-tests/testing"]
+        ["src/node", "actors", "proto", "cluster-tests", "cluster-tests/simulator", "cluster-tests/testing"]
             .map(|d| root.join(d)),
     );
     for dir in dirs.into_iter().filter(|d| d.join("Cargo.toml").exists()) {
@@ -215,7 +215,7 @@ fn dependencies_point_down() {
 
 #[test]
 fn modules_of_the_query_crate_point_down() {
-    let top = "src/query/src/";
+    let top = "src/query/query/src/";
     let mut broken = Vec::new();
     for (path, text) in sources() {
         let Some(inside) = path.strip_prefix(top).filter(|p| !["lib.rs", "testing.rs"].contains(p)) else {

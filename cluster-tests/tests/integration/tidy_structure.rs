@@ -18,13 +18,13 @@ const SPAWN_LOOPS: &[(&str, &str)] = &[
         "a lease is renewed until its guard is dropped, or it expires",
     ),
     ("actors/src/rules/manager.rs", "the actor starts the task of a group again"),
-    ("src/peer/src/health_calls.rs", "the panic of a call ends the supervised loop"),
+    ("src/cluster/peer-calls/src/health_calls.rs", "the panic of a call ends the supervised loop"),
 ];
 
 /// Files that start a thread themselves, each with what ends its work. A loop needs `Tasks::supervise_on_thread`.
 const START_THREADS: &[(&str, &str)] = &[
-    ("src/runtime/src/tasks.rs", "the supervisor of loops"),
-    ("src/promql/src/deep_recursion.rs", "the caller waits for one computation"),
+    ("src/common/runtime/src/tasks.rs", "the supervisor of loops"),
+    ("src/query/promql/src/deep_recursion.rs", "the caller waits for one computation"),
     ("actors/src/ingest/shard.rs", "one repair of a WAL"),
 ];
 
@@ -105,7 +105,7 @@ fn no_loop_is_spawned_without_a_supervisor() {
         looping.entry(crate_of(&path)).or_default().extend(looping_functions(&text));
     }
     let mut broken = Vec::new();
-    for (path, text) in product_sources().filter(|(path, _)| !path.starts_with("src/tools/")) {
+    for (path, text) in product_sources().filter(|(path, _)| !path.starts_with("src/tools/tools/")) {
         let lines = spawned_loops(&text, &looping[&crate_of(&path)]);
         match SPAWN_LOOPS.iter().find(|(allowed, _)| *allowed == path) {
             Some(_) if lines.is_empty() => broken.push(format!("{path} needs no exception any more")),
@@ -119,7 +119,7 @@ fn no_loop_is_spawned_without_a_supervisor() {
 #[test]
 fn no_thread_is_started_without_a_supervisor() {
     let mut broken = Vec::new();
-    for (path, text) in product_sources().filter(|(path, _)| !path.starts_with("src/tools/")) {
+    for (path, text) in product_sources().filter(|(path, _)| !path.starts_with("src/tools/tools/")) {
         let starts_thread =
             ["thread::spawn", "thread::Builder", "thread::{"].iter().any(|call| text.contains(call));
         let is_allowed = START_THREADS.iter().any(|(allowed, _)| *allowed == path);

@@ -16,8 +16,8 @@ use koios_cluster::view::events::{EventDetails, EventKind, EventLog};
 use koios_http::NodeApi;
 use koios_http::api_state::{DeletionRequest, Refusal, RuntimeInfo};
 use koios_http::codec::response::ApiError;
-use koios_peer::PeerClients;
-use koios_remote::import::ImportRequest;
+use koios_peer_calls::PeerClients;
+use koios_remote_api::import::ImportRequest;
 use koios_telemetry::Registry;
 use tokio::sync::Notify;
 

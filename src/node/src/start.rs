@@ -24,10 +24,10 @@ use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_model::SystemClock;
 
 use koios_frontend::Frontend;
-use koios_peer::{Addressee, PeerService, WRITES_MAX};
+use koios_peer_calls::{Addressee, PeerService, WRITES_MAX};
 use koios_query::QueryServer;
 use koios_query::thanos::store_api_source::StoreApiSource;
-use koios_remote::Receiver;
+use koios_remote_api::Receiver;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::ApiSources;
@@ -238,7 +238,7 @@ impl RunningNode {
         Ok(NodeServers { http, api })
     }
 
-    fn call_static_peers(&self, peers: Arc<koios_peer::PeerClients>) {
+    fn call_static_peers(&self, peers: Arc<koios_peer_calls::PeerClients>) {
         let (addresses, interval) = (self.settings.peers.clone(), gossip::interval(&self.settings));
         let gossip = self.gossiping.gossip.clone();
         StaticPeers { addresses, interval, gossip, peers }.start(&self.components.runtime.tasks);
@@ -287,7 +287,7 @@ impl RunningNode {
         &self,
         grpc: TcpListener,
         caught_up: tokio::sync::watch::Receiver<bool>,
-        replica_writer: Option<Arc<dyn koios_peer::ReplicaWriter>>,
+        replica_writer: Option<Arc<dyn koios_peer_calls::ReplicaWriter>>,
         state: &ApiState,
     ) -> Result<(), String> {
         let (components, settings) = (&self.components, &self.settings);

@@ -1,4 +1,4 @@
-// All pages, in the order of the navigation. The node has the same paths in src/http/src/pages/app.rs.
+// All pages, in the order of the navigation. The node has the same paths in src/server/http/src/pages/app.rs.
 
 import type { ComponentType } from "react";
 import type { IconName } from "../components/Icon";

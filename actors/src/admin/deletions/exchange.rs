@@ -12,7 +12,7 @@ use crate::store::bucket_mirror::{MirroredContent, parse_or_default};
 use async_trait::async_trait;
 use koios_cluster::Member;
 use koios_model::Clock;
-use koios_peer::{PeerCalls, Report};
+use koios_peer_calls::{PeerCalls, Report};
 use koios_placement::{DeletionLog, KnownDeletion};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use serde_json::json;
 use super::Deletions;
 use crate::store::{NodeStorage, StorageError};
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The list of a node, unless it has this summary.
     ListCall = Read("deletions", ListSummary) -> Option<Vec<KnownDeletion>>;
 }

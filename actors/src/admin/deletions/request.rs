@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use koios_cluster::Member;
 use koios_model::BlockId;
-use koios_peer::{CallError, CallRefusal, PeerCalls};
+use koios_peer_calls::{CallError, CallRefusal, PeerCalls};
 use koios_placement::KnownDeletion;
 use koios_placement::deletion_log::{AppliedDeletions, DeletionEntry};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::Deletions;
 use crate::admin::{AdminError, DeletionRefusal};
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// Before a deletion: a node waits until its copies of pushed samples are stored.
     SettleWrites = Action("settle_writes", ()) -> ();
     /// Whether a node can apply a deletion.

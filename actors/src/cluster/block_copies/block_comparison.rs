@@ -12,7 +12,7 @@ use koios_block::BlockMeta;
 use koios_cluster::view::removed_nodes::CopyBacklog;
 use koios_cluster::{ClusterView, TimeRange};
 use koios_model::BlockId;
-use koios_peer::{NodeReports, Report};
+use koios_peer_calls::{NodeReports, Report};
 use koios_runtime::{Backoff, next_tick};
 use serde::{Deserialize, Serialize};
 

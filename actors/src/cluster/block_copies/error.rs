@@ -17,7 +17,7 @@ pub enum CopyError {
     Refused(String),
     /// The call to the other node failed.
     #[error(transparent)]
-    Peer(#[from] koios_peer::CallError),
+    Peer(#[from] koios_peer_calls::CallError),
     /// A step of the copy failed.
     #[error("{step}: {source}")]
     Step {

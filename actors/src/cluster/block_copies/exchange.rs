@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::stream;
 use koios_cluster::{Gossip, Member, TimeRange};
-use koios_peer::{CallError, CallRefusal, Frames, PeerCalls, PeerClients, WithData};
+use koios_peer_calls::{CallError, CallRefusal, Frames, PeerCalls, PeerClients, WithData};
 use koios_telemetry::Registry;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -32,7 +32,7 @@ const HOLDINGS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The receiver reads a whole block, to verify it.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(1800);
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     OfferCall = Read("copy", CopyOffer) -> CopyState;
     HoldingsCall = Read("lacking_samples", HoldingsRequest) -> Holdings;
     FileCall = Action("copy_file", CopyFile) -> ();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use koios_cluster::join::identity::replace_file;
 use koios_cluster::{Member, state_file};
 use koios_compact::series_holdings::{SampleRank, ranked_samples};
-use koios_peer::CallError;
+use koios_peer_calls::CallError;
 use koios_runtime::next_tick;
 use parking_lot::Mutex;
 

@@ -21,7 +21,7 @@ use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Gossip, Member, TimeRange};
 use koios_model::timestamp::rfc3339;
 use koios_objstore::block_transfer::fetch_block;
-use koios_peer::NodeReports;
+use koios_peer_calls::NodeReports;
 use koios_runtime::{Backoff, Tasks, until_tick};
 use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::cut_block;

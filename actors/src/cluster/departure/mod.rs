@@ -15,7 +15,7 @@ use std::time::Duration;
 use actix::{Actor, Context, Handler, Message, MessageResult, ResponseFuture};
 use koios_cluster::Gossip;
 use koios_cluster::view::departure::Departure;
-use koios_peer::{CallRefusal, PeerCalls, PeerClients};
+use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients};
 use koios_placement::stop_permission::{self, Vote, VoteIntent, VoteRequest, Voter};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
@@ -36,7 +36,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before a message is sent again to an actor that is restarting.
 const RESEND_INTERVAL: Duration = Duration::from_millis(20);
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     VoteCall = Read("vote", VoteRequest) -> Vote;
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_cluster::view::departure::Departure;
-use koios_peer::CallError;
+use koios_peer_calls::CallError;
 use koios_placement::stop_permission::{
     Vote, VoteIntent, VoteOutcome, VoteRequest, VoteRound, is_behind_another, voters,
 };

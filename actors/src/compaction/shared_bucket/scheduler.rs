@@ -19,7 +19,7 @@ use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::coordination::lease::{self, LeaseWatcher};
 use koios_compact::coordination::thanos_streams::ThanosStreams;
 use koios_model::BlockId;
-use koios_peer::{PeerCalls, Raw, api_calls};
+use koios_peer_calls::{PeerCalls, Raw, api_calls};
 use koios_status::overview::compaction::{self as shown, Backlog, GroupList, GroupState};
 use koios_store::installations::{BlockOwner, BlockOwners};
 use parking_lot::Mutex;

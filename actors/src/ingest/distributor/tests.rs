@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use koios_cluster::gossip::gossip_keys::{NodeRecord, NodeState};
 use koios_cluster::{Liveness, TimeRange};
 use koios_model::{Labels, ManualClock};
-use koios_remote::replica_messages::{read_batch, write_outcome};
-use koios_remote::{PushSeries, PushValue, WriteLimits};
+use koios_remote_api::replica_messages::{read_batch, write_outcome};
+use koios_remote_api::{PushSeries, PushValue, WriteLimits};
 use tokio::sync::Notify;
 
 use super::*;

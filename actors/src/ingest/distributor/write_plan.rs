@@ -17,9 +17,9 @@ use koios_cluster::{Member, ReplicaPlacement};
 use koios_model::Clock;
 use koios_placement::QuorumWrite;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite, WriteOutcome};
-use koios_remote::fingerprint::FingerprintTable;
-use koios_remote::replication::CopySource;
-use koios_remote::{PushBatch, PushRejectReason, PushSeries, SeriesCache};
+use koios_remote_api::fingerprint::FingerprintTable;
+use koios_remote_api::replication::CopySource;
+use koios_remote_api::{PushBatch, PushRejectReason, PushSeries, SeriesCache};
 
 /// Series that have exemplars but no samples, by node.
 pub(super) type ExemplarOnlySeries = BTreeMap<String, (Arc<Member>, Vec<u32>)>;
@@ -198,7 +198,7 @@ impl BatchQuorum<'_> {
 #[cfg(test)]
 mod tests {
     use koios_model::ManualClock;
-    use koios_remote::replication::PeerNumbers;
+    use koios_remote_api::replication::PeerNumbers;
 
     use super::super::tests::{batch, member};
     use super::*;

@@ -8,9 +8,9 @@ use futures::future::join_all;
 use koios_cluster::ClusterView;
 use koios_cluster::ownership::state_ring::StateRing;
 use koios_model::Clock;
-use koios_peer::{CallError, PeerClients, WithData};
-use koios_remote::PushError;
-use koios_remote::ha_pairs::election::Ballot;
+use koios_peer_calls::{CallError, PeerClients, WithData};
+use koios_remote_api::PushError;
+use koios_remote_api::ha_pairs::election::Ballot;
 use tokio::sync::watch;
 
 use crate::ingest::distributor::unavailable;
@@ -20,7 +20,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The hash of a pair, and an `Election::message`.
 pub type PairMessage = WithData<(u64, Ballot)>;
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// `Election::merge` on another node.
     pub MergePair = Read("ha_pair", PairMessage) -> PairMessage;
 }

@@ -1,9 +1,9 @@
 //! Finds senders that have the label of one HA pair but different series, as the shards of a Prometheus have.
 
 use koios_cluster::Problem;
-use koios_remote::PushBatch;
-use koios_remote::ha_pairs::election::SampleKey;
-use koios_remote::rejections::display_labels;
+use koios_remote_api::PushBatch;
+use koios_remote_api::ha_pairs::election::SampleKey;
+use koios_remote_api::rejections::display_labels;
 
 /// The senders of a true pair differ in a few series, such as those about themselves. More than this part is reported.
 const UNSHARED_DIVISOR: usize = 10;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use async_trait::async_trait;
 use futures::executor::block_on;
 use koios_model::{Labels, ManualClock};
-use koios_remote::{PushSample, PushSeries, PushValue};
+use koios_remote_api::{PushSample, PushSeries, PushValue};
 
 use super::*;
 

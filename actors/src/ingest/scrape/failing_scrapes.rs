@@ -9,7 +9,7 @@ use std::time::Duration;
 use koios_cluster::{ClusterView, Problem};
 use koios_model::duration::parse_duration;
 use koios_model::format::counted;
-use koios_peer::{NodeReports, Report};
+use koios_peer_calls::{NodeReports, Report};
 use serde::{Deserialize, Serialize};
 
 use super::TargetRegistry;

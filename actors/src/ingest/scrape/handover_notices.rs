@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use koios_model::ReplicaSlot;
-use koios_peer::PeerCalls;
+use koios_peer_calls::PeerCalls;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,7 @@ pub struct HandoverNotice {
     pub since_ms: i64,
 }
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// Notices about slots of a job, or a request for them.
     pub(super) Covered = Action("covered", CoveredSlots) -> ();
 }

@@ -7,11 +7,11 @@ use koios_config::{RelabelRule, ScrapeConfig};
 use koios_model::Labels;
 use koios_model::duration::format_duration;
 use koios_notifier::Notifier;
-use koios_peer::api_calls::{
+use koios_peer_calls::api_calls::{
     AlertmanagerErrors, Alertmanagers, JobSettings, Known, RelabelSteps, Slots, TargetMetadata,
     TargetMetadataRequest, Targets,
 };
-use koios_peer::{CallRefusal, PeerCalls, Raw};
+use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
 use serde_json::{Value, json};
 
 use super::{ScrapeLoad, TargetRegistry};

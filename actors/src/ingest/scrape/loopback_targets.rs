@@ -11,7 +11,7 @@ use koios_cluster::join::identity::replace_file;
 use koios_cluster::view::known_targets::machine_bound_key;
 use koios_cluster::{ClusterView, Problem, state_file};
 use koios_config::ScrapeConfig;
-use koios_peer::{NodeReports, Report};
+use koios_peer_calls::{NodeReports, Report};
 use koios_placement::loopback_claims::{
     LoopbackClaims, LoopbackUse, Machines, has_file_on_machine, share_machine,
 };

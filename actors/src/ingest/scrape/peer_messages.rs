@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::Gossip;
-use koios_peer::{PeerCall, PeerClients};
+use koios_peer_calls::{PeerCall, PeerClients};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::runtime::Handle;

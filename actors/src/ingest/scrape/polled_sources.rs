@@ -6,7 +6,7 @@
 //! same source share it. A changed list is saved to disk at once, so that a restart while the source is down
 //! loses no target. Requests run on the network runtime, one at a time per source. An error keeps the last list.
 //!
-//! Bound: a list over HTTP has at most `koios_client::api::ANSWER_MAX` bytes; a list from a peer must fit into one
+//! Bound: a list over HTTP has at most `koios_http_client::api::ANSWER_MAX` bytes; a list from a peer must fit into one
 //! report.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use koios_cluster::ClusterView;
 use koios_cluster::join::identity::replace_file;
 use koios_config::{ScrapeConfig, StaticGroup};
 use koios_discovery::Refresh;
-use koios_peer::{CallError, CallRefusal};
+use koios_peer_calls::{CallError, CallRefusal};
 use koios_placement::sd_leadership::{PollAction, SdLeadership};
 use koios_scrape::file_sd::parse_json;
 use koios_scrape::{GroupList, SourceTargetList};
@@ -30,7 +30,7 @@ use super::peer_messages::{CALL_TIMEOUT, HexKey};
 use super::polled_client::PolledClient;
 use super::shared_sources::{LEADS_HELP, SourcesSetup, zone_ranks};
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The target list of a source, from the leader of the zone. A node without the source has no answer.
     pub(super) SourceTargets = Read("source", SourceRequest) -> SourceResponse;
 }

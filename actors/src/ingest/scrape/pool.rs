@@ -53,7 +53,7 @@ pub struct PoolSetup {
     /// Writes the samples to the shards of this node.
     pub router: ShardRouter,
     /// Counts what becomes of the samples.
-    pub account: koios_remote::SampleAccount,
+    pub account: koios_remote_api::SampleAccount,
     /// Which new series they take.
     pub series_limit: Arc<koios_tsdb::SeriesLimit>,
     /// Pages are charged to it when they grow.

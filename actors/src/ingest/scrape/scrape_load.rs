@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::{Clock, ReplicaSlot};
-use koios_peer::PeerCalls;
+use koios_peer_calls::PeerCalls;
 use koios_placement::ScrapeBalancer;
 use koios_placement::scrape_balancer::{HeldSlot, OFFER_MAX, SlotAssignments, SlotKey};
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::peer_messages::{HexKey, PeerNotifier};
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// Slots that the sender wants to give to the called node.
     Offered = Action("offered", SlotMessage) -> ();
     /// The slots of an offer that the sender has accepted.

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use koios_model::{ReplicaSlot, is_stale};
-use koios_remote::DropReason;
+use koios_remote_api::DropReason;
 use koios_scheduler::compute_pool::ComputeError;
 use koios_scrape::{
     CacheIndex, FetchResult, IngestSettings, NativeHistogram, Page, ScrapeLoopState, ScrapeReport,

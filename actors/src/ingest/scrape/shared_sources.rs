@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::Clock;
-use koios_peer::{PeerCalls, PeerClients};
+use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_placement::sd_leadership::ranks;
 use koios_runtime::Tasks;
 use koios_telemetry::MetricWriter;

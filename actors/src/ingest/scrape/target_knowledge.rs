@@ -12,14 +12,14 @@ use std::sync::Arc;
 use koios_cluster::Gossip;
 use koios_cluster::view::known_targets::{TARGETS_MAX, TargetKeys, TargetLearner};
 use koios_model::Clock;
-use koios_peer::{CallRefusal, PeerCalls, PeerClients};
+use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use super::peer_messages::{CALL_TIMEOUT, HexKey};
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The hashes of the targets that a node knows.
     KnownTargets = Read("known_targets", TargetsRequest) -> TargetsResponse;
 }

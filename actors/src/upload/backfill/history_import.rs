@@ -8,11 +8,11 @@ use koios_compact::retention::Retention;
 use koios_config::Config;
 use koios_model::duration::format_duration;
 use koios_model::{ErrorCode, HasErrorCode, Reloadable};
-use koios_remote::import::{
+use koios_remote_api::import::{
     ImportError, ImportRequest, SKIP_REASONS, UnsentSamples, decode_part, label_limits, time_range,
 };
-use koios_remote::read::checked_chunks::count_samples;
-use koios_remote::{SampleAccount, WriteLimits};
+use koios_remote_api::read::checked_chunks::count_samples;
+use koios_remote_api::{SampleAccount, WriteLimits};
 use koios_store::block_import::cluster_labels;
 use koios_tenant::{TenantRetention, TenantScope};
 use parking_lot::Mutex;
@@ -129,7 +129,7 @@ impl HistoryImport {
         self.account.count(stored + repeated, stored, repeated);
         for (name, samples, times) in skipped {
             let other =
-                koios_remote::DropReason::rejected("other", "other", "see the output of koios import");
+                koios_remote_api::DropReason::rejected("other", "other", "see the output of koios import");
             let reason = SKIP_REASONS.into_iter().find(|reason| reason.name == name).unwrap_or(other);
             self.account.count(samples.min(UNSENT_MAX), 0, 0);
             self.account.count_dropped(reason, samples.min(UNSENT_MAX), times, String::new);

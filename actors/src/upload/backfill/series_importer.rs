@@ -9,7 +9,7 @@ use std::sync::Arc;
 use koios_block::{BlockEntry, BlockError, BlockMetaExtras, BlockWriter};
 use koios_cluster::Gossip;
 use koios_model::{BlockId, ReplicaSlot};
-use koios_remote::import::{BlockSeries, time_range};
+use koios_remote_api::import::{BlockSeries, time_range};
 use koios_store::block_import::Check;
 use tokio::sync::Mutex;
 

@@ -89,7 +89,7 @@ fn section_text(path: &str, about: &str, section: &'static Value) -> String {
 /// The numbers from 1001 to 1399 in the code of the reader.
 fn error_codes() -> Vec<Row> {
     let mut codes = BTreeSet::new();
-    for (_, text) in product_sources().filter(|(path, _)| path.starts_with("src/config/src/")) {
+    for (_, text) in product_sources().filter(|(path, _)| path.starts_with("src/common/config/src/")) {
         let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         let words = lines.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '_'));
         // 1024 is a size.

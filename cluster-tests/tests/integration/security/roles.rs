@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use koios_auth::routes::{GRPC_METHODS, HTTP_ROUTES, Rule};
-use koios_client::HttpClient;
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::scratch;
+use koios_http_client::HttpClient;
 use koios_model::SystemClock;
 use koios_testing::certs::authority;
 use koios_tls::{Authority, NodeName};

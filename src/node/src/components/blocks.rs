@@ -20,7 +20,7 @@ use koios_compact::disk_usage::file_system_bytes;
 use koios_compact::retention::{Retention, RetentionHold};
 use koios_model::Reloadable;
 use koios_objstore::Bucket;
-use koios_peer::{PeerCalls, PeerClients};
+use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_placement::archived_wals::ArchiveCoverage;
 use koios_store::{BlockPool, OwnBlocks};
 

@@ -8,7 +8,7 @@ use koios_actors::cluster::UnreplicatedRanges;
 use koios_actors::cluster::membership::{Membership, MembershipSetup};
 use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Gossip, LostRanges};
-use koios_peer::PeerCalls;
+use koios_peer_calls::PeerCalls;
 use koios_placement::scrape_handover::overlap_ms;
 use parking_lot::Mutex;
 use tokio::sync::watch;

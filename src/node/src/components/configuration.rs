@@ -93,7 +93,7 @@ struct ConfiguredComponents {
     retention: Reloadable<Retention>,
     subquery_step_ms: Reloadable<i64>,
     otlp: Reloadable<koios_config::OtlpConfig>,
-    remote_reads: koios_upstream::remote_reads::RemoteReads,
+    remote_reads: koios_remote_query::remote_reads::RemoteReads,
     discovery: Mailbox<Discovery>,
     queues: Arc<RemoteWriteQueues>,
     events: Arc<EventLog>,

@@ -8,7 +8,7 @@ use koios_actors::cluster::block_copies::{CopyExchange, PlacementSetup, ScrapeTi
 use koios_actors::cluster::departure::{DepartureHandle, DepartureSetup};
 use koios_actors::cluster::{CopyReceiver, NodeRemoval, SecondCopies};
 use koios_cluster::Gossip;
-use koios_peer::PeerClients;
+use koios_peer_calls::PeerClients;
 
 use super::NodeComponents;
 use crate::identity::Identity;

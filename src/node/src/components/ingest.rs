@@ -22,7 +22,7 @@ use koios_actors::upload::head_start;
 use koios_cluster::{Gossip, TimeRange};
 use koios_config::Config;
 use koios_model::Reloadable;
-use koios_peer::PeerClients;
+use koios_peer_calls::PeerClients;
 use koios_scheduler::Work;
 use koios_tsdb::{SeriesLimit, Shard, ShardOptions, WalOptions};
 use parking_lot::Mutex;

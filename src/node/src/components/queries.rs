@@ -6,16 +6,17 @@ use std::time::Duration;
 use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, TrackerAdmission};
 use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_model::Reloadable;
-use koios_peer::health_calls;
-use koios_peer::peer_auth;
-use koios_peer::peer_connector::PeerConnector;
-use koios_peer::{CallStreams, PeerCalls, PeerClients};
+use koios_peer_calls::health_calls;
+use koios_peer_calls::peer_auth;
+use koios_peer_calls::peer_connector::PeerConnector;
+use koios_peer_calls::{CallStreams, PeerCalls, PeerClients};
 use koios_promql::EvalLimits;
 use koios_query::leaf::query_server::REQUESTS_MAX;
 use koios_query::{
     Coordinator, FragmentLimits, Hedger, Leases, LocalQuerier, Querier, QuerierLimits, ServedStats,
 };
-use koios_remote::read::client::ReadResponseLimits;
+use koios_remote_api::read::client::ReadResponseLimits;
+use koios_remote_query::remote_reads::{RemoteReads, oldest_own_sample};
 use koios_scheduler::Work;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_sidecar::{Sidecar, SidecarSetup};
@@ -23,7 +24,6 @@ use koios_status::self_check;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::PeerAccess;
-use koios_upstream::remote_reads::{RemoteReads, oldest_own_sample};
 
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};

@@ -17,9 +17,9 @@ use koios_actors::sending::{RemoteWriteQueues, SendingSetup};
 use koios_cluster::Gossip;
 use koios_http::Readiness;
 use koios_otlp::{DeltaTotals, OtlpReceiver, OtlpSetup, Translation};
-use koios_peer::ReplicaWriter;
+use koios_peer_calls::ReplicaWriter;
 use koios_query::Querier;
-use koios_remote::{Receiver, SeriesCache, WriteBackend, WriteProtocol};
+use koios_remote_api::{Receiver, SeriesCache, WriteBackend, WriteProtocol};
 use koios_telemetry::Registry;
 
 use super::NodeComponents;

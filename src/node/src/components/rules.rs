@@ -8,8 +8,8 @@ use koios_cluster::Gossip;
 use koios_frontend::Frontend;
 use koios_http::codec::response::ApiError;
 use koios_http::rule_api::{BackfillRequest, ClusterRules, GroupDetail, RuleApi};
-use koios_peer::PeerClients;
-use koios_remote::WriteBackend;
+use koios_peer_calls::PeerClients;
+use koios_remote_api::WriteBackend;
 use koios_telemetry::Registry;
 use serde_json::Value;
 

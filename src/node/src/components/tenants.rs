@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use koios_actors::tenants::usage::{self, UsageExchange};
 use koios_cluster::Gossip;
-use koios_peer::{PeerCalls, PeerClients};
+use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_telemetry::Registry;
 
 use super::NodeComponents;

@@ -15,7 +15,7 @@ use koios_cluster::Gossip;
 use koios_http::Readiness;
 use koios_model::RequestMemory;
 use koios_query::Querier;
-use koios_remote::Receiver;
+use koios_remote_api::Receiver;
 use koios_runtime::TaskStatus;
 use koios_telemetry::{MetricWriter, Registry, process_collector};
 

@@ -77,13 +77,13 @@ pub struct Settings {
     pub features: Features,
     /// `None` without tenants.
     pub tenancy: Option<Arc<koios_tenant::Tenancy>>,
-    pub push_messages: Vec<koios_remote::WriteProtocol>,
+    pub push_messages: Vec<koios_remote_api::WriteProtocol>,
     /// Endpoints outside the cluster that queries include.
     pub endpoints: Vec<EndpointSpec>,
     /// For pushed series.
     pub write_relabel: Vec<koios_config::RelabelRule>,
     /// The servers that evaluate rules instead of this node.
-    pub query_apis: Option<Arc<koios_upstream::query_apis::QueryApis>>,
+    pub query_apis: Option<Arc<koios_remote_query::query_apis::QueryApis>>,
     /// `None` if the files are not watched.
     pub auto_reload: Option<AutoReload>,
 }

@@ -19,7 +19,7 @@ use crate::ingest::scrape::shared_sources::{SourcesSetup, zone_ranks};
 
 const RESPONSE_BYTES: usize = 1 << 20;
 
-koios_peer::peer_call! {
+koios_peer_calls::peer_call! {
     /// The objects that have changed, from the leader of the zone.
     pub KubernetesChanges = Read("kubernetes", ChangesRequest) -> ChangesResponse;
 }

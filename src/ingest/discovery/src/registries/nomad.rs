@@ -1,0 +1,52 @@
+//! Nomad: one target per registration of a service. The namespace `*` stands for all.
+
+use koios_config::ProviderConfig;
+use koios_http_client::api::{Api, concurrently, encode, with_scheme};
+use koios_http_client::credentials::env;
+use koios_http_client::document::Document;
+use serde_json::Value;
+
+use crate::target::{Fields, MetaLabels};
+use crate::{Provider, Result, Targets};
+
+const SERVICES: &str = "/v1/services";
+
+const LABELS: &Fields = &[
+    ("address", "Address"),
+    ("dc", "Datacenter"),
+    ("namespace", "Namespace"),
+    ("node_id", "NodeID"),
+    ("service", "ServiceName"),
+    ("service_address", "Address"),
+    ("service_id", "ID"),
+    ("service_port", "Port|0"),
+];
+
+async fn list(api: &Api<'_>, config: &ProviderConfig, path: String, namespace: String) -> Result<Vec<Value>> {
+    let stale = if config.flag("allow_stale") { "true" } else { "" };
+    let field = if path == SERVICES { "Namespace" } else { "ServiceName" };
+    api.get(&path, &[("namespace", &namespace), ("region", config.text("region")), ("stale", stale)])
+        .await?
+        .list_with(field)
+}
+
+pub(crate) async fn targets(provider: &Provider) -> Targets {
+    let config = &provider.config;
+    let token = env("NOMAD_TOKEN").filter(|_| config.http.authorization.is_none()).unwrap_or_default();
+    let api = provider.api(with_scheme("http", config.text("server"))).header("x-nomad-token", token);
+    let mut requests = Vec::new();
+    for namespace in list(&api, config, SERVICES.into(), config.text("namespace").into()).await? {
+        for name in namespace.texts("Services", "ServiceName") {
+            let path = format!("/v1/service/{}", encode(&name));
+            requests.push(list(&api, config, path, namespace.text("Namespace")));
+        }
+    }
+    let services = concurrently(requests.into_iter()).await?;
+    let target = |service: &Value| {
+        MetaLabels::new("nomad")
+            .fields(service, LABELS)
+            .list("tags", &service.texts("Tags", ""), config.text("tag_separator"))
+            .target(&service.text("Address"), service.number("Port"))
+    };
+    Ok(services.iter().flatten().map(target).collect())
+}

@@ -1,0 +1,189 @@
+//! A query in two stages, for callers that decide themselves when it runs and for which of its steps.
+
+use std::sync::Arc;
+
+use koios_cluster::ClusterView;
+use koios_metric_usage::{LastUse, MetricUsage, Reader, Reads};
+use koios_model::{METRIC_NAME, Matcher};
+use koios_promql::{Expr, QueryParams, QueryPlan, Select, parse};
+use koios_scheduler::HeavyQuery;
+use koios_tenant::{CapacityUse, TenantScope};
+
+use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTimings};
+use crate::coordinator::tenants::check_query_length;
+use crate::request::error::QueryError;
+use crate::request::fragment::SeriesForm;
+use crate::request::pending_requests::PendingRequests;
+use crate::request::query_options::QueryOptions;
+use crate::request::query_trace::QueryTrace;
+
+/// A query that was parsed and planned.
+#[derive(Debug)]
+pub struct PreparedQuery {
+    /// What was asked.
+    pub request: QueryRequest,
+    /// Its syntax tree.
+    pub expr: Expr,
+    /// Times, limits and options, with the defaults of this node.
+    pub params: QueryParams,
+    /// The plan for all steps.
+    pub plan: Arc<QueryPlan>,
+    /// The coarsest resolution to read, milliseconds between samples.
+    pub resolution_ms: i64,
+    /// When its time is over, monotonic nanoseconds.
+    pub deadline_ns: u64,
+    _memory: CapacityUse,
+}
+
+/// Memory for the trees and patterns of all queries that wait or run, bytes.
+pub(super) const PARSED_BYTES_MAX: u64 = 128 << 20;
+/// A query that needs less is not counted, bytes.
+const PARSED_BYTES_FREE: usize = 64 << 10;
+/// A byte of a query takes at most about this many as a tree and a plan, without patterns.
+const PARSED_FACTOR: usize = 4;
+
+/// How a prepared query is evaluated.
+#[derive(Clone)]
+pub struct EvaluationSetup {
+    /// The nodes that are asked.
+    pub view: Arc<ClusterView>,
+    /// Receives where the data came from.
+    pub trace: QueryTrace,
+    /// Whether free processors may help.
+    pub is_parallel: bool,
+    /// Into how many shards an aggregation is divided where it can be.
+    pub shards: usize,
+    /// For a query that gives way to others.
+    pub heavy: Option<Arc<HeavyQuery>>,
+}
+
+/// One evaluation of a query.
+pub(super) struct RunningQuery {
+    pub view: Arc<ClusterView>,
+    pub exclude_local: bool,
+    pub resolution_ms: i64,
+    pub options: QueryOptions,
+    pub id: String,
+    pub plan: Arc<QueryPlan>,
+    pub query: String,
+    pub params: QueryParams,
+    pub deadline_ns: u64,
+    pub partial: bool,
+    pub pending: PendingRequests,
+    pub setup: EvaluationSetup,
+}
+
+/// What a query takes from the series of a select. `None` if it only counts the series of each metric.
+fn reads_of(select: &Select) -> Option<Reads> {
+    match select.hints.func.as_str() {
+        "count" if select.hints.by && select.hints.grouping == [METRIC_NAME] => None,
+        "count" => Some(Reads::Labels),
+        _ => Some(Reads::Samples),
+    }
+}
+
+impl Querier {
+    /// Which metrics were read through this node, and through the peers as far as it has learned that.
+    pub fn usage(&self) -> &MetricUsage {
+        &self.usage
+    }
+
+    /// Notes that a client or a rule reads the series of a selector. Queries and the StoreAPI do that themselves.
+    pub fn note_use(
+        &self,
+        reader: Reader,
+        reads: Reads,
+        tenants: Option<&TenantScope>,
+        matchers: &[Matcher],
+    ) {
+        self.usage.note(tenants, matchers, reads, LastUse { at_ms: self.clock.now_ms(), reader });
+    }
+
+    /// Parses and plans a query. Its time limit begins now.
+    ///
+    /// # Errors
+    /// When the query is invalid, covers more time than its tenants may read, or finds no room.
+    pub async fn prepare(&self, request: QueryRequest) -> Result<PreparedQuery, QueryError> {
+        let (params, resolution_ms) = (self.params(&request), self.resolution(&request));
+        let (text, planned) = (request.query.clone(), params.clone());
+        let read = move || {
+            let expr = parse(&text)?;
+            Ok::<_, QueryError>((Arc::new(QueryPlan::new(&expr, &planned)?), expr))
+        };
+        let is_quick = koios_promql::is_quick_to_parse(&request.query);
+        let (plan, expr) = if is_quick { read()? } else { self.run_on_pool(read).await?? };
+        let scope = request.options.tenants.as_ref();
+        scope.into_iter().try_for_each(|scope| check_query_length(scope, &plan, &params))?;
+        let matchers = plan.selects().iter().flat_map(|select| &select.matchers);
+        let bytes = request.query.len() * PARSED_FACTOR + matchers.map(Matcher::memory_bytes).sum::<usize>();
+        let mut memory = self.parsed_memory.begin(scope);
+        if bytes > PARSED_BYTES_FREE && !memory.take(bytes as u64) {
+            let why = "too many long queries, or queries with large regular expressions, are in progress. Try again later";
+            return Err(QueryError::Overloaded(why.to_owned()));
+        }
+        for select in plan.selects() {
+            reads_of(select)
+                .into_iter()
+                .for_each(|reads| self.note_use(Reader::Query, reads, scope, &select.matchers));
+        }
+        let timeout_ms = request.timeout_ms.unwrap_or(u64::MAX).min(self.limits().timeout_ms);
+        let deadline_ns = self.clock.mono_ns().saturating_add(timeout_ms.saturating_mul(1_000_000));
+        Ok(PreparedQuery { request, expr, params, plan, resolution_ms, deadline_ns, _memory: memory })
+    }
+
+    /// The usual setup, with the current view.
+    pub fn setup(&self, trace: QueryTrace) -> EvaluationSetup {
+        EvaluationSetup { view: self.view(), trace, is_parallel: true, shards: 1, heavy: None }
+    }
+
+    /// Fetches and evaluates the steps from `start_ms` to `end_ms`, without waiting for a permit.
+    ///
+    /// # Errors
+    /// As `query`.
+    pub async fn evaluate(
+        &self,
+        query: &PreparedQuery,
+        (start_ms, end_ms): (i64, i64),
+        setup: &EvaluationSetup,
+    ) -> Result<QueryResponse, QueryError> {
+        let (request, begun_ns) = (&query.request, self.clock.mono_ns());
+        let params = QueryParams { start_ms, end_ms, ..query.params.clone() };
+        let plan = if params == query.params {
+            query.plan.clone()
+        } else {
+            Arc::new(QueryPlan::new(&query.expr, &params)?)
+        };
+        let mint = plan.selects().iter().map(|select| select.min_time_ms).min().unwrap_or(i64::MAX);
+        let view = self.after_returns(setup.view.clone(), mint, end_ms).await;
+        let (view, exclude_local) = request.options.filter_view(view);
+        let mut id = self.query_id();
+        if let Some(me) = setup.view.local_member().filter(|_| plan.selects().len() > 1) {
+            id = format!("{:x}/{id}", xxhash_rust::xxh64::xxh64(me.name.as_bytes(), me.generation));
+        }
+        let run = RunningQuery {
+            view,
+            exclude_local,
+            resolution_ms: query.resolution_ms,
+            id,
+            plan,
+            query: request.query.clone(),
+            options: request.options.clone(),
+            params,
+            deadline_ns: query.deadline_ns,
+            partial: request.partial.unwrap_or(self.limits().partial_response),
+            pending: PendingRequests::default(),
+            setup: setup.clone(),
+        };
+        let form = if run.options.allow_pushdown() { SeriesForm::Lazy } else { SeriesForm::Chunks };
+        let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run, form)).await;
+        let is_late = self.clock.mono_ns() >= run.deadline_ns;
+        let (output, gaps, fetched_ns) =
+            executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;
+        let timings = QueryTimings {
+            queue_ns: 0,
+            fetch_ns: fetched_ns.saturating_sub(begun_ns),
+            eval_ns: self.clock.mono_ns().saturating_sub(fetched_ns),
+        };
+        Ok(QueryResponse { output, gaps, timings })
+    }
+}

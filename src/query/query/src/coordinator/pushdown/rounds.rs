@@ -1,0 +1,180 @@
+//! Sends one step to all holders of a pushdown, and waits for their replies.
+//!
+//! Owns the calls, and when a holder counts as silent: when its call fails, or when it is late and the result is
+//! complete without it. Limits: all replies together are as large as the chunks of a select may be.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use koios_cluster::{ClusterView, Member};
+use koios_peer_calls::CallError;
+
+use super::head_client::PeerCall;
+use super::holders::Holders;
+use crate::coordinator::completeness::{AbsentNode, missing_ranges};
+use crate::coordinator::query_client::FetchBudget;
+use crate::coordinator::select::{Coordinator, FRAGMENT_TIMEOUT};
+use crate::leaf::head_copies::HeldCopies;
+use crate::request::copies::{CopyAnswer, CopyReply, CopyStep};
+use crate::request::select_params::SelectParams;
+use crate::traits::run_on_pool;
+
+/// A reply of up to this size is decoded without a change of thread, bytes.
+const QUICK_BYTES_MAX: usize = 64 << 10;
+
+/// Why an attempt has no result.
+#[derive(Debug)]
+pub(super) enum Setback {
+    /// These nodes do not answer, and why.
+    Silent(Vec<Arc<Member>>, String),
+    /// The rows of the holders cannot be combined.
+    Indivisible,
+    /// Another attempt would end in the same way.
+    Declined(String),
+}
+
+impl Setback {
+    pub(super) fn declined(why: impl ToString) -> Self {
+        Self::Declined(why.to_string())
+    }
+
+    pub(super) fn unexpected() -> Self {
+        Self::declined("a reply does not fit to its step")
+    }
+}
+
+/// What a holder keeps between two steps.
+#[derive(Default)]
+pub(super) struct Link {
+    own: Option<HeldCopies>,
+    peer: Option<PeerCall>,
+}
+
+/// One attempt at a pushdown.
+pub(super) struct Attempt<'a> {
+    pub coordinator: &'a Coordinator,
+    pub view: &'a ClusterView,
+    pub select: &'a SelectParams,
+    pub holders: &'a Holders,
+    pub budget: FetchBudget,
+    pub begun_us: u64,
+}
+
+impl Attempt<'_> {
+    /// Sends a step to each holder that has one. If `is_last`, the calls to all holders end.
+    pub(super) async fn round(
+        &self,
+        links: &mut [Link],
+        steps: Vec<Option<CopyStep>>,
+        is_last: bool,
+    ) -> Result<Vec<Option<CopyAnswer>>, Setback> {
+        let mut is_waiting: Vec<bool> = steps.iter().map(Option::is_some).collect();
+        let mut answers: Vec<Option<CopyAnswer>> = steps.iter().map(|_| None).collect();
+        let patience = self.patience(&steps);
+        let mut running = FuturesUnordered::new();
+        for (at, (link, step)) in links.iter_mut().zip(steps).enumerate() {
+            running.push(async move {
+                let answer = match step {
+                    Some(step) => Some(self.ask(at, link, step).await?),
+                    None => None,
+                };
+                if let Some(call) = link.peer.take_if(|_| is_last) {
+                    call.end().await;
+                }
+                Ok::<_, Setback>((at, answer))
+            });
+        }
+        loop {
+            // A holder of a large query is late only when it has taken much longer than the others.
+            let so_far = Duration::from_micros(self.coordinator.micros_since(self.begun_us));
+            match tokio::time::timeout(patience.max(so_far), running.next()).await {
+                Ok(None) => return Ok(answers),
+                Ok(Some(done)) => {
+                    let (at, answer) = done?;
+                    (is_waiting[at], answers[at]) = (false, answer);
+                }
+                Err(_) => self.check_late(&is_waiting)?,
+            }
+        }
+    }
+
+    /// How long holders are waited for at least, as in a select. Only finding series in a head is quick.
+    fn patience(&self, steps: &[Option<CopyStep>]) -> Duration {
+        let is_finding = steps.iter().all(|step| matches!(step, Some(CopyStep::Find { .. })));
+        let has_blocks =
+            self.holders.nodes.iter().any(|(_, r)| r.scope.whole_bucket || !r.scope.blocks.is_empty());
+        let quick = self.coordinator.hedger.head_timeout();
+        if is_finding && !has_blocks { quick } else { quick.max(FRAGMENT_TIMEOUT) }
+    }
+
+    /// Fails if the result would be complete without the holders that are still waited for.
+    fn check_late(&self, is_waiting: &[bool]) -> Result<(), Setback> {
+        let nodes = self.holders.nodes.iter().zip(is_waiting);
+        let late: Vec<Arc<Member>> =
+            nodes.filter(|(_, waits)| **waits).map(|((node, _), _)| node.clone()).collect();
+        let why = "did not respond in time";
+        let mut absent = self.holders.absent.clone();
+        absent
+            .extend(late.iter().map(|m| AbsentNode::from_member(self.view, m, why, &self.holders.catalogue)));
+        let is_needed = late.iter().any(|m| m.name == self.view.me)
+            || !missing_ranges(&absent, self.select.mint, self.select.maxt).is_empty();
+        if late.is_empty() || is_needed {
+            return Ok(());
+        }
+        late.iter().for_each(|m| self.coordinator.hedger.record_late(&m.name));
+        Err(Setback::Silent(late, why.to_owned()))
+    }
+
+    async fn ask(&self, at: usize, link: &mut Link, step: CopyStep) -> Result<CopyAnswer, Setback> {
+        let (node, request) = &self.holders.nodes[at];
+        let _pending = self.select.pending.add(format!("data from {}", node.name));
+        let CopyReply { answer, moved } = if node.name == self.view.me {
+            let own = self.coordinator.local_querier.answer(request, link.own.take(), step, |reply| reply);
+            let (held, reply) = own.await;
+            link.own = held;
+            reply
+        } else {
+            self.ask_peer(at, link, step.encode()).await?
+        };
+        // A node on another bucket answers for its blocks itself.
+        let shares_bucket = self.view.local_member().is_some_and(|me| me.record.bucket == node.record.bucket);
+        if shares_bucket && !moved.iter().all(|id| self.holders.catalogue.contains_samples_of(*id)) {
+            return Err(Setback::declined("a head was cut into a block that this node has not seen"));
+        }
+        match answer {
+            CopyAnswer::Declined(why) => Err(Setback::Declined(format!("{}: {why}", node.name))),
+            CopyAnswer::Indivisible => Err(Setback::Indivisible),
+            answer => Ok(answer),
+        }
+    }
+
+    async fn ask_peer(&self, at: usize, link: &mut Link, step: Vec<u8>) -> Result<CopyReply, Setback> {
+        let ((node, request), coordinator) = (&self.holders.nodes[at], self.coordinator);
+        let message = match &mut link.peer {
+            Some(call) => {
+                coordinator.peers.send_once(node, request.scope.timeout, call.ask(step, &self.budget)).await
+            }
+            None => {
+                let begun =
+                    coordinator.begin_call(node, self.view.ring_hash(), request, step, &self.budget).await;
+                begun.map(|(call, message)| {
+                    link.peer = Some(call);
+                    message
+                })
+            }
+        };
+        let message = message.map_err(|e| match e {
+            CallError::Unreachable(why) => Setback::Silent(vec![node.clone()], why),
+            other => Setback::declined(other),
+        })?;
+        let reply = if message.len() <= QUICK_BYTES_MAX {
+            CopyReply::decode(message)
+        } else {
+            let pool = &*coordinator.local_querier.pool;
+            run_on_pool(pool, move || CopyReply::decode(message)).await.map_err(Setback::declined)?
+        };
+        reply.ok_or_else(|| Setback::Declined(format!("{}: a reply is malformed", node.name)))
+    }
+}

@@ -1,0 +1,529 @@
+//! The querier: entry point for HTTP, rules and the adapters to Thanos.
+//!
+//! Owns the life of a query: parse, plan, admit, pin a view, fetch every select, check completeness, and evaluate on
+//! the compute pool. The policy on partial responses is here only: a response that may lack data has warnings,
+//! and fails instead if the caller or this node's configuration asks for complete responses.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use koios_chunk::replicas::ReadOptions;
+use koios_cluster::ClusterView;
+use koios_model::{Clock, Labels, Matcher, Reloadable, TextSet};
+use koios_promql::{
+    EngineOptions, EvalLimits, PushdownPart, PushdownRows, QueryControl, QueryOutput, QueryParams, QueryPlan,
+    Select, bare_notes, parse,
+};
+use koios_store::{ExternalLabelMode, SeriesShard};
+use koios_tenant::Tenancy;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::coordinator::prepared_query::RunningQuery;
+use crate::coordinator::pushdown::{FetchedInput, QueryInput};
+use crate::coordinator::select::{Coordinator, SelectResult, SelectedSeries};
+use crate::coordinator::tenants::has_fetch_limits;
+use crate::request::error::QueryError;
+use crate::request::fragment::SeriesForm;
+use crate::request::missing_range::MissingRange;
+use crate::request::query_options::{MaxResolution, QueryOptions};
+use crate::request::query_trace::QueryTrace;
+use crate::request::select_params::SelectParams;
+use crate::samples::merge::MergedList;
+use crate::samples::replica_labels::ReplicaLabels;
+use crate::samples::sample_reader::{
+    SampleReader, lookback_of, read_options, resolution_of, resolution_warning,
+};
+use crate::stats::count;
+use crate::traits::{PoolHelpers, QueryAdmission, run_on_pool};
+use koios_scheduler::QueryClass;
+use koios_scheduler::memory_queue::MemoryQueue;
+
+/// Selects of one query that are fetched at the same time.
+const SELECTS_IN_FLIGHT: usize = 4;
+
+/// Limits and defaults for all queries of a node.
+#[derive(Clone, Debug)]
+pub struct QuerierLimits {
+    /// Maximum duration of a query, milliseconds.
+    pub timeout_ms: u64,
+    /// How far back an instant selector looks, milliseconds.
+    pub lookback_ms: i64,
+    /// Step of a subquery without one, milliseconds.
+    pub subquery_step_ms: Reloadable<i64>,
+    /// Maximum size of the chunks that one select may fetch, bytes.
+    pub fetch_bytes_max: u64,
+    /// Whether other nodes may evaluate parts of queries, where that does not change the result.
+    pub push_down: bool,
+    /// Maximum number of samples that one select may fetch from one node.
+    pub fetch_samples_max: u64,
+    /// Limits of the evaluation.
+    pub engine: EvalLimits,
+    /// Optional features of the PromQL engine.
+    pub options: EngineOptions,
+    /// Labels that distinguish replicas, unless a request names others.
+    pub replica_labels: ReplicaLabels,
+    /// Whether range queries may read samples as coarse as a fifth of their step by default.
+    pub auto_downsampling: bool,
+    /// Whether responses may be partial by default.
+    pub partial_response: bool,
+}
+
+/// A query from the API.
+#[derive(Clone, Debug)]
+pub struct QueryRequest {
+    /// PromQL.
+    pub query: String,
+    /// First evaluation time, milliseconds.
+    pub start_ms: i64,
+    /// Last evaluation time, milliseconds.
+    pub end_ms: i64,
+    /// Step, milliseconds; 0 makes an instant query.
+    pub step_ms: i64,
+    /// Lookback if not the default, milliseconds.
+    pub lookback_ms: Option<i64>,
+    /// A shorter timeout, milliseconds.
+    pub timeout_ms: Option<u64>,
+    /// Whether a partial response is accepted; `None` for the default policy.
+    pub partial: Option<bool>,
+    /// Resolution, replicas, and what is left out.
+    pub options: QueryOptions,
+}
+
+/// The response to a query.
+#[derive(Debug)]
+pub struct QueryResponse {
+    /// Result and annotations.
+    pub output: QueryOutput,
+    /// What may be missing; empty if the response is complete.
+    pub gaps: Vec<MissingRange>,
+    /// Duration of each stage.
+    pub timings: QueryTimings,
+}
+
+/// Duration of each stage of a query, nanoseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueryTimings {
+    /// Waiting for a permit to run.
+    pub queue_ns: u64,
+    /// Fetching the series.
+    pub fetch_ns: u64,
+    /// Evaluating and sorting the result, including the wait for the compute pool.
+    pub eval_ns: u64,
+}
+
+/// A request for labels or series.
+#[derive(Clone, Debug)]
+pub struct MetadataRequest {
+    /// Any of these selectors; empty for all series.
+    pub selectors: Vec<Vec<Matcher>>,
+    /// Start of the time range, inclusive, milliseconds.
+    pub mint: i64,
+    /// End of the time range, inclusive, milliseconds.
+    pub maxt: i64,
+    /// Whether a partial response is accepted; `None` for the default policy.
+    pub partial: Option<bool>,
+    /// Replicas, and what is left out.
+    pub options: QueryOptions,
+}
+
+/// Answers queries over the whole cluster.
+pub struct Querier {
+    pub(crate) coordinator: Coordinator,
+    views: watch::Receiver<Arc<ClusterView>>,
+    admission: Arc<dyn QueryAdmission>,
+    pub(crate) clock: Arc<dyn Clock>,
+    limits: QuerierLimits,
+    next_id: AtomicU64,
+    pub(super) memory_queue: MemoryQueue,
+    pub(super) tenancy: Option<Arc<Tenancy>>,
+    pub(super) parsed_memory: Arc<koios_tenant::SharedCapacity>,
+    pub(super) usage: koios_metric_usage::MetricUsage,
+}
+
+impl Querier {
+    /// A querier on top of a coordinator.
+    pub fn new(
+        coordinator: Coordinator,
+        views: watch::Receiver<Arc<ClusterView>>,
+        admission: Arc<dyn QueryAdmission>,
+        clock: Arc<dyn Clock>,
+        limits: QuerierLimits,
+    ) -> Self {
+        let (next_id, memory_queue) = (AtomicU64::new(1), Default::default());
+        let parsed_memory = koios_tenant::SharedCapacity::new(super::prepared_query::PARSED_BYTES_MAX);
+        Self {
+            coordinator,
+            views,
+            admission,
+            clock,
+            limits,
+            next_id,
+            memory_queue,
+            tenancy: None,
+            parsed_memory,
+            usage: Default::default(),
+        }
+    }
+
+    /// The current view, as a query would use it.
+    pub fn view(&self) -> Arc<ClusterView> {
+        let view = self.views.borrow().clone();
+        self.coordinator.leases.with_old_samples(view)
+    }
+
+    /// Fetches the data for this querier.
+    pub fn coordinator(&self) -> &Coordinator {
+        &self.coordinator
+    }
+
+    /// The selects of a query with their matchers and time ranges.
+    ///
+    /// # Errors
+    /// When the query is invalid.
+    pub fn plan_selects(&self, request: &QueryRequest) -> Result<Vec<Select>, QueryError> {
+        Ok(QueryPlan::new(&parse(&request.query)?, &self.params(request))?.selects().to_vec())
+    }
+
+    pub(super) fn params(&self, request: &QueryRequest) -> QueryParams {
+        QueryParams {
+            start_ms: request.start_ms,
+            end_ms: request.end_ms,
+            step_ms: request.step_ms,
+            lookback_ms: request
+                .lookback_ms
+                .unwrap_or_else(|| lookback_of(self.limits.lookback_ms, self.resolution(request))),
+            default_subquery_step_ms: self.limits.subquery_step_ms.get(),
+            limits: self.limits.engine.clone(),
+            options: self.limits.options.clone(),
+        }
+    }
+
+    /// The coarsest resolution to read, milliseconds between samples.
+    pub(super) fn resolution(&self, request: &QueryRequest) -> i64 {
+        request.options.resolution.millis(self.limits.auto_downsampling, request.step_ms)
+    }
+
+    fn replica_labels(&self, options: &QueryOptions) -> ReplicaLabels {
+        let configured = self.limits.replica_labels.clone();
+        match &options.replica_labels {
+            Some(names) => ReplicaLabels { names: names.as_slice().into(), is_named: true, ..configured },
+            None => configured,
+        }
+    }
+
+    /// Limits and defaults.
+    pub fn limits(&self) -> &QuerierLimits {
+        &self.limits
+    }
+
+    /// Parses, fetches and evaluates a query.
+    ///
+    /// # Errors
+    /// See `QueryError`; `Incomplete` depends on the policy on partial responses.
+    pub async fn query(&self, request: QueryRequest) -> Result<QueryResponse, QueryError> {
+        let query = self.prepare(request).await?;
+        let asked_ns = self.clock.mono_ns();
+        let timeout_ms = query.deadline_ns.saturating_sub(asked_ns).div_ceil(1_000_000);
+        let _permit = self.admission.admit(QueryClass::default(), timeout_ms).await?;
+        let queue_ns = self.clock.mono_ns().saturating_sub(asked_ns);
+        let range = (query.params.start_ms, query.params.end_ms);
+        let QueryResponse { output, gaps, timings } =
+            self.evaluate(&query, range, &self.setup(QueryTrace::default())).await?;
+        self.admission.record_answer(timings.fetch_ns, timings.eval_ns, output.stats.samples_queryable);
+        Ok(QueryResponse { output, gaps, timings: QueryTimings { queue_ns, ..timings } })
+    }
+
+    /// The limit on running queries.
+    pub fn admission(&self) -> &dyn QueryAdmission {
+        &*self.admission
+    }
+
+    /// Fetches and evaluates. Returns the result, what is missing, and the time when everything was fetched.
+    pub(super) async fn execute(
+        &self,
+        run: &RunningQuery,
+        form: SeriesForm,
+    ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
+        let timeout = Duration::from_nanos(run.deadline_ns.saturating_sub(self.clock.mono_ns()));
+        let wants = self.select_params(run, timeout);
+        let parts = self.pushdown_parts(run, form);
+        let fetches = run.plan.selects().iter().zip(&wants);
+        let fetches: Vec<_> =
+            fetches.map(|(s, params)| self.fetch(run, s, params, parts.as_deref(), form)).collect();
+        let work = stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect::<Vec<_>>();
+        // Not dropped before the error is made: it names the running requests.
+        let mut work = std::pin::pin!(work);
+        let worked = tokio::time::timeout(timeout, &mut work).await;
+        let fetched = worked.map_err(|_| QueryError::timeout(&run.pending))??;
+
+        let (mut inputs, mut gaps, mut pushed) = (Vec::with_capacity(fetched.len()), Vec::new(), Vec::new());
+        let (mut thanos, mut warnings) = (run.options.named, Vec::new());
+        let is_explicit = matches!(run.options.resolution, MaxResolution::Fixed(_));
+        for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(fetched) {
+            let selected = match selected {
+                FetchedInput::Series(selected) => selected,
+                FetchedInput::Rows(part, rows) => {
+                    pushed.push((part, rows));
+                    inputs.push(SelectedSeries::List(MergedList::default()));
+                    continue;
+                }
+            };
+            let SelectResult { series, content, gaps: more } =
+                self.without_outdated(selected, select, run.params.lookback_ms).await?;
+            gaps.extend(more);
+            thanos |= content.has_other_producers;
+            if content.resolution_ms > params.max_resolution_ms {
+                warnings.extend(resolution_warning(select, content.resolution_ms, is_explicit));
+            }
+            inputs.push(series);
+        }
+        gaps.dedup();
+        if !gaps.is_empty() {
+            let stats = &self.coordinator.stats;
+            count(if run.partial { &stats.partial } else { &stats.refused });
+        }
+        if !gaps.is_empty() && !run.partial {
+            return Err(QueryError::Incomplete(gaps));
+        }
+        let fetched_ns = self.clock.mono_ns();
+        let mut output = self.evaluate_inputs(run, inputs, pushed).await?;
+        if thanos {
+            output.warnings = bare_notes(&output.warnings);
+            output.infos = bare_notes(&output.infos);
+        }
+        warnings.sort();
+        warnings.dedup();
+        output.warnings.extend(warnings);
+        Ok((output, gaps, fetched_ns))
+    }
+
+    async fn evaluate_inputs(
+        &self,
+        run: &RunningQuery,
+        mut inputs: Vec<SelectedSeries>,
+        pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
+    ) -> Result<QueryOutput, QueryError> {
+        let (clock, deadline_ns) = (self.clock.clone(), run.deadline_ns);
+        let memory = Arc::new(self.coordinator.local_querier.memory.request());
+        let is_late = move || clock.mono_ns() > deadline_ns;
+        let control = QueryControl::with_deadline(is_late).with_memory(memory);
+        let _stop = CancelQueryOnDrop(control.clone());
+        let pool = self.coordinator.local_querier.pool.clone();
+        let helpers = Arc::new(PoolHelpers {
+            pool,
+            net: Handle::current(),
+            is_allowed: run.setup.is_parallel && !koios_scheduler::gives_way(),
+        });
+        if run.setup.shards > 1
+            && pushed.is_empty()
+            && let [SelectedSeries::List(_) | SelectedSeries::Head(_) | SelectedSeries::Symbols(_)] =
+                inputs[..]
+            && let Some((by, labels)) = run.plan.shard_labels()
+        {
+            let shard = SeriesShard { index: 0, count: run.setup.shards as u64, by, labels };
+            return self
+                .evaluate_shards(run, inputs.remove(0).into_series_set().into(), shard, control, helpers)
+                .await;
+        }
+        let (plan, inputs) =
+            (run.plan.clone(), inputs.into_iter().map(SelectedSeries::into_series_set).collect());
+        Ok(self.run_on_pool(move || plan.evaluate_parallel(inputs, pushed, &control, helpers)).await??)
+    }
+
+    fn select_params(&self, run: &RunningQuery, timeout: Duration) -> Vec<SelectParams> {
+        let selects = run.plan.selects();
+        let first = selects.iter().map(|s| s.min_time_ms).min().unwrap_or(0);
+        let last = selects.iter().map(|s| s.max_time_ms).max().unwrap_or(0);
+        let replica_labels = self.replica_labels(&run.options);
+        let label_mode =
+            if run.options.has_external_labels { ExternalLabelMode::All } else { Default::default() };
+        let select = |s: &Select| {
+            let max_resolution_ms = resolution_of(s, run.resolution_ms);
+            SelectParams {
+                timeout,
+                max_resolution_ms,
+                label_mode,
+                reader: SampleReader {
+                    options: ReadOptions {
+                        resolution_ms: max_resolution_ms,
+                        range: (first, last),
+                        ..read_options(&s.hints.func, s.hints.range_ms, run.params.lookback_ms)
+                    },
+                    replica_labels: replica_labels.clone(),
+                    keep_replicas: run.options.keep_replicas,
+                    shard: run.options.shard.clone(),
+                    counted_by: s.counted_by().map(<[String]>::to_vec),
+                    ..SampleReader::default()
+                },
+                hints: s.hints.clone(),
+                exclude_local: run.exclude_local,
+                outside: run.options.endpoint_options(),
+                pending: run.pending.clone(),
+                trace: run.setup.trace.clone(),
+                ..self.select_within_limits(run.id.clone(), s.matchers.clone(), s.min_time_ms, s.max_time_ms)
+            }
+        };
+        selects
+            .iter()
+            .map(select)
+            .map(|select| self.restricted(select, run.options.tenants.as_ref()))
+            .collect()
+    }
+
+    /// The parts of the query that other nodes can evaluate. `None` if all copies of all selects have to be fetched, as
+    /// after fetched data turned out to be damaged.
+    fn pushdown_parts(&self, run: &RunningQuery, form: SeriesForm) -> Option<Vec<PushdownPart>> {
+        let alone = run.view.members.values().all(|m| m.name == run.view.me || !m.can_answer());
+        (self.limits.push_down && form == SeriesForm::Lazy && !alone).then(|| run.plan.pushdown_parts())
+    }
+
+    /// Fetches one select of the query.
+    async fn fetch(
+        &self,
+        run: &RunningQuery,
+        select: &Select,
+        params: &SelectParams,
+        parts: Option<&[PushdownPart]>,
+        form: SeriesForm,
+    ) -> Result<FetchedInput, QueryError> {
+        let tenants = params.reader.tenants.as_ref();
+        let may_push = || {
+            tenants.is_none_or(|scope| scope.single().is_some() && !has_fetch_limits(scope))
+                && !self.coordinator.needs_endpoints(params)
+        };
+        let Some(parts) = parts.filter(|_| may_push()) else {
+            return self.coordinator.select(&run.view, params, form).await.map(FetchedInput::Series);
+        };
+        let part = parts.iter().find(|part| part.input == select.id);
+        let input = QueryInput { query: &run.query, params: &run.params, select, part };
+        Box::pin(self.coordinator.fetch_input(&run.view, input, params)).await
+    }
+
+    /// Label sets of matching series, sorted.
+    ///
+    /// # Errors
+    /// See `QueryError`.
+    pub async fn series(
+        &self,
+        request: &MetadataRequest,
+    ) -> Result<(Vec<Labels>, Vec<MissingRange>), QueryError> {
+        let (mut all, mut gaps) = (Vec::new(), Vec::new());
+        let (view, exclude_local) =
+            request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
+        for matchers in &request.selectors {
+            let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
+            let selected = self.coordinator.select(&view, &select, SeriesForm::Labels).await?;
+            all.extend(selected.series.into_list()?.series.into_iter().map(|s| s.labels));
+            gaps.extend(selected.gaps);
+        }
+        all.sort();
+        all.dedup();
+        self.apply_partial_policy(all, gaps, request.partial)
+    }
+
+    /// Label names (with an empty `name`) or the values of label `name`, sorted.
+    ///
+    /// # Errors
+    /// See `QueryError`.
+    pub async fn label_values(
+        &self,
+        request: &MetadataRequest,
+        name: &str,
+    ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
+        let everything = [Vec::new()];
+        let selectors = if request.selectors.is_empty() { &everything[..] } else { &request.selectors };
+        let (mut all, mut gaps) = (Vec::new(), Vec::new());
+        let (view, exclude_local) =
+            request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
+        for matchers in selectors {
+            let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
+            let (words, more) = self.coordinator.label_values(&view, &select, name).await?;
+            all.push(words);
+            gaps.extend(more);
+        }
+        let mut all = TextSet::union_of(all);
+        // Only replica labels given in the request are removed: users search for values of the configured ones.
+        if let Some(replicas) = &request.options.replica_labels {
+            all.retain(|word| !replicas.iter().any(|r| if name.is_empty() { r == word } else { r == name }));
+        }
+        self.apply_partial_policy(all, gaps, request.partial)
+    }
+
+    /// Runs a job on the compute pool.
+    ///
+    /// # Errors
+    /// `Overloaded` when the queue is full, `Internal` when the job panicked.
+    pub async fn run_on_pool<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, QueryError> {
+        run_on_pool(&*self.coordinator.local_querier.pool, job).await
+    }
+
+    fn metadata_select(&self, request: &MetadataRequest, matchers: Vec<Matcher>) -> SelectParams {
+        let select = SelectParams {
+            // Any resolution will do: retention may have left only coarse blocks.
+            max_resolution_ms: i64::MAX,
+            reader: SampleReader {
+                keep_replicas: request.options.keep_replicas,
+                replica_labels: self.replica_labels(&request.options),
+                shard: request.options.shard.clone(),
+                ..SampleReader::default()
+            },
+            outside: request.options.endpoint_options(),
+            ..self.select_within_limits(self.query_id(), matchers, request.mint, request.maxt)
+        };
+        self.restricted(select, request.options.tenants.as_ref())
+    }
+
+    /// A select of raw samples with the limits of this node. It still has to pass `restricted`.
+    pub(crate) fn select_within_limits(
+        &self,
+        query_id: String,
+        matchers: Vec<Matcher>,
+        mint: i64,
+        maxt: i64,
+    ) -> SelectParams {
+        SelectParams {
+            query_id,
+            mint,
+            maxt,
+            matchers,
+            series_max: self.limits.engine.series_max,
+            bytes_max: self.limits.fetch_bytes_max,
+            samples_max: self.limits.fetch_samples_max,
+            timeout: Duration::from_millis(self.limits.timeout_ms),
+            ..SelectParams::default()
+        }
+    }
+
+    pub(super) fn query_id(&self) -> String {
+        self.next_id.fetch_add(1, Ordering::Relaxed).to_string()
+    }
+
+    pub(super) fn apply_partial_policy<T>(
+        &self,
+        all: T,
+        mut gaps: Vec<MissingRange>,
+        partial: Option<bool>,
+    ) -> Result<(T, Vec<MissingRange>), QueryError> {
+        gaps.dedup();
+        if gaps.is_empty() || partial.unwrap_or(self.limits.partial_response) {
+            Ok((all, gaps))
+        } else {
+            Err(QueryError::Incomplete(gaps))
+        }
+    }
+}
+
+/// Cancels a query when its caller goes away.
+struct CancelQueryOnDrop(QueryControl);
+
+impl Drop for CancelQueryOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}

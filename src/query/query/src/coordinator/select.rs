@@ -1,0 +1,521 @@
+//! Fetches the data of one select from the whole cluster: sends the requests of each round, and merges the responses
+//! into series.
+//!
+//! `fragment_scheduler` decides which node is asked for what in each round. Here the requests are sent, within the
+//! timeout of the query.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use koios_chunk::SeriesChunks;
+use koios_cluster::{ClusterView, Member};
+use koios_model::{Matcher, MemoryUse, TextSet};
+use koios_promql::{EvalError, SeriesSet};
+use koios_store::endpoints::EndpointSet;
+
+use crate::coordinator::endpoints;
+use crate::coordinator::fan_out::{FanOut, FragmentResult, FragmentTrailer, SendFragment};
+use crate::coordinator::fragment_scheduler::{FragmentRequests, FragmentScheduler};
+use crate::coordinator::hedge::Hedger;
+use crate::coordinator::query_client::FetchBudget;
+use crate::leaf::local_querier::LocalQuerier;
+use crate::leaf::small_selects::HeadWork;
+use crate::leases::{Leases, are_used};
+use crate::request::error::QueryError;
+use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
+use crate::request::fragment_limits::{query_limit_text, text_memory_bytes};
+use crate::request::missing_range::MissingRange;
+use crate::request::query_trace::SourceCost;
+use crate::request::select_params::SelectParams;
+use crate::samples::head_series::{HeadSeries, sorted_list};
+use crate::samples::lazy_block_series::LazyBlockSeries;
+use crate::samples::merge::{ListContent, MergedList, MergedSeries};
+use crate::samples::sample_reader::SampleReader;
+use crate::samples::symbol_list::SymbolList;
+use crate::samples::symbol_series::SymbolSeries;
+use crate::stats::{CoordinatorStats, count};
+use koios_peer_calls::{CallError, CallStreams, PeerClients};
+
+/// How long a node alone is waited for when other nodes have the same data. A node with data that no other has may
+/// take as long as the query: `channels` and `health_calls` detect when it is silent.
+pub(crate) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Series with at most this many chunks together are merged in about a tenth of a millisecond.
+const QUICK_CHUNKS_MAX: usize = 512;
+
+/// Series sorted by labels, with replicas merged.
+#[derive(Debug)]
+pub enum SelectedSeries {
+    /// As a list.
+    List(MergedList),
+    /// Still in their block.
+    Lazy(LazyBlockSeries),
+    /// From the head, with interned labels.
+    Head(HeadSeries),
+    /// From several blocks, with the ranks of their labels.
+    Symbols(SymbolSeries),
+}
+
+/// Series from the whole cluster.
+#[derive(Debug)]
+pub struct SelectResult {
+    /// Sorted by labels, each with all its replicas.
+    pub series: SelectedSeries,
+    /// What they are made of.
+    pub content: ListContent,
+    /// What may be missing.
+    pub gaps: Vec<MissingRange>,
+}
+
+/// Fetches data from all nodes.
+pub struct Coordinator {
+    /// Clients of all peers.
+    pub peers: Arc<PeerClients>,
+    /// Small calls to all peers.
+    pub streams: CallStreams,
+    /// Which peers need not be asked.
+    pub leases: Arc<Leases>,
+    /// This node's own data.
+    pub local_querier: LocalQuerier,
+    /// Counters for metrics.
+    pub stats: Arc<CoordinatorStats>,
+    /// Decides on hedged requests.
+    pub hedger: Arc<Hedger>,
+    /// Endpoints beside the cluster.
+    pub endpoints: Arc<EndpointSet>,
+}
+
+/// What the requests for the series of one select have in common.
+struct Fetch<'a> {
+    view: &'a ClusterView,
+    matchers: &'a [Matcher],
+    form: SeriesForm,
+    /// The work for the head of this node.
+    own_work: HeadWork,
+    budget: &'a FetchBudget,
+    /// How much time is left.
+    left: &'a (dyn Fn() -> Duration + Sync),
+}
+
+impl Coordinator {
+    /// Whether a select concerns any endpoint beside the cluster.
+    pub fn needs_endpoints(&self, select: &SelectParams) -> bool {
+        endpoints::has_matching_endpoint(&self.endpoints, &self.local_querier.block_pool.own_labels(), select)
+    }
+
+    /// The series as the nodes and endpoints send them.
+    pub(super) async fn fetch_range(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        form: SeriesForm,
+    ) -> Result<SelectResult, QueryError> {
+        // Series that are merged with those of other nodes are needed as a list.
+        let alone = view.members.values().all(|m| m.name == view.me || !m.serves_own_data())
+            && !self.needs_endpoints(select);
+        let left = &self.time_left(select);
+        let budget = &FetchBudget::new(select.bytes_max, self.local_querier.memory.request());
+        let head = select.fragment(true, Vec::new(), false);
+        let fetch = &Fetch {
+            view,
+            matchers: &select.matchers,
+            form: if form == SeriesForm::Lazy && !alone { SeriesForm::Chunks } else { form },
+            own_work: if alone {
+                HeadWork::Large
+            } else {
+                self.local_querier.head_work(&head, &select.matchers)
+            },
+            budget,
+            left,
+        };
+        let send_fragment = |node: Arc<Member>,
+                             mut scope: FragmentRequest|
+         -> BoxFuture<'_, FragmentResult<FragmentResponse>> {
+            Box::pin(async move {
+                let _pending = select.pending.add(describe(&node, &scope));
+                (scope.bytes_max, scope.timeout) = (budget.remaining(), left());
+                scope.may_split &= form != SeriesForm::Labels;
+                let begun = self.hedger.now_us();
+                let answer = self.fetch_fragment(fetch, &node, &mut scope).await;
+                let mut answer = answer.map_err(|e| budget.no_memory().map_or(e, CallError::NoMemory))?;
+                let cost = SourceCost::of_response(&answer, self.micros_since(begun));
+                select.trace.add(&node.name, scope.source_kind(), cost);
+                let account = FragmentTrailer {
+                    missing: std::mem::take(&mut answer.missing),
+                    moved: std::mem::take(&mut answer.moved),
+                    split: answer.split,
+                };
+                Ok((answer, account))
+            })
+        };
+        let catalogue = self.local_querier.catalogue.load_full();
+        let own = self.local_querier.block_pool.own_labels();
+        let begun = self.hedger.now_us();
+        let outside = endpoints::select_series(&self.endpoints, &own, select, form, budget, &catalogue);
+        let (inside, (beside, missing)) =
+            tokio::join!(self.run_rounds(view, select, &send_fragment, false), outside);
+        let (mut answers, mut gaps) = inside?;
+        if let Some(e) = budget.no_memory() {
+            return Err(e.into());
+        }
+        for answer in &beside {
+            let cost = SourceCost::of_response(answer, self.micros_since(begun));
+            select.trace.add(&view.me, "endpoints", cost);
+        }
+        answers.extend(beside);
+        gaps.extend(missing);
+        let (content, series) = self.merge_responses(answers, select.reader.clone(), gaps.is_empty()).await?;
+        if content.needs_choice {
+            select.trace.record_replica_choice();
+        }
+        if series.len() as u64 > select.series_max {
+            return Err(QueryError::Limit(query_limit_text("series", select.series_max, "max_series")));
+        }
+        Ok(SelectResult { series, content, gaps })
+    }
+
+    /// The series of one fragment, in the cheapest way that is likely to work.
+    async fn fetch_fragment(
+        &self,
+        fetch: &Fetch<'_>,
+        node: &Member,
+        scope: &mut FragmentRequest,
+    ) -> Result<FragmentResponse, CallError> {
+        let &Fetch { view, matchers, form, own_work, budget, left, .. } = fetch;
+        let (data, labels_only) = (&self.local_querier, form == SeriesForm::Labels);
+        if node.name == view.me {
+            let quick =
+                (own_work == HeadWork::Quick && data.reads_only_head(scope)).then(|| data.on_this_thread());
+            return quick
+                .as_ref()
+                .unwrap_or(data)
+                .select(scope, matchers.to_vec(), form)
+                .await
+                .map_err(own_failure);
+        }
+        // In a small cluster a peer has about as much as this node. In a large one it may have nothing.
+        if (own_work != HeadWork::Large || are_used(view)) && data.reads_only_head(scope) {
+            if let Some(answer) =
+                self.small_select_at(view, node, scope, matchers, labels_only, budget).await?
+            {
+                return Ok(answer);
+            }
+            scope.timeout = left();
+        }
+        self.select_at(node, view.ring_hash(), scope, matchers, labels_only, budget).await
+    }
+
+    /// Runs `merge`, on the compute pool unless the change of thread would cost more.
+    pub(super) async fn merge_responses(
+        &self,
+        mut answers: Vec<FragmentResponse>,
+        reader: SampleReader,
+        is_complete: bool,
+    ) -> Result<(ListContent, SelectedSeries), QueryError> {
+        let has_blocks = |a: &FragmentResponse| !a.of_blocks.is_empty() || a.picked.is_some();
+        answers.retain(|a| !a.series.is_empty() || !a.head.series.is_empty() || has_blocks(a));
+        let chunks = |a: &FragmentResponse| {
+            let listed = a.series.iter().take(QUICK_CHUNKS_MAX + 1).map(|s| s.chunks.len().max(1));
+            a.head.chunks.len() + listed.sum::<usize>()
+        };
+        let is_quick =
+            !answers.iter().any(has_blocks) && answers.iter().map(chunks).sum::<usize>() <= QUICK_CHUNKS_MAX;
+        let memory = self.local_querier.memory.request();
+        let work =
+            move || merge(answers, reader, is_complete, &memory).map(|series| (series.content(), series));
+        if is_quick { work() } else { crate::traits::run_on_pool(&*self.local_querier.pool, work).await? }
+    }
+
+    /// All matching series with replicas unmerged and chunks as they are stored: one entry for each label set and
+    /// replica slot, in this order. `SelectParams::label_mode` says which labels they have. Duplicate chunks are
+    /// removed.
+    ///
+    /// # Errors
+    /// As `select`.
+    pub async fn select_unmerged(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        form: SeriesForm,
+    ) -> Result<(Vec<SeriesChunks>, Vec<MissingRange>), QueryError> {
+        let reader =
+            SampleReader { plain: true, tenants: select.reader.tenants.clone(), ..SampleReader::default() };
+        let form = if form == SeriesForm::Lazy { SeriesForm::Chunks } else { form };
+        let SelectResult { series, gaps, .. } =
+            self.select(view, &SelectParams { reader, ..select.clone() }, form).await?;
+        Ok((series.into_list()?.series.into_iter().flat_map(MergedSeries::into_parts).collect(), gaps))
+    }
+
+    /// `label_values` as they are stored.
+    pub(super) async fn fetch_label_values(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        name: &str,
+    ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
+        let (left, ring_hash) = (&self.time_left(select), view.ring_hash());
+        let send_fragment =
+            |node: Arc<Member>, mut scope: FragmentRequest| -> BoxFuture<'_, FragmentResult<LabelValues>> {
+                Box::pin(async move {
+                    let _pending = select.pending.add(describe(&node, &scope));
+                    scope.timeout = left();
+                    let mut values = if node.name == view.me {
+                        let own = self
+                            .local_querier
+                            .label_values(&scope, name.to_owned(), select.matchers.clone())
+                            .await;
+                        own.map_err(own_failure)?
+                    } else {
+                        self.label_values_at(&node, ring_hash, &scope, name, &select.matchers).await?
+                    };
+                    let (missing, moved) =
+                        (std::mem::take(&mut values.missing), std::mem::take(&mut values.moved));
+                    Ok((values, FragmentTrailer { missing, moved, split: 0 }))
+                })
+            };
+        let catalogue = self.local_querier.catalogue.load_full();
+        let own = &self.local_querier.block_pool.own_labels();
+        let outside = endpoints::label_values(&self.endpoints, own, select, name, &catalogue);
+        let (inside, (beside, missing)) =
+            tokio::join!(self.run_rounds(view, select, &send_fragment, true), outside);
+        let (answers, mut gaps) = inside?;
+        gaps.extend(missing);
+        let all = answers.into_iter().map(|answer| answer.values).chain([beside.into_iter().collect()]);
+        let all = TextSet::union_of(all);
+        self.local_querier.memory.request().add(text_memory_bytes(&all))?;
+        Ok((all, gaps))
+    }
+
+    pub(crate) fn micros_since(&self, begun_us: u64) -> u64 {
+        self.hedger.now_us().saturating_sub(begun_us)
+    }
+
+    /// Returns how much time is left for all rounds together.
+    fn time_left(&self, select: &SelectParams) -> impl Fn() -> Duration + Send + Sync + use<'_> {
+        let all = u64::try_from(endpoints::timeout_for(select).as_micros()).unwrap_or(u64::MAX);
+        let until_us = self.hedger.now_us().saturating_add(all);
+        move || Duration::from_micros(until_us.saturating_sub(self.hedger.now_us()))
+    }
+
+    /// Whether a node should be avoided.
+    pub fn should_avoid(&self, m: &Member) -> bool {
+        self.peers.reachability().is_ejected(&m.name, m.generation) || self.hedger.should_avoid(&m.name)
+    }
+
+    /// The plan, without the nodes that have promised to have nothing.
+    fn first_round(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+    ) -> (FragmentScheduler, FragmentRequests) {
+        let (catalogue, avoid) =
+            (self.local_querier.catalogue.load_full(), |m: &Member| self.should_avoid(m));
+        let (rounds, mut questions) = FragmentScheduler::new(view, select, catalogue, &avoid);
+        let planned = questions.len();
+        questions.retain(|(node, scope)| !self.leases.excludes(view, node, scope, &select.matchers));
+        self.stats.skipped.fetch_add((planned - questions.len()) as u64, Ordering::Relaxed);
+        (rounds, questions)
+    }
+
+    async fn run_rounds<T: Send>(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        send_fragment: &SendFragment<'_, T>,
+        is_for_labels: bool,
+    ) -> Result<(Vec<T>, Vec<MissingRange>), QueryError> {
+        if view.local_member().is_none() {
+            // Without a view no node, not even this one, would be asked.
+            let why = "this node has not joined the cluster yet. Try again when it is ready";
+            return Err(QueryError::Overloaded(why.into()));
+        }
+        let hedger = &*self.hedger;
+        let avoid = |m: &Member| self.should_avoid(m);
+        let catalogue = || self.local_querier.catalogue.load_full();
+        let left = &self.time_left(select);
+        let fan_out =
+            FanOut { send_fragment, hedger, me: &view.me, nodes: view.members.len(), is_for_labels, left };
+        let (mut rounds, mut questions) = self.first_round(view, select);
+        let mut payloads = Vec::new();
+        while !questions.is_empty() {
+            let mut split = Vec::new();
+            for (node, scope, result) in fan_out.send_all(&rounds, questions, &avoid).await {
+                trace_failure(select, &node, &scope, &result);
+                match result {
+                    Ok((_, account)) if account.split > 0 => {
+                        count(&self.stats.split);
+                        split.extend(FragmentScheduler::split(&node, &scope, account.split));
+                    }
+                    Ok((payload, account)) => {
+                        payloads.push(payload);
+                        self.stats.missed(&account.missing);
+                        rounds.record_response(&node, &scope, account.missing);
+                        rounds.record_cut_blocks(&node, &account.moved);
+                    }
+                    Err(CallError::Limit(text)) => return Err(QueryError::Limit(text)),
+                    Err(CallError::NoMemory(e)) => return Err(e.into()),
+                    Err(CallError::Full(why)) => rounds.record_overloaded(
+                        &node,
+                        &scope,
+                        &why,
+                        hedger.record_overloaded(&node.name, !scope.blocks.is_empty()),
+                    ),
+                    Err(CallError::Late(why)) => {
+                        count(&self.stats.unanswered);
+                        tracing::warn!(node = node.name, err = why, "a node did not answer a query in time");
+                        rounds.record_late(&node, &scope, &why);
+                    }
+                    Err(e) => {
+                        count(&self.stats.unanswered);
+                        // Peers that cannot be reached have their own event; it is not logged again for each query.
+                        if !self.peers.reachability().is_ejected(&node.name, node.generation) {
+                            tracing::warn!(
+                                node = node.name,
+                                err = e.message(),
+                                "a node did not respond to a fragment request"
+                            );
+                        }
+                        rounds.record_failure(&node, &scope, e.message());
+                    }
+                }
+            }
+            // Shards cannot be split again, so this ends.
+            questions = if split.is_empty() { rounds.next_round(&catalogue, &avoid) } else { split };
+            if questions.iter().any(|(node, _)| node.name == view.me) {
+                count(&self.stats.self_reads);
+            }
+        }
+        Ok((payloads, rounds.into_missing_ranges()))
+    }
+}
+
+/// What a request is for, for users.
+fn describe(node: &Member, scope: &FragmentRequest) -> String {
+    let what = if scope.own { "data" } else { "blocks" };
+    format!("{what} from {}", node.name)
+}
+
+fn trace_failure<T>(
+    select: &SelectParams,
+    node: &Member,
+    scope: &FragmentRequest,
+    result: &FragmentResult<T>,
+) {
+    let error = match result {
+        Ok((_, trailer)) => trailer.missing.first().map(|part| part.detail.clone()),
+        Err(e) => Some(e.message().to_owned()),
+    };
+    if error.is_some() {
+        let cost = SourceCost { requests: result.is_err().into(), error, ..SourceCost::default() };
+        select.trace.add(&node.name, scope.source_kind(), cost);
+    }
+}
+
+fn own_failure(e: QueryError) -> CallError {
+    match e {
+        QueryError::Limit(text) => CallError::Limit(text),
+        QueryError::NoMemory(e) => CallError::NoMemory(e),
+        QueryError::Overloaded(text) => CallError::Full(text),
+        other => CallError::Refused(other.to_string()),
+    }
+}
+
+impl SelectedSeries {
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::List(list) => list.series.len(),
+            Self::Lazy(picked) => picked.len(),
+            Self::Head(series) => series.len(),
+            Self::Symbols(series) => series.len(),
+        }
+    }
+
+    fn content(&self) -> ListContent {
+        match self {
+            Self::List(list) => list.content(),
+            Self::Symbols(series) => series.content(),
+            Self::Head(series) => series.content(),
+            Self::Lazy(_) => ListContent::default(),
+        }
+    }
+
+    /// The series as a list.
+    ///
+    /// # Errors
+    /// When the block that they are still in is damaged.
+    pub fn into_list(self) -> Result<MergedList, QueryError> {
+        match self {
+            Self::List(list) => Ok(list),
+            Self::Symbols(series) => Ok(series.into_list()),
+            Self::Head(series) => Ok(series.into_list()),
+            Self::Lazy(picked) => {
+                let series = picked.into_list().map_err(EvalError::unreadable)?;
+                Ok(MergedList::new(vec![series], SampleReader::default()))
+            }
+        }
+    }
+
+    /// The series for the engine.
+    pub fn into_series_set(self) -> Box<dyn SeriesSet> {
+        match self {
+            Self::List(list) => Box::new(list),
+            Self::Lazy(picked) => Box::new(picked),
+            Self::Head(series) => Box::new(series),
+            Self::Symbols(series) => Box::new(series),
+        }
+    }
+}
+
+/// Merges responses that have series. Those of the head stay interned if they are all there is, and those of one block stay
+/// there if none is a replica of another; otherwise they join the lists. Those of several blocks are merged by their
+/// symbols. A response that is not complete becomes a list, because `outdated_ranges` looks at lists.
+fn merge(
+    mut answers: Vec<FragmentResponse>,
+    reader: SampleReader,
+    is_complete: bool,
+    memory: &MemoryUse,
+) -> Result<SelectedSeries, QueryError> {
+    if let [FragmentResponse { picked, .. }] = &mut answers[..]
+        && let Some(picked) =
+            picked.take_if(|lazy| !lazy.may_have_label(reader.replica_labels.of_own_series()))
+    {
+        return Ok(SelectedSeries::Lazy(picked));
+    }
+    if let [FragmentResponse { head, series, of_blocks, picked: None, .. }] = &mut answers[..]
+        && series.is_empty()
+        && of_blocks.is_empty()
+        && is_complete
+    {
+        match HeadSeries::new(std::mem::take(head), &reader) {
+            Ok(series) => return Ok(SelectedSeries::Head(series)),
+            Err(list) => *head = list,
+        }
+    }
+    let (mut lists, mut heads, mut of_blocks) = (Vec::with_capacity(answers.len()), Vec::new(), Vec::new());
+    for mut answer in answers {
+        of_blocks.append(&mut answer.of_blocks);
+        if !answer.head.series.is_empty() {
+            match HeadSeries::for_merge(answer.head, &reader) {
+                Ok(head) => heads.push(head),
+                Err(head) => lists.push(sorted_list(head, memory)?),
+            }
+        }
+        if let Some(picked) = answer.picked.take() {
+            answer.series.extend(picked.into_list().map_err(EvalError::unreadable)?);
+        }
+        lists.push(answer.series);
+    }
+    if !(is_complete && SymbolSeries::can_merge(&of_blocks, &reader)) {
+        lists.extend(of_blocks.drain(..).map(SymbolList::into_list));
+    }
+    memory.add((lists.iter().map(Vec::len).sum::<usize>() * size_of::<MergedSeries>()) as u64)?;
+    let mut list = MergedList::new(lists, reader);
+    heads.into_iter().try_for_each(|head| head.merge_into(&mut list, memory))?;
+    Ok(if of_blocks.is_empty() {
+        SelectedSeries::List(list)
+    } else {
+        SelectedSeries::Symbols(SymbolSeries::new(of_blocks, list))
+    })
+}

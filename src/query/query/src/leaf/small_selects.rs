@@ -1,0 +1,163 @@
+//! Serves selects that read few series of the head, in one message, and grants a lease if there is none.
+//!
+//! Any other select gets no response here, and neither does one that fails: its coordinator then sends it as a gRPC call of
+//! its own. The smallest ones are read on the thread of the caller, because a change of thread costs more than they do.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use koios_model::{MatchType, Matcher};
+use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
+use koios_proto::peer as pb;
+use koios_proto::prost::Message;
+use koios_scheduler::request_queue::RequestKind;
+use koios_store::ExternalLabelMode;
+use koios_tenant::STORED_LABEL;
+use koios_tenant::names::selected_mark;
+
+use crate::leaf::local_querier::LocalQuerier;
+use crate::leaf::query_server::QueryServer;
+use crate::leases::{Holder, Leases, can_be_leased, names_label};
+use crate::request::error::QueryError;
+use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
+use crate::request::fragment_pb;
+use crate::traits::CpuPool;
+
+/// The most series that are read without the compute pool, and the most postings that are intersected for them. Each takes
+/// about a tenth of a millisecond.
+const QUICK_SERIES_MAX: usize = 256;
+const QUICK_POSTINGS_MAX: usize = 65_536;
+
+koios_peer_calls::peer_call! {
+    /// `SmallSelectRequest` and `SmallSelectReply` of `peer.proto`. Sent only through `CallStreams`.
+    pub(crate) SmallSelect = Query("small_select", Raw) -> Raw;
+}
+
+/// How much work a select is for the head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HeadWork {
+    /// Less than a change of thread.
+    Quick,
+    /// A few milliseconds.
+    Small,
+    /// Possibly more.
+    Large,
+}
+
+/// Runs jobs on the thread of the caller.
+struct ThisThread;
+
+#[async_trait]
+impl CpuPool for ThisThread {
+    async fn run(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), QueryError> {
+        job();
+        Ok(())
+    }
+}
+
+impl LocalQuerier {
+    /// Whether a request reads the head of this node and no block.
+    pub(crate) fn reads_only_head(&self, scope: &FragmentRequest) -> bool {
+        scope.own
+            && self.request_kind(scope, &[]) != RequestKind::Blocks
+            && self.catalogue.load().status().former().is_empty()
+    }
+
+    /// The work for a request that reads only the head.
+    pub(crate) fn head_work(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> HeadWork {
+        let postings = |m: &Matcher| match m.kind {
+            MatchType::Equal | MatchType::NotEqual => self.head.matching_at_most(std::slice::from_ref(m)),
+            MatchType::Regex | MatchType::NotRegex => usize::MAX,
+        };
+        let is_quick = scope.label_mode == ExternalLabelMode::WithoutClusterLabels
+            && !matchers.is_empty()
+            && matchers.iter().map(postings).fold(0, usize::saturating_add) <= QUICK_POSTINGS_MAX
+            && (self.head.matching_at_most(matchers) <= QUICK_SERIES_MAX
+                || self.head.matching(matchers) <= QUICK_SERIES_MAX);
+        if is_quick {
+            HeadWork::Quick
+        } else if self.request_kind(scope, matchers) == RequestKind::Small {
+            HeadWork::Small
+        } else {
+            HeadWork::Large
+        }
+    }
+
+    /// The same data without the compute pool, for `HeadWork::Quick`.
+    pub(crate) fn on_this_thread(&self) -> Self {
+        Self { pool: Arc::new(ThisThread), ..self.clone() }
+    }
+
+    /// The position of a matcher whose label no series of the head has. That of the tenant is preferred, because a lease
+    /// on it holds for most queries.
+    fn lacking_label(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> Option<usize> {
+        let is_lacking =
+            |m: &Matcher| names_label(m) && self.head.matching_at_most(std::slice::from_ref(m)) == 0;
+        let tenant = matchers.iter().position(|m| m.name == STORED_LABEL && is_lacking(m));
+        let any = tenant.or_else(|| matchers.iter().position(is_lacking));
+        any.filter(|_| scope.label_mode == ExternalLabelMode::WithoutClusterLabels)
+    }
+}
+
+impl QueryServer {
+    /// Answers small selects, and the calls of `leases`.
+    pub fn register_small_selects(self: &Arc<Self>, calls: &PeerCalls, leases: Arc<Leases>) {
+        leases.register(calls);
+        let server = self.clone();
+        calls.register::<SmallSelect, _>(move |Raw(body)| {
+            let (server, leases) = (server.clone(), leases.clone());
+            async move {
+                let request = pb::SmallSelectRequest::decode(&body[..]).map_err(CallRefusal::failed)?;
+                let reply = server.small_select(request, &leases).await.ok_or(CallRefusal::NoAnswer)?;
+                Ok(Raw(reply.encode_to_vec()))
+            }
+        });
+    }
+
+    async fn small_select(
+        &self,
+        request: pb::SmallSelectRequest,
+        leases: &Leases,
+    ) -> Option<pb::SmallSelectReply> {
+        let (data, select) = (&self.local_querier, request.select?);
+        let (mut scope, matchers, timeout) = self.decode_request(select.scope, &select.matchers).ok()?;
+        if !self.is_caught_up() || !data.reads_only_head(&scope) {
+            return None;
+        }
+        let form = if select.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
+        if let Some(at) = data.lacking_label(&scope, &matchers) {
+            // Without the other matchers, whose patterns would be compiled. A series may have come meanwhile.
+            let answer = data.on_this_thread().select(&scope, vec![matchers[at].clone()], form).await.ok()?;
+            if !answer.series.is_empty() || !answer.missing.is_empty() {
+                return None;
+            }
+            let holder =
+                (request.wants_lease && can_be_leased(&scope)).then_some((request.node, request.generation));
+            return Some(to_reply(
+                answer,
+                holder.and_then(|holder| self.lease(leases, &holder, &matchers, at)),
+            ));
+        }
+        let querier = match data.head_work(&scope, &matchers) {
+            HeadWork::Quick => data.on_this_thread(),
+            HeadWork::Small => self.querier_for(selected_mark(&matchers)).into_owned(),
+            HeadWork::Large => return None,
+        };
+        let permit = self.admit(leases.address_of(&request.node)?, RequestKind::Small, timeout).await.ok()?;
+        scope.timeout = permit.time_left();
+        Some(to_reply(querier.select(&scope, matchers, form).await.ok()?, None))
+    }
+
+    fn lease(&self, leases: &Leases, holder: &Holder, matchers: &[Matcher], at: usize) -> Option<pb::Lease> {
+        let number = leases.promise_lack(holder, &matchers[at])?;
+        // Not earlier: series that the head has dropped by now are in one of these blocks.
+        let moved = (self.local_querier.recently_cut_blocks)(i64::MIN, i64::MAX);
+        Some(pb::Lease { number, matcher: at as u32, moved: moved.iter().map(ToString::to_string).collect() })
+    }
+}
+
+fn to_reply(answer: FragmentResponse, lease: Option<pb::Lease>) -> pb::SmallSelectReply {
+    let trailer = fragment_pb::trailer_to_pb(&answer.served, &answer.missing, &answer.moved, answer.warnings);
+    let series = answer.series.into_iter().map(fragment_pb::series_to_pb).collect();
+    pb::SmallSelectReply { reply: Some(pb::SelectReply { series, trailer: Some(trailer) }), lease }
+}

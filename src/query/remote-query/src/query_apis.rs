@@ -1,0 +1,246 @@
+//! The servers that evaluate the expressions of rules in place of this node: `--query` and its relatives of Thanos Ruler.
+//!
+//! All servers are taken to have the same data. A query goes to the one that answered last, and to the others in turn
+//! if that fails. Addresses from DNS and from files are found again every `LOOKUP_INTERVAL_MS`, and stay while that fails.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use clap::Args;
+use koios_config::{
+    AlertmanagerConfig, FileSd, Scheme, expand_globs, parse_target_groups, parse_thanos_query_apis,
+};
+use koios_dns::{Address, AddressBook};
+use koios_http_client::HttpClient;
+use koios_http_client::body::read_body;
+use koios_http_client::http_client::{execute_repeatable, reason};
+use koios_model::{Clock, read_text};
+use koios_rules::backend::query_response::read_query_response;
+use koios_rules::{PartialStrategy, RuleAnswer, RuleFailure, RuleQuery};
+use reqwest::Method;
+use tokio::sync::Mutex;
+
+const LOOKUP_INTERVAL_MS: u64 = 30_000;
+/// The same while no server is known.
+const RETRY_INTERVAL_MS: u64 = 1000;
+/// Maximum size of a response, bytes.
+const RESPONSE_BYTES_MAX: u64 = 128 << 20;
+
+/// Flags for rules that other servers evaluate, with the names of Thanos Ruler.
+#[derive(Args, Clone, Debug, Default)]
+pub struct QueryApiArgs {
+    /// Let this server evaluate the expressions of rules: HOST:PORT or a URL, which may start with dns+ or dnssrv+.
+    /// Repeatable.
+    #[arg(long = "query", value_name = "URL")]
+    query_api_addresses: Vec<String>,
+    /// File with such servers in the format of file_sd_configs. May be a pattern, and may be repeated.
+    #[arg(long = "query.sd-files", value_name = "FILE")]
+    query_api_files: Vec<PathBuf>,
+    /// File with such servers and their logins, in the format of Thanos Ruler.
+    #[arg(long = "query.config-file", value_name = "FILE")]
+    query_api_config_file: Option<PathBuf>,
+    /// The same as YAML text instead of a file.
+    #[arg(long = "query.config", value_name = "YAML", conflicts_with = "query_api_config_file")]
+    query_api_config: Option<String>,
+    /// HTTP method of the requests to these servers.
+    #[arg(long = "query.http-method", default_value = "POST", value_name = "NAME", value_parser = ["GET", "POST"])]
+    query_api_method: String,
+}
+
+/// A flag for query APIs has a value that cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum QueryApiError {
+    /// The text is not shown, because it may contain a password.
+    #[error(
+        "--query number {0} is not a valid address. Write HOST:PORT, dns+NAME:PORT, dnssrv+NAME or http://HOST:PORT"
+    )]
+    Address(usize),
+    /// The file of `--query.config-file` cannot be read.
+    #[error("--query.config-file: cannot read {}: {}", .0.display(), .1)]
+    File(PathBuf, koios_model::TextError),
+    /// The YAML has mistakes.
+    #[error("{0}")]
+    Config(#[from] koios_config::ConfigErrors),
+}
+
+impl QueryApiArgs {
+    /// The servers; `None` without any of the flags. `timeout` is that of one request.
+    ///
+    /// # Errors
+    /// See `QueryApiError`.
+    pub fn open(
+        &self,
+        timeout: Duration,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Option<Arc<QueryApis>>, QueryApiError> {
+        let mut configs = match (&self.query_api_config_file, &self.query_api_config) {
+            (Some(file), _) => {
+                let text = read_text(file).map_err(|e| QueryApiError::File(file.clone(), e))?;
+                parse_thanos_query_apis(&text, &file.to_string_lossy())?
+            }
+            (None, Some(text)) => parse_thanos_query_apis(text, "--query.config")?,
+            (None, None) => Vec::new(),
+        };
+        for (address, number) in self.query_api_addresses.iter().zip(1..) {
+            let url = if address.contains("://") { address.clone() } else { format!("http://{address}") };
+            configs.push(AlertmanagerConfig::from_url(&url, 0).ok_or(QueryApiError::Address(number))?);
+        }
+        if !self.query_api_files.is_empty() {
+            let mut config = AlertmanagerConfig::default();
+            let (files, refresh_ms) = (self.query_api_files.clone(), LOOKUP_INTERVAL_MS as i64);
+            config.targets.file_sd_configs = vec![FileSd { files, refresh_ms, origins: BTreeMap::new() }];
+            configs.push(config);
+        }
+        let is_given =
+            !configs.is_empty() || self.query_api_config_file.is_some() || self.query_api_config.is_some();
+        let set = |config: AlertmanagerConfig| ServerSet {
+            client: HttpClient::new(config.targets.http.clone(), clock.clone()),
+            config,
+            book: AddressBook::default(),
+            known: Mutex::default(),
+        };
+        let (sets, uses_get) = (configs.into_iter().map(set).collect(), self.query_api_method == "GET");
+        let apis = QueryApis { sets, uses_get, timeout, first: AtomicUsize::new(0), clock: clock.clone() };
+        Ok(is_given.then(|| Arc::new(apis)))
+    }
+}
+
+/// Servers with the same login, scheme and path.
+struct ServerSet {
+    /// Has the fields that describe Alertmanagers too.
+    config: AlertmanagerConfig,
+    client: HttpClient,
+    book: AddressBook,
+    known: Mutex<KnownServers>,
+}
+
+#[derive(Default)]
+struct KnownServers {
+    /// When they are looked up again, monotonic nanoseconds.
+    due_ns: u64,
+    of_files: Vec<String>,
+    urls: Vec<String>,
+}
+
+impl ServerSet {
+    fn read_files(&self) -> Result<Vec<String>, String> {
+        let mut addresses = Vec::new();
+        for file in self.config.targets.file_sd_configs.iter().flat_map(|sd| expand_globs(&sd.files)) {
+            let text = read_text(&file).map_err(|e| format!("{}: {e}", file.display()))?;
+            let groups = parse_target_groups(&text, &file.to_string_lossy()).map_err(|e| e.to_string())?;
+            addresses.extend(groups.into_iter().flat_map(|group| group.targets));
+        }
+        Ok(addresses)
+    }
+
+    /// The URL of `/api/v1/query` at each server.
+    async fn urls(&self, now_ns: u64) -> Vec<String> {
+        let mut known = self.known.lock().await;
+        if now_ns >= known.due_ns {
+            match self.read_files() {
+                Ok(addresses) => known.of_files = addresses,
+                Err(why) => {
+                    tracing::warn!(err = why, "cannot read a file of query APIs; keeping the last list")
+                }
+            }
+            let fixed = self.config.targets.static_configs.iter().flat_map(|group| &group.targets);
+            let addresses = Vec::from_iter(fixed.chain(&known.of_files).map(|text| Address::parse(text)));
+            let resolved = self.book.resolve(addresses).await;
+            for why in resolved.iter().filter_map(|one| one.problem.as_ref()) {
+                tracing::warn!(err = %why, "DNS lookup of a query API failed; keeping the last addresses");
+            }
+            let scheme = if self.config.targets.scheme == Scheme::Https { "https" } else { "http" };
+            let path = format!("{}/api/v1/query", self.config.path_prefix.trim_end_matches('/'));
+            let url = |address| format!("{scheme}://{address}/{}", path.trim_start_matches('/'));
+            known.urls = resolved.into_iter().flat_map(|one| one.addresses).map(url).collect();
+            let pause_ms = if known.urls.is_empty() { RETRY_INTERVAL_MS } else { LOOKUP_INTERVAL_MS };
+            known.due_ns = now_ns + pause_ms * 1_000_000;
+        }
+        known.urls.clone()
+    }
+}
+
+/// Sends the queries of rules to other servers.
+pub struct QueryApis {
+    sets: Vec<ServerSet>,
+    uses_get: bool,
+    timeout: Duration,
+    /// Position of the server that is asked first.
+    first: AtomicUsize,
+    clock: Arc<dyn Clock>,
+}
+
+impl QueryApis {
+    /// Evaluates the expression of a rule. Data may be missing only if the rule takes any answer.
+    ///
+    /// # Errors
+    /// The refusal of a server, or why the last one that was asked has no answer.
+    pub async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
+        let mut servers = Vec::new();
+        for set in &self.sets {
+            servers.extend(set.urls(self.clock.mono_ns()).await.into_iter().map(|url| (set, url)));
+        }
+        let mut why = "no query API is known. Check --query, --query.sd-files and --query.config".to_owned();
+        let first = self.first.load(Ordering::Relaxed);
+        for turn in 0..servers.len() {
+            let at = (first + turn) % servers.len();
+            let (set, url) = &servers[at];
+            // Set beforehand, so that a server that hangs until the rule gives up is not asked first again.
+            self.first.store(at + 1, Ordering::Relaxed);
+            match self.ask(&set.client, url, query).await {
+                Err(RuleFailure::Unavailable(failure)) => {
+                    why = format!("{}: {failure}", crate::shown_url(url))
+                }
+                answer => {
+                    self.first.store(at, Ordering::Relaxed);
+                    return answer;
+                }
+            }
+        }
+        Err(RuleFailure::Unavailable(why))
+    }
+
+    async fn ask(
+        &self,
+        client: &HttpClient,
+        url: &str,
+        query: RuleQuery<'_>,
+    ) -> Result<RuleAnswer, RuleFailure> {
+        let form = url::form_urlencoded::Serializer::new(String::new())
+            .append_pair("query", query.expr)
+            .append_pair("time", &format!("{:.3}", query.t_ms as f64 / 1000.0))
+            .append_pair("dedup", "true")
+            .append_pair(
+                "partial_response",
+                if query.partial == PartialStrategy::Warn { "true" } else { "false" },
+            )
+            .finish();
+        let request = if self.uses_get {
+            client.request(Method::GET, &format!("{url}?{form}")).await
+        } else {
+            let post = client.request(Method::POST, url).await;
+            post.map(|post| post.header("Content-Type", "application/x-www-form-urlencoded").body(form))
+        };
+        let request = request.map_err(|e| RuleFailure::Unavailable(e.to_string()))?.timeout(self.timeout);
+        let (client, request) = request.build_split();
+        let response = async { execute_repeatable(&client, request?).await };
+        let response = response.await.map_err(|e| RuleFailure::Unavailable(reason(&e)))?;
+        let status = response.status();
+        let body = read_body(response, RESPONSE_BYTES_MAX)
+            .await
+            .map_err(|e| RuleFailure::Unavailable(e.to_string()))?;
+        let read = tokio::task::spawn_blocking({
+            let t_ms = query.t_ms;
+            move || read_query_response(&body, t_ms)
+        });
+        match read.await.map_err(|e| RuleFailure::Unavailable(e.to_string()))? {
+            Err(RuleFailure::Unavailable(why)) => {
+                Err(RuleFailure::Unavailable(format!("status {status}: {why}")))
+            }
+            other => other,
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The servers of `remote_read:` as sources of queries: which selects they get, and how their series join the cluster's.
+//!
+//! The rules are those of Prometheus. Their samples are united by timestamp with those of a local series that has the
+//! same labels, and the local one wins where both have a sample. A server whose last request failed is a problem of
+//! this node until one succeeds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use koios_chunk::SeriesChunks;
+use koios_cluster::{ClusterView, NodeProblems, Problem};
+use koios_config::RemoteReadConfig;
+use koios_http_client::HttpClient;
+use koios_model::format::counted;
+use koios_model::{Clock, Labels, MatchType, Matcher, ReplicaSlot};
+use koios_remote_api::read::ReadQuery;
+use koios_remote_api::read::checked_chunks::{DAMAGED, checked, count_samples};
+use koios_remote_api::read::client::ReadResponseLimits;
+use koios_remote_api::{SampleAccount, SampleAccounts};
+use koios_store::CatalogueView;
+use koios_store::endpoints::EndpointSet;
+use koios_store::endpoints::remote_source::RemoteSource;
+use koios_store::storeapi::client::ResponseLimits;
+use koios_store::storeapi::{SeriesRequest, WithWarnings};
+use parking_lot::Mutex;
+use reqwest::Method;
+
+use crate::read_request::{ReadError, ReadLimits, off_network_threads, read_series};
+
+/// Without `read_recent`, a server is still asked for this long after the oldest local sample, milliseconds. Prometheus
+/// has the same margin of two blocks.
+const OVERLAP_MS: i64 = 4 * 3_600_000;
+/// Of the slots that have a sample at one time, the lowest wins.
+const SLOT: ReplicaSlot = ReplicaSlot(ReplicaSlot::MAX - 1);
+const PROBLEM: &str = "remote read";
+
+/// Returns the time of the oldest sample that the cluster has collected itself, milliseconds; `None` without one.
+pub type OldestSample = Arc<dyn Fn() -> Option<i64> + Send + Sync>;
+
+/// The time for `OldestSample`. Blocks of other producers do not count: they need not have what a server has.
+pub fn oldest_own_sample(view: &ClusterView, catalogue: &CatalogueView) -> Option<i64> {
+    // A node that is still reading its WAL publishes the time 0.
+    let of_nodes = view.members.values().filter_map(|m| m.record.head.min_time).filter(|t| *t > 0);
+    of_nodes.chain(catalogue.active_blocks().filter(|m| m.is_from_koios()).map(|m| m.min_time)).min()
+}
+
+/// Keeps the endpoints of a node equal to its `remote_read:`.
+#[derive(Clone)]
+pub struct RemoteReads {
+    /// Gets the servers.
+    pub endpoints: Arc<EndpointSet>,
+    /// Decides which times are recent.
+    pub oldest: OldestSample,
+    /// Gets the servers that fail.
+    pub problems: Arc<NodeProblems>,
+    /// Has an account for each server.
+    pub accounts: Arc<SampleAccounts>,
+    /// Maximum size of a response, bytes.
+    pub bytes_max: u64,
+    /// For the lifetime of tokens.
+    pub clock: Arc<dyn Clock>,
+}
+
+impl RemoteReads {
+    /// Replaces the servers. Sends no request; queries that are running keep the old ones.
+    pub fn apply(&self, configs: &[RemoteReadConfig]) {
+        self.problems.set(PROBLEM, None);
+        let failures = Arc::new(Failures { by_name: Mutex::default(), problems: self.problems.clone() });
+        let server = |config: &RemoteReadConfig| -> Arc<dyn RemoteSource> {
+            let name = config.name.clone().unwrap_or_else(|| crate::shown_url(config.url.reveal()));
+            Arc::new(RemoteServer {
+                account: self.accounts.open("remote_read", &name),
+                name,
+                client: HttpClient::new(config.http.clone(), self.clock.clone()),
+                config: config.clone(),
+                oldest: self.oldest.clone(),
+                bytes_max: self.bytes_max,
+                failures: failures.clone(),
+            })
+        };
+        self.endpoints.set_remote_reads(configs.iter().map(server).collect());
+    }
+}
+
+/// The servers of one configuration whose last request failed, with the reason.
+struct Failures {
+    by_name: Mutex<BTreeMap<String, String>>,
+    problems: Arc<NodeProblems>,
+}
+
+impl Failures {
+    fn record(&self, name: &str, failure: Option<String>) {
+        let mut all = self.by_name.lock();
+        match failure {
+            Some(why) => {
+                if all.insert(name.to_owned(), why.clone()).is_none() {
+                    tracing::warn!(
+                        remote = name,
+                        err = why,
+                        "remote read fails; query results carry a warning"
+                    );
+                }
+            }
+            None if all.remove(name).is_some() => tracing::info!(remote = name, "remote read works again"),
+            None => return,
+        }
+        let advice = "start that server again, or check the network to it and its entry in `remote_read`";
+        let problem =
+            |(name, why)| Problem::degraded(&format!("remote_read {name} cannot be read: {why}"), advice);
+        self.problems.set(PROBLEM, all.iter().map(problem));
+    }
+}
+
+impl Drop for Failures {
+    /// A query that outlives a reload may have reported a server that is no longer configured.
+    fn drop(&mut self) {
+        if !self.by_name.lock().is_empty() {
+            self.problems.set(PROBLEM, None);
+        }
+    }
+}
+
+struct RemoteServer {
+    name: String,
+    config: RemoteReadConfig,
+    client: HttpClient,
+    account: SampleAccount,
+    oldest: OldestSample,
+    bytes_max: u64,
+    failures: Arc<Failures>,
+}
+
+/// See `RemoteSource::narrow`.
+fn narrow(
+    config: &RemoteReadConfig,
+    request: &mut SeriesRequest,
+    external: &Labels,
+    oldest: impl FnOnce() -> Option<i64>,
+) -> Option<Labels> {
+    let is_asked = |(name, value): &(String, String)| {
+        request.matchers.iter().any(|m| m.kind == MatchType::Equal && m.name == *name && m.value == *value)
+    };
+    if !config.required_matchers.iter().all(is_asked) {
+        return None;
+    }
+    if !config.read_recent
+        && let Some(oldest) = oldest()
+    {
+        request.maxt = request.maxt.min(oldest.saturating_add(OVERLAP_MS));
+    }
+    let added = external
+        .filtered(|name| config.filter_external_labels && request.matchers.iter().all(|m| m.name != name));
+    request.matchers.extend(added.iter().map(|(name, value)| Matcher::equal(name, value)));
+    (request.mint <= request.maxt).then_some(added)
+}
+
+impl RemoteServer {
+    async fn read(
+        &self,
+        request: &SeriesRequest,
+        limits: &ResponseLimits<'_>,
+    ) -> Result<WithWarnings<SeriesChunks>, ReadError> {
+        let SeriesRequest { mint, maxt, labels_only, .. } = *request;
+        let mut post = self.client.request(Method::POST, self.config.url.reveal()).await?;
+        for (name, value) in &self.config.headers {
+            post = post.header(name, value);
+        }
+        let query =
+            ReadQuery { mint, maxt, matchers: request.matchers.clone(), hints: request.hints.clone() };
+        let account = SampleAccount::default();
+        let limits = ReadLimits {
+            response: ReadResponseLimits { series: limits.series_max, bytes: self.bytes_max },
+            frame_bytes: usize::try_from(self.config.chunked_read_limit).unwrap_or(usize::MAX),
+            take: limits.take,
+            account: Some(account.clone()),
+        };
+        let WithWarnings { found, mut warnings } = read_series(post, &query, &limits).await?;
+        let check = move || {
+            let mut kept = Vec::with_capacity(found.len());
+            for SeriesChunks { labels, chunks, .. } in found {
+                let chunks = checked(&labels, chunks, (mint, maxt), &account);
+                account.count(0, count_samples(&chunks), 0);
+                if !chunks.is_empty() {
+                    kept.push(SeriesChunks {
+                        labels,
+                        slot: SLOT,
+                        chunks: if labels_only { Vec::new() } else { chunks },
+                    });
+                }
+            }
+            Ok((kept, account.totals()))
+        };
+        let (found, totals) = off_network_threads(check).await?;
+        self.account.count(totals.received, totals.stored, totals.repeated);
+        for drops in totals.drops.into_values() {
+            if drops.reason == DAMAGED {
+                warnings.push(format!(
+                    "{} left out as damaged, such as {}",
+                    counted(drops.total, "sample"),
+                    drops.example
+                ));
+            }
+            self.account.count_dropped(drops.reason, drops.total, drops.timestamps, || drops.example);
+        }
+        Ok(WithWarnings { found, warnings })
+    }
+}
+
+#[async_trait]
+impl RemoteSource for RemoteServer {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn reads_recent(&self) -> bool {
+        self.config.read_recent
+    }
+
+    fn narrow(&self, request: &mut SeriesRequest, external: &Labels) -> Option<Labels> {
+        narrow(&self.config, request, external, &*self.oldest)
+    }
+
+    async fn series(
+        &self,
+        request: &SeriesRequest,
+        limits: &ResponseLimits<'_>,
+    ) -> Result<WithWarnings<SeriesChunks>, Box<dyn std::error::Error + Send + Sync>> {
+        let own_timeout = Duration::from_millis(self.config.remote_timeout_ms.unsigned_abs());
+        let timeout = own_timeout.min(limits.timeout);
+        let Ok(result) = tokio::time::timeout(timeout, self.read(request, limits)).await else {
+            let why = format!("no whole response within {timeout:?}");
+            // Any user can give a query a timeout that is too short.
+            if timeout == own_timeout {
+                self.failures.record(&self.name, Some(why.clone()));
+            }
+            return Err(why.into());
+        };
+        if !result.as_ref().is_err_and(ReadError::is_limit) {
+            self.failures.record(&self.name, result.as_ref().err().map(ToString::to_string));
+        }
+        Ok(result?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 3_600_000;
+
+    /// What a server with these fields gets of a select for the hours 10 to 30, and the labels that were added.
+    fn sent(fields: &str, matchers: &[(MatchType, &str, &str)], oldest_hour: Option<i64>) -> Option<String> {
+        let config =
+            koios_config::parse(&format!("remote_read: [{{url: 'http://a/', {fields}}}]"), "").unwrap();
+        let matchers = matchers.iter().map(|(kind, n, v)| Matcher::new(*kind, *n, *v).unwrap()).collect();
+        let mut request =
+            SeriesRequest { mint: 10 * HOUR, maxt: 30 * HOUR, matchers, ..SeriesRequest::default() };
+        let external = Labels::from_pairs([("site", "a")]);
+        let added =
+            narrow(&config.remote_read[0], &mut request, &external, || oldest_hour.map(|h| h * HOUR))?;
+        let matchers = Vec::from_iter(
+            request.matchers.iter().map(|m| format!("{}{}{}", m.name, m.kind.as_str(), m.value)),
+        );
+        Some(format!("{} until {} adds {added}", matchers.join(","), request.maxt / HOUR))
+    }
+
+    #[test]
+    fn recent_times_are_read_only_on_request() {
+        assert_eq!(sent("", &[], Some(20)).unwrap(), r#"site=a until 24 adds {site="a"}"#);
+        assert_eq!(sent("", &[], Some(5)), None);
+        assert!(sent("", &[], None).unwrap().contains("until 30"));
+        assert!(sent("read_recent: true", &[], Some(5)).unwrap().contains("until 30"));
+    }
+
+    #[test]
+    fn required_matchers_must_be_there_as_equalities() {
+        let required = "required_matchers: {job: x}";
+        assert!(sent(required, &[(MatchType::Equal, "job", "x")], None).is_some());
+        for other in
+            [(MatchType::Regex, "job", "x"), (MatchType::Equal, "job", "y"), (MatchType::Equal, "a", "x")]
+        {
+            assert_eq!(sent(required, &[other], None), None);
+        }
+    }
+
+    #[test]
+    fn external_labels_are_added_unless_the_select_names_them() {
+        assert_eq!(sent("", &[(MatchType::Regex, "site", ".*")], None).unwrap(), "site=~.* until 30 adds {}");
+        assert_eq!(sent("filter_external_labels: false", &[], None).unwrap(), " until 30 adds {}");
+    }
+}

@@ -1,0 +1,196 @@
+//! The task that empties the queue of one Alertmanager, one request at a time.
+//!
+//! A request without an answer, or with status 408, 429 or 5xx, is repeated after a growing pause. A closed sender
+//! goes on until its queue is empty or a request fails. An idle one sends an empty list when `check` asks for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use koios_config::AlertmanagerConfig;
+use koios_http_client::HttpClient;
+use koios_http_client::aws::Signer;
+use koios_http_client::body::read_body;
+use koios_http_client::http_client::{execute_repeatable, reason};
+use koios_model::Clock;
+use koios_runtime::Backoff;
+use parking_lot::Mutex;
+use reqwest::Method;
+use reqwest::header::{CONTENT_TYPE, USER_AGENT};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::delivery::Undeliverable;
+use crate::metrics::DeliveryMetrics;
+use crate::queue::{AlertQueue, QueuedAlert};
+
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Time without a request after which `check` has one sent, nanoseconds.
+const PROBE_INTERVAL_NS: u64 = 10_000_000_000;
+/// Maximum size of a response that is shown in the log, bytes.
+const RESPONSE_MAX: u64 = 2048;
+
+/// The HTTP client of a set of Alertmanagers.
+pub(crate) struct AlertClient {
+    http: HttpClient,
+    signer: Option<Signer>,
+    timeout: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SendError {
+    #[error("{0}")]
+    Temporary(String),
+    #[error("{0}")]
+    Rejected(String),
+}
+
+impl AlertClient {
+    pub fn new(config: &AlertmanagerConfig, clock: &Arc<dyn Clock>) -> Self {
+        Self {
+            http: HttpClient::new(config.targets.http.clone(), clock.clone()),
+            signer: config.sigv4.as_ref().map(|sigv4| Signer::new(sigv4, clock.clone())),
+            timeout: Duration::from_millis(config.timeout_ms as u64),
+        }
+    }
+
+    /// Returns the body of the response.
+    pub async fn post_in_time(&self, url: &str, body: String) -> Result<String, SendError> {
+        let sent = tokio::time::timeout(self.timeout, self.post(url, body)).await;
+        sent.unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {:?}", self.timeout))))
+    }
+
+    async fn post(&self, url: &str, body: String) -> Result<String, SendError> {
+        let request = self.http.request(Method::POST, url).await;
+        let request = request
+            .map_err(|e| SendError::Temporary(e.to_string()))?
+            .header(CONTENT_TYPE, "application/json")
+            .header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))
+            .body(body);
+        let (client, request) = request.build_split();
+        let mut request = request.map_err(|e| SendError::Rejected(reason(&e)))?;
+        if let Some(signer) = &self.signer {
+            // The default service of Prometheus: Amazon's managed one.
+            signer.sign(&mut request, "aps").await.map_err(|e| SendError::Temporary(e.to_string()))?;
+        }
+        let response =
+            execute_repeatable(&client, request).await.map_err(|e| SendError::Temporary(reason(&e)))?;
+        let status = response.status();
+        let text = read_body(response, RESPONSE_MAX).await.unwrap_or_default();
+        let why = || format!("HTTP status {status} {}", String::from_utf8_lossy(&text).trim());
+        match status.as_u16() {
+            200..300 => Ok(String::from_utf8_lossy(&text).into_owned()),
+            408 | 429 | 500.. => Err(SendError::Temporary(why())),
+            _ => Err(SendError::Rejected(why())),
+        }
+    }
+}
+
+/// The end of a request.
+pub(crate) struct LastRequest {
+    /// Monotonic nanoseconds.
+    at_ns: u64,
+    error: Option<String>,
+}
+
+/// What the notifier shares with the task.
+pub(crate) struct AlertSender {
+    pub url: String,
+    pub queue: Mutex<AlertQueue>,
+    pub metrics: Arc<DeliveryMetrics>,
+    pub last_request: Mutex<Option<LastRequest>>,
+    pub wants_probe: AtomicBool,
+    pub pushed: Notify,
+    pub closed: CancellationToken,
+}
+
+impl AlertSender {
+    pub fn push(&self, alerts: &[QueuedAlert]) {
+        let dropped = self.queue.lock().push(alerts);
+        self.count_dropped(dropped, "the queue is full; see --alertmanager.notification-queue-capacity");
+        self.pushed.notify_one();
+    }
+
+    /// The result of the last request, and success before the first.
+    pub fn check(&self, now_ns: u64) -> Result<(), Undeliverable> {
+        let error = self.last_error(now_ns).flatten();
+        error.map_or(Ok(()), |error| Err(Undeliverable::Failing { url: self.url.clone(), error }))
+    }
+
+    /// The error of the last request; `None` before the first. Has an empty one sent if the last was long ago.
+    pub fn last_error(&self, now_ns: u64) -> Option<Option<String>> {
+        let last = self.last_request.lock();
+        if last.as_ref().is_none_or(|last| now_ns.saturating_sub(last.at_ns) >= PROBE_INTERVAL_NS) {
+            self.wants_probe.store(true, Ordering::Release);
+            self.pushed.notify_one();
+        }
+        last.as_ref().map(|last| last.error.clone())
+    }
+
+    async fn send(
+        &self,
+        client: &AlertClient,
+        batch: &[QueuedAlert],
+        clock: &dyn Clock,
+    ) -> Result<(), SendError> {
+        let body = format!("[{}]", Vec::from_iter(batch.iter().map(|alert| &*alert.json)).join(","));
+        let result = client.post_in_time(&self.url, body).await.map(drop);
+        let error = result.as_ref().err().map(SendError::to_string);
+        *self.last_request.lock() = Some(LastRequest { at_ns: clock.mono_ns(), error });
+        self.wants_probe.store(false, Ordering::Release);
+        result
+    }
+
+    fn count_dropped(&self, count: usize, err: &str) {
+        if count > 0 {
+            self.metrics.dropped.inc_by(count as u64);
+            tracing::warn!(alertmanager = self.url, count, err, "alerts dropped");
+        }
+    }
+
+    pub async fn run(self: Arc<Self>, client: Arc<AlertClient>, batch_size: usize, clock: Arc<dyn Clock>) {
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut is_retrying = false;
+        loop {
+            // Read before the queue, so that no alert from before the close is missed.
+            let was_closed = self.closed.is_cancelled();
+            let (batch, expired) = self.queue.lock().take_batch(batch_size, clock.now_ms());
+            self.count_dropped(expired, "they expired in the queue");
+            if batch.is_empty() {
+                if was_closed {
+                    return;
+                }
+                if self.wants_probe.load(Ordering::Acquire) {
+                    self.closed.run_until_cancelled(self.send(&client, &[], &*clock)).await;
+                } else {
+                    self.closed.run_until_cancelled(self.pushed.notified()).await;
+                }
+                continue;
+            }
+            let (start_ns, count) = (clock.mono_ns(), batch.len());
+            let Err(error) = self.send(&client, &batch, &*clock).await else {
+                self.metrics.record_latency((clock.mono_ns() - start_ns) as f64 / 1e9);
+                self.metrics.sent.inc_by(count as u64);
+                backoff.reset();
+                is_retrying = false;
+                continue;
+            };
+            self.metrics.errors.inc_by(count as u64);
+            match error {
+                SendError::Rejected(err) => self.count_dropped(count, &err),
+                SendError::Temporary(err) if self.closed.is_cancelled() => {
+                    return self.count_dropped(count + self.queue.lock().len(), &err);
+                }
+                SendError::Temporary(err) => {
+                    if !std::mem::replace(&mut is_retrying, true) {
+                        tracing::warn!(alertmanager = self.url, count, err, "cannot send alerts; retrying");
+                    }
+                    let dropped = self.queue.lock().put_back(batch, clock.now_ms());
+                    self.count_dropped(dropped, &err);
+                    self.closed.run_until_cancelled(backoff.wait()).await;
+                }
+            }
+        }
+    }
+}

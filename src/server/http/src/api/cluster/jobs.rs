@@ -1,0 +1,19 @@
+//! `/api/v1/cluster/compactions`: pending compactions in the shared bucket, the node that holds the lease of
+//! each group, and its progress.
+//!
+//! Each node reads this state from the bucket, so all nodes with the same bucket report the same, as of their
+//! last read.
+
+use actix_web::{HttpResponse, web};
+use koios_peer_calls::api_calls::Jobs;
+use serde_json::{Value, json};
+
+use super::field_names;
+use crate::api_state::ApiState;
+use crate::codec::response::ResponseNotes;
+
+/// Answers GET, even if the node is not ready.
+pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
+    let data = json!({ "observer": state.node_info.node, "jobs": state.own_report::<Jobs, Vec<Value>>() });
+    field_names::answer(data, ResponseNotes::default())
+}

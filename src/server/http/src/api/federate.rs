@@ -1,0 +1,150 @@
+//! `/federate`: the newest samples of the matching series of the whole cluster, for another Prometheus to
+//! scrape.
+//!
+//! The format is that of Prometheus: untyped, with timestamps, sorted by name. Series without external labels
+//! get them, and series without `instance` get `instance=""`. Native histograms with exponential buckets
+//! need protobuf. If data may be missing, a header says so, or the response is an error if
+//! `partial_response` is false.
+
+use std::sync::Arc;
+
+use actix_web::http::header;
+use actix_web::{HttpRequest, HttpResponse, web};
+use koios_metric_usage::{Reader, Reads};
+use koios_model::{Labels, Matcher, SampleColumns, is_stale};
+use koios_query::{MissingRange, Querier, QueryError, ReadSelect};
+use koios_tenant::TenantScope;
+
+use crate::api_state::{ApiState, Readiness};
+use crate::codec::exposition::{ExposedSample, Exposition};
+use crate::codec::exposition_format::negotiate;
+use crate::codec::missing_header;
+use crate::codec::params::Params;
+use crate::codec::response::ApiError;
+use crate::lifecycle;
+
+/// Answers GET. Errors are plain text.
+pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpResponse {
+    if state.readiness() == Readiness::Starting {
+        return lifecycle::not_ready(Readiness::Starting);
+    }
+    answer(&state, &request).await.unwrap_or_else(|e| e.plain())
+}
+
+async fn answer(state: &ApiState, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
+    let params = Params::from_url(request)?.parse_slow_selectors().await?.allow_empty_matches().await?;
+    let partial = params.partial()?.unwrap_or(state.querier.limits().partial_response);
+    let selectors = params.selectors().map_err(ApiError::bad_data)?;
+    let accept = request.headers().get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
+    let form = negotiate(accept);
+    let (querier, external) = (state.querier.clone(), state.node_info.external.get());
+    let (now, timeout) = (state.clock.now_ms(), super::remote_read::request_timeout(state));
+    let work = async move {
+        let newest = newest(&querier, selectors, now, partial, params.tenants());
+        let newest = tokio::time::timeout(timeout, newest).await;
+        let (mut points, missing) = newest.map_err(|_| QueryError::Timeout)??;
+        querier
+            .run_on_pool(move || {
+                points.sort_by(|a, b| a.labels.cmp(&b.labels));
+                points.dedup_by(|a, b| a.labels == b.labels);
+                (Exposition::new(form, &external).write(points), missing)
+            })
+            .await
+            .map_err(ApiError::from)
+    };
+    let (body, missing) = state.run_on_network(work).await?;
+    let mut response = HttpResponse::Ok().content_type(form.content_type()).body(body);
+    missing_header::add(&mut response, &missing);
+    Ok(response)
+}
+
+/// The newest sample of each series within the lookback delta. If several selectors match a series, the
+/// result contains it several times.
+async fn newest(
+    querier: &Querier,
+    selectors: Vec<Vec<Matcher>>,
+    now: i64,
+    partial: bool,
+    tenants: Option<&TenantScope>,
+) -> Result<(Vec<ExposedSample>, Vec<MissingRange>), ApiError> {
+    // The lookback range is open on the left: a sample that is exactly as old as the lookback delta does not
+    // count.
+    let mint = now - querier.limits().lookback_ms + 1;
+    let (mut points, mut missing) = (Vec::new(), Vec::new());
+    let memory = Arc::new(querier.coordinator().local_querier.memory.request());
+    for matchers in selectors {
+        querier.note_use(Reader::Federation, Reads::Samples, tenants, &matchers);
+        let memory = memory.clone();
+        let question = ReadSelect {
+            func: String::new(),
+            range_ms: 0,
+            matchers,
+            mint,
+            maxt: now,
+            bytes_max: querier.limits().fetch_bytes_max,
+            partial,
+            tenants: tenants.cloned(),
+        };
+        let (list, gaps) = querier.remote_read(question, &Labels::empty()).await?;
+        missing.extend(gaps);
+        let found = querier.run_on_pool(move || {
+            let mut found = Vec::with_capacity(list.series.len());
+            for series in &list.series {
+                let mut samples = SampleColumns::default();
+                let looked = series.read_samples(&list.reader, mint, now, &mut samples);
+                looked.map_err(|e| ApiError::internal(&format!("{}: {e}", series.labels)))?;
+                let newest = last(series.labels.clone(), &samples);
+                let histogram = newest.as_ref().and_then(|s| s.histogram.as_ref());
+                let (lines, buckets) =
+                    histogram.map_or((1, 0), |h| (3 + h.custom_values.len(), h.memory_bytes()));
+                // The labels are there already. Their text is about as long, and copied when its buffer
+                // grows.
+                let bytes = size_of::<ExposedSample>() + 3 * (lines * series.labels.heap_bytes() + buckets);
+                memory.add(bytes as u64).map_err(|e| ApiError::unavailable(e.to_string()))?;
+                found.extend(newest);
+            }
+            Ok::<_, ApiError>(found)
+        });
+        points.extend(found.await??);
+        if points.len() as u64 > querier.limits().engine.series_max {
+            let max = querier.limits().engine.series_max;
+            return Err(ApiError::bad_data(format!(
+                "match[] selects more than {max} series. Use a narrower selector"
+            )));
+        }
+    }
+    Ok((points, missing))
+}
+
+/// The last sample, if it is not a staleness marker.
+fn last(labels: Labels, samples: &SampleColumns) -> Option<ExposedSample> {
+    let at = samples.len().checked_sub(1)?;
+    let (t, v) = (samples.times[at], samples.values[at]);
+    let histogram = samples.histogram(at).cloned();
+    let has_ended = histogram.as_ref().map_or(is_stale(v), |h| h.is_stale());
+    (!has_ended).then_some(ExposedSample { labels, t, v, histogram })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use koios_model::{FloatHistogram, stale_nan};
+
+    #[test]
+    fn the_last_sample_counts_unless_the_series_has_ended() {
+        let of = |values: &[f64]| {
+            let mut samples = SampleColumns::default();
+            values.iter().enumerate().for_each(|(t, v)| samples.push(t as i64, *v));
+            last(Labels::empty(), &samples).map(|p| (p.t, p.v))
+        };
+        assert_eq!(of(&[]), None);
+        assert_eq!(of(&[1.0, 2.0]), Some((1, 2.0)));
+        assert_eq!(of(&[1.0, stale_nan()]), None);
+        let mut samples = SampleColumns::default();
+        samples.push(1, 1.0);
+        samples.push_histogram(2, Arc::new(FloatHistogram::default()));
+        assert!(last(Labels::empty(), &samples).unwrap().histogram.is_some());
+        samples.push_histogram(3, Arc::new(FloatHistogram { sum: stale_nan(), ..FloatHistogram::default() }));
+        assert!(last(Labels::empty(), &samples).is_none());
+    }
+}

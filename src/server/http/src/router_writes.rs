@@ -1,0 +1,216 @@
+//! `thanos.WriteableStore/RemoteWrite`: the samples that a router of Thanos Receive forwards, over gRPC.
+//!
+//! They take the path of remote write, with its limits. The tenant is in the message, so it is checked here and not
+//! with the headers of the call. The message is not decoded by generated code, which would allocate each label.
+//! Bound: `READS_MAX` messages are read at a time; after that the receiver accounts for their memory.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Once};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use koios_auth::Principal;
+use koios_auth::routes::Rule;
+use koios_query::Querier;
+use koios_remote_api::forwarded::{ForwardedError, ForwardedWrite};
+use koios_remote_api::tenant_write::TenantWrite;
+use koios_remote_api::{PendingWrite, Receiver, WriteResponse};
+use koios_store::storeapi::snappy::{WRITE_MESSAGE_MAX, WRITE_SERVICE};
+use koios_tenant::{DEFAULT_TENANT, TenantError};
+use prost::bytes::{Buf, Bytes};
+use tokio::sync::Semaphore;
+use tonic::body::Body;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::{Service, http};
+use tonic::server::{ClientStreamingService, Grpc, NamedService};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::api::remote_write::TENANT_HEADER;
+use crate::api_state::{ApiState, Readiness};
+
+const PATH: &str = "/thanos.WriteableStore/RemoteWrite";
+const READS_MAX: usize = 16;
+/// Time for a message to arrive. A router gives up after five seconds.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The service.
+#[derive(Clone)]
+pub struct RouterWrites {
+    receiver: Option<Arc<Receiver>>,
+    querier: Arc<Querier>,
+    readiness: Arc<AtomicU8>,
+    reads: Arc<Semaphore>,
+    tenant_warning: Arc<Once>,
+}
+
+impl RouterWrites {
+    /// Stores with the receiver of `state`.
+    pub fn new(state: &ApiState) -> Self {
+        Self {
+            receiver: state.receiver.clone(),
+            querier: state.querier.clone(),
+            readiness: state.readiness.clone(),
+            reads: Arc::new(Semaphore::new(READS_MAX)),
+            tenant_warning: Arc::new(Once::new()),
+        }
+    }
+
+    async fn write(self, mut request: Request<Streaming<Bytes>>) -> Result<Response<()>, Status> {
+        let off =
+            "this node takes no samples. It needs the role `receive` and --web.enable-remote-write-receiver";
+        let receiver = self.receiver.clone().ok_or_else(|| Status::failed_precondition(off))?;
+        if self.readiness.load(Ordering::Acquire) == Readiness::Starting as u8 {
+            return Err(Status::unavailable("this node is starting"));
+        }
+        let (reading, reads) = (request.get_mut().message(), self.reads.clone());
+        let permit = reads.acquire_owned().await.map_err(|e| Status::internal(e.to_string()))?;
+        let late = |_| Status::unavailable("the message has not arrived in time");
+        let message = tokio::time::timeout(READ_TIMEOUT, reading).await.map_err(late)??;
+        let message = message.ok_or_else(|| Status::invalid_argument("the call has no message"))?;
+        let (request, decoder) = (request.map(drop), receiver.clone());
+        let decode = move || {
+            let _permit = permit;
+            self.decode(&decoder, &request, &message)
+        };
+        let pending = crate::tenants::compute(decode).await.map_err(|e| Status::internal(e.message))??;
+        match receiver.write(pending).await {
+            WriteResponse { status: 204, .. } => Ok(Response::new(())),
+            refusal => Err(to_status(refusal)),
+        }
+    }
+
+    fn decode(
+        &self,
+        receiver: &Receiver,
+        request: &Request<()>,
+        message: &[u8],
+    ) -> Result<PendingWrite, Status> {
+        let ForwardedWrite { tenant, body } = ForwardedWrite::decode(message).map_err(|e| match e {
+            ForwardedError::Broken(_) => Status::invalid_argument(e.to_string()),
+            ForwardedError::UnknownField(_) => Status::unimplemented(e.to_string()),
+        })?;
+        // A router sends its default tenant when the sender has named none.
+        let named = if tenant == DEFAULT_TENANT { "" } else { &tenant };
+        let tenant = self.tenant(request, named).map_err(|e| match e {
+            TenantError::Invalid(why) => Status::invalid_argument(why),
+            TenantError::Denied(why) => Status::permission_denied(why),
+            TenantError::Unavailable(why) => Status::unavailable(why),
+        })?;
+        receiver.check_tenant(named).map_err(to_status)?;
+        receiver.plain_request(body, tenant).and_then(|request| receiver.decode(request)).map_err(to_status)
+    }
+
+    /// The tenant for which the caller writes, by the rules of a request over HTTP. `None` without tenants.
+    fn tenant(&self, request: &Request<()>, named: &str) -> Result<Option<TenantWrite>, TenantError> {
+        let principal = request.extensions().get::<Arc<Principal>>();
+        let principal =
+            principal.ok_or_else(|| TenantError::Denied("the call has no principal".to_owned()))?;
+        let grant = crate::tenants::grant(principal, Rule::of_grpc(PATH));
+        let headers = |name: &str| {
+            let sent =
+                request.metadata().get_all(name).into_iter().map(|value| value.to_str().unwrap_or("?"));
+            sent.chain((name == TENANT_HEADER && !named.is_empty()).then_some(named))
+                .map(str::to_owned)
+                .collect()
+        };
+        if let Some(tenancy) = self.querier.tenancy() {
+            return Ok(Some(TenantWrite {
+                scope: tenancy.of_http(&grant, &headers)?.scope,
+                tenancy: tenancy.clone(),
+            }));
+        }
+        grant.check_without_tenants()?;
+        if self.querier.view().has_tenants() {
+            grant.default_access(&headers)?;
+        } else if !named.is_empty() {
+            let warn = || tracing::warn!("a router names tenants, which only --tenants.enabled keeps apart");
+            self.tenant_warning.call_once(warn);
+        }
+        Ok(None)
+    }
+}
+
+/// The status after which a router gives its sender the right answer: 409 for `AlreadyExists`, so that it drops the
+/// samples, and 503 or 500 for the others, so that it sends them again.
+fn to_status(WriteResponse { status, mut body, retry_after, .. }: WriteResponse) -> Status {
+    // The text travels in a header.
+    body.truncate(body.floor_char_boundary(2000));
+    match status {
+        400..500 if retry_after.is_none() => Status::already_exists(body),
+        429 | 503 => Status::unavailable(body),
+        _ => Status::internal(body),
+    }
+}
+
+impl NamedService for RouterWrites {
+    const NAME: &'static str = WRITE_SERVICE;
+}
+
+/// On the wire a unary call is a stream of one message. As a stream, it is read only when there is room for it.
+impl ClientStreamingService<Bytes> for RouterWrites {
+    type Response = ();
+    type Future = BoxFuture<'static, Result<Response<()>, Status>>;
+
+    fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
+        Box::pin(self.clone().write(request))
+    }
+}
+
+impl Service<http::Request<Body>> for RouterWrites {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let service = self.clone();
+        Box::pin(async move {
+            if request.uri().path() != PATH {
+                return Ok(Status::unimplemented("there is no such method").into_http());
+            }
+            let mut grpc = Grpc::new(RawCodec).max_decoding_message_size(WRITE_MESSAGE_MAX);
+            Ok(grpc.client_streaming(service, request).await)
+        })
+    }
+}
+
+/// Passes the bytes of a request on, and writes the empty response.
+struct RawCodec;
+
+impl Codec for RawCodec {
+    type Encode = ();
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for RawCodec {
+    type Item = ();
+    type Error = Status;
+
+    fn encode(&mut self, (): (), _: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        Ok(())
+    }
+}
+
+impl Decoder for RawCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+}

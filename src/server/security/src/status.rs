@@ -1,0 +1,269 @@
+//! What a node says about its protection: at its start, in its log, in metrics and on `/cluster`.
+//!
+//! One loop reviews the files, the peers and the open connections every second.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_cluster::{ClusterView, Gossip, NodeProblems, Problem};
+use koios_config::{Credential, Transport};
+use koios_model::timestamp::rfc3339;
+use koios_peer_calls::{PeerCalls, Raw, api_calls};
+use koios_runtime::{Tasks, next_tick};
+use koios_telemetry::{MetricWriter, Registry};
+use koios_tls::Certificate;
+use serde_json::{Value, json};
+
+use super::excluded_nodes::REVOKED;
+use super::{LOGINS_BYPASSED, NodeSecurity, SET_SECRET, peers};
+use crate::args::SecurityArgs;
+
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Rounds after which certificates of open connections are verified again, and after which warnings are repeated.
+const VERIFY_ROUNDS: u64 = 30;
+const REPEAT_ROUNDS: u64 = 86_400;
+/// Rounds after which a revoked node is asked for its certificate again.
+const CALL_REVOKED_ROUNDS: u64 = 3;
+
+impl NodeSecurity {
+    /// Registers the metrics and the calls of peers, and starts the loops. Must come before the servers start.
+    pub fn start(
+        self: &Arc<Self>,
+        tasks: &Tasks,
+        gossip: &Arc<Gossip>,
+        registry: &Arc<Registry>,
+        calls: &PeerCalls,
+        problems: &Arc<NodeProblems>,
+    ) {
+        let _ = self.gossip.set(gossip.clone());
+        let security = self.clone();
+        registry.collector(move |e| security.export(e));
+        let security = self.clone();
+        calls.register_blocking::<api_calls::Security>(move |()| Raw::json(&security.report()));
+        let registry = registry.clone();
+        calls.register_blocking::<api_calls::Metrics>(move |()| Ok(registry.render_text().into()));
+        if let Some(certificates) = &self.peers.certificates {
+            certificates.start_renewal(tasks, gossip.clone());
+        }
+        let state = (self.clone(), gossip.clone(), problems.clone());
+        tasks.supervise("security-review", state, |(security, gossip, problems)| {
+            security.review(gossip, problems)
+        });
+    }
+
+    fn export(&self, e: &mut MetricWriter) {
+        for ((port, reason), count) in self.refusals.counts.lock().iter() {
+            let help = "Refused connections and requests.";
+            let labels = [("port", *port), ("reason", *reason)];
+            e.counter("koios_security_refusals_total", help, &labels, *count as f64);
+        }
+        for (usage, certificate) in self.certificates() {
+            let help = "When a certificate in use expires.";
+            let end = certificate.not_after as f64;
+            e.gauge("koios_certificate_expiry_timestamp_seconds", help, &[("usage", usage)], end);
+        }
+    }
+
+    /// Checks open connections against the policy and the revocations, and reports faults.
+    async fn review(self: Arc<Self>, gossip: Arc<Gossip>, problems: Arc<NodeProblems>) {
+        let mut logged = Vec::new();
+        for round in 0u64.. {
+            self.peers.review(round.is_multiple_of(VERIFY_ROUNDS));
+            self.access.load().iter().for_each(|policy| policy.refresh_keys());
+            let revoked = self.exclude_nodes(&gossip);
+            if !revoked.is_empty() && round.is_multiple_of(CALL_REVOKED_ROUNDS) {
+                tokio::spawn(self.peers.clone().call_again(revoked));
+            }
+            let protection = self.protection();
+            gossip.update_record(|record| record.protection = protection);
+            let faults = self.faults();
+            let problem = |fault: &String| Problem {
+                is_failing: false,
+                cause: fault.clone(),
+                advice: format!("see security on /cluster of {}", gossip.view().me),
+            };
+            problems.set("security", faults.iter().map(problem));
+            let all = [faults, self.warnings()].concat();
+            let new =
+                all.iter().filter(|line| round.is_multiple_of(REPEAT_ROUNDS) || !logged.contains(*line));
+            new.for_each(|line| tracing::warn!("{line}"));
+            logged = all;
+            next_tick(REVIEW_INTERVAL).await;
+        }
+    }
+
+    /// The warnings of the banner, for a node whose HTTP server listens on `web_listen`.
+    pub fn start_warnings(&self, args: &SecurityArgs, web_listen: &[SocketAddr]) -> Vec<String> {
+        let has_logins = self.protection().has_logins;
+        let mut all = Vec::new();
+        if let Some(address) = web_listen.iter().find(|a| !a.ip().is_loopback() && !has_logins) {
+            all.push(format!("HTTP on {address} has no authentication, so all who reach it can use the API: set --web.config.file"));
+        }
+        if self.peers.ring.is_random() {
+            all.push(format!(
+                "no node can join, because this one has logins and no cluster secret. {SET_SECRET}"
+            ));
+        } else if has_logins && !self.peers.ring.has_secret() {
+            all.push(format!("{LOGINS_BYPASSED}. {SET_SECRET}"));
+        }
+        if args.has_unused_grpc_options() {
+            all.push(
+                "gRPC does not use TLS: its --grpc-server-tls-* flags need --grpc-server-tls-cert".to_owned(),
+            );
+        }
+        all
+    }
+
+    /// The certificates in use, by what they are for.
+    fn certificates(&self) -> Vec<(&'static str, Certificate)> {
+        let node = self.peers.certificates.as_ref().and_then(|c| c.files.last_good());
+        let all = [
+            ("http", self.web.server_tls().map(|tls| tls.certificate.clone())),
+            ("grpc", self.grpc_tls.as_ref().and_then(|tls| Some(tls.last_good()?.certificate.clone()))),
+            ("node", node.as_ref().map(|tls| tls.certificate.clone())),
+            ("ca", node.and_then(|tls| tls.authority().cloned())),
+        ];
+        all.into_iter().filter_map(|(usage, certificate)| Some((usage, certificate?))).collect()
+    }
+
+    /// Certificates of these usages that end soon, and have either ended or not.
+    fn expiring(&self, usages: [&str; 2], has_expired: bool, fix: &str) -> Vec<String> {
+        let now_s = self.clock.now_ms() / 1000;
+        let soon = self.certificates().into_iter().filter(|(usage, c)| {
+            usages.contains(usage) && c.expires_soon(now_s) && (c.not_after < now_s) == has_expired
+        });
+        soon.map(|(usage, c)| {
+            let verb = if has_expired { "expired" } else { "expires" };
+            format!("the {usage} certificate {verb} at {}. {fix}", rfc3339(c.not_after * 1000))
+        })
+        .collect()
+    }
+
+    /// What makes the cluster count as degraded, the worst first.
+    fn faults(&self) -> Vec<String> {
+        let mut all =
+            Vec::from_iter(self.web.tls.current().err().map(|why| format!("--web.config.file: {why}")));
+        all.extend(self.grpc_tls.as_ref().and_then(|tls| Some(tls.current().err()?.to_string())));
+        all.extend(self.access.load().iter().flat_map(|policy| policy.check_files()));
+        match &self.peers.certificates {
+            Some(certificates) => all.extend(certificates.problem()),
+            None => all.extend(self.peers.requires_certificates().then(|| peers::NO_CERTIFICATE.to_owned())),
+        }
+        all.extend(self.expiring(["http", "grpc"], true, "Replace its files"));
+        for has_expired in [true, false] {
+            all.extend(self.expiring(["node", "ca"], has_expired, "Replace it with `koios certs rotate`"));
+        }
+        all.extend(self.refused_certificate());
+        let own = self.protection();
+        if self.has_late_logins() {
+            all.push(format!(
+                "logins were added since the start, and there is no cluster secret. So no further node can join, and \
+                 the machines of the present ones need no login. {SET_SECRET}"
+            ));
+        }
+        let stricter =
+            self.peers_with(|p| (p.has_logins && !own.has_logins) || (p.has_roles && !own.has_roles));
+        if let Some(peer) = stricter.first().filter(|_| self.policy().is_ok()) {
+            all.insert(0, format!("clients get the cluster's data without the logins or roles that {peer} asks for. Give every node the same --web.config.file and koios.security"));
+        }
+        all
+    }
+
+    /// A revoked peer, or a living one whose last handshake with this node failed because of a certificate.
+    fn refused_certificate(&self) -> Option<String> {
+        let view = self.view();
+        let failures = self.peers.failures.lock();
+        view.members.values().find_map(|m| {
+            let why = failures.get(&m.record.rpc).filter(|why| why.contains("certificate"))?;
+            (m.is_alive() || why == REVOKED).then_some(())?;
+            Some(format!("the handshake with {} fails: {why}", m.name))
+        })
+    }
+
+    /// What is only logged and shown.
+    fn warnings(&self) -> Vec<String> {
+        let mut all =
+            [self.web.warnings(), self.expiring(["http", "grpc"], false, "Replace its files")].concat();
+        all.extend(
+            self.grpc_tls.iter().filter_map(|tls| tls.last_good()).flat_map(|tls| tls.warnings.clone()),
+        );
+        let web = self.web.config.last_good().unwrap_or_default();
+        let is_unknown = |user: &String| web.users.iter().all(|(known, _)| known != user);
+        for p in self.access.load().iter().flat_map(|policy| &policy.config.principals) {
+            if matches!(&p.credential, Credential::User(user) if is_unknown(user)) {
+                all.push(format!("principal {:?} cannot log in: add its user to --web.config.file", p.name));
+            }
+        }
+        if self.peers.policy.load().as_ref().is_some_and(|policy| policy.permissive) {
+            all.push("nodes without a certificate are accepted unencrypted. Remove `permissive` from koios.security.zones when all have one".to_owned());
+        }
+        all
+    }
+
+    /// The response to `api_calls::Security`.
+    fn report(&self) -> Value {
+        let own = self.protection();
+        let on = |is_on: bool| if is_on { "on" } else { "off" };
+        let [https, logins, roles] = [own.has_https, own.has_logins, own.has_roles].map(on);
+        let mut lines = vec![format!("HTTPS {https}, logins {logins}, roles {roles}")];
+        let certificates = Value::from_iter(self.certificates().into_iter().map(|(usage, c)| {
+            let end = rfc3339(c.not_after * 1000);
+            lines.push(format!("{usage} certificate: from {:?}, valid until {end}", c.issuer));
+            json!({ "usage": usage, "serial": c.serial, "issuer": c.issuer, "notAfter": end })
+        }));
+        let trusted = self.peers.certificates.as_ref().and_then(|c| Some(c.files.last_good()?.trusted()));
+        lines.extend(trusted.iter().map(|names| format!("trusted CAs: {}", names.join(", "))));
+        let connections = self.connections(&self.view(), &mut lines);
+        let warnings = [self.faults(), self.warnings()].concat();
+        lines.extend(warnings.iter().cloned());
+        json!({
+            "https": own.has_https,
+            "logins": own.has_logins,
+            "roles": own.has_roles,
+            "certificates": certificates,
+            "trustedCAs": trusted.unwrap_or_default(),
+            "connections": connections,
+            "warnings": warnings,
+            "lines": lines,
+        })
+    }
+
+    /// Open connections by peer, transport and direction. Incoming ones without a certificate have no known peer.
+    fn connections(&self, view: &ClusterView, lines: &mut Vec<String>) -> Value {
+        let links = self.peers.links.open();
+        let mut counts = BTreeMap::<_, [u32; 2]>::new();
+        let members =
+            BTreeMap::from_iter(view.members.values().filter(|m| m.is_alive()).map(|m| (m.record.rpc, m)));
+        for link in &links {
+            let key = match (&link.peer, link.called.and_then(|address| members.get(&address))) {
+                (Some(peer), _) => (&peer.node, &peer.zone, peer.transport, true),
+                (None, Some(member)) => (&member.name, &member.record.zone, Transport::Plain, false),
+                (None, None) => continue,
+            };
+            counts.entry(key).or_default()[usize::from(link.called.is_some())] += 1;
+        }
+        for m in view.members.values() {
+            let why = self.peers.failures.lock().get(&m.record.rpc).cloned();
+            let why = why.filter(|why| m.is_alive() || why == REVOKED);
+            lines.extend(why.map(|why| format!("handshake with {} failed: {why}", m.name)));
+        }
+        let has_policy = self.peers.policy.load().is_some();
+        if !has_policy {
+            lines.push("connections between nodes: plain, without certificates".to_owned());
+        }
+        counts.retain(|key, _| *key.0 != view.me);
+        Value::from_iter(counts.into_iter().map(|((node, zone, transport, is_certified), [incoming, outgoing])| {
+            let transport = if transport == Transport::Mtls { "mtls" } else { "plain" };
+            let note = if is_certified { "" } else { " without certificates" };
+            if has_policy {
+                lines.push(format!("connections with {node} in zone {zone}: {transport}{note}, {outgoing} out, {incoming} in"));
+            }
+            json!({
+                "node": node, "zone": zone, "transport": transport, "certified": is_certified,
+                "outgoing": outgoing, "incoming": incoming,
+            })
+        }))
+    }
+}
