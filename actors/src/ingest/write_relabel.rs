@@ -36,7 +36,7 @@ struct Relabelled {
 }
 
 pub(super) fn new_labels(stored: &Labels, rules: &[RelabelRule]) -> Option<Labels> {
-    let labels = koios_relabel::process(&stored.without(&[STORED_LABEL]), rules)?;
+    let labels = koios_config::relabel::process(&stored.without(&[STORED_LABEL]), rules)?;
     Some(stored_labels(labels, stored.get(STORED_LABEL)))
 }
 

@@ -18,7 +18,6 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("runtime", 1, &[]),
     ("chunk", 1, &[]),
     ("block", 1, &["chunk"]),
-    ("relabel", 1, &[]),
     ("flags", 1, &[]),
     ("tls", 1, &[]),
     ("tenant", 1, &[]),

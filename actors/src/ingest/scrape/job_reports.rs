@@ -69,7 +69,9 @@ fn target_metadata(targets: &TargetRegistry, request: &TargetMetadataRequest) ->
 fn relabel_steps(job: &ScrapeConfig, labels: Labels) -> Value {
     let mut labels = Some(labels);
     let steps = job.relabel_configs.iter().map(|rule| {
-        labels = labels.take().and_then(|before| koios_relabel::process(&before, std::slice::from_ref(rule)));
+        labels = labels
+            .take()
+            .and_then(|before| koios_config::relabel::process(&before, std::slice::from_ref(rule)));
         let output: Value = labels.iter().flatten().collect();
         json!({ "rule": rule_json(rule), "output": output, "keep": labels.is_some() })
     });

@@ -29,7 +29,7 @@ mod name_schemes;
 mod oauth2;
 mod providers;
 mod reader;
-mod relabel;
+pub mod relabel;
 mod remote;
 mod scrape;
 mod secrets;

@@ -165,7 +165,7 @@ pub fn populate_labels(
 ) -> Result<Option<Target>, TargetError> {
     let mut b = discovered(target, group, job);
     let discovered_labels = shown(&b);
-    if !koios_relabel::process_builder(&mut b, &job.relabel_configs) {
+    if !koios_config::relabel::process_builder(&mut b, &job.relabel_configs) {
         return Ok(None);
     }
     let socket = b.get(UNIX_SOCKET).to_owned();

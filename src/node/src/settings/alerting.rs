@@ -117,8 +117,10 @@ pub fn notifier_config(args: &RunArgs, config: &Config) -> Result<NotifierConfig
 /// Warns of an external label with the name of this node or its host. The label is not dropped automatically, because
 /// other nodes cannot recognize the same value.
 pub fn check_external_labels(config: &NotifierConfig, node: Option<&str>) {
-    let labels =
-        koios_relabel::process(&config.external_labels.without(&config.dropped_labels), &config.relabel);
+    let labels = koios_config::relabel::process(
+        &config.external_labels.without(&config.dropped_labels),
+        &config.relabel,
+    );
     let (labels, host) = (
         labels.filter(|_| !config.sets.is_empty()).unwrap_or_default(),
         koios_cluster::join::identity::hostname(),

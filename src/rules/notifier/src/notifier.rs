@@ -47,7 +47,7 @@ impl NotifierConfig {
     /// The labels that an alert has before the rules of each set; `None` if it is dropped.
     fn apply_to(&self, labels: &Labels) -> Option<Labels> {
         let labels = Labels::from_pairs(self.external_labels.iter().chain(labels));
-        koios_relabel::process(&labels.without(&self.dropped_labels), &self.relabel)
+        koios_config::relabel::process(&labels.without(&self.dropped_labels), &self.relabel)
     }
 }
 
@@ -187,7 +187,8 @@ impl Notifier {
         let alerts: Vec<Alert> = alerts.into_iter().filter_map(relabel).collect();
         for set in &mut self.state.lock().sets {
             let encode = |alert: &Alert| {
-                let labels = koios_relabel::process(&alert.labels, &set.config.alert_relabel_configs)?;
+                let labels =
+                    koios_config::relabel::process(&alert.labels, &set.config.alert_relabel_configs)?;
                 let json = alert.encode(&labels).into();
                 Some(QueuedAlert { json, queued_ms, ends_at_ms: alert.ends_at_ms })
             };
@@ -201,7 +202,7 @@ impl Notifier {
         let state = self.state.lock();
         let Some(labels) = state.config.apply_to(labels) else { return Vec::new() };
         let of_set = |set: &AlertmanagerSet| {
-            let labels = koios_relabel::process(&labels, &set.config.alert_relabel_configs)?;
+            let labels = koios_config::relabel::process(&labels, &set.config.alert_relabel_configs)?;
             let urls = set.urls.active.iter().cloned().collect();
             Some(Recipients { urls, labels, client: set.client.clone() })
         };

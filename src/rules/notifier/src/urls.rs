@@ -35,7 +35,7 @@ impl AlertmanagerUrls {
                 labels.set(name, value);
             }
             let discovered = MaskedUrl::new(url(&labels)).to_string();
-            if !koios_relabel::process_builder(&mut labels, &config.targets.relabel_configs) {
+            if !koios_config::relabel::process_builder(&mut labels, &config.targets.relabel_configs) {
                 urls.dropped.extend((urls.dropped.len() < DROPPED_MAX).then_some(discovered));
             } else if labels.get(ADDRESS).is_empty() || labels.get(ADDRESS).contains(['/', '@']) {
                 problem = Some(format!("an address from {} is not of the form host:port", group.source));

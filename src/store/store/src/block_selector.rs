@@ -103,7 +103,7 @@ impl BlockSelector {
         let is_kept = || {
             let mut labels = meta.external_labels();
             labels.insert("__block_id".to_owned(), meta.ulid.to_string());
-            koios_relabel::process(&Labels::from_pairs(labels), &self.rules).is_some()
+            koios_config::relabel::process(&Labels::from_pairs(labels), &self.rules).is_some()
         };
         let is_in_time =
             meta.max_time >= self.min_time.at(now_ms) && meta.min_time <= self.max_time.at(now_ms);

@@ -6,3 +6,4 @@ mod corpus;
 mod meaning;
 mod old_keys;
 mod providers;
+mod relabel;

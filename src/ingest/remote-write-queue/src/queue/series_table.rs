@@ -122,7 +122,7 @@ impl SeriesTable {
         {
             labels.set(name, value);
         }
-        koios_relabel::process_builder(&mut labels, &self.queue.config.write_relabel_configs)
+        koios_config::relabel::process_builder(&mut labels, &self.queue.config.write_relabel_configs)
             .then(|| labels.build())
     }
 

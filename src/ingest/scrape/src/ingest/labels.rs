@@ -26,7 +26,7 @@ impl Labeller {
         add_target(&mut exposed, &self.target, settings.honor_labels);
         let mut labels = exposed.build();
         if !settings.metric_relabel.is_empty() {
-            labels = koios_relabel::process(&labels, &settings.metric_relabel).unwrap_or_default();
+            labels = koios_config::relabel::process(&labels, &settings.metric_relabel).unwrap_or_default();
         }
         if labels.is_empty() {
             return Ok(None);

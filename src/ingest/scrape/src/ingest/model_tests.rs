@@ -71,7 +71,7 @@ fn plain_labels(sample: &ParsedSample<'_>, settings: &IngestSettings) -> Option<
     } else if !String::from_utf8_lossy(sample.series).contains("job=") {
         labels.set("job", "j");
     }
-    koios_relabel::process_builder(&mut labels, &settings.metric_relabel).then(|| labels.build())
+    koios_config::relabel::process_builder(&mut labels, &settings.metric_relabel).then(|| labels.build())
 }
 
 /// What a scrape stores besides the report series. `live` has the series that get a marker when they end.

@@ -1,4 +1,4 @@
-//! Reads and checks relabel rules. The crate `koios-relabel` applies them.
+//! Reads and checks relabel rules.
 
 use koios_model::Regexp;
 use koios_model::labels::is_legacy_label_name;

@@ -1,7 +1,8 @@
 //! Tests all relabel actions with one table. Expected values follow the documented rules. The hash values are MD5
 //! sums of the texts, with the modulo computed by hand.
 
-use super::*;
+use koios_config::relabel::*;
+use koios_model::Labels;
 
 fn rules(yaml: &str) -> Vec<RelabelRule> {
     koios_config::parse_relabel_list(&format!("[{yaml}]"), "test.yml").unwrap_or_else(|e| panic!("{e}"))

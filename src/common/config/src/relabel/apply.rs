@@ -1,17 +1,14 @@
 //! Relabelling: a pure function from a label set to a new label set, or to "dropped".
 //!
-//! Owns the relabel actions (Prometheus `model/relabel`, documentation page "relabel_config"). The config crate
+//! Owns the relabel actions (Prometheus `model/relabel`, documentation page "relabel_config"). The module `rule`
 //! parses, checks and compiles the rules. Invariants: each rule works on the result of the previous one; processing
 //! ends when a rule drops the set; `hashmod` gives exactly Prometheus' result, because users shard by it.
 
 use md5::{Digest, Md5};
 
-use koios_config::RelabelAction;
-pub use koios_config::RelabelRule;
 use koios_model::{Labels, LabelsBuilder};
 
-#[cfg(test)]
-mod tests;
+use super::rule::{RelabelAction, RelabelRule};
 
 /// Applies `rules` to `labels`; `None` when a rule drops the set.
 pub fn process(labels: &Labels, rules: &[RelabelRule]) -> Option<Labels> {
