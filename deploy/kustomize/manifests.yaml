@@ -246,7 +246,7 @@ spec:
             app.kubernetes.io/instance: koios
       containers:
       - name: koios
-        image: koios:0.2.0
+        image: koios:0.3.0
         imagePullPolicy: IfNotPresent
         args:
         - --config.file=/etc/koios/config/koios.yml
