@@ -12,6 +12,7 @@ import itertools
 import json
 import os
 import struct
+import subprocess
 import sys
 import tempfile
 import threading
@@ -153,7 +154,7 @@ def number(node: Node, query: str, at: float) -> float:
     return sum(float(row["value"][1]) for row in node.query(DEFAULT_TENANT, query, at))
 
 
-def watch(nodes: list[Node], world: World, seconds: int) -> Iterator[tuple[bool, str]]:
+def watch(nodes: list[Node], world: World, seconds: int, binary: Path) -> Iterator[tuple[bool, str]]:
     """Yields whether each promise has held, and what was seen."""
     end, first, is_named, peak = world.begun + seconds, nodes[0], False, 0.0
 
@@ -186,6 +187,8 @@ def watch(nodes: list[Node], world: World, seconds: int) -> Iterator[tuple[bool,
         with contextlib.suppress(RequestError):
             first.request(path)
         yield all_run(), f"all run after {path}"
+    bundle = [str(binary), "debug", "bundle", "--seconds=2", "--url", first.url, "--output", str(first.root / "bundle.tar.gz")]
+    yield subprocess.run(bundle, check=False).returncode == 0 and all_run(), "all run after a debug bundle"
 
 
 def restart(node: Node, binary: Path) -> Iterator[tuple[bool, str]]:
@@ -233,7 +236,7 @@ def main() -> int:
             for node in nodes:
                 stack.enter_context(limited(node, args.binary, args.mib))
             world.begun = time.time()
-            results = watch(nodes, world, args.seconds)
+            results = watch(nodes, world, args.seconds, args.binary)
         for has_held, text in results:
             failures += not has_held
             print("ok    " if has_held else "FAILED", text, flush=True)

@@ -7,6 +7,7 @@
 //! that were accepted earlier, even beyond the limit. The report series of scrapes (`up` and others) have
 //! some more room than all others, so that a target whose samples are refused still has `up`.
 
+mod growing_labels;
 mod growth;
 mod metric_limits;
 mod refusals;

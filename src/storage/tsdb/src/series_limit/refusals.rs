@@ -1,4 +1,4 @@
-//! Whose new series were refused lately, and which of their labels has the many values.
+//! Whose new series were refused lately, and which of their labels gets the new values.
 //!
 //! Bounds: `SOURCES_MAX` sources with `EXAMPLES_MAX` series each. Samples of further sources are only counted.
 
@@ -11,6 +11,7 @@ use koios_tenant::STORED_LABEL;
 use parking_lot::Mutex;
 
 use super::SourceKind;
+use super::growing_labels::GrowingLabels;
 use crate::types::RejectReason;
 
 const SOURCES_MAX: usize = 16;
@@ -29,7 +30,7 @@ pub struct RefusedSource {
     pub kind: SourceKind,
     /// Those of metric name, `job`, `instance` and tenant that its last refused series share.
     pub labels: Labels,
-    /// The label in which these differ most. `None` if they are all one series.
+    /// Of the labels that keep getting new values, the one in which these differ most. `None` if they are all one series.
     pub label: Option<String>,
     /// Samples that were refused since it is listed.
     pub samples: u64,
@@ -40,6 +41,7 @@ struct Entry {
     why: RejectReason,
     kind: SourceKind,
     examples: VecDeque<Labels>,
+    growing: GrowingLabels,
     calls: u64,
     samples: u64,
     idle_ticks: u32,
@@ -66,8 +68,17 @@ impl RefusedSources {
         if entries.len() == SOURCES_MAX && !entries.contains_key(&key) {
             return;
         }
-        let new = || Entry { why, kind, examples: VecDeque::new(), calls: 0, samples: 0, idle_ticks: 0 };
+        let new = || Entry {
+            why,
+            kind,
+            examples: VecDeque::new(),
+            growing: GrowingLabels::default(),
+            calls: 0,
+            samples: 0,
+            idle_ticks: 0,
+        };
         let entry = entries.entry(key).or_insert_with(new);
+        entry.growing.add(series);
         if entry.examples.len() < EXAMPLES_MAX || entry.calls.is_multiple_of(EXAMPLE_STRIDE) {
             entry.examples.truncate(EXAMPLES_MAX - 1);
             entry.examples.push_front(series.clone());
@@ -90,7 +101,10 @@ impl RefusedSources {
 
     pub fn tick(&self) {
         let entries = &mut self.state.lock().entries;
-        entries.values_mut().for_each(|entry| entry.idle_ticks += 1);
+        for entry in entries.values_mut() {
+            entry.idle_ticks += 1;
+            entry.growing.tick();
+        }
         entries.retain(|_, entry| entry.idle_ticks <= LISTED_TICKS);
         // Keeps a place free, so that a large source is not hidden by many small ones that came first.
         if entries.len() == SOURCES_MAX
@@ -116,7 +130,7 @@ fn describe(entry: &Entry) -> RefusedSource {
     let names = SourceKind::MetricOfTarget.label_names();
     let is_shared = |name: &str| (names.contains(&name) || name == STORED_LABEL) && values[name].len() == 1;
     // The buckets of a histogram are many, and never the cause.
-    let varying = values.iter().filter(|(name, values)| values.len() > 1 && **name != "le");
+    let varying = values.iter().filter(|(name, _)| entry.growing.grows(name) && **name != "le");
     RefusedSource {
         why: entry.why,
         kind: entry.kind,

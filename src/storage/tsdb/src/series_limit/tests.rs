@@ -100,6 +100,15 @@ fn the_narrowest_source_that_grows_is_refused_and_the_others_go_on() {
 }
 
 #[test]
+fn the_label_that_grows_is_named_beside_a_larger_one() {
+    let node = Node::new();
+    node.offer(60, 5000, |n| {
+        series(&[("__name__", "m"), ("till", &(n % 5000).to_string()), ("user", &(n / 5000).to_string())])
+    });
+    assert_eq!(node.0.refused_sources()[0].label.as_deref(), Some("user"));
+}
+
+#[test]
 fn a_source_stays_refused_until_it_ends() {
     let (node, explode) = (Node::new(), |n| of_target("", "app", "a", "m", n));
     node.offer(100, 1000, explode);
