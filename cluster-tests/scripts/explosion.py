@@ -187,7 +187,7 @@ def watch(nodes: list[Node], world: World, seconds: int, binary: Path) -> Iterat
         with contextlib.suppress(RequestError):
             first.request(path)
         yield all_run(), f"all run after {path}"
-    bundle = [str(binary), "debug", "bundle", "--seconds=2", "--url", first.url, "--output", str(first.root / "bundle.tar.gz")]
+    bundle = [str(binary), "debug", "bundle", "--seconds=2", f"--url=http://127.0.0.1:{first.port}", f"--output={first.root}/bundle.tar.gz"]
     yield subprocess.run(bundle, check=False).returncode == 0 and all_run(), "all run after a debug bundle"
 
 
