@@ -7,6 +7,7 @@ use std::sync::Arc;
 use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, list_blocks};
 use koios_chunk::SeriesChunks;
 use koios_compact::merge_budget::MergeBudget;
+use koios_heads::HeadViews;
 use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot, RequestMemory, SampleColumns};
 use koios_objstore::block_transfer::fetch_block;
 use koios_objstore::{Bucket, BucketConfig};
@@ -17,7 +18,7 @@ use tokio::runtime::Handle;
 
 use crate::actix_ext::NodeRuntime;
 use crate::compaction::shared_bucket::{LeaseManager, WorkerContext};
-use crate::ingest::{HeadViews, ShardRouter};
+use crate::ingest::ShardRouter;
 use crate::store::{CatalogueActor, CatalogueHandle, CatalogueSetup, NodeStorage};
 use crate::upload::block_uploader::block_meta_extras;
 use crate::upload::recently_cut::RecentlyCutBlocks;

@@ -1,57 +1,24 @@
-//! Why an actor did not respond, with an error code of this project.
+//! Converts the mailbox errors of actix into errors that name the actor.
 
 use actix::MailboxError;
-use koios_model::{ErrorCode, HasErrorCode};
+use koios_runtime::AskError;
 
-/// A request to an actor that got no response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum AskError {
-    /// The mailbox is full.
-    #[error("{actor} is overloaded: {bound} messages are waiting. Try again later")]
-    Overloaded {
-        /// Actor name.
-        actor: &'static str,
-        /// Bound of the mailbox.
-        bound: usize,
-    },
-    /// The actor is not running; its supervisor restarts it.
-    #[error("{actor} is restarting")]
-    Down {
-        /// Actor name.
-        actor: &'static str,
-    },
-    /// The timeout passed.
-    #[error("{actor} did not respond in time")]
-    TimedOut {
-        /// Actor name.
-        actor: &'static str,
-    },
-}
-
-impl AskError {
-    pub(crate) fn from_mailbox(actor: &'static str, e: MailboxError) -> Self {
-        match e {
-            MailboxError::Closed => AskError::Down { actor },
-            MailboxError::Timeout => AskError::TimedOut { actor },
-        }
-    }
-}
-
-impl HasErrorCode for AskError {
-    fn code(&self) -> ErrorCode {
-        match self {
-            AskError::Overloaded { .. } | AskError::Down { .. } => ErrorCode::Unavailable,
-            AskError::TimedOut { .. } => ErrorCode::Timeout,
-        }
+pub(super) fn from_mailbox(actor: &'static str, e: MailboxError) -> AskError {
+    match e {
+        MailboxError::Closed => AskError::Down { actor },
+        MailboxError::Timeout => AskError::TimedOut { actor },
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use actix::{Actor, Context, Handler, Message};
+    use koios_model::{ErrorCode, HasErrorCode};
+
     use super::*;
     use crate::actix_ext::{BoundedMessage, Mailbox};
-    use actix::{Actor, Context, Handler, Message};
-    use std::time::Duration;
 
     struct Deaf;
     impl Actor for Deaf {
@@ -79,8 +46,8 @@ mod tests {
         mailbox.set_address(Some(plain.clone()));
         let late = mailbox.ask(Ask, Duration::from_millis(20)).await.unwrap_err();
         assert_eq!((late, late.code()), (AskError::TimedOut { actor: "deaf" }, ErrorCode::Timeout));
-        assert_eq!(AskError::from_mailbox("deaf", MailboxError::Closed).code(), ErrorCode::Unavailable);
-        assert_eq!(AskError::from_mailbox("deaf", MailboxError::Timeout).code(), ErrorCode::Timeout);
+        assert_eq!(from_mailbox("deaf", MailboxError::Closed).code(), ErrorCode::Unavailable);
+        assert_eq!(from_mailbox("deaf", MailboxError::Timeout).code(), ErrorCode::Timeout);
         let waiting =
             tokio::time::timeout(Duration::from_millis(50), mailbox.ask(Ask, Duration::from_secs(60))).await;
         assert!(waiting.is_err(), "without timeout of its own a caller would wait on");

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use actix::{Actor, Addr, Context, Handler, Message, ResponseFuture};
 use arc_swap::ArcSwapOption;
+use koios_runtime::AskError;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinError;
 
-use super::ask_error::AskError;
+use super::ask_error::from_mailbox;
 
 /// A message with its permit. Handlers are written for `BoundedMessage<M>`. A handler that responds later
 /// must keep the permit until then.
@@ -150,14 +151,15 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         A: Handler<BoundedMessage<M>>,
     {
         let address = self.address.load_full().ok_or(AskError::Down { actor: self.name })?;
-        address.send(BoundedMessage { body, permit }).await.map_err(|e| AskError::from_mailbox(self.name, e))
+        address.send(BoundedMessage { body, permit }).await.map_err(|e| from_mailbox(self.name, e))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
 
     struct Slow(Arc<AtomicUsize>);
 

@@ -9,14 +9,13 @@
 //! the last one is handled.
 
 pub mod arbiters;
-pub mod ask_error;
+mod ask_error;
 pub mod mailbox;
 pub mod node_runtime;
 pub mod shutdown;
 pub mod supervisor;
 
 pub use arbiters::Arbiters;
-pub use ask_error::AskError;
 pub use mailbox::{BoundedMessage, Mailbox, respond_later};
 pub use node_runtime::NodeRuntime;
 pub use supervisor::{ExitGuard, Supervisor};

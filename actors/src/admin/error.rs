@@ -2,8 +2,8 @@
 
 use koios_model::{BlockId, ErrorCode, HasErrorCode};
 use koios_placement::deletion_log::{BYTES_MAX, DELETIONS_MAX};
+use koios_runtime::AskError;
 
-use crate::actix_ext::AskError;
 use crate::store::StorageError;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;

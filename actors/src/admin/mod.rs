@@ -11,13 +11,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, NodeProblems};
+use koios_heads::PendingCopies;
 use koios_model::timestamp::rfc3339;
 use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients, api_calls};
 use koios_runtime::Tasks;
 
 use crate::compaction::shared_bucket::scheduler::CompactionStats;
 use crate::compaction::{BucketCompaction, CleanTombstones, SnapshotBlocks};
-use crate::ingest::PendingCopies;
 use crate::store::NodeStorage;
 use crate::upload::block_uploader::block_id;
 use crate::upload::head_parts::HeadPart;

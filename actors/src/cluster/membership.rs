@@ -20,6 +20,7 @@ use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
 use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
 use koios_cluster::ownership::replica_placement::{FACTOR_MAX, survives_zone_loss, write_ring};
 use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
+use koios_heads::HeadViews;
 use koios_model::Clock;
 use koios_runtime::until_tick;
 use koios_store::CatalogueView;
@@ -29,7 +30,6 @@ use tokio::sync::watch;
 use super::UnreplicatedRanges;
 use super::block_copies::scrape_ledger::SingleRanges;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
-use crate::ingest::HeadViews;
 use crate::store::{CatalogueHandle, WarmupState};
 
 /// Bound of the mailbox.

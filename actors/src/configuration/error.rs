@@ -1,6 +1,7 @@
 //! Errors of loading a configuration.
 
-use crate::actix_ext::AskError;
+use koios_runtime::AskError;
+
 use crate::rules::InvalidRuleFiles;
 
 /// Why a part of the node cannot read or take its settings.

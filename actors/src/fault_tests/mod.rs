@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use koios_heads::HeadViews;
 use koios_model::{Labels, ManualClock};
 use koios_objstore::faulty_store::{FaultyStore, StoreFault};
 use koios_objstore::{Bucket, BucketConfig};
@@ -22,7 +23,7 @@ use koios_tsdb::{Shard, ShardOptions};
 
 use self::file_faults::{FaultyDir, FileFault};
 use crate::actix_ext::{Mailbox, NodeRuntime};
-use crate::ingest::{HeadViews, ShardRouter};
+use crate::ingest::ShardRouter;
 use crate::store::{NodeStorage, StorageError};
 use crate::testing::{self, id};
 

@@ -21,6 +21,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use koios_cluster::ownership::replica_placement::{quorum, write_ring};
 use koios_cluster::{ClusterView, Member, UnreplicatedTracker};
+use koios_heads::PendingCopies;
 use koios_model::Clock;
 use koios_peer_calls::PeerClients;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite};
@@ -35,7 +36,6 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::write_plan::{ExemplarOnlySeries, OwnerCache, WritePlan, WriteRing};
-use super::pending_copies::PendingCopies;
 use super::send_permits::SendPermits;
 use super::tenant_series::nodes_of_tenant;
 

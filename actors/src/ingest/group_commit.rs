@@ -7,15 +7,13 @@
 
 use std::sync::Arc;
 
-use koios_runtime::Tasks;
+use koios_heads::IngestError;
+use koios_runtime::{AskError, Tasks};
 use koios_telemetry::Summary;
 use koios_tsdb::{Lsn, WalSyncer};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{Mutex, oneshot};
-
-use super::error::IngestError;
-use crate::actix_ext::AskError;
 
 /// Most writers that wait for a sync.
 pub const WAITERS_MAX: usize = 1024;

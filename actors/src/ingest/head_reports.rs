@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use koios_heads::HeadViews;
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, format};
 use koios_peer_calls::api_calls::{Exemplars, ExemplarsRequest, Metadata, MetadataRequest, Tsdb};
@@ -11,7 +12,6 @@ use koios_tenant::names::split_name;
 use koios_tsdb::Cardinality;
 use serde_json::{Value, json};
 
-use super::HeadViews;
 use super::scrape::TargetRegistry;
 
 /// Maximum number of entries per list in the statistics for a peer.

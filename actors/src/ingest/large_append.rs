@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use koios_heads::IngestError;
 use koios_tsdb::{AppendBatch, AppendResult, OpenBatch, SampleEntry, SeriesKey, Shard, TsdbError};
 use tokio::sync::oneshot;
 
-use super::error::IngestError;
 use super::shard::ShardActor;
 
 /// Most samples that are appended without a pause for other messages: less than a millisecond, or about five when all

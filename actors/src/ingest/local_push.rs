@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_heads::IngestError;
 use koios_model::ReplicaSlot;
 use koios_remote_api::fingerprint::Fingerprint;
 use koios_remote_api::replication::NumberedOutcome;
@@ -18,11 +19,10 @@ use koios_remote_api::series_cache::CachedSeries;
 use koios_remote_api::{
     PushBatch, PushError, PushOutcome, PushRejectReason, PushSample, PushValue, SeriesCache, WriteBackend,
 };
+use koios_runtime::AskError;
 use koios_tsdb::{HeadValue, RejectReason, SeriesLimit};
 
-use super::error::IngestError;
 use super::shard_router::{ExemplarWrite, SampleWrite, SeriesId, ShardAffinity, ShardRouter, WriteKey};
-use crate::actix_ext::AskError;
 
 /// Most samples per write to the shards.
 const PIECE: usize = 1 << 14;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use koios_cluster::ClusterView;
+use koios_heads::HeadViews;
 use koios_model::Matcher;
 use koios_query::HeadReader;
 use koios_tenant::{Resource, Tenancy};
 use tokio::sync::watch;
 
-use super::HeadViews;
 use super::tenant_series::share_of_node;
 
 /// The sources of the limits.

@@ -5,21 +5,15 @@
 //! `LocalReplicaWriter` decodes the copy, and `LocalPush` hands it to the `ShardRouter`.
 //! Queries read `HeadViews` and use none of these.
 
-pub mod append_epochs;
 pub mod distributor;
-pub mod error;
 pub mod group_commit;
 pub mod ha_routing;
 pub mod ha_tracker;
-pub mod head_metrics;
 pub mod head_reports;
-pub mod head_views;
 mod large_append;
-mod limits;
 pub mod local_push;
 pub mod metric_limits;
 pub mod partition_guard;
-mod pending_copies;
 pub mod receiver_metrics;
 mod replica_writer;
 pub mod scrape;
@@ -32,12 +26,8 @@ pub mod tenant_series;
 pub mod write_relabel;
 
 pub use distributor::{Distributor, DistributorSetup, ReplicaClient};
-pub use error::IngestError;
 pub use group_commit::GroupCommitter;
-pub use head_views::HeadViews;
-pub use limits::write_limits;
 pub use local_push::LocalPush;
-pub use pending_copies::PendingCopies;
 pub use replica_writer::LocalReplicaWriter;
 pub use shard::{
     Append, AppendExemplars, AppendMetadata, Checkpoint, DeleteSamples, GetWalSyncer, RefuseBefore,

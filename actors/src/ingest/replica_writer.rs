@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use koios_cluster::UnreplicatedTracker;
+use koios_heads::limits::replica_limits;
 use koios_model::{Clock, RequestMemory};
 use koios_peer_calls::{CallRefusal, ReplicaWriter};
 use koios_remote_api::ha_pairs::Sender;
@@ -13,7 +14,6 @@ use parking_lot::Mutex;
 
 use super::distributor::declare_unreplicated;
 use super::ha_tracker::HaElections;
-use super::limits::replica_limits;
 use super::local_push::LocalPush;
 
 /// The receiving side of the writes between nodes.

@@ -12,20 +12,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
+use koios_heads::{HeadViews, IngestError};
 use koios_model::metadata::MetricMetadata;
 use koios_remote_write_queue::ArrivalLog;
-use koios_runtime::Tasks;
+use koios_runtime::{AskError, Tasks};
 use koios_telemetry::Summary;
 use koios_tsdb::{
     AppendBatch, AppendResult, CheckpointJob, EndedSeries, ExemplarAppendResult, ExemplarEntry, HeadDeletion,
     SeriesKey, Shard, SyncMode, TruncateReport, TsdbError, WalSyncer,
 };
 
-use super::error::IngestError;
 use super::group_commit::GroupCommitter;
-use super::head_views::HeadViews;
 use super::large_append::{LargeAppends, part_len};
-use crate::actix_ext::{AskError, BoundedMessage, ExitGuard};
+use crate::actix_ext::{BoundedMessage, ExitGuard};
 
 /// Time between checks whether the WAL needs a repair.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures::future::join_all;
+use koios_heads::IngestError;
+use koios_heads::append_epochs::AppendEpochs;
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels, METRIC_NAME, ReplicaSlot};
 use koios_query::Leases;
@@ -20,8 +22,6 @@ use koios_tsdb::{
     SampleEntry, SeriesKey, SeriesRef,
 };
 
-use super::append_epochs::AppendEpochs;
-use super::error::IngestError;
 use super::shard::{Append, AppendExemplars, AppendMetadata, AwaitAppends, DeleteSamples, ShardActor};
 use crate::actix_ext::Mailbox;
 

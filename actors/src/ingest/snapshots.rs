@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use actix::{Context, Handler, Message};
+use koios_heads::IngestError;
 use koios_runtime::{Tasks, next_tick};
 use koios_scheduler::ComputePool;
 use koios_tsdb::{CheckpointJob, TsdbError};
 
-use super::{IngestError, ShardActor, ShardRouter};
+use super::{ShardActor, ShardRouter};
 use crate::actix_ext::{BoundedMessage, Mailbox};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use koios_chunk::Window;
 use koios_cluster::{ClusterView, Member};
+use koios_heads::HeadViews;
 use koios_model::Matcher;
 use koios_placement::tenant_shard::tenant_shard;
 use koios_remote_api::tenant_write::push_except;
@@ -16,8 +17,8 @@ use koios_tenant::{Resource, STORED_LABEL, Tenancy, TenantScope};
 use koios_tsdb::FoundSeries;
 use tokio::sync::{Mutex, watch};
 
+use super::LocalPush;
 use super::distributor::unavailable;
-use super::{HeadViews, LocalPush};
 
 /// Nodes that store a pushed series.
 const COPIES: u64 = koios_cluster::ownership::replica_placement::FACTOR_MAX as u64;

@@ -12,12 +12,13 @@ use std::time::Duration;
 use actix::{Actor, Context, Handler, Message};
 use async_trait::async_trait;
 use koios_query::{QueryAdmission, QueryError, QueryPermit};
+use koios_runtime::AskError;
 use koios_scheduler::QueryClass;
+use koios_scheduler::fair_queue::FairQueue;
 use tokio::sync::oneshot;
 
 use super::engine_metrics::EngineMetrics;
-use crate::actix_ext::{AskError, BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
-use koios_scheduler::fair_queue::FairQueue;
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox.
 const BOUND: usize = 512;

@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use koios_cluster::{Gossip, NodeProblems};
 use koios_config::Config;
 use koios_frontend::Frontend;
+use koios_heads::write_limits;
 use koios_model::Clock;
 use koios_notifier::Notifier;
 use koios_peer_calls::{PeerCalls, PeerClients};
@@ -17,6 +18,7 @@ use koios_remote_api::WriteBackend;
 use koios_rules::assignment::GroupAssignment;
 use koios_rules::group_task::GroupContext;
 use koios_rules::{RuleOptions, RuleText};
+use koios_scheduler::Work;
 use koios_telemetry::Registry;
 use koios_tenant::Tenancy;
 use tokio::sync::watch;
@@ -30,10 +32,8 @@ use super::query::RuleStorage;
 use super::sources::{InvalidRuleFiles, RuleFileOptions, RuleSources};
 use super::stored::{RuleStore, StoreRules};
 use crate::actix_ext::{Mailbox, NodeRuntime};
-use crate::ingest::write_limits;
 use crate::store::NodeStorage;
 use crate::store::bucket_mirror::BucketMirror;
-use koios_scheduler::Work;
 
 /// Longest wait for an assignment that was requested, including those that were requested earlier.
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(60);

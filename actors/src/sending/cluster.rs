@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use koios_cluster::{ClusterView, Gossip, Member};
+use koios_heads::HeadViews;
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels, Matcher, ReplicaSlot};
 use koios_peer_calls::{CallError, PeerCalls, PeerClients, WithData};
@@ -23,7 +24,6 @@ use koios_tsdb::SeriesRef;
 use parking_lot::Mutex;
 
 use crate::compaction::LocalBucket;
-use crate::ingest::HeadViews;
 use crate::ingest::scrape::TargetRegistry;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);

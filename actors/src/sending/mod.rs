@@ -12,9 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cluster::{LocalHead, NodeCluster};
 use koios_cluster::ownership::ranked;
 use koios_cluster::{Gossip, Member, NodeProblems, Problem};
 use koios_config::Config;
+use koios_heads::HeadViews;
 use koios_model::Clock;
 use koios_peer_calls::{PeerCalls, PeerClients, Report};
 use koios_query::Querier;
@@ -29,9 +31,7 @@ use tokio::sync::Notify;
 
 use crate::actix_ext::NodeRuntime;
 use crate::compaction::LocalBucket;
-use crate::ingest::HeadViews;
 use crate::ingest::scrape::TargetRegistry;
-use cluster::{LocalHead, NodeCluster};
 
 /// Time between two checks whether this node is to send a queue.
 const STANDBY_INTERVAL: Duration = Duration::from_millis(250);

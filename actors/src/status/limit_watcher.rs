@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, NodeProblems, Problem};
+use koios_heads::HeadViews;
 use koios_model::{METRIC_NAME, RequestMemory};
 use koios_runtime::{Tasks, Ticker};
 use koios_tsdb::{RejectReason, SeriesLimit};
@@ -19,7 +20,7 @@ use tokio::sync::Mutex;
 
 use super::{refused_sources, sample_accounts};
 use crate::actix_ext::NodeRuntime;
-use crate::ingest::{HeadViews, ShardRouter};
+use crate::ingest::ShardRouter;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks after which the largest metric is determined again. That visits all label pairs.

@@ -7,16 +7,15 @@ use std::path::{Path, PathBuf};
 
 use koios_block::BlockError;
 use koios_compact::CompactError;
+use koios_heads::IngestError;
 use koios_model::atomic_file::AtomicWriteError;
 use koios_objstore::ObjstoreError;
+use koios_runtime::AskError;
+use koios_scheduler::compute_pool::ComputeError;
 use koios_store::StoreError;
 use koios_store::block_import::ImportError;
 use koios_store::disk_room::NoRoom;
 use koios_tsdb::TsdbError;
-
-use crate::actix_ext::AskError;
-use crate::ingest::IngestError;
-use koios_scheduler::compute_pool::ComputeError;
 
 /// Bytes that were read completely and cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use koios_block::BlockMeta;
+use koios_heads::HeadViews;
 use koios_model::{BlockId, Clock, Labels, Reloadable};
 use koios_objstore::Bucket;
 use koios_scheduler::ComputePool;
@@ -14,7 +15,7 @@ use tokio::sync::Mutex;
 
 use super::CatalogueHandle;
 use crate::cluster::block_copies::block_ledger::BlockLedger;
-use crate::ingest::{HeadViews, ShardRouter};
+use crate::ingest::ShardRouter;
 use crate::upload::recently_cut::RecentlyCutBlocks;
 
 /// One instance per process. It exists before the shards are open and the bucket is read.

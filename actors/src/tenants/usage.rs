@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, Member, NodeProblems, Problem};
+use koios_heads::HeadViews;
 use koios_peer_calls::{PeerCalls, PeerClients, Report};
 use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::MetricWriter;
 use koios_tenant::{Resource, STORED_LABEL, Tenancy};
 use serde::{Deserialize, Serialize};
-
-use crate::ingest::HeadViews;
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

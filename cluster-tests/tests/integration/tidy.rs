@@ -48,6 +48,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("remote-write-queue", 6, &[]),
     ("otlp", 6, &[]),
     ("remote-query", 6, &[]),
+    ("heads", 7, &[]),
     ("frontend", 7, &[]),
     ("sidecar", 7, &[]),
     ("status", 7, &[]),

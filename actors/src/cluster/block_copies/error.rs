@@ -4,10 +4,10 @@ use std::error::Error;
 use std::path::Path;
 
 use koios_model::BlockId;
-
-use crate::actix_ext::AskError;
-use crate::store::StorageError;
+use koios_runtime::AskError;
 use koios_scheduler::compute_pool::ComputeError;
+
+use crate::store::StorageError;
 
 /// An error on either side of a copy.
 #[derive(Debug, thiserror::Error)]

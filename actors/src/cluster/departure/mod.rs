@@ -17,12 +17,13 @@ use koios_cluster::Gossip;
 use koios_cluster::view::departure::Departure;
 use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients};
 use koios_placement::stop_permission::{self, Vote, VoteIntent, VoteRequest, Voter};
+use koios_runtime::AskError;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::UnreplicatedRanges;
 use super::block_copies::{CopyError, PlacementSetup};
-use crate::actix_ext::{AskError, BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 use crate::compaction::LocalBucket;
 use crate::store::{NodeStorage, WarmupState};
 

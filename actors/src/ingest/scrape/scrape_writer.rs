@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use koios_heads::IngestError;
 use koios_model::{ReplicaSlot, is_stale};
 use koios_remote_api::DropReason;
 use koios_scheduler::compute_pool::ComputeError;
@@ -20,9 +21,7 @@ use tokio::time::Sleep;
 use super::pool::PoolSetup;
 use super::target_registry::ActiveTarget;
 use crate::ingest::local_push::to_push_reason;
-use crate::ingest::{
-    ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, WriteKey, WriteResult,
-};
+use crate::ingest::{ExemplarWrite, SampleWrite, SeriesId, ShardAffinity, WriteKey, WriteResult};
 
 /// Most series that are processed on the thread of the scrapers. That takes about a millisecond, or ten when all are new.
 const INLINE_SERIES: usize = 5000;

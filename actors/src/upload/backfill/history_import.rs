@@ -6,6 +6,7 @@ use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::disk_usage::{dir_bytes, file_system_bytes};
 use koios_compact::retention::Retention;
 use koios_config::Config;
+use koios_heads::write_limits;
 use koios_model::duration::format_duration;
 use koios_model::{ErrorCode, HasErrorCode, Reloadable};
 use koios_remote_api::import::{
@@ -23,7 +24,6 @@ use super::SeriesImporter;
 use crate::cluster::block_copies::second_copies::receivers;
 use crate::cluster::membership::peers_have_catalogue;
 use crate::compaction::policy::{compaction_policy, local_policy};
-use crate::ingest::write_limits;
 use crate::store::StorageError;
 
 /// A part counts as a repeat if it is among this many before it.

@@ -2,11 +2,13 @@
 //! and the memory of the process.
 
 pub mod allocator;
+mod ask_error;
 mod backoff;
 pub mod free_memory;
 mod tasks;
 mod ticks;
 
+pub use ask_error::AskError;
 pub use backoff::Backoff;
 pub use tasks::{Instance, TaskHandle, TaskStatus, Tasks};
 pub use ticks::{Ticker, next_tick, until_tick};

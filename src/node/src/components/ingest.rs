@@ -8,19 +8,20 @@ use std::time::Duration;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::configuration::jobs;
 use koios_actors::ingest::metric_limits::NodeMetricLimits;
-use koios_actors::ingest::scrape::discovery;
-use koios_actors::ingest::scrape::discovery::{Discovery, DiscoverySetup, ScrapeJobs};
+use koios_actors::ingest::scrape::discovery::{self, Discovery, DiscoverySetup, ScrapeJobs};
 use koios_actors::ingest::scrape::first_scrapes::FirstScrapes;
 use koios_actors::ingest::scrape::pool::PoolSetup;
 use koios_actors::ingest::scrape::{
     HandoverNotices, PeerNotifier, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
     job_reports,
 };
-use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter, head_reports, snapshots};
+use koios_actors::ingest::{SetHeadLimits, ShardActor, ShardRouter, head_reports, snapshots};
 use koios_actors::store::NodeStorage;
 use koios_actors::upload::head_start;
+use koios_cluster::join::identity::hostname;
 use koios_cluster::{Gossip, TimeRange};
 use koios_config::Config;
+use koios_heads::HeadViews;
 use koios_model::Reloadable;
 use koios_peer_calls::PeerClients;
 use koios_scheduler::Work;
@@ -32,7 +33,6 @@ use super::runtime::NodeRuntime;
 use super::{ClusterComponents, NodeComponents};
 use crate::identity::Identity;
 use crate::settings::Settings;
-use koios_cluster::join::identity::hostname;
 
 /// Scrapers fetch, decompress and parse on their threads. There is one for two processors, and at least this many.
 const SCRAPE_ARBITERS_MIN: usize = 2;
@@ -44,7 +44,7 @@ pub struct IngestComponents {
     pub heads: Arc<HeadViews>,
     /// `None` without tenants.
     pub tenancy: Option<Arc<koios_tenant::Tenancy>>,
-    pub pending_copies: Arc<koios_actors::ingest::PendingCopies>,
+    pub pending_copies: Arc<koios_heads::PendingCopies>,
     /// Number of damaged WAL segments that the replay has found.
     pub wal_corruptions: Arc<AtomicU64>,
     /// The limit on the number of series, shared by all shards.

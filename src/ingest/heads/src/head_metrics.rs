@@ -6,19 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use koios_telemetry::{Counter, MetricWriter, Summary};
 use koios_tsdb::{ExemplarStats, HeadStats, HeadTotals, HeadView};
 
-use super::head_views::HeadViews;
-
 /// Work on the WALs of all shards. Clones share the values.
 #[derive(Clone, Default)]
 pub struct WalMetrics {
-    pub(super) syncs: Summary,
+    /// Durations of the syncs.
+    pub syncs: Summary,
     truncations: Counter,
     truncations_failed: Counter,
 }
 
 impl WalMetrics {
     /// Counts an attempt to replace the older segments of one WAL by a checkpoint.
-    pub(crate) fn count_truncation(&self, succeeded: bool) {
+    pub fn count_truncation(&self, succeeded: bool) {
         self.truncations.inc();
         self.truncations_failed.inc_by(u64::from(!succeeded));
     }
@@ -36,15 +35,11 @@ impl WalMetrics {
     }
 }
 
-impl HeadViews {
-    /// Writes the metrics, once all shards are open.
-    pub fn export(&self, e: &mut MetricWriter) {
-        let (Ok(views), Some(stats)) = (self.all(), self.stats()) else { return };
-        size(e, &stats);
-        totals(e, &views);
-        exemplars(e, &views.iter().map(|v| v.exemplar_stats()).collect::<Vec<_>>());
-        self.wal_metrics.export(e);
-    }
+pub(crate) fn export(e: &mut MetricWriter, views: &[Arc<HeadView>], stats: &HeadStats, wal: &WalMetrics) {
+    size(e, stats);
+    totals(e, views);
+    exemplars(e, &views.iter().map(|v| v.exemplar_stats()).collect::<Vec<_>>());
+    wal.export(e);
 }
 
 fn size(e: &mut MetricWriter, stats: &HeadStats) {

@@ -17,7 +17,7 @@ pub fn write_limits(section: &ReceiveSection) -> WriteLimits {
 }
 
 /// The limits for samples from peers. The node that received the request has already checked the labels.
-pub(super) fn replica_limits() -> WriteLimits {
+pub fn replica_limits() -> WriteLimits {
     WriteLimits {
         labels: usize::MAX,
         name_bytes: usize::MAX,

@@ -35,12 +35,12 @@ impl Default for AppendEpochs {
 /// Counts an append as running until it is dropped.
 pub struct RunningAppend<'a> {
     epochs: &'a AppendEpochs,
-    place: usize,
+    index: usize,
 }
 
 impl Drop for RunningAppend<'_> {
     fn drop(&mut self) {
-        self.epochs.running[self.place].fetch_sub(1, Ordering::SeqCst);
+        self.epochs.running[self.index].fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -49,12 +49,12 @@ impl AppendEpochs {
     pub fn begin(&self, oldest: i64) -> RunningAppend<'_> {
         loop {
             let epoch = self.epoch.load(Ordering::SeqCst);
-            let place = (epoch % 2) as usize;
-            self.running[place].fetch_add(1, Ordering::SeqCst);
-            let running = RunningAppend { epochs: self, place };
+            let index = (epoch % 2) as usize;
+            self.running[index].fetch_add(1, Ordering::SeqCst);
+            let running = RunningAppend { epochs: self, index };
             // Otherwise `settle` may have counted before this append did.
             if self.epoch.load(Ordering::SeqCst) == epoch {
-                self.oldest[place].fetch_min(oldest, Ordering::SeqCst);
+                self.oldest[index].fetch_min(oldest, Ordering::SeqCst);
                 return running;
             }
         }
@@ -73,9 +73,9 @@ impl AppendEpochs {
         self.wait_for(last).await
     }
 
-    async fn wait_for(&self, place: usize) -> Result<(), SlowAppend> {
+    async fn wait_for(&self, index: usize) -> Result<(), SlowAppend> {
         let ended = async {
-            while self.running[place].load(Ordering::SeqCst) > 0 {
+            while self.running[index].load(Ordering::SeqCst) > 0 {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };

@@ -1,10 +1,10 @@
 //! Errors of the write path.
 
 use koios_model::{ErrorCode, HasErrorCode};
+use koios_runtime::AskError;
 use koios_tsdb::TsdbError;
 
-use super::append_epochs::SlowAppend;
-use crate::actix_ext::AskError;
+use crate::append_epochs::SlowAppend;
 
 /// Why a write was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

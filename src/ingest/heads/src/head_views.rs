@@ -11,12 +11,12 @@ use arc_swap::ArcSwapOption;
 use koios_chunk::{Chunk, CopyDetail, InternedList, SeriesChunks, SeriesCopy, Window};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, TextSet};
-use koios_query::FoundSeries;
-use koios_query::{HeadError, HeadReader};
+use koios_query::{FoundSeries, HeadError, HeadReader};
 use koios_remote_write_queue::ArrivalLog;
+use koios_telemetry::MetricWriter;
 use koios_tsdb::{self as tsdb, HeadState, HeadStats, HeadView, SeriesExemplars};
 
-use super::head_metrics::WalMetrics;
+use crate::head_metrics::WalMetrics;
 
 /// Values per shard among which `largest_value` looks for the largest sum.
 const LARGEST: usize = 100;
@@ -34,10 +34,11 @@ impl From<ShardNotOpen> for HeadError {
 
 /// Views by shard number.
 pub struct HeadViews {
-    pub(crate) wal_metrics: WalMetrics,
+    /// Work on the WALs of all shards.
+    pub wal_metrics: WalMetrics,
     /// Gets what the shards accept, for remote write. It is set before they open.
-    pub(crate) arrivals: OnceLock<Arc<ArrivalLog>>,
-    places: Vec<ArcSwapOption<HeadView>>,
+    pub arrivals: OnceLock<Arc<ArrivalLog>>,
+    views: Vec<ArcSwapOption<HeadView>>,
 }
 
 impl HeadViews {
@@ -46,23 +47,23 @@ impl HeadViews {
         Self {
             wal_metrics: WalMetrics::default(),
             arrivals: OnceLock::new(),
-            places: (0..shards).map(|_| ArcSwapOption::empty()).collect(),
+            views: (0..shards).map(|_| ArcSwapOption::empty()).collect(),
         }
     }
 
     /// Publishes the view of a shard.
     pub fn publish(&self, shard: usize, view: Arc<HeadView>) {
-        self.places[shard].store(Some(view));
+        self.views[shard].store(Some(view));
     }
 
     /// The view of one shard, if that is open.
-    pub(crate) fn of_shard(&self, shard: usize) -> Option<Arc<HeadView>> {
-        self.places.get(shard)?.load_full()
+    pub fn of_shard(&self, shard: usize) -> Option<Arc<HeadView>> {
+        self.views.get(shard)?.load_full()
     }
 
     /// Number of shards.
     pub fn shards(&self) -> usize {
-        self.places.len()
+        self.views.len()
     }
 
     /// All views.
@@ -71,7 +72,13 @@ impl HeadViews {
     /// When a shard is not open.
     pub fn all(&self) -> Result<Vec<Arc<HeadView>>, ShardNotOpen> {
         let open = |(i, p): (usize, &ArcSwapOption<HeadView>)| p.load_full().ok_or(ShardNotOpen(i));
-        self.places.iter().enumerate().map(open).collect()
+        self.views.iter().enumerate().map(open).collect()
+    }
+
+    /// Writes the metrics, once all shards are open.
+    pub fn export(&self, e: &mut MetricWriter) {
+        let (Ok(views), Some(stats)) = (self.all(), self.stats()) else { return };
+        crate::head_metrics::export(e, &views, &stats, &self.wal_metrics);
     }
 
     fn pinned(&self) -> Result<PinnedShards, ShardNotOpen> {

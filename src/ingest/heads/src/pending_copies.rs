@@ -13,7 +13,7 @@ pub struct PendingCopies {
 
 impl PendingCopies {
     /// Counts a copy as pending until the result is dropped.
-    pub(super) fn begin(&self) -> watch::Receiver<()> {
+    pub fn begin(&self) -> watch::Receiver<()> {
         self.current.lock().subscribe()
     }
 
