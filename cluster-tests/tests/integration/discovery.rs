@@ -204,8 +204,10 @@ async fn remembered(nodes: Vec<Node>, server: Server, addresses: &[String]) {
     let specs: Vec<NodeSpec> = nodes.iter().map(|n| n.spec.clone()).collect();
     until("the lists are on disk", TIMEOUT, || async {
         let kept = |s: &NodeSpec| {
-            let mut files = std::fs::read_dir(s.dir.join("discovery")).map_err(|e| e.to_string())?;
-            let file = files.next().ok_or("no list")?.map_err(|e| e.to_string())?;
+            let files = std::fs::read_dir(s.dir.join("discovery")).map_err(|e| e.to_string())?;
+            // A temporary file has the list too, but the next start does not read it.
+            let is_json = |file: &std::fs::DirEntry| file.path().extension().is_some_and(|e| e == "json");
+            let file = files.flatten().find(is_json).ok_or("no list")?;
             let text = std::fs::read_to_string(file.path()).map_err(|e| e.to_string())?;
             if text.contains(&addresses[0]) { Ok(()) } else { Err(text) }
         };

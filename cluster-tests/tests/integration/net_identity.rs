@@ -19,9 +19,14 @@ fn refuses(spec: &NodeSpec, words: &[&str]) {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
-    let done = Command::new("cp").args(["-a"]).arg(from).arg(to).status();
-    assert!(done.is_ok_and(|s| s.success()), "a copy of the storage");
+/// Begins again if a running node renames or deletes a file meanwhile.
+async fn copy(from: &Path, to: &Path) {
+    until("a copy of the storage", lab::TIMEOUT, || async {
+        let _ = std::fs::remove_dir_all(to);
+        let done = Command::new("cp").arg("-a").arg(from).arg(to).output().expect("cp runs");
+        if done.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&done.stderr).into_owned()) }
+    })
+    .await;
 }
 
 /// Generation, gossip address and zone of a node, as `api` reports them.
@@ -55,7 +60,7 @@ async fn storage_copied_to_two_nodes() {
     writer.goes_on(1, 10, lab::TIMEOUT).await;
     let api = nodes[0].api();
     let before = who(&api, "n1").await;
-    copy(&nodes[1].spec.dir, &lab.dir.path().join("copy"));
+    copy(&nodes[1].spec.dir, &lab.dir.path().join("copy")).await;
     let _ = std::fs::remove_file(lab.dir.path().join("copy/lock"));
     refuses(
         &moved(&lab, 2, "copy"),
@@ -67,7 +72,7 @@ async fn storage_copied_to_two_nodes() {
     writer.goes_on(1, 3, lab::TIMEOUT).await;
     writer.stop().await;
     nodes[1].kill();
-    copy(&nodes[1].spec.dir, &lab.dir.path().join("successor"));
+    copy(&nodes[1].spec.dir, &lab.dir.path().join("successor")).await;
     let successor = moved(&lab, 2, "successor").start();
     nodes[1] = successor;
     until("the successor's address", lab::TIMEOUT, || async {

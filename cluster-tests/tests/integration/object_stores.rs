@@ -141,9 +141,15 @@ async fn is_compacted(yaml: &str) {
     })
     .await;
     let after = dir.path().join("after");
-    for id in bucket.list_blocks().await.expect("list") {
-        block_transfer::fetch_block(&bucket, &after, id).await.expect("fetched");
-    }
+    // The node may still be deleting the last sources.
+    until("all blocks are fetched", TIMEOUT, || async {
+        let _ = std::fs::remove_dir_all(&after);
+        for id in bucket.list_blocks().await.map_err(|e| e.to_string())? {
+            block_transfer::fetch_block(&bucket, &after, id).await.map_err(|e| e.to_string())?;
+        }
+        Ok(())
+    })
+    .await;
     assert!(bucket_content::read(&after).expect("sound blocks") == before);
 }
 

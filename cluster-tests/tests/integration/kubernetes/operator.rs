@@ -135,9 +135,14 @@ async fn monitors_probes_and_scrape_configs_become_jobs() {
         until_equal(true, async || targets_mention(&api, warning).await).await;
     }
     until_equal(&TARGETS[1..], async || targets(&api).await).await;
-    let saved = node.spec.dir.join("discovery/kubernetes").read_dir().unwrap().flatten();
-    let saved: String = saved.filter_map(|file| std::fs::read_to_string(file.path()).ok()).collect();
-    assert!(saved.contains("login") && !(saved + &node.log()).contains("hunter2"));
+    // The objects are saved in the background.
+    until_equal(true, async || {
+        let saved = node.spec.dir.join("discovery/kubernetes").read_dir().into_iter().flatten().flatten();
+        let saved: String = saved.filter_map(|file| std::fs::read_to_string(file.path()).ok()).collect();
+        assert!(!saved.contains("hunter2") && !node.log().contains("hunter2"));
+        Ok(saved.contains("login"))
+    })
+    .await;
 }
 
 #[tokio::test]

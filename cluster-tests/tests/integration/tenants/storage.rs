@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use koios_block::{Block, BlockMeta};
+use koios_block::{Block, BlockMeta, list_blocks};
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::push::{ms, named};
 use koios_cluster_tests::test_blocks::{START_MS, samples, write_block, write_foreign_block};
@@ -17,18 +17,25 @@ const TENANTS: [(&str, f64); 3] = [("ochre", 1.0), ("violet", 10.0), (DEFAULT, 1
 const SUM: &str = "sum(sum_over_time(load[1h]))";
 
 /// The highest level of the blocks with each `tenant_id`. Checks that they have the series of no other tenant.
-fn levels(bucket: &Path) -> BTreeMap<String, u32> {
+/// Returns an error if a block is deleted while it is read.
+fn levels(bucket: &Path) -> Result<BTreeMap<String, u32>, String> {
     let mut levels = BTreeMap::new();
-    for dir in std::fs::read_dir(bucket).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        let (Ok(meta), Ok(block)) = (BlockMeta::read(&dir), Block::open(&dir)) else { continue };
+    for dir in list_blocks(bucket).map_err(|e| e.to_string())?.into_iter().map(|entry| entry.path) {
+        let Ok(meta) = BlockMeta::read(&dir) else { continue };
+        let all = Block::open(&dir).and_then(|block| block.select(&[], i64::MIN, i64::MAX));
+        let all = all.map_err(|why| {
+            // A deletion begins with meta.json, or renames the directory.
+            assert!(!dir.join("meta.json").exists(), "{} is damaged: {why}", dir.display());
+            format!("{} was deleted", dir.display())
+        })?;
         let tenant = meta.external_labels().remove("tenant_id").unwrap_or_default();
-        for series in block.select(&[], i64::MIN, i64::MAX).expect("series") {
+        for series in all {
             assert_eq!(series.labels.value("__koios_tenant__"), tenant, "{}", dir.display());
         }
         let level = levels.entry(tenant).or_insert(0);
         *level = meta.compaction.level.max(*level);
     }
-    levels
+    Ok(levels)
 }
 
 async fn until_sums(node: &Node, samples: f64) {
@@ -55,15 +62,17 @@ async fn blocks_are_merged_and_expire_for_each_tenant() {
             .await;
         }
         write(&nodes[0], DEFAULT, vec![named("later", &[(ms(), 0.0)])]).await;
-        until_equal([true; 3], async || Ok(Vec::from_iter(levels(&bucket).values().map(|level| *level > 1))))
-            .await;
+        until_equal([true; 3], async || {
+            Ok(Vec::from_iter(levels(&bucket)?.values().map(|level| *level > 1)))
+        })
+        .await;
         until_sums(&nodes[0], 9.0).await;
         std::fs::write(
             dir.path().join("limits.yml"),
             "overrides: {violet: {compactor_blocks_retention_period: 1m}}",
         )
         .expect("limits");
-        until_equal(["", "ochre"], async || Ok(Vec::from_iter(levels(&bucket).into_keys()))).await;
+        until_equal(["", "ochre"], async || Ok(Vec::from_iter(levels(&bucket)?.into_keys()))).await;
         until_equal(["{} 909"], async || vector(&nodes[0], "ochre|violet|default-tenant", SUM).await).await;
     };
     tokio::join!(run(false), run(true));
@@ -92,13 +101,13 @@ async fn second_copies_and_recovered_wals_keep_tenants_apart() {
                     && written.elapsed().as_secs_f64()
                         > first.api().metric("koios_wal_archive_lag_seconds").await? + 1.0)
             } else {
-                Ok(levels(&bucket).len() == 3)
+                Ok(levels(&bucket)?.len() == 3)
             }
         };
         until_equal(true, is_safe).await;
         first.kill();
         until_sums(&peer, 1.0).await;
-        assert_eq!(Vec::from_iter(levels(&bucket).into_keys()), ["", "ochre", "violet"]);
+        until_equal(["", "ochre", "violet"], async || Ok(Vec::from_iter(levels(&bucket)?.into_keys()))).await;
     };
     tokio::join!(run(false), run(true));
 }

@@ -45,6 +45,7 @@ async fn a_sidecar_writes_and_reloads_the_configuration_and_uploads_what_was_lef
     // The running sidecar would remove a block that is still being written.
     fs::rename(at("staged"), at("later")).expect("the directory");
     let _prometheus = prometheus_at(port, &at("later"), &at("prometheus.yml"), &["--web.enable-lifecycle"]);
+    until_equal(true, async || Ok(at("bucket").exists())).await;
     until_equal(1, async || Ok(bucket_content::blocks(&at("bucket")))).await;
 
     swap("43s");
