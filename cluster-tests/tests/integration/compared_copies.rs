@@ -61,9 +61,8 @@ async fn a_lost_disk_adds_no_copies_of_what_two_nodes_have() {
     let dir = scratch();
     let config = "{scrape_configs: [], koios: {storage: {block_range: 10s, out_of_order_window: 5s}}}";
     let mut nodes = Vec::from_iter(specs(dir.path(), 5, config).iter().map(NodeSpec::start));
-    for api in nodes.iter().map(Node::api) {
-        until("all are ready", TIMEOUT, || api.all_ready(5)).await;
-    }
+    // A node that is ready before its peers counts as the only holder of that time, until it has compared it.
+    settle(&nodes).await;
     let t = ms() - AGE_MS;
     push(&nodes[0], "orders", t).await;
     nodes[4].kill();

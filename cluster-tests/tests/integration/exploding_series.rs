@@ -70,8 +70,9 @@ async fn the_metric_that_grows_is_refused_and_named_and_its_ended_series_make_ro
 #[tokio::test]
 async fn a_target_with_too_many_series_of_a_metric_stays_up() {
     let (dir, shop) = (scratch(), Exporter::start("shop", Behaviour::Series(3000)).await);
+    // The interval is also the timeout, which no scrape may reach on a busy machine.
     let job =
-        format!("{{job_name: shop, scrape_interval: 1s, static_configs: [{{targets: ['{}']}}]}}", shop.addr);
+        format!("{{job_name: shop, scrape_interval: 4s, static_configs: [{{targets: ['{}']}}]}}", shop.addr);
     let config = format!("scrape_configs: [{job}]\nkoios: {{storage: {{max_series_per_metric: 100}}}}");
     let node = started(&spec(dir.path(), &config)).await;
     let api = node.api();

@@ -118,9 +118,13 @@ async fn each_installation_changes_and_recovers_only_its_own_data() {
         test.api().post_form("/api/v1/admin/tsdb/delete_series", "match[]=recent&match[]=in_head").await;
     assert_eq!(deleted, Ok((204, String::new())));
     until_equal("production1", async || values(&test, "recent").await).await;
-    let has_deletion = |entry: std::fs::DirEntry| entry.path().join("stored/deletions.json").exists();
+    // Deletions and rules must be in the bucket before the disks are lost.
+    until_equal(true, async || Ok(root.join("bucket/_koios/stored/rules.json").exists())).await;
+    let has_both = |entry: std::fs::DirEntry| {
+        ["stored/deletions.json", "stored/rules.json"].iter().all(|file| entry.path().join(file).exists())
+    };
     until_equal(true, async || {
-        Ok(std::fs::read_dir(root.join("bucket/_koios/installations")).unwrap().flatten().any(has_deletion))
+        Ok(std::fs::read_dir(root.join("bucket/_koios/installations")).unwrap().flatten().any(has_both))
     })
     .await;
 

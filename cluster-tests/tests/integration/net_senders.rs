@@ -163,7 +163,10 @@ impl Run {
                     };
                     *metrics.iter().find(|(name, _)| is_it(name)).unwrap().1
                 });
-                assert_eq!(received, stored + repeated, "{path} drops samples");
+                // The sums differ while a request is in progress, and for good after a drop.
+                if received != stored + repeated {
+                    return Err(format!("{path}: {received} received, {stored} stored, {repeated} repeated"));
+                }
             }
         }
         Ok(())

@@ -46,6 +46,13 @@ async fn a_series_has_the_values_of_one_machine() {
     assert_eq!([api.number(all, now()).await, api.number(as_written, now()).await], [Ok(12.0), Ok(6.0)]);
     assert_eq!(exporters[2].scrapes(), 0);
 
+    // What the first node scraped before the others joined needs a second copy.
+    until_equal("[]", async || {
+        let all = api.data("/api/v1/cluster/nodes", &[]).await?;
+        let first = all["nodes"].as_array().into_iter().flatten().find(|node| node["name"] == "n0");
+        Ok(first.ok_or("n0 is not listed")?["head"]["sole"].to_string())
+    })
+    .await;
     nodes[3].kill();
     let fresh = format!("count(timestamp(probe_value{{target='0'}}) > {})", now() + 1.0);
     until_equal(6.0, async || api.number(&fresh, now()).await).await;

@@ -96,15 +96,17 @@ async fn a_removed_block_is_no_gap() {
     .await;
     std::fs::remove_dir_all(&block).expect("the block is removed");
     let name = block.file_name().unwrap().to_string_lossy().into_owned();
+    // The time of an instant selector, but a scrape that exceeds its 200 ms does not hide the series.
+    let query = "count(last_over_time(probe_value[5m]))";
     until("the node noticed", TIMEOUT, || async {
-        let whole = api.number("count(probe_value)", now()).await;
+        let whole = api.number(query, now()).await;
         assert_eq!(whole, Ok(20.0), "{}", node.log());
         let (_, blocks) = api.get("/api/v1/blocks", &[]).await?;
         if blocks.contains(&name) { Err("it is still listed".to_owned()) } else { Ok(()) }
     })
     .await;
     for _ in 0..5 {
-        assert_eq!(api.number("count(probe_value)", now()).await, Ok(20.0));
+        assert_eq!(api.number(query, now()).await, Ok(20.0));
     }
     let all = api.number("count(count_over_time(probe_value[1h]))", now()).await;
     assert_eq!(all, Ok(20.0), "nobody looks for the removed block");

@@ -38,6 +38,12 @@ async fn a_damaged_block_is_reported_until_it_has_a_replacement() {
     b.ready().await;
     until_equal(1.0, async || b.api().metric("koios_bucket_blocks").await).await;
     until_equal((), async || a.api().has_two_copies().await).await;
+    // A damaged block is set aside only if this file says that it had a copy. It is saved after the node says so.
+    let ledger = first.dir.join("cluster/block-copies.json");
+    until_equal(true, async || {
+        Ok(std::fs::read_to_string(&ledger).unwrap_or_default().contains("\"Compared\""))
+    })
+    .await;
     a.kill();
     damage(&first);
     let a = first.start();
@@ -46,6 +52,10 @@ async fn a_damaged_block_is_reported_until_it_has_a_replacement() {
     until_equal(Some(sound), async || Ok(std::fs::read(&segment).ok())).await;
     until_equal(0.0, async || a.api().metric("koios_bucket_blocks_damaged").await).await;
     page_says(&a, "healthy").await;
+    // The sender counts as the only holder until its copy is confirmed, and the receiver must hear of that.
+    for node in [&b, &a] {
+        until_equal((), async || node.api().has_two_copies().await).await;
+    }
     b.kill();
     until_equal(7.0, async || a.api().number("last_over_time(orders[1d])", now() - 3600.0).await).await;
 }
