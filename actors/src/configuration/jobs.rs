@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use koios_config::{Config, is_loopback_address};
 use koios_scrape::static_groups;
+use koios_targets::scrape_jobs::ScrapeJobs;
 
 use super::NodeConfiguration;
-use crate::ingest::scrape::discovery::ScrapeJobs;
 
 /// The jobs at the start. A joining node without a configuration has no jobs until it knows those of the cluster.
 pub fn initial(configuration: &NodeConfiguration, config: &Config, scrapes_nodes: bool) -> ScrapeJobs {

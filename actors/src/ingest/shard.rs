@@ -8,10 +8,12 @@
 //! queries do not use the mailbox. Bound: 128 messages. After a panic the supervisor opens the shard again
 //! from its WAL, which has everything that was acknowledged.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
+use koios_heads::large_append::{LargeAppend, part_len};
 use koios_heads::{HeadViews, IngestError};
 use koios_model::metadata::MetricMetadata;
 use koios_remote_write_queue::ArrivalLog;
@@ -21,9 +23,9 @@ use koios_tsdb::{
     AppendBatch, AppendResult, CheckpointJob, EndedSeries, ExemplarAppendResult, ExemplarEntry, HeadDeletion,
     SeriesKey, Shard, SyncMode, TruncateReport, TsdbError, WalSyncer,
 };
+use tokio::sync::oneshot;
 
 use super::group_commit::GroupCommitter;
-use super::large_append::{LargeAppends, part_len};
 use crate::actix_ext::{BoundedMessage, ExitGuard};
 
 /// Time between checks whether the WAL needs a repair.
@@ -38,7 +40,8 @@ pub struct ShardActor {
     /// Durations of the syncs of the WAL.
     syncs: Summary,
     tasks: Tasks,
-    pub(super) large: LargeAppends,
+    /// The batches that are being appended in parts.
+    large: VecDeque<(LargeAppend, oneshot::Sender<Result<AppendResult, IngestError>>)>,
     arrivals: Option<Arc<ArrivalLog>>,
     _exit_guard: ExitGuard,
 }
@@ -65,19 +68,11 @@ impl ShardActor {
             tracing::error!(shard = number, err = why, "cannot open a shard of the head; writes to it fail");
         }
         let arrivals = heads.arrivals.get().cloned();
-        Self {
-            number,
-            shard,
-            syncs,
-            tasks,
-            large: LargeAppends::default(),
-            arrivals,
-            _exit_guard: exit_guard,
-        }
+        Self { number, shard, syncs, tasks, large: VecDeque::new(), arrivals, _exit_guard: exit_guard }
     }
 
     /// Passes samples that have become readable on to remote write.
-    pub(super) fn log_arrival(&self, batch: &AppendBatch, result: &AppendResult) {
+    fn log_arrival(&self, batch: &AppendBatch, result: &AppendResult) {
         if let Some(log) = &self.arrivals {
             if !result.zeros.is_empty() {
                 let (refs, zeros): (Vec<_>, Vec<_>) = result.zeros.iter().cloned().unzip();
@@ -107,7 +102,7 @@ impl ShardActor {
                     return me.repair_wal(ctx);
                 }
             };
-            let (reply, done) = tokio::sync::oneshot::channel();
+            let (reply, done) = oneshot::channel();
             let work = move || drop(reply.send(job.run().map_err(|e| e.to_string())));
             if let Err(e) = std::thread::Builder::new().name(format!("wal-repair-{number}")).spawn(work) {
                 tracing::warn!(
@@ -212,6 +207,40 @@ impl Handler<BoundedMessage<Append>> for ShardActor {
     }
 }
 
+impl ShardActor {
+    /// Begins to append a large batch, or puts it behind others. The result comes later.
+    fn append_in_parts(
+        &mut self,
+        batch: AppendBatch,
+        ctx: &mut Context<Self>,
+    ) -> oneshot::Receiver<Result<AppendResult, IngestError>> {
+        let (reply, later) = oneshot::channel();
+        self.large.push_back((LargeAppend::new(batch), reply));
+        if self.large.len() == 1 {
+            self.append_next_part(ctx);
+        }
+        later
+    }
+
+    fn append_next_part(&mut self, ctx: &mut Context<Self>) {
+        let Some((mut large, reply)) = self.large.pop_front() else { return };
+        let step = self.open_shard().and_then(|(shard, _)| Ok(large.step(shard)?));
+        if !matches!(step, Ok(false)) {
+            self.log_arrival(&large.batch, &large.done);
+        }
+        match step {
+            Ok(false) => self.large.push_front((large, reply)),
+            Ok(true) => drop(reply.send(Ok(large.done))),
+            Err(e) => drop(reply.send(Err(e))),
+        }
+        if !self.large.is_empty() {
+            // The messages that are waiting come first.
+            let next = tokio::task::yield_now().into_actor(self);
+            ctx.spawn(next.map(|(), me, ctx| me.append_next_part(ctx)));
+        }
+    }
+}
+
 /// Responds when everything that was to be appended before is in the head.
 #[derive(Message)]
 #[rtype(result = "Result<(), IngestError>")]
@@ -222,7 +251,7 @@ impl Handler<BoundedMessage<AwaitAppends>> for ShardActor {
 
     fn handle(&mut self, m: BoundedMessage<AwaitAppends>, ctx: &mut Context<Self>) -> Self::Result {
         let open = self.open_shard().map(drop);
-        // An empty batch takes its place behind the others.
+        // An empty batch waits behind the others.
         let last = (!self.large.is_empty()).then(|| self.append_in_parts(AppendBatch::default(), ctx));
         Box::pin(async move {
             let _held = m.permit;
@@ -352,7 +381,7 @@ impl Handler<BoundedMessage<Truncate>> for ShardActor {
     type Result = ResponseFuture<TruncateResult>;
 
     fn handle(&mut self, m: BoundedMessage<Truncate>, ctx: &mut Context<Self>) -> Self::Result {
-        let (reply, done) = tokio::sync::oneshot::channel();
+        let (reply, done) = oneshot::channel();
         let begun = self.open_shard().and_then(|(shard, _)| {
             Ok(match m.body {
                 Truncate::Before(t) => shard.begin_truncate(t),
@@ -373,7 +402,7 @@ impl Handler<BoundedMessage<Truncate>> for ShardActor {
 
 impl ShardActor {
     /// Runs one step. The next one follows after the messages that are waiting.
-    fn truncate_on(&mut self, reply: tokio::sync::oneshot::Sender<TruncateResult>, ctx: &mut Context<Self>) {
+    fn truncate_on(&mut self, reply: oneshot::Sender<TruncateResult>, ctx: &mut Context<Self>) {
         match self.open_shard().and_then(|(shard, _)| Ok(shard.truncate_step()?)) {
             Ok(Some(done)) => drop(reply.send(Ok(done))),
             Ok(None) => {

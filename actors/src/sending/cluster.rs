@@ -19,12 +19,12 @@ use koios_remote_write_queue::messages::{LogReply, LogRequest};
 use koios_remote_write_queue::queue::{NoReply, SelectError, StoredSelect, StoredSeries};
 use koios_remote_write_queue::{ArrivalLog, Cluster, Head, TargetMetadata, TimeRange};
 use koios_scrape::SharedFamilies;
+use koios_targets::TargetRegistry;
 use koios_tenant::STORED_LABEL;
 use koios_tsdb::SeriesRef;
 use parking_lot::Mutex;
 
 use crate::compaction::LocalBucket;
-use crate::ingest::scrape::TargetRegistry;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the metadata of a target outlasts it, nanoseconds. Its last samples are sent after it is gone.

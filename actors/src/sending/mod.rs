@@ -24,6 +24,7 @@ use koios_remote_api::SampleAccounts;
 use koios_remote_write_queue::request::HttpReceiver;
 use koios_remote_write_queue::{ArrivalLog, Process, Queue, QueueIdentity, QueueStatus, Session, Trouble};
 use koios_runtime::{TaskHandle, Tasks, next_tick};
+use koios_targets::TargetRegistry;
 use koios_telemetry::Registry;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,6 @@ use tokio::sync::Notify;
 
 use crate::actix_ext::NodeRuntime;
 use crate::compaction::LocalBucket;
-use crate::ingest::scrape::TargetRegistry;
 
 /// Time between two checks whether this node is to send a queue.
 const STANDBY_INTERVAL: Duration = Duration::from_millis(250);

@@ -15,10 +15,10 @@ use koios_model::BlockId;
 use koios_peer_calls::PeerClients;
 use koios_runtime::{Tasks, Ticker};
 use koios_store::CatalogueView;
+use koios_targets::TargetRegistry;
 use tokio::sync::{Mutex, watch};
 
 use crate::compaction::LocalBucket;
-use crate::ingest::scrape::TargetRegistry;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes of scrape assignments are reported when the number of replica slots was the same in this many

@@ -16,6 +16,7 @@ use koios_status::overview::report::{
     ActorStatus, BucketReport, EventsCall, MayStop, NodeReport, ReportCall, ReportRequest,
 };
 use koios_status::overview::spans::{Span, SpanKind};
+use koios_targets::TargetRegistry;
 use parking_lot::Mutex;
 
 use super::recorder;
@@ -24,7 +25,6 @@ use crate::cluster::departure::DepartureHandle;
 use crate::compaction::LocalBucket;
 use crate::compaction::activity::{CompactionActivity, own_group};
 use crate::compaction::shared_bucket::CompactionStats;
-use crate::ingest::scrape::TargetRegistry;
 use crate::query::EngineMetrics;
 use crate::rules::NodeRules;
 use crate::store::NodeStorage;

@@ -49,6 +49,8 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("otlp", 6, &[]),
     ("remote-query", 6, &[]),
     ("heads", 7, &[]),
+    ("targets", 7, &["heads"]),
+    ("distributor", 7, &["heads"]),
     ("frontend", 7, &[]),
     ("sidecar", 7, &[]),
     ("status", 7, &[]),

@@ -9,8 +9,7 @@ use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::departure::StopAnswer;
 use koios_actors::compaction::policy::{raw_retention, retention_text};
 use koios_actors::configuration::{ConfigLoaderHandle, NodeConfiguration};
-use koios_actors::ingest::head_reports;
-use koios_actors::ingest::scrape::{Discovery, TargetRegistry};
+use koios_actors::ingest::scrape::Discovery;
 use koios_cluster::Gossip;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog};
 use koios_compact::retention::Retention;
@@ -21,6 +20,7 @@ use koios_http::codec::response::ApiError;
 use koios_model::Reloadable;
 use koios_peer_calls::PeerClients;
 use koios_remote_api::import::ImportRequest;
+use koios_targets::{TargetRegistry, head_reports};
 use koios_telemetry::Registry;
 use tokio::sync::Notify;
 

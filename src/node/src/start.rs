@@ -14,16 +14,15 @@ use actix_web::dev::ServerHandle;
 use actix_web::web;
 use koios_actors::cluster::join::{ClusterJoin, wait_for_bucket};
 use koios_actors::cluster::{SetState, StaticPeers};
-use koios_actors::ingest::scrape::SharedSources as TargetSources;
 use koios_actors::store::{NodeBucket, endpoints};
 use koios_cluster::NodeState;
 use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
+use koios_frontend::Frontend;
+use koios_http::resource_source::ClusterResourceSource;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_model::SystemClock;
-
-use koios_frontend::Frontend;
 use koios_peer_calls::{Addressee, PeerService, WRITES_MAX};
 use koios_query::QueryServer;
 use koios_query::thanos::store_api_source::StoreApiSource;
@@ -31,17 +30,17 @@ use koios_remote_api::Receiver;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::ApiSources;
+use koios_targets::sources::shared_sources::SharedSources as TargetSources;
 use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::banner::Banner;
-use crate::components::DepartureComponents;
 use crate::components::configuration::start_loader;
 use crate::components::gossip::{self, GossipStart};
 use crate::components::remote_write::{self, WritePath};
 use crate::components::rules::RuleComponents;
-use crate::components::{NodeComponents, tenants};
+use crate::components::{DepartureComponents, NodeComponents, tenants};
 use crate::identity::Identity;
 use crate::metrics::MetricSources;
 use crate::node_api::NodeApiHandler;
@@ -53,7 +52,6 @@ use crate::settings::Settings;
 use crate::settings::cli::RunArgs;
 use crate::shutdown::DrainContext;
 use crate::version::{REVISION, VERSION};
-use koios_http::resource_source::ClusterResourceSource;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

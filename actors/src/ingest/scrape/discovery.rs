@@ -17,22 +17,22 @@ use koios_cluster::view::known_targets::TargetKeys;
 use koios_cluster::{ClusterView, NodeProblems, Problem};
 use koios_config::{GlobalConfig, ScrapeConfig};
 use koios_kubernetes::operator::{OperatorObjects, OperatorOptions};
-use koios_model::Labels;
 use koios_notifier::Notifier;
 use koios_placement::loopback_claims::{LoopbackUse, Machines};
 use koios_runtime::until_tick;
-use koios_scrape::{TargetCache, TargetGroup, group_list};
+use koios_scrape::{TargetCache, group_list};
+use koios_targets::failing_scrapes::FailingScrapes;
+use koios_targets::loopback_targets::{self, LoopbackTargets, LoopbackUses};
+use koios_targets::scrape_jobs::{ScrapeJobs, own_group};
+use koios_targets::scrape_metrics::{NOTIFY, SCRAPE};
+use koios_targets::sources::alertmanager_discovery::AlertmanagerDiscovery;
+use koios_targets::sources::job_sources::{DiscoveredGroups, JobSources};
+use koios_targets::{SharedSources, TargetKnowledge};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::alertmanager_discovery::AlertmanagerDiscovery;
-use super::failing_scrapes::FailingScrapes;
-use super::job_sources::{DiscoveredGroups, JobSources};
-use super::loopback_targets::{self, LoopbackTargets, LoopbackUses};
-use super::pool::{self, PoolSetup, ScrapePool, SetJobTargets, StopPool};
-use super::scrape_metrics::{NOTIFY, SCRAPE};
-use super::shared_sources::SharedSources;
-use super::target_knowledge::TargetKnowledge;
+use super::pool::{self, ScrapePool, SetJobTargets, StopPool};
+use super::pool_setup::PoolSetup;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
 
 /// Bound of the mailbox.
@@ -64,21 +64,6 @@ pub struct DiscoverySetup {
     pub problems: Arc<NodeProblems>,
     /// The directory with the state of the cluster.
     pub state_dir: PathBuf,
-}
-
-/// The jobs of a configuration.
-#[derive(Clone, Debug, Default)]
-pub struct ScrapeJobs {
-    /// Jobs in the configuration file.
-    pub configured: Vec<Arc<ScrapeConfig>>,
-    /// The job that scrapes the nodes of the cluster, if no job is configured.
-    pub own: Option<Arc<ScrapeConfig>>,
-    /// Defaults for the jobs of the operator's objects.
-    pub global: GlobalConfig,
-    /// Whether the configuration came from another node.
-    pub is_followed: bool,
-    /// Its other sections that name a server at a loopback address.
-    pub loopback_sections: Vec<&'static str>,
 }
 
 struct DiscoveredJob {
@@ -116,9 +101,13 @@ impl Discovery {
             operator: setup.operator.as_ref().map(|options| setup.sources.kubernetes.open_operator(options)),
             loopback: LoopbackTargets::open(&setup.state_dir),
             failing: FailingScrapes::default(),
+            alertmanagers: AlertmanagerDiscovery::new(
+                setup.notifier.clone(),
+                setup.sources.clone(),
+                setup.pool.target_registry.clone(),
+            ),
             setup,
             jobs: BTreeMap::new(),
-            alertmanagers: AlertmanagerDiscovery::default(),
             stopped: false,
             _exit_guard: exit_guard,
         }
@@ -140,7 +129,7 @@ impl Discovery {
             match self.jobs.get_mut(&name) {
                 Some(job) if job.sources.config == config && !job.is_leaving => {}
                 Some(job) => {
-                    (job.sources, job.is_leaving) = (JobSources::new(config, &self.setup), false);
+                    (job.sources, job.is_leaving) = (JobSources::new(config, &self.setup.sources), false);
                     (job.cache, job.last) = (TargetCache::default(), None);
                     job.pending_until_ns = self.setup.pool.clock.mono_ns() + PENDING_NS;
                     metrics.pool_reloads.inc();
@@ -165,7 +154,7 @@ impl Discovery {
             move |exit_guard| ScrapePool::new(pool_name.clone(), pool_setup.clone(), exit_guard),
         );
         DiscoveredJob {
-            sources: JobSources::new(config, &self.setup),
+            sources: JobSources::new(config, &self.setup.sources),
             mailbox,
             supervisor,
             cache: TargetCache::default(),
@@ -202,7 +191,7 @@ impl Discovery {
             return;
         }
         let jobs = self.setup.applied.lock().clone();
-        let has_new_sets = self.alertmanagers.follow_config(&self.setup);
+        let has_new_sets = self.alertmanagers.follow_config();
         if self.update_operator(&jobs.global) || has_new_config || has_new_sets {
             self.apply(&jobs);
         }
@@ -211,7 +200,7 @@ impl Discovery {
         self.setup.sources.poll();
         self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.peers);
         let mut changed = self.end_jobs();
-        self.alertmanagers.poll(&self.setup, &mut warnings);
+        self.alertmanagers.poll(&mut warnings);
         let (members, reports) = (self.setup.pool.peers.gossip.view(), self.setup.pool.peers.peers.reports());
         let machines =
             self.loopback.learn(&members, reports, jobs.is_followed, self.setup.pool.clock.now_ms());
@@ -219,7 +208,7 @@ impl Discovery {
             let mut found = if job.is_leaving {
                 DiscoveredGroups::default()
             } else {
-                job.sources.poll(&self.setup, "job", &mut warnings)
+                job.sources.poll(&self.setup.pool.target_registry.metrics, "job", &mut warnings)
             };
             if jobs.own.as_ref().is_some_and(|o| o.job_name == *name) {
                 found.lists.push(group_list([own_group(&view)]));
@@ -330,13 +319,6 @@ impl DiscoveredJob {
         }
         is_sent
     }
-}
-
-/// All nodes that were not shut down in order, so that a dead node has `up` = 0.
-fn own_group(view: &ClusterView) -> TargetGroup {
-    let shown = view.members.values().filter(|m| m.shown_state() != "left");
-    let targets = shown.map(|m| Labels::from_pairs([("__address__", m.record.http.to_string())])).collect();
-    TargetGroup { source: "cluster".to_owned(), labels: Labels::empty(), targets }
 }
 
 impl Actor for Discovery {

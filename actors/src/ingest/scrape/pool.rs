@@ -13,87 +13,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler, Message};
-use koios_cluster::ClusterView;
+use actix::{Actor, AsyncContext, Context, Handler, Message};
 use koios_cluster::view::known_targets::KnownTargets;
 use koios_config::ScrapeConfig;
-use koios_model::{Clock, ReplicaSlot};
+use koios_heads::ShardWriter;
+use koios_model::ReplicaSlot;
 use koios_placement::ScrapeHandover;
 use koios_placement::scrape_balancer::{HeldSlot, SlotAssignments};
 use koios_placement::scrape_handover::{HandoverAction, HandoverTarget};
 use koios_runtime::until_tick;
-use koios_scrape::fetcher::DirectFetch;
 use koios_scrape::{Fetcher, IngestSettings, Target, TargetSet};
-use tokio::runtime::Handle;
-use tokio::sync::watch;
+use koios_targets::failure_log::FailureLog;
+use koios_targets::handover_notices::{Covered, CoveredSlots, HandoverNotice, SLOTS_PER_MESSAGE};
+use koios_targets::job_targets::{ActiveTarget, JobTargets};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::failure_log::FailureLog;
-use super::first_scrapes::FirstScrapes;
-use super::handover_notices::{Covered, CoveredSlots, HandoverNotice, HandoverNotices, SLOTS_PER_MESSAGE};
-use super::peer_messages::PeerNotifier;
-use super::scrape_load::ScrapeLoad;
+use super::pool_setup::PoolSetup;
 use super::scraper::{self, JobContext, Reconfigure, Scraper, StopScraper};
-use super::target_registry::{ActiveTarget, JobTargets, TargetRegistry};
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
-use crate::ingest::ShardRouter;
-use koios_scheduler::ComputePool;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 16;
 const FOLLOW: Duration = Duration::from_millis(500);
-
-/// Dependencies of a scrape pool.
-#[derive(Clone)]
-pub struct PoolSetup {
-    /// The version of the member list that assigns targets to nodes.
-    pub views: watch::Receiver<Arc<ClusterView>>,
-    /// Number of nodes that scrape each target.
-    pub replicas: u8,
-    /// Writes the samples to the shards of this node.
-    pub router: ShardRouter,
-    /// Counts what becomes of the samples.
-    pub account: koios_remote_api::SampleAccount,
-    /// Which new series they take.
-    pub series_limit: Arc<koios_tsdb::SeriesLimit>,
-    /// Pages are charged to it when they grow.
-    pub memory: Arc<koios_model::RequestMemory>,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
-    /// For targets that are not scraped over HTTP.
-    pub direct: DirectFetch,
-    /// Runtime for the fetches that would hold up other scrapers.
-    pub net: Handle,
-    /// Lists the scrapers.
-    pub tasks: koios_runtime::Tasks,
-    /// For parsing large scrapes.
-    pub pool: ComputePool,
-    /// Arbiters (threads) that run the scrapers.
-    pub arbiters: Vec<ArbiterHandle>,
-    /// Receives the targets and their status for `/api/v1/targets`.
-    pub target_registry: Arc<TargetRegistry>,
-    /// Name of this machine in `globalUrl`.
-    pub external_host: String,
-    /// Notices from the new owners of this node's slots.
-    pub handover_notices: Arc<HandoverNotices>,
-    /// How much this node scrapes, and which slots were moved because of that.
-    pub scrape_load: Arc<ScrapeLoad>,
-    /// Sends a message to a node without waiting for its arrival.
-    pub peers: PeerNotifier,
-    /// Decides which targets are scraped before their scheduled time.
-    pub first_scrapes: Arc<FirstScrapes>,
-}
-
-impl PoolSetup {
-    /// `direct` on the network runtime, where the connections to peers must be opened.
-    fn direct_on_net(&self) -> DirectFetch {
-        let (direct, net) = (self.direct.clone(), self.net.clone());
-        Arc::new(move |target| {
-            let fetch = net.spawn(direct(target)?);
-            Some(Box::pin(async move { fetch.await.unwrap_or_else(|e| Err(e.to_string().into())) }))
-        })
-    }
-}
 
 struct ScrapeLoop {
     target: Arc<Target>,

@@ -15,12 +15,12 @@ use koios_scrape::{
     FetchResult, Fetcher, IngestSettings, Target, due_after, next_due, start_time, timeout_when_late,
     write_time,
 };
+use koios_targets::failure_log::FailureLog;
+use koios_targets::job_targets::ActiveTarget;
+use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use koios_tsdb::RejectReason;
 
-use super::failure_log::FailureLog;
-use super::pool::PoolSetup;
-use super::scrape_writer::{ScrapeOutcome, ScrapeWriter};
-use super::target_registry::ActiveTarget;
+use super::pool_setup::PoolSetup;
 use crate::actix_ext::{BoundedMessage, ExitGuard};
 
 /// Bound of the mailbox.
@@ -84,7 +84,7 @@ impl Scraper {
         exit_guard: ExitGuard,
     ) -> Self {
         Self {
-            writer: Some(ScrapeWriter::new(&setup, &target, &active, job.settings.clone())),
+            writer: Some(ScrapeWriter::new(&setup.writer, &target, &active, job.settings.clone())),
             settings: job.settings.for_target(&target),
             setup,
             job,
@@ -178,8 +178,12 @@ impl Scraper {
                 }
                 Err(e) => {
                     tracing::error!(err = %e, url = %me.target.url, "internal error while scraping");
-                    me.writer =
-                        Some(ScrapeWriter::new(&me.setup, &me.target, &me.active, me.settings.clone()));
+                    me.writer = Some(ScrapeWriter::new(
+                        &me.setup.writer,
+                        &me.target,
+                        &me.active,
+                        me.settings.clone(),
+                    ));
                 }
             }
             if me.ends {

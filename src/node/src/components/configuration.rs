@@ -9,7 +9,6 @@ use koios_actors::configuration::{
     ApplyError, ConfigLoaderHandle, ConfigLoaderSetup, ConfigurableNode, NodeConfiguration, jobs,
     reload_secrets,
 };
-use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
 use koios_actors::rules::NodeRules;
 use koios_actors::sending::RemoteWriteQueues;
@@ -20,12 +19,13 @@ use koios_frontend::Frontend;
 use koios_model::{Labels, Reloadable};
 use koios_notifier::Notifier;
 use koios_security::NodeSecurity;
+use koios_targets::scrape_jobs::ScrapeJobs;
+use koios_tools::unsupported_settings;
 
 use super::{IngestComponents, NodeComponents};
 use crate::settings::Settings;
 use crate::settings::cli::RunArgs;
 use crate::settings::features::Features;
-use koios_tools::unsupported_settings;
 
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 

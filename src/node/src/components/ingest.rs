@@ -7,24 +7,26 @@ use std::time::Duration;
 
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::configuration::jobs;
-use koios_actors::ingest::metric_limits::NodeMetricLimits;
-use koios_actors::ingest::scrape::discovery::{self, Discovery, DiscoverySetup, ScrapeJobs};
-use koios_actors::ingest::scrape::first_scrapes::FirstScrapes;
-use koios_actors::ingest::scrape::pool::PoolSetup;
-use koios_actors::ingest::scrape::{
-    HandoverNotices, PeerNotifier, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
-    job_reports,
-};
-use koios_actors::ingest::{SetHeadLimits, ShardActor, ShardRouter, head_reports, snapshots};
+use koios_actors::ingest::scrape::discovery::{self, Discovery, DiscoverySetup};
+use koios_actors::ingest::scrape::pool_setup::PoolSetup;
+use koios_actors::ingest::{SetHeadLimits, ShardActor, ShardRouter, snapshots};
 use koios_actors::store::NodeStorage;
 use koios_actors::upload::head_start;
 use koios_cluster::join::identity::hostname;
 use koios_cluster::{Gossip, TimeRange};
 use koios_config::Config;
+use koios_distributor::metric_limits::NodeMetricLimits;
 use koios_heads::HeadViews;
 use koios_model::Reloadable;
 use koios_peer_calls::PeerClients;
 use koios_scheduler::Work;
+use koios_targets::first_scrapes::FirstScrapes;
+use koios_targets::scrape_jobs::ScrapeJobs;
+use koios_targets::scrape_writer::WriterSetup;
+use koios_targets::{
+    HandoverNotices, PeerNotifier, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
+    head_reports, job_reports,
+};
 use koios_tsdb::{SeriesLimit, Shard, ShardOptions, WalOptions};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -221,12 +223,16 @@ impl IngestComponents {
         head_reports::register(calls, &self.heads, self.target_registry.clone());
         let setup = DiscoverySetup {
             pool: PoolSetup {
-                account: components.runtime.accounts.open("scrape", ""),
+                writer: Arc::new(WriterSetup {
+                    router: Box::new(self.router.clone()),
+                    account: components.runtime.accounts.open("scrape", ""),
+                    series_limit: self.series_limit.clone(),
+                    pool: self.runtime.pool.for_work(Work::Scrape),
+                }),
                 tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
                 router: self.router.clone(),
-                series_limit: self.series_limit.clone(),
                 memory: self.runtime.memory.clone(),
                 clock: self.runtime.clock.clone(),
                 net: self.runtime.net.clone(),
@@ -236,7 +242,6 @@ impl IngestComponents {
                     peers.clone(),
                     components.cluster.calls.clone(),
                 ),
-                pool: self.runtime.pool.for_work(Work::Scrape),
                 arbiters: (0..SCRAPE_ARBITERS_MIN.max(self.runtime.pool.processors() / 2))
                     .map(|i| self.runtime.arbiters.arbiter(&format!("scrape-{i}")))
                     .collect(),

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_actors::ingest::ha_routing::{HaRouter, ha_settings};
-use koios_actors::ingest::ha_tracker::HaElections;
-use koios_actors::ingest::ha_tracker::holders::ClusterHolders;
-use koios_actors::ingest::partition_guard::PartitionGuard;
-use koios_actors::ingest::stored_series::ClusterSeries;
-use koios_actors::ingest::tenant_series::SeriesLimitedPush;
-use koios_actors::ingest::write_relabel::with_relabelling;
-use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, LocalReplicaWriter};
 use koios_actors::sending::{RemoteWriteQueues, SendingSetup};
 use koios_cluster::Gossip;
-use koios_heads::write_limits;
+use koios_distributor::ha_routing::{HaRouter, ha_settings};
+use koios_distributor::ha_tracker::HaElections;
+use koios_distributor::ha_tracker::holders::ClusterHolders;
+use koios_distributor::partition_guard::PartitionGuard;
+use koios_distributor::stored_series::ClusterSeries;
+use koios_distributor::tenant_series::SeriesLimitedPush;
+use koios_distributor::write_relabel::with_relabelling;
+use koios_distributor::{Distributor, DistributorSetup, LocalReplicaWriter};
+use koios_heads::{LocalPush, write_limits};
 use koios_http::Readiness;
 use koios_otlp::{DeltaTotals, OtlpReceiver, OtlpSetup, Translation};
 use koios_peer_calls::ReplicaWriter;
@@ -79,7 +79,7 @@ impl WritePath {
                 settings: ha_settings(receive.clone(), settings.tenancy.clone()),
                 cache: cache.clone(),
             }),
-            catalogue: blocks.storage.catalogue.clone(),
+            catalogue: blocks.storage.catalogue.view.clone(),
             gossip: gossip.clone(),
         });
         let writes = open_receiver(settings, components, writer, cache);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use koios_actors::tenants::usage::{self, UsageExchange};
 use koios_cluster::Gossip;
+use koios_distributor::tenant_usage::{self, UsageExchange};
 use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_telemetry::Registry;
 
@@ -13,7 +13,7 @@ use crate::settings::Settings;
 /// Answers the calls of peers, if tenants are enabled.
 pub fn register(settings: &Settings, calls: &PeerCalls) {
     if let Some(tenancy) = settings.tenancy.clone() {
-        usage::register(calls, tenancy);
+        tenant_usage::register(calls, tenancy);
     }
 }
 
@@ -37,5 +37,5 @@ pub fn start(
     UsageExchange { tenancy: tenancy.clone(), gossip: gossip.clone(), peers: peers.clone(), problems }
         .start(tasks);
     let heads = components.ingest.heads.clone();
-    registry.collector(move |e| usage::export(e, &tenancy, &heads));
+    registry.collector(move |e| tenant_usage::export(e, &tenancy, &heads));
 }

@@ -9,14 +9,15 @@ use std::sync::atomic::Ordering;
 
 use koios_actors::actix_ext::NodeRuntime;
 use koios_actors::configuration::{LoadStatus, NodeConfiguration};
-use koios_actors::ingest::receiver_metrics;
-use koios_actors::ingest::scrape::{ScrapeLoad, SharedSources as TargetSources, TargetRegistry};
 use koios_cluster::Gossip;
+use koios_distributor::receiver_metrics;
 use koios_http::Readiness;
 use koios_model::RequestMemory;
 use koios_query::Querier;
 use koios_remote_api::Receiver;
 use koios_runtime::TaskStatus;
+use koios_targets::sources::shared_sources::SharedSources as TargetSources;
+use koios_targets::{ScrapeLoad, TargetRegistry};
 use koios_telemetry::{MetricWriter, Registry, process_collector};
 
 use crate::components::NodeComponents;

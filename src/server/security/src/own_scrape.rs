@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_cluster::{Gossip, Protection};
 use koios_peer_calls::api_calls::Metrics;
 use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_scrape::Target;
 use koios_scrape::fetcher::DirectFetch;
+use koios_targets::scrape_jobs::ScrapeJobs;
 use parking_lot::Mutex;
 
 /// Returns the function that scrapes a target of the built-in job without HTTP, if the target is a protected node.

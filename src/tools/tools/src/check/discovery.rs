@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use koios_actors::ingest::scrape::discover_once::discover_once;
 use koios_config::ScrapeConfig;
 use koios_model::duration::format_duration;
 use koios_model::{Labels, SystemClock};
 use koios_scrape::{Target, TargetSet};
+use koios_targets::sources::discover_once::discover_once;
 use serde_json::{Value, json};
 
 use crate::ToolResult;

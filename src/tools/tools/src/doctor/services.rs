@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use koios_actors::ingest::scrape::discover_once::discover_once;
 use koios_cluster::join::handshake::Caller;
 use koios_cluster::{JoinProblem, join};
 use koios_config::{AlertmanagerConfig, MaskedUrl};
@@ -15,6 +14,7 @@ use koios_model::{BlockId, LabelsBuilder, SystemClock};
 use koios_objstore::rights::MissingRight;
 use koios_objstore::{Bucket, BucketConfig, Provider};
 use koios_scrape::target::ADDRESS;
+use koios_targets::sources::discover_once::discover_once;
 use tokio::time::timeout;
 
 use super::NodeSetup;

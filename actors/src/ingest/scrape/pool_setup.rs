@@ -1,0 +1,63 @@
+//! What the pools and the scrapers of a node share.
+
+use std::sync::Arc;
+
+use actix::ArbiterHandle;
+use koios_cluster::ClusterView;
+use koios_model::Clock;
+use koios_scrape::fetcher::DirectFetch;
+use koios_targets::first_scrapes::FirstScrapes;
+use koios_targets::scrape_writer::WriterSetup;
+use koios_targets::{HandoverNotices, PeerNotifier, ScrapeLoad, TargetRegistry};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::ingest::ShardRouter;
+
+/// Dependencies of a scrape pool.
+#[derive(Clone)]
+pub struct PoolSetup {
+    /// The version of the member list that assigns targets to nodes.
+    pub views: watch::Receiver<Arc<ClusterView>>,
+    /// Number of nodes that scrape each target.
+    pub replicas: u8,
+    /// Knows the settings of the shards, and why they refuse series.
+    pub router: ShardRouter,
+    /// Stores the samples.
+    pub writer: Arc<WriterSetup>,
+    /// Pages are charged to it when they grow.
+    pub memory: Arc<koios_model::RequestMemory>,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+    /// For targets that are not scraped over HTTP.
+    pub direct: DirectFetch,
+    /// Runtime for the fetches that would hold up other scrapers.
+    pub net: Handle,
+    /// Lists the scrapers.
+    pub tasks: koios_runtime::Tasks,
+    /// Arbiters (threads) that run the scrapers.
+    pub arbiters: Vec<ArbiterHandle>,
+    /// Receives the targets and their status for `/api/v1/targets`.
+    pub target_registry: Arc<TargetRegistry>,
+    /// Name of this machine in `globalUrl`.
+    pub external_host: String,
+    /// Notices from the new owners of this node's slots.
+    pub handover_notices: Arc<HandoverNotices>,
+    /// How much this node scrapes, and which slots were moved because of that.
+    pub scrape_load: Arc<ScrapeLoad>,
+    /// Sends a message to a node without waiting for its arrival.
+    pub peers: PeerNotifier,
+    /// Decides which targets are scraped before their scheduled time.
+    pub first_scrapes: Arc<FirstScrapes>,
+}
+
+impl PoolSetup {
+    /// `direct` on the network runtime, where the connections to peers must be opened.
+    pub(super) fn direct_on_net(&self) -> DirectFetch {
+        let (direct, net) = (self.direct.clone(), self.net.clone());
+        Arc::new(move |target| {
+            let fetch = net.spawn(direct(target)?);
+            Some(Box::pin(async move { fetch.await.unwrap_or_else(|e| Err(e.to_string().into())) }))
+        })
+    }
+}

@@ -1,0 +1,96 @@
+//! Answers the calls of the HTTP API about the head: statistics, exemplars and metadata.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use koios_heads::HeadViews;
+use koios_model::{Labels, format};
+use koios_peer_calls::api_calls::{Exemplars, ExemplarsRequest, Metadata, MetadataRequest, Tsdb};
+use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
+use koios_tenant::names::split_name;
+use koios_tsdb::Cardinality;
+use serde_json::{Value, json};
+
+use crate::target_registry::{TargetRegistry, metadata_json};
+
+/// Maximum number of entries per list in the statistics for a peer.
+const TSDB_ENTRIES_MAX: usize = 10_000;
+
+/// Registers the handlers. There is no answer to an invalid selector, or while a shard is not open.
+pub fn register(calls: &PeerCalls, views: &Arc<HeadViews>, targets: Arc<TargetRegistry>) {
+    let heads = views.clone();
+    calls.register_blocking::<Tsdb>(move |request| {
+        Ok(tsdb(&heads, request.limit.min(TSDB_ENTRIES_MAX)).into())
+    });
+    let heads = views.clone();
+    calls.register_blocking::<Exemplars>(move |request| {
+        Raw::json(&exemplars(&heads, &request).ok_or(CallRefusal::NoAnswer)?)
+    });
+    let heads = views.clone();
+    calls.register_blocking::<Metadata>(move |request| {
+        Raw::json(&metadata(&heads, &targets, &request).ok_or(CallRefusal::NoAnswer)?)
+    });
+}
+
+pub(crate) fn labels_json(labels: &Labels) -> Value {
+    Value::Object(labels.iter().map(|(name, value)| (name.to_owned(), Value::from(value))).collect())
+}
+
+fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Option<Value> {
+    let sets = request.selectors.iter().map(|text| koios_promql::parse_selector(text).ok());
+    let found = heads.exemplars(&sets.collect::<Option<Vec<_>>>()?, request.start, request.end).ok()?;
+    let series = found.into_iter().map(|series| {
+        let exemplars = series.exemplars.iter().map(|e| {
+            json!({ "labels": labels_json(&e.labels), "value": format::float_f(e.v), "timestamp": e.t as f64 / 1000.0 })
+        });
+        json!({ "seriesLabels": labels_json(&series.labels), "exemplars": Value::from_iter(exemplars) })
+    });
+    Some(series.collect())
+}
+
+fn metadata(heads: &HeadViews, targets: &TargetRegistry, request: &MetadataRequest) -> Option<Value> {
+    let MetadataRequest { limit, per_metric, ref tenants, .. } = *request;
+    let metric = request.metric.as_deref();
+    let has_tenant =
+        |mark: Option<&str>| tenants.as_ref().is_none_or(|all| all.iter().any(|m| m.as_deref() == mark));
+    let mut all =
+        if has_tenant(None) { targets.metadata(metric, limit, per_metric) } else { Default::default() };
+    for (name, pushed) in heads.metadata(metric.filter(|_| tenants.is_none())).ok()? {
+        let (mark, family) = split_name(&name);
+        if !has_tenant(mark) || metric.is_some_and(|metric| metric != family) {
+            continue;
+        }
+        if let Some(entries) = all.get_mut(&name) {
+            if entries.len() < per_metric {
+                entries.insert(pushed);
+            }
+        } else if all.len() < limit && per_metric > 0 {
+            all.insert(name, [pushed].into());
+        }
+    }
+    let all = all.iter().map(|(name, entries)| (name, Value::from_iter(entries.iter().map(metadata_json))));
+    Some(json!(BTreeMap::from_iter(all)))
+}
+
+/// The statistics of the head, with `limit` entries in each list.
+pub fn tsdb(heads: &HeadViews, limit: usize) -> String {
+    // Counting takes up to 40 bytes for each label pair. The head leaves room for that once.
+    static COUNTING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _alone = COUNTING.lock();
+    let found = Cardinality::of(&heads.all().unwrap_or_default(), limit);
+    let top = |list: &[(String, u64)]| -> Value {
+        list.iter().map(|(name, value)| json!({ "name": name, "value": value })).collect()
+    };
+    let stats = heads.stats();
+    let empty = stats.is_none_or(|s| s.min_time > s.max_time);
+    let (series, chunks) = stats.map_or((0, 0), |s| (s.series, s.chunks));
+    let (min, max) = stats.filter(|_| !empty).map_or((i64::MAX, i64::MIN), |s| (s.min_time, s.max_time));
+    json!({
+        "headStats": { "numSeries": series, "numLabelPairs": found.label_pairs, "chunkCount": chunks, "minTime": min, "maxTime": max },
+        "seriesCountByMetricName": top(&found.series_by_metric),
+        "labelValueCountByLabelName": top(&found.values_by_label),
+        "memoryInBytesByLabelName": top(&found.bytes_by_label),
+        "seriesCountByLabelValuePair": top(&found.series_by_pair),
+    })
+    .to_string()
+}

@@ -1,0 +1,113 @@
+//! Answers the calls of the HTTP API about jobs, targets and Alertmanagers.
+
+use std::sync::Arc;
+
+use koios_cluster::view::known_targets::TargetKeys;
+use koios_config::{RelabelRule, ScrapeConfig};
+use koios_model::Labels;
+use koios_model::duration::format_duration;
+use koios_notifier::Notifier;
+use koios_peer_calls::api_calls::{
+    AlertmanagerErrors, Alertmanagers, JobSettings, Known, RelabelSteps, Slots, TargetMetadata,
+    TargetMetadataRequest, Targets,
+};
+use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
+use serde_json::{Value, json};
+
+use crate::scrape_load::ScrapeLoad;
+use crate::target_registry::TargetRegistry;
+
+/// Registers the handlers.
+pub fn register(
+    calls: &PeerCalls,
+    registry: &Arc<TargetRegistry>,
+    load: Arc<ScrapeLoad>,
+    notifier: Arc<Notifier>,
+) {
+    let targets = registry.clone();
+    calls.register_blocking::<Targets>(move |()| Ok(targets.to_json().into()));
+    let targets = registry.clone();
+    calls.register_blocking::<Slots>(move |()| {
+        Ok(targets.slots_json(|key, slot| load.previous_owner(key, slot)).into())
+    });
+    let targets = registry.clone();
+    calls.register_blocking::<Known>(move |request| {
+        let keys = TargetKeys::parse(&request.keys).map_err(|_| CallRefusal::NoAnswer)?;
+        Raw::json(&targets.known_json(&keys))
+    });
+    let targets = registry.clone();
+    calls.register_blocking::<RelabelSteps>(move |request| {
+        let job = targets.job_config(&request.job).ok_or(CallRefusal::NoAnswer)?;
+        Raw::json(&relabel_steps(&job, Labels::from_pairs(&request.labels)))
+    });
+    let targets = registry.clone();
+    calls.register_blocking::<JobSettings>(move |request| {
+        let job = targets.job_config(&request.job).ok_or(CallRefusal::NoAnswer)?;
+        Raw::json(&settings(&job))
+    });
+    let targets = registry.clone();
+    calls.register_blocking::<TargetMetadata>(move |request| {
+        Raw::json(&target_metadata(&targets, &request).ok_or(CallRefusal::NoAnswer)?)
+    });
+    let checked = notifier.clone();
+    calls.register_blocking::<AlertmanagerErrors>(move |()| Raw::json(&checked.last_errors()));
+    calls.register_blocking::<Alertmanagers>(move |()| {
+        let urls = notifier.urls();
+        Raw::json(&json!({ "active": urls.active, "dropped": urls.dropped }))
+    });
+}
+
+/// `None` if the selector is invalid.
+fn target_metadata(targets: &TargetRegistry, request: &TargetMetadataRequest) -> Option<Value> {
+    let matchers = match &request.target {
+        Some(text) => koios_promql::parse_selector(text).ok()?,
+        None => Vec::new(),
+    };
+    Some(targets.target_metadata(&matchers, request.metric.as_deref(), request.limit).into())
+}
+
+/// The labels after each rule. From the rule on that drops the target, they are empty.
+fn relabel_steps(job: &ScrapeConfig, labels: Labels) -> Value {
+    let mut labels = Some(labels);
+    let steps = job.relabel_configs.iter().map(|rule| {
+        labels = labels
+            .take()
+            .and_then(|before| koios_config::relabel::process(&before, std::slice::from_ref(rule)));
+        let output: Value = labels.iter().flatten().collect();
+        json!({ "rule": rule_json(rule), "output": output, "keep": labels.is_some() })
+    });
+    steps.collect()
+}
+
+/// Settings that cannot hold a secret, under their names in the configuration.
+fn settings(job: &ScrapeConfig) -> Value {
+    let rules = |list: &[RelabelRule]| list.iter().map(rule_json).collect::<Value>();
+    json!({
+        "job_name": job.job_name,
+        "honor_labels": job.honor_labels,
+        "honor_timestamps": job.honor_timestamps,
+        "scrape_interval": format_duration(job.scrape_interval_ms),
+        "scrape_timeout": format_duration(job.scrape_timeout_ms),
+        "metrics_path": job.metrics_path,
+        "scheme": job.scheme.as_str(),
+        "sample_limit": job.limits.samples,
+        "target_limit": job.limits.targets,
+        "label_limit": job.limits.labels,
+        "relabel_configs": rules(&job.relabel_configs),
+        "metric_relabel_configs": rules(&job.metric_relabel_configs),
+    })
+}
+
+/// Fields that are not set and have no default are left out, as in Prometheus.
+fn rule_json(rule: &RelabelRule) -> Value {
+    let fields = [
+        ("source_labels", (!rule.source_labels.is_empty()).then(|| json!(rule.source_labels))),
+        ("separator", Some(json!(rule.separator))),
+        ("regex", Some(json!(rule.regex.as_str()))),
+        ("modulus", (rule.modulus > 0).then(|| json!(rule.modulus))),
+        ("target_label", (!rule.target_label.is_empty()).then(|| json!(rule.target_label))),
+        ("replacement", Some(json!(rule.replacement))),
+        ("action", Some(json!(rule.action.as_str()))),
+    ];
+    fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}

@@ -1,0 +1,30 @@
+//! The scrape targets of a node, and what scraping nodes tell each other about them.
+//!
+//! `sources` finds the targets, `TargetRegistry` has their state, and `scrape_writer` stores what they answer. Peers
+//! exchange which targets they know (`target_knowledge`), their load (`scrape_load`) and their handovers
+//! (`handover_notices`). Parsing, relabelling and staleness handling are in the scrape crate.
+
+pub mod failing_scrapes;
+pub mod failure_log;
+pub mod first_scrapes;
+pub mod handover_notices;
+pub mod head_reports;
+pub mod job_reports;
+pub mod job_targets;
+pub mod loopback_targets;
+pub mod peer_messages;
+pub mod scrape_jobs;
+pub mod scrape_load;
+pub mod scrape_metrics;
+pub mod scrape_writer;
+pub mod sources;
+pub mod target_knowledge;
+pub mod target_registry;
+
+pub use handover_notices::HandoverNotices;
+pub use peer_messages::PeerNotifier;
+pub use scrape_load::ScrapeLoad;
+pub use sources::setup::SourcesSetup;
+pub use sources::shared_sources::SharedSources;
+pub use target_knowledge::TargetKnowledge;
+pub use target_registry::TargetRegistry;

@@ -1,0 +1,160 @@
+//! Keeps targets at loopback addresses and Unix sockets on their machine. `koios_placement::loopback_claims` has the rules.
+//!
+//! `Discovery` calls it every second. A target that this node does not scrape is not among those that it knows, so
+//! ownership needs no rule of its own. The claims are a `Report`, and are saved in `cluster/loopback-claims.json`. A node
+//! that advertises a loopback address has all its peers on its machine, and changes nothing.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use koios_cluster::join::identity::replace_file;
+use koios_cluster::view::known_targets::machine_bound_key;
+use koios_cluster::{ClusterView, Problem, state_file};
+use koios_config::ScrapeConfig;
+use koios_peer_calls::{NodeReports, Report};
+use koios_placement::loopback_claims::{
+    LoopbackClaims, LoopbackUse, Machines, has_file_on_machine, share_machine,
+};
+use koios_scrape::TargetSet;
+use serde::{Deserialize, Serialize};
+
+use crate::scrape_jobs::ScrapeJobs;
+
+/// How long a claim waits for those of peers. Nodes of earlier versions report none. Milliseconds.
+const REPORTS_TIMEOUT_MS: i64 = 10_000;
+
+#[derive(Serialize, Deserialize)]
+struct ClaimsReport(LoopbackClaims);
+
+impl Report for ClaimsReport {
+    const NAME: &'static str = "loopback_claims";
+}
+
+/// The decision for each loopback target of a job, by the hash of its labels; `None` where it is used like any target.
+pub type LoopbackUses = Vec<(u64, Option<LoopbackUse>)>;
+
+/// Which machines the loopback targets belong to, as far as this node knows.
+pub struct LoopbackTargets {
+    file: PathBuf,
+    claims: LoopbackClaims,
+    /// The claims that are saved and published.
+    published: Option<LoopbackClaims>,
+    /// Generation and version of the last report of each peer that was merged.
+    merged: BTreeMap<String, (u64, u64)>,
+    /// Since when the report of some peer is missing.
+    waiting_since_ms: Option<i64>,
+}
+
+impl LoopbackTargets {
+    /// Reads the saved claims.
+    pub fn open(state_dir: &Path) -> Self {
+        let file = state_dir.join("loopback-claims.json");
+        let saved = state_file::read(&file);
+        Self {
+            file,
+            claims: saved.unwrap_or_default(),
+            published: None,
+            merged: BTreeMap::new(),
+            waiting_since_ms: None,
+        }
+    }
+
+    /// Takes the claims of the peers. `None` if the cluster cannot have another machine.
+    pub fn learn<'a>(
+        &mut self,
+        view: &'a ClusterView,
+        reports: &NodeReports,
+        is_followed: bool,
+        now_ms: i64,
+    ) -> Option<Machines<'a>> {
+        // A node that knows claims is waiting for its address, as during the start of its machine.
+        let has_claims = self.claims != LoopbackClaims::default();
+        let me = view.local_member().filter(|me| has_claims || !me.record.rpc.ip().is_loopback())?;
+        self.merged.retain(|name, _| view.members.contains_key(name));
+        let mut is_waiting = false;
+        for peer in view.living_peers() {
+            let Some(version) = reports.version::<ClaimsReport>(peer).map(|v| (peer.generation, v)) else {
+                is_waiting |= !share_machine(me, peer);
+                continue;
+            };
+            if self.merged.insert(peer.name.clone(), version) != Some(version)
+                && let Some(ClaimsReport(claims)) = reports.get(peer)
+            {
+                self.claims.merge(claims);
+            }
+        }
+        self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));
+        let knows_claims = self.waiting_since_ms.is_none_or(|since| now_ms - since >= REPORTS_TIMEOUT_MS);
+        Machines::new(view, is_followed, knows_claims, now_ms)
+    }
+
+    /// Whether the decisions for a job still hold.
+    pub fn is_current(&mut self, uses: &LoopbackUses, machines: Option<&Machines<'_>>) -> bool {
+        uses.iter().all(|(labels, known)| machines.map(|m| self.claims.decide(*labels, m)) == *known)
+    }
+
+    /// Changes or removes the loopback targets of a job.
+    pub fn apply(
+        &mut self,
+        job: &ScrapeConfig,
+        set: &mut TargetSet,
+        machines: Option<&Machines<'_>>,
+    ) -> LoopbackUses {
+        let mut uses = LoopbackUses::new();
+        set.active.retain_mut(|target| {
+            if !target.is_on_this_machine(job) {
+                return true;
+            }
+            let labels = target.labels.hash64();
+            let decision = machines.map(|m| self.claims.decide(labels, m));
+            uses.push((labels, decision));
+            match decision {
+                None => return true,
+                Some(LoopbackUse::Never | LoopbackUse::Undecided) => return false,
+                Some(LoopbackUse::WithAddress(ip)) => target.name_machine(ip),
+                Some(LoopbackUse::AsWritten) => {}
+            }
+            target.key = machine_bound_key(target.key);
+            true
+        });
+        uses
+    }
+
+    /// Saves and publishes the claims if they have changed.
+    pub fn publish<'a>(&mut self, reports: &NodeReports, uses: impl Iterator<Item = &'a LoopbackUses>) {
+        self.claims.limit(uses.flatten().map(|(labels, _)| *labels));
+        if self.published.as_ref() == Some(&self.claims) {
+            return;
+        }
+        if self.claims != LoopbackClaims::default()
+            && let Err(why) =
+                replace_file(&self.file, &serde_json::to_string(&self.claims).unwrap_or_default())
+        {
+            tracing::warn!(err = %why, "cannot save which machines the loopback targets belong to");
+        }
+        reports.publish(Some(&ClaimsReport(self.claims.clone())));
+        self.published = Some(self.claims.clone());
+    }
+}
+
+/// What `/cluster` says of loopback addresses: of targets that are left to another machine, and of other servers, which
+/// each node calls on its own machine.
+pub fn problems(view: &ClusterView, jobs: &ScrapeJobs, leaves_targets: bool) -> [Option<Problem>; 2] {
+    let cause = "targets at loopback addresses are scraped only on the machine whose file names them";
+    let advice = "give them an address that all nodes reach, if two machines are to scrape them";
+    let of_targets = leaves_targets.then(|| Problem::note(cause, advice.to_owned()));
+    let is_spread = view.local_member().is_some_and(|me| view.living_peers().any(|m| !share_machine(me, m)));
+    let of_servers = (is_spread && !jobs.loopback_sections.is_empty()).then(|| {
+        let sections = jobs.loopback_sections.join(" and ");
+        let cause =
+            format!("a loopback address in {sections} means another server on each machine of the cluster");
+        let advice = "write an address that all nodes reach instead of localhost".to_owned();
+        // Who has put the file on this machine may have put the server there too.
+        if jobs.is_followed && !has_file_on_machine(view) {
+            Problem { is_failing: false, cause, advice }
+        } else {
+            Problem::note(&cause, advice)
+        }
+    });
+    [of_targets, of_servers]
+}

@@ -1,0 +1,10 @@
+//! Service discovery on a node: `job_sources` collects the targets of one job, from files and from `shared_sources`.
+
+pub mod alertmanager_discovery;
+pub mod discover_once;
+pub mod job_sources;
+pub mod kubernetes_sources;
+mod polled_client;
+pub mod polled_sources;
+pub mod setup;
+pub mod shared_sources;

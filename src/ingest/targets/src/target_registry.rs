@@ -1,0 +1,276 @@
+//! TargetRegistry: the targets of this node for `/api/v1/targets`.
+//!
+//! Pools set the lists of targets, scrapers the result of the last scrape. Requests render them as JSON
+//! without a message to any actor.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use koios_cluster::view::known_targets::TargetKeys;
+use koios_config::ScrapeConfig;
+use koios_model::metadata::MetricMetadata;
+use koios_model::timestamp::rfc3339;
+use koios_model::{Matcher, ReplicaSlot};
+use koios_scrape::{SharedFamilies, TargetHealth, TargetStatus};
+use koios_telemetry::MetricWriter;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+
+use crate::job_targets::{ActiveTarget, JobTargets};
+use crate::scrape_metrics::ScrapeMetrics;
+
+/// The different metadata entries of each family.
+pub type MetadataByFamily = BTreeMap<String, BTreeSet<MetricMetadata>>;
+
+/// The targets of all jobs.
+#[derive(Default)]
+pub struct TargetRegistry {
+    jobs: Mutex<BTreeMap<String, JobTargets>>,
+    /// Of sources that fail, and of invalid objects of the Prometheus operator.
+    warnings: Mutex<BTreeSet<String>>,
+    /// The metrics of scrapes and of service discovery.
+    pub metrics: ScrapeMetrics,
+}
+
+impl TargetRegistry {
+    /// Sets the targets of a job.
+    pub fn set_job(&self, targets: JobTargets) {
+        self.jobs.lock().insert(targets.config.job_name.clone(), targets);
+    }
+
+    /// Replaces the warnings of discovery and logs the new ones.
+    pub fn set_warnings(&self, warnings: BTreeSet<String>) {
+        let mut shown = self.warnings.lock();
+        warnings.difference(&shown).for_each(|warning| tracing::warn!("{warning}"));
+        *shown = warnings;
+    }
+
+    /// Writes the metrics of scraping.
+    pub fn export(&self, e: &mut MetricWriter) {
+        self.metrics.export(e, &self.jobs.lock());
+    }
+
+    /// The settings of a job; `None` if this node does not have it.
+    pub fn job_config(&self, job: &str) -> Option<Arc<ScrapeConfig>> {
+        Some(self.jobs.lock().get(job)?.config.clone())
+    }
+
+    /// Removes a job that no longer exists.
+    pub fn remove(&self, job: &str) {
+        self.jobs.lock().remove(job);
+    }
+
+    /// Number of targets scraped here.
+    pub fn active(&self) -> usize {
+        self.jobs.lock().values().map(|j| j.active.len()).sum()
+    }
+
+    /// Number of slots that are scraped here only until their new owner has started.
+    pub fn lingering(&self) -> usize {
+        self.jobs.lock().values().map(|j| j.lingering.len()).sum()
+    }
+
+    /// Whether no target of a job is scraped here.
+    pub fn is_idle(&self, job: &str) -> bool {
+        self.jobs.lock().get(job).is_none_or(|j| j.active.is_empty() && j.lingering.is_empty())
+    }
+
+    /// Entries as in `to_json` for those of the targets `keys` that this node knows, whichever node scrapes
+    /// them.
+    pub fn known_json(&self, keys: &TargetKeys) -> Value {
+        let jobs = self.jobs.lock();
+        let targets = jobs.values().flat_map(|j| j.known.active.iter().map(|t| (t, &j.external_host)));
+        let wanted = targets.filter(|(t, _)| keys.contains(t.key));
+        wanted.map(|(t, host)| entry(&TargetStatus::new(t, host), t.key)).collect()
+    }
+
+    /// Metadata of all targets by family, without duplicates, sorted. For one family or all; at most `limit`
+    /// families with `per_metric` entries each.
+    pub fn metadata(&self, metric: Option<&str>, limit: usize, per_metric: usize) -> MetadataByFamily {
+        let mut out = MetadataByFamily::new();
+        for target in self.targets() {
+            for (name, family) in target.families.lock().select(metric) {
+                if let Some(entries) = out.get_mut(name) {
+                    if entries.len() < per_metric {
+                        entries.insert(family.clone());
+                    }
+                } else if out.len() < limit && per_metric > 0 {
+                    out.insert(name.to_owned(), [family.clone()].into());
+                }
+            }
+        }
+        out
+    }
+
+    /// Labels and metric families of each target.
+    pub fn families(&self) -> Vec<(koios_model::Labels, SharedFamilies)> {
+        self.targets()
+            .iter()
+            .map(|target| (target.status.lock().labels.clone(), target.families.clone()))
+            .collect()
+    }
+
+    /// The entries of `/api/v1/targets/metadata`: of one family or of all, for the targets whose labels match all
+    /// matchers; at most `limit`.
+    pub fn target_metadata(&self, matchers: &[Matcher], metric: Option<&str>, limit: usize) -> Vec<Value> {
+        let mut out = Vec::new();
+        for target in self.targets() {
+            if out.len() >= limit {
+                break;
+            }
+            let labels = target.status.lock().labels.clone();
+            if !matchers.iter().all(|m| m.matches(labels.value(&m.name))) {
+                continue;
+            }
+            let families = target.families.lock();
+            let sorted = BTreeMap::from_iter(families.select(metric));
+            for (name, family) in sorted {
+                let mut entry = metadata_json(family);
+                entry["target"] = Value::from_iter(&labels);
+                if metric.is_none() {
+                    entry["metric"] = Value::from(name);
+                }
+                out.push(entry);
+            }
+        }
+        out
+    }
+
+    /// The targets whose last scrape has succeeded, by key, and the keys of those whose last scrape has failed.
+    pub(crate) fn by_health(&self) -> (BTreeMap<u64, Arc<ActiveTarget>>, Vec<u64>) {
+        let (mut up, mut down) = (BTreeMap::new(), Vec::new());
+        for target in self.targets() {
+            let health = target.status.lock().health;
+            match health {
+                TargetHealth::Up => drop(up.insert(target.key, target)),
+                TargetHealth::Down => down.push(target.key),
+                TargetHealth::Unknown => {}
+            }
+        }
+        (up, down)
+    }
+
+    fn targets(&self) -> Vec<Arc<ActiveTarget>> {
+        self.jobs.lock().values().flat_map(|j| j.active.iter().cloned()).collect()
+    }
+
+    /// Slots scraped here with their targets: `[{"key","slot","job","url","labels","health","lastError"}]`.
+    /// Keys are in hexadecimal. `taken` returns the node from which a slot was taken, and until when
+    /// (milliseconds); such a slot also has `takenFrom` and `takenUntil`.
+    pub fn slots_json(&self, taken: impl Fn(u64, ReplicaSlot) -> Option<(String, i64)>) -> String {
+        let line = |t: Arc<ActiveTarget>| {
+            let s = t.status.lock();
+            let mut entry = json!({
+                "key": format!("{:016x}", t.key),
+                "slot": t.slot.0,
+                "job": s.scrape_pool,
+                "url": s.scrape_url,
+                "labels": Value::from_iter(&s.labels),
+                "health": s.health,
+                "lastError": s.last_error,
+            });
+            if let Some((from, until)) = taken(t.key, t.slot) {
+                entry["takenFrom"] = Value::from(from);
+                entry["takenUntil"] = Value::from(rfc3339(until));
+            }
+            entry
+        };
+        self.targets().into_iter().map(line).collect::<Value>().to_string()
+    }
+
+    /// Number of targets scraped here by slot number, and number of slots scraped here by job.
+    pub fn slot_counts(&self) -> (BTreeMap<u8, usize>, BTreeMap<String, usize>) {
+        let (mut slots, mut jobs) = (BTreeMap::new(), BTreeMap::new());
+        for (name, job) in self.jobs.lock().iter() {
+            job.active.iter().for_each(|t| *slots.entry(t.slot.0).or_default() += 1);
+            jobs.insert(name.clone(), job.active.len());
+        }
+        (slots, jobs)
+    }
+
+    /// `{"active":[…],"dropped":[…],"droppedCounts":{…},"warnings":[…]}`. Slots that are now assigned to
+    /// another node have `"lingering": true`.
+    pub fn to_json(&self) -> String {
+        let jobs = self.jobs.lock().clone();
+        let (mut active, mut dropped, mut counts) = (Vec::new(), Vec::new(), Map::new());
+        let mut warnings = self.warnings.lock().clone();
+        warnings.extend(jobs.values().filter_map(|job| job.config.discovery_warning()));
+        for (name, job) in jobs {
+            for (targets, lingering) in [(job.active, false), (job.lingering, true)] {
+                for target in targets {
+                    let mut entry = entry(&target.status.lock(), target.key);
+                    entry["slot"] = Value::from(target.slot.0);
+                    if lingering {
+                        entry["lingering"] = Value::from(true);
+                    }
+                    active.push(entry);
+                }
+            }
+            let entry = |labels| json!({ "discoveredLabels": Value::from_iter(labels), "scrapePool": name });
+            dropped.extend(job.known.dropped.iter().map(entry));
+            counts.insert(name, Value::from(job.known.dropped_count));
+        }
+        json!({ "active": active, "dropped": dropped, "droppedCounts": counts, "warnings": warnings })
+            .to_string()
+    }
+}
+
+fn entry(status: &TargetStatus, key: u64) -> Value {
+    let mut entry = serde_json::to_value(status).unwrap_or_else(|_| json!({}));
+    entry["key"] = Value::from(format!("{key:016x}"));
+    entry
+}
+
+pub(crate) fn metadata_json(metadata: &MetricMetadata) -> Value {
+    json!({ "type": metadata.kind.as_str(), "help": metadata.help, "unit": metadata.unit })
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_model::Labels;
+    use koios_scrape::parse::ExpositionFormat;
+    use koios_scrape::{IngestSettings, ScrapeBody, ScrapeLoopState};
+
+    use super::*;
+
+    fn job(job: &str, body: &str) -> JobTargets {
+        let config = koios_config::ScrapeConfig::named(job, &koios_config::Config::default().global);
+        let group = [("__address__", "h:1"), ("job", job)];
+        let labels = Labels::from_pairs(group);
+        let made = koios_scrape::populate_labels(&labels, &Labels::empty(), &config).unwrap().unwrap();
+        let mut state = ScrapeLoopState::new(made.labels.clone(), IngestSettings::from_job(&config));
+        let target = ActiveTarget::new(&made, ReplicaSlot(0), "h");
+        state.share_families(target.families.clone());
+        let view = ScrapeBody { bytes: body.as_bytes(), format: ExpositionFormat::Text };
+        assert!(state.ingest(1, Ok(view), 0.0, &mut Vec::new()).up);
+        let (lingering, known, external_host) = Default::default();
+        JobTargets { config: config.into(), active: vec![target], lingering, known, external_host }
+    }
+
+    #[test]
+    fn metadata_is_joined_and_bounded() {
+        let registry = TargetRegistry::default();
+        let entries = ["# HELP a one\n# HELP b x\n", "# HELP a two\n", "# HELP a one\n# TYPE c gauge\n"];
+        for (i, body) in entries.iter().enumerate() {
+            registry.set_job(job(&format!("j{i}"), body));
+        }
+        let all = registry.metadata(None, 10, 10);
+        assert_eq!(
+            all.iter().map(|(n, s)| (n.as_str(), s.len())).collect::<Vec<_>>(),
+            [("a", 2), ("b", 1), ("c", 1)]
+        );
+        assert_eq!(registry.metadata(Some("a"), 10, 1)["a"].len(), 1);
+        assert_eq!((registry.metadata(None, 2, 9).len(), registry.metadata(Some("no"), 9, 9).len()), (2, 0));
+        let one = registry.target_metadata(&[Matcher::equal("job", "j0")], None, 9);
+        assert_eq!(one.iter().map(|t| t["metric"].as_str().unwrap()).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(registry.target_metadata(&[], Some("a"), 2).len(), 2);
+        assert_eq!(registry.target_metadata(&[], None, 0).len(), 0);
+        let slots: Value =
+            serde_json::from_str(&registry.slots_json(|key, _| (key == 1).then(|| ("a".to_owned(), 0))))
+                .unwrap();
+        assert_eq!((slots.as_array().unwrap().len(), &slots[0]["labels"]["job"]), (3, &Value::from("j0")));
+        assert_eq!((registry.slot_counts().0[&0], registry.slot_counts().1["j1"]), (3, 1));
+        registry.remove("j0");
+        assert!(!registry.metadata(None, 9, 9).contains_key("b"));
+    }
+}
