@@ -1,13 +1,13 @@
 //! Health calls: whether each peer can be reached, for all queries and writes of this node. They also carry `reports`.
 //!
 //! Owns one task for each peer that gossip calls alive, with a separate connection. It calls the peer when that is
-//! new, in its turn or under suspicion (`health_schedule`), and when another call to it waits or has failed. After a
+//! new, in its round or under suspicion (`health_schedule`), and when another call to it waits or has failed. After a
 //! failure it calls again at once, and then once a second until the peer answers. `koios_cluster::Reachability` decides
 //! what the results mean. Nodes of older versions pass on no reports, so they are called once a second. If they refuse
 //! the call, that counts as an answer too.
 //!
 //! Limits: for each peer one call at a time and one a second; a timeout of `TIMEOUT`, or `EJECTED_TIMEOUT` for an
-//! ejected peer, and more in an overloaded cluster (`ResponseTime`). New and ejected peers share `CONNECTING_MAX` places.
+//! ejected peer, and more in an overloaded cluster (`ResponseTime`). New and ejected peers share `CONNECTING_MAX` permits.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::channels::PEERS_MAX;
-use crate::health_schedule::{ResponseTime, Suspicions, peer_in_turn};
+use crate::health_schedule::{ResponseTime, Suspicions, peer_of_round};
 use crate::reports::{KnownVersion, ReportChanges};
 use crate::{NodeReports, PeerCalls, PeerClients, Report};
 
-/// Time between two turns.
-const TURN: Duration = Duration::from_millis(500);
+/// Time between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// Shortest time between two calls to a peer that answers.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between a first failure and the next call.
@@ -40,8 +40,8 @@ const EJECTED_TIMEOUT: Duration = Duration::from_secs(3);
 /// New and ejected peers that are called at a time, each for at least `INTERVAL`. Such a call opens a connection. Without
 /// a limit, nodes that are too slow to answer would be kept so by the calls of all others.
 const CONNECTING_MAX: usize = 16;
-/// Idle connections are looked for once in this many turns.
-const IDLE_CHECK_TURNS: u64 = 20;
+/// Idle connections are looked for once in this many rounds.
+const IDLE_CHECK_ROUNDS: u64 = 20;
 
 /// The peer's name, generation and address.
 type CalledPeer = (String, u64, std::net::SocketAddr);
@@ -90,7 +90,7 @@ impl From<NodeHealth> for HealthReport {
 #[derive(Clone, Default)]
 pub(crate) struct HealthExchange {
     pub reports: NodeReports,
-    /// The peers that callers have named as unreachable since the last turn.
+    /// The peers that callers have named as unreachable since the last round.
     named: Arc<Mutex<BTreeSet<String>>>,
     /// By the name of each living peer.
     triggers: Arc<Mutex<HashMap<String, Arc<CallTrigger>>>>,
@@ -102,14 +102,14 @@ pub(crate) struct HealthExchange {
 struct CallTrigger {
     due: Notify,
     /// Whether the call asks for the reports of third nodes too. Several such calls at a time would get the same ones.
-    is_turn: AtomicBool,
+    is_scheduled: AtomicBool,
 }
 
 impl HealthExchange {
     /// Has a peer called now, or a second after its last call.
-    pub fn trigger(&self, name: &str, is_turn: bool) {
+    pub fn trigger(&self, name: &str, is_scheduled: bool) {
         if let Some(trigger) = self.triggers.lock().get(name) {
-            trigger.is_turn.fetch_or(is_turn, Ordering::Relaxed);
+            trigger.is_scheduled.fetch_or(is_scheduled, Ordering::Relaxed);
             trigger.due.notify_one();
         }
     }
@@ -151,8 +151,8 @@ pub fn start(tasks: &Tasks, peers: Arc<PeerClients>, views: watch::Receiver<Arc<
 
 async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<ClusterView>>) {
     let (mut tasks, mut called) = (JoinSet::new(), HashMap::new());
-    let (mut suspicions, mut turn) = (Suspicions::default(), 0);
-    let mut turns = Ticker::new(TURN);
+    let (mut suspicions, mut round) = (Suspicions::default(), 0);
+    let mut rounds = Ticker::new(ROUND_INTERVAL);
     let mut view = views.borrow_and_update().clone();
     let connecting = Arc::new(Semaphore::new(CONNECTING_MAX));
     update_tasks(&peers, &view, &connecting, &mut tasks, &mut called);
@@ -165,10 +165,10 @@ async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<Cl
                 view = views.borrow_and_update().clone();
                 update_tasks(&peers, &view, &connecting, &mut tasks, &mut called);
             }
-            _ = turns.tick(), if !called.is_empty() => {
-                // By the wall clock, all nodes are in the same turn.
-                turn = (peers.clock.now_ms().unsigned_abs() / TURN.as_millis() as u64).max(turn + 1);
-                take_turn(&peers, &view, turn, &mut suspicions);
+            _ = rounds.tick(), if !called.is_empty() => {
+                // By the wall clock, all nodes are in the same round.
+                round = (peers.clock.now_ms().unsigned_abs() / ROUND_INTERVAL.as_millis() as u64).max(round + 1);
+                run_round(&peers, &view, round, &mut suspicions);
             }
             // The supervisor starts the calls of all peers again.
             Some(Err(error)) = tasks.join_next() => if let Ok(panic) = error.try_into_panic() {
@@ -204,22 +204,22 @@ fn update_tasks(
     }
 }
 
-fn take_turn(peers: &PeerClients, view: &ClusterView, turn: u64, suspicions: &mut Suspicions) {
+fn run_round(peers: &PeerClients, view: &ClusterView, round: u64, suspicions: &mut Suspicions) {
     let ejected = peers.reachability().ejected();
     let exchanges = |m: &&Arc<Member>| peers.reports().has_reports(m) && !ejected.contains(&m.name);
     let others = Vec::from_iter(view.living_peers().filter(exchanges));
     let own = others.partition_point(|m| m.name < view.me);
     let slowdown = u64::from(peers.health.response_time.lock().slowdown());
-    if turn.is_multiple_of(slowdown)
-        && let Some(place) = peer_in_turn(own, others.len() + 1, turn / slowdown)
+    if round.is_multiple_of(slowdown)
+        && let Some(at) = peer_of_round(own, others.len() + 1, round / slowdown)
     {
-        peers.health.trigger(&others[place - usize::from(place > own)].name, true);
+        peers.health.trigger(&others[at - usize::from(at > own)].name, true);
     }
     let named = std::mem::take(&mut *peers.health.named.lock());
     for name in suspicions.update(view, ejected, named, peers.clock.mono_ns()) {
         peers.health.trigger(&name, false);
     }
-    if turn.is_multiple_of(IDLE_CHECK_TURNS) {
+    if round.is_multiple_of(IDLE_CHECK_ROUNDS) {
         peers.channels.close_idle();
     }
 }
@@ -231,43 +231,43 @@ async fn call_when_due(
     connecting: Arc<Semaphore>,
 ) {
     let is_ejected = || peers.reachability().is_ejected(&member.name, member.generation);
-    let mut place = connecting.try_acquire().ok();
-    if place.is_none() {
-        let first_place = async {
-            let place = connecting.acquire().await.ok();
+    let mut permit = connecting.try_acquire().ok();
+    if permit.is_none() {
+        let first_permit = async {
+            let permit = connecting.acquire().await.ok();
             if peers.reports().has_reports(&member) && !is_ejected() {
-                // Other nodes have passed on its reports meanwhile, so it will have its turn.
-                drop(place);
+                // Other nodes have passed on its reports meanwhile, so it will have its round.
+                drop(permit);
                 return std::future::pending().await;
             }
-            place
+            permit
         };
         tokio::select! {
-            given = first_place => place = given,
+            given = first_permit => permit = given,
             () = trigger.due.notified() => {}
         }
     }
     loop {
         let next_call = tokio::time::sleep(INTERVAL);
-        let pause = call(&peers, &member, trigger.is_turn.swap(false, Ordering::Relaxed)).await;
+        let pause = call(&peers, &member, trigger.is_scheduled.swap(false, Ordering::Relaxed)).await;
         pause.map_or(next_call, tokio::time::sleep).await;
-        drop(place.take());
+        drop(permit.take());
         if pause.is_none() {
             trigger.due.notified().await;
         } else if is_ejected() {
-            place = connecting.acquire().await.ok();
+            permit = connecting.acquire().await.ok();
         }
     }
 }
 
 /// Makes one call. Returns the pause until the next one, unless that waits for a trigger.
-async fn call(peers: &PeerClients, member: &Member, is_turn: bool) -> Option<Duration> {
+async fn call(peers: &PeerClients, member: &Member, is_scheduled: bool) -> Option<Duration> {
     let (name, generation, addr) = (&member.name, member.generation, member.record.rpc);
     let (reach, reports) = (peers.reachability(), peers.reports());
     let least = if reach.is_ejected(name, generation) { EJECTED_TIMEOUT } else { TIMEOUT };
     let timeout = least.max(TIMEOUT * peers.health.response_time.lock().slowdown());
     let sent_ns = peers.clock.mono_ns();
-    let versions = reports.versions(name, if is_turn { PEERS_MAX } else { 1 });
+    let versions = reports.versions(name, if is_scheduled { PEERS_MAX } else { 1 });
     match peers.check(member, HealthRequest { versions, unreachable: reach.ejected() }, timeout).await {
         Ok(response) => {
             reach.record_success(name, generation);

@@ -1,7 +1,7 @@
 //! Which peers get a health call, so that the calls of a node do not grow with the cluster. Pure.
 //!
-//! In each turn a node calls one peer. All nodes go the same distance along the members in name order, so each node
-//! also gets one call. The distances come in a mixed order: that spreads a report to twice as many nodes in a turn.
+//! In each round a node calls one peer. All nodes go the same distance along the members in name order, so each node
+//! also gets one call. The distances come in a mixed order: that spreads a report to twice as many nodes in a round.
 //!
 //! A node that is the first to eject a peer calls up to `INFORMED_MAX` others at once. All calls name the ejected peers,
 //! and a called node checks those itself. Bound: one time for each member.
@@ -23,11 +23,11 @@ const SLOW_NS: u64 = 50_000_000;
 /// Two failures must follow each other within `reachability::KEPT_NS` to count together.
 const SLOWDOWN_MAX: u32 = 5;
 
-/// The place of the node that the one at `own` calls in this turn, among `nodes` nodes. `None` without peers.
-pub(crate) fn peer_in_turn(own: usize, nodes: usize, turn: u64) -> Option<usize> {
+/// The position of the node that the one at `own` calls in this round, among `nodes` nodes. `None` without peers.
+pub(crate) fn peer_of_round(own: usize, nodes: usize, round: u64) -> Option<usize> {
     let mut distances = Vec::from_iter(1..nodes);
     distances.sort_by_key(|distance| mixed(*distance as u64));
-    Some((own + distances[turn.checked_rem(distances.len() as u64)? as usize]) % nodes)
+    Some((own + distances[round.checked_rem(distances.len() as u64)? as usize]) % nodes)
 }
 
 fn mixed(number: u64) -> u64 {
@@ -56,7 +56,7 @@ impl ResponseTime {
         self.mean_ns = self.mean_ns - self.mean_ns / 8 + took_ns / 8;
     }
 
-    /// By how much timeouts and the pauses between turns are lengthened. Always 1 in a small cluster.
+    /// By how much timeouts and the pauses between rounds are lengthened. Always 1 in a small cluster.
     pub fn slowdown(&self) -> u32 {
         let most = (2 * pause_factor(self.members) - 1).min(SLOWDOWN_MAX);
         (self.mean_ns / SLOW_NS + 1).min(most.into()) as u32
@@ -105,27 +105,27 @@ mod tests {
 
     #[test]
     fn each_node_gets_one_call_in_a_turn_and_each_pair_has_its_turn() {
-        assert_eq!(peer_in_turn(0, 1, 5), None);
+        assert_eq!(peer_of_round(0, 1, 5), None);
         for nodes in [2, 3, 24, 100] {
-            let in_one_turn = BTreeSet::from_iter((0..nodes).filter_map(|own| peer_in_turn(own, nodes, 7)));
+            let in_one_turn = BTreeSet::from_iter((0..nodes).filter_map(|own| peer_of_round(own, nodes, 7)));
             assert_eq!(in_one_turn.len(), nodes);
             let by_first =
-                BTreeSet::from_iter((1..nodes as u64).filter_map(|turn| peer_in_turn(0, nodes, turn)));
+                BTreeSet::from_iter((1..nodes as u64).filter_map(|round| peer_of_round(0, nodes, round)));
             assert!(by_first.into_iter().eq(1..nodes));
         }
     }
 
-    /// The worst case: all nodes call at the same moment, so a report goes one step in a turn.
+    /// The worst case: all nodes call at the same moment, so a report goes one step in a round.
     #[test]
     fn a_report_reaches_all_nodes_in_a_few_turns() {
-        for (nodes, turns_max) in [(3, 2), (12, 6), (24, 8), (100, 12)] {
-            for first_turn in 0..nodes as u64 {
+        for (nodes, rounds_max) in [(3, 2), (12, 6), (24, 8), (100, 12)] {
+            for first_round in 0..nodes as u64 {
                 let mut knows = Vec::from_iter((0..nodes).map(|node| node == 0));
-                for turn in first_turn..first_turn + turns_max {
-                    let learns = |own: usize| knows[own] || knows[peer_in_turn(own, nodes, turn).unwrap()];
+                for round in first_round..first_round + rounds_max {
+                    let learns = |own: usize| knows[own] || knows[peer_of_round(own, nodes, round).unwrap()];
                     knows = (0..nodes).map(learns).collect();
                 }
-                assert!(knows.iter().all(|knows| *knows), "{nodes} nodes, from turn {first_turn}");
+                assert!(knows.iter().all(|knows| *knows), "{nodes} nodes, from turn {first_round}");
             }
         }
     }

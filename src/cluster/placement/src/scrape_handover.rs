@@ -125,7 +125,7 @@ struct SlotLoop {
 }
 
 /// Owner of a slot according to this node's view.
-enum Place {
+enum OwnerState {
     /// This node.
     Here,
     /// Another node, and whether it answers `HandoverAction::Ask`.
@@ -184,14 +184,14 @@ impl ScrapeHandover {
             }
         }
         self.loops.retain(|&(key, slot), l| {
-            let place = match intervals.get(&key) {
+            let owner_state = match intervals.get(&key) {
                 Some(interval_ms) => {
                     l.interval_ms = *interval_ms;
-                    place(view, owners.get(&(key, slot)))
+                    owner_state(view, owners.get(&(key, slot)))
                 }
                 None => elsewhere(view, &ready, (key, slot), replicas),
             };
-            match l.settle(now_ns, place) {
+            match l.settle(now_ns, owner_state) {
                 Some(mark_stale) => {
                     steps.push(HandoverAction::Stop { key, slot, mark_stale });
                     false
@@ -292,11 +292,11 @@ impl ScrapeHandover {
 }
 
 /// Owner of a slot whose target this node knows.
-fn place(view: &ClusterView, owner: Option<&String>) -> Place {
+fn owner_state(view: &ClusterView, owner: Option<&String>) -> OwnerState {
     match owner {
-        Some(name) if *name == view.me => Place::Here,
-        Some(name) => Place::with(view, name),
-        None => Place::NoSlot,
+        Some(name) if *name == view.me => OwnerState::Here,
+        Some(name) => OwnerState::with(view, name),
+        None => OwnerState::NoSlot,
     }
 }
 
@@ -306,36 +306,40 @@ fn elsewhere(
     ready: &[Arc<Member>],
     (key, slot): (u64, ReplicaSlot),
     replicas: u8,
-) -> Place {
+) -> OwnerState {
     let others = || ready.iter().filter(|m| m.name != view.me);
     let know: Vec<Arc<Member>> = others().filter(|m| view.known.has(&m.name, key)).cloned().collect();
     if know.is_empty() {
-        return if others().any(|m| view.known.is_pending(&m.name)) { Place::Unclear } else { Place::Gone };
+        return if others().any(|m| view.known.is_pending(&m.name)) {
+            OwnerState::Unclear
+        } else {
+            OwnerState::Gone
+        };
     }
     let owners = among(&know, key, replicas);
-    owners.get(usize::from(slot.0)).map_or(Place::NoSlot, |m| Place::with(view, &m.name))
+    owners.get(usize::from(slot.0)).map_or(OwnerState::NoSlot, |m| OwnerState::with(view, &m.name))
 }
 
-impl Place {
+impl OwnerState {
     fn with(view: &ClusterView, name: &str) -> Self {
         let answers = view.members.get(name).is_some_and(|m| m.record.targets.is_some());
-        Place::With(name.to_owned(), answers)
+        OwnerState::With(name.to_owned(), answers)
     }
 }
 
 impl SlotLoop {
     /// Takes the new owner of the slot. `Some` means that the loop ends at once, with staleness markers if true.
-    fn settle(&mut self, now_ns: u64, place: Place) -> Option<bool> {
+    fn settle(&mut self, now_ns: u64, owner_state: OwnerState) -> Option<bool> {
         let linger_ns = overlap_ms(self.interval_ms) as u64 * 1_000_000;
-        let (next, mark_stale) = match place {
-            Place::Gone => return Some(true),
-            Place::Here => {
+        let (next, mark_stale) = match owner_state {
+            OwnerState::Gone => return Some(true),
+            OwnerState::Here => {
                 (self.leaving, self.covered_ms) = (None, None);
                 return None;
             }
-            Place::With(name, true) => (Some(name), false),
-            Place::With(_, false) | Place::NoSlot => (None, false),
-            Place::Unclear => (None, true),
+            OwnerState::With(name, true) => (Some(name), false),
+            OwnerState::With(_, false) | OwnerState::NoSlot => (None, false),
+            OwnerState::Unclear => (None, true),
         };
         self.tell.clear();
         let old = self.leaving.take();

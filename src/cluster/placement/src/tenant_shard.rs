@@ -29,12 +29,13 @@ pub fn tenant_shard(
         return ring.to_vec();
     }
     let order = ranked(ring, series_key_of_hash(tenant, 0));
-    let (mut taken, mut turns) = (BTreeMap::<&str, usize>::new(), Vec::new());
+    let (mut taken, mut by_zone_rank) = (BTreeMap::<&str, usize>::new(), Vec::new());
     for m in order.iter().filter(|m| usable(m)) {
-        turns.push((*taken.entry(&m.record.zone).and_modify(|turn| *turn += 1).or_default(), m));
+        by_zone_rank
+            .push((*taken.entry(&m.record.zone).and_modify(|zone_rank| *zone_rank += 1).or_default(), m));
     }
-    turns.sort_by_key(|(turn, _)| *turn);
-    let shard = Vec::from_iter(turns.into_iter().take(size).map(|(_, m)| m.clone()));
+    by_zone_rank.sort_by_key(|(zone_rank, _)| *zone_rank);
+    let shard = Vec::from_iter(by_zone_rank.into_iter().take(size).map(|(_, m)| m.clone()));
     if shard.len() < FACTOR_MAX || zones_of_copies(&shard) < zones { ring.to_vec() } else { shard }
 }
 

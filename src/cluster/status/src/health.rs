@@ -125,8 +125,9 @@ pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
     let view = input.view;
     let present = view.members.values().filter(|m| m.shown_state() != "left").count();
     let ready = view.members.values().filter(|m| m.is_ready()).count();
-    let (waits, place): (Vec<&Notice>, Vec<&Notice>) = view.notices.iter().partition(|n| n.is_waiting);
-    let mut issues: Vec<HealthIssue> = waits.into_iter().map(own_place).collect();
+    let (waits, other_notices): (Vec<&Notice>, Vec<&Notice>) =
+        view.notices.iter().partition(|n| n.is_waiting);
+    let mut issues: Vec<HealthIssue> = waits.into_iter().map(notice_issue).collect();
     if ready == 0 && issues.is_empty() {
         issues.push(HealthIssue {
             level: HealthLevel::Broken,
@@ -142,7 +143,7 @@ pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
     issues.extend(writes(input).filter(|_| ready > 0));
     let complete = issues.is_empty();
     issues.extend(input.problems.iter().map(reported));
-    issues.extend(place.into_iter().map(own_place));
+    issues.extend(other_notices.into_iter().map(notice_issue));
     issues.extend(view.known.unscraped().iter().map(unscraped));
     issues.extend(members(input, complete));
     issues.extend(view.members.values().filter(|m| input.is_busy(m)).map(|m| busy(input, m)));
@@ -162,7 +163,7 @@ pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
 }
 
 /// The issue for a notice about this node's own membership.
-fn own_place(notice: &Notice) -> HealthIssue {
+fn notice_issue(notice: &Notice) -> HealthIssue {
     HealthIssue {
         level: if notice.is_waiting { HealthLevel::Broken } else { HealthLevel::Degraded },
         cause: notice.cause.clone(),

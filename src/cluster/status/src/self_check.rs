@@ -47,7 +47,7 @@ async fn run(querier: Arc<Querier>, clock: Arc<dyn Clock>, interval: Duration) {
         );
         round += 1;
         // The first check also opens the connections for queries.
-        let asks_all = has_failed || !was_ready || is_turn_to_ask_all(&view, round);
+        let asks_all = has_failed || !was_ready || asks_all_in_round(&view, round);
         was_ready = view.local_member().is_some_and(|me| me.is_ready());
         let problem = check(&querier, clock.now_ms(), asks_all).await;
         let is_repeated = std::mem::replace(&mut has_failed, problem.is_some());
@@ -56,9 +56,9 @@ async fn run(querier: Arc<Querier>, clock: Arc<dyn Clock>, interval: Duration) {
     }
 }
 
-fn is_turn_to_ask_all(view: &ClusterView, round: usize) -> bool {
-    let place = view.living_peers().filter(|m| m.name < view.me).count();
-    (round + place).is_multiple_of(view.living_peers().count().div_ceil(PEERS_PER_CHECK).max(1))
+fn asks_all_in_round(view: &ClusterView, round: usize) -> bool {
+    let position = view.living_peers().filter(|m| m.name < view.me).count();
+    (round + position).is_multiple_of(view.living_peers().count().div_ceil(PEERS_PER_CHECK).max(1))
 }
 
 async fn check(querier: &Querier, now_ms: i64, asks_all: bool) -> Option<Problem> {
@@ -117,7 +117,7 @@ mod tests {
             let members = Vec::from_iter((0..nodes).map(|n| member(&format!("n{n}"), "z", 1)));
             let views = Vec::from_iter(members.iter().map(|me| view_of(&me.name, members.clone())));
             for round in 0..nodes {
-                let asking = views.iter().filter(|view| is_turn_to_ask_all(view, round)).count();
+                let asking = views.iter().filter(|view| asks_all_in_round(view, round)).count();
                 assert!((2..=3).contains(&asking), "{asking} of {nodes} in round {round}");
             }
         }

@@ -202,12 +202,12 @@ impl ScrapeConfig {
         found
     }
 
-    /// Replaces the path of each file with the result of `place`. `origins` keeps the old directory, which
+    /// Replaces the path of each file with the result of `new_path`. `origins` keeps the old directory, which
     /// the targets still show as their source.
-    pub fn replace_paths(&mut self, place: &mut dyn FnMut(&Path) -> PathBuf) {
+    pub fn replace_paths(&mut self, new_path: &mut dyn FnMut(&Path) -> PathBuf) {
         for sd in &mut self.file_sd_configs {
             for file in &mut sd.files {
-                let copy = place(file);
+                let copy = new_path(file);
                 if let (Some(old), Some(new)) = (file.parent(), copy.parent())
                     && old != new
                 {
@@ -217,13 +217,13 @@ impl ScrapeConfig {
             }
         }
         for file in self.kubernetes_sd_configs.iter_mut().filter_map(|sd| sd.connection.kubeconfig.as_mut()) {
-            *file = place(file);
+            *file = new_path(file);
         }
         let clients = self.http_sd_configs.iter_mut().map(|sd| &mut sd.http).chain([&mut self.http]);
         let clients = clients.chain(self.kubernetes_sd_configs.iter_mut().map(|sd| &mut sd.connection.http));
         let of_providers = self.providers.iter_mut().flat_map(|provider| provider.secret_sources());
         for path in clients.flat_map(secret_sources).chain(of_providers).filter_map(SecretSource::path_mut) {
-            *path = place(path);
+            *path = new_path(path);
         }
     }
 }

@@ -200,7 +200,7 @@ fn read_text(path: &Path) -> Result<String, ConfigErrors> {
     };
     let unreadable = |why| ConfigError {
         number: 1008,
-        place: whole_file(path),
+        location: whole_file(path),
         cause: format!("cannot read {}: {why}", path.display()),
         fix: "check the path, its permissions, and that it is a text file (UTF-8 or UTF-16)".into(),
         related: None,
@@ -252,9 +252,9 @@ fn duplicate_across(job: &str, second: &Path, first: &Path) -> ConfigError {
     let note = format!("job {job:?} is first defined here");
     ConfigError {
         number: 1301,
-        place: whole_file(second),
+        location: whole_file(second),
         cause: format!("job {job:?} is defined in two files"),
         fix: "rename one of them".into(),
-        related: Some(RelatedLocation { place: whole_file(first), note }),
+        related: Some(RelatedLocation { location: whole_file(first), note }),
     }
 }

@@ -1,6 +1,6 @@
 //! Errors in a configuration and how they are shown to the user.
 //!
-//! An error has its place, the cause, the fix, a related place (e.g. the first of two jobs with the same name) and a stable
+//! An error has its location, the cause, the fix, a related location (e.g. the first of two jobs with the same name) and a stable
 //! code `E1xxx`. The alternate form `{:#}` adds the wrong line with a caret, cut to `LINE_MAX` characters. A line may have
 //! a secret, so that form is only for the terminal of who checks the file or starts the node.
 
@@ -38,7 +38,7 @@ impl fmt::Display for SourceLocation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelatedLocation {
     /// Position in the file.
-    pub place: SourceLocation,
+    pub location: SourceLocation,
     /// Explanation, e.g. `first defined here`.
     pub note: String,
 }
@@ -49,7 +49,7 @@ pub struct ConfigError {
     /// Stable code, printed as `E1xxx`.
     pub number: u16,
     /// Position in the file.
-    pub place: SourceLocation,
+    pub location: SourceLocation,
     /// What is wrong and why.
     pub cause: String,
     /// What to write instead.
@@ -64,40 +64,40 @@ impl ConfigError {
         format!("E{}", self.number)
     }
 
-    /// Place, cause and fix in one line.
+    /// Location, cause and fix in one line.
     pub fn summary(&self) -> String {
-        format!("{}: {} [{}]; fix: {}", self.place, self.cause, self.id(), self.fix)
+        format!("{}: {} [{}]; fix: {}", self.location, self.cause, self.id(), self.fix)
     }
 }
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "error[{}]: {}", self.id(), self.cause)?;
-        frame(f, &self.place)?;
+        frame(f, &self.location)?;
         write!(f, "  = fix: {}", self.fix)?;
         if let Some(related) = &self.related {
             writeln!(f, "\nnote: {}", related.note)?;
-            frame(f, &related.place)?;
+            frame(f, &related.location)?;
         }
         Ok(())
     }
 }
 
-fn frame(f: &mut fmt::Formatter<'_>, place: &SourceLocation) -> fmt::Result {
-    if place.line == 0 || !f.alternate() {
-        return writeln!(f, " --> {place}");
+fn frame(f: &mut fmt::Formatter<'_>, location: &SourceLocation) -> fmt::Result {
+    if location.line == 0 || !f.alternate() {
+        return writeln!(f, " --> {location}");
     }
-    let number = place.line.to_string();
+    let number = location.line.to_string();
     let gutter = " ".repeat(number.len());
-    let column = place.column.max(1) as usize;
+    let column = location.column.max(1) as usize;
     // If the position is far to the right, the line is shown from 20 characters before it.
     let skip = if column > LINE_MAX - 20 { column - 20 } else { 0 };
-    let shown: String = place.text.chars().skip(skip).take(LINE_MAX).collect();
+    let shown: String = location.text.chars().skip(skip).take(LINE_MAX).collect();
     let shown = shown.replace('\t', " ");
     let at = column - 1 - skip;
     let room = shown.chars().count().saturating_sub(at).max(1);
-    let carets = (place.len.max(1) as usize).min(room);
-    writeln!(f, "{gutter}--> {place}")?;
+    let carets = (location.len.max(1) as usize).min(room);
+    writeln!(f, "{gutter}--> {location}")?;
     writeln!(f, "{gutter} |")?;
     writeln!(f, "{number} | {shown}")?;
     writeln!(f, "{gutter} | {}{}", " ".repeat(at), "^".repeat(carets))
@@ -154,7 +154,7 @@ impl std::error::Error for ConfigErrors {}
 mod tests {
     use super::*;
 
-    fn place(line: u32, column: u32, len: u32, text: &str) -> SourceLocation {
+    fn location(line: u32, column: u32, len: u32, text: &str) -> SourceLocation {
         SourceLocation { file: "a.yml".into(), line, column, len, text: text.into() }
     }
 
@@ -162,11 +162,11 @@ mod tests {
     fn frame_points_at_the_text() {
         let e = ConfigError {
             number: 1301,
-            place: place(12, 5, 8, "  - job_name: x"),
+            location: location(12, 5, 8, "  - job_name: x"),
             cause: "job \"x\" is defined twice".into(),
             fix: "rename one of them".into(),
             related: Some(RelatedLocation {
-                place: place(3, 5, 8, "  - job_name: x"),
+                location: location(3, 5, 8, "  - job_name: x"),
                 note: "first defined here".into(),
             }),
         };
@@ -180,7 +180,7 @@ mod tests {
     fn long_lines_are_cut_around_the_place() {
         let e = ConfigError {
             number: 1001,
-            place: place(1, 5000, 3, &"x".repeat(100_000)),
+            location: location(1, 5000, 3, &"x".repeat(100_000)),
             cause: "c".into(),
             fix: "f".into(),
             related: None,

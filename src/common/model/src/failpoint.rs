@@ -59,8 +59,8 @@ pub fn arm_from_environment() {
 }
 
 /// Counts a pass of this failpoint. Returns whether the process must end here.
-fn due(place: &str) -> bool {
-    if LEFT.load(Ordering::Relaxed) == 0 || ONLY.get().is_some_and(|only| only != place) {
+fn due(point: &str) -> bool {
+    if LEFT.load(Ordering::Relaxed) == 0 || ONLY.get().is_some_and(|only| only != point) {
         return false;
     }
     let count = |left: u64| left.checked_sub(1);
@@ -68,11 +68,11 @@ fn due(place: &str) -> bool {
 }
 
 /// Ends the process, or stops it until it is continued.
-fn end(place: &str) {
+fn end(point: &str) {
     // Printed so that a test can tell this end from a crash.
     let stops = STOPS.load(Ordering::SeqCst);
     let what = if stops { "is stopped" } else { "ends" };
-    let _ = writeln!(io::stderr().lock(), "failpoint {place}: the process {what} here");
+    let _ = writeln!(io::stderr().lock(), "failpoint {point}: the process {what} here");
     if !stops {
         std::process::abort();
     }
@@ -81,21 +81,21 @@ fn end(place: &str) {
 
 /// A failpoint where the current task may panic.
 #[inline]
-pub fn panic_point(place: &str) {
-    if PANIC_LEFT.load(Ordering::Relaxed) == 0 || PANIC_AT.get().is_none_or(|at| at != place) {
+pub fn panic_point(point: &str) {
+    if PANIC_LEFT.load(Ordering::Relaxed) == 0 || PANIC_AT.get().is_none_or(|at| at != point) {
         return;
     }
     let count = |left: u64| left.checked_sub(1);
     if PANIC_LEFT.fetch_update(Ordering::SeqCst, Ordering::SeqCst, count) == Ok(1) {
-        panic!("failpoint {place}: this task panics here");
+        panic!("failpoint {point}: this task panics here");
     }
 }
 
 /// A failpoint before a sync, a rename or a removal.
 #[inline]
-pub fn crash_point(place: &'static str) {
-    if due(place) {
-        end(place);
+pub fn crash_point(point: &'static str) {
+    if due(point) {
+        end(point);
     }
 }
 
@@ -105,17 +105,17 @@ pub fn crash_point(place: &'static str) {
 /// Errors of `write`.
 #[inline]
 pub fn write_with_crash_point<E>(
-    place: &'static str,
+    point: &'static str,
     bytes: &[u8],
     write: impl FnOnce(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    if due(place) {
+    if due(point) {
         if !STOPS.load(Ordering::SeqCst) {
             let half = write(&bytes[..bytes.len() / 2]);
-            end(place);
+            end(point);
             return half;
         }
-        end(place);
+        end(point);
     }
     write(bytes)
 }
@@ -124,13 +124,13 @@ pub fn write_with_crash_point<E>(
 #[derive(Debug)]
 pub struct FailpointWriter<W> {
     inner: W,
-    place: &'static str,
+    point: &'static str,
 }
 
 impl<W> FailpointWriter<W> {
     /// Wraps `inner`.
-    pub fn new(place: &'static str, inner: W) -> Self {
-        Self { inner, place }
+    pub fn new(point: &'static str, inner: W) -> Self {
+        Self { inner, point }
     }
 
     /// Returns the wrapped writer.
@@ -142,7 +142,7 @@ impl<W> FailpointWriter<W> {
 impl<W: Write> Write for FailpointWriter<W> {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         let inner = &mut self.inner;
-        write_with_crash_point(self.place, buf, |part| inner.write_all(part))?;
+        write_with_crash_point(self.point, buf, |part| inner.write_all(part))?;
         Ok(buf.len())
     }
 

@@ -6,26 +6,26 @@
 //! of computations that have begun. Bound: the waiting and paused computations. A panic in one does not affect the
 //! others.
 
-mod turn;
+mod cpu_permit;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
-use koios_model::cooperative::with_turn;
+use koios_model::cooperative::with_cpu_permit;
 use koios_model::{Clock, ErrorCode, HasErrorCode, SystemClock};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use self::turn::EndOnDrop;
+use self::cpu_permit::EndOnDrop;
 use crate::light_load::{HeavyQuery, LightLoad, LightQuery};
 use crate::run_queue::{RunQueue, STALLED_NS, Ticket, Work, rank};
 use crate::tenant_use::{TenantId, tenant_id};
 use crate::tenant_work::current_tenant;
 
-/// Runs a computation and ends its turn before it passes on the result.
+/// Runs a computation and ends its time slice before it passes on the result.
 type Job = Box<dyn FnOnce(EndOnDrop) + Send>;
 
 /// Time between two checks whether the running computations can be paused.
@@ -123,7 +123,7 @@ impl ComputePool {
         if scheduler.begun.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
             return Err(ComputeError::Full(scheduler.bound));
         }
-        let begun = QueuePlace(scheduler.clone());
+        let begun = QueueSlot(scheduler.clone());
         let job = move || {
             let _begun = begun;
             job()
@@ -139,9 +139,9 @@ impl ComputePool {
     ) -> Result<T, ComputeError> {
         let (sender, mut result) = oneshot::channel();
         let span = tracing::Span::current();
-        let job = move |turn: EndOnDrop| {
-            let done = span.in_scope(|| with_turn(Some(turn.0.clone()), job));
-            drop(turn);
+        let job = move |cpu_permit: EndOnDrop| {
+            let done = span.in_scope(|| with_cpu_permit(Some(cpu_permit.0.clone()), job));
+            drop(cpu_permit);
             let _ = sender.send(done);
         };
         let owner = Owner { work: self.work, tenant, heavy: HeavyQuery::current() };
@@ -161,7 +161,7 @@ impl ComputePool {
 /// Shared by all clones of a pool and by its computations.
 pub(crate) struct Scheduler {
     pub queue: Mutex<RunQueue<Waiter>>,
-    /// Whether somebody waits for a turn.
+    /// Whether somebody waits for a time slice.
     contended: AtomicBool,
     pub clock: Arc<dyn Clock>,
     /// Only for its blocking threads: they start when needed and end when they have been idle.
@@ -174,9 +174,9 @@ pub(crate) struct Scheduler {
 }
 
 /// A place in the bounded queue.
-struct QueuePlace(Arc<Scheduler>);
+struct QueueSlot(Arc<Scheduler>);
 
-impl Drop for QueuePlace {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         self.0.begun.fetch_sub(1, Ordering::Relaxed);
     }
@@ -189,13 +189,13 @@ pub(crate) struct Owner {
     heavy: Option<Arc<HeavyQuery>>,
 }
 
-/// A computation that waits for a turn.
+/// A computation that waits for a time slice.
 pub(crate) enum Waiter {
     New(Owner, Job),
     Paused(Arc<Pause>),
 }
 
-/// A thread that waits for its turn.
+/// A thread that waits for its time slice.
 pub(crate) struct Pause {
     granted: OnceLock<Ticket>,
     thread: Thread,
@@ -225,9 +225,9 @@ impl Scheduler {
                 pause.thread.unpark();
             }
             Some((ticket, Waiter::New(owner, job))) => {
-                let turn = EndOnDrop::begin(self.clone(), owner, ticket, now);
+                let cpu_permit = EndOnDrop::begin(self.clone(), owner, ticket, now);
                 if let Some(threads) = &self.threads {
-                    threads.spawn_blocking(move || job(turn));
+                    threads.spawn_blocking(move || job(cpu_permit));
                 }
             }
         }

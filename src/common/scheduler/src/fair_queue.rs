@@ -40,7 +40,7 @@ fn users(class: &QueryClass) -> [SlotUser; 3] {
 
 /// Waiting queries, each with a `T`, and the use of the slots.
 pub struct FairQueue<T> {
-    places: usize,
+    slots: usize,
     starts: u64,
     uses: HashMap<SlotUser, SlotUse>,
     waiting: VecDeque<(QueryClass, T)>,
@@ -48,8 +48,8 @@ pub struct FairQueue<T> {
 
 impl<T> FairQueue<T> {
     /// A queue for this number of slots.
-    pub fn new(places: usize) -> Self {
-        Self { places: places.max(1), starts: 0, uses: HashMap::new(), waiting: VecDeque::new() }
+    pub fn new(slots: usize) -> Self {
+        Self { slots: slots.max(1), starts: 0, uses: HashMap::new(), waiting: VecDeque::new() }
     }
 
     /// Adds a query. Returns false if too many wait.
@@ -71,10 +71,10 @@ impl<T> FairQueue<T> {
     /// The next query that may run. It has its slot until `release`.
     pub fn pop(&mut self) -> Option<(QueryClass, T)> {
         let of = |user: SlotUser| self.uses.get(&user).copied().unwrap_or_default();
-        if of((None, None)).running >= self.places {
+        if of((None, None)).running >= self.slots {
             return None;
         }
-        let (mut previous, share) = (None, self.places - self.places / 4);
+        let (mut previous, share) = (None, self.slots - self.slots / 4);
         // Of equal neighbours only the first can be next.
         let firsts = self
             .waiting

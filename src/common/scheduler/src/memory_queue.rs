@@ -20,13 +20,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Queries that run, and the one that tries again.
 pub struct MemoryQueue {
     running: AtomicUsize,
-    turn: Arc<Semaphore>,
+    first: Arc<Semaphore>,
     quiet: Duration,
 }
 
-/// The turn of a query that waits or tries again.
+/// The state of a query that waits or tries again.
 #[derive(Default)]
-pub struct MemoryTurn {
+pub struct MemoryWaiter {
     permit: Option<OwnedSemaphorePermit>,
     until_ns: Option<u64>,
     /// How long it has waited while no other query ran.
@@ -44,7 +44,7 @@ impl Drop for Running<'_> {
 
 impl Default for MemoryQueue {
     fn default() -> Self {
-        Self { running: AtomicUsize::new(0), turn: Arc::new(Semaphore::new(1)), quiet: QUIET }
+        Self { running: AtomicUsize::new(0), first: Arc::new(Semaphore::new(1)), quiet: QUIET }
     }
 }
 
@@ -59,25 +59,25 @@ impl MemoryQueue {
     /// when `deadline_ns` has passed. Call it while the query does not count as running.
     pub async fn wait(
         &self,
-        turn: &mut MemoryTurn,
+        waiter: &mut MemoryWaiter,
         refused: NoMemory,
         memory: &RequestMemory,
         clock: &dyn Clock,
         deadline_ns: u64,
     ) -> bool {
         let timeout = clock.mono_ns().saturating_add(TIMEOUT.as_nanos() as u64);
-        let until_ns = *turn.until_ns.get_or_insert(timeout.min(deadline_ns));
+        let until_ns = *waiter.until_ns.get_or_insert(timeout.min(deadline_ns));
         let left = || Duration::from_nanos(until_ns.saturating_sub(clock.mono_ns()));
-        if turn.permit.is_none() {
-            match tokio::time::timeout(left(), self.turn.clone().acquire_owned()).await {
-                Ok(Ok(permit)) => turn.permit = Some(permit),
+        if waiter.permit.is_none() {
+            match tokio::time::timeout(left(), self.first.clone().acquire_owned()).await {
+                Ok(Ok(permit)) => waiter.permit = Some(permit),
                 _ => return false,
             }
         }
-        while !left().is_zero() && turn.quiet < self.quiet {
+        while !left().is_zero() && waiter.quiet < self.quiet {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let is_alone = self.running.load(Relaxed) == 0;
-            turn.quiet = if is_alone { turn.quiet + CHECK_INTERVAL } else { Duration::ZERO };
+            waiter.quiet = if is_alone { waiter.quiet + CHECK_INTERVAL } else { Duration::ZERO };
             if memory.available() >= refused.needed {
                 return true;
             }
@@ -101,15 +101,16 @@ mod tests {
         let memory = RequestMemory::new(Box::new(move || measured.load(Relaxed)), clock.clone());
         let queue = MemoryQueue { quiet: CHECK_INTERVAL * 2, ..MemoryQueue::default() };
         let refused = NoMemory { needed: 50, available: 10 };
-        let wait = async |turn: &mut MemoryTurn| queue.wait(turn, refused, &memory, &*clock, u64::MAX).await;
-        assert!(!wait(&mut MemoryTurn::default()).await, "nobody else runs, so it will never have room");
-        let (other, mut first) = (queue.begin(), MemoryTurn::default());
+        let wait =
+            async |waiter: &mut MemoryWaiter| queue.wait(waiter, refused, &memory, &*clock, u64::MAX).await;
+        assert!(!wait(&mut MemoryWaiter::default()).await, "nobody else runs, so it will never have room");
+        let (other, mut first) = (queue.begin(), MemoryWaiter::default());
         let freed = async {
             tokio::time::sleep(CHECK_INTERVAL * 6).await;
             free.store(60, Relaxed);
         };
         assert!(tokio::join!(wait(&mut first), freed).0, "another query has ended");
-        let mut second = MemoryTurn::default();
+        let mut second = MemoryWaiter::default();
         assert!(tokio::time::timeout(CHECK_INTERVAL, wait(&mut second)).await.is_err(), "not its turn");
         drop((first, other));
         assert!(wait(&mut second).await);

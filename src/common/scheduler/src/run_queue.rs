@@ -2,7 +2,7 @@
 //!
 //! Each computation has a kind of work, and its rank falls with the time that it has used. So a short query passes
 //! long ones whatever it is called, and merges run when nothing else wants to. Equal ranks take turns. The one that has
-//! waited longest gets a turn ten times a second in any case, so nothing starves.
+//! waited longest gets a time slice ten times a second in any case, so nothing starves.
 //!
 //! The work of a busy tenant (`tenant_use`) gives way to other tenants: it ranks lower, the busy tenant that has used
 //! the least goes first, and while a light tenant is active a quarter of the processors stays free of such work. Free,
@@ -14,12 +14,12 @@ use crate::tenant_use::{TenantId, TenantUse};
 
 /// Time after which a computation gives way to others of its rank or a better one, nanoseconds.
 pub const SLICE_NS: u64 = 5_000_000;
-/// If somebody waits and no turn has ended for this long, one more computation runs than there are processors. The
+/// If somebody waits and no time slice has ended for this long, one more computation runs than there are processors. The
 /// others are in code that cannot be paused, or wait for a lock that a paused one holds.
 pub const STALLED_NS: u64 = 50_000_000;
 /// The same for the work of busy tenants, which would otherwise get all processors by being hard to pause.
 const BUSY_STALLED_NS: u64 = 2_000_000_000;
-/// Time between two turns for the one that has waited longest, nanoseconds.
+/// Time between two time slices for the one that has waited longest, nanoseconds.
 const LONGEST_WAIT_NS: u64 = 100_000_000;
 
 /// What a computation is for.
@@ -46,7 +46,7 @@ pub fn rank(work: Work, used_ns: u64) -> u8 {
     }
 }
 
-/// The place of a computation in the queue, for one turn.
+/// The place of a computation in the queue, for one time slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     rank: u8,
@@ -54,7 +54,7 @@ pub struct Ticket {
     busy_tenant: Option<TenantId>,
 }
 
-/// Computations that run, and those that wait for a turn. `W` is whatever lets one of them run.
+/// Computations that run, and those that wait for a time slice. `W` is whatever lets one of them run.
 #[derive(Debug)]
 pub struct RunQueue<W> {
     processors: usize,
@@ -66,10 +66,10 @@ pub struct RunQueue<W> {
     /// Number of waiting computations of each busy tenant.
     waiting_busy: BTreeMap<TenantId, usize>,
     arrivals: u64,
-    /// When a turn last began, and when one of a busy tenant did.
-    last_turn_ns: u64,
-    last_busy_turn_ns: u64,
-    /// When the one that had waited longest last got a turn for that reason.
+    /// When a time slice last began, and when one of a busy tenant did.
+    last_slice_ns: u64,
+    last_busy_slice_ns: u64,
+    /// When the one that had waited longest last got a time slice for that reason.
     last_longest_ns: u64,
     pub(crate) tenants: TenantUse,
 }
@@ -84,8 +84,8 @@ impl<W> RunQueue<W> {
             waiting: BTreeMap::new(),
             waiting_busy: BTreeMap::new(),
             arrivals: 0,
-            last_turn_ns: 0,
-            last_busy_turn_ns: 0,
+            last_slice_ns: 0,
+            last_busy_slice_ns: 0,
             last_longest_ns: 0,
             tenants: TenantUse::new(processors),
         }
@@ -103,12 +103,12 @@ impl<W> RunQueue<W> {
             && (self.ticket(now_ns, 0, tenant).busy_tenant.is_none() || self.has_room_for_busy(now_ns))
     }
 
-    /// Number of computations that wait for a turn.
+    /// Number of computations that wait for a time slice.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Adds a computation that waits for a turn.
+    /// Adds a computation that waits for a time slice.
     pub fn push(&mut self, ticket: Ticket, who: W) {
         if let Some(tenant) = ticket.busy_tenant {
             *self.waiting_busy.entry(tenant).or_default() += 1;
@@ -117,27 +117,27 @@ impl<W> RunQueue<W> {
         self.arrivals += 1;
     }
 
-    /// Frees the processor of a turn.
-    pub fn end_turn(&mut self, ticket: Ticket) {
+    /// Frees the processor of a time slice.
+    pub fn finish_slice(&mut self, ticket: Ticket) {
         self.running -= 1;
         self.running_busy -= usize::from(ticket.busy_tenant.is_some());
     }
 
-    /// Begins the next turn, if a processor is free and somebody may use it.
+    /// Begins the next time slice, if a processor is free and somebody may use it.
     pub fn pop(&mut self, now_ns: u64) -> Option<(Ticket, W)> {
         if self.running >= self.processors {
             return None;
         }
-        self.begin_turn(now_ns, self.has_room_for_busy(now_ns))
+        self.begin_slice(now_ns, self.has_room_for_busy(now_ns))
     }
 
-    /// Begins one turn more than there are processors, if none has begun for `STALLED_NS`.
+    /// Begins one time slice more than there are processors, if none has begun for `STALLED_NS`.
     pub fn pop_if_stalled(&mut self, now_ns: u64) -> Option<(Ticket, W)> {
-        if now_ns.saturating_sub(self.last_turn_ns) < STALLED_NS {
+        if now_ns.saturating_sub(self.last_slice_ns) < STALLED_NS {
             return self.pop(now_ns);
         }
-        let is_stalled = now_ns.saturating_sub(self.last_busy_turn_ns) >= BUSY_STALLED_NS;
-        self.begin_turn(now_ns, is_stalled || self.has_room_for_busy(now_ns))
+        let is_stalled = now_ns.saturating_sub(self.last_busy_slice_ns) >= BUSY_STALLED_NS;
+        self.begin_slice(now_ns, is_stalled || self.has_room_for_busy(now_ns))
     }
 
     fn has_room_for_busy(&self, now_ns: u64) -> bool {
@@ -146,7 +146,7 @@ impl<W> RunQueue<W> {
     }
 
     /// Takes the one with the best rank, or the one that has waited longest when it is time for that.
-    fn begin_turn(&mut self, now_ns: u64, admits_busy: bool) -> Option<(Ticket, W)> {
+    fn begin_slice(&mut self, now_ns: u64, admits_busy: bool) -> Option<(Ticket, W)> {
         let tenants = self.waiting_busy.keys().filter(|_| admits_busy).copied();
         let least_busy = tenants.min_by_key(|tenant| self.tenants.used_ns(*tenant, now_ns) as u64);
         let may_run = |ticket: &Ticket| ticket.busy_tenant.is_none() || ticket.busy_tenant == least_busy;
@@ -160,10 +160,10 @@ impl<W> RunQueue<W> {
         };
         let (ticket, who) = self.waiting.remove(&key)?;
         self.running += 1;
-        self.last_turn_ns = now_ns;
+        self.last_slice_ns = now_ns;
         if let Some(tenant) = ticket.busy_tenant {
             self.running_busy += 1;
-            self.last_busy_turn_ns = now_ns;
+            self.last_busy_slice_ns = now_ns;
             self.waiting_busy.retain(|other, count| {
                 *count -= usize::from(*other == tenant);
                 *count > 0

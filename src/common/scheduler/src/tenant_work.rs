@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use koios_model::cooperative::with_turn;
+use koios_model::cooperative::with_cpu_permit;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -97,8 +97,8 @@ impl TenantWork {
         let woken = Arc::new(Woken(Notify::new()));
         loop {
             let waker = Waker::from(woken.clone());
-            // Without a turn, because asynchronous code does not expect to be paused while it holds a lock.
-            let poll = move || (with_turn(None, || task.poll(&mut Context::from_waker(&waker))), task);
+            // Without a CPU permit, because asynchronous code does not expect to be paused while it holds a lock.
+            let poll = move || (with_cpu_permit(None, || task.poll(&mut Context::from_waker(&waker))), task);
             match self.pool.run_unbounded(Some(self.tenant), poll).await {
                 Ok((Poll::Ready(output), _)) => return output,
                 Ok((Poll::Pending, pending)) => task = pending,

@@ -24,13 +24,13 @@ pub fn install_panic_hook() {
                 return default(info);
             }
             let text = info.payload_as_str();
-            let place = info.location().map(ToString::to_string).unwrap_or_default();
+            let location = info.location().map(ToString::to_string).unwrap_or_default();
             let thread = std::thread::current();
             let thread = thread.name().unwrap_or("unnamed").to_owned();
             let backtrace = std::backtrace::Backtrace::capture();
             let shown = backtrace.status() == std::backtrace::BacktraceStatus::Captured;
             let backtrace = if shown { backtrace.to_string() } else { String::new() };
-            tracing::error!(place, thread, backtrace, "panic: {}", text.unwrap_or("of unknown type"));
+            tracing::error!(location, thread, backtrace, "panic: {}", text.unwrap_or("of unknown type"));
         }));
     });
 }

@@ -15,7 +15,7 @@ const READ_MAX: usize = 1 << 20;
 /// Maps the symbol references of one block to the common ones.
 pub(crate) struct SymbolMap<'a> {
     index: &'a IndexReader,
-    places: RankBitmap,
+    positions: RankBitmap,
     /// The sorted symbols of an index that does not sort them.
     sorted: Option<Vec<&'a str>>,
 }
@@ -23,11 +23,11 @@ pub(crate) struct SymbolMap<'a> {
 impl SymbolMap<'_> {
     /// The common reference for the block's reference `name`; 0 is the empty string.
     pub(crate) fn get(&self, name: u64) -> Result<u32, BlockError> {
-        let place = match &self.sorted {
+        let position = match &self.sorted {
             None => usize::try_from(name).ok(),
             Some(sorted) => sorted.binary_search(&self.index.symbol(name)?).ok(),
         };
-        place.and_then(|p| self.places.get(p)).ok_or_else(|| BlockError::Damaged {
+        position.and_then(|p| self.positions.get(p)).ok_or_else(|| BlockError::Damaged {
             file: "index".to_owned(),
             offset: 0,
             what: "a series names a symbol that does not exist",
@@ -92,12 +92,12 @@ impl<'a> SymbolMerger<'a> {
                 Some(texts) => Box::new(texts.clone().into_iter().map(Ok)),
                 None => Box::new(index.symbols()),
             };
-            let numbers = SymbolMap { index, places: RankBitmap::default(), sorted };
+            let numbers = SymbolMap { index, positions: RankBitmap::default(), sorted };
             let reader = SequentialReader::new(block, READ_MAX as u64);
             let mut source = SymbolSource { block, reader, numbers, rest, head: None };
             source.load()?;
             if source.head == Some("") {
-                source.numbers.places.push(0);
+                source.numbers.positions.push(0);
                 source.load()?;
             }
             sources.push(source);
@@ -116,7 +116,7 @@ impl<'a> SymbolMerger<'a> {
             _ => {}
         }
         for source in self.sources.iter_mut().filter(|s| s.head == Some(text)) {
-            source.numbers.places.push(self.count);
+            source.numbers.positions.push(self.count);
             source.load()?;
         }
         self.read += text.len();
@@ -157,13 +157,13 @@ impl RankBitmap {
         self.count += 1;
     }
 
-    /// The number at a place, counted from 0.
-    fn get(&self, place: usize) -> Option<u32> {
-        if place >= self.count {
+    /// The number at a position, counted from 0.
+    fn get(&self, position: usize) -> Option<u32> {
+        if position >= self.count {
             return None;
         }
-        let start = *self.samples.get(place / STRIDE)? as usize;
-        let (mut at, mut left) = (start / 64, (place % STRIDE) as u32);
+        let start = *self.samples.get(position / STRIDE)? as usize;
+        let (mut at, mut left) = (start / 64, (position % STRIDE) as u32);
         let mut word = self.bits[at] >> (start % 64) << (start % 64);
         while word.count_ones() <= left {
             left -= word.count_ones();
@@ -184,9 +184,9 @@ mod tests {
         #[test]
         fn places_are_a_list(steps in prop::collection::vec(prop_oneof![9 => 1..3u32, 1 => 1..400u32], 0..200)) {
             let numbers: Vec<u32> = steps.iter().scan(0, |n, step| { *n += step; Some(*n - 1) }).collect();
-            let mut places = RankBitmap::default();
-            numbers.iter().for_each(|n| places.push(*n));
-            let back: Vec<u32> = (0..).map_while(|p| places.get(p)).collect();
+            let mut positions = RankBitmap::default();
+            numbers.iter().for_each(|n| positions.push(*n));
+            let back: Vec<u32> = (0..).map_while(|p| positions.get(p)).collect();
             prop_assert_eq!(back, numbers);
         }
     }

@@ -286,8 +286,8 @@ impl<'a> BatchBuilder<'a> {
             match read {
                 HistogramReadResult::Good(sample) => self.push(sample)?,
                 HistogramReadResult::Bad(t, why) => {
-                    let place = || format!("{why} ({} at {t})", display_labels(series.labels()));
-                    self.out.faults.add(PushRejectReason::BadHistogram, 1, place);
+                    let describe = || format!("{why} ({} at {t})", display_labels(series.labels()));
+                    self.out.faults.add(PushRejectReason::BadHistogram, 1, describe);
                 }
                 HistogramReadResult::Budget => {
                     return Err(DecodeStop::TooMuch("histogram buckets", self.limits.histogram_parts));

@@ -26,7 +26,7 @@ pub(crate) const SPARE_ENTRIES: usize = 64 * PARTS;
 /// Least time between two sweeps of a part, nanoseconds: longer than senders pause between two samples of a series.
 pub(crate) const SWEEP_INTERVAL_NS: u64 = 600_000_000_000;
 /// Series that are handled before those who wait for the lock get it.
-const TURN: usize = 256;
+const BATCH_LEN: usize = 256;
 /// The bit of an entry's second word that says that it was used since the last sweep. Fingerprints have it set.
 const USED: u64 = 1;
 
@@ -162,8 +162,8 @@ impl<V: Copy> FingerprintTable<V> {
         }
         let (now_ns, mut parts) = (self.clock.mono_ns(), self.parts.write());
         let room = room.saturating_add(SPARE_ENTRIES) / PARTS;
-        for turn in changes.chunks(TURN) {
-            for &(fingerprint, value) in turn {
+        for batch in changes.chunks(BATCH_LEN) {
+            for &(fingerprint, value) in batch {
                 let part = &mut parts[fingerprint.part()];
                 let before = (part.entries.capacity(), part.swept_ns);
                 part.sweep_if_due(now_ns);
@@ -194,7 +194,7 @@ impl<V: Copy> TableReader<'_, V> {
     #[inline]
     pub fn get(&mut self, fingerprint: Fingerprint) -> Option<V> {
         self.lookups += 1;
-        if self.lookups.is_multiple_of(TURN) {
+        if self.lookups.is_multiple_of(BATCH_LEN) {
             RwLockReadGuard::bump(&mut self.parts);
         }
         let entry =

@@ -184,9 +184,9 @@ impl QueueStatus {
     }
 
     /// A trouble is logged when it is first shown, because a single failed request is normal.
-    fn set_lasting(&self, place: &TroubleSince, trouble: Option<Trouble>, now_ns: u64) {
-        let mut place = place.lock();
-        *place = trouble.map(|trouble| match place.take() {
+    fn set_lasting(&self, cell: &TroubleSince, trouble: Option<Trouble>, now_ns: u64) {
+        let mut cell = cell.lock();
+        *cell = trouble.map(|trouble| match cell.take() {
             Some((_, since_ns)) if since_ns > 0 && now_ns >= since_ns + SHOWN_AFTER_NS => {
                 self.log(&trouble);
                 (trouble, 0)
@@ -238,7 +238,7 @@ impl Queue {
         let gaps = GAPS.into_iter().zip(&status.gaps);
         let gaps = gaps.filter_map(|(reason, gaps)| Some(gap_trouble(reason, gaps.recent(now_ns)?)));
         let lasting =
-            |place: &TroubleSince| place.lock().clone().filter(|(_, ns)| now_ns >= ns + SHOWN_AFTER_NS);
+            |cell: &TroubleSince| cell.lock().clone().filter(|(_, ns)| now_ns >= ns + SHOWN_AFTER_NS);
         let refused = status.refused.lock().clone().filter(|(_, at_ns)| now_ns < at_ns + REFUSAL_SHOWN_NS);
         let waiting = lasting(&status.retrying).or_else(|| lasting(&status.unreadable));
         let waiting = waiting.map(|(trouble, _)| trouble).or_else(|| self.lag(&progress?));

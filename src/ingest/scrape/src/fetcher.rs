@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
 
-use crate::host_turns::HostTurns;
+use crate::host_limiter::HostLimiter;
 use crate::ingest::ScrapeFailure;
 use crate::page::{Page, SPARE_BUFFERS};
 use crate::parse::ExpositionFormat;
@@ -47,7 +47,7 @@ pub struct Fetcher {
     http: Arc<HttpClient>,
     /// One client for each Unix socket, because a client shares its connections by host name.
     by_socket: Mutex<HashMap<PathBuf, Arc<HttpClient>>>,
-    turns: HostTurns,
+    host_limiter: HostLimiter,
     clock: Arc<dyn Clock>,
     accept: String,
     accept_encoding: &'static str,
@@ -62,7 +62,7 @@ impl Fetcher {
         Self {
             http: Arc::new(HttpClient::new(job.http.clone(), clock.clone())),
             by_socket: Mutex::default(),
-            turns: HostTurns::default(),
+            host_limiter: HostLimiter::default(),
             clock,
             accept: accept_header(&job.scrape_protocols, job.escaping_scheme),
             accept_encoding: if job.enable_compression { "gzip" } else { "identity" },
@@ -86,7 +86,7 @@ impl Fetcher {
     /// Like `fetch`, and charges the page to `memory`.
     pub async fn fetch_within(&self, target: &Target, timeout_ms: i64, memory: MemoryUse) -> FetchResult {
         let tick = Duration::from_millis(tick_ms(target.interval_ms) as u64);
-        let _turn = self.turns.wait(target.host(), tick).await;
+        let _permit = self.host_limiter.wait(target.host(), tick).await;
         let start = self.clock.mono_ns();
         let deadline = Duration::from_millis(timeout_ms.max(1) as u64);
         let body = match tokio::time::timeout(deadline, self.get(target, memory)).await {

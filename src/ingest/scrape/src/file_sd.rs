@@ -29,8 +29,8 @@ pub fn static_groups(job: &ScrapeConfig) -> Vec<TargetGroup> {
 /// Converts a group and adds the label that says where it was found.
 pub fn group(source: String, from: &StaticGroup, found: Option<(&str, &str)>) -> TargetGroup {
     let mut labels = LabelsBuilder::from_labels(&from.labels);
-    if let Some((name, place)) = found {
-        labels.set(name, place);
+    if let Some((name, location)) = found {
+        labels.set(name, location);
     }
     let targets = from.targets.iter().map(|t| Labels::from_pairs([(ADDRESS, t.as_str())])).collect();
     TargetGroup { source, labels: labels.build(), targets }
@@ -164,8 +164,9 @@ fn read(path: &Path, shown: &Path) -> Result<Vec<TargetGroup>, String> {
     } else {
         koios_config::parse_target_groups(&text, &path.to_string_lossy()).map_err(|e| e.summary())?
     };
-    let place = shown.to_string_lossy();
-    let named = |(i, g): (usize, &StaticGroup)| group(format!("{place}:{i}"), g, Some((FILE_PATH, &place)));
+    let location = shown.to_string_lossy();
+    let named =
+        |(i, g): (usize, &StaticGroup)| group(format!("{location}:{i}"), g, Some((FILE_PATH, &location)));
     Ok(groups.iter().enumerate().map(named).collect())
 }
 

@@ -12,7 +12,7 @@
 
 pub mod fetcher;
 pub mod file_sd;
-mod host_turns;
+mod host_limiter;
 pub mod http_sd;
 pub mod ingest;
 pub mod native_histogram;

@@ -3,7 +3,7 @@
 //! Callers may run on threads with small stacks. A query that is nested deeper than usual gets its own thread with
 //! a sufficient stack. That costs some microseconds and avoids a stack overflow.
 
-use koios_model::cooperative::{current_turn, with_turn};
+use koios_model::cooperative::{current_cpu_permit, with_cpu_permit};
 
 /// Nesting levels for which any stack is sufficient.
 const PLAIN_LEVELS: usize = 40;
@@ -18,8 +18,8 @@ pub(crate) fn with_stack_for<T: Send>(levels: usize, f: impl FnOnce() -> T + Sen
     if levels <= PLAIN_LEVELS {
         return Ok(f());
     }
-    let turn = current_turn();
-    let f = move || with_turn(turn, f);
+    let permit = current_cpu_permit();
+    let f = move || with_cpu_permit(permit, f);
     std::thread::scope(|scope| {
         let builder = std::thread::Builder::new().name("promql-deep".to_owned());
         match builder.stack_size(BYTES_PER_LEVEL * levels).spawn_scoped(scope, f) {

@@ -185,8 +185,8 @@ impl QueryApis {
         }
         let mut why = "no query API is known. Check --query, --query.sd-files and --query.config".to_owned();
         let first = self.first.load(Ordering::Relaxed);
-        for turn in 0..servers.len() {
-            let at = (first + turn) % servers.len();
+        for attempt in 0..servers.len() {
+            let at = (first + attempt) % servers.len();
             let (set, url) = &servers[at];
             // Set beforehand, so that a server that hangs until the rule gives up is not asked first again.
             self.first.store(at + 1, Ordering::Relaxed);

@@ -67,8 +67,8 @@ impl<'t> Execution<'t> {
     fn term(&mut self, operand: &'t Operand, arguments: Arguments<'t>, dot: &Value) -> Result<Value> {
         match &operand.term {
             Term::Function(function) => {
-                let place = arguments.command.map_or(self.at, |command| (command.at, command));
-                self.call(function, None, arguments, place, dot)
+                let location = arguments.command.map_or(self.at, |command| (command.at, command));
+                self.call(function, None, arguments, location, dot)
             }
             _ if arguments.count() > 0 => {
                 Err(format!("can't give argument to non-function {operand}").into())
@@ -111,13 +111,13 @@ impl<'t> Execution<'t> {
         }
     }
 
-    /// Calls a function, or a method of `receiver`. An error of the function itself is reported at `place`.
+    /// Calls a function, or a method of `receiver`. An error of the function itself is reported at `location`.
     fn call(
         &mut self,
         function: &Function,
         receiver: Option<Value>,
         arguments: Arguments<'t>,
-        place: (usize, &'t dyn Display),
+        location: (usize, &'t dyn Display),
         dot: &Value,
     ) -> Result<Value> {
         let written = arguments.written();
@@ -138,7 +138,7 @@ impl<'t> Execution<'t> {
         }
         self.budget.bytes(values.iter().map(|value| value.text().len()).sum())?;
         let result = (function.call)(self, &values).map_err(|e| {
-            self.at = place;
+            self.at = location;
             e.within(format!("error calling {}", function.name))
         })?;
         self.budget.text(result.text().len())?;

@@ -110,13 +110,13 @@ impl ProviderKeys {
         if self.fetched.lock().at_ns.is_some_and(|at| self.clock.mono_ns() < at + age_ns) {
             return;
         }
-        let (Ok(turn), this) = (self.fetching.clone().try_lock_owned(), self.clone()) else { return };
+        let (Ok(guard), this) = (self.fetching.clone().try_lock_owned(), self.clone()) else { return };
         tokio::spawn(async move {
             let keys = this.fetch().await;
             let mut fetched = this.fetched.lock();
             fetched.at_ns = Some(this.clock.mono_ns());
             fetched.error = keys.map(|keys| fetched.keys = Arc::new(keys)).err();
-            drop(turn);
+            drop(guard);
         });
     }
 

@@ -25,14 +25,14 @@ pub(crate) struct Passwords {
     key: hmac::Key,
     /// Digests of wrong logins and of right ones.
     results: Mutex<[HashSet<Vec<u8>>; 2]>,
-    turn: Arc<Semaphore>,
+    hashing: Arc<Semaphore>,
 }
 
 impl Passwords {
     pub(crate) fn new() -> Self {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &rand::SystemRandom::new());
         let key = key.expect("BUG: aws-lc ends the process if it has no random numbers");
-        Self { key, results: Mutex::default(), turn: Arc::new(Semaphore::new(1)) }
+        Self { key, results: Mutex::default(), hashing: Arc::new(Semaphore::new(1)) }
     }
 
     pub(crate) async fn verify(
@@ -53,18 +53,18 @@ impl Passwords {
         if let Some(is_right) = cached() {
             return Ok(is_right);
         }
-        let Ok(Ok(turn)) = tokio::time::timeout(TIMEOUT, self.turn.clone().acquire_owned()).await else {
+        let Ok(Ok(permit)) = tokio::time::timeout(TIMEOUT, self.hashing.clone().acquire_owned()).await else {
             return Err(Refusal::Unavailable("too many logins wait for their check. Try again"));
         };
         if let Some(is_right) = cached() {
             return Ok(is_right);
         }
         let (password, hash) = (password.to_vec(), hash.clone());
-        // The thread holds the turn, because it goes on when the client leaves.
+        // The thread holds the permit, because it goes on when the client leaves.
         let check = tokio::task::spawn_blocking(move || {
-            (bcrypt::verify(password, hash.reveal()).unwrap_or(false), turn)
+            (bcrypt::verify(password, hash.reveal()).unwrap_or(false), permit)
         });
-        let (matches, _turn) = check.await.map_err(|_| Refusal::Unavailable("the node is stopping"))?;
+        let (matches, _permit) = check.await.map_err(|_| Refusal::Unavailable("the node is stopping"))?;
         let results = &mut self.results.lock()[usize::from(matches)];
         if results.len() >= RESULTS_MAX {
             results.clear();

@@ -130,8 +130,8 @@ struct Scratch<'a> {
     /// there several times.
     counts: Vec<(u64, u32)>,
     /// The positions in `counts`: by pair, and for each series.
-    places: HashMap<u64, u32, BuildHasherDefault<IdHasher>>,
-    place_of: Vec<u32>,
+    pair_numbers: HashMap<u64, u32, BuildHasherDefault<IdHasher>>,
+    pair_number_of: Vec<u32>,
     /// The text of each pair in `counts`.
     texts: Vec<Pair<'a>>,
     /// The positions in `texts` in their order, each after a key that is the same for equal texts.
@@ -205,15 +205,15 @@ impl<'a> Sort<'a> {
     /// Sorts series that begin at `from` by the label at position `depth`, and notes the ranges that are left to sort.
     fn divide(&mut self, part: &mut [u32], from: usize, depth: usize, scratch: &mut Scratch<'a>) {
         self.count_pairs(part, depth, scratch);
-        let Scratch { counts, place_of, texts, keys, positions, .. } = scratch;
+        let Scratch { counts, pair_number_of, texts, keys, positions, .. } = scratch;
         sort_texts(texts, keys);
-        let text = |place: u32| texts[place as usize];
+        let text = |pair_number: u32| texts[pair_number as usize];
         let mut next = 0;
         for same in keys.chunk_by(|a, b| a.0 == b.0 && text(a.1) == text(b.1)) {
             let start = next;
             // Each count becomes the position of the next series with that pair.
-            for (_, place) in same {
-                next += std::mem::replace(&mut counts[*place as usize].1, next);
+            for (_, pair_number) in same {
+                next += std::mem::replace(&mut counts[*pair_number as usize].1, next);
             }
             let range = from + start as usize..from + next as usize;
             if range.len() > 1 && text(same[0].1) == END {
@@ -224,20 +224,21 @@ impl<'a> Sort<'a> {
         }
         positions.clear();
         positions.extend_from_slice(part);
-        for (position, place) in positions.iter().zip(place_of.iter()) {
-            let next = &mut counts[*place as usize].1;
+        for (position, pair_number) in positions.iter().zip(pair_number_of.iter()) {
+            let next = &mut counts[*pair_number as usize].1;
             part[*next as usize] = *position;
             *next += 1;
         }
     }
 
-    /// Fills `counts`, `place_of` and `texts` with the pairs at position `depth`.
+    /// Fills `counts`, `pair_number_of` and `texts` with the pairs at position `depth`.
     ///
     /// Numbers, pairs and texts are each read in a short loop of their own, whose loads from scattered memory overlap.
     fn count_pairs(&self, part: &[u32], depth: usize, scratch: &mut Scratch<'a>) {
-        let (list, Scratch { numbers, counts, places, place_of, texts, .. }) = (self.list, scratch);
+        let (list, Scratch { numbers, counts, pair_numbers, pair_number_of, texts, .. }) =
+            (self.list, scratch);
         counts.clear();
-        place_of.clear();
+        pair_number_of.clear();
         texts.clear();
         let mut last = (u64::MAX, 0);
         for piece in part.chunks(UNYIELDING) {
@@ -247,21 +248,21 @@ impl<'a> Sort<'a> {
                 let id = list.pairs_of(series).1.get(depth).copied().unwrap_or(END_ID);
                 u64::from(series.table) << 32 | u64::from(id)
             }));
-            place_of.extend(numbers.iter().map(|&pair| {
+            pair_number_of.extend(numbers.iter().map(|&pair| {
                 if pair != last.0 {
                     let add = || {
                         counts.push((pair, 0));
                         counts.len() as u32 - 1
                     };
-                    last = (pair, *places.entry(pair).or_insert_with(add));
+                    last = (pair, *pair_numbers.entry(pair).or_insert_with(add));
                 }
                 counts[last.1 as usize].1 += 1;
                 last.1
             }));
         }
         // Clearing takes time by the capacity, which a small bucket must not inherit from a large one.
-        places.clear();
-        places.shrink_to(4 * part.len().max(256));
+        pair_numbers.clear();
+        pair_numbers.shrink_to(4 * part.len().max(256));
         texts.extend(counts.iter().map(|&(pair, _)| match pair as PairId {
             END_ID => END,
             id => list.tables[(pair >> 32) as usize].text(id),
@@ -288,7 +289,7 @@ fn sort_texts(texts: &[Pair<'_>], keys: &mut Vec<(u64, u32)>) {
     keys.extend(texts.iter().map(|pair| key(pair.1)).zip(0..));
     keys.sort_unstable_by_key(|(key, _)| *key);
     for same in keys.chunk_by_mut(|a, b| a.0 == b.0).filter(|same| same.len() > 1) {
-        same.sort_unstable_by_key(|(_, place)| texts[*place as usize]);
+        same.sort_unstable_by_key(|(_, pair_number)| texts[*pair_number as usize]);
     }
 }
 

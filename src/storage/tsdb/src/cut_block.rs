@@ -157,7 +157,7 @@ struct ListedSeries {
     /// Without chunks.
     labels: InternedList,
     /// Reference, cell and shard of each series.
-    places: Vec<(u64, u32, u32)>,
+    locations: Vec<(u64, u32, u32)>,
     shards: Vec<(Vec<Arc<SeriesPage>>, ChunkRule)>,
 }
 
@@ -166,7 +166,7 @@ impl ListedSeries {
         let mut listed = Self::default();
         for (view, shard) in views.iter().zip(0..) {
             let (before, ended) =
-                (listed.places.len(), wanted.ended.as_ref().map(|all| &all[shard as usize]));
+                (listed.locations.len(), wanted.ended.as_ref().map(|all| &all[shard as usize]));
             loop {
                 let mut table = None;
                 let done = view.for_each_matching(&wanted.matchers, &mut |index, ordinal| {
@@ -174,7 +174,7 @@ impl ListedSeries {
                     if series.slot == wanted.slot && ended.is_none_or(|ended| ended.contains(series.id)) {
                         let table = table.get_or_insert_with(|| index.pairs.clone());
                         listed.labels.push(table, series.run, series.hash, series.slot, 0);
-                        listed.places.push((series.id, series.cell, shard));
+                        listed.locations.push((series.id, series.cell, shard));
                     }
                     Ok(())
                 })?;
@@ -182,7 +182,7 @@ impl ListedSeries {
                     break;
                 }
                 listed.labels.series.truncate(before);
-                listed.places.truncate(before);
+                listed.locations.truncate(before);
             }
             listed.shards.push((view.index.read().pages.clone(), view.rule()));
         }
@@ -191,7 +191,7 @@ impl ListedSeries {
 
     /// The chunks of the series at a position that overlap `mint..=last`.
     fn chunks(&self, position: usize, mint: i64, last: i64) -> Result<Vec<Chunk>, TsdbError> {
-        let ((id, cell, shard), mut found) = (self.places[position], Vec::new());
+        let ((id, cell, shard), mut found) = (self.locations[position], Vec::new());
         let (pages, rule) = &self.shards[shard as usize];
         let state = pages[cell as usize / PAGE].cell(cell as usize).lock();
         // The cell may belong to another series by now. Then this one has no samples any more.

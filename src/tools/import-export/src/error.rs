@@ -24,10 +24,10 @@ pub enum Fault {
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
     /// A file or a flag is invalid.
-    #[error("{place}: {why}")]
+    #[error("{location}: {why}")]
     Input {
         /// The flag, or the file with its line.
-        place: String,
+        location: String,
         /// What is wrong, and the fix.
         why: String,
     },
@@ -55,8 +55,8 @@ pub enum TransferError {
 }
 
 impl TransferError {
-    pub(crate) fn input(place: impl ToString, why: impl ToString) -> Self {
-        Self::Input { place: place.to_string(), why: why.to_string() }
+    pub(crate) fn input(location: impl ToString, why: impl ToString) -> Self {
+        Self::Input { location: location.to_string(), why: why.to_string() }
     }
 
     /// For `map_err` after an operation on a file.

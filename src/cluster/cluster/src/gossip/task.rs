@@ -199,9 +199,9 @@ impl GossipTask {
                 });
             }
             if round.is_multiple_of(INTRODUCTION_ROUNDS) && self.introductions > 0 {
-                let turn = (INTRODUCTIONS - self.introductions) as usize;
+                let attempt = (INTRODUCTIONS - self.introductions) as usize;
                 let count = self.fewer(INTRODUCED);
-                self.introductions -= u32::from(self.sync_peers(turn * count, count) > 0);
+                self.introductions -= u32::from(self.sync_peers(attempt * count, count) > 0);
             }
             if has_own_news || round.is_multiple_of(stride) || round.is_multiple_of(BOOK_ROUNDS) {
                 self.write_own_keys().await;
@@ -271,12 +271,12 @@ impl GossipTask {
     /// Contacts one peer of the peer book that gossip has forgotten. Otherwise two halves of a cluster that were
     /// partitioned for longer than the grace period would never find each other again, nor would a node that lost its
     /// only seed.
-    fn contact_forgotten_peer(&self, turn: u64) {
+    fn contact_forgotten_peer(&self, attempt: u64) {
         let heard: BTreeSet<&str> = self.heard.keys().map(|id| &*id.node_id).collect();
         let forgotten = |(name, _): &(&String, _)| !heard.contains(name.as_str());
         let addresses: Vec<SocketAddr> = self.book.iter().filter(forgotten).map(|(_, p)| p.gossip).collect();
-        let turn = turn / self.rounds_in(SEARCH_INTERVALS);
-        if let Some(address) = addresses.get(turn as usize % addresses.len().max(1)) {
+        let attempt = attempt / self.rounds_in(SEARCH_INTERVALS);
+        if let Some(address) = addresses.get(attempt as usize % addresses.len().max(1)) {
             let _ = self.handle.gossip(*address);
         }
     }

@@ -37,7 +37,7 @@ struct PeerCheckState {
     /// The address that each peer cannot connect to, and the number of failures in a row.
     unreached: BTreeMap<String, Option<(SocketAddr, u32)>>,
     /// Index of the next peer that is asked to connect to this node.
-    turn: usize,
+    next_peer: usize,
     /// The address that `unreached` refers to.
     tried: Option<SocketAddr>,
     /// Causes of the notices that were logged.
@@ -133,8 +133,8 @@ impl Joiner {
         if is_reached && !state.round.is_multiple_of(CALM_ROUNDS) {
             return;
         }
-        let Some(peer) = living.get(state.turn % living.len().max(1)) else { return };
-        state.turn += 1;
+        let Some(peer) = living.get(state.next_peer % living.len().max(1)) else { return };
+        state.next_peer += 1;
         let addresses = Some((advertised, self.gossip.record().rpc));
         let caller = Caller { addresses, ..self.caller.clone() };
         let Ok(response) = handshake::handshake(peer.gossip, "", &caller, &self.membership.ring).await else {

@@ -79,12 +79,12 @@ pub struct EventLog {
     readers: Arc<Semaphore>,
 }
 
-/// Waits for new events. Dropping it frees one of the `READERS_MAX` places.
+/// Waits for new events. Dropping it frees one of the `READERS_MAX` permits.
 pub struct EventReader {
     log: Arc<EventLog>,
     newest: watch::Receiver<u64>,
     seen: u64,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Value of `newest` after the log was closed.
@@ -135,10 +135,10 @@ impl EventLog {
     /// A reader of all events after number `seq`; `None` when there are `READERS_MAX` readers already or the log is
     /// closed.
     pub fn read_from(self: &Arc<Self>, seq: u64) -> Option<EventReader> {
-        let place = self.readers.clone().try_acquire_owned().ok()?;
+        let permit = self.readers.clone().try_acquire_owned().ok()?;
         let newest = self.newest.subscribe();
         let open = *newest.borrow() != CLOSED;
-        open.then(|| EventReader { log: self.clone(), newest, seen: seq, _place: place })
+        open.then(|| EventReader { log: self.clone(), newest, seen: seq, _permit: permit })
     }
 }
 
@@ -186,14 +186,14 @@ pub fn diff(old: &ClusterView, new: &ClusterView) -> Vec<EventDetails> {
         };
         match (old.members.get(name), new.members.get(name)) {
             (None, Some(b)) => {
-                out.push(member(format!("{name} is new and {}", b.shown_state()), place(b)));
+                out.push(member(format!("{name} is new and {}", b.shown_state()), location(b)));
             }
             (Some(a), None) => {
                 let why = "no heartbeats for too long".to_owned();
                 out.push(member(format!("{name} is forgotten, it was {}", a.shown_state()), why));
             }
             (Some(a), Some(b)) if a.generation != b.generation => {
-                out.push(member(format!("{name} started again and is {}", b.shown_state()), place(b)));
+                out.push(member(format!("{name} started again and is {}", b.shown_state()), location(b)));
             }
             (Some(a), Some(b)) => {
                 let (before, after) = (a.shown_state(), b.shown_state());
@@ -216,7 +216,7 @@ pub fn diff(old: &ClusterView, new: &ClusterView) -> Vec<EventDetails> {
     out
 }
 
-fn place(m: &Member) -> String {
+fn location(m: &Member) -> String {
     format!("zone {}, version {}, {}", m.record.zone, m.record.version, m.record.http)
 }
 

@@ -227,8 +227,8 @@ impl EventHistory {
             let mut near =
                 kept.events[first..].iter().take_while(|other| other.at.abs_diff(event.at) <= SAME_MS as u64);
             if !near.any(|other| event.repeats(other)) {
-                let place = kept.events.partition_point(|other| other.at <= event.at);
-                kept.events.insert(place, event.clone());
+                let position = kept.events.partition_point(|other| other.at <= event.at);
+                kept.events.insert(position, event.clone());
                 kept.unsaved.push(event);
             }
         }

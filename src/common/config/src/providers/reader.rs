@@ -48,8 +48,10 @@ pub(crate) fn valid_entries<T>(
         errors.extend(mistakes);
     }
     for e in errors {
-        problems
-            .push(format!("an entry of `{key}` ({}:{}): {}; {}", e.place.file, e.place.line, e.cause, e.fix));
+        problems.push(format!(
+            "an entry of `{key}` ({}:{}): {}; {}",
+            e.location.file, e.location.line, e.cause, e.fix
+        ));
     }
     valid
 }

@@ -65,11 +65,13 @@ impl<'a> Ctx<'a> {
 
     /// Reports an error, which may name another place that explains it.
     pub(crate) fn report(&self, error: YamlError) {
-        let related =
-            |(span, note): (_, String)| RelatedLocation { place: self.place(span), note: self.hide(&note) };
+        let related = |(span, note): (_, String)| RelatedLocation {
+            location: self.location(span),
+            note: self.hide(&note),
+        };
         let error = ConfigError {
             number: error.number,
-            place: self.place(error.span),
+            location: self.location(error.span),
             cause: self.hide(&error.cause),
             fix: self.hide(&error.fix),
             related: error.related.map(related),
@@ -85,7 +87,7 @@ impl<'a> Ctx<'a> {
         secret_text::hide(self.secret_words.get_or_init(|| secret_text::secret_words(self.text)), message)
     }
 
-    fn place(&self, span: YamlSpan) -> SourceLocation {
+    fn location(&self, span: YamlSpan) -> SourceLocation {
         let text = self.lines.get((span.line as usize).wrapping_sub(1)).copied().unwrap_or("");
         let YamlSpan { line, column, len } = span;
         SourceLocation { file: self.file.clone(), line, column, len, text: self.hide(text) }
@@ -96,12 +98,12 @@ impl<'a> Ctx<'a> {
     pub(crate) fn finish(self) -> Result<Marks, ConfigErrors> {
         let mut errors = self.errors.into_inner();
         let secrets = self.secrets.into_inner();
-        errors.sort_by_key(|e| (e.place.line, e.place.column));
+        errors.sort_by_key(|e| (e.location.line, e.location.column));
         let hidden = [secrets.as_slice(), &self.urls.into_inner()].concat();
         for error in &mut errors {
-            star_out(&mut error.place, &hidden);
+            star_out(&mut error.location, &hidden);
             if let Some(related) = &mut error.related {
-                star_out(&mut related.place, &hidden);
+                star_out(&mut related.location, &hidden);
             }
         }
         let marks = Marks { secrets, paths: self.paths.into_inner() };
@@ -147,12 +149,16 @@ impl<'a> Ctx<'a> {
     }
 }
 
-fn star_out(place: &mut SourceLocation, secrets: &[YamlSpan]) {
-    for secret in secrets.iter().filter(|s| s.line == place.line && place.line > 0) {
+fn star_out(location: &mut SourceLocation, secrets: &[YamlSpan]) {
+    for secret in secrets.iter().filter(|s| s.line == location.line && location.line > 0) {
         let from = secret.column as usize - 1;
         let stars = from..from + secret.len as usize;
-        place.text =
-            place.text.chars().enumerate().map(|(i, c)| if stars.contains(&i) { '*' } else { c }).collect();
+        location.text = location
+            .text
+            .chars()
+            .enumerate()
+            .map(|(i, c)| if stars.contains(&i) { '*' } else { c })
+            .collect();
     }
 }
 
@@ -474,8 +480,8 @@ impl<'a> Section<'a> {
 
     /// Reports an error if both fields are set.
     pub(crate) fn exclusive(&self, a: &str, b: &str) {
-        let place = |name| self.entry(name).filter(|e| !e.value.is_empty());
-        if let (Some(first), Some(second)) = (place(a), place(b)) {
+        let location = |name| self.entry(name).filter(|e| !e.value.is_empty());
+        if let (Some(first), Some(second)) = (location(a), location(b)) {
             let cause = format!("`{a}` and `{b}` cannot be used together");
             let error = YamlError::new(1303, second.key_span, cause, "keep one of the two");
             self.ctx.report(error.related(first.key_span, format!("`{a}` is set here")));

@@ -137,7 +137,7 @@ pub(crate) fn parse(text: &str) -> Result<YamlNode, Box<YamlError>> {
     let mut builder = Builder::default();
     for step in Parser::new_from_str(text) {
         let (event, span) = step.map_err(|e| syntax(&e.info(), *e.marker(), text))?;
-        builder.event(event, place(&span))?;
+        builder.event(event, location(&span))?;
     }
     Ok(builder.root.unwrap_or_else(|| YamlNode::null(YamlSpan::START)))
 }
@@ -174,7 +174,7 @@ fn syntax(info: &str, mark: Marker, text: &str) -> Box<YamlError> {
     YamlError::new(1001, span, format!("not valid YAML: {info}"), fix)
 }
 
-fn place(span: &RawSpan) -> YamlSpan {
+fn location(span: &RawSpan) -> YamlSpan {
     let is_one_line = span.end.line() == span.start.line();
     let len = if is_one_line { span.end.col().saturating_sub(span.start.col()) } else { 1 };
     YamlSpan { line: span.start.line() as u32, column: span.start.col() as u32 + 1, len: len.max(1) as u32 }

@@ -86,8 +86,8 @@ pub(crate) fn hide(words: &[String], message: &str) -> String {
         let is_whole = |at: &usize| {
             !message[..*at].ends_with(is_name_char) && !message[at + word.len()..].starts_with(is_name_char)
         };
-        let places = Vec::from_iter(message.match_indices(word.as_str()).map(|(at, _)| at).filter(is_whole));
-        places
+        let offsets = Vec::from_iter(message.match_indices(word.as_str()).map(|(at, _)| at).filter(is_whole));
+        offsets
             .into_iter()
             .rev()
             .for_each(|at| message.replace_range(at..at + word.len(), &"*".repeat(word.chars().count())));

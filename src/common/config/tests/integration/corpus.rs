@@ -25,11 +25,11 @@ fn check(text: &str, errors: &ConfigErrors) -> Result<(), String> {
     let first = &errors.0[0];
     let line = text.lines().next().unwrap_or_default();
     let expected = line.strip_prefix("# expect: ").ok_or("no `# expect:` line")?;
-    let (place, words) = expected.split_once(' ').ok_or("no place")?;
+    let (location, words) = expected.split_once(' ').ok_or("no place")?;
     let (cause, fix) = words.split_once(" | ").ok_or("no ` | `")?;
-    let got = format!("{}:{}", first.place.line, first.place.column);
-    if got != place {
-        return Err(format!("place {got}, expected {place}"));
+    let got = format!("{}:{}", first.location.line, first.location.column);
+    if got != location {
+        return Err(format!("place {got}, expected {location}"));
     }
     if !first.cause.contains(cause) || !first.fix.contains(fix) || first.fix.is_empty() {
         return Err(format!("cause {:?}, fix {:?}", first.cause, first.fix));
@@ -38,9 +38,9 @@ fn check(text: &str, errors: &ConfigErrors) -> Result<(), String> {
     let shown = format!("{first:#}");
     let caret =
         shown.lines().find(|l| l.trim_start_matches([' ', '|']).starts_with('^')).ok_or("no caret")?;
-    let gutter = first.place.line.to_string().len() + 3;
+    let gutter = first.location.line.to_string().len() + 3;
     let at = caret.find('^').ok_or("no caret")?;
-    if at + 1 != gutter + first.place.column as usize {
+    if at + 1 != gutter + first.location.column as usize {
         return Err(format!("caret at {at} in\n{shown}"));
     }
     Ok(())

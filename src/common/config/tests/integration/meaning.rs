@@ -127,13 +127,13 @@ fn all_mistakes_are_found_in_one_go() {
         .replace("consul_sd", "    consul_sd");
     let errors = parse(&text, "dir/x.yml").unwrap_err();
     let found: Vec<String> =
-        errors.iter().map(|e| format!("{} {}:{}", e.id(), e.place.line, e.place.column)).collect();
+        errors.iter().map(|e| format!("{} {}:{}", e.id(), e.location.line, e.location.column)).collect();
     assert_eq!(
         found,
         ["E1201 2:20", "E1101 3:3", "E1204 6:13", "E1301 7:15", "E1101 8:5", "E1101 9:5", "E1204 11:17"]
     );
     let related = errors.0[3].related.as_ref().unwrap();
-    assert_eq!((related.place.line, related.place.column), (5, 15));
+    assert_eq!((related.location.line, related.location.column), (5, 15));
     assert!(errors.summary().starts_with("dir/x.yml:2:20: ") && errors.summary().ends_with("(and 6 more)"));
     assert_eq!(errors.to_string().matches("\nerror[").count() + 1, 7);
 }

@@ -54,8 +54,8 @@ pub fn put_json_float(room: &mut [u8; FLOAT_ROOM], v: f64) -> Option<usize> {
 #[inline]
 fn put_fraction(room: &mut [u8; UNSIGNED_ROOM], at: usize, n: u64) -> usize {
     let digits = [n / 100, n / 10 % 10, n % 10].map(|d| b'0' + d as u8);
-    if let Some(place) = room.get_mut(at..at + 4) {
-        place.copy_from_slice(&[b'.', digits[0], digits[1], digits[2]]);
+    if let Some(dest) = room.get_mut(at..at + 4) {
+        dest.copy_from_slice(&[b'.', digits[0], digits[1], digits[2]]);
     }
     match (digits[1], digits[2]) {
         (b'0', b'0') => 2,
@@ -74,16 +74,16 @@ fn put_whole(room: &mut [u8; UNSIGNED_ROOM], n: u64) -> usize {
         // Zero still needs one digit.
         let skipped = (digits.trailing_zeros() / 8).min(7);
         let text = (digits | ZEROS) >> (8 * skipped);
-        if let Some(place) = room.first_chunk_mut() {
-            *place = text.to_le_bytes();
+        if let Some(dest) = room.first_chunk_mut() {
+            *dest = text.to_le_bytes();
         }
         return 8 - skipped as usize;
     }
     let (high, low) = (eight_digits(n / HALF), eight_digits(n % HALF));
     let skipped = high.trailing_zeros() / 8;
     let text = u128::from(high | ZEROS) | (u128::from(low | ZEROS) << 64);
-    if let Some(place) = room.first_chunk_mut() {
-        *place = (text >> (8 * skipped)).to_le_bytes();
+    if let Some(dest) = room.first_chunk_mut() {
+        *dest = (text >> (8 * skipped)).to_le_bytes();
     }
     16 - skipped as usize
 }

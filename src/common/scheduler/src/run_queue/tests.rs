@@ -15,13 +15,13 @@ fn enter(queue: &mut Queue, now_ns: u64, rank: u8, who: &'static str) -> Option<
     queue.pop(now_ns).map(|(_, who)| who)
 }
 
-fn end_turn(queue: &mut Queue, now_ns: u64) -> Option<&'static str> {
-    queue.end_turn(ticket(0));
+fn finish_slice(queue: &mut Queue, now_ns: u64) -> Option<&'static str> {
+    queue.finish_slice(ticket(0));
     queue.pop(now_ns).map(|(_, who)| who)
 }
 
 fn end_slice(queue: &mut Queue, now_ns: u64, rank: u8, who: &'static str) -> Option<&'static str> {
-    queue.end_turn(ticket(0));
+    queue.finish_slice(ticket(0));
     enter(queue, now_ns, rank, who)
 }
 
@@ -39,7 +39,7 @@ fn short_work_runs_before_long_work_and_merges_come_last() {
     ] {
         assert_eq!(enter(&mut q, MS, rank(work, used), who), None);
     }
-    let order: Vec<_> = std::iter::from_fn(|| end_turn(&mut q, 2 * MS)).collect();
+    let order: Vec<_> = std::iter::from_fn(|| finish_slice(&mut q, 2 * MS)).collect();
     assert_eq!(order, ["page", "short", "second", "large page", "long", "merge"]);
 }
 
@@ -54,7 +54,7 @@ fn a_slice_ends_only_for_equal_or_better_ranks() {
     assert_eq!(end_slice(&mut q, MS, 4, "b"), Some("a"), "they take turns");
     enter(&mut q, MS, 1, "small");
     assert_eq!(end_slice(&mut q, MS, 4, "a"), Some("small"));
-    assert_eq!(end_turn(&mut q, MS), Some("b"));
+    assert_eq!(finish_slice(&mut q, MS), Some("b"));
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn nothing_starves() {
     let mut merged = 0;
     for now in 1..=1000 {
         enter(&mut q, now * MS, 1, "query");
-        merged += u32::from(end_turn(&mut q, now * MS) == Some("merge"));
+        merged += u32::from(finish_slice(&mut q, now * MS) == Some("merge"));
         if merged > 0 && q.waiting.keys().all(|(rank, _)| *rank < 5) {
             enter(&mut q, now * MS, 5, "merge");
         }
@@ -85,7 +85,7 @@ fn one_more_runs_when_the_others_cannot_be_paused() {
     enter(&mut q, STALLED_NS, 1, "d");
     assert_eq!(q.pop_if_stalled(STALLED_NS + MS), None, "one at a time");
     assert_eq!(end_slice(&mut q, STALLED_NS + MS, 2, "a"), None, "back to two");
-    assert_eq!((end_turn(&mut q, STALLED_NS + 2 * MS), q.waiting()), (Some("d"), 1));
+    assert_eq!((finish_slice(&mut q, STALLED_NS + 2 * MS), q.waiting()), (Some("d"), 1));
 }
 
 /// Runs 20 s of slices of 5 ms on four processors. Each of `backlogs` is a tenant with so many endless computations.
@@ -103,7 +103,7 @@ fn shares(backlogs: &[usize], has_light_tenant: bool) -> Vec<f64> {
         let running: Vec<_> = std::iter::from_fn(|| q.pop(now)).collect();
         for (held, tenant) in running {
             q.tenants.charge(tenant, now, 5 * MS);
-            q.end_turn(held);
+            q.finish_slice(held);
             q.push(q.ticket(now, 1, Some(tenant)), tenant);
             used[tenant as usize] += if now >= 10_000 * MS { 1.0 / 2000.0 } else { 0.0 };
         }

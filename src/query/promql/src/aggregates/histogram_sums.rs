@@ -63,9 +63,9 @@ impl HistogramSums {
             }
         }
         let own = self.layout_of(h, metric);
-        let places = own.places(&buckets);
+        let positions = own.positions(&buckets);
         let terms = [h.zero_count, h.count, h.sum].into_iter().chain(counts);
-        places.into_iter().zip(terms).for_each(|(at, term)| own.sums.add(at, term));
+        positions.into_iter().zip(terms).for_each(|(at, term)| own.sums.add(at, term));
     }
 
     pub fn merge(&mut self, other: &Self) {
@@ -73,8 +73,8 @@ impl HistogramSums {
         self.hints |= other.hints;
         for more in &other.layouts {
             let own = self.layout_of(&more.layout, &more.metric);
-            let places = own.places(&more.buckets);
-            own.sums.merge(&more.sums, |at| places[at]);
+            let positions = own.positions(&more.buckets);
+            own.sums.merge(&more.sums, |at| positions[at]);
         }
     }
 
@@ -164,18 +164,18 @@ impl HistogramSums {
 
 impl LayoutSums {
     /// The positions of the sums of the fields and of these buckets. Adds sums for buckets that are new.
-    fn places(&mut self, buckets: &[BucketIndex]) -> Vec<usize> {
+    fn positions(&mut self, buckets: &[BucketIndex]) -> Vec<usize> {
         if self.buckets == buckets {
             return (0..FIELDS + buckets.len()).collect();
         }
-        if let Some(places) = places_in(&self.buckets, buckets) {
-            return places;
+        if let Some(positions) = positions_in(&self.buckets, buckets) {
+            return positions;
         }
         let mut all = [&self.buckets[..], buckets].concat();
         all.sort();
         all.dedup();
-        let places = |some| places_in(&all, some).expect("BUG: a bucket is not in the union");
-        let (moved, new) = (places(&self.buckets), places(buckets));
+        let positions = |some| positions_in(&all, some).expect("BUG: a bucket is not in the union");
+        let (moved, new) = (positions(&self.buckets), positions(buckets));
         let mut sums = ExactSums::new(FIELDS + all.len());
         sums.merge(&self.sums, |at| moved[at]);
         (self.buckets, self.sums) = (all, sums);
@@ -201,7 +201,7 @@ impl LayoutSums {
 }
 
 /// The positions of the fields and of `some` buckets, in sums of `all`. `None` if one is missing.
-fn places_in(all: &[BucketIndex], some: &[BucketIndex]) -> Option<Vec<usize>> {
+fn positions_in(all: &[BucketIndex], some: &[BucketIndex]) -> Option<Vec<usize>> {
     let buckets = some.iter().map(|bucket| Some(FIELDS + all.binary_search(bucket).ok()?));
     (0..FIELDS).map(Some).chain(buckets).collect()
 }

@@ -84,16 +84,16 @@ impl ExactSums {
         }
     }
 
-    /// Adds each sum of `other` to the one at `place` of its position.
-    pub fn merge(&mut self, other: &Self, place: impl Fn(usize) -> usize) {
+    /// Adds each sum of `other` to the one at `target` of its position.
+    pub fn merge(&mut self, other: &Self, target: impl Fn(usize) -> usize) {
         for (own, levels) in [(&mut self.small, &other.small), (&mut self.large, &other.large)] {
             for (at, term) in (0..other.width).cycle().zip(levels) {
-                add_to_levels(own, self.width, place(at), [*term]);
+                add_to_levels(own, self.width, target(at), [*term]);
             }
         }
         for (at, term) in other.infinite.iter().enumerate() {
             self.infinite.resize(self.width, 0.0);
-            self.infinite[place(at)] += term;
+            self.infinite[target(at)] += term;
         }
     }
 

@@ -10,7 +10,7 @@ pub struct PushdownPart {
     /// The only select that the part reads, by position in `QueryPlan::selects`.
     pub input: usize,
     /// Position in the query text: line and column.
-    pub place: (u64, u64),
+    pub location: (u64, u64),
     /// Whether the rows are partial results of the aggregation around the part.
     pub partial: bool,
 }

@@ -48,7 +48,7 @@ pub(crate) struct Annotations {
     forced: RefCell<BTreeMap<(String, String), ForcedMonotonicity>>,
 }
 
-fn place(span: Span) -> String {
+fn location(span: Span) -> String {
     format!("({}:{})", span.line.max(1), span.col.max(1))
 }
 
@@ -59,11 +59,11 @@ fn for_metric(name: &str) -> String {
 
 impl Annotations {
     fn warn(&self, span: Span, text: &str) {
-        self.warnings.borrow_mut().insert(format!("PromQL warning: {text} {}", place(span)));
+        self.warnings.borrow_mut().insert(format!("PromQL warning: {text} {}", location(span)));
     }
 
     fn info(&self, span: Span, text: &str) {
-        self.infos.borrow_mut().insert(format!("PromQL info: {text} {}", place(span)));
+        self.infos.borrow_mut().insert(format!("PromQL info: {text} {}", location(span)));
     }
 
     pub fn invalid_quantile(&self, span: Span, q: f64) {
@@ -172,7 +172,7 @@ impl Annotations {
 
     /// Records changed bucket counts. They are combined over all steps into one text.
     pub fn forced_monotonicity(&self, span: Span, metric: &str, f: ForcedMonotonicity) {
-        self.force((metric.to_owned(), place(span)), f);
+        self.force((metric.to_owned(), location(span)), f);
     }
 
     /// Adds the texts of another node.
@@ -205,8 +205,8 @@ impl Annotations {
     /// Returns warnings and infos, sorted.
     pub fn finish(self) -> (Vec<String>, Vec<String>) {
         let mut infos = self.infos.into_inner();
-        for ((metric, place), f) in self.forced.into_inner() {
-            infos.insert(forced_text(&metric, &place, &f));
+        for ((metric, location), f) in self.forced.into_inner() {
+            infos.insert(forced_text(&metric, &location, &f));
         }
         (self.warnings.into_inner().into_iter().collect(), infos.into_iter().collect())
     }
@@ -216,8 +216,10 @@ impl Annotations {
 /// which Thanos does not have.
 pub fn bare_notes(notes: &[String]) -> Vec<String> {
     let bare = |text: &String| {
-        let text =
-            text.rsplit_once(" (").filter(|(_, place)| is_place(place)).map_or(text.as_str(), |(t, _)| t);
+        let text = text
+            .rsplit_once(" (")
+            .filter(|(_, location)| is_location(location))
+            .map_or(text.as_str(), |(t, _)| t);
         let text =
             if text.starts_with(FORCED) { text.split(", from buckets").next().unwrap_or(text) } else { text };
         text.to_owned()
@@ -231,21 +233,21 @@ pub fn summarizes_steps(note: &str) -> bool {
     note.starts_with(FORCED)
 }
 
-fn is_place(text: &str) -> bool {
+fn is_location(text: &str) -> bool {
     let digits = |t: &str| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit());
-    let place = text.strip_suffix(')').and_then(|t| t.split_once(':'));
-    place.is_some_and(|(line, col)| digits(line) && digits(col))
+    let location = text.strip_suffix(')').and_then(|t| t.split_once(':'));
+    location.is_some_and(|(line, col)| digits(line) && digits(col))
 }
 
 const FORCED: &str = "PromQL info: input to histogram_quantile needed to be fixed for monotonicity";
 const SORT: &str = "sort is ineffective for range queries since results are always ordered by labels";
 
-fn forced_text(metric: &str, place: &str, f: &ForcedMonotonicity) -> String {
+fn forced_text(metric: &str, location: &str, f: &ForcedMonotonicity) -> String {
     let second = |ms: i64| rfc3339(ms - ms.rem_euclid(1000));
     format!(
         "{FORCED} (see \
          https://prometheus.io/docs/prometheus/latest/querying/functions/#histogram_quantile){}, from buckets \
-         {} to {}, with a max diff of {}, over {} samples from {} to {} {place}",
+         {} to {}, with a max diff of {}, over {} samples from {} to {} {location}",
         for_metric(metric),
         float_g(f.lowest),
         float_g(f.highest),
@@ -282,7 +284,7 @@ mod tests {
         notes.sort_in_range(span(1));
         let f =
             ForcedMonotonicity { lowest: 0.1, highest: 1.0, diff: 2.0, first_ms: 0, last_ms: 5, count: 3 };
-        notes.forced.borrow_mut().insert((String::new(), place(span(1))), f);
+        notes.forced.borrow_mut().insert((String::new(), location(span(1))), f);
         let (warnings, infos) = notes.finish();
         assert_eq!((warnings.len(), infos.len()), (3, 1));
         assert_eq!(

@@ -92,8 +92,8 @@ impl Ctx<'_> {
             && (!node.invariant || !self.is_range())
             && let Some(input) = self.single_select_input(node, LEVELS)
         {
-            let place = (u64::from(node.span.line), u64::from(node.span.col));
-            let what = PushdownPart { input, place, partial: matches!(consumer, Consumer::Partial(_)) };
+            let location = (u64::from(node.span.line), u64::from(node.span.col));
+            let what = PushdownPart { input, location, partial: matches!(consumer, Consumer::Partial(_)) };
             return spots.push(PushdownCandidate { what, node, consumer });
         }
         match &node.kind {

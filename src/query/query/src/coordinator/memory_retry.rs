@@ -1,7 +1,7 @@
 //! Evaluates a query again when the memory that it lacked has become free.
 
 use koios_promql::{EvalError, QueryOutput};
-use koios_scheduler::memory_queue::MemoryTurn;
+use koios_scheduler::memory_queue::MemoryWaiter;
 
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::querier::Querier;
@@ -16,7 +16,7 @@ impl Querier {
         run: &RunningQuery,
         form: SeriesForm,
     ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
-        let (mut turn, memory) = (MemoryTurn::default(), &*self.coordinator.local_querier.memory);
+        let (mut waiter, memory) = (MemoryWaiter::default(), &*self.coordinator.local_querier.memory);
         loop {
             let running = self.memory_queue.begin();
             let answered = match self.execute(run, form).await {
@@ -29,7 +29,7 @@ impl Querier {
             let Some(refused) = answered.as_ref().err().and_then(QueryError::no_memory) else {
                 return answered;
             };
-            if !self.memory_queue.wait(&mut turn, refused, memory, &*self.clock, run.deadline_ns).await {
+            if !self.memory_queue.wait(&mut waiter, refused, memory, &*self.clock, run.deadline_ns).await {
                 return answered.inspect_err(|e| self.count_failure(e));
             }
         }

@@ -28,8 +28,8 @@ pub(crate) fn request_to_pb(part: &PushdownRequest, scope: pb::Scope) -> pb::Eva
         start_timestamps: p.options.start_timestamps,
         type_and_unit_labels: p.options.type_and_unit_labels,
         input: part.what.input as u32,
-        line: part.what.place.0,
-        column: part.what.place.1,
+        line: part.what.location.0,
+        column: part.what.location.1,
         partial: part.what.partial,
         heads: part.heads.to_vec(),
         tenants: tenant.map(ToString::to_string).unwrap_or_default(),
@@ -62,8 +62,8 @@ pub(crate) fn request_from_pb(
         options,
         ..QueryParams::range(r.start, r.end, r.step)
     };
-    let (input, place) = (r.input as usize, (r.line, r.column));
-    let what = PushdownPart { input, place, partial: r.partial };
+    let (input, location) = (r.input as usize, (r.line, r.column));
+    let what = PushdownPart { input, location, partial: r.partial };
     let heads = r.heads.into();
     let tenant = (!r.tenants.is_empty()).then(|| TenantScope::new(&r.tenants, &r.default_tenant).into());
     Ok(PushdownRequest { scope, tenant, query: r.query, params, what, heads })

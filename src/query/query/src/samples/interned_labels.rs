@@ -85,8 +85,8 @@ impl<'a> LabelMaker<'a> {
             self.known.resize(self.list.series.len().next_power_of_two().min(KNOWN_MAX), None);
         }
         let hash = self.key.iter().fold(0u32, |hash, id| (hash ^ id).wrapping_mul(0x9e37_79b9));
-        let place = (hash >> (32 - KNOWN_MAX.ilog2())) as usize & (self.known.len() - 1);
-        let known = &mut self.known[place];
+        let slot = (hash >> (32 - KNOWN_MAX.ilog2())) as usize & (self.known.len() - 1);
+        let known = &mut self.known[slot];
         if let Some((_, labels)) = known.as_ref().filter(|(key, _)| key.iter().eq(&self.key)) {
             return labels.clone();
         }

@@ -75,8 +75,8 @@ pub(crate) fn resolution_warning(select: &Select, found_ms: i64, is_explicit: bo
     }
     let range = format_duration(select.hints.range_ms);
     let needed = format_duration(if SLOPES.contains(&func.as_str()) { 2 * found_ms } else { found_ms });
-    let place = if func.is_empty() { String::new() } else { format!(" in {func}()") };
-    Some(format!("{cause}. The range [{range}]{place} is too short for them. Use [{needed}] or more"))
+    let in_function = if func.is_empty() { String::new() } else { format!(" in {func}()") };
+    Some(format!("{cause}. The range [{range}]{in_function} is too short for them. Use [{needed}] or more"))
 }
 
 /// How far instant selectors look back when samples may be `max_ms` apart.

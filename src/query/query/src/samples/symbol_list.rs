@@ -21,33 +21,33 @@ type Symbols = (u64, u64);
 pub(super) struct PairTexts {
     text: String,
     /// Where the name and the value of each pair are.
-    pub places: Vec<(Range<usize>, Range<usize>)>,
+    pub spans: Vec<(Range<usize>, Range<usize>)>,
 }
 
 impl PairTexts {
     /// Adds a pair. It shares its name with the pair before, if that has the same.
     pub fn push(&mut self, (name, value): (&str, &str)) {
-        let same = self.places.last().map(|last| last.0.clone()).filter(|at| self.text[at.clone()] == *name);
+        let same = self.spans.last().map(|last| last.0.clone()).filter(|at| self.text[at.clone()] == *name);
         let mut add = |part: &str| {
             self.text.push_str(part);
             self.text.len() - part.len()..self.text.len()
         };
-        self.places.push((same.unwrap_or_else(|| add(name)), add(value)));
+        self.spans.push((same.unwrap_or_else(|| add(name)), add(value)));
     }
 
     pub fn get(&self, id: u32) -> (&str, &str) {
-        let (name, value) = self.places[id as usize].clone();
+        let (name, value) = self.spans[id as usize].clone();
         (&self.text[name], &self.text[value])
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        (0..self.places.len() as u32).map(|id| self.get(id))
+        (0..self.spans.len() as u32).map(|id| self.get(id))
     }
 
     /// The positions of the pairs with this name. The pairs must be sorted.
     pub fn with_name(&self, name: &str) -> Range<u32> {
-        let from = self.places.partition_point(|(at, _)| self.text[at.clone()] < *name);
-        let until = self.places.partition_point(|(at, _)| self.text[at.clone()] <= *name);
+        let from = self.spans.partition_point(|(at, _)| self.text[at.clone()] < *name);
+        let until = self.spans.partition_point(|(at, _)| self.text[at.clone()] <= *name);
         from as u32..until as u32
     }
 
@@ -84,7 +84,7 @@ impl SymbolList {
 
     /// Memory of the labels, bytes.
     pub(crate) fn label_bytes(&self) -> u64 {
-        (self.pairs.text.len() + size_of_val(&*self.pairs.places) + size_of_val(&*self.ids)) as u64
+        (self.pairs.text.len() + size_of_val(&*self.pairs.spans) + size_of_val(&*self.ids)) as u64
     }
 
     /// The series with all their labels.
@@ -130,7 +130,7 @@ impl<'a> SymbolReader<'a> {
                 let next = self.ids.len() as u32;
                 let known = (symbols, *self.ids.entry(symbols).or_insert(next));
                 match self.previous.get_mut(i) {
-                    Some(place) => *place = known,
+                    Some(pair_index) => *pair_index = known,
                     None => self.previous.push(known),
                 }
             }
@@ -155,22 +155,22 @@ impl<'a> SymbolReader<'a> {
         let mut of_names = of_names.collect::<Result<Vec<_>, BlockError>>()?;
         of_names.sort_by_key(|(name, _)| *name);
         // For each pair: the rank of its name, and its position.
-        let mut places = vec![(0, 0); distinct.len()];
+        let mut spans = vec![(0, 0); distinct.len()];
         for (name, pairs) in &of_names {
             let rank = of_names.partition_point(|(other, _)| other < name);
             for ((_, value), id) in *pairs {
                 cooperative::yield_now();
-                places[*id as usize] = (rank, list.pairs.places.len() as u32);
+                spans[*id as usize] = (rank, list.pairs.spans.len() as u32);
                 let value = Some(index.symbol(*value)?).filter(|value| !value.is_empty());
                 list.pairs.push((name, value.ok_or_else(damaged)?));
             }
         }
         for (at, _) in &list.series {
             let ids = &mut list.ids[at.clone()];
-            if !ids.is_sorted_by(|a, b| places[*a as usize].0 < places[*b as usize].0) {
+            if !ids.is_sorted_by(|a, b| spans[*a as usize].0 < spans[*b as usize].0) {
                 return Err(damaged());
             }
-            ids.iter_mut().for_each(|id| *id = places[*id as usize].1);
+            ids.iter_mut().for_each(|id| *id = spans[*id as usize].1);
         }
         Ok(list)
     }

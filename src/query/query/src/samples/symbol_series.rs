@@ -85,7 +85,7 @@ impl SymbolSeries {
         let replicas: Vec<_> = names.iter().map(|name| self.pairs.with_name(name)).collect();
         let replaced: Vec<_> = block.external.iter().map(|(name, _)| self.pairs.with_name(name)).collect();
         let kept = |rank| if has(&replicas, rank) { PairUse::Replica(rank) } else { PairUse::Shown(rank) };
-        let stored = ranks.by_ref().take(block.pairs.places.len());
+        let stored = ranks.by_ref().take(block.pairs.spans.len());
         let stored = Vec::from_iter(
             stored.map(|rank| if has(&replaced, rank) { PairUse::Replaced } else { kept(rank) }),
         );
@@ -174,7 +174,7 @@ fn rank_pairs(blocks: &[SymbolList]) -> (PairTexts, Vec<u32>) {
     for (same, rank) in all.chunk_by(|a, b| a.0 == b.0).zip(0..) {
         cooperative::yield_now();
         pairs.push(same[0].0);
-        same.iter().for_each(|(_, place)| ranks[*place] = rank);
+        same.iter().for_each(|(_, pair_index)| ranks[*pair_index] = rank);
     }
     (pairs, ranks)
 }

@@ -73,8 +73,8 @@ fn read_groups(path: &Path, raw: &RawFile, warnings: &mut Vec<String>) -> Result
     }
     // As in promtool, a group that is not named comes before the second one that is.
     groups.sort_by_cached_key(|group| {
-        let place = raw.group_eval_order.iter().position(|name| *name == group.name);
-        (place.unwrap_or(0), place.is_none(), group.file.clone(), group.name.clone())
+        let position = raw.group_eval_order.iter().position(|name| *name == group.name);
+        (position.unwrap_or(0), position.is_none(), group.file.clone(), group.name.clone())
     });
     Ok(groups)
 }
@@ -153,18 +153,18 @@ fn run_test(
             }
         }
         for a in test.alert_rule_test.iter().filter(|a| (t..t + interval).contains(&a.eval_time.0)) {
-            let place =
+            let locate =
                 |why| format!("alertname {:?} at {}:\n{why}", a.alertname, format_duration(a.eval_time.0));
-            outcomes.push(compare::alerts(a, &runners).map_err(place));
+            outcomes.push(compare::alerts(a, &runners).map_err(locate));
         }
     }
     store.until_ms = start + last;
     for e in &test.promql_expr_test {
         let got = block_on(store.query(RuleQuery::whole(&e.expr, start + e.eval_time.0)));
         let got = got.map_err(|why| format!("  {why}"));
-        let place = |why| format!("expr {:?} at {}:\n{why}", e.expr, format_duration(e.eval_time.0));
+        let locate = |why| format!("expr {:?} at {}:\n{why}", e.expr, format_duration(e.eval_time.0));
         outcomes
-            .push(got.and_then(|got| compare::samples(&e.exp_samples, got.samples, fuzzy)).map_err(place));
+            .push(got.and_then(|got| compare::samples(&e.exp_samples, got.samples, fuzzy)).map_err(locate));
     }
     Ok(outcomes)
 }

@@ -50,7 +50,7 @@ async fn answer(
     let bad = |e: ReadError| ApiError::bad_data(e.to_string());
     let (body, tenants) = (collect(body).await?, crate::tenants::scope(request));
     crate::tenants::share(request).iter().try_for_each(|share| share.take_memory(body.len()))?;
-    let place = acquire_permit(state, tenants.as_ref()).await?;
+    let permit = acquire_permit(state, tenants.as_ref()).await?;
     let ReadRequest { queries, kind } = on_pool(state, move || ReadRequest::open(&body).map_err(bad)).await?;
     let external = if is_labelled == Some(false) { Labels::empty() } else { state.node_info.external.get() };
     let querier = state.querier.clone();
@@ -62,7 +62,7 @@ async fn answer(
     let (found, gaps) = state.run_on_network(fetching).await?;
     let mut response = match kind {
         ResponseType::Samples => sampled_response(state, found).await?,
-        ResponseType::Chunks => chunked_response(state, found, place).await?,
+        ResponseType::Chunks => chunked_response(state, found, permit).await?,
     };
     missing_header::add(&mut response, &gaps);
     Ok(response)
@@ -85,13 +85,13 @@ async fn acquire_permit(
     state: &ApiState,
     scope: Option<&TenantScope>,
 ) -> Result<Vec<OwnedSemaphorePermit>, ApiError> {
-    let (timeout, place) = (request_timeout(state), state.shares.remote_read(scope));
+    let (timeout, permit) = (request_timeout(state), state.shares.remote_read(scope));
     let too_many = |_| {
         ApiError::unavailable(format!(
             "too many remote reads are running ({REMOTE_READS_MAX}). Try again later"
         ))
     };
-    state.on_network(async move { tokio::time::timeout(timeout, place).await }).await?.map_err(too_many)
+    state.on_network(async move { tokio::time::timeout(timeout, permit).await }).await?.map_err(too_many)
 }
 
 /// The result of one query of a request.
@@ -203,7 +203,7 @@ struct FrameStream {
     found: std::iter::Enumerate<std::vec::IntoIter<ReadResult>>,
     at: Option<(usize, ReadResult)>,
     series: std::vec::IntoIter<MergedSeries>,
-    _place: Vec<OwnedSemaphorePermit>,
+    _permit: Vec<OwnedSemaphorePermit>,
 }
 
 impl FrameStream {
@@ -237,12 +237,12 @@ impl FrameStream {
 async fn chunked_response(
     state: &web::Data<ApiState>,
     found: Vec<ReadResult>,
-    place: Vec<OwnedSemaphorePermit>,
+    permit: Vec<OwnedSemaphorePermit>,
 ) -> Result<HttpResponse, ApiError> {
     let mut found = found.into_iter().enumerate();
     let mut at = found.next();
     let series = at.as_mut().map(|(_, f)| std::mem::take(&mut f.series)).unwrap_or_default().into_iter();
-    let pump = FrameStream { found, at, series, _place: place };
+    let pump = FrameStream { found, at, series, _permit: permit };
     let (pump, first) = next_frames(state, pump).await?;
     let mut response = HttpResponse::Ok();
     response.content_type(chunked_response::CONTENT_TYPE).insert_header(ContentEncoding::Identity);

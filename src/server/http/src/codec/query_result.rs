@@ -178,7 +178,7 @@ struct LastNumber {
 impl OutputBuffer {
     fn push(&mut self, text: &str) {
         match self.bytes.get_mut(self.len..self.len + text.len()) {
-            Some(place) => place.copy_from_slice(text.as_bytes()),
+            Some(dest) => dest.copy_from_slice(text.as_bytes()),
             None => {
                 self.bytes.truncate(self.len);
                 self.bytes.extend_from_slice(text.as_bytes());

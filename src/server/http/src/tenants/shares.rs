@@ -106,17 +106,17 @@ impl RequestShares {
     ) -> impl Future<Output = Vec<OwnedSemaphorePermit>> + use<> {
         let own = scope.and_then(|scope| scope.names()?.first()).map(|tenant| {
             let mut all = self.remote_reads_of_tenants.lock();
-            all.retain(|_, places| places.strong_count() > 0);
-            let places = all.get(tenant).and_then(Weak::upgrade);
-            let places = places.unwrap_or_else(|| Arc::new(Semaphore::new(REMOTE_READS_MAX / 2)));
-            all.insert(tenant.clone(), Arc::downgrade(&places));
-            places
+            all.retain(|_, semaphore| semaphore.strong_count() > 0);
+            let semaphore = all.get(tenant).and_then(Weak::upgrade);
+            let semaphore = semaphore.unwrap_or_else(|| Arc::new(Semaphore::new(REMOTE_READS_MAX / 2)));
+            all.insert(tenant.clone(), Arc::downgrade(&semaphore));
+            semaphore
         });
         let needed = own.into_iter().chain([self.remote_reads.clone()]);
         async move {
             let mut permits = Vec::new();
-            for places in needed {
-                permits.extend(places.acquire_owned().await);
+            for semaphore in needed {
+                permits.extend(semaphore.acquire_owned().await);
             }
             permits
         }

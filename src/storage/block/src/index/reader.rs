@@ -382,7 +382,7 @@ impl IndexReader {
             }
             before = now.name.1;
             match known.get_mut(i) {
-                Some(place) => *place = now,
+                Some(cached) => *cached = now,
                 None => known.push(now),
             }
         }

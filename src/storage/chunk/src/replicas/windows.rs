@@ -51,8 +51,8 @@ struct Lane {
 /// Returns the chunks in time order and without overlap.
 pub(super) fn unite(mut chunks: Vec<Chunk>, wanted: &[Aggregate]) -> Result<Vec<Chunk>, ChunkError> {
     overlap::sort(&mut chunks);
-    let place = |chunk: Chunk| Ok((downsampled::first_raw_time(&chunk)?, chunk));
-    let mut placed: Vec<Placed> = chunks.into_iter().map(place).collect::<Result<_, ChunkError>>()?;
+    let with_start = |chunk: Chunk| Ok((downsampled::first_raw_time(&chunk)?, chunk));
+    let mut placed: Vec<Placed> = chunks.into_iter().map(with_start).collect::<Result<_, ChunkError>>()?;
     placed.sort_by_key(|(start, _)| *start);
     let mut out = Vec::with_capacity(placed.len());
     for group in overlap::groups(&placed, |(start, chunk)| (*start, chunk.max_time)) {

@@ -121,8 +121,9 @@ impl FoundSeries {
     /// A hash of the labels `instance` and `job` of each series, which is the same on all nodes.
     pub fn targets(&self) -> Vec<u16> {
         let target = |index: &HeadIndex, at: usize| {
-            let pairs =
-                self.series[at].place(index).map_or(&[][..], |place| index.pairs_of(&index.series[place]));
+            let pairs = self.series[at]
+                .index_position(index)
+                .map_or(&[][..], |index_position| index.pairs_of(&index.series[index_position]));
             let of_target = pairs
                 .iter()
                 .map(|pair| index.pairs.text(*pair))
@@ -164,10 +165,10 @@ impl FoundSeries {
             for piece in shard.pieces() {
                 let index = view.index.read();
                 let health = health.get_or_insert_with(|| health_series(&index, detail));
-                let places = piece
+                let index_positions = piece
                     .filter(|at| wanted(*at))
-                    .filter_map(|at| Some((at, self.series[at].place(&index)?)));
-                index.lock_each(places, SeriesState::prefetch_state, |at, indexed, state| {
+                    .filter_map(|at| Some((at, self.series[at].index_position(&index)?)));
+                index.lock_each(index_positions, SeriesState::prefetch_state, |at, indexed, state| {
                     let times = match detail {
                         CopyDetail::Digest => {
                             state.has_visible(window, reader.sees).then_some(Times::Unknown)
@@ -201,9 +202,10 @@ impl FoundSeries {
         for shard in &self.shards {
             for piece in shard.pieces() {
                 let index = shard.view.index.read();
-                let places =
-                    piece.filter(|at| has_samples[*at]).filter_map(|at| self.series[at].place(&index));
-                for indexed in places.map(|place| &index.series[place]) {
+                let index_positions = piece
+                    .filter(|at| has_samples[*at])
+                    .filter_map(|at| self.series[at].index_position(&index));
+                for indexed in index_positions.map(|index_position| &index.series[index_position]) {
                     let labels = index.labels(indexed);
                     if keep(&labels) {
                         out.push(SeriesChunks { labels, slot: indexed.slot, chunks: Vec::new() });
@@ -229,10 +231,10 @@ impl FoundSeries {
                 labels.take_if(|(epoch, _)| *epoch != index.epoch);
                 let (_, table) = labels.get_or_insert_with(|| (index.epoch, index.pairs.clone()));
                 let mut failure = None;
-                let places = piece
+                let index_positions = piece
                     .filter(|at| wanted(*at))
-                    .filter_map(|at| Some(((), self.series[at].place(&index)?)));
-                index.lock_each(places, SeriesState::prefetch, |(), indexed, state| {
+                    .filter_map(|at| Some(((), self.series[at].index_position(&index)?)));
+                index.lock_each(index_positions, SeriesState::prefetch, |(), indexed, state| {
                     let first = out.chunks.len();
                     match state.read_with(mint, maxt, sees, rule, &mut open, &mut out.chunks) {
                         Ok(()) if out.chunks.len() == first => {}
@@ -268,7 +270,7 @@ impl FoundInShard {
 impl Found {
     /// The series' current position in the index.
     #[inline]
-    fn place(&self, index: &HeadIndex) -> Option<usize> {
+    fn index_position(&self, index: &HeadIndex) -> Option<usize> {
         let is_here = |at: usize| index.series.get(at).is_some_and(|s| s.id == self.id && s.cell != NO_CELL);
         let at = self.ordinal as usize;
         if is_here(at) {

@@ -82,7 +82,7 @@ impl ChunkSpill {
         let len = bytes.len() as u64;
         let current = match &mut self.current {
             Some(current) if current.used + len <= current.map.len() as u64 => current,
-            place => place.insert(SpillFile::create(&self.dir, FILE_BYTES.max(len))?),
+            vacant => vacant.insert(SpillFile::create(&self.dir, FILE_BYTES.max(len))?),
         };
         let at = u32::try_from(current.used).map_err(io::Error::other)?;
         // Bytes of a failed write are after `used`, so no reader has them.

@@ -193,11 +193,11 @@ impl CheckpointRecords {
     }
 
     fn number(&mut self, index: &HeadIndex, id: PairId) -> u64 {
-        let (place, pair) = (id as usize, &index.pairs[id as usize]);
-        if place >= self.numbers.len() {
+        let (position, pair) = (id as usize, &index.pairs[id as usize]);
+        if position >= self.numbers.len() {
             self.numbers.resize(index.pairs.len(), None);
         }
-        if let Some((n, (name, value))) = &self.numbers[place]
+        if let Some((n, (name, value))) = &self.numbers[position]
             && Arc::ptr_eq(name, &pair.name)
             && Arc::ptr_eq(value, &pair.value)
         {
@@ -205,7 +205,7 @@ impl CheckpointRecords {
         }
         let n = self.next + self.new.len() as u64;
         self.new.push((pair.name.clone(), pair.value.clone()));
-        self.numbers[place] = Some((n, (pair.name.clone(), pair.value.clone())));
+        self.numbers[position] = Some((n, (pair.name.clone(), pair.value.clone())));
         n
     }
 

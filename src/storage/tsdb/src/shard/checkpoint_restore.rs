@@ -61,8 +61,8 @@ impl<'a> CheckpointRestore<'a> {
             return Ok(());
         }
         self.pairs.resize(self.pairs.len().max(first + pairs.len()), StoredPair::Lost);
-        for (place, (name, value)) in self.pairs[first..].iter_mut().zip(pairs) {
-            *place = StoredPair::Text(name, value);
+        for (dest, (name, value)) in self.pairs[first..].iter_mut().zip(pairs) {
+            *dest = StoredPair::Text(name, value);
         }
         Ok(())
     }

@@ -24,29 +24,29 @@ const NO_TIMES: Times = (i64::MAX, i64::MIN);
 /// its head.
 const WAITING_MAX: usize = 6 * PAGE;
 /// Bits of the position of a series in its page.
-const PLACE_BITS: u32 = PAGE.ilog2();
+const OFFSET_BITS: u32 = PAGE.ilog2();
 
 /// A sample that is not appended yet.
 #[derive(Clone, Copy, Default)]
 struct WaitingSample {
     /// Its time, and in the lowest bits the position of its series in the page.
-    time_and_place: i64,
+    time_and_offset: i64,
     v: f64,
 }
 
 impl WaitingSample {
     /// `None` when the time needs all its bits.
     fn new(cell: u32, t: i64, v: f64) -> Option<Self> {
-        let sample = Self { time_and_place: t << PLACE_BITS | i64::from(cell % PAGE as u32), v };
+        let sample = Self { time_and_offset: t << OFFSET_BITS | i64::from(cell % PAGE as u32), v };
         (sample.time() == t).then_some(sample)
     }
 
     fn time(self) -> i64 {
-        self.time_and_place >> PLACE_BITS
+        self.time_and_offset >> OFFSET_BITS
     }
 
-    fn place(self) -> usize {
-        self.time_and_place as usize % PAGE
+    fn page_offset(self) -> usize {
+        self.time_and_offset as usize % PAGE
     }
 }
 
@@ -99,14 +99,14 @@ fn widened((min, max): Times, t: i64) -> Times {
 }
 
 /// Sorts samples by series, and keeps the order of those of one series.
-fn sort_by_place(samples: &[WaitingSample], sorted: &mut Vec<WaitingSample>) {
+fn sort_by_offset(samples: &[WaitingSample], sorted: &mut Vec<WaitingSample>) {
     let mut next = [0; PAGE];
-    samples.iter().for_each(|sample| next[sample.place()] += 1);
+    samples.iter().for_each(|sample| next[sample.page_offset()] += 1);
     next.iter_mut().fold(0, |before: usize, count| before + std::mem::replace(count, before));
     sorted.resize(samples.len(), WaitingSample::default());
     for sample in samples {
-        sorted[next[sample.place()]] = *sample;
-        next[sample.place()] += 1;
+        sorted[next[sample.page_offset()]] = *sample;
+        next[sample.page_offset()] += 1;
     }
 }
 
@@ -177,11 +177,11 @@ impl WalReplay {
         let samples = if waiting.len() <= PAGE {
             &waiting
         } else {
-            sort_by_place(&waiting, &mut sorted);
+            sort_by_offset(&waiting, &mut sorted);
             &sorted
         };
-        for same in samples.chunk_by(|a, b| a.place() == b.place()) {
-            let cell = (page * PAGE + same[0].place()) as u32;
+        for same in samples.chunk_by(|a, b| a.page_offset() == b.page_offset()) {
+            let cell = (page * PAGE + same[0].page_offset()) as u32;
             self.append_floats(cell, same.iter().map(|sample| (sample.time(), sample.v, 0)));
         }
         waiting.clear();

@@ -35,8 +35,8 @@ pub(super) struct OpenSeries<'a> {
     selection: &'a Selection,
     limits: WriteLimits,
     now_ms: i64,
-    /// The place in `open` of each series as it is written.
-    places: HashMap<Box<str>, usize>,
+    /// The index in `open` of each series as it is written.
+    indexes: HashMap<Box<str>, usize>,
     open: Vec<Series>,
     open_bytes: usize,
     memory_bytes: usize,
@@ -48,14 +48,14 @@ pub(super) struct OpenSeries<'a> {
 
 impl<'a> OpenSeries<'a> {
     pub fn new(selection: &'a Selection, limits: WriteLimits, now_ms: i64, memory_bytes: usize) -> Self {
-        let ((places, open, open_bytes, file, line), sorter) =
+        let ((indexes, open, open_bytes, file, line), sorter) =
             (Default::default(), Sorter::new(memory_bytes));
-        Self { selection, limits, now_ms, places, open, open_bytes, memory_bytes, sorter, file, line }
+        Self { selection, limits, now_ms, indexes, open, open_bytes, memory_bytes, sorter, file, line }
     }
 
     /// The same text may mean another series in the next file.
     pub fn begin_file(&mut self, name: &str) {
-        self.places.clear();
+        self.indexes.clear();
         name.clone_into(&mut self.file);
     }
 
@@ -74,33 +74,33 @@ impl<'a> OpenSeries<'a> {
         self.sorter.batch.skip(reason, samples, None, || format!("{}, line {}: {why}", self.file, self.line));
     }
 
-    /// The place of the series that is written as `text`. It is valid until `limit_memory`.
-    pub fn place(
+    /// The index of the series that is written as `text`. It is valid until `limit_memory`.
+    pub fn series_index(
         &mut self,
         text: &str,
         parse: impl FnOnce() -> std::result::Result<Labels, String>,
     ) -> std::result::Result<usize, String> {
-        if let Some(place) = self.places.get(text) {
-            return Ok(*place);
+        if let Some(series_index) = self.indexes.get(text) {
+            return Ok(*series_index);
         }
         let labels = parse()?;
         self.open_bytes += SERIES_BYTES + text.len() + labels.heap_bytes();
         let name = self.selection.matches(&labels).then(|| self.selection.rename(labels));
         let refusal = name.as_ref().and_then(|(labels, _)| check_labels(labels, &self.limits).err());
         let refusal = refusal.map(|why| self.error(why).to_string());
-        self.places.insert(text.into(), self.open.len());
+        self.indexes.insert(text.into(), self.open.len());
         self.open.push(Series { name, refusal, samples: Vec::new() });
         Ok(self.open.len() - 1)
     }
 
     /// Whether the user wants the series, and the time if it is known. Faults of other samples do not matter.
-    pub fn is_selected(&self, place: usize, t: Option<i64>) -> bool {
+    pub fn is_selected(&self, series_index: usize, t: Option<i64>) -> bool {
         let (start, end) = self.selection.range();
-        self.open[place].name.is_some() && t.is_none_or(|t| (start..=end).contains(&t))
+        self.open[series_index].name.is_some() && t.is_none_or(|t| (start..=end).contains(&t))
     }
 
-    pub fn push(&mut self, place: usize, t: i64, v: f64) {
-        if !self.is_selected(place, Some(t)) {
+    pub fn push(&mut self, series_index: usize, t: i64, v: f64) {
+        if !self.is_selected(series_index, Some(t)) {
             return;
         }
         if let Err(why) = check_time(t, self.now_ms) {
@@ -111,12 +111,12 @@ impl<'a> OpenSeries<'a> {
             };
             return self.skip(INVALID_TIME, 1, format_args!("{why}. {fix}"));
         }
-        self.open[place].samples.push((t, v));
+        self.open[series_index].samples.push((t, v));
         self.open_bytes += SAMPLE_BYTES;
     }
 
     /// For formats with milliseconds. A time in seconds would be stored in January 1970, where nobody looks for it.
-    pub fn push_milliseconds(&mut self, place: usize, t: i64, v: f64) {
+    pub fn push_milliseconds(&mut self, series_index: usize, t: i64, v: f64) {
         let is_asked_for = self.selection.start.as_ref().is_some_and(|start| start.ms <= t);
         if (1_000_000_000..=self.now_ms / 1000).contains(&t) && !is_asked_for {
             self.skip(
@@ -125,7 +125,7 @@ impl<'a> OpenSeries<'a> {
                 "a time looks like seconds. Write milliseconds, or set --start=0 for 1970",
             );
         } else {
-            self.push(place, t, v);
+            self.push(series_index, t, v);
         }
     }
 
@@ -135,7 +135,7 @@ impl<'a> OpenSeries<'a> {
 
     /// Moves all samples to the sorter.
     fn close(&mut self) -> Result {
-        self.places.clear();
+        self.indexes.clear();
         self.open_bytes = 0;
         for Series { name, refusal, mut samples } in self.open.drain(..) {
             let Some((labels, replica)) = name else { continue };

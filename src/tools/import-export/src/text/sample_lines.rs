@@ -115,20 +115,21 @@ impl SampleLines {
 
 fn add_open_metrics(line: &str, kind: Kind, all: &mut OpenSeries<'_>) -> Result<(), String> {
     let (series, rest) = line.split_at(series_end(line)?);
-    let place =
-        all.place(series, || Ok(labels_of_series(series.as_bytes(), kind).map_err(|e| e.cause)?.build()))?;
-    if all.is_selected(place, None) {
+    let series_index = all.series_index(series, || {
+        Ok(labels_of_series(series.as_bytes(), kind).map_err(|e| e.cause)?.build())
+    })?;
+    if all.is_selected(series_index, None) {
         let (t, v) = time_and_value(rest)?;
-        all.push(place, t, v);
+        all.push(series_index, t, v);
     }
     Ok(())
 }
 
 fn add_json(line: &str, all: &mut OpenSeries<'_>) -> Result<(), String> {
     let ExportLine { labels, samples, invalid } = parse_line(line).ok_or(NO_EXPORT_LINE)?;
-    let place = all.place(&labels.to_string(), || Ok(labels))?;
-    if all.is_selected(place, None) {
-        samples.iter().for_each(|sample| all.push_milliseconds(place, sample.t, sample.v));
+    let series_index = all.series_index(&labels.to_string(), || Ok(labels))?;
+    if all.is_selected(series_index, None) {
+        samples.iter().for_each(|sample| all.push_milliseconds(series_index, sample.t, sample.v));
         all.skip(UNREADABLE, invalid, "a value or a timestamp is not a number");
     }
     Ok(())
@@ -137,7 +138,7 @@ fn add_json(line: &str, all: &mut OpenSeries<'_>) -> Result<(), String> {
 impl Dump {
     fn add(&mut self, line: &str, is_ended: bool, all: &mut OpenSeries<'_>) -> Result<(), String> {
         let (series, rest) = line.split_at(series_end(line)?);
-        let place = all.place(series, || printed_labels(series))?;
+        let series_index = all.series_index(series, || printed_labels(series))?;
         let (value, time) = rest
             .trim()
             .rsplit_once(char::is_whitespace)
@@ -151,14 +152,14 @@ impl Dump {
         self.live_series.clear();
         self.live_series += if v.is_some_and(f64::is_nan) { "" } else { series };
         match v {
-            _ if !all.is_selected(place, Some(t)) => {}
+            _ if !all.is_selected(series_index, Some(t)) => {}
             None if value.starts_with("{count:") => all.skip(DUMPED_HISTOGRAM, 1, series),
             None => return Err(invalid(value, "a number")),
             Some(v) if v.is_nan() && was_live && !series.contains("quantile=\"") => {
                 self.markers += 1;
-                all.push_milliseconds(place, t, stale_nan());
+                all.push_milliseconds(series_index, t, stale_nan());
             }
-            Some(v) => all.push_milliseconds(place, t, if v.is_nan() { normal_nan() } else { v }),
+            Some(v) => all.push_milliseconds(series_index, t, if v.is_nan() { normal_nan() } else { v }),
         }
         Ok(())
     }

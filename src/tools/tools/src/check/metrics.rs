@@ -137,15 +137,15 @@ fn print_counts(page: &Page) {
 pub(crate) fn run(args: &MetricsArgs) -> ExitCode {
     let (mut failed, mut linted) = (false, false);
     for file in &args.files {
-        let place = if file == "-" { String::new() } else { format!("{}: ", file.display()) };
+        let prefix = if file == "-" { String::new() } else { format!("{}: ", file.display()) };
         match super::read_input(file).and_then(read_page) {
             Err(why) => {
-                eprintln!("error: {place}{}", printable(&why.to_string()));
+                eprintln!("error: {prefix}{}", printable(&why.to_string()));
                 failed = true;
             }
             Ok(page) => {
                 for finding in findings(&page).iter().filter(|_| args.lint != "none") {
-                    eprintln!("{}{finding}", if args.files.len() > 1 { place.as_str() } else { "" });
+                    eprintln!("{}{finding}", if args.files.len() > 1 { prefix.as_str() } else { "" });
                     linted = true;
                 }
                 if args.extended {

@@ -33,7 +33,7 @@ impl LatencyHistogram {
             self.counts.iter_mut().for_each(|c| *c /= 2);
             self.count = self.counts.iter().sum();
         }
-        self.counts[place(us)] += 1;
+        self.counts[bucket(us)] += 1;
         self.count += 1;
     }
 
@@ -54,7 +54,7 @@ impl LatencyHistogram {
     }
 }
 
-fn place(us: u64) -> usize {
+fn bucket(us: u64) -> usize {
     let us = us.max(1 << SHORTEST_LOG2);
     let log2 = us.ilog2() as usize;
     let fine = (us >> (log2 - 2)) & (FINE - 1);
@@ -62,8 +62,8 @@ fn place(us: u64) -> usize {
 }
 
 /// The longest time that a counter covers.
-fn end(place: usize) -> u64 {
-    let (octave, fine) = (place / FINE as usize, place as u64 % FINE);
+fn end(bucket: usize) -> u64 {
+    let (octave, fine) = (bucket / FINE as usize, bucket as u64 % FINE);
     (FINE + fine + 1) << (octave + SHORTEST_LOG2 - 2)
 }
 

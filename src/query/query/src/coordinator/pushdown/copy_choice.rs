@@ -40,7 +40,7 @@ pub(super) struct CopyChoice {
 }
 
 /// A listed copy: hash of its labels, its holder, position in the list of that.
-type Place = (u64, u32, u32);
+type CopyRef = (u64, u32, u32);
 
 /// A copy of the series that is being decided.
 #[derive(Clone, Copy)]
@@ -58,21 +58,21 @@ pub(super) fn choose_copies(window: &Window, lists: &[CopyList], wishes: Wishes)
     let mut choice = CopyChoice::new(lists.len());
     let total: usize = lists.iter().map(|list| list.copies.len()).sum();
     let bits = (total / SORTED_COPIES.max(lists.len())).max(1).ilog2() as u8;
-    let (mut next, mut places, mut copies) = (vec![0; lists.len()], Vec::<Place>::new(), Vec::new());
+    let (mut next, mut copy_refs, mut copies) = (vec![0; lists.len()], Vec::<CopyRef>::new(), Vec::new());
     // The lists are sorted, so they are merged a narrow range of hashes at a time.
     for range in 0..1usize << bits {
         if range.is_multiple_of(256) {
             cooperative::yield_now();
         }
-        places.clear();
+        copy_refs.clear();
         for (holder, (list, next)) in (0..).zip(lists.iter().zip(&mut next)) {
             while let Some(copy) = list.copies.get(*next).filter(|copy| group_of(copy.hash, bits) == range) {
-                places.push((copy.hash, holder, *next as u32));
+                copy_refs.push((copy.hash, holder, *next as u32));
                 *next += 1;
             }
         }
-        places.sort_unstable_by_key(|place| place.0);
-        for series in places.chunk_by(|a, b| a.0 == b.0) {
+        copy_refs.sort_unstable_by_key(|copy_ref| copy_ref.0);
+        for series in copy_refs.chunk_by(|a, b| a.0 == b.0) {
             copies.clear();
             copies.extend(series.iter().map(|&(_, holder, at)| {
                 let (holder, at) = (holder as usize, at as usize);
@@ -134,9 +134,9 @@ impl CopyChoice {
 
 /// A holder with two copies in one place. They may be two series with the same hash, which only that holder can tell.
 fn holder_of_twins(copies: &[Candidate<'_>]) -> Option<usize> {
-    let place = |copy: &Candidate<'_>| (copy.holder, copy.kind.slot, copy.kind.is_in_blocks);
+    let copy_ref = |copy: &Candidate<'_>| (copy.holder, copy.kind.slot, copy.kind.is_in_blocks);
     (1..copies.len())
-        .find(|at| copies[..*at].iter().any(|other| place(other) == place(&copies[*at])))
+        .find(|at| copies[..*at].iter().any(|other| copy_ref(other) == copy_ref(&copies[*at])))
         .map(|at| copies[at].holder)
 }
 

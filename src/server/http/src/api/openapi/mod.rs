@@ -37,9 +37,9 @@ fn describe(operation: &Operation, method: &str) -> Value {
     let (mut listed, mut form, mut required) = (Vec::new(), Value::Null, Vec::new());
     for written in operation.parameters.iter().flat_map(|list| list.split(' ')) {
         let (name, is_required) = (written.trim_end_matches('!'), written.ends_with('!'));
-        let place = if path.contains(&format!("{{{name}}}")) { "path" } else { "query" };
-        if place == "path" || method == "get" {
-            listed.push(json!({ "name": name, "in": place, "required": is_required, "schema": parameters::schema(name) }));
+        let location = if path.contains(&format!("{{{name}}}")) { "path" } else { "query" };
+        if location == "path" || method == "get" {
+            listed.push(json!({ "name": name, "in": location, "required": is_required, "schema": parameters::schema(name) }));
         } else {
             form[name] = parameters::schema(name);
             required.extend(is_required.then_some(name));

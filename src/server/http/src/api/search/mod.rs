@@ -21,7 +21,7 @@ use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes};
 
 /// Scoring gives way to other requests after about this many comparisons of characters.
-const WORK_PER_TURN: usize = 1 << 20;
+const WORK_PER_YIELD: usize = 1 << 20;
 
 /// Answers GET and POST.
 ///
@@ -92,7 +92,7 @@ async fn rank(mut words: Vec<String>, options: &SearchOptions) -> Vec<(String, f
         if options.order != Order::Score && found.len() > options.limit {
             break;
         }
-        if work > WORK_PER_TURN {
+        if work > WORK_PER_YIELD {
             work = 0;
             tokio::task::yield_now().await;
         }

@@ -245,16 +245,20 @@ impl<'a> Columns<'a> {
         };
         let key = format!("{:?}", Vec::from_iter(names().map(cell)));
         for (at, column) in values() {
-            let place = series.place(&format!("{at}{key}"), || self.labels(column, cells));
-            let place = place.map_err(|why| series.skip(UNREADABLE, 1, why)).ok();
-            let Some(place) = place.filter(|place| series.is_selected(*place, Some(t))) else { continue };
+            let series_index = series.series_index(&format!("{at}{key}"), || self.labels(column, cells));
+            let series_index = series_index.map_err(|why| series.skip(UNREADABLE, 1, why)).ok();
+            let Some(series_index) =
+                series_index.filter(|series_index| series.is_selected(*series_index, Some(t)))
+            else {
+                continue;
+            };
             let bits = column.decimals.choose(
                 numbers::read(cell(at)),
                 options.has_decimal_comma,
                 "--csv.decimal=point or comma",
             );
             match bits.map_err(|advice| ambiguous(cell(at), advice))? {
-                Some(bits) => series.push(place, t, f64::from_bits(bits)),
+                Some(bits) => series.push(series_index, t, f64::from_bits(bits)),
                 None => series.skip(
                     UNREADABLE,
                     1,

@@ -1,7 +1,7 @@
 //! Lets the targets of one host take turns on its open connections.
 //!
 //! The scrapes of a tick begin together. Each would open a connection, and the client keeps only `CONNECTIONS` of them.
-//! The wait for a turn is limited, so slow targets do not hold up others. Bound: one entry for each host with a request.
+//! The wait for a permit is limited, so slow targets do not hold up others. Bound: one entry for each host with a request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,31 +15,32 @@ const CONNECTIONS: usize = 2;
 
 /// The hosts that have requests running or waiting.
 #[derive(Default)]
-pub(crate) struct HostTurns(Mutex<HashMap<String, Arc<Semaphore>>>);
+pub(crate) struct HostLimiter(Mutex<HashMap<String, Arc<Semaphore>>>);
 
 /// Held during a request.
-pub(crate) struct HostTurn<'a> {
-    turns: &'a HostTurns,
+pub(crate) struct HostPermit<'a> {
+    limiter: &'a HostLimiter,
     host: &'a str,
     connections: Option<Arc<Semaphore>>,
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl HostTurns {
+impl HostLimiter {
     /// Waits until a connection to `host` is free, but at most `wait_max`.
-    pub async fn wait<'a>(&'a self, host: &'a str, wait_max: Duration) -> HostTurn<'a> {
+    pub async fn wait<'a>(&'a self, host: &'a str, wait_max: Duration) -> HostPermit<'a> {
         let connections =
             self.0.lock().entry_ref(host).or_insert_with(|| Semaphore::new(CONNECTIONS).into()).clone();
-        let mut turn = HostTurn { turns: self, host, connections: Some(connections.clone()), permit: None };
-        turn.permit =
+        let mut guard =
+            HostPermit { limiter: self, host, connections: Some(connections.clone()), permit: None };
+        guard.permit =
             tokio::time::timeout(wait_max, connections.acquire_owned()).await.ok().and_then(Result::ok);
-        turn
+        guard
     }
 }
 
-impl Drop for HostTurn<'_> {
+impl Drop for HostPermit<'_> {
     fn drop(&mut self) {
-        let mut hosts = self.turns.0.lock();
+        let mut hosts = self.limiter.0.lock();
         drop((self.permit.take(), self.connections.take()));
         if hosts.get(self.host).is_some_and(|connections| Arc::strong_count(connections) == 1) {
             hosts.remove(self.host);
@@ -59,18 +60,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_waits_only_for_its_own_host_and_not_for_long() {
-        let turns = HostTurns::default();
+        let limiter = HostLimiter::default();
         {
-            let [first, _second] = [turns.wait("a", LONG).await, turns.wait("a", LONG).await];
-            let mut third = pin!(turns.wait("a", LONG));
+            let [first, _second] = [limiter.wait("a", LONG).await, limiter.wait("a", LONG).await];
+            let mut third = pin!(limiter.wait("a", LONG));
             assert!(poll!(&mut third).is_pending());
-            assert!(turns.wait("b", LONG).await.permit.is_some());
-            assert!(turns.wait("a", Duration::from_millis(1)).await.permit.is_none());
+            assert!(limiter.wait("b", LONG).await.permit.is_some());
+            assert!(limiter.wait("a", Duration::from_millis(1)).await.permit.is_none());
             drop(first);
             let third = third.await;
             assert!(third.permit.is_some());
-            assert!(poll!(pin!(turns.wait("a", LONG))).is_pending(), "it is dropped while it waits");
+            assert!(poll!(pin!(limiter.wait("a", LONG))).is_pending(), "it is dropped while it waits");
         }
-        assert!(turns.0.lock().is_empty());
+        assert!(limiter.0.lock().is_empty());
     }
 }

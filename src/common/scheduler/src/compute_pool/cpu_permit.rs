@@ -1,21 +1,21 @@
-//! The turns of one computation: where it gives way, pauses and ends.
+//! The time slices of one computation: where it gives way, pauses and ends.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use koios_model::cooperative::ProcessorTurn;
+use koios_model::cooperative::CpuPermit;
 use parking_lot::Mutex;
 
 use super::{Owner, Pause, STALL_CHECK_INTERVAL, Scheduler, Waiter};
 use crate::light_load::HeavyQuery;
 use crate::run_queue::{RunQueue, SLICE_NS, Ticket, rank};
 
-/// The turns of one computation.
-pub(crate) struct PoolTurn {
+/// The time slices of one computation.
+pub(crate) struct PoolPermit {
     scheduler: Arc<Scheduler>,
     owner: Owner,
-    /// That of the current turn.
+    /// That of the current time slice.
     ticket: Mutex<Ticket>,
     /// When the current slice began.
     since_ns: AtomicU64,
@@ -23,7 +23,7 @@ pub(crate) struct PoolTurn {
     used_ns: AtomicU64,
 }
 
-impl PoolTurn {
+impl PoolPermit {
     /// Counts the current slice and frees its processor.
     fn end(&self, queue: &mut RunQueue<Waiter>, now_ns: u64) {
         let slice_ns = now_ns.saturating_sub(self.since_ns.load(Ordering::Relaxed));
@@ -31,7 +31,7 @@ impl PoolTurn {
         if let Some(tenant) = self.owner.tenant {
             queue.tenants.charge(tenant, now_ns, slice_ns);
         }
-        queue.end_turn(*self.ticket.lock());
+        queue.finish_slice(*self.ticket.lock());
     }
 
     fn pause_for_light_queries(&self, query: &HeavyQuery) {
@@ -49,7 +49,7 @@ impl PoolTurn {
         self.acquire();
     }
 
-    /// Blocks this thread until its next turn. `is_running`: whether it has a turn, which ends first.
+    /// Blocks this thread until its next time slice. `is_running`: whether it has a time slice, which ends first.
     fn wait(&self, is_running: bool) {
         let pause = Arc::new(Pause { granted: OnceLock::new(), thread: std::thread::current() });
         self.scheduler.change(|queue, now| {
@@ -72,7 +72,7 @@ impl PoolTurn {
     }
 }
 
-impl ProcessorTurn for PoolTurn {
+impl CpuPermit for PoolPermit {
     fn yield_now(&self) {
         self.owner.heavy.iter().for_each(|query| self.pause_for_light_queries(query));
         // The time of a tenant is counted also while nobody waits.
@@ -93,13 +93,13 @@ impl ProcessorTurn for PoolTurn {
     }
 }
 
-/// Ends a turn for good: when the computation has ended or panicked, or never runs because the process ends.
-pub(crate) struct EndOnDrop(pub Arc<PoolTurn>);
+/// Ends a time slice for good: when the computation has ended or panicked, or never runs because the process ends.
+pub(crate) struct EndOnDrop(pub Arc<PoolPermit>);
 
 impl EndOnDrop {
     pub(super) fn begin(scheduler: Arc<Scheduler>, owner: Owner, ticket: Ticket, now_ns: u64) -> Self {
         let since_ns = AtomicU64::new(now_ns);
-        Self(Arc::new(PoolTurn {
+        Self(Arc::new(PoolPermit {
             scheduler,
             owner,
             ticket: Mutex::new(ticket),
