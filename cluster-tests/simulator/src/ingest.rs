@@ -57,7 +57,7 @@ impl Process {
         let usable =
             |m: &koios_cluster::Member| m.is_ready() && !self.reach.is_ejected(&m.name, m.generation);
         let placed = items.iter().map(|s| {
-            let key = replica_placement::series_key("", &self.common.labels[&s.key.0]);
+            let key = replica_placement::series_key_of_hash("", self.common.labels[&s.key.0].hash64());
             replica_placement::place_series(&ring, key, &usable)
         });
         let (quorum, sends) = QuorumWrite::new(placed.collect());

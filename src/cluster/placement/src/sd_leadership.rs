@@ -146,11 +146,6 @@ impl SdLeadership {
         let ago = |at: Option<u64>| at.map(|t| now_ns.saturating_sub(t));
         (self.leads, ago(self.tried_ns), ago(self.heard_ns))
     }
-
-    /// Name of the leader that this node follows.
-    pub fn leader(&self) -> Option<&str> {
-        self.leader.as_deref()
-    }
 }
 
 #[cfg(test)]

@@ -98,12 +98,6 @@ impl Config {
     pub fn out_of_order_window_ms(&self) -> i64 {
         self.storage.tsdb.out_of_order_time_window_ms.unwrap_or(self.koios.storage.out_of_order_window_ms)
     }
-
-    /// Age at which local data is deleted, milliseconds. `storage.tsdb` takes precedence over
-    /// `koios.storage`.
-    pub fn retention_ms(&self) -> i64 {
-        self.storage.tsdb.retention_time_ms.unwrap_or(self.koios.storage.retention_ms)
-    }
 }
 
 /// Reads a file and the files it includes.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use koios_chunk::IntHistogram;
-use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
+use koios_chunk::varint::{get_uvarint, get_varint, put_bytes, put_uvarint, put_varint};
 use koios_model::histogram::CUSTOM_SCHEMA;
 use koios_model::metadata::{MetricKind, MetricMetadata};
 use koios_model::{Exemplar, FloatHistogram, Labels, ReplicaSlot};
@@ -109,7 +109,7 @@ pub(crate) fn encode_samples(
             put_varint(&mut out, entry.t.wrapping_sub(start));
         }
         if let Some(histogram) = histogram {
-            put_part(&mut out, &histogram.fields);
+            put_bytes(&mut out, &histogram.fields);
         }
         (last_id, last_t, times) = (id.0, entry.t, (times.0.min(entry.t), times.1.max(entry.t)));
     }
@@ -158,7 +158,7 @@ pub(crate) fn decode_batch(mut bytes: &[u8], mut visit: impl FnMut(Record)) -> O
 /// Appends a batch of a log, which arrived this many milliseconds ago.
 pub(crate) fn put_batch(out: &mut Vec<u8>, age_ms: u64, batch: &[u8]) {
     put_uvarint(out, age_ms);
-    put_part(out, batch);
+    put_bytes(out, batch);
 }
 
 /// Age and bytes of the batches of `put_batch`.
@@ -179,7 +179,7 @@ pub(crate) fn get_series(input: &mut &[u8]) -> Option<(ReplicaSlot, Labels)> {
 
 pub(crate) fn put_metadata(out: &mut Vec<u8>, family: &str, metadata: &MetricMetadata) {
     out.push(metadata.kind as u8);
-    [family, &metadata.help, &metadata.unit].iter().for_each(|text| put_part(out, text.as_bytes()));
+    [family, &metadata.help, &metadata.unit].iter().for_each(|text| put_bytes(out, text.as_bytes()));
 }
 
 pub(crate) fn get_metadata<'a>(input: &mut &'a [u8]) -> Option<(&'a str, MetricMetadata)> {
@@ -223,7 +223,7 @@ impl TargetMetadata {
         self.sources.iter().for_each(|source| put_uvarint(out, *source));
         for (family, targets) in &self.families {
             out.extend_from_slice(family);
-            put_part(out, targets);
+            put_bytes(out, targets);
         }
     }
 }
@@ -245,17 +245,12 @@ pub(crate) fn decode_target_metadata(
 
 fn put_labels(out: &mut Vec<u8>, labels: &Labels) {
     put_uvarint(out, labels.len() as u64);
-    labels.iter().flat_map(|(name, value)| [name, value]).for_each(|text| put_part(out, text.as_bytes()));
+    labels.iter().flat_map(|(name, value)| [name, value]).for_each(|text| put_bytes(out, text.as_bytes()));
 }
 
 fn get_labels(input: &mut &[u8]) -> Option<Labels> {
     let pairs = (0..get_uvarint(input)?).map(|_| Some((get_text(input)?, get_text(input)?)));
     Some(Labels::from_pairs(pairs.collect::<Option<Vec<_>>>()?))
-}
-
-fn put_part(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_uvarint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }
 
 fn get_part<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {

@@ -17,6 +17,13 @@ pub fn put_uvarint(out: &mut Vec<u8>, mut v: u64) {
     out.push(v as u8);
 }
 
+/// Appends bytes after their length.
+#[inline]
+pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_uvarint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
 /// Appends a signed value.
 #[inline]
 pub fn put_varint(out: &mut Vec<u8>, v: i64) {

@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use koios_chunk::replicas::{Replica, Replicas};
-use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
+use koios_chunk::varint::{get_uvarint, get_varint, put_bytes, put_uvarint, put_varint};
 use koios_chunk::{Chunk, Encoding};
 use koios_model::{Labels, ReplicaSlot, SampleColumns};
 use koios_remote_api::import::{ImportError, REFUSED_SERIES};
@@ -257,11 +257,6 @@ fn read_field(reader: &mut impl Read) -> io::Result<Bytes> {
     reader.read_exact(&mut length)?;
     let mut field = vec![0; u64::from_le_bytes(length) as usize];
     reader.read_exact(&mut field).map(|()| field.into())
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_uvarint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }
 
 fn get_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use koios_model::format::counted;
-use koios_model::{ErrorCode, HasErrorCode, Labels};
+use koios_model::{ErrorCode, HasErrorCode};
 use xxhash_rust::xxh64::xxh64;
 
 use crate::ownership::preferred_nodes;
@@ -23,12 +23,7 @@ pub const FACTOR_MAX: usize = 3;
 /// How long a dead node stays in the ring, milliseconds: as long as gossip remembers it.
 pub const RING_GRACE_MS: i64 = 600_000;
 
-/// Hash of a series and its tenant, for placement.
-pub fn series_key(tenant: &str, labels: &Labels) -> u64 {
-    series_key_of_hash(tenant, labels.hash64())
-}
-
-/// The same from the hash of the labels.
+/// Key of a series for placement, from its tenant and the hash of its labels.
 pub fn series_key_of_hash(tenant: &str, hash: u64) -> u64 {
     xxh64(tenant.as_bytes(), hash)
 }

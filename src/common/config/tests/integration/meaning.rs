@@ -14,7 +14,8 @@ fn good(name: &str) -> Config {
 fn no_file_has_every_default() {
     let c = Config::default();
     assert_eq!((c.global.scrape_interval_ms, c.global.scrape_timeout_ms), (60_000, 10_000));
-    assert_eq!((c.retention_ms(), c.out_of_order_window_ms()), (15 * 86_400_000, 1_800_000));
+    assert_eq!(c.storage.tsdb.retention_time_ms, None);
+    assert_eq!((c.koios.storage.retention_ms, c.out_of_order_window_ms()), (15 * 86_400_000, 1_800_000));
     assert_eq!((c.koios.scrape.replicas, c.koios.cluster.name.as_str()), (2, "default"));
     assert!(c.scrape_configs.is_empty() && c.file.is_none());
     assert!(c.redacted_yaml().starts_with("global:\n  scrape_interval: 1m\n"), "{}", c.redacted_yaml());
@@ -54,8 +55,8 @@ fn full_file_is_read_field_by_field() {
     assert!(ca.ends_with("config/good/ca.pem"));
     assert_eq!(c.remote_write[0].queue.max_backoff_ms, 10_000);
     assert_eq!(
-        (c.retention_ms(), c.koios.storage.retention_ms, c.koios.storage.wal_sync),
-        (30 * 86_400_000, 0, WalSync::Interval)
+        (c.storage.tsdb.retention_time_ms, c.koios.storage.retention_ms, c.koios.storage.wal_sync),
+        (Some(30 * 86_400_000), 0, WalSync::Interval)
     );
     assert_eq!(c.koios.query.replica_labels, ["replica", "prometheus_replica"]);
     assert_eq!(c.tracing.as_ref().map(|t| (t.grpc, t.gzip)), Some((false, true)));

@@ -81,7 +81,7 @@ impl<'a> Locks<'a> {
     ) -> Result<(Self, Vec<CachedTotals>), OtlpError> {
         let (deadline_ns, mut pause_max_ms) = (totals.clock.mono_ns() + WAIT_NS, 8);
         loop {
-            let locks = Self::place(totals, tenant, keys);
+            let locks = Self::with_holders(totals, tenant, keys);
             let (copies, ring) = (locks.lock_all().await, &locks.ring);
             if copies.iter().all(|c| ring.is_majority(c.locked) || (ring.is_quorum(c.locked) && !c.is_busy)) {
                 return Ok((locks, copies));
@@ -101,7 +101,7 @@ impl<'a> Locks<'a> {
         }
     }
 
-    fn place(totals: &'a DeltaTotals, tenant: &'a str, keys: &'a [u64]) -> Self {
+    fn with_holders(totals: &'a DeltaTotals, tenant: &'a str, keys: &'a [u64]) -> Self {
         let view = totals.views.borrow().clone();
         let ring = StateRing::of(&view, totals.clock.now_ms());
         let mut holders = Vec::from_iter(ring.nodes.iter().map(|node| (node.clone(), Vec::new())));

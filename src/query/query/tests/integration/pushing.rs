@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use koios_chunk::{SeriesChunks, encode, encode_xor};
-use koios_cluster::ownership::replica_placement::series_key;
+use koios_cluster::ownership::replica_placement::series_key_of_hash;
 use koios_model::{FloatHistogram, ReplicaSlot, SampleColumns};
 use koios_promql::{HelperTask, HelperThreads, QueryControl, QueryOutput, QueryParams, QueryPlan, parse};
 use koios_query::request::fragment::SeriesForm;
@@ -250,7 +250,8 @@ async fn five_nodes_read_each_series_once_also_where_the_ring_has_not_put_it() {
         let head = |at: u64| {
             let copy = |n: usize| {
                 let fate = xxhash_rust::xxh3::xxh3_64_with_seed(&n.to_le_bytes(), at);
-                let owners = koios_cluster::owners(&ring, series_key("", &made(n, 2).labels), 3);
+                let owners =
+                    koios_cluster::owners(&ring, series_key_of_hash("", made(n, 2).labels.hash64()), 3);
                 let is_odd = (fate >> 32).is_multiple_of(odd) && fate % 8 != 1;
                 let is_here = owners.contains(&ring[at as usize]) != (is_odd && fate % 8 == 3);
                 is_here.then(|| copy_of(n, if is_odd { fate } else { 0 }))

@@ -10,12 +10,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use koios_chunk::varint::put_uvarint;
+use koios_chunk::varint::{put_bytes, put_uvarint};
 use koios_model::Labels;
 
 use super::spool::{ALL_SERIES, Label, PostingsSpool, Spool};
 use super::tables::Symbols;
-use super::writer::{IndexFile, encode_chunks, in_order, out_of_order, put_bytes};
+use super::writer::{IndexFile, encode_chunks, in_order, out_of_order};
 use super::{ChunkRef, HEADER_BYTES, INDEX_FILE, MAGIC, SERIES_ALIGN, Toc, VERSION};
 use crate::crc::crc32c;
 use crate::decoder::BlockDecoder;

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use koios_chunk::varint::{put_uvarint, put_varint};
+use koios_chunk::varint::{put_bytes, put_uvarint, put_varint};
 use koios_model::Labels;
 use koios_model::failpoint::{self, FailpointWriter};
 
@@ -117,12 +117,6 @@ pub(super) fn out_of_order(labels: &Labels, after: bool) -> BlockError {
     } else {
         format!("series {labels} does not sort after the one before it")
     })
-}
-
-/// Appends bytes after their length.
-pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_uvarint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }
 
 /// Replaces the content of `out` by the chunk references of a series entry.

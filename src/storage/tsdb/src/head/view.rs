@@ -120,11 +120,6 @@ impl HeadView {
         }
     }
 
-    /// Number of the shard.
-    pub fn shard(&self) -> u16 {
-        self.shard
-    }
-
     /// Series that satisfy all matchers and have samples in `mint..=maxt`, in any order, with the chunks that
     /// overlap the range. The chunks are in time order and do not overlap.
     ///

@@ -168,11 +168,6 @@ impl EndpointSet {
         all
     }
 
-    /// A set without endpoints.
-    pub fn empty(cluster: ClusterIdentity, clock: Arc<dyn Clock>) -> Self {
-        Self::new(cluster, Vec::new(), Vec::new(), clock)
-    }
-
     /// Whether results must report that an endpoint is missing: it is strict, or answered not long ago.
     pub fn must_report_missing(&self, endpoint: &Endpoint) -> bool {
         let lately = |at: i64| self.clock.now_ms().saturating_sub(at) < REMEMBER_MISSING_MS;

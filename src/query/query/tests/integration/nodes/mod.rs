@@ -328,7 +328,12 @@ impl Cluster {
             local_querier: self.nodes[i].local_querier.clone(),
             stats: Arc::default(),
             hedger: Arc::new(Hedger::new(self.clock.clone(), true)),
-            endpoints: Arc::new(EndpointSet::empty(Arc::new(|| "test".to_owned()), self.clock.clone())),
+            endpoints: Arc::new(EndpointSet::new(
+                Arc::new(|| "test".to_owned()),
+                vec![],
+                vec![],
+                self.clock.clone(),
+            )),
         }
     }
 
