@@ -47,7 +47,7 @@ const IDLE_CHECK_ROUNDS: u64 = 20;
 type CalledPeer = (String, u64, std::net::SocketAddr);
 
 crate::peer_call! {
-    /// What waits and what fails at a node. Nodes of version c2685d54 send no request.
+    /// What waits and what fails at a node. Nodes of version 0.1.0 send no request.
     pub(crate) Health = Read("health", Option<HealthRequest>) -> HealthResponse;
 }
 

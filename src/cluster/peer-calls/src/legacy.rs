@@ -1,6 +1,6 @@
-//! Calls in the form of version c2685d54, which has the methods `Report` and `Act` instead of `Call`.
+//! Calls in the form of version 0.1.0, which has the methods `Report` and `Act` instead of `Call`.
 //!
-//! This file and both methods can go with the first version that need not share a cluster with c2685d54.
+//! This file and both methods can go with the first version that need not share a cluster with 0.1.0.
 //!
 //! The JSON of each request and response is the same in both forms; only the wrapping differs. A call in `REPORTS` has
 //! the kind `Read` (`frontend`: `Query`). A call in `ACTIONS` has the kind `Action` and the response `()`. Calls that are

@@ -22,7 +22,7 @@
 //! let own: LostRanges = calls.call::<Lost>(&request).await?;
 //! ```
 //!
-//! `legacy` lists the name, the kind and the request of every call that nodes of version c2685d54 know. The calls that
+//! `legacy` lists the name, the kind and the request of every call that nodes of version 0.1.0 know. The calls that
 //! the HTTP API sends are declared in `api_calls`. Handlers are registered before the gRPC server starts.
 //!
 //! No subject calls all peers at intervals: what every node must know of every other one is a `Report`.

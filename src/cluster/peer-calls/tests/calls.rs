@@ -1,4 +1,4 @@
-//! Typed calls over gRPC, and the forms in which nodes of version c2685d54 send them.
+//! Typed calls over gRPC, and the forms in which nodes of version 0.1.0 send them.
 
 use std::sync::Arc;
 use std::time::Duration;

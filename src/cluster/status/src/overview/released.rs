@@ -1,4 +1,4 @@
-//! A report for a node of version c2685d54, which does not know `ReportCall`: what one reading of its metrics tells. Pure.
+//! A report for a node of version 0.1.0, which does not know `ReportCall`: what one reading of its metrics tells. Pure.
 
 use koios_cluster::Member;
 

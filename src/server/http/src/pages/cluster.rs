@@ -49,7 +49,7 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
         );
     }
     let text = format!("<pre class=terminal>{}</pre>", app::escape(&text.unwrap_or_else(|e| e.message)));
-    // Open pages of version c2685d54 ask for their content in this way.
+    // Open pages of version 0.1.0 ask for their content in this way.
     let is_part = request.query_string().split('&').any(|p| p == "part=1");
     app::html_response(if is_part {
         text
@@ -72,7 +72,7 @@ async fn current_text(state: &web::Data<ApiState>, request: &HttpRequest) -> Res
     .await
 }
 
-/// Answers GET with the script that a page of version c2685d54 loads, when a load balancer sends that request here.
+/// Answers GET with the script that a page of version 0.1.0 loads, when a load balancer sends that request here.
 pub async fn script() -> HttpResponse {
     HttpResponse::Ok()
         .content_type("text/javascript; charset=utf-8")
