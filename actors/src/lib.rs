@@ -10,7 +10,6 @@
 //! mailbox has a bound.
 
 pub mod actix_ext;
-pub mod admin;
 pub mod cluster;
 pub mod compaction;
 pub mod configuration;

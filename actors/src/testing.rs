@@ -5,24 +5,27 @@ use std::path::Path;
 use std::sync::Arc;
 
 use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, list_blocks};
+use koios_block_copies::UnreplicatedRanges;
+use koios_bucket_compaction::{LeaseManager, WorkerContext};
 use koios_chunk::SeriesChunks;
 use koios_compact::merge_budget::MergeBudget;
 use koios_heads::HeadViews;
 use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot, RequestMemory, SampleColumns};
+use koios_node_storage::head_parts::block_meta_extras;
+use koios_node_storage::recently_cut::RecentlyCutBlocks;
+use koios_node_storage::{BlockStorage, CatalogueHandle, NodeStorage};
 use koios_objstore::block_transfer::fetch_block;
 use koios_objstore::{Bucket, BucketConfig};
 use koios_placement::wal_recovery::SILENCE_NS;
 use koios_store::{BlockPool, Catalogue, VisibilityDelays};
 use koios_tsdb::ShardOptions;
+use koios_wal_archive::WalRecovery;
+use koios_wal_archive::metrics::WalArchiveStats;
 use tokio::runtime::Handle;
 
 use crate::actix_ext::NodeRuntime;
-use crate::compaction::shared_bucket::{LeaseManager, WorkerContext};
 use crate::ingest::ShardRouter;
-use crate::store::{CatalogueActor, CatalogueHandle, CatalogueSetup, NodeStorage};
-use crate::upload::block_uploader::block_meta_extras;
-use crate::upload::recently_cut::RecentlyCutBlocks;
-use crate::upload::{WalArchiveStats, WalRecovery};
+use crate::store::catalogue::{CatalogueActor, CatalogueSetup};
 
 /// Time between the samples of `write_block`, milliseconds.
 pub const STEP: i64 = 100;
@@ -60,27 +63,25 @@ pub fn runtime(clock: Arc<dyn Clock>) -> NodeRuntime {
     NodeRuntime::new(clock, Handle::current(), RequestMemory::unlimited(), 2)
 }
 
-/// The storage of the node `n` in `dir`, with its own bucket and without shards.
-pub async fn storage(runtime: &NodeRuntime, dir: &Path) -> NodeStorage {
+/// The storage of the node `n` in `dir`, with its own bucket.
+pub async fn storage(runtime: &NodeRuntime, dir: &Path) -> BlockStorage {
     let bucket = Bucket::open(&BucketConfig::directory(dir.join("bucket")), id(99)).await.unwrap();
     storage_on(runtime, dir, bucket)
 }
 
 /// As `storage`, on any bucket.
-pub fn storage_on(runtime: &NodeRuntime, dir: &Path, bucket: Bucket) -> NodeStorage {
-    NodeStorage {
+pub fn storage_on(runtime: &NodeRuntime, dir: &Path, bucket: Bucket) -> BlockStorage {
+    BlockStorage {
         node: "n".to_owned(),
         dir: dir.to_owned(),
-        heads: Arc::new(HeadViews::new(0)),
-        router: ShardRouter::new(Vec::new()),
         block_range_ms: 7_200_000,
         cutting: Arc::default(),
         recently_cut: RecentlyCutBlocks::open(dir.join("moved"), runtime.clock.clone()),
-        block_ledger: crate::cluster::UnreplicatedRanges::open(dir, false, 0).blocks,
+        block_ledger: UnreplicatedRanges::open(dir, false, 0).blocks,
         block_pool: Arc::new(BlockPool::new(bucket.clone(), dir.join("cache"), Labels::empty())),
         bucket,
         own_bucket: true,
-        catalogue: CatalogueHandle::default(),
+        catalogue: CatalogueHandle::new(CatalogueActor::mailbox()),
         external: Labels::empty().into(),
         pool: runtime.pool.clone(),
         net: runtime.net.clone(),
@@ -88,11 +89,18 @@ pub fn storage_on(runtime: &NodeRuntime, dir: &Path, bucket: Bucket) -> NodeStor
     }
 }
 
+/// Adds a head without shards.
+pub fn with_head(blocks: Arc<BlockStorage>) -> Arc<NodeStorage> {
+    let shards = Box::new(ShardRouter::new(Vec::new()));
+    Arc::new(NodeStorage { blocks, heads: Arc::new(HeadViews::new(0)), shards })
+}
+
 /// Starts a catalogue of all blocks, without a cache file.
-pub fn with_catalogue(runtime: &NodeRuntime, storage: NodeStorage) -> Arc<NodeStorage> {
-    let storage = Arc::new(storage);
+pub fn with_catalogue(runtime: &NodeRuntime, storage: BlockStorage) -> Arc<BlockStorage> {
+    let mailbox = CatalogueActor::mailbox();
+    let storage = Arc::new(BlockStorage { catalogue: CatalogueHandle::new(mailbox.clone()), ..storage });
     let setup = CatalogueSetup { visibility: VisibilityDelays::default(), selector: None, cache_file: None };
-    CatalogueActor::start(runtime, storage.clone(), setup);
+    CatalogueActor::start(runtime, &mailbox, storage.clone(), setup);
     storage
 }
 
@@ -137,7 +145,7 @@ pub fn samples(names: &[&str], times: std::ops::Range<i64>) -> BTreeSet<(String,
 }
 
 /// The leases of a node in a shared bucket.
-pub fn leases(storage: &NodeStorage) -> Arc<LeaseManager> {
+pub fn leases(storage: &BlockStorage) -> Arc<LeaseManager> {
     Arc::new(LeaseManager {
         bucket: storage.bucket.clone(),
         owner: storage.node.clone(),
@@ -150,7 +158,7 @@ pub fn leases(storage: &NodeStorage) -> Arc<LeaseManager> {
 }
 
 /// What a node needs to compact a shared bucket.
-pub fn worker_context(storage: &NodeStorage) -> WorkerContext {
+pub fn worker_context(storage: &BlockStorage) -> WorkerContext {
     WorkerContext {
         bucket: storage.bucket.clone(),
         clock: storage.clock.clone(),
@@ -167,7 +175,7 @@ pub fn worker_context(storage: &NodeStorage) -> WorkerContext {
 }
 
 /// The recovery of a node that is ready and alone, and whose own WAL has the number 99.
-pub fn wal_recovery(storage: Arc<NodeStorage>) -> WalRecovery {
+pub fn wal_recovery(storage: Arc<BlockStorage>) -> WalRecovery {
     let shipper = WalArchiveStats::default();
     shipper.log.store(99, std::sync::atomic::Ordering::Relaxed);
     WalRecovery {

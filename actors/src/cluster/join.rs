@@ -17,13 +17,12 @@ use koios_cluster::join::{Contacts, JoinResult, Joiner};
 use koios_cluster::ownership::replica_placement::{is_known_by_majority, write_ring};
 use koios_cluster::{ClusterView, Gossip, JoinProblem, LostRanges, TimeRange, pause_factor};
 use koios_model::Clock;
+use koios_node_storage::CatalogueHandle;
 use koios_objstore::{Bucket, BucketAccess};
 use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients, Raw};
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::store::CatalogueHandle;
 
 /// Timeout for the response of one peer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,22 +15,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};
-use arc_swap::ArcSwap;
+use koios_block_copies::UnreplicatedRanges;
+use koios_block_copies::scrape_ledger::SingleRanges;
 use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
 use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
 use koios_cluster::ownership::replica_placement::{FACTOR_MAX, survives_zone_loss, write_ring};
 use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
 use koios_heads::HeadViews;
 use koios_model::Clock;
+use koios_node_storage::{CatalogueHandle, WarmupState};
 use koios_runtime::until_tick;
 use koios_store::CatalogueView;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::UnreplicatedRanges;
-use super::block_copies::scrape_ledger::SingleRanges;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
-use crate::store::{CatalogueHandle, WarmupState};
 
 /// Bound of the mailbox.
 const BOUND: usize = 16;
@@ -214,23 +213,6 @@ fn round_down(t: i64) -> i64 {
 fn is_private_bucket(view: &ClusterView) -> bool {
     let Some(me) = view.local_member() else { return true };
     !view.members.values().any(|m| m.name != me.name && m.record.bucket == me.record.bucket)
-}
-
-/// Whether all ready peers on this node's bucket see the same blocks, compared by `digest`.
-pub fn peers_have_catalogue(view: &ClusterView, digest: u64) -> bool {
-    let Some(me) = view.local_member() else { return true };
-    let on_bucket =
-        |m: &koios_cluster::Member| m.name != me.name && m.is_ready() && m.record.bucket == me.record.bucket;
-    view.members.values().filter(|m| on_bucket(m)).all(|m| m.record.catalogue == digest)
-}
-
-/// Returns a function that calls `peers_have_catalogue` with the current state, for the block uploader.
-pub fn peers_have_catalogue_now(
-    gossip: &Arc<Gossip>,
-    catalogue: &Arc<ArcSwap<CatalogueView>>,
-) -> Arc<dyn Fn() -> bool + Send + Sync> {
-    let (gossip, catalogue) = (gossip.clone(), catalogue.clone());
-    Arc::new(move || peers_have_catalogue(&gossip.view(), catalogue.load().digest()))
 }
 
 impl Actor for Membership {

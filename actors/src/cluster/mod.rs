@@ -6,10 +6,7 @@ pub mod join;
 pub mod membership;
 pub mod node_removal;
 mod static_peers;
-mod unreplicated;
 
-pub use block_copies::{CopyPlacement, CopyReceiver, CopyStats, SecondCopies};
 pub use membership::{Membership, MembershipSetup, SetState};
 pub use node_removal::NodeRemoval;
 pub use static_peers::StaticPeers;
-pub use unreplicated::UnreplicatedRanges;

@@ -8,14 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_block_copies::UnreplicatedRanges;
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
 use koios_cluster::{ClusterError, ClusterView, Gossip};
 use koios_model::Clock;
 use koios_model::timestamp::rfc3339;
 use koios_runtime::{Tasks, next_tick};
-
-use super::UnreplicatedRanges;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -1,9 +1,6 @@
 //! LocalCompactor: schedules compaction and retention of the local bucket.
 //!
-//! A round runs every minute, and on request. First it retires blocks that are replaced by intact ones, then
-//! blocks that exceed the retention. Then the worker (`group_worker`, the same for all buckets) runs the
-//! steps of the compaction plan until there are none. Some functions exist only for a local directory:
-//! retention by size and snapshots. Messages: `CompactNow`,
+//! A round runs every minute, and on request. Messages: `CompactNow`,
 //! `CleanTombstones` and `SnapshotBlocks`; they run one after the other. A running merge stops for a deletion
 //! and starts again after it. Bound: 8 messages. After a panic the supervisor starts the actor again, and the
 //! next round continues unfinished work.
@@ -13,30 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
+use koios_bucket_compaction::LocalBucket;
+use koios_bucket_compaction::local_round::CompactionReport;
 use koios_model::BlockId;
+use koios_node_storage::StorageError;
 
-use super::local_bucket::LocalBucket;
-use crate::actix_ext::{BoundedMessage, ExitGuard, NodeRuntime, respond_later};
-use crate::store::StorageError;
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime, respond_later};
 
 /// Bound of the mailbox.
-pub(super) const BOUND: usize = 8;
-/// Longest time between rounds. With short blocks there are four rounds per block range.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
-const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
+const BOUND: usize = 8;
 /// The first round starts soon, because it finds damaged blocks.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(5);
-
-/// Result of a round.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CompactionReport {
-    /// Blocks written by merging or downsampling.
-    pub made: Vec<BlockId>,
-    /// Number of blocks retired because of the retention.
-    pub expired: usize,
-    /// Number of blocks whose files were deleted.
-    pub removed: usize,
-}
 
 /// Runs the rounds on the local bucket, and the changes that operators request.
 pub struct LocalCompactor {
@@ -45,10 +29,15 @@ pub struct LocalCompactor {
 }
 
 impl LocalCompactor {
+    /// A mailbox, without an actor yet.
+    pub fn mailbox() -> Mailbox<Self> {
+        Mailbox::new("compactor", BOUND)
+    }
+
     /// Starts the compactor of this bucket.
-    pub fn start(runtime: &NodeRuntime, bucket: &Arc<LocalBucket>) {
+    pub fn start(runtime: &NodeRuntime, mailbox: &Mailbox<Self>, bucket: &Arc<LocalBucket>) {
         let blocks = bucket.clone();
-        runtime.start_actor(&bucket.compactor, "background", move |exit_guard| Self {
+        runtime.start_actor(mailbox, "background", move |exit_guard| Self {
             blocks: blocks.clone(),
             _exit_guard: exit_guard,
         });
@@ -79,36 +68,6 @@ fn tick(ctx: &mut Context<LocalCompactor>, after: Duration) {
         });
         ctx.spawn(done);
     });
-}
-
-impl LocalBucket {
-    pub(crate) fn round_interval(&self) -> Duration {
-        let block_ms = self.setup.policy.ranges_ms.first().copied().unwrap_or(i64::MAX);
-        Duration::from_millis(block_ms.max(0) as u64 / 4).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
-    }
-
-    /// Runs one round, as described at the top of this module.
-    pub(super) async fn run_round(self: &Arc<Self>) -> Result<CompactionReport, StorageError> {
-        let _turn = self.change_lock.lock().await;
-        let view = self.storage.catalogue.refresh().await?;
-        self.check_on_start(&view).await;
-        // Reads the list again, because opening the blocks may have found corrupted ones.
-        let mut view = self.storage.catalogue.refresh().await?;
-        let mut report = CompactionReport::default();
-        loop {
-            self.retire_superseded(&view);
-            report.expired += self.apply_retention(&view).await?;
-            report.removed += self.remove_retired_files(&view).await?;
-            view = self.storage.catalogue.refresh().await?;
-            if self.should_stop() {
-                break;
-            }
-            let Some(step) = self.take_step(&view, &self.setup.policy, true).await? else { break };
-            report.made.extend(step.made);
-            view = self.storage.catalogue.refresh().await?;
-        }
-        Ok(report)
-    }
 }
 
 /// Runs a round now.

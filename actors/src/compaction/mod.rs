@@ -7,33 +7,12 @@
 //!
 //! The status of the compactions is published in `CompactionStats`, and read without a message.
 
-pub(crate) mod activity;
-mod group_worker;
-mod local_backend;
-pub mod local_bucket;
+pub mod admin_actions;
 pub mod local_compactor;
-mod local_deletion;
-mod local_retention;
-pub mod policy;
-pub mod shared_bucket;
+pub mod shared_compactor;
+#[cfg(test)]
+mod tests;
 
-use std::sync::Arc;
-
-pub use local_bucket::{LocalBucket, LocalBucketSetup, LocalBucketStats};
-pub use local_compactor::{CleanTombstones, CompactNow, CompactionReport, LocalCompactor, SnapshotBlocks};
-
-/// Who changes the blocks in the bucket of this node.
-#[derive(Clone)]
-pub enum BucketCompaction {
-    /// The bucket belongs to this node alone, and its compactor makes all changes.
-    Own(Arc<LocalBucket>),
-    /// The bucket is shared, and each change needs a lease.
-    Shared(Arc<shared_bucket::LeaseManager>),
-}
-
-impl BucketCompaction {
-    /// The node's own bucket; `None` if the bucket is shared.
-    pub fn own(&self) -> Option<&Arc<LocalBucket>> {
-        if let Self::Own(local) = self { Some(local) } else { None }
-    }
-}
+pub use admin_actions::AdminActions;
+pub use local_compactor::LocalCompactor;
+pub use shared_compactor::{CompactionStop, SharedCompactor};

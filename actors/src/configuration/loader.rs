@@ -14,6 +14,7 @@ use koios_cluster::{Gossip, NodeProblems};
 use koios_compact::retention::RetentionHold;
 use koios_config::Config;
 use koios_model::{Clock, Reloadable};
+use koios_node_storage::NodeStorage;
 use koios_peer_calls::{PeerCalls, PeerClients};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -23,7 +24,6 @@ use super::stored::ConfigurationOrigin;
 use super::{ApplyError, ConfigurationError, LoadStatus, NodeConfiguration, calls, follower};
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 use crate::rules::NodeRules;
-use crate::store::NodeStorage;
 
 const BOUND: usize = 16;
 /// Longest wait for a change, including the changes before it. Each step of a change has a shorter timeout.

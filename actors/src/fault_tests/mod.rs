@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use koios_heads::HeadViews;
 use koios_model::{Labels, ManualClock};
+use koios_node_storage::{BlockStorage, NodeStorage, StorageError};
 use koios_objstore::faulty_store::{FaultyStore, StoreFault};
 use koios_objstore::{Bucket, BucketConfig};
 use koios_store::BlockPool;
@@ -24,7 +25,6 @@ use koios_tsdb::{Shard, ShardOptions};
 use self::file_faults::{FaultyDir, FileFault};
 use crate::actix_ext::{Mailbox, NodeRuntime};
 use crate::ingest::ShardRouter;
-use crate::store::{NodeStorage, StorageError};
 use crate::testing::{self, id};
 
 const NOW_MS: i64 = 1_000_000;
@@ -50,14 +50,13 @@ enum Place {
 struct Node {
     runtime: NodeRuntime,
     storage: Arc<NodeStorage>,
+    router: ShardRouter,
 }
 
 impl Node {
     async fn start(dir: &Path, bucket: &Bucket) -> Self {
         let runtime = testing::runtime(ManualClock::at(NOW_MS));
-        let storage = NodeStorage {
-            heads: Arc::new(HeadViews::new(1)),
-            router: ShardRouter::new(vec![Mailbox::new("shard", 4)]),
+        let storage = BlockStorage {
             own_bucket: bucket.local_root().is_some(),
             block_pool: Arc::new(BlockPool::new(bucket.clone(), dir.join("cache"), Labels::empty())),
             ..testing::storage_on(&runtime, dir, bucket.clone())
@@ -66,7 +65,13 @@ impl Node {
         while !storage.view().was_read() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        Self { runtime, storage }
+        let router = ShardRouter::new(vec![Mailbox::new("shard", 4)]);
+        let storage = NodeStorage {
+            blocks: storage,
+            heads: Arc::new(HeadViews::new(1)),
+            shards: Box::new(router.clone()),
+        };
+        Self { runtime, storage: storage.into(), router }
     }
 }
 

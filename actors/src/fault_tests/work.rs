@@ -2,28 +2,36 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use koios_block::crc32c;
+use koios_block_copies::CopyReceiver;
+use koios_block_copies::protocol::{CopyEnd, CopyOffer, CopyPart};
+use koios_block_upload::{BlockImporter, prometheus_import};
+use koios_bucket_compaction::shared_bucket::bucket_scanner::BucketScanner;
+use koios_bucket_compaction::shared_bucket::delete_series::delete_series;
+use koios_bucket_compaction::{GroupWorker, LocalBucket, LocalBucketSetup, SeriesDeletion};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::retention::Retention;
-use koios_model::{Matcher, ReplicaSlot};
+use koios_model::{Labels, ManualClock, Matcher, ReplicaSlot};
+use koios_node_storage::{NodeStorage, StorageError};
 use koios_placement::WalId;
 use koios_store::OwnBlocks;
 use koios_store::block_import::Check;
-use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey};
+use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey, Shard};
+use koios_wal_archive::archive_object::{self, ArchiveObjectIndex, ArchivePart};
+use koios_wal_archive::decisions;
+use koios_wal_archive::file_key::WalFileKey;
+use koios_wal_archive::recovery_scan::RecoveryState;
 
-use super::*;
-use crate::cluster::block_copies::{CopyEnd, CopyOffer, CopyPart, CopyReceiver};
-use crate::compaction::shared_bucket::GroupWorker;
-use crate::compaction::shared_bucket::bucket_scanner::BucketScanner;
-use crate::compaction::shared_bucket::delete_series::{SeriesDeletion, delete_series};
-use crate::compaction::{CleanTombstones, CompactNow, LocalBucket, LocalBucketSetup, LocalCompactor};
+use super::{NOW_MS, Node, Place, Scenario, TIMEOUT, files_in, shard_options};
+use crate::actix_ext::Mailbox;
+use crate::compaction::local_compactor::{CleanTombstones, CompactNow, LocalCompactor};
 use crate::ingest::shard::ShardActor;
-use crate::testing::{STEP, samples, write_own_block};
-use crate::upload::wal_archive::archive_object::{self, ArchiveObjectIndex, ArchivePart};
-use crate::upload::wal_archive::{WalFileKey, decisions};
-use crate::upload::wal_recovery::RecoveryState;
-use crate::upload::{BlockImporter, BlockUploader, BlockUploaderSetup, CutAll, prometheus_import};
+use crate::testing::{self, STEP, id, samples, write_own_block};
+use crate::upload::block_uploader::{BlockUploader, BlockUploaderSetup, CutAll};
 
 const BOTH: [&str; 2] = ["a", "b"];
 const PLACES: [Place; 2] = [Place::OwnDirectory, Place::ObjectStore];
@@ -59,7 +67,8 @@ async fn recovery_of_an_archived_wal() {
         }
     });
     let recover = async |node: &Node| {
-        let (recovery, mut state) = (testing::wal_recovery(node.storage.clone()), RecoveryState::new(0));
+        let (recovery, mut state) =
+            (testing::wal_recovery(node.storage.blocks.clone()), RecoveryState::new(0));
         // The second scan finishes what an earlier process has committed.
         for _ in 0..2 {
             recovery.scan_archives(&mut state).await?;
@@ -79,13 +88,20 @@ async fn hand_over_of_the_head() {
         storage.heads.publish(0, shard.view());
         let (shard, heads, tasks) =
             (parking_lot::Mutex::new(Some(shard)), storage.heads.clone(), node.runtime.tasks.clone());
-        node.runtime.start_actor(&storage.router.shards()[0], "background", move |exit_guard| {
+        node.runtime.start_actor(&node.router.shards()[0], "background", move |exit_guard| {
             ShardActor::new(0, || Ok(shard.lock().take().unwrap()), &heads, tasks.clone(), exit_guard)
         });
         let (failures, writer, peers_see) = (Arc::default(), "n".to_owned(), Arc::new(|| true));
         let uploader = BlockUploader::start(
             &node.runtime,
-            BlockUploaderSetup { early_cuts: Default::default(), storage, failures, writer, peers_see },
+            BlockUploaderSetup {
+                early_cuts: Default::default(),
+                storage,
+                router: node.router.clone(),
+                failures,
+                writer,
+                peers_see,
+            },
         );
         uploader.ask(CutAll, TIMEOUT).await??;
         Ok(())
@@ -150,7 +166,7 @@ async fn import_of_a_prometheus_directory() {
 #[actix::test]
 async fn import_of_a_block() {
     let import = async |node: &Node| {
-        let (storage, dir) = (node.storage.clone(), &node.storage.dir);
+        let (storage, dir) = (node.storage.blocks.clone(), &node.storage.dir);
         let block = koios_block::BlockEntry { id: id(1), path: dir.join(id(1).to_string()) };
         BlockImporter { storage, staging: dir.join("staging") }.import(&block, None, Check::Samples).await
     };
@@ -165,12 +181,13 @@ fn policy() -> CompactionPolicy {
     CompactionPolicy { downsample: false, delete_delay_ms: 0, ..CompactionPolicy::default() }
 }
 
-fn local_bucket(node: &Node) -> Arc<LocalBucket> {
+fn local_bucket(node: &Node) -> (Arc<LocalBucket>, Mailbox<LocalCompactor>) {
     let (memory, retention) = (node.runtime.memory.clone(), Retention::default().into());
     let setup = LocalBucketSetup { memory, policy: policy(), retention, keep: Duration::ZERO };
-    let local = LocalBucket::new(node.storage.clone(), node.storage.dir.join("bucket"), setup);
-    LocalCompactor::start(&node.runtime, &local);
-    local
+    let local = LocalBucket::new(node.storage.blocks.clone(), node.storage.dir.join("bucket"), setup);
+    let compactor = LocalCompactor::mailbox();
+    LocalCompactor::start(&node.runtime, &compactor, &local);
+    (local, compactor)
 }
 
 async fn compact_shared(storage: &NodeStorage, policy: CompactionPolicy) -> Result<(), StorageError> {
@@ -191,7 +208,7 @@ async fn compaction() {
         if !node.storage.own_bucket {
             return compact_shared(&node.storage, policy()).await;
         }
-        local_bucket(node).compactor.ask(CompactNow, TIMEOUT).await??;
+        local_bucket(node).1.ask(CompactNow, TIMEOUT).await??;
         assert_eq!(node.storage.block_pool.damaged(), BTreeMap::new());
         Ok(())
     };
@@ -212,9 +229,9 @@ async fn deletion() {
     let delete = async |node: &Node| {
         let storage = &node.storage;
         if storage.own_bucket {
-            let local = local_bucket(node);
+            let (local, compactor) = local_bucket(node);
             local.delete(&deletion).await?;
-            return local.compactor.ask(CleanTombstones, TIMEOUT).await?.map(drop);
+            return compactor.ask(CleanTombstones, TIMEOUT).await?.map(drop);
         }
         delete_series(
             &testing::leases(storage),

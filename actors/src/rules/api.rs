@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use koios_cluster::Member;
+use koios_node_storage::StorageError;
 use koios_peer_calls::CallError;
 use koios_query::QueryError;
 use koios_rules::RuleFailure;
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{NodeRules, StoreRulesError};
-use crate::store::StorageError;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// A page ends after the group with which it has this many rules and alerts.

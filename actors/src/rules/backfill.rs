@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use koios_block_upload::SeriesImporter;
 use koios_model::{Labels, SampleColumns};
 use koios_promql::{MatrixSeries, QueryValue};
 use koios_query::QueryRequest;
@@ -16,7 +17,6 @@ use serde_json::{Value, json};
 
 use super::query::to_request;
 use super::{NodeRules, RuleApiError};
-use crate::upload::SeriesImporter;
 
 /// As in the head.
 const CHUNK_SAMPLES: usize = 120;

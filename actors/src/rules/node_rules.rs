@@ -11,6 +11,8 @@ use koios_config::Config;
 use koios_frontend::Frontend;
 use koios_heads::write_limits;
 use koios_model::Clock;
+use koios_node_storage::NodeStorage;
+use koios_node_storage::bucket_mirror::BucketMirror;
 use koios_notifier::Notifier;
 use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_query::Querier;
@@ -32,8 +34,6 @@ use super::query::RuleStorage;
 use super::sources::{InvalidRuleFiles, RuleFileOptions, RuleSources};
 use super::stored::{RuleStore, StoreRules};
 use crate::actix_ext::{Mailbox, NodeRuntime};
-use crate::store::NodeStorage;
-use crate::store::bucket_mirror::BucketMirror;
 
 /// Longest wait for an assignment that was requested, including those that were requested earlier.
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,6 +11,8 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use koios_cluster::join::identity::replace_file;
 use koios_model::Clock;
+use koios_node_storage::bucket_mirror::{BucketMirror, MirroredContent, parse_or_default};
+use koios_node_storage::{NodeStorage, StorageError};
 use koios_peer_calls::{CallError, CallRefusal};
 use koios_rules::RuleError;
 use koios_rules::stored_rules::StoredRules;
@@ -19,8 +21,6 @@ use parking_lot::Mutex;
 
 use super::NodeRules;
 use super::sources::RuleSources;
-use crate::store::bucket_mirror::{BucketMirror, MirroredContent, parse_or_default};
-use crate::store::{NodeStorage, StorageError};
 
 /// Name of the file, and of the object in the bucket.
 pub const STORED_FILE: &str = "rules.json";

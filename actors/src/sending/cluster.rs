@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use koios_bucket_compaction::LocalBucket;
 use koios_cluster::{ClusterView, Gossip, Member};
 use koios_heads::HeadViews;
 use koios_model::metadata::MetricMetadata;
@@ -23,8 +24,6 @@ use koios_targets::TargetRegistry;
 use koios_tenant::STORED_LABEL;
 use koios_tsdb::SeriesRef;
 use parking_lot::Mutex;
-
-use crate::compaction::LocalBucket;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the metadata of a target outlasts it, nanoseconds. Its last samples are sent after it is gone.

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::{LocalHead, NodeCluster};
+use koios_bucket_compaction::LocalBucket;
 use koios_cluster::ownership::ranked;
 use koios_cluster::{Gossip, Member, NodeProblems, Problem};
 use koios_config::Config;
@@ -31,7 +32,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::actix_ext::NodeRuntime;
-use crate::compaction::LocalBucket;
 
 /// Time between two checks whether this node is to send a queue.
 const STANDBY_INTERVAL: Duration = Duration::from_millis(250);

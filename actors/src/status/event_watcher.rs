@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use koios_bucket_compaction::LocalBucket;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog, diff, observed};
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
@@ -17,8 +18,6 @@ use koios_runtime::{Tasks, Ticker};
 use koios_store::CatalogueView;
 use koios_targets::TargetRegistry;
 use tokio::sync::{Mutex, watch};
-
-use crate::compaction::LocalBucket;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes of scrape assignments are reported when the number of replica slots was the same in this many

@@ -5,7 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_bucket_compaction::activity::{CompactionActivity, own_group};
+use koios_bucket_compaction::{CompactionStats, LocalBucket};
 use koios_cluster::EventLog;
+use koios_node_storage::NodeStorage;
 use koios_peer_calls::{CallRefusal, PeerCalls};
 use koios_query::Querier;
 use koios_runtime::TaskStatus;
@@ -22,12 +25,8 @@ use parking_lot::Mutex;
 use super::recorder;
 use crate::actix_ext::NodeRuntime;
 use crate::cluster::departure::DepartureHandle;
-use crate::compaction::LocalBucket;
-use crate::compaction::activity::{CompactionActivity, own_group};
-use crate::compaction::shared_bucket::CompactionStats;
 use crate::query::EngineMetrics;
 use crate::rules::NodeRules;
-use crate::store::NodeStorage;
 
 /// Longest wait for the departure actor. Without its answer, a report does not know who has the turn to stop.
 const VOTE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use koios_compact::disk_usage::used_and_available_bytes;
 use koios_model::atomic_file;
+use koios_node_storage::NodeStorage;
 use koios_peer_calls::Report;
 use koios_runtime::{free_memory::FreeMemory, until_tick};
 use koios_status::overview::events::{Event, EventLevel, HEALTH};
@@ -18,7 +19,6 @@ use koios_status::{HealthLevel, health, with_status_input};
 use serde::{Deserialize, Serialize};
 
 use super::node_reporter::{NodeReporter, ReportSources};
-use crate::store::NodeStorage;
 
 pub(super) const LOAD_FILE: &str = "load.json";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

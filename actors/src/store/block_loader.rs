@@ -13,12 +13,13 @@
 //! itself as loading again.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use koios_cluster::{ClusterView, Member};
 use koios_model::BlockId;
+use koios_node_storage::{BlockStorage, StorageError, WarmupState};
 use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_placement::block_unload::{BlockUnload, UnloadAction};
 use koios_placement::block_warmup::{BlockWarmup, WarmupInput};
@@ -28,7 +29,6 @@ use koios_store::{BlockPool, CatalogueView};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{NodeStorage, StorageError};
 use crate::actix_ext::{ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox. Only the actor itself sends messages.
@@ -45,33 +45,11 @@ const CHECK_INTERVAL: u64 = 60;
 /// expires.
 const CLOSE_INTERVAL: u64 = 10;
 
-/// State shared by the block loader and membership.
-#[derive(Debug)]
-pub struct WarmupState {
-    /// This node is still loading blocks, so queries should prefer other nodes.
-    pub warming: AtomicBool,
-    /// The set of nodes has been unchanged for some time.
-    pub settled: AtomicBool,
-    /// Nodes that stay in the cluster have all data of this node, so nothing is missing when it stops.
-    pub held_by_others: AtomicBool,
-}
-
-impl Default for WarmupState {
-    /// Loading until the first check, so that a starting node gets no queries too early.
-    fn default() -> Self {
-        Self {
-            warming: AtomicBool::new(true),
-            settled: AtomicBool::default(),
-            held_by_others: AtomicBool::default(),
-        }
-    }
-}
-
 /// Dependencies of the block loader.
 #[derive(Clone)]
 pub struct BlockLoaderSetup {
-    /// The head and the blocks of this node.
-    pub storage: Arc<NodeStorage>,
+    /// The blocks of this node.
+    pub storage: Arc<BlockStorage>,
     /// The version of the member list that assigns blocks to nodes.
     pub ownership_view: watch::Receiver<Arc<ClusterView>>,
     /// Shared with membership.

@@ -8,24 +8,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, AtomicResponse, Context, Handler, Message, WrapFuture};
-use arc_swap::{ArcSwap, ArcSwapOption};
+use async_trait::async_trait;
 use futures::future::OptionFuture;
 use koios_block::BlockMeta;
 use koios_model::BlockId;
+use koios_node_storage::{BlockStorage, CatalogueRequests, StorageError};
 use koios_placement::archived_wals::ArchiveCoverage;
+use koios_runtime::AskError;
 use koios_store::catalogue::is_bucket_there;
 use koios_store::{
-    BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, Listing, PeerListing, StoreError,
+    BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, PeerListing, StoreError,
     VisibilityDelays,
 };
 use tokio::sync::Mutex;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::{ListingRole, NodeStorage, StorageError};
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox.
@@ -40,49 +41,29 @@ const PROBE_ROUNDS: u64 = 3;
 const TIMEOUT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The published list of blocks, and the means to refresh it.
-#[derive(Clone)]
-pub struct CatalogueHandle {
-    /// The list that queries read.
-    pub view: Arc<ArcSwap<CatalogueView>>,
-    /// The actor that owns the list.
-    pub mailbox: Mailbox<CatalogueActor>,
-    /// Set when there are new marks or deletions. The next refresh then looks for them.
-    pub refresh_flag: Arc<AtomicBool>,
-    /// What `view` was made of; `None` until the bucket is read, and while that fails.
-    pub listing: Arc<ArcSwapOption<Listing>>,
-    /// Whether a peer lists the bucket for this node.
-    pub role: Arc<ListingRole>,
-}
-
-impl Default for CatalogueHandle {
-    /// An empty list, without an actor yet.
-    fn default() -> Self {
-        let (view, refresh_flag, listing, role) = Default::default();
-        Self { view, mailbox: Mailbox::new("catalogue", BOUND), refresh_flag, listing, role }
-    }
-}
-
-impl CatalogueHandle {
-    /// Reads the bucket again and returns the new list. The read starts after this call.
-    ///
-    /// # Errors
-    /// Why the bucket could not be read. The last list stays in use.
-    pub async fn refresh(&self) -> Result<Arc<CatalogueView>, StorageError> {
+#[async_trait]
+impl CatalogueRequests for Mailbox<CatalogueActor> {
+    async fn refresh(&self) -> Result<(), StorageError> {
         // A read that is already running may have started too early, so another one follows it. Its requests are bounded.
         loop {
-            match self.mailbox.ask(Refresh, TIMEOUT).await? {
-                Ok(()) => return Ok(self.view.load_full()),
+            match self.ask(Refresh, TIMEOUT).await? {
+                Ok(()) => return Ok(()),
                 Err(RefreshError::Running) => tokio::time::sleep(PAUSE).await,
                 Err(RefreshError::Failed(why)) => return Err(why),
             }
         }
     }
 
-    /// Takes the listing of a peer, which was requested at `asked_ns` of the monotonic clock. Returns whether the list
-    /// has all that the peer knew.
-    pub(super) async fn follow(&self, listing: PeerListing, asked_ns: u64) -> bool {
-        matches!(self.mailbox.ask(FollowPeer { listing, asked_ns }, TIMEOUT).await, Ok(Ok(())))
+    async fn follow(&self, listing: PeerListing, asked_ns: u64) -> bool {
+        matches!(self.ask(FollowPeer { listing, asked_ns }, TIMEOUT).await, Ok(Ok(())))
+    }
+
+    async fn withdraw(&self, blocks: Vec<BlockId>, timeout: Duration) -> Result<(), AskError> {
+        self.ask(WithdrawBlocks(blocks), timeout).await
+    }
+
+    async fn set_coverage(&self, coverage: ArchiveCoverage, timeout: Duration) -> Result<(), AskError> {
+        self.ask(SetArchiveCoverage(Arc::new(coverage)), timeout).await
     }
 }
 
@@ -97,7 +78,7 @@ pub struct CatalogueSetup {
 }
 
 impl CatalogueSetup {
-    fn new_catalogue(&self, storage: &NodeStorage) -> Catalogue {
+    fn new_catalogue(&self, storage: &BlockStorage) -> Catalogue {
         let catalogue = Catalogue::new(storage.bucket.clone(), storage.clock.clone(), self.visibility)
             .with_refresh_flag(storage.catalogue.refresh_flag.clone());
         match self.cache_file.clone() {
@@ -122,7 +103,7 @@ type FinishedRead = (Catalogue, Result<Arc<CatalogueView>, StoreError>, bool);
 
 /// Reads the bucket and publishes its list of blocks.
 pub struct CatalogueActor {
-    storage: Arc<NodeStorage>,
+    storage: Arc<BlockStorage>,
     setup: Arc<CatalogueSetup>,
     /// `None` while a refresh is running.
     catalogue: Option<Catalogue>,
@@ -137,11 +118,21 @@ pub struct CatalogueActor {
 }
 
 impl CatalogueActor {
+    /// A mailbox, without an actor yet.
+    pub fn mailbox() -> Mailbox<Self> {
+        Mailbox::new("catalogue", BOUND)
+    }
+
     /// Starts the actor, which reads the bucket at once.
-    pub fn start(runtime: &NodeRuntime, storage: Arc<NodeStorage>, setup: CatalogueSetup) {
-        let (mailbox, setup) = (storage.catalogue.mailbox.clone(), Arc::new(setup));
+    pub fn start(
+        runtime: &NodeRuntime,
+        mailbox: &Mailbox<Self>,
+        storage: Arc<BlockStorage>,
+        setup: CatalogueSetup,
+    ) {
+        let setup = Arc::new(setup);
         let read_lock = Arc::new(Mutex::new(()));
-        runtime.start_actor(&mailbox, "background", move |exit_guard| Self {
+        runtime.start_actor(mailbox, "background", move |exit_guard| Self {
             storage: storage.clone(),
             setup: setup.clone(),
             catalogue: Some(setup.new_catalogue(&storage)),

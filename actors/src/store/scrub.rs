@@ -9,15 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
+use koios_bucket_compaction::LocalBucket;
 use koios_cluster::join::identity::replace_file;
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
+use koios_node_storage::BlockStorage;
 use koios_peer_calls::{NodeReports, Report};
 use koios_runtime::{Tasks, next_tick};
 use serde::{Deserialize, Serialize};
-
-use super::NodeStorage;
-use crate::compaction::LocalBucket;
 
 const TICK: Duration = Duration::from_secs(2);
 /// Time between two blocks of an object store, and least time between two passes over a directory.
@@ -51,7 +50,7 @@ impl Report for ScrubReport {
 #[derive(Clone)]
 pub struct ScrubSetup {
     /// The blocks of this node.
-    pub storage: Arc<NodeStorage>,
+    pub storage: Arc<BlockStorage>,
     /// The node's own bucket; `None` if it uses a shared one.
     pub local: Option<Arc<LocalBucket>>,
     /// The members of the cluster.

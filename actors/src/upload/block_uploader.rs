@@ -4,31 +4,27 @@
 //! order of steps protects the samples: reject new samples for the range, write one block per `HeadPart`,
 //! upload it with `meta.json` last, wait until the block is in the list of blocks and can be opened, wait
 //! until the peers on the bucket see it too, and only then remove the samples from the head. After a crash at
-//! any earlier point the head still has the data. The id of a block is derived from node, WAL, slot, range
-//! and a digest of the samples, so a second attempt writes the same block and no duplicate, and samples that came
-//! late for a range make another block. Bound: 4 messages. After a panic the supervisor starts the actor
+//! any earlier point the head still has the data. A second attempt writes the same blocks (`head_cut`).
+//! Bound: 4 messages. After a panic the supervisor starts the actor
 //! again, and the next check continues.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
-use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
-use koios_block::{BlockMeta, BlockMetaExtras};
-use koios_model::{BlockId, Labels, ReplicaSlot};
-use koios_objstore::{BucketAccess, block_transfer};
-use koios_store::served_block::REPLICA_LABEL;
+use koios_block_upload::early_cut::EarlyCuts;
+use koios_block_upload::head_cut::{cut_part, next_range, wait_until_visible};
+use koios_model::BlockId;
+use koios_node_storage::catalogue_handle::wait_for_peers;
+use koios_node_storage::head_parts::HeadPart;
+use koios_node_storage::{NodeStorage, StorageError};
+use koios_objstore::BucketAccess;
 use koios_store::{BucketIssue, BucketNotice};
-use koios_tsdb::{CutSeries, HeadView, cut_block, next_cut_range, sample_count_and_digest};
+use koios_tsdb::{CutSeries, EndedSeries};
 
-use super::early_cut::EarlyCuts;
-use super::head_parts::HeadPart;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime, respond_later};
-use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
-use crate::ingest::{RefuseBefore, Truncate};
-use crate::store::{NodeStorage, StorageError};
+use crate::ingest::{RefuseBefore, ShardRouter, Truncate};
 
 /// Bound of the mailbox.
 const BOUND: usize = 4;
@@ -40,13 +36,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// anyway. Peers refresh every 10 s, and a dead peer must not keep the samples in the head for ever.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Number of ids tried per block. An id cannot be used again after its upload was treated as abandoned.
-const ATTEMPTS: u32 = 8;
-
 /// Dependencies of the uploader.
 pub struct BlockUploaderSetup {
     /// The head and the blocks of this node.
     pub storage: Arc<NodeStorage>,
+    /// The shards of the head.
+    pub router: ShardRouter,
     /// Counts failed attempts.
     pub failures: Arc<AtomicU64>,
     /// Name of this node and number of its WAL. Both are part of block ids, so a node that lost its disk
@@ -145,18 +140,44 @@ impl BlockUploaderSetup {
             return Ok(report);
         }
         let _turn = self.storage.cutting.lock().await;
-        while let Some((mint, maxt)) = self.next_range() {
+        while let Some((mint, maxt)) = next_range(&self.storage) {
             self.cut(mint, maxt, false, &mut report).await?;
         }
         self.cut_ended_series(&mut report).await?;
         Ok(report)
     }
 
-    fn next_range(&self) -> Option<(i64, i64)> {
-        let stats = self.storage.heads.stats()?;
-        // A sample from a fast clock must not end a range for all others.
-        let newest = stats.max_time.min(self.storage.clock.now_ms());
-        next_cut_range(stats.min_time, newest, self.storage.block_range_ms, stats.out_of_order_window_ms)
+    /// The caller holds `cutting`.
+    async fn cut_ended_series(&self, report: &mut CutReport) -> Result<(), StorageError> {
+        let (storage, clock) = (&self.storage, &self.storage.clock);
+        if !self.early_cuts.is_check_due(clock.mono_ns()) || storage.bucket.check_writable().is_err() {
+            return Ok(());
+        }
+        let (views, now_ms) = (storage.heads.all().map_err(StorageError::other)?, clock.now_ms());
+        let listed = views.clone();
+        let list = move || listed.iter().map(|view| EndedSeries::of(view, now_ms)).collect();
+        let ended: Arc<[EndedSeries]> = storage.pool.run(list).await?;
+        let series = ended.iter().map(EndedSeries::count).sum();
+        if !self.early_cuts.is_cut_due(series, clock.mono_ns()) {
+            return Ok(());
+        }
+        let (first, last) =
+            ended.iter().fold((i64::MAX, i64::MIN), |(a, b), e| (a.min(e.times.0), b.max(e.times.1)));
+        let (mut made, mut start) = (Vec::new(), first);
+        while start <= last {
+            let end = ((start.div_euclid(storage.block_range_ms) + 1) * storage.block_range_ms).min(last + 1);
+            for part in HeadPart::all(&views) {
+                let wanted = CutSeries { ended: Some(ended.clone()), ..part.series() };
+                made.extend(
+                    cut_part(&self.storage, &self.writer, &views, &part, wanted, (start, end)).await?,
+                );
+            }
+            start = end;
+        }
+        self.truncate(made, (first, last + 1), report, &|shard| Truncate::Ended(ended.clone(), shard))
+            .await?;
+        tracing::info!(series, "series that have ended were written to blocks, to make room for new ones");
+        Ok(())
     }
 
     async fn cut_everything(&self) -> Result<CutReport, StorageError> {
@@ -201,20 +222,22 @@ impl BlockUploaderSetup {
         is_stopping: bool,
         report: &mut CutReport,
     ) -> Result<(), StorageError> {
-        for shard in self.storage.router.shards() {
+        for shard in self.router.shards() {
             shard.ask(RefuseBefore(maxt), TIMEOUT).await??;
         }
         let views = self.storage.heads.all().map_err(StorageError::other)?;
         let mut made = Vec::new();
         for part in HeadPart::all(&views) {
-            made.extend(self.cut_part(&views, &part, part.series(), (mint, maxt)).await?);
+            made.extend(
+                cut_part(&self.storage, &self.writer, &views, &part, part.series(), (mint, maxt)).await?,
+            );
         }
         let truncate = |_| if is_stopping { Truncate::AtStop(maxt) } else { Truncate::Before(maxt) };
         self.truncate(made, (mint, maxt), report, &truncate).await
     }
 
     /// Waits until the blocks are served, and has each shard remove their samples. `made` are ids and numbers of samples.
-    pub(super) async fn truncate(
+    async fn truncate(
         &self,
         made: Vec<(BlockId, u64)>,
         range: (i64, i64),
@@ -223,10 +246,10 @@ impl BlockUploaderSetup {
     ) -> Result<(), StorageError> {
         let (made, samples): (Vec<_>, Vec<_>) = made.into_iter().unzip();
         report.samples += samples.iter().sum::<u64>();
-        self.wait_until_visible(&made).await?;
+        wait_until_visible(&self.storage, &made).await?;
         self.wait_for_peers().await;
         self.storage.recently_cut.add(&made, range)?;
-        for (number, shard) in self.storage.router.shards().iter().enumerate() {
+        for (number, shard) in self.router.shards().iter().enumerate() {
             let truncated = shard.ask(message(number), TIMEOUT).await?;
             let (_, checkpoint) = truncated?;
             let written = self.storage.pool.run(move || checkpoint.run()).await?;
@@ -239,144 +262,11 @@ impl BlockUploaderSetup {
         Ok(())
     }
 
-    /// Writes and uploads the `wanted` series of a part.
-    pub(super) async fn cut_part(
-        &self,
-        views: &[Arc<HeadView>],
-        part: &HeadPart,
-        wanted: CutSeries,
-        (mint, maxt): (i64, i64),
-    ) -> Result<Option<(BlockId, u64)>, StorageError> {
-        let (storage, counted, series) = (&self.storage, views.to_vec(), wanted.clone());
-        let count = storage.pool.run(move || sample_count_and_digest(&counted, series, mint, maxt));
-        let (samples, digest) = count.await??;
-        if samples == 0 {
-            return Ok(None);
-        }
-        let origin = part.origin(&format!("{}/{samples}/{digest}", self.writer));
-        for attempt in 0..ATTEMPTS {
-            let id = block_id(&origin, part.slot, (mint, maxt), attempt);
-            // Written before a crash. It may have been compacted since.
-            if self.storage.view().contains_samples_of(id) {
-                return Ok(Some((id, 0)));
-            }
-            let out_dir = storage.dir.join("cut");
-            let dir = out_dir.join(id.to_string());
-            let _ = std::fs::remove_dir_all(&dir);
-            std::fs::create_dir_all(&out_dir).map_err(StorageError::file(&out_dir))?;
-            let (series, views) = (wanted.clone(), views.to_vec());
-            let mut extras = part.extras(&storage.external.get());
-            let thanos = extras.thanos.get_or_insert_default();
-            storage.own_blocks().describe(thanos, (mint, maxt), &storage.node, storage.view().blocks());
-            let cut =
-                storage.pool.run(move || cut_block(&views, series, mint, maxt, &out_dir, id, extras)).await;
-            let Some(meta) = cut?? else {
-                return Ok(None);
-            };
-            storage.expect_copy(&meta);
-            let outcome = self.upload(&dir, &meta).await?;
-            // Removing large files takes long, and this is a network thread.
-            let _ = tokio::fs::remove_dir_all(&dir).await;
-            if outcome == PublishOutcome::Published {
-                return Ok(Some((id, meta.stats.num_samples)));
-            }
-        }
-        Err(format!(
-            "{ATTEMPTS} uploads of this block were aborted from outside. Check which program deletes \
-             objects in the bucket"
-        )
-        .into())
-    }
-
-    async fn upload(&self, dir: &Path, meta: &BlockMeta) -> Result<PublishOutcome, StorageError> {
-        if !self.storage.own_bucket {
-            let origin = BlockOrigin::of_node(&self.writer);
-            return Ok(publish(&self.storage.bucket, dir, meta, &origin).await?.0);
-        }
-        let uploaded = block_transfer::upload_block(&self.storage.bucket, dir, meta.ulid).await;
-        Ok(uploaded.map(|_| PublishOutcome::Published)?)
-    }
-
-    /// Waits until this node can serve the blocks.
-    async fn wait_until_visible(&self, ids: &[BlockId]) -> Result<(), StorageError> {
-        let mut view = self.storage.view();
-        if !ids.iter().all(|id| view.contains_samples_of(*id)) {
-            view = self.storage.catalogue.refresh().await?;
-        }
-        for id in ids {
-            if view.blocks().contains_key(id) {
-                self.storage
-                    .block_pool
-                    .get(*id)
-                    .await
-                    .map_err(|e| StorageError::context("uploaded block cannot be opened", e))?;
-            } else if !view.contains_samples_of(*id) {
-                return Err(format!("uploaded block {id} is not in the bucket").into());
-            }
-        }
-        Ok(())
-    }
-
     async fn wait_for_peers(&self) {
         if !wait_for_peers(&*self.peers_see, PEERS_TIMEOUT).await {
             tracing::warn!(
                 "some peers have not seen the new blocks yet; removing their samples from the head anyway"
             );
-        }
-    }
-}
-
-/// Waits until the peers see the blocks that this node sees. False if they do not within `timeout`.
-pub(crate) async fn wait_for_peers(peers_see: &(dyn Fn() -> bool + Send + Sync), timeout: Duration) -> bool {
-    let seen = async {
-        while !peers_see() {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    };
-    tokio::time::timeout(timeout, seen).await.is_ok()
-}
-
-/// Thanos section of `meta.json`: the external labels of the cluster and the replica slot.
-pub fn block_meta_extras(external: &Labels, slot: ReplicaSlot) -> BlockMetaExtras {
-    let mut labels: std::collections::BTreeMap<String, String> =
-        external.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
-    labels.insert(REPLICA_LABEL.to_owned(), slot.to_string());
-    let thanos = ThanosMeta { labels, source: KOIOS_SOURCE.to_owned(), ..ThanosMeta::default() };
-    BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() }
-}
-
-/// Id of a block. The same origin, slot, range and attempt always give the same id.
-pub fn block_id(origin: &str, slot: ReplicaSlot, (mint, maxt): (i64, i64), attempt: u32) -> BlockId {
-    let mut text = format!("{origin}\n{slot}\n{mint}\n{maxt}");
-    if attempt > 0 {
-        text = format!("{text}\n{attempt}");
-    }
-    derived_block_id(maxt, "cut", &text)
-}
-
-/// An id made of a time and a hash of `what`: the same input gives the same id.
-pub(crate) fn derived_block_id(ms: i64, what: &str, text: &str) -> BlockId {
-    let hash = |name| u128::from(Labels::from_pairs([(name, text)]).hash64());
-    BlockId::from_parts(ms.max(0) as u64, hash(what) << 64 | hash("again"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ids_depend_on_all_that_makes_a_cut() {
-        let id = block_id("a", ReplicaSlot(0), (0, 7_200_000), 0);
-        assert_eq!(id, block_id("a", ReplicaSlot(0), (0, 7_200_000), 0));
-        assert_eq!(id.timestamp_ms(), 7_200_000);
-        for other in [
-            block_id("b", ReplicaSlot(0), (0, 7_200_000), 0),
-            block_id("a", ReplicaSlot(1), (0, 7_200_000), 0),
-            block_id("a", ReplicaSlot(0), (1, 7_200_000), 0),
-            block_id("a", ReplicaSlot(0), (0, 7_200_001), 0),
-            block_id("a", ReplicaSlot(0), (0, 7_200_000), 1),
-        ] {
-            assert_ne!(id, other);
         }
     }
 }

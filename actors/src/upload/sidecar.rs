@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use koios_cluster::{NodeProblems, Problem};
+use koios_node_storage::ListingRole;
 use koios_sidecar::{PrometheusWatcher, Reloader, Shipper, Sidecar};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::actix_ext::{ExitGuard, Mailbox, NodeRuntime};
-use crate::store::ListingRole;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SHIP_INTERVAL: Duration = Duration::from_secs(5);

@@ -5,10 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use koios_actors::cluster::block_copies::Holdings;
-use koios_actors::cluster::block_copies::scrape_ledger::{
-    PeerContact, ScrapeLedger, ScrapeRound, SingleRanges,
-};
+use koios_block_copies::Holdings;
+use koios_block_copies::scrape_ledger::{PeerContact, ScrapeLedger, ScrapeRound, SingleRanges};
 use koios_compact::series_holdings::{LackingSamples, SampleRank, SeriesBatch};
 
 use super::copies::LATE_MS;

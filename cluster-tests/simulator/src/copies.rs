@@ -7,12 +7,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use koios_actors::cluster::block_copies::block_ledger::BlockCopies;
-use koios_actors::cluster::block_copies::copy_plan::{CopyPass, CopyStep, due_ranges, next_step};
 use koios_block::BlockMeta;
+use koios_block_copies::copy_plan::{CopyPass, CopyStep, due_ranges, next_step};
 use koios_cluster::ownership::replica_placement;
 use koios_cluster::{NodeRecord, TimeRange};
 use koios_model::BlockId;
+use koios_node_storage::block_ledger::BlockCopies;
 
 use super::node::{Bug, Process};
 use super::own_bucket::{Placing, Purpose};

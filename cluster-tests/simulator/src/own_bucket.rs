@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use koios_actors::cluster::block_copies::Holdings;
-use koios_actors::cluster::block_copies::block_ledger::BlockCopies;
-use koios_actors::cluster::block_copies::holders::Comparison;
 use koios_actors::configuration::setting_choice::{SettingState, ValueSource, keeps};
 use koios_block::BlockMeta;
+use koios_block_copies::Holdings;
+use koios_block_copies::holders::Comparison;
 use koios_cluster::{Member, TimeRange};
 use koios_compact::series_holdings::SeriesBatch;
 use koios_config::cluster_settings::{CLUSTER_SETTINGS, ClusterSetting, RETENTION};
 use koios_model::BlockId;
+use koios_node_storage::block_ledger::BlockCopies;
 use serde_json::json;
 
 use super::comparison::ranked;

@@ -14,7 +14,7 @@ const KEEP_COMPONENTS: [&str; 2] = ["src/node/src/start.rs", "src/node/src/metri
 const SPAWN_LOOPS: &[(&str, &str)] = &[
     ("actors/src/actix_ext/supervisor.rs", "the supervisor of actors"),
     (
-        "actors/src/compaction/shared_bucket/leases.rs",
+        "src/compaction/bucket-compaction/src/shared_bucket/leases.rs",
         "a lease is renewed until its guard is dropped, or it expires",
     ),
     ("actors/src/rules/manager.rs", "the actor starts the task of a group again"),

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::cluster::departure::StopAnswer;
-use koios_actors::compaction::policy::{raw_retention, retention_text};
 use koios_actors::configuration::{ConfigLoaderHandle, NodeConfiguration};
 use koios_actors::ingest::scrape::Discovery;
+use koios_block_copies::stop_permission::StopAnswer;
+use koios_bucket_compaction::policy::{raw_retention, retention_text};
 use koios_cluster::Gossip;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog};
 use koios_compact::retention::Retention;
@@ -43,7 +43,7 @@ pub struct NodeApiHandler {
     pub discovery: Mailbox<Discovery>,
     pub loader: ConfigLoaderHandle,
     pub rules: Arc<RuleComponents>,
-    pub history: koios_actors::upload::HistoryImport,
+    pub history: koios_block_upload::HistoryImport,
     /// Notified when a shutdown is requested over HTTP.
     pub drain_requested: Notify,
     pub events: Arc<EventLog>,

@@ -18,7 +18,7 @@ use koios_actors::actix_ext::shutdown::{StepResult, run_step};
 use koios_actors::actix_ext::{Mailbox, NodeRuntime};
 use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::cluster::{Membership, SetState};
-use koios_actors::compaction::shared_bucket::CompactionStop;
+use koios_actors::compaction::CompactionStop;
 use koios_actors::ingest::scrape::StopAllJobs;
 use koios_actors::ingest::scrape::discovery::Discovery;
 use koios_actors::ingest::{Checkpoint, ShardRouter, SyncWal};

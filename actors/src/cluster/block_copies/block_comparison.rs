@@ -9,55 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
+use koios_block_copies::lost_blocks::{LossesOfPeers, LostBlocksReport};
+use koios_block_copies::protocol::file_sizes;
+use koios_block_copies::second_copies::{REST_SHARE, receivers};
+use koios_block_copies::sender::BYTES_PER_SECOND;
+use koios_block_copies::{CopyError, CopyPlacement, SecondCopiesSetup};
 use koios_cluster::view::removed_nodes::CopyBacklog;
 use koios_cluster::{ClusterView, TimeRange};
 use koios_model::BlockId;
-use koios_peer_calls::{NodeReports, Report};
+use koios_node_storage::block_ledger::BlockCopies;
 use koios_runtime::{Backoff, next_tick};
-use serde::{Deserialize, Serialize};
-
-use super::block_ledger::{BlockCopies, LostBlock};
-use super::placement::CopyPlacement;
-use super::second_copies::{REST_SHARE, receivers};
-use super::sender::BYTES_PER_SECOND;
-use super::{CopyError, SecondCopiesSetup, file_sizes};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pauses before a block is tried again.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
-
-/// The blocks that a node has lost.
-#[derive(Serialize, Deserialize)]
-struct LostBlocksReport(Vec<LostBlock>);
-
-impl Report for LostBlocksReport {
-    const NAME: &'static str = "lost_blocks";
-}
-
-/// Follows the reports of lost blocks.
-#[derive(Default)]
-pub(super) struct LossesOfPeers {
-    /// By node: generation and version of the last report, and when its last block was lost.
-    seen: BTreeMap<String, ((u64, u64), i64)>,
-}
-
-impl LossesOfPeers {
-    /// The times of the blocks that peers have lost since the last call.
-    pub(super) fn new_ones(&mut self, view: &ClusterView, reports: &NodeReports) -> Vec<TimeRange> {
-        self.seen.retain(|name, _| view.members.contains_key(name));
-        let mut times = Vec::new();
-        for peer in view.peers() {
-            let Some(version) = reports.version::<LostBlocksReport>(peer) else { continue };
-            let (last, seen_ms) = self.seen.entry(peer.name.clone()).or_insert(((0, 0), i64::MIN));
-            if std::mem::replace(last, (peer.generation, version)) != (peer.generation, version) {
-                let lost = reports.get::<LostBlocksReport>(peer).map(|report| report.0).unwrap_or_default();
-                times.extend(lost.iter().filter(|b| b.noticed_ms > *seen_ms).map(|b| b.times));
-                *seen_ms = lost.last().map_or(*seen_ms, |b| b.noticed_ms);
-            }
-        }
-        times
-    }
-}
 
 /// The loop that compares blocks.
 pub(super) struct BlockComparison {

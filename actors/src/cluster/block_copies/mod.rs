@@ -1,199 +1,33 @@
-//! Copies of blocks for other nodes: in their own bucket directories, or in the bucket that they share.
+//! The loops that find what has one copy, and have it copied (`koios_block_copies`).
 //!
-//! This module owns what both sides share: the files of a block, the messages, and the record of how much was
-//! received. A copy keeps the id of its block. A node that already has the block, or a block compacted from
-//! it, receives nothing.
-//!
-//! - Three loops find what has one copy. `scrape_comparison` and `block_comparison` compare all the time, as
-//!   `scrape_ledger` and `block_ledger` decide. `second_copies` compares declared times, in the order of `copy_plan`.
-//! - `holdings` asks other nodes what they lack of a block, `holders` counts the copies, and `placement` sends what has
-//!   too few, to other nodes or to the shared bucket (`shared_copies`).
-//! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
-//!   the messages between nodes.
+//! `scrape_comparison` and `block_comparison` compare all the time. The third loop compares declared times.
 
 mod block_comparison;
-pub mod block_ledger;
-pub mod copy_plan;
-mod error;
-mod exchange;
-pub mod holders;
-pub mod holdings;
-mod missed_deletions;
-pub mod placement;
-pub mod receiver;
 mod scrape_comparison;
-pub mod scrape_ledger;
-pub mod second_copies;
-pub mod sender;
-mod shared_copies;
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use koios_block_copies::{SecondCopies, SecondCopiesSetup};
+use koios_runtime::Tasks;
 
-use async_trait::async_trait;
-use koios_model::BlockId;
-use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use self::block_comparison::BlockComparison;
 
-pub use error::CopyError;
-pub use exchange::CopyExchange;
-pub use holdings::{Holdings, HoldingsRequest};
-pub use placement::{Connect, CopyPlacement, PlacementReport, PlacementSetup};
-pub use receiver::CopyReceiver;
-pub use second_copies::{ScrapeTimes, SecondCopies, SecondCopiesSetup};
-pub use sender::CopyStats;
-
-/// Most bytes of a file in one message.
-pub const PART_BYTES: usize = 4 << 20;
-/// Most files of a block: chunk segments of 512 MiB and four other files.
-const FILES_MAX: usize = 4096;
-
-/// Size of each file, by path in the directory of the block.
-pub type FileSizes = BTreeMap<String, u64>;
-
-/// Request sent before a block is copied.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyOffer {
-    /// Id of the block.
-    #[serde(with = "block_text")]
-    pub block: BlockId,
-    /// Total size of its files, bytes.
-    pub bytes: u64,
-    /// Its end, milliseconds. Nodes of earlier versions send none.
-    #[serde(default)]
-    pub max_time: Option<i64>,
-}
-
-/// How much of a block a node has.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyState {
-    /// The bucket of the node already has the block.
-    pub held: bool,
-    /// Bytes received in an earlier attempt, by file.
-    pub files: FileSizes,
-    /// Why the node accepts no copy; empty if it accepts one.
-    pub refused: String,
-}
-
-/// Position of a part of a file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyPart {
-    /// Id of the block.
-    #[serde(with = "block_text")]
-    pub block: BlockId,
-    /// Path in the directory of the block.
-    pub file: String,
-    /// Offset of this part in the file, bytes.
-    pub offset: u64,
-}
-
-/// Sent before the stream of a file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyFile {
-    /// Position of the first part of the stream.
-    pub start: CopyPart,
-    /// Size of the whole file, bytes.
-    pub size: u64,
-}
-
-/// Sent after all parts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyEnd {
-    /// Id of the block.
-    #[serde(with = "block_text")]
-    pub block: BlockId,
-    /// All files of the block.
-    pub files: FileSizes,
-}
-
-/// A time range whose only copies may be those that a node received.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyAlone {
-    /// First timestamp, milliseconds.
-    pub from: i64,
-    /// Last timestamp, milliseconds.
-    pub until: i64,
-    /// Other nodes have copies too, but all of them are in the zone of this node.
-    pub zone: bool,
-}
-
-/// A node that may receive copies.
-#[async_trait]
-pub trait CopyTarget: Send + Sync {
-    /// Asks how much of a block the node has.
-    ///
-    /// # Errors
-    /// Why there is no response.
-    async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, CopyError>;
-    /// Asks which of some samples the node lacks.
-    ///
-    /// # Errors
-    /// Why there is no response. Nodes up to version 0.2.0 give none.
-    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError>;
-    /// Sends the rest of a file as one stream of `parts`. Returns `false` if the node takes no streams.
-    ///
-    /// # Errors
-    /// Why the node did not write all parts.
-    async fn stream(&self, file: &CopyFile, parts: mpsc::Receiver<Vec<u8>>) -> Result<bool, CopyError>;
-    /// Sends a part of a file to a node that takes no streams.
-    ///
-    /// # Errors
-    /// Why the node did not write it.
-    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), CopyError>;
-    /// Has the node verify the block and put it into its bucket. Returns when queries on the node see the
-    /// block.
-    ///
-    /// # Errors
-    /// Why the block was not accepted.
-    async fn end(&self, end: &CopyEnd) -> Result<(), CopyError>;
-    /// Has the node publish that a time range may have no other copy.
-    ///
-    /// # Errors
-    /// Why the node did not record it.
-    async fn alone(&self, alone: &CopyAlone) -> Result<(), CopyError>;
-}
-
-/// Serializes a block id as text.
-mod block_text {
-    use koios_model::BlockId;
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-
-    pub fn serialize<S: Serializer>(id: &BlockId, s: S) -> Result<S::Ok, S::Error> {
-        s.collect_str(id)
+/// Starts the loops. After a panic, that for declared times begins a new pass over the ranges that
+/// are left.
+pub fn start(setup: SecondCopiesSetup, tasks: &Tasks) {
+    if setup.shares {
+        tasks.supervise("scrape-comparison", setup.clone(), scrape_comparison::run);
     }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<BlockId, D::Error> {
-        String::deserialize(d)?.parse().map_err(D::Error::custom)
+    if setup.placement.storage.own_bucket {
+        tasks.supervise("block-comparison", setup.clone(), BlockComparison::run);
     }
+    tasks.supervise("second-copies", setup, run);
 }
 
-/// Whether `path` is a valid path of a file in a block.
-fn is_block_file(path: &str) -> bool {
-    let segment =
-        path.strip_prefix("chunks/").is_some_and(|n| n.len() == 6 && n.bytes().all(|b| b.is_ascii_digit()));
-    segment || ["index", "tombstones", koios_block::meta::META_FILE].contains(&path)
-}
-
-/// The files of a block to copy.
-///
-/// # Errors
-/// When the directory cannot be read.
-fn file_sizes(dir: &Path) -> Result<FileSizes, CopyError> {
-    let mut files = FileSizes::new();
-    for (below, prefix) in [(dir.to_path_buf(), ""), (dir.join("chunks"), "chunks/")] {
-        let failed = |e| CopyError::directory(&below, e);
-        for entry in std::fs::read_dir(&below).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
-            if is_block_file(&path) {
-                files.insert(path, entry.metadata().map_err(failed)?.len());
-            }
-        }
-    }
-    if files.len() <= FILES_MAX {
-        Ok(files)
-    } else {
-        Err(CopyError::Refused(format!("{} has more than {FILES_MAX} files", dir.display())))
+async fn run(setup: SecondCopiesSetup) {
+    let _ = std::fs::remove_dir_all(&setup.placement.out_dir);
+    let mut copies = SecondCopies::new(setup);
+    loop {
+        let pause = copies.round().await;
+        tokio::time::sleep(pause).await;
     }
 }
 

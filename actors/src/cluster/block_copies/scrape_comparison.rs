@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_block_copies::holdings::{self, head_matchers};
+use koios_block_copies::protocol::HoldingsRequest;
+use koios_block_copies::scrape_ledger::{PeerContact, ScrapeLedger, ScrapeRound};
+use koios_block_copies::{CopyError, Holdings, SecondCopiesSetup};
 use koios_cluster::join::identity::replace_file;
 use koios_cluster::{Member, state_file};
 use koios_compact::series_holdings::{SampleRank, ranked_samples};
 use koios_peer_calls::CallError;
 use koios_runtime::next_tick;
 use parking_lot::Mutex;
-
-use super::holdings::{self, HoldingsRequest, head_matchers};
-use super::scrape_ledger::{PeerContact, ScrapeLedger, ScrapeRound};
-use super::{CopyError, SecondCopiesSetup};
 
 const ROUND: Duration = Duration::from_secs(1);
 /// With more peers than this, rounds take longer.
@@ -119,11 +119,7 @@ async fn new_scrapes(
 }
 
 /// `None` if the peer does not answer.
-async fn ask(
-    setup: &SecondCopiesSetup,
-    peer: &Arc<Member>,
-    request: HoldingsRequest,
-) -> Option<super::Holdings> {
+async fn ask(setup: &SecondCopiesSetup, peer: &Arc<Member>, request: HoldingsRequest) -> Option<Holdings> {
     if request.batch.is_empty() {
         return Some(Vec::new());
     }

@@ -1,16 +1,22 @@
 //! Copies over an interrupted connection, to nodes that reject them, and of blocks that are corrupted in
 //! transit.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use async_trait::async_trait;
 use koios_block::{Block, BlockMeta, BlockMetaExtras};
+use koios_block_copies::protocol::{
+    CopyAlone, CopyEnd, CopyFile, CopyOffer, CopyPart, CopyState, CopyTarget, HoldingsRequest, file_sizes,
+};
+use koios_block_copies::sender::{CopyStats, send_block};
+use koios_block_copies::{CopyError, CopyPlacement, CopyReceiver, Holdings, PlacementSetup};
 use koios_cluster::Member;
-use koios_model::{Labels, SystemClock};
+use koios_model::{BlockId, Labels, SystemClock};
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
-use super::sender::send_block;
-use super::*;
 use crate::actix_ext::NodeRuntime;
 use crate::testing::{self, id, write_block};
 
@@ -37,7 +43,8 @@ impl Taker {
         let (dir, runtime) = (tempfile::tempdir().unwrap(), testing::runtime(SystemClock::shared()));
         let storage = testing::with_catalogue(&runtime, testing::storage(&runtime, dir.path()).await);
         storage.catalogue.refresh().await.unwrap();
-        let receiver = CopyReceiver { storage, local: None, stops: Arc::default() };
+        let receiver =
+            CopyReceiver { storage: testing::with_head(storage), local: None, stops: Arc::default() };
         let (parts, (streams, damages, alone)) = (AtomicUsize::new(usize::MAX), Default::default());
         Arc::new(Self { dir, receiver, parts, streams, damages, alone, _runtime: runtime })
     }

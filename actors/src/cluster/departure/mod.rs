@@ -5,29 +5,21 @@
 //! votes while it waits for them. Invariant: a vote that was given, and what an operator has announced, outlive a
 //! restart of the actor (`DepartureState`). Bound: `BOUND` messages.
 
-mod hand_over;
-mod permission;
-
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message, MessageResult, ResponseFuture};
-use koios_cluster::Gossip;
+use koios_block_copies::CopyError;
+use koios_block_copies::departure::{DepartureSetup, DepartureState, VoteCall};
+use koios_block_copies::hand_over::StopTurn;
+use koios_block_copies::stop_permission::StopAnswer;
 use koios_cluster::view::departure::Departure;
-use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients};
-use koios_placement::stop_permission::{self, Vote, VoteIntent, VoteRequest, Voter};
+use koios_peer_calls::{CallRefusal, PeerCalls};
+use koios_placement::stop_permission::{Vote, VoteIntent, VoteRequest};
 use koios_runtime::AskError;
-use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::UnreplicatedRanges;
-use super::block_copies::{CopyError, PlacementSetup};
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
-use crate::compaction::LocalBucket;
-use crate::store::{NodeStorage, WarmupState};
-
-pub use permission::StopAnswer;
 
 const NAME: &str = "departure";
 /// Bound of the mailbox. Requests of operators stay in it for seconds, and must leave room for votes.
@@ -36,58 +28,6 @@ const BOUND: usize = 256;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before a message is sent again to an actor that is restarting.
 const RESEND_INTERVAL: Duration = Duration::from_millis(20);
-
-koios_peer_calls::peer_call! {
-    VoteCall = Read("vote", VoteRequest) -> Vote;
-}
-
-/// Dependencies of the departure actor.
-pub struct DepartureSetup {
-    /// The head and the blocks of this node.
-    pub storage: Arc<NodeStorage>,
-    /// The gossip service.
-    pub gossip: Arc<Gossip>,
-    /// Connections to the peers.
-    pub peers: Arc<PeerClients>,
-    /// Generation of this process.
-    pub generation: u64,
-    /// Set when this node was told to stop.
-    pub stops: Arc<AtomicBool>,
-    /// The bucket, if it belongs to this node alone.
-    pub local: Option<Arc<LocalBucket>>,
-    /// Sends copies to other nodes.
-    pub placement: PlacementSetup,
-    /// Learns that the other nodes have all data of this one.
-    pub warmup_state: Arc<WarmupState>,
-    /// Time ranges of which only this node or its zone has a copy.
-    pub unreplicated: UnreplicatedRanges,
-}
-
-/// What outlives a restart of the actor.
-struct DepartureState {
-    setup: DepartureSetup,
-    voter: Mutex<Voter>,
-    /// Whether this node will restart with its data directory.
-    returns: AtomicBool,
-    /// Whether an operator requested the permission to stop, and not for a restart: the node leaves permanently.
-    leaves: AtomicBool,
-}
-
-impl DepartureState {
-    /// This node's vote on a request of a peer or of itself.
-    fn vote(&self, request: &VoteRequest) -> Vote {
-        let view = self.setup.gossip.view();
-        let stage = |node: &str, generation| stop_permission::stage(&view, node, generation);
-        let leaving = stop_permission::leaving_node(&view, &request.node);
-        let holder = self.voter.lock().answer(self.setup.storage.clock.mono_ns(), request, &stage, leaving);
-        Vote { holder, stops: self.setup.stops.load(Ordering::Acquire) }
-    }
-
-    /// Gossips the departure state of this node.
-    fn publish(&self, departure: Departure) {
-        self.setup.gossip.update_record(|r| r.departure = departure);
-    }
-}
 
 struct DepartureActor {
     state: Arc<DepartureState>,
@@ -148,12 +88,6 @@ impl Handler<BoundedMessage<RequestStop>> for DepartureActor {
 #[rtype(result = "Option<StopTurn>")]
 struct WaitForTurn;
 
-/// What a node does after its wait for the permission to stop.
-struct StopTurn {
-    /// Time limit for copying its blocks; `None` if it copies none.
-    copy_limit: Option<Duration>,
-}
-
 impl Handler<BoundedMessage<WaitForTurn>> for DepartureActor {
     type Result = ResponseFuture<Option<StopTurn>>;
 
@@ -194,12 +128,7 @@ pub struct DepartureHandle(Mailbox<DepartureActor>);
 impl DepartureHandle {
     /// Starts the actor.
     pub fn start(setup: DepartureSetup, runtime: &NodeRuntime) -> Self {
-        let state = Arc::new(DepartureState {
-            setup,
-            voter: Mutex::default(),
-            returns: AtomicBool::new(false),
-            leaves: AtomicBool::new(false),
-        });
+        let state = Arc::new(DepartureState::new(setup));
         state.publish(Departure::Stays);
         let mailbox = Mailbox::new(NAME, BOUND);
         runtime.start_actor(&mailbox, "control", move |exit_guard| DepartureActor {

@@ -1,16 +1,23 @@
 //! The departure actor over real gossip services on loopback.
 
-use koios_cluster::{KeyRing, NodeState, Reachability};
-use koios_model::SystemClock;
-use koios_placement::stop_permission::VoteIntent;
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::*;
+use koios_block_copies::departure::{DepartureSetup, VoteCall};
+use koios_block_copies::{PlacementSetup, UnreplicatedRanges};
+use koios_cluster::{Gossip, KeyRing, NodeState, Reachability};
+use koios_model::SystemClock;
+use koios_peer_calls::{PeerCalls, PeerClients};
+use koios_placement::stop_permission::{VoteIntent, VoteRequest};
+
+use super::{DepartureHandle, NAME, RESPONSE_TIMEOUT};
+use crate::actix_ext::NodeRuntime;
 use crate::cluster::membership::tests::gossip;
 
 async fn setup(dir: &std::path::Path, gossip: Arc<Gossip>, runtime: &NodeRuntime) -> DepartureSetup {
     let clock = &runtime.clock;
     let reachability = Arc::new(Reachability::new(clock.clone()));
-    let storage = Arc::new(crate::testing::storage(runtime, dir).await);
+    let storage = crate::testing::with_head(crate::testing::storage(runtime, dir).await.into());
     DepartureSetup {
         gossip,
         peers: Arc::new(PeerClients::new(Arc::new(KeyRing::new("test", &[])), clock.clone(), reachability)),

@@ -7,6 +7,7 @@ use koios_cluster::{GossipOptions, KeyRing};
 use koios_model::{ManualClock, SystemClock};
 
 use super::*;
+use crate::store::catalogue::CatalogueActor;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const NOW_MS: i64 = 1_700_000_000_000;
@@ -47,7 +48,7 @@ fn setup(dir: &std::path::Path, gossip: &Arc<Gossip>) -> MembershipSetup {
     MembershipSetup {
         gossip: gossip.clone(),
         heads: Arc::new(HeadViews::new(1)),
-        catalogue: CatalogueHandle::default(),
+        catalogue: CatalogueHandle::new(CatalogueActor::mailbox()),
         unreplicated: UnreplicatedRanges::open(dir, false, 0),
         losses: Arc::new(Mutex::new(LostRanges::open(dir, &[], 0))),
         replicas: 2,

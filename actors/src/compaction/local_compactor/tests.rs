@@ -3,18 +3,22 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
+use actix::{Handler, Message};
 use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockEntry, BlockMetaExtras, list_blocks};
+use koios_bucket_compaction::local_round::CompactionReport;
+use koios_bucket_compaction::{LocalBucket, LocalBucketSetup, SeriesDeletion};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::level_ranges;
 use koios_compact::retention::Retention;
-use koios_model::{ManualClock, Matcher};
+use koios_model::{BlockId, ManualClock, Matcher};
 use koios_store::CatalogueView;
 
-use super::super::local_bucket::LocalBucketSetup;
-use super::*;
-use crate::compaction::shared_bucket::delete_series::SeriesDeletion;
+use super::{CleanTombstones, CompactNow, LocalCompactor, SnapshotBlocks};
+use crate::actix_ext::{BoundedMessage, Mailbox, NodeRuntime};
 use crate::testing::{self, STEP, id};
 
 const RANGE: i64 = 20_000;
@@ -31,6 +35,7 @@ struct Bench {
     runtime: NodeRuntime,
     dir: tempfile::TempDir,
     local: Arc<LocalBucket>,
+    compactor: Mailbox<LocalCompactor>,
     clock: Arc<ManualClock>,
 }
 
@@ -55,15 +60,16 @@ impl Bench {
             keep,
         };
         let local = LocalBucket::new(storage, dir.path().join("bucket"), setup);
-        LocalCompactor::start(&runtime, &local);
-        Self { runtime, dir, local, clock }
+        let compactor = LocalCompactor::mailbox();
+        LocalCompactor::start(&runtime, &compactor, &local);
+        Self { runtime, dir, local, compactor, clock }
     }
 
     async fn ask<M: Message<Result: Send> + Send + 'static>(&self, m: M) -> M::Result
     where
         LocalCompactor: Handler<BoundedMessage<M>>,
     {
-        self.local.compactor.ask(m, Duration::from_secs(60)).await.unwrap()
+        self.compactor.ask(m, Duration::from_secs(60)).await.unwrap()
     }
 
     async fn delete(&self, sets: &[Vec<Matcher>], range: (i64, i64)) -> u64 {

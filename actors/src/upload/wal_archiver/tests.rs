@@ -1,17 +1,26 @@
 //! Archiving and recovery with a bucket in a directory, real WAL files, and manually advanced clocks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use koios_block::Block;
+use koios_cluster::gossip::gossip_keys::SKEW_MS;
+use koios_config::WalArchiveMode;
 use koios_model::{Clock, Labels, ManualClock, ReplicaSlot};
+use koios_node_storage::{BlockStorage, StorageError};
 use koios_objstore::Bucket;
-use koios_placement::wal_recovery::SILENCE_NS;
+use koios_placement::wal_recovery::{
+    RecoveryDecision, RecoveryVerdict, ResumeAction, SILENCE_NS, WalId, resume_action,
+};
 use koios_store::BucketIssue;
 use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey, Shard, ShardOptions};
+use koios_wal_archive::archiver::ArchiverState;
+use koios_wal_archive::recovery_scan::RecoveryState as Watching;
+use koios_wal_archive::{WalArchiverSetup, WalRecovery, decisions};
 
-use super::*;
+use crate::actix_ext::NodeRuntime;
 use crate::testing;
-use crate::upload::wal_recovery::{RecoveryState as Watching, WalRecovery};
 
 const T0: i64 = 1_700_000_000_000;
 
@@ -34,9 +43,9 @@ impl World {
     }
 
     /// All nodes use the same directory, and so the same bucket.
-    async fn storage(&self, node: &str) -> NodeStorage {
+    async fn storage(&self, node: &str) -> BlockStorage {
         let (node, external) = (node.to_owned(), Labels::from_pairs([("site", "x")]).into());
-        NodeStorage {
+        BlockStorage {
             node,
             external,
             own_bucket: false,
@@ -46,7 +55,7 @@ impl World {
 
     async fn shipper(&self, generation: u64) -> WalArchiverSetup {
         WalArchiverSetup {
-            storage: self.storage("a").await.into(),
+            storage: testing::with_head(self.storage("a").await.into()),
             generation,
             born: 7,
             mode: WalArchiveMode::Always,

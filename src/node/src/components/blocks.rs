@@ -4,25 +4,27 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::cluster::membership::peers_have_catalogue_now;
-use koios_actors::compaction::BucketCompaction;
-use koios_actors::compaction::policy::slot_naming;
-use koios_actors::compaction::shared_bucket::CompactionStats;
-use koios_actors::store::node_bucket::KNOWN_BLOCKS;
+use koios_actors::compaction::LocalCompactor;
 use koios_actors::store::{
-    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, NodeStorage, ScrubSetup,
-    SharedListing, WarmupState, block_loader, shared_listing,
+    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueSetup, ScrubSetup, block_loader, listing_rounds,
 };
-use koios_actors::upload::recently_cut::RecentlyCutBlocks;
-use koios_actors::upload::{BlockUploader, BlockUploaderSetup, WalArchivingStats};
+use koios_actors::upload::{BlockUploader, BlockUploaderSetup};
+use koios_bucket_compaction::policy::slot_naming;
+use koios_bucket_compaction::{BucketCompaction, CompactionStats};
 use koios_cluster::Gossip;
 use koios_compact::disk_usage::file_system_bytes;
 use koios_compact::retention::{Retention, RetentionHold};
 use koios_model::Reloadable;
+use koios_node_bucket::bucket_files::KNOWN_BLOCKS;
+use koios_node_storage::catalogue_handle::peers_have_catalogue_now;
+use koios_node_storage::recently_cut::RecentlyCutBlocks;
+use koios_node_storage::shared_listing::{self, SharedListing};
+use koios_node_storage::{BlockStorage, CatalogueHandle, NodeStorage, WarmupState};
 use koios_objstore::Bucket;
 use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_placement::archived_wals::ArchiveCoverage;
 use koios_store::{BlockPool, OwnBlocks};
+use koios_wal_archive::WalArchivingStats;
 
 use super::runtime::NodeRuntime;
 use super::{ClusterComponents, IngestComponents};
@@ -33,6 +35,8 @@ use crate::settings::Settings;
 pub struct BlockComponents {
     pub runtime: Arc<NodeRuntime>,
     pub storage: Arc<NodeStorage>,
+    catalogue: Mailbox<CatalogueActor>,
+    pub local_compactor: Mailbox<LocalCompactor>,
     /// Whether this node still loads the blocks assigned to it, and whether it may unload others.
     pub warmup_state: Arc<WarmupState>,
     /// Retention of the node's own bucket.
@@ -86,7 +90,8 @@ impl BlockComponents {
         if bucket.local_root().is_none() {
             runtime.tasks.supervise("block-cache", block_pool.clone(), BlockPool::give_way);
         }
-        let catalogue = CatalogueHandle::default();
+        let mailbox = CatalogueActor::mailbox();
+        let catalogue = CatalogueHandle::new(mailbox.clone());
         let view = &catalogue.view;
         if !settings.own_bucket {
             view.load().status().set_shared();
@@ -94,11 +99,9 @@ impl BlockComponents {
                 ArchiveCoverage { unlisted_until: Some(runtime.clock.now_ms()), ..Default::default() };
             view.store(Arc::new(view.load().with_archives(Arc::new(unlisted))));
         }
-        let storage = Arc::new(NodeStorage {
+        let blocks = Arc::new(BlockStorage {
             node: me.name.clone(),
             dir: dir.clone(),
-            heads: ingest.heads.clone(),
-            router: ingest.router.clone(),
             block_range_ms: settings.config.koios.storage.block_range_ms,
             cutting: Arc::default(),
             recently_cut: RecentlyCutBlocks::open(dir.join("cluster").join("moved"), runtime.clock.clone()),
@@ -112,10 +115,13 @@ impl BlockComponents {
             net: runtime.net.clone(),
             clock: runtime.clock.clone(),
         });
+        let shards = Box::new(ingest.router.clone());
         let (retention, hold) = (Reloadable::from(settings.retention), Reloadable::from(RetentionHold::ALL));
         Self {
-            compaction: super::compaction::open(settings, me, &runtime, &storage, retention.clone(), &hold),
-            storage,
+            compaction: super::compaction::open(settings, me, &runtime, &blocks, retention.clone(), &hold),
+            storage: Arc::new(NodeStorage { blocks, heads: ingest.heads.clone(), shards }),
+            catalogue: mailbox,
+            local_compactor: LocalCompactor::mailbox(),
             retention,
             hold,
             warmup_state: Arc::default(),
@@ -128,7 +134,7 @@ impl BlockComponents {
 
     /// Lets peers ask for the listing, the open blocks and the compactions of this node.
     pub fn register_calls(&self, calls: &PeerCalls) {
-        shared_listing::register_calls(calls, self.storage.clone());
+        shared_listing::register_calls(calls, self.storage.blocks.clone());
         block_loader::register_calls(calls, self.storage.block_pool.clone());
         self.shared_compaction.clone().register_calls(calls);
     }
@@ -140,22 +146,26 @@ impl BlockComponents {
             selector: Some(settings.selector.clone()),
             cache_file: Some(settings.args.storage_path.join(KNOWN_BLOCKS)),
         };
-        CatalogueActor::start(&self.runtime, self.storage.clone(), setup);
+        CatalogueActor::start(&self.runtime, &self.catalogue, self.storage.blocks.clone(), setup);
     }
 
     /// Starts to load this node's blocks before queries need them, to scrub them, and to share the listing with peers.
     pub fn open_store(&self, cluster: &ClusterComponents, gossip: &Arc<Gossip>, peers: &Arc<PeerClients>) {
-        SharedListing { storage: self.storage.clone(), gossip: gossip.clone(), peers: peers.clone() }
-            .start(&self.runtime.tasks);
+        let listing = SharedListing {
+            storage: self.storage.blocks.clone(),
+            gossip: gossip.clone(),
+            peers: peers.clone(),
+        };
+        listing_rounds::start(listing, &self.runtime.tasks);
         let setup = BlockLoaderSetup {
             ownership_view: cluster.ownership_view.subscribe(),
-            storage: self.storage.clone(),
+            storage: self.storage.blocks.clone(),
             warmup_state: self.warmup_state.clone(),
             peers: peers.clone(),
         };
         BlockLoader::start(&self.runtime, setup);
         let scrub = ScrubSetup {
-            storage: self.storage.clone(),
+            storage: self.storage.blocks.clone(),
             local: self.compaction.own().cloned(),
             gossip: gossip.clone(),
             reports: peers.reports().clone(),
@@ -172,10 +182,11 @@ impl BlockComponents {
     ) -> Mailbox<BlockUploader> {
         let setup = BlockUploaderSetup {
             storage: self.storage.clone(),
+            router: ingest.router.clone(),
             writer: format!("{}/{wal_id}", self.storage.node),
             peers_see: peers_have_catalogue_now(gossip, &self.storage.catalogue.view),
             failures: self.cuts_failed.clone(),
-            early_cuts: koios_actors::upload::early_cut::EarlyCuts::new(ingest.series_limit.clone()),
+            early_cuts: koios_block_upload::early_cut::EarlyCuts::new(ingest.series_limit.clone()),
         };
         BlockUploader::start(&self.runtime, setup)
     }

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::cluster::UnreplicatedRanges;
 use koios_actors::cluster::membership::{Membership, MembershipSetup};
+use koios_block_copies::UnreplicatedRanges;
 use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Gossip, LostRanges};
 use koios_peer_calls::PeerCalls;

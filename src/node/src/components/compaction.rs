@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::compaction::policy::{compaction_policy, local_policy, shared_config};
-use koios_actors::compaction::shared_bucket::{
-    CompactionConfig, CompactionStop, LeaseManager, SharedCompactor, SharedCompactorSetup, WorkerContext,
-    leader_rank,
+use koios_actors::compaction::{CompactionStop, LocalCompactor, SharedCompactor};
+use koios_bucket_compaction::policy::{compaction_policy, local_policy, shared_config};
+use koios_bucket_compaction::shared_bucket::scheduler::leader_rank;
+use koios_bucket_compaction::{
+    BucketCompaction, CompactionConfig, LeaseManager, LocalBucket, LocalBucketSetup, SharedCompactorSetup,
+    WorkerContext,
 };
-use koios_actors::compaction::{BucketCompaction, LocalBucket, LocalBucketSetup, LocalCompactor};
-use koios_actors::store::NodeStorage;
 use koios_cluster::Gossip;
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::merge_budget::MergeBudget;
 use koios_compact::retention::{Retention, RetentionHold};
 use koios_model::Reloadable;
+use koios_node_storage::BlockStorage;
 
 use super::{BlockComponents, NodeRuntime};
 use crate::identity::Identity;
@@ -29,7 +30,7 @@ pub(super) fn open(
     settings: &Settings,
     me: &Identity,
     runtime: &NodeRuntime,
-    storage: &Arc<NodeStorage>,
+    storage: &Arc<BlockStorage>,
     retention: Reloadable<Retention>,
     hold: &Reloadable<RetentionHold>,
 ) -> BucketCompaction {
@@ -70,7 +71,7 @@ impl BlockComponents {
         let leases = match &self.compaction {
             BucketCompaction::Shared(leases) => leases,
             BucketCompaction::Own(local) => {
-                LocalCompactor::start(&self.runtime, local);
+                LocalCompactor::start(&self.runtime, &self.local_compactor, local);
                 return CompactionStop::default();
             }
         };

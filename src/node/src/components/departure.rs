@@ -3,11 +3,14 @@
 
 use std::sync::Arc;
 
-use koios_actors::admin::{AdminActions, AdminSetup};
-use koios_actors::cluster::block_copies::{CopyExchange, PlacementSetup, ScrapeTimes, SecondCopiesSetup};
-use koios_actors::cluster::departure::{DepartureHandle, DepartureSetup};
-use koios_actors::cluster::{CopyReceiver, NodeRemoval, SecondCopies};
+use koios_actors::cluster::NodeRemoval;
+use koios_actors::cluster::block_copies;
+use koios_actors::cluster::departure::DepartureHandle;
+use koios_actors::compaction::AdminActions;
+use koios_block_copies::departure::DepartureSetup;
+use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, ScrapeTimes, SecondCopiesSetup};
 use koios_cluster::Gossip;
+use koios_deletion::{AdminSetup, Deletions};
 use koios_peer_calls::PeerClients;
 
 use super::NodeComponents;
@@ -69,7 +72,7 @@ impl DepartureComponents {
             clock: runtime.clock.clone(),
         });
         removal.start(&runtime.tasks);
-        SecondCopies::start(second_copies(settings, components, &copies), &runtime.tasks);
+        block_copies::start(second_copies(settings, components, &copies), &runtime.tasks);
         let calls = &cluster.calls;
         koios_actors::cluster::join::register(calls, gossip);
         admin.register(calls);
@@ -97,9 +100,13 @@ fn admin_actions(
         problems: queries.problems.clone(),
         pending_copies: ingest.pending_copies.clone(),
         compaction: blocks.compaction.clone(),
-        shared_compaction: blocks.shared_compaction.clone(),
     };
-    AdminActions::open(blocks.storage.clone(), setup)
+    Arc::new(AdminActions {
+        storage: blocks.storage.clone(),
+        compactor: blocks.compaction.own().map(|_| blocks.local_compactor.clone()),
+        shared_compaction: blocks.shared_compaction.clone(),
+        deletions: Arc::new(Deletions::open(blocks.storage.clone(), setup)),
+    })
 }
 
 /// The dependencies for copies to other nodes, with the directory `out_dir` below the storage path.

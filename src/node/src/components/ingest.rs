@@ -10,14 +10,14 @@ use koios_actors::configuration::jobs;
 use koios_actors::ingest::scrape::discovery::{self, Discovery, DiscoverySetup};
 use koios_actors::ingest::scrape::pool_setup::PoolSetup;
 use koios_actors::ingest::{SetHeadLimits, ShardActor, ShardRouter, snapshots};
-use koios_actors::store::NodeStorage;
-use koios_actors::upload::head_start;
+use koios_block_upload::head_start;
 use koios_cluster::join::identity::hostname;
 use koios_cluster::{Gossip, TimeRange};
 use koios_config::Config;
 use koios_distributor::metric_limits::NodeMetricLimits;
 use koios_heads::HeadViews;
 use koios_model::Reloadable;
+use koios_node_storage::NodeStorage;
 use koios_peer_calls::PeerClients;
 use koios_scheduler::Work;
 use koios_targets::first_scrapes::FirstScrapes;
@@ -120,8 +120,9 @@ impl IngestComponents {
     ) -> Result<(), String> {
         let options =
             (0..self.heads.shards()).map(|number| self.live_shard_options(settings, number)).collect();
-        let opened =
-            head_start::open(storage, options, &self.runtime.memory).await.map_err(|e| e.to_string())?;
+        let opened = head_start::open(&storage.blocks, options, &self.runtime.memory)
+            .await
+            .map_err(|e| e.to_string())?;
         let mut lost = Vec::new();
         for (number, (shard, report)) in opened.into_iter().enumerate() {
             self.wal_corruptions.fetch_add(report.damaged.len() as u64, Ordering::Relaxed);

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::cluster::membership::peers_have_catalogue_now;
-use koios_actors::store::bucket_memory::KnownBucket;
-use koios_actors::store::installation::{Installation, InstallationSetup};
-use koios_actors::store::{NodeBucket, NodeBucketSetup, StorageError, metrics};
-use koios_actors::upload::former_buckets::start::{FormerReaders, copier_rank};
-use koios_actors::upload::prometheus_import;
-use koios_actors::upload::{BlockImporter, FormerBucketsSetup, HistoryImport, SeriesImporter, backfill};
+use koios_actors::upload::backfill;
+use koios_block_upload::{BlockImporter, HistoryImport, SeriesImporter, prometheus_import};
 use koios_cluster::Gossip;
 use koios_model::Clock;
+use koios_node_bucket::former_buckets::FormerBucketsSetup;
+use koios_node_bucket::former_readers::{FormerReaders, copier_rank};
+use koios_node_bucket::known_buckets::KnownBucket;
+use koios_node_bucket::{Installation, InstallationSetup, NodeBucket, NodeBucketSetup};
+use koios_node_storage::catalogue_handle::peers_have_catalogue_now;
+use koios_node_storage::{StorageError, metrics};
 use koios_telemetry::MetricWriter;
 use tokio::runtime::Handle;
 
@@ -63,7 +64,7 @@ impl BlockComponents {
             keep: Duration::from_millis(settings.query_timeout_ms) + Duration::from_secs(30),
             rank: copier_rank(gossip.clone(), clock, settings.own_bucket, settings.retention.time_ms),
         };
-        readers.start(&self.runtime.tasks, known, self.storage.clone(), setup).await;
+        readers.start(&self.runtime.tasks, known, self.storage.blocks.clone(), setup).await;
     }
 
     /// The installation of this node in its bucket, which is not known yet.
@@ -76,7 +77,7 @@ impl BlockComponents {
     ) -> Arc<Installation> {
         let ring = settings.ring.clone();
         Installation::new(InstallationSetup {
-            storage: self.storage.clone(),
+            storage: self.storage.blocks.clone(),
             gossip: gossip.clone(),
             cluster: Arc::new(move || ring.membership().cluster()),
             born,
@@ -89,7 +90,7 @@ impl BlockComponents {
 
     /// An importer that uses the directory `staging` below the storage path.
     pub fn importer(&self, staging: &str) -> BlockImporter {
-        BlockImporter { storage: self.storage.clone(), staging: self.storage.dir.join(staging) }
+        BlockImporter { storage: self.storage.blocks.clone(), staging: self.storage.dir.join(staging) }
     }
 
     /// Writes `prometheus_tsdb_*` for the blocks and the files of this node.

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::upload::wal_recovery::silence_ns;
-use koios_actors::upload::{WalArchiver, WalArchiverSetup, WalRecovery};
+use koios_actors::upload::{WalArchiver, wal_recovery};
 use koios_cluster::Gossip;
 use koios_http::Readiness;
 use koios_placement::wal_recovery::URGENT_SILENCE_NS;
+use koios_wal_archive::recovery::silence_ns;
+use koios_wal_archive::{WalArchiverSetup, WalRecovery};
 
 use super::{BlockComponents, shard_options};
 use crate::identity::Identity;
@@ -41,7 +42,7 @@ impl BlockComponents {
         let gossip = gossip.clone();
         let interval_ns = interval_ms.unsigned_abs() * 1_000_000;
         let recovery = WalRecovery {
-            storage: self.storage.clone(),
+            storage: self.storage.blocks.clone(),
             generation: me.generation.value,
             shard: koios_tsdb::ShardOptions {
                 replay_memory: self.runtime.memory.clone(),
@@ -55,7 +56,7 @@ impl BlockComponents {
             shipper: archiver.stats.clone(),
             stats: self.wal_archiving.recovery.clone(),
         };
-        recovery.start(&self.runtime.tasks);
+        wal_recovery::start(recovery, &self.runtime.tasks);
         Some(WalArchiver::start(&self.runtime, archiver))
     }
 }

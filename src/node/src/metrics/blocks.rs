@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use koios_actors::compaction::LocalBucketStats;
+use koios_bucket_compaction::LocalBucketStats;
 use koios_store::BlockPool;
 use koios_store::fetch_stats::BlockPart;
 use koios_store::index_cache::IndexCache;

@@ -267,7 +267,7 @@ fn select_config(args: &RunArgs) -> Result<(Config, SelectedConfiguration), Stri
     args.sending.agent.then(|| agent::apply(&mut config)).transpose()?;
     // Other nodes go on without compaction, but this one has no other work.
     if args.overrides.compacts_all_blocks {
-        koios_actors::compaction::policy::compaction_policy(&config).map_err(|e| e.to_string())?;
+        koios_bucket_compaction::policy::compaction_policy(&config).map_err(|e| e.to_string())?;
     }
     Ok((config, found))
 }

@@ -116,7 +116,7 @@ pub fn endpoint_tls(args: &RunArgs) -> Option<EndpointTls> {
 mod tests {
     use super::*;
     use clap::Parser as _;
-    use koios_actors::compaction::policy::retention_text;
+    use koios_bucket_compaction::policy::retention_text;
 
     fn read(flags: &[&str], yaml: &str) -> Result<String, String> {
         let args = crate::settings::cli::Cli::parse_from([&["koios"], flags].concat()).run;

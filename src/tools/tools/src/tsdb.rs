@@ -12,8 +12,8 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use koios_actors::upload::ImportedBlocks;
 use koios_block::{Block, BlockMeta, list_blocks};
+use koios_block_upload::ImportedBlocks;
 use koios_model::Matcher;
 use koios_model::duration::format_go_duration;
 

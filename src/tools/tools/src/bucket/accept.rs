@@ -5,8 +5,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
-
-use koios_actors::store::bucket_memory::{Acceptance, set_acceptance};
+use koios_node_bucket::known_buckets::{Acceptance, set_acceptance};
 
 use crate::ToolResult;
 

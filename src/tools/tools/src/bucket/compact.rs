@@ -1,7 +1,7 @@
 //! `koios bucket compact --once`: compacts, downsamples and cleans up a bucket until nothing is left to do.
 //!
 //! Works like `thanos compact` without `--wait`, with the same flags. `koios_compact::bucket_plan` plans the
-//! steps and `koios_actors::compaction` executes them, as in a node. This module has the flags, the order of the
+//! steps and `koios_bucket_compaction` executes them, as in a node. This module has the flags, the order of the
 //! phases and the summary. A block that cannot be read is marked and skipped; the rest continues. The command
 //! takes over the lease of each group, even if a node holds it, and nodes that compact the same bucket leave
 //! the group to it. Limits: one step at a time, 100,000 steps per group.
@@ -15,11 +15,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use clap::Args;
-use koios_actors::compaction::shared_bucket::cleanup;
-use koios_actors::compaction::shared_bucket::cleanup::PARTIAL_UPLOAD_AGE_MS;
-use koios_actors::compaction::shared_bucket::{
-    BucketScanner, BucketSnapshot, GroupWorker, LeaseGuard, LeaseManager, WorkReport, WorkerContext,
-};
+use koios_bucket_compaction::shared_bucket::bucket_scanner::{BucketScanner, BucketSnapshot};
+use koios_bucket_compaction::shared_bucket::cleanup::{self, PARTIAL_UPLOAD_AGE_MS};
+use koios_bucket_compaction::shared_bucket::leases::LeaseGuard;
+use koios_bucket_compaction::{GroupWorker, LeaseManager, WorkReport, WorkerContext};
 use koios_compact::DedupMode;
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::coordination::lease::TTL_MS;

@@ -6,10 +6,11 @@
 use std::f64::consts::TAU;
 use std::path::Path;
 
-use koios_actors::upload::block_uploader::{block_id, block_meta_extras};
 use koios_block::BlockWriter;
 use koios_chunk::encode_xor;
 use koios_model::{Labels, METRIC_NAME, ReplicaSlot, SampleColumns};
+use koios_node_storage::block_ids::block_id;
+use koios_node_storage::head_parts::block_meta_extras;
 
 use crate::ToolResult;
 

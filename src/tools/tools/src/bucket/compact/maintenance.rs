@@ -9,8 +9,9 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
-use koios_actors::compaction::shared_bucket::delete_series;
-use koios_actors::compaction::shared_bucket::delete_series::SeriesDeletion;
+use koios_bucket_compaction::SeriesDeletion;
+use koios_bucket_compaction::series_deletion::count_matching_series;
+use koios_bucket_compaction::shared_bucket::delete_series;
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_model::timestamp::parse_time;
 use koios_model::{BlockId, Clock, Labels, SystemClock};
@@ -188,7 +189,7 @@ pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> ToolResul
         // The versions of the nodes are not known here.
         delete_series::delete_series(&leases, &block_pool, &cache.join("deleting"), &deletion, true).await
     } else {
-        delete_series::count_matching_series(&bucket, &block_pool, &deletion).await
+        count_matching_series(&bucket, &block_pool, &deletion).await
     };
     let _ = std::fs::remove_dir_all(&cache);
     let done = done?;

@@ -1,0 +1,135 @@
+//! Admin actions on the storage: deletions of series, cleaning of tombstones, and snapshots.
+//!
+//! All actions fail without `--web.enable-admin-api`, also when a peer requests them.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use koios_bucket_compaction::CompactionStats;
+use koios_deletion::{AdminError, Deletions};
+use koios_model::timestamp::rfc3339;
+use koios_node_storage::NodeStorage;
+use koios_node_storage::block_ids::block_id;
+use koios_node_storage::head_parts::HeadPart;
+use koios_peer_calls::{CallRefusal, PeerCalls, api_calls};
+
+use super::local_compactor::{CleanTombstones, LocalCompactor, SnapshotBlocks};
+use crate::actix_ext::Mailbox;
+
+/// Timeout for one action of the compactor.
+const COMPACTOR_TIMEOUT: Duration = Duration::from_secs(120);
+/// The files in the directory `cluster` with what users stored through the API.
+const STORED_FILES: [&str; 2] = [crate::rules::STORED_FILE, koios_placement::deletion_log::FILE];
+
+/// Runs the admin actions.
+pub struct AdminActions {
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
+    /// Changes the node's own bucket; `None` if the bucket is shared.
+    pub compactor: Option<Mailbox<LocalCompactor>>,
+    /// Takes the request to clean the tombstones of a shared bucket.
+    pub shared_compaction: Arc<CompactionStats>,
+    /// The deletions of this cluster.
+    pub deletions: Arc<Deletions>,
+}
+
+impl AdminActions {
+    /// Answers the calls of peers.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        self.deletions.register_list(calls);
+        self.deletions.register_requests(calls);
+        let admin = self.clone();
+        calls.register::<api_calls::CleanTombstones, _>(move |()| {
+            let admin = admin.clone();
+            async move { admin.clean_tombstones().await.map_err(CallRefusal::failed) }
+        });
+    }
+
+    /// Rewrites the blocks of this node that have tombstones.
+    async fn clean_tombstones(&self) -> Result<(), AdminError> {
+        if !self.deletions.setup.enabled {
+            return Err(AdminError::Disabled(self.deletions.setup.gossip.view().me.clone()));
+        }
+        let Some(compactor) = &self.compactor else {
+            // Blocks in a shared bucket are rewritten by the node that holds the lease of their group, in its
+            // next rounds.
+            self.shared_compaction.clean.store(true, Ordering::Release);
+            return Ok(());
+        };
+        let replaced = compactor.ask(CleanTombstones, COMPACTOR_TIMEOUT).await??;
+        tracing::info!(blocks = replaced.len(), "deleted samples removed from blocks");
+        Ok(())
+    }
+
+    /// Creates a snapshot in a new directory below `snapshots` and returns its name. It contains hard links
+    /// to all blocks of the node's own bucket, and the stored rules and deletions. With `head`, it also contains the samples of the head as
+    /// blocks.
+    ///
+    /// # Errors
+    /// An error message for the operator. An incomplete snapshot is removed.
+    pub async fn snapshot(&self, head: bool) -> Result<String, AdminError> {
+        let now = self.storage.clock.now_ms();
+        let unique = self.storage.clock.mono_ns() ^ u64::from(std::process::id()).rotate_left(40);
+        let name = format!("{}-{unique:016x}", compact_time(now));
+        let dir = self.storage.dir.join("snapshots").join(&name);
+        std::fs::create_dir_all(&dir)
+            .map_err(|source| AdminError::File { what: dir.display().to_string(), source })?;
+        let done = self.write_snapshot(&dir, head).await;
+        if done.is_err() {
+            let _ = std::fs::remove_dir_all(&dir);
+        }
+        done.map(|()| name)
+    }
+
+    async fn write_snapshot(&self, dir: &Path, head: bool) -> Result<(), AdminError> {
+        let _no_deletion = self.deletions.pause().await?;
+        for name in STORED_FILES {
+            let (from, to) = (self.storage.dir.join("cluster").join(name), dir.join("cluster"));
+            if from.exists() {
+                let copied = std::fs::create_dir_all(&to).and_then(|()| std::fs::copy(&from, to.join(name)));
+                copied.map_err(|source| AdminError::File {
+                    what: format!("cannot copy {}", from.display()),
+                    source,
+                })?;
+            }
+        }
+        if head {
+            let views = self.storage.heads.all().map_err(AdminError::storage)?;
+            let stats =
+                self.storage.heads.stats().ok_or_else(|| AdminError::storage("the head is not open yet"))?;
+            let (mint, maxt) = (stats.min_time, stats.max_time.saturating_add(1));
+            for part in HeadPart::all(&views) {
+                let id = block_id(&part.origin(&dir.display().to_string()), part.slot, (mint, maxt), 0);
+                let (views, dir, extras) =
+                    (views.clone(), dir.to_path_buf(), part.extras(&self.storage.external.get()));
+                let cut = self
+                    .storage
+                    .pool
+                    .run(move || koios_tsdb::cut_block(&views, part.series(), mint, maxt, &dir, id, extras))
+                    .await;
+                cut.map_err(AdminError::storage)?.map_err(AdminError::storage)?;
+            }
+        }
+        let Some(compactor) = &self.compactor else { return Ok(()) };
+        compactor.ask(SnapshotBlocks(dir.to_path_buf()), COMPACTOR_TIMEOUT).await??;
+        Ok(())
+    }
+}
+
+/// The format of Prometheus' snapshot names: `20261123T053000Z`.
+fn compact_time(ms: i64) -> String {
+    let text = rfc3339(ms);
+    let digits: String = text.chars().filter(char::is_ascii_digit).take(14).collect();
+    let (day, time) = digits.split_at(digits.len().min(8));
+    format!("{day}T{time}Z")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn snapshots_are_named_after_their_moment() {
+        assert_eq!(super::compact_time(1_795_406_048_239), "20261123T035408Z");
+    }
+}

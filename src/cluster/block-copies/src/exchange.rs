@@ -1,0 +1,238 @@
+//! The calls between nodes that copy blocks, on both sides.
+//!
+//! A sender asks how much of a block a node has (`copy`) or which samples it lacks (`lacking_samples`), streams each file
+//! (`copy_file`), and has the block verified (`copy_end`). A node of version c2685d54 has no streams, and sends and gets
+//! one call for each part (`copy_part`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::stream;
+use koios_cluster::{Gossip, Member, TimeRange};
+use koios_deletion::Deletions;
+use koios_peer_calls::{CallError, CallRefusal, Frames, PeerCalls, PeerClients, WithData};
+use koios_telemetry::Registry;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use crate::error::CopyError;
+use crate::placement::Connect;
+use crate::protocol::{
+    CopyAlone, CopyEnd, CopyFile, CopyOffer, CopyPart, CopyState, CopyTarget, Holdings, HoldingsRequest,
+    PART_BYTES,
+};
+use crate::receiver::CopyReceiver;
+use crate::scrape_ledger::SingleRanges;
+use crate::sender::{CopyStats, PART_TIMEOUT};
+use crate::unreplicated::UnreplicatedRanges;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A batch takes a fraction of a second, but the receiver may be busy.
+const HOLDINGS_TIMEOUT: Duration = Duration::from_secs(120);
+/// The receiver reads a whole block, to verify it.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(1800);
+
+koios_peer_calls::peer_call! {
+    OfferCall = Read("copy", CopyOffer) -> CopyState;
+    HoldingsCall = Read("lacking_samples", HoldingsRequest) -> Holdings;
+    FileCall = Action("copy_file", CopyFile) -> ();
+    PartCall = Action("copy_part", WithData<CopyPart>) -> ();
+    EndCall = Action("copy_end", EndRequest) -> ();
+    AloneCall = Action("copy_alone", CopyAlone) -> ();
+}
+
+#[derive(Serialize, Deserialize)]
+struct EndRequest {
+    #[serde(flatten)]
+    end: CopyEnd,
+    /// See `PeerTarget::deletions`.
+    deletions: Option<BTreeSet<String>>,
+}
+
+/// Sends copies to peers, and takes theirs.
+pub struct CopyExchange {
+    /// Puts received blocks into the bucket.
+    pub receiver: CopyReceiver,
+    /// Connections of their own, so that copying does not delay requests.
+    pub peers: Arc<PeerClients>,
+    /// The usual connections, for comparisons: their calls end as soon as a node stops answering health calls.
+    pub checked_peers: Arc<PeerClients>,
+    /// The deletions that a copy may have missed.
+    pub deletions: Arc<Deletions>,
+    /// The gossip service.
+    pub gossip: Arc<Gossip>,
+    /// Time ranges of which only this node or its zone has a copy.
+    pub unreplicated: UnreplicatedRanges,
+    /// Counters of sent copies.
+    pub stats: Arc<CopyStats>,
+}
+
+impl CopyExchange {
+    /// Answers the calls of senders.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        let exchange = self.clone();
+        calls.register_blocking::<OfferCall>(move |offer| Ok(exchange.receiver.offer(&offer)));
+        let exchange = self.clone();
+        calls.register::<HoldingsCall, _>(move |request| exchange.clone().holdings(request));
+        let exchange = self.clone();
+        calls.register_stream::<FileCall, _>(move |file, frames| exchange.clone().receive_file(file, frames));
+        let exchange = self.clone();
+        calls.register::<PartCall, _>(move |part| exchange.clone().receive_part(part));
+        let exchange = self.clone();
+        calls.register::<EndCall, _>(move |request| exchange.clone().end_copy(request));
+        let exchange = self.clone();
+        calls.register_blocking::<AloneCall>(move |alone| exchange.declare(alone));
+    }
+
+    /// Connects to peers that accept copies.
+    pub fn connector(&self) -> Connect {
+        let (peers, checked, deletions) =
+            (self.peers.clone(), self.checked_peers.clone(), self.deletions.clone());
+        Arc::new(move |member| {
+            let deletions = deletions.is_enabled().then(|| deletions.applied());
+            Arc::new(PeerTarget {
+                peers: peers.clone(),
+                checked_peers: checked.clone(),
+                member: member.clone(),
+                deletions,
+            })
+        })
+    }
+
+    /// Exports metrics about copies to other nodes.
+    pub fn export(self: &Arc<Self>, registry: &Registry) {
+        let exchange = self.clone();
+        registry.collector(move |e| {
+            let ranges = exchange.unreplicated.all().node.len();
+            let backlog = exchange.gossip.record().copies.and_then(|c| c.backlog).unwrap_or_default();
+            for (name, help, value) in [
+                (
+                    "koios_single_copy_ranges",
+                    "Number of time ranges of which only this node may have a copy.",
+                    ranges as u64,
+                ),
+                (
+                    "koios_single_copy_bytes",
+                    "Size of the blocks that this node still copies because no other node has them.",
+                    backlog.bytes,
+                ),
+            ] {
+                e.gauge(name, help, &[], value as f64);
+            }
+            for (name, help, counter) in [
+                (
+                    "koios_block_copies_total",
+                    "Total number of copies of blocks that other nodes accepted.",
+                    &exchange.stats.copies,
+                ),
+                (
+                    "koios_block_copies_failed_total",
+                    "Total number of copies of blocks that a node did not accept.",
+                    &exchange.stats.failed,
+                ),
+                (
+                    "koios_block_copy_bytes_total",
+                    "Total bytes of block copies sent to other nodes.",
+                    &exchange.stats.bytes,
+                ),
+            ] {
+                e.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
+            }
+        });
+    }
+
+    async fn holdings(self: Arc<Self>, request: HoldingsRequest) -> Result<Holdings, CallRefusal> {
+        self.receiver.holdings(request).await.map_err(CallRefusal::failed)
+    }
+
+    /// Writes each frame as a part. What has arrived stays when the stream breaks off.
+    async fn receive_file(self: Arc<Self>, file: CopyFile, mut frames: Frames) -> Result<(), CallRefusal> {
+        let mut part = file.start;
+        while let Some(data) = frames.next().await? {
+            let end = part.offset.saturating_add(data.len() as u64);
+            if end > file.size {
+                return Err(CallRefusal::Failed(format!("{} is longer than {} bytes", part.file, file.size)));
+            }
+            self.receiver.part(part.clone(), data).await.map_err(CallRefusal::failed)?;
+            part.offset = end;
+        }
+        if part.offset != file.size {
+            return Err(CallRefusal::Failed(format!(
+                "{} ends after {} of {} bytes",
+                part.file, part.offset, file.size
+            )));
+        }
+        Ok(())
+    }
+
+    async fn receive_part(self: Arc<Self>, part: WithData<CopyPart>) -> Result<(), CallRefusal> {
+        self.receiver.part(part.header, part.data).await.map_err(CallRefusal::failed)
+    }
+
+    /// Puts a received block into the bucket, after the deletions that its sender had not applied.
+    async fn end_copy(self: Arc<Self>, request: EndRequest) -> Result<(), CallRefusal> {
+        let Some(applied) = request.deletions.filter(|_| self.deletions.is_enabled()) else {
+            return self.receiver.end(request.end).await.map_err(CallRefusal::failed);
+        };
+        let (_no_deletion, missed) =
+            self.deletions.missed_by_copy(&applied).await.map_err(CallRefusal::failed)?;
+        let end = self.receiver.apply_deletions(request.end, missed).await.map_err(CallRefusal::failed)?;
+        self.receiver.end(end).await.map_err(CallRefusal::failed)
+    }
+
+    fn declare(&self, alone: CopyAlone) -> Result<(), CallRefusal> {
+        let mut ranges = SingleRanges::default();
+        let list = if alone.zone { &mut ranges.zone } else { &mut ranges.node };
+        list.push(TimeRange { from: alone.from, until: alone.until });
+        self.unreplicated.declare(&ranges).map_err(CallRefusal::failed)?;
+        self.unreplicated.publish(&self.gossip);
+        Ok(())
+    }
+}
+
+/// A peer that accepts copies.
+struct PeerTarget {
+    peers: Arc<PeerClients>,
+    checked_peers: Arc<PeerClients>,
+    member: Arc<Member>,
+    /// Deletions of series that this node had applied before it read what it sends; `None` if it deletes nothing.
+    deletions: Option<BTreeSet<String>>,
+}
+
+#[async_trait]
+impl CopyTarget for PeerTarget {
+    async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, CopyError> {
+        Ok(self.peers.call::<OfferCall>(&self.member, offer, REQUEST_TIMEOUT).await?)
+    }
+
+    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
+        Ok(self.checked_peers.call::<HoldingsCall>(&self.member, request, HOLDINGS_TIMEOUT).await?)
+    }
+
+    async fn stream(&self, file: &CopyFile, mut parts: mpsc::Receiver<Vec<u8>>) -> Result<bool, CopyError> {
+        let timeout = PART_TIMEOUT * (file.size / PART_BYTES as u64 + 1) as u32;
+        let frames = stream::poll_fn(move |cx| parts.poll_recv(cx));
+        match self.peers.stream::<FileCall, _>(&self.member, file, frames, timeout).await {
+            Ok(()) => Ok(true),
+            Err(CallError::Unknown(_)) => Ok(false),
+            Err(e) => Err(e.into()),
+        }
+    }
+
+    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), CopyError> {
+        let request = WithData { header: part.clone(), data: data.to_vec() };
+        Ok(self.peers.call::<PartCall>(&self.member, &request, PART_TIMEOUT).await?)
+    }
+
+    async fn end(&self, end: &CopyEnd) -> Result<(), CopyError> {
+        let request = EndRequest { end: end.clone(), deletions: self.deletions.clone() };
+        Ok(self.peers.call::<EndCall>(&self.member, &request, VERIFY_TIMEOUT).await?)
+    }
+
+    async fn alone(&self, alone: &CopyAlone) -> Result<(), CopyError> {
+        Ok(self.peers.call::<AloneCall>(&self.member, alone, REQUEST_TIMEOUT).await?)
+    }
+}

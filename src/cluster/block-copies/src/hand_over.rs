@@ -1,0 +1,132 @@
+//! Copies the blocks of a node that leaves the cluster to the remaining nodes.
+//!
+//! This is needed only if the bucket belongs to this node alone, because all nodes can read the blocks of a
+//! shared bucket. A node that will restart with its data directory copies nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use koios_block::BlockMeta;
+use koios_cluster::view::departure::Departure;
+
+use crate::departure::DepartureState;
+use crate::error::CopyError;
+use crate::placement::CopyPlacement;
+use crate::second_copies::receivers;
+
+/// Number of attempts. Between two attempts, a missing node may return.
+const ATTEMPTS: u32 = 3;
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
+/// Enough for a few hundred gigabytes. To stop earlier, the operator can send a second signal.
+const PERMANENT_STOP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// A stop without `safe-to-stop` is usually a restart, and the supervisor kills the process after 30 s
+/// (Kubernetes) or 90 s (systemd).
+const UNANNOUNCED_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// If the permission is granted within this time, no blocks are copied before the head is written.
+const EARLY_COPY_DELAY: Duration = Duration::from_secs(2);
+
+impl DepartureState {
+    /// Waits for the permission to stop. Meanwhile copies finished blocks, so that less is missing if the shutdown is
+    /// aborted.
+    pub async fn wait_for_turn(self: Arc<Self>) -> StopTurn {
+        // The set aborts the copying when the wait is over.
+        let mut copying = tokio::task::JoinSet::new();
+        if self.copies_blocks() {
+            let state = self.clone();
+            copying.spawn(async move {
+                tokio::time::sleep(EARLY_COPY_DELAY).await;
+                state.copy_blocks().await
+            });
+        }
+        let has_remaining_node = self.wait_for_permission().await;
+        let limit = if self.leaves.load(Ordering::Acquire) {
+            PERMANENT_STOP_TIMEOUT
+        } else {
+            UNANNOUNCED_STOP_TIMEOUT
+        };
+        StopTurn { copy_limit: (has_remaining_node && self.copies_blocks()).then_some(limit) }
+    }
+
+    /// Whether this node copies its blocks when it stops.
+    fn copies_blocks(&self) -> bool {
+        self.setup.local.is_some() && !self.returns.load(Ordering::Acquire)
+    }
+
+    /// Copies all finished blocks to the remaining nodes. Blocks that were copied before are not sent again.
+    /// Compaction stops, because it would create blocks without a copy.
+    async fn copy_blocks(self: &Arc<Self>) -> Result<u64, CopyError> {
+        let Some(local) = &self.setup.local else { return Ok(0) };
+        local.stop();
+        let mut failed = Vec::new();
+        for attempt in 0..ATTEMPTS {
+            if attempt > 0 {
+                tokio::time::sleep(ATTEMPT_INTERVAL).await;
+            }
+            let catalogue = self.setup.storage.catalogue.refresh().await?;
+            let sound = |m: &&Arc<BlockMeta>| !catalogue.damaged_blocks().contains_key(&m.ulid);
+            let blocks: Vec<Arc<BlockMeta>> = catalogue.active_blocks().filter(sound).cloned().collect();
+            let total = blocks.len() as u64;
+            let nodes = receivers(&self.setup.gossip.view());
+            if nodes.is_empty() && total > 0 {
+                failed = vec!["no remaining node accepts copies".to_owned()];
+                continue;
+            }
+            self.publish(Departure::Copies { done: 0, total });
+            let state = self.clone();
+            let setup = self.setup.placement.clone();
+            let _ = std::fs::remove_dir_all(&setup.out_dir);
+            let placement = CopyPlacement::new(setup, nodes);
+            let progress = Arc::new(move |done| {
+                tracing::info!(done, total, "blocks copied to the remaining nodes");
+                state.publish(Departure::Copies { done, total });
+            });
+            let report = placement.run(&local.root, blocks, progress).await;
+            if report.failed.is_empty() {
+                return Ok(total);
+            }
+            failed = report.failed;
+        }
+        Err(CopyError::NotPlaced {
+            blocks: failed.len(),
+            first: failed.into_iter().next().unwrap_or_default(),
+        })
+    }
+
+    /// Copies all blocks within `limit`, after the head was written to blocks.
+    pub async fn hand_over_blocks(self: Arc<Self>, limit: Duration) -> Result<(), CopyError> {
+        let copied = tokio::time::timeout(limit, self.copy_blocks()).await;
+        let blocks = copied.map_err(|_| CopyError::TimedOut(limit.as_secs()))??;
+        if self.setup.storage.heads.stats().is_some_and(|head| head.min_time <= head.max_time) {
+            return Err(CopyError::refused(
+                "the head was not written to a block, so its samples are only on this node",
+            ));
+        }
+        self.setup.warmup_state.held_by_others.store(true, Ordering::Release);
+        tracing::info!(blocks, "the remaining nodes have all data of this node");
+        Ok(())
+    }
+
+    /// Ends all unreplicated ranges after the head was uploaded to a bucket that another node reads.
+    pub fn end_single_copies(&self) -> Result<(), CopyError> {
+        let view = self.setup.gossip.view();
+        let has_reader =
+            view.local_member().is_some_and(|me| view.members.values().any(|m| me.shares_bucket_with(m)));
+        if !has_reader || !self.setup.storage.view().status().former().is_empty() {
+            return Ok(());
+        }
+        self.setup.unreplicated.set_scrapes(Default::default());
+        for tracker in [&self.setup.unreplicated.node, &self.setup.unreplicated.zone] {
+            let mut tracker = tracker.lock();
+            tracker.clear();
+            tracker.save()?;
+        }
+        Ok(())
+    }
+}
+
+/// What a node does after its wait for the permission to stop.
+pub struct StopTurn {
+    /// Time limit for copying its blocks; `None` if it copies none.
+    pub copy_limit: Option<Duration>,
+}

@@ -1,0 +1,129 @@
+//! Asks other nodes which samples they lack, and answers that question from the head and the own bucket.
+//!
+//! `koios_compact::series_holdings` says what counts as held. Only raw blocks of Koios are compared. Bound: one batch at
+//! a time.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use koios_block::{Block, BlockMeta};
+use koios_bucket_compaction::LocalBucket;
+use koios_compact::series_holdings::{LackingSamples, SeriesBatch, UP};
+use koios_model::{METRIC_NAME, Matcher};
+use koios_node_storage::NodeStorage;
+use koios_scheduler::ComputePool;
+use koios_store::own_blocks::tenant_of;
+use koios_tenant::STORED_LABEL;
+
+use crate::error::CopyError;
+use crate::protocol::{CopyTarget, Holdings, HoldingsRequest};
+
+/// Whether a block is compared by its samples. Others are compared by their ids.
+pub fn is_compared(meta: &BlockMeta) -> bool {
+    meta.is_from_koios() && meta.resolution() == 0
+}
+
+/// Selects the series of a tenant in a head, or only their `up`.
+pub fn head_matchers(tenant: Option<&str>, is_up: bool) -> Vec<Matcher> {
+    let name = is_up.then(|| Matcher::equal(METRIC_NAME, UP));
+    name.into_iter().chain([Matcher::equal(STORED_LABEL, tenant.unwrap_or_default())]).collect()
+}
+
+/// Runs work on a block on the compute pool.
+pub(crate) async fn with_block<T: Send + 'static>(
+    pool: &ComputePool,
+    dir: &Path,
+    work: impl FnOnce(&Block) -> Result<T, koios_block::BlockError> + Send + 'static,
+) -> Result<T, CopyError> {
+    let dir = dir.to_path_buf();
+    Ok(pool.run(move || work(&Block::open(&dir)?)).await??)
+}
+
+/// Asks a node, and checks that the answer fits the request.
+pub async fn ask(target: &dyn CopyTarget, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
+    let holdings = target.holdings(request).await?;
+    if holdings.len() != request.batch.len() {
+        return Err(CopyError::refused("it answered for other series than it was asked for"));
+    }
+    Ok(holdings)
+}
+
+/// Asks all `targets` about the block in `dir`. Calls `each` for every batch, with the number of each series in the
+/// block, and the holdings of the targets in their order. A target that fails is not asked again, and has `None`.
+/// Returns the error of each target.
+///
+/// # Errors
+/// When the block is damaged.
+pub(crate) async fn request(
+    pool: &ComputePool,
+    dir: &Path,
+    targets: &[Arc<dyn CopyTarget>],
+    mut each: impl FnMut(&SeriesBatch, &[u32], &[Option<Holdings>]) + Send,
+) -> Result<Vec<Option<CopyError>>, CopyError> {
+    let list = |block: &Block| {
+        let numbers: Arc<[u32]> = block.index().all_series()?.collect();
+        Ok((numbers, tenant_of(block.meta()).map(str::to_owned)))
+    };
+    let (all, tenant) = with_block(pool, dir, list).await?;
+    let (mut errors, mut start) = (Vec::from_iter(targets.iter().map(|_| None)), 0);
+    while start < all.len() {
+        let rest = all.clone();
+        let (batch, numbers, done) =
+            with_block(pool, dir, move |block| SeriesBatch::of_block(block, &rest[start..])).await?;
+        start += done;
+        let request = &HoldingsRequest { tenant: tenant.clone(), is_up: false, batch };
+        let mut asked = Vec::new();
+        for (target, error) in targets.iter().zip(&mut errors) {
+            asked.push(async move {
+                if error.is_some() {
+                    return None;
+                }
+                ask(&**target, request).await.map_err(|why| *error = Some(why)).ok()
+            });
+        }
+        each(&request.batch, &numbers, &futures::future::join_all(asked).await);
+    }
+    Ok(errors)
+}
+
+/// Answers a request. What cannot be read is not held, and neither are the blocks of a shared bucket, or those that
+/// the retention of `local` has ended for.
+///
+/// # Errors
+/// When the head is not open, or the compute pool is full.
+pub(crate) async fn answer(
+    storage: &Arc<NodeStorage>,
+    request: HoldingsRequest,
+    local: Option<Arc<LocalBucket>>,
+) -> Result<Holdings, CopyError> {
+    let (heads, node) = (storage.heads.all().map_err(CopyError::storage)?, storage.clone());
+    let work = move || {
+        let mut lacking = LackingSamples::new(&request.batch);
+        let matchers = head_matchers(request.tenant.as_deref(), request.is_up);
+        for head in heads {
+            for (hash, chunks) in head.select_by_hash(&matchers, &|hash| lacking.wanted(hash))? {
+                lacking.add_chunks(hash, &chunks)?;
+            }
+        }
+        // The head is read before the list of blocks: samples that leave it are in a block by then.
+        if let Some((root, (first, last))) = node.own_root().zip(request.batch.times()) {
+            let catalogue = node.view();
+            let counts = |m: &&Arc<BlockMeta>| {
+                let is_marked = || catalogue.marks(m.ulid).is_some_and(|marks| marks.deletion_ms.is_some());
+                let stays = || !is_marked() && !catalogue.damaged_blocks().contains_key(&m.ulid);
+                m.overlaps(first, last)
+                    && tenant_of(m) == request.tenant.as_deref()
+                    && is_compared(m)
+                    && stays()
+                    && local.as_ref().is_none_or(|local| !local.keeps_only_for_others(m.max_time))
+            };
+            for id in catalogue.active_blocks().filter(counts).map(|m| m.ulid) {
+                if let Err(e) = Block::open(&root.join(id.to_string())).and_then(|b| lacking.add_block(&b)) {
+                    tracing::debug!(block = %id, err = %e, "block cannot be read and does not count as a copy");
+                }
+            }
+        }
+        Ok::<_, koios_tsdb::TsdbError>(lacking.finish())
+    };
+    storage.pool.run(work).await?.map_err(CopyError::storage)
+}

@@ -1,0 +1,35 @@
+//! Second copies of what one node alone holds, and the hand-over of a node that leaves.
+//!
+//! - `scrape_ledger` and the `BlockLedger` say what has one copy, and `unreplicated` publishes it. `second_copies` compares
+//!   declared times, in the order of `copy_plan`.
+//! - `holdings` asks other nodes what they lack of a block, `holders` counts the copies, and `placement` sends what has
+//!   too few, to other nodes or to the shared bucket.
+//! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
+//!   the messages of `protocol` between nodes.
+//! - A node that leaves requests the `stop_permission`, and copies all its blocks (`hand_over`).
+
+pub mod copy_plan;
+pub mod departure;
+pub mod error;
+pub mod exchange;
+pub mod hand_over;
+pub mod holders;
+pub mod holdings;
+pub mod lost_blocks;
+mod missed_deletions;
+pub mod placement;
+pub mod protocol;
+pub mod receiver;
+pub mod scrape_ledger;
+pub mod second_copies;
+pub mod sender;
+pub mod stop_permission;
+pub mod unreplicated;
+
+pub use error::CopyError;
+pub use exchange::CopyExchange;
+pub use placement::{CopyPlacement, PlacementSetup};
+pub use protocol::Holdings;
+pub use receiver::CopyReceiver;
+pub use second_copies::{ScrapeTimes, SecondCopies, SecondCopiesSetup};
+pub use unreplicated::UnreplicatedRanges;

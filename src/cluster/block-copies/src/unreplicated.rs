@@ -1,0 +1,98 @@
+//! The time ranges that have too few copies, as the parts of a node share them.
+//!
+//! This is the one source of what a node publishes as unreplicated, and so of warnings, health and `safe-to-stop`. It
+//! has the blocks and the scrapes for which no comparison has shown a second copy, and the ranges that wait for one.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use koios_cluster::{ClusterError, Gossip, TimeRange, UnreplicatedTracker};
+use koios_node_storage::block_ledger::BlockLedger;
+use koios_store::CatalogueView;
+use parking_lot::Mutex;
+
+use crate::scrape_ledger::SingleRanges;
+
+/// Clones share the ranges.
+#[derive(Clone)]
+pub struct UnreplicatedRanges {
+    /// Those of which only this node may have a copy, until `SecondCopies` has compared them.
+    pub node: Arc<Mutex<UnreplicatedTracker>>,
+    /// The same for this node's zone.
+    pub zone: Arc<Mutex<UnreplicatedTracker>>,
+    /// What is known of the blocks of the own bucket.
+    pub blocks: Arc<Mutex<BlockLedger>>,
+    /// Recent scrapes that other nodes lack.
+    scrapes: Arc<Mutex<SingleRanges>>,
+}
+
+impl UnreplicatedRanges {
+    /// Reads the ranges in `dir`. `has_data`: whether an earlier process has stored samples.
+    pub fn open(dir: &Path, has_data: bool, now_ms: i64) -> Self {
+        Self {
+            node: Arc::new(UnreplicatedTracker::open(dir).into()),
+            zone: Arc::new(UnreplicatedTracker::open_for_zone(dir, has_data, now_ms).into()),
+            blocks: Arc::new(BlockLedger::open(dir.join("block-copies.json"), has_data).into()),
+            scrapes: Arc::default(),
+        }
+    }
+
+    /// Everything that may have one copy.
+    pub fn all(&self) -> SingleRanges {
+        // Scrapes are read first, because they are declared before they leave their list.
+        let (scrapes, declared) = (self.scrapes.lock().clone(), self.declared());
+        let blocks = Vec::from_iter(self.blocks.lock().single_ranges());
+        SingleRanges {
+            node: TimeRange::merged([scrapes.node, declared.node, blocks].concat()),
+            zone: TimeRange::merged([scrapes.zone, declared.zone].concat()),
+        }
+    }
+
+    /// The ranges that wait for `SecondCopies`.
+    pub fn declared(&self) -> SingleRanges {
+        let node = self.node.lock().ranges().to_vec();
+        SingleRanges { node, zone: self.zone.lock().ranges().to_vec() }
+    }
+
+    /// Has ranges compared and copied.
+    ///
+    /// # Errors
+    /// When they cannot be saved. This process still knows them.
+    pub fn declare(&self, ranges: &SingleRanges) -> Result<(), ClusterError> {
+        let add = |tracker: &Mutex<UnreplicatedTracker>, ranges: &[TimeRange]| {
+            let mut tracker = tracker.lock();
+            let added = ranges.iter().filter(|r| tracker.add_range(r.from, r.until)).count();
+            if added > 0 { tracker.save() } else { Ok(()) }
+        };
+        add(&self.node, &ranges.node).and(add(&self.zone, &ranges.zone))
+    }
+
+    /// Declares a range whose copies are in one zone.
+    ///
+    /// # Errors
+    /// As `declare`.
+    pub fn declare_zone(&self, range: TimeRange) -> Result<(), ClusterError> {
+        self.declare(&SingleRanges { node: Vec::new(), zone: vec![range] })
+    }
+
+    /// Replaces the times of the scrapes that other nodes lack. Returns whether they have changed.
+    pub fn set_scrapes(&self, ranges: SingleRanges) -> bool {
+        std::mem::replace(&mut *self.scrapes.lock(), ranges.clone()) != ranges
+    }
+
+    /// Takes the current list of blocks.
+    pub fn follow_blocks(&self, catalogue: &Arc<CatalogueView>, now_ms: i64) {
+        let mut ledger = self.blocks.lock();
+        ledger.update(catalogue, now_ms);
+        if let Err(e) = ledger.save() {
+            tracing::debug!(err = %e, "could not save which blocks have a second copy");
+        }
+    }
+
+    /// Publishes the ranges at once. Call it after adding one: if the node fails before the next regular update
+    /// (500 ms), peers would not know that data is missing.
+    pub fn publish(&self, gossip: &Gossip) {
+        let SingleRanges { node, zone } = self.all();
+        gossip.update_record(|r| (r.head.unreplicated, r.head.zone_unreplicated) = (node, zone));
+    }
+}

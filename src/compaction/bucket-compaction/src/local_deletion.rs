@@ -1,0 +1,48 @@
+//! Deletes series from the blocks of the local bucket, and rewrites blocks without the deleted samples.
+
+use std::sync::Arc;
+
+use koios_compact::bucket_plan::CompactionPolicy;
+use koios_model::BlockId;
+use koios_node_storage::StorageError;
+
+use crate::local_bucket::LocalBucket;
+use crate::series_deletion::{SeriesDeletion, delete_in_blocks};
+
+impl LocalBucket {
+    /// Deletes series as in a shared bucket. A running merge stops for that.
+    pub async fn delete(&self, deletion: &SeriesDeletion) -> Result<u64, StorageError> {
+        let (storage, _turn) = (&self.storage, self.lock_for_change().await);
+        delete_in_blocks(&storage.bucket, &storage.block_pool, &storage.deletion_dir(), deletion).await
+    }
+
+    /// Rewrites every block that has deletions. Returns the ids of the replaced blocks.
+    pub async fn clean_tombstones(self: &Arc<Self>) -> Result<Vec<BlockId>, StorageError> {
+        let _turn = self.lock_for_change().await;
+        let policy = CompactionPolicy {
+            clean: true,
+            merge: false,
+            downsample: false,
+            retention_ms: [0; 3],
+            retention_of: Vec::new(),
+            tenant_retention: Default::default(),
+            delete_delay_ms: i64::MAX,
+            ..self.setup.policy.clone()
+        };
+        let mut replaced = Vec::new();
+        let mut view = self.storage.catalogue.refresh().await?;
+        while let Some(step) = self.take_step(&view, &policy, false).await? {
+            if step.failed {
+                return Err(format!(
+                    "could not rewrite {} without the deleted series. The log has the error",
+                    Vec::from_iter(step.sources.iter().map(|id| format!("block {id}"))).join(", ")
+                )
+                .into());
+            }
+            replaced.extend(step.sources);
+            view = self.storage.catalogue.refresh().await?;
+        }
+        self.remove_retired_files(&view).await?;
+        Ok(replaced)
+    }
+}

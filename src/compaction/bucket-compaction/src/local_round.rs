@@ -1,0 +1,58 @@
+//! A round of compaction and retention in the local bucket.
+//!
+//! First it retires blocks that are replaced by intact ones, then blocks that exceed the retention. Then the worker
+//! (`group_worker`, the same for all buckets) runs the steps of the compaction plan until there are none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_model::BlockId;
+use koios_node_storage::StorageError;
+
+use crate::local_bucket::LocalBucket;
+
+/// Longest time between rounds. With short blocks there are four rounds per block range.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
+
+/// Result of a round.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CompactionReport {
+    /// Blocks written by merging or downsampling.
+    pub made: Vec<BlockId>,
+    /// Number of blocks retired because of the retention.
+    pub expired: usize,
+    /// Number of blocks whose files were deleted.
+    pub removed: usize,
+}
+
+impl LocalBucket {
+    /// Time between two rounds.
+    pub fn round_interval(&self) -> Duration {
+        let block_ms = self.setup.policy.ranges_ms.first().copied().unwrap_or(i64::MAX);
+        Duration::from_millis(block_ms.max(0) as u64 / 4).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
+    }
+
+    /// Runs one round, as described at the top of this module.
+    pub async fn run_round(self: &Arc<Self>) -> Result<CompactionReport, StorageError> {
+        let _turn = self.change_lock.lock().await;
+        let view = self.storage.catalogue.refresh().await?;
+        self.check_on_start(&view).await;
+        // Reads the list again, because opening the blocks may have found corrupted ones.
+        let mut view = self.storage.catalogue.refresh().await?;
+        let mut report = CompactionReport::default();
+        loop {
+            self.retire_superseded(&view);
+            report.expired += self.apply_retention(&view).await?;
+            report.removed += self.remove_retired_files(&view).await?;
+            view = self.storage.catalogue.refresh().await?;
+            if self.should_stop() {
+                break;
+            }
+            let Some(step) = self.take_step(&view, &self.setup.policy, true).await? else { break };
+            report.made.extend(step.made);
+            view = self.storage.catalogue.refresh().await?;
+        }
+        Ok(report)
+    }
+}

@@ -1,0 +1,520 @@
+//! Runs the compaction rounds of a node: finds pending steps, takes free leases, and starts the work.
+//!
+//! A round looks for steps in the node's catalogue, without a request. Work begins only from a scan of the bucket, so
+//! the node scans before it takes a lease. It also scans after its own work, and now and then for what the catalogue
+//! does not show.
+//!
+//! Each group with pending steps is processed by one node, the holder of its lease. `rank` gives the nodes
+//! different waiting times, so that they do not all try to take the same lease at once. The work on a group
+//! runs in parallel to the rounds, for at most `at_once` groups at a time.
+//! Bounds: 10,000 groups per round, those with the oldest names first.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use koios_block::BlockMeta;
+use koios_cluster::{Gossip, ranked};
+use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
+use koios_compact::coordination::lease::{self, LeaseWatcher};
+use koios_compact::coordination::thanos_streams::ThanosStreams;
+use koios_model::{BlockId, Labels};
+use koios_node_storage::{CatalogueHandle, StorageError};
+use koios_status::overview::compaction::{self as shown, GroupList};
+use koios_store::OwnBlocks;
+use koios_store::installations::{BlockOwner, BlockOwners};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::block_merger::WorkerContext;
+use super::bucket_scanner::{BucketScanner, BucketSnapshot};
+use super::cleanup::remove_partial_uploads;
+use super::leases::LeaseManager;
+use super::shared_backend::SharedBackend;
+use super::stats::{CompactionJob, CompactionStats};
+use crate::activity::{Run, backlog, shared_group};
+use crate::group_worker::{GroupWorker, WorkStopped};
+
+/// Most groups per round.
+const GROUPS_MAX: usize = 10_000;
+/// Lease group of the cleanup of partial uploads.
+const CLEANUP_GROUP: &str = "uploads";
+/// Time between two cleanups: one hour, in nanoseconds.
+const CLEANUP_INTERVAL_NS: u64 = 3_600_000_000_000;
+/// Rounds between two scans without a pending step.
+const SCAN_ROUNDS: u64 = 10;
+
+/// How many times as long a node of this rank waits between regular scans and cleanups as the first one. So all nodes
+/// together do a third more than that one, and the work is done also where compaction is off on it.
+fn pause_factor(rank: usize) -> u64 {
+    4u64.saturating_pow(rank as u32)
+}
+
+/// Compaction settings of a bucket.
+#[derive(Clone, Debug)]
+pub struct CompactionConfig {
+    /// Policy for Koios' own blocks.
+    pub own: CompactionPolicy,
+    /// Policy for blocks of other producers; `None` leaves them unchanged, and also own blocks in streams that a
+    /// Thanos compactor works on.
+    pub others: Option<CompactionPolicy>,
+    /// Number of groups that this node works on at a time.
+    pub at_once: usize,
+    /// How long an upload may make no progress before it counts as abandoned, milliseconds.
+    pub abandoned_ms: i64,
+    /// Blocks that it does not match are left alone.
+    pub selector: Option<koios_store::BlockSelector>,
+}
+
+/// Number of nodes that should try to take the lease of a group before this one.
+pub type LeaderRank = Arc<dyn Fn(&str) -> usize + Send + Sync>;
+
+/// Rank of this node among the nodes that may compact a group.
+pub fn leader_rank(gossip: &Arc<Gossip>) -> LeaderRank {
+    let gossip = gossip.clone();
+    Arc::new(move |group| {
+        let view = gossip.view();
+        let Some(me) = view.local_member() else { return 0 };
+        let mut able = view.ready_members("compact");
+        able.retain(|m| m.record.bucket == me.record.bucket);
+        let key = Labels::from_pairs([("group", group)]).hash64();
+        ranked(&able, key).iter().position(|m| m.name == me.name).unwrap_or(able.len())
+    })
+}
+
+/// Dependencies of the shared compactor.
+pub struct SharedCompactorSetup {
+    /// What the work on each group uses.
+    pub worker: WorkerContext,
+    /// The blocks and marks that this node knows.
+    pub catalogue: CatalogueHandle,
+    /// Says which blocks belong to other installations; `None` to compact them too.
+    pub own_blocks: Option<OwnBlocks>,
+    /// Takes the leases over groups.
+    pub leases: Arc<LeaseManager>,
+    /// The policies.
+    pub config: CompactionConfig,
+    /// Spaces out the nodes that try to take a lease.
+    pub rank: LeaderRank,
+    /// Receives status and counters.
+    pub stats: Arc<CompactionStats>,
+    /// Length of a block that is cut from the head, milliseconds.
+    pub block_range_ms: i64,
+    /// Age that a block must have before it is compacted, milliseconds.
+    pub consistency_delay_ms: i64,
+    /// Whether this is the only node that compacts, so that it needs no conditional writes.
+    pub is_only_node: bool,
+}
+
+/// The work that runs outside the actor. It outlives a restart of the actor, so that no work is started twice.
+pub struct RunningWork {
+    /// Held during a round.
+    round: tokio::sync::Mutex<()>,
+    permits: Arc<Semaphore>,
+    /// Groups that this node is working on.
+    groups: Mutex<BTreeSet<String>>,
+    /// Whether work has ended since the last round.
+    has_ended: AtomicBool,
+}
+
+impl RunningWork {
+    /// Allows work on `groups_max` groups at a time.
+    pub fn new(groups_max: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(groups_max.max(1)));
+        Self {
+            round: Default::default(),
+            permits,
+            groups: Mutex::default(),
+            has_ended: AtomicBool::new(false),
+        }
+    }
+}
+
+/// Runs the rounds of one node.
+pub struct CompactionScheduler {
+    setup: Arc<SharedCompactorSetup>,
+    running: Arc<RunningWork>,
+    scanner: BucketScanner,
+    watches: HashMap<String, LeaseWatcher>,
+    unscanned_rounds: u64,
+    /// Monotonic nanoseconds.
+    started_ns: u64,
+    cleaned_ns: Option<u64>,
+    /// Groups that were left to a Thanos compactor in the last round. Each is logged once.
+    left_to_thanos: BTreeSet<String>,
+}
+
+/// Where the state of the bucket in a round comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Basis {
+    Estimate,
+    /// With `clean`, all blocks with deletions are rewritten.
+    Scan {
+        clean: bool,
+    },
+}
+
+/// A group with its blocks and its policy.
+struct CompactionGroup {
+    id: String,
+    about: String,
+    blocks: BTreeMap<BlockId, BlockState>,
+    policy: CompactionPolicy,
+}
+
+impl CompactionConfig {
+    /// The groups of a scanned bucket, without the blocks of other installations.
+    fn groups(
+        &self,
+        snapshot: &BucketSnapshot,
+        owners: Option<&BlockOwners>,
+        now_ms: i64,
+    ) -> Vec<CompactionGroup> {
+        let may_change = |m: &BlockMeta| match owners.map_or(BlockOwner::Own, |owners| owners.of(m)) {
+            BlockOwner::Own => true,
+            BlockOwner::Producer => self.others.is_some(),
+            BlockOwner::Other => false,
+        };
+        let of = |policy: &CompactionPolicy, foreign: bool| -> Vec<CompactionGroup> {
+            let wanted = |m: &BlockMeta| {
+                m.is_foreign() == foreign
+                    && may_change(m)
+                    && self.selector.as_ref().is_none_or(|s| s.matches(m, now_ms))
+            };
+            let blocks = snapshot.blocks.values().filter(|s| wanted(&s.meta)).cloned();
+            let group = |(family, blocks): (koios_compact::coordination::group::GroupLabels, _)| {
+                CompactionGroup { id: family.id(), about: family.text(), blocks, policy: policy.clone() }
+            };
+            policy.groups(blocks).into_iter().map(group).collect()
+        };
+        let mut all = of(&self.own, false);
+        all.extend(self.others.iter().flat_map(|policy| of(policy, true)));
+        all.truncate(GROUPS_MAX);
+        all
+    }
+}
+
+impl CompactionScheduler {
+    /// A scheduler that has not scanned the bucket yet.
+    pub fn new(setup: Arc<SharedCompactorSetup>, running: Arc<RunningWork>) -> Self {
+        let WorkerContext { bucket, clock, .. } = &setup.worker;
+        let scanner = BucketScanner::new(bucket.clone(), clock.clone(), setup.consistency_delay_ms);
+        Self {
+            started_ns: clock.mono_ns(),
+            unscanned_rounds: 0,
+            setup,
+            running,
+            scanner,
+            watches: HashMap::new(),
+            cleaned_ns: None,
+            left_to_thanos: BTreeSet::new(),
+        }
+    }
+
+    /// Starts the work on groups whose lease this node can take.
+    ///
+    /// # Errors
+    /// The error of the object store.
+    pub async fn run_round(&mut self) -> Result<(), StorageError> {
+        let running = self.running.clone();
+        let _round = running.round.lock().await;
+        let (listing, rank) = (self.setup.catalogue.listing.load_full(), (self.setup.rank)(CLEANUP_GROUP));
+        let clean = self.setup.stats.clean.load(Ordering::Acquire);
+        self.unscanned_rounds += 1;
+        let is_due = running.has_ended.swap(false, Ordering::Relaxed)
+            || clean
+            || self.unscanned_rounds >= SCAN_ROUNDS.saturating_mul(pause_factor(rank));
+        let needs_scan = match listing.as_ref().filter(|_| !is_due) {
+            Some(listing) => {
+                let estimate = self.scanner.estimate(listing, self.setup.worker.clock.now_ms());
+                self.visit_groups(&estimate, Basis::Estimate).await?
+            }
+            None => true,
+        };
+        if needs_scan {
+            listing.iter().for_each(|listing| self.scanner.recall(listing));
+            let snapshot = self.scanner.scan().await?;
+            self.unscanned_rounds = 0;
+            if clean
+                && snapshot
+                    .blocks
+                    .values()
+                    .all(|s| s.deletion_ms.is_some() || s.meta.stats.num_tombstones == 0)
+            {
+                self.setup.stats.clean.store(false, Ordering::Release);
+            }
+            self.visit_groups(&snapshot, Basis::Scan { clean }).await?;
+        }
+        self.run_cleanup(rank).await
+    }
+
+    /// The owners of these blocks. They are derived anew, so that no block is newer than they are.
+    fn owners<'a>(&self, blocks: impl Iterator<Item = &'a BlockMeta>) -> Option<BlockOwners> {
+        Some(self.setup.own_blocks.as_ref()?.owners_by_records()?.with_blocks(blocks))
+    }
+
+    /// Updates the status of the groups with pending steps, and starts those whose turn has come. Returns true if it
+    /// has stopped at such a group, because `snapshot` is an estimate.
+    async fn visit_groups(&mut self, snapshot: &BucketSnapshot, basis: Basis) -> Result<bool, StorageError> {
+        let (now_ms, clean) = (self.setup.worker.clock.now_ms(), basis == Basis::Scan { clean: true });
+        let owners = self.owners(snapshot.blocks.values().map(|s| &*s.meta));
+        let mut groups = self.setup.config.groups(snapshot, owners.as_ref(), now_ms);
+        if self.setup.config.others.is_none() {
+            self.leave_streams_to_thanos(&mut groups, snapshot, clean);
+        }
+        let (mut jobs, mut listed, mut chains) = (Vec::new(), Vec::new(), None);
+        for mut group in groups {
+            group.policy.clean = clean;
+            let backlog = backlog(group.blocks.values());
+            let Some(step) = group.policy.next_step(&group.blocks, &snapshot.short, now_ms) else {
+                let idle = shown::CompactionGroup {
+                    name: shared_group(&group.about),
+                    backlog,
+                    ..Default::default()
+                };
+                listed.extend((backlog.blocks > 0).then_some(idle));
+                continue;
+            };
+            if chains.is_none() {
+                chains = Some(self.setup.leases.list_terms().await?);
+            }
+            let terms =
+                chains.as_ref().and_then(|chains| chains.get(&group.id)).map_or(&[][..], Vec::as_slice);
+            let mut job = CompactionJob {
+                group: group.id.clone(),
+                about: group.about.clone(),
+                next: step.to_string(),
+                ..CompactionJob::default()
+            };
+            if let Some((place, term)) = self.turn_for(&mut job, terms).await? {
+                if basis == Basis::Estimate {
+                    return Ok(true);
+                }
+                self.start_group(group, snapshot.short.clone(), place, term, &mut job).await?;
+            }
+            listed.push(job.shown(&step, backlog));
+            jobs.push(job);
+        }
+        listed.sort_by_key(|group| group.state);
+        let omitted = listed.split_off(listed.len().min(shown::GROUPS_MAX)).len();
+        *self.setup.stats.groups.lock() = Some(GroupList { at: now_ms, groups: listed, omitted });
+        let known = |group: &String| group == CLEANUP_GROUP || jobs.iter().any(|j| j.group == *group);
+        self.watches.retain(|group, _| known(group));
+        self.setup.stats.jobs.store(Arc::new(jobs));
+        Ok(false)
+    }
+
+    /// Removes the groups that a Thanos compactor works on. With `clean` their blocks with deletions are still
+    /// rewritten, because Thanos does not read tombstones.
+    fn leave_streams_to_thanos(
+        &mut self,
+        groups: &mut Vec<CompactionGroup>,
+        snapshot: &BucketSnapshot,
+        clean: bool,
+    ) {
+        let streams = ThanosStreams::find(snapshot.blocks.values().map(|s| &*s.meta));
+        let logged = std::mem::take(&mut self.left_to_thanos);
+        groups.retain_mut(|group| {
+            let Some(block) = group.blocks.values().find_map(|s| streams.compacted_block(&s.meta)) else { return true };
+            if !logged.contains(&group.id) {
+                tracing::warn!(
+                    group = group.about,
+                    %block,
+                    "a Thanos compactor wrote a block of this group, so compaction and retention are left to it. \
+                     If it no longer runs, set koios.compact.include_thanos_blocks"
+                );
+            }
+            self.left_to_thanos.insert(group.id.clone());
+            group.policy = CompactionPolicy { merge: false, downsample: false, delete_delay_ms: i64::MAX, ..CompactionPolicy::default() };
+            clean
+        });
+    }
+
+    /// Reads which node holds the lease of a group, and its progress.
+    async fn read_lease_state(
+        &self,
+        group: &str,
+        terms: &[u64],
+        job: &mut CompactionJob,
+    ) -> Result<Option<lease::LeaseState>, StorageError> {
+        let seen = self.setup.leases.read_state(group, terms).await?;
+        if let Some(seen) = &seen {
+            let beat = seen.beat.clone().unwrap_or_default();
+            job.last_leader.clone_from(&seen.lease.owner);
+            if !beat.released {
+                job.leader.clone_from(&seen.lease.owner);
+            }
+            job.percent = (beat.series.1 > 0).then(|| (beat.series.0 * 100 / beat.series.1).min(100));
+            job.remaining_ms = beat.remaining_ms();
+            (job.term, job.doing, job.samples) = (seen.term, beat.job, beat.samples);
+        }
+        Ok(seen)
+    }
+
+    /// The term with which to take the lease of a group, if that is free and it is this node's turn.
+    async fn free_term(
+        &mut self,
+        job: &mut CompactionJob,
+        terms: &[u64],
+    ) -> Result<Option<u64>, StorageError> {
+        let seen = self.read_lease_state(&job.group.clone(), terms, job).await?;
+        // The nodes try one after the other, at intervals of a sixth of the lease duration.
+        let wait_ns = (self.setup.rank)(&job.group) as u64 * self.setup.leases.ttl_ms * 1_000_000 / 6;
+        let watch = self.watches.entry(job.group.clone()).or_default();
+        Ok(watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns))
+    }
+
+    /// A place and a term for the work on a group, if this node should begin it now.
+    async fn turn_for(
+        &mut self,
+        job: &mut CompactionJob,
+        terms: &[u64],
+    ) -> Result<Option<(OwnedSemaphorePermit, u64)>, StorageError> {
+        let place = if self.running.groups.lock().contains(&job.group) {
+            None
+        } else {
+            self.running.permits.clone().try_acquire_owned().ok()
+        };
+        let Some(place) = place else {
+            "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);
+            return self.read_lease_state(&job.group.clone(), terms, job).await.map(|_| None);
+        };
+        "another node will take it".clone_into(&mut job.waits);
+        Ok(self.free_term(job, terms).await?.map(|term| (place, term)))
+    }
+
+    async fn start_group(
+        &mut self,
+        group: CompactionGroup,
+        short: BTreeSet<BlockId>,
+        place: OwnedSemaphorePermit,
+        term: u64,
+        job: &mut CompactionJob,
+    ) -> Result<(), StorageError> {
+        let Some(guard) = self.setup.leases.try_acquire(&group.id, term, &group.about).await? else {
+            return Ok(());
+        };
+        let run = Run {
+            node: self.setup.leases.owner.clone(),
+            group: shared_group(&group.about),
+            term: Some(term),
+        };
+        let activity = &self.setup.stats.activity;
+        if !job.last_leader.is_empty() && job.last_leader != run.node {
+            activity.tell_new_leader(
+                &run,
+                self.setup.worker.clock.now_ms(),
+                &job.last_leader,
+                job.leader.is_empty(),
+            );
+        }
+        (job.leader, job.term, job.waits) = (self.setup.leases.owner.clone(), term, String::new());
+        let turn = GroupPermit::begin(&self.running, &group.id, place);
+        let work = GroupWorker::new(self.setup.worker.clone(), group.policy, guard, group.blocks, short)?;
+        activity.show(&run, &work.progress);
+        let setup = self.setup.clone();
+        self.setup.leases.net.spawn(async move {
+            run_group(work, &run, &setup).await;
+            drop(turn);
+        });
+        Ok(())
+    }
+
+    /// Deletes partial uploads and old records. The first node in rank does this once per hour.
+    async fn run_cleanup(&mut self, rank: usize) -> Result<(), StorageError> {
+        let now_ns = self.setup.worker.clock.mono_ns();
+        let pause_ns = CLEANUP_INTERVAL_NS.min(self.setup.config.abandoned_ms.max(0) as u64 * 1_000_000);
+        let since_ns = self.cleaned_ns.or((rank > 0).then_some(self.started_ns));
+        if since_ns.is_some_and(|t| now_ns.saturating_sub(t) < pause_ns.saturating_mul(pause_factor(rank))) {
+            return Ok(());
+        }
+        let chains = self.setup.leases.list_terms().await?;
+        let terms = chains.get(CLEANUP_GROUP).map_or(&[][..], Vec::as_slice);
+        let mut job = CompactionJob { group: CLEANUP_GROUP.to_owned(), ..CompactionJob::default() };
+        let Some(term) = self.free_term(&mut job, terms).await? else { return Ok(()) };
+        let guard = self.setup.leases.try_acquire(CLEANUP_GROUP, term, "partial uploads").await?;
+        let Some(guard) = guard else { return Ok(()) };
+        self.cleaned_ns = Some(now_ns);
+        let view = self.setup.catalogue.view.load_full();
+        let owners = self.owners(view.blocks().values().map(|meta| &**meta));
+        let removed = remove_partial_uploads(
+            &self.setup.leases,
+            &self.setup.worker.scratch.join(CLEANUP_GROUP),
+            self.setup.config.abandoned_ms,
+            owners.as_ref(),
+        )
+        .await;
+        guard.release().await;
+        self.setup.stats.cleaned.fetch_add(removed? as u64, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// Marks a group as being worked on. Its drop frees the slot, however the work ends.
+struct GroupPermit {
+    running: Arc<RunningWork>,
+    group: String,
+    _place: OwnedSemaphorePermit,
+}
+
+impl GroupPermit {
+    fn begin(running: &Arc<RunningWork>, group: &str, place: OwnedSemaphorePermit) -> Self {
+        running.groups.lock().insert(group.to_owned());
+        Self { running: running.clone(), group: group.to_owned(), _place: place }
+    }
+}
+
+impl Drop for GroupPermit {
+    fn drop(&mut self) {
+        self.running.has_ended.store(true, Ordering::Relaxed);
+        self.running.groups.lock().remove(&self.group);
+    }
+}
+
+async fn run_group(mut work: GroupWorker<SharedBackend>, run: &Run, setup: &SharedCompactorSetup) {
+    let (about, stats, catalogue) = (run.group.as_str(), &setup.stats, &setup.catalogue);
+    let on_step = |step: &CompactionStep| {
+        tracing::debug!(group = about, %step, "compaction");
+        // By the step before this one.
+        catalogue.role.note_changed_blocks();
+    };
+    let outcome = work.run(&on_step).await;
+    // Before a failure is told, because the last event of a group says how its run has ended.
+    stats.activity.tell_result(run, setup.worker.clock.now_ms(), &work.did);
+    match outcome {
+        Ok(()) | Err(WorkStopped::Stopped) => {}
+        Err(WorkStopped::LeaseLost) => {
+            tracing::info!(group = about, "another node took over this compaction group")
+        }
+        Err(WorkStopped::Failed(why)) => {
+            stats.failures.fetch_add(1, Ordering::Relaxed);
+            stats.activity.tell_failure(run, setup.worker.clock.now_ms(), why.to_string());
+            tracing::warn!(group = about, err = %why, "compaction of a group failed, will retry");
+        }
+    }
+    // Without the new marks, the estimates of other nodes would have steps that are done.
+    catalogue.refresh_flag.store(true, Ordering::Release);
+    catalogue.role.note_changed_blocks();
+    let did = work.finish().await;
+    for (block, why) in &did.passed_over {
+        tracing::error!(%block, err = %why, "block skipped; the other blocks of its group are compacted");
+    }
+    let coarse = did.coarse[0] + did.coarse[1];
+    if did.merges + coarse + did.deleted > 0 {
+        let (merges, deleted, samples) = (did.merges, did.deleted, did.samples);
+        tracing::info!(
+            group = about,
+            compactions = merges,
+            downsampled = coarse,
+            deleted,
+            samples,
+            "compaction group finished"
+        );
+    }
+    stats.did.lock().add(did);
+}
+
+/// Time between rounds, milliseconds: short enough to notice an expired lease and a new short block.
+pub fn round_interval_ms(cut_ms: i64, ttl_ms: u64) -> u64 {
+    (cut_ms.max(0) as u64 / 4).min(ttl_ms).clamp(250, lease::TTL_MS)
+}

@@ -1,0 +1,117 @@
+//! The deletions that a node knows, and what it needs to carry them out.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use koios_bucket_compaction::shared_bucket::released_deletions;
+use koios_bucket_compaction::{BucketCompaction, SeriesDeletion};
+use koios_cluster::{Gossip, NodeProblems};
+use koios_heads::PendingCopies;
+use koios_model::Matcher;
+use koios_node_storage::bucket_mirror::BucketMirror;
+use koios_node_storage::{BlockStorage, NodeStorage, StorageError, objects};
+use koios_peer_calls::PeerClients;
+use koios_placement::{DeletionLog, KnownDeletion};
+use koios_runtime::Tasks;
+use koios_tsdb::HeadDeletion;
+use tokio::sync::{Notify, watch};
+
+use crate::error::AdminError;
+use crate::shared_log::SharedLog;
+
+/// Dependencies of the deletions.
+pub struct AdminSetup {
+    /// Whether the node has the admin API.
+    pub enabled: bool,
+    /// When the storage of the node was first used, milliseconds.
+    pub born_ms: i64,
+    /// Whether tenants share the list of deletions.
+    pub has_tenants: bool,
+    /// The gossip service.
+    pub gossip: Arc<Gossip>,
+    /// Connections to the peers.
+    pub peers: Arc<PeerClients>,
+    /// What `/cluster` shows about this node.
+    pub problems: Arc<NodeProblems>,
+    /// Copies of pushed samples that are on their way.
+    pub pending_copies: Arc<PendingCopies>,
+    /// Supervises the loops.
+    pub tasks: Tasks,
+    /// Changes the blocks.
+    pub compaction: BucketCompaction,
+}
+
+/// Name of the copy of the log in a shared bucket.
+const MIRROR: &str = "deletions.json";
+
+/// The deletions that the archived WAL of a dead node may have missed, from the bucket.
+///
+/// # Errors
+/// The error of the object store, or a record that cannot be read.
+pub async fn missed_by_wal(storage: &BlockStorage) -> Result<Vec<HeadDeletion>, StorageError> {
+    let logged: Option<Vec<KnownDeletion>> =
+        objects::read_json(&storage.bucket, &BucketMirror::key(MIRROR)).await?;
+    let mut all = released_deletions::read(&storage.bucket, &BTreeSet::new()).await?;
+    for known in logged.unwrap_or_default() {
+        let sets = matcher_sets(&known).map_err(StorageError::other)?;
+        let mut deletion = SeriesDeletion::new(&sets, (known.mint, known.maxt), storage.own_blocks());
+        deletion.requested_ms = Some(known.at);
+        all.push(deletion);
+    }
+    all.iter().map(SeriesDeletion::in_head).collect()
+}
+
+/// The deletions of this cluster, as far as this node knows them.
+pub struct Deletions {
+    pub(crate) storage: Arc<NodeStorage>,
+    /// Its dependencies.
+    pub setup: AdminSetup,
+    pub(crate) log: Arc<SharedLog>,
+    /// The list in a shared bucket, for a node that returns when its peers are gone.
+    pub(crate) mirror: Option<Arc<BucketMirror>>,
+    pub(crate) caught_up: watch::Sender<bool>,
+    /// Notified when the node has found that it has no peers.
+    pub is_alone: Notify,
+    /// Locked from the check of a request until it is recorded, so that two do not take the same room.
+    pub(crate) admission: tokio::sync::Mutex<()>,
+}
+
+impl Deletions {
+    /// Reads the recorded deletions.
+    pub fn open(storage: Arc<NodeStorage>, setup: AdminSetup) -> Self {
+        let clock = &storage.clock;
+        let log = DeletionLog::open(&storage.dir.join("cluster"), setup.born_ms).into();
+        let log = Arc::new(SharedLog { log, clock: clock.clone() });
+        Self {
+            mirror: (!storage.own_bucket).then(|| {
+                let role = storage.catalogue.role.clone();
+                BucketMirror::new(storage.bucket.clone(), role, MIRROR, log.clone(), clock.clone())
+            }),
+            log,
+            caught_up: watch::Sender::new(!setup.enabled),
+            is_alone: Notify::new(),
+            admission: tokio::sync::Mutex::default(),
+            storage,
+            setup,
+        }
+    }
+
+    /// True as soon as peers may read this node's data.
+    pub fn caught_up(&self) -> watch::Receiver<bool> {
+        self.caught_up.subscribe()
+    }
+
+    /// Whether this node deletes series at all.
+    pub fn is_enabled(&self) -> bool {
+        self.setup.enabled
+    }
+
+    /// Ids of the deletions that this node has applied.
+    pub fn applied(&self) -> BTreeSet<String> {
+        self.log.lock().applied().ids
+    }
+}
+
+pub(crate) fn matcher_sets(deletion: &KnownDeletion) -> Result<Vec<Vec<Matcher>>, AdminError> {
+    deletion.selectors.iter().map(|text| Ok(koios_promql::parse_selector(text)?)).collect()
+}

@@ -1,0 +1,16 @@
+//! Deletions of series. Each happens once or not at all.
+//!
+//! `request` asks all nodes whether they can delete, and only then records the deletion (`koios_placement::deletion_log`).
+//! That log is the only record; a shared bucket has a copy of it. From there on it is finished, whatever fails. `apply` deletes on this node, in steps that may be repeated because
+//! they spare what was written after the deletion. `exchange` finds the deletions that this node has missed. Without
+//! `--web.enable-admin-api` a node deletes nothing, also nothing that it missed.
+
+mod apply;
+pub mod deletions;
+pub mod error;
+mod exchange;
+mod request;
+mod shared_log;
+
+pub use deletions::{AdminSetup, Deletions};
+pub use error::AdminError;

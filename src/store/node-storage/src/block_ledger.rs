@@ -1,0 +1,310 @@
+//! Which blocks of this node's own bucket are known to have a second copy. Pure except for loading and saving.
+//!
+//! The ledger follows the catalogue. A block that it has not seen before has one copy, however it came there, until a
+//! comparison has shown a second. There are two exceptions: a merged block is what its sources were, and a block whose
+//! samples another node had a moment ago is expected to have a second copy. That is compared too.
+//!
+//! A block that is damaged or vanishes is listed as lost, because other nodes have counted on it.
+//!
+//! Bounds: one entry for each block; `LISTED_MAX` lost and announced blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use koios_block::BlockMeta;
+use koios_cluster::join::identity::replace_file;
+use koios_cluster::{ClusterError, TimeRange, state_file};
+use koios_model::BlockId;
+use koios_store::CatalogueView;
+use serde::{Deserialize, Serialize};
+
+use crate::block_ids::block_text;
+
+const LISTED_MAX: usize = 1024;
+/// How long a lost block is listed, milliseconds: as long as a node that is down is remembered.
+const LOST_KEPT_MS: i64 = koios_cluster::join::peer_book::PEER_AGE_MS_MAX;
+
+/// What is known of the copies of a block, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BlockCopies {
+    /// Other nodes may lack some of it.
+    Single,
+    /// Other nodes had its samples, and nothing says that they have lost them. It waits for a comparison.
+    Expected,
+    /// A comparison has found each sample on another node.
+    Compared,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Id(#[serde(with = "block_text")] BlockId);
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Entry {
+    times: TimeRange,
+    /// The first of the sources of the block, and their number. They show which block replaces it.
+    source: Id,
+    sources: usize,
+    copies: BlockCopies,
+}
+
+/// A block that this node no longer holds, although it did not delete it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostBlock {
+    /// The time of its samples.
+    pub times: TimeRange,
+    /// When that was noticed, wall-clock milliseconds. It grows from one lost block to the next.
+    pub noticed_ms: i64,
+    /// Its id, if a comparison had found its samples on other nodes.
+    #[serde(default)]
+    compared: Option<Id>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Content {
+    entries: BTreeMap<Id, Entry>,
+    /// Sources of blocks that are about to appear with an expected copy.
+    expected: BTreeSet<Id>,
+    lost: Vec<LostBlock>,
+}
+
+/// The ledger and its file.
+#[derive(Debug)]
+pub struct BlockLedger {
+    path: PathBuf,
+    content: Content,
+    is_saved: bool,
+    /// What a block counts as of which nothing is known.
+    unknown: BlockCopies,
+    /// Blocks that are deleted on purpose.
+    retired: BTreeSet<BlockId>,
+    /// The catalogue of the last update, and its blocks that have an entry.
+    followed: Option<Arc<CatalogueView>>,
+    blocks: Vec<Arc<BlockMeta>>,
+}
+
+fn sources_of(meta: &BlockMeta) -> &[BlockId] {
+    let sources = &meta.compaction.sources;
+    if sources.is_empty() { std::slice::from_ref(&meta.ulid) } else { sources }
+}
+
+impl BlockLedger {
+    /// Reads the file. Without a readable one, no block has a second copy. But a node that `has_data` and no file comes
+    /// from a version without a ledger: its blocks are expected to have one, or every upgrade would cause warnings.
+    pub fn open(path: PathBuf, has_data: bool) -> Self {
+        let is_upgrade = has_data && !path.exists();
+        let content: Option<Content> = state_file::read(&path);
+        Self {
+            path,
+            is_saved: content.is_some(),
+            content: content.unwrap_or_default(),
+            unknown: if is_upgrade { BlockCopies::Expected } else { BlockCopies::Single },
+            retired: BTreeSet::new(),
+            followed: None,
+            blocks: Vec::new(),
+        }
+    }
+
+    /// Announces a block whose samples another node had a moment ago: one that is cut from the compared head, or
+    /// received. Call it before the block is in the bucket.
+    pub fn expect(&mut self, meta: &BlockMeta) {
+        let expected = &mut self.content.expected;
+        if expected.len() > LISTED_MAX {
+            expected.clear();
+        }
+        expected.extend(sources_of(meta).iter().copied().map(Id));
+        self.is_saved = false;
+    }
+
+    /// Announces that blocks are deleted on purpose, so that no other node sends them again.
+    pub fn retire(&mut self, ids: &[BlockId]) {
+        self.retired.extend(ids.iter().filter(|id| self.content.entries.contains_key(&Id(**id))));
+    }
+
+    /// Takes the current list of blocks.
+    pub fn update(&mut self, catalogue: &Arc<CatalogueView>, now_ms: i64) {
+        let status = catalogue.status();
+        // Until the former own bucket is moved to the shared one, its blocks are what they were.
+        let is_moving = status.is_shared() && !status.former().is_empty();
+        let is_same = self.followed.as_ref().is_some_and(|last| Arc::ptr_eq(last, catalogue));
+        if !catalogue.was_read() || is_moving || is_same {
+            return;
+        }
+        self.followed = Some(catalogue.clone());
+        let content = if status.is_shared() {
+            Content::default()
+        } else {
+            self.blocks = held_blocks(catalogue);
+            self.next_content(catalogue, now_ms)
+        };
+        self.is_saved &= content == self.content;
+        self.retired.retain(|id| content.entries.contains_key(&Id(*id)));
+        (self.content, self.unknown) = (content, BlockCopies::Single);
+    }
+
+    fn next_content(&self, catalogue: &CatalogueView, now_ms: i64) -> Content {
+        let Content { entries, expected, lost } = &self.content;
+        let mut by_source: BTreeMap<BlockId, (usize, BlockCopies)> = BTreeMap::new();
+        let announced = expected.iter().map(|id| (id.0, 1, BlockCopies::Expected));
+        for (source, count, copies) in
+            entries.values().map(|e| (e.source.0, e.sources, e.copies)).chain(announced)
+        {
+            let known = by_source.entry(source).or_insert((count, copies));
+            *known = (known.0.max(count), known.1.min(copies));
+        }
+        let new_entry = |meta: &BlockMeta| {
+            let sources = sources_of(meta);
+            let known = || sources.iter().filter_map(|id| by_source.get(id));
+            let is_covered = known().map(|(count, _)| count).sum::<usize>() >= sources.len();
+            let copies = known().map(|(_, copies)| *copies).min().filter(|_| is_covered);
+            let times = TimeRange { from: meta.min_time, until: meta.max_time };
+            Entry {
+                times,
+                source: Id(sources[0]),
+                sources: sources.len(),
+                copies: copies.unwrap_or(self.unknown),
+            }
+        };
+        let entry = |m: &Arc<BlockMeta>| {
+            (Id(m.ulid), entries.get(&Id(m.ulid)).copied().unwrap_or_else(|| new_entry(m)))
+        };
+        let mut next = Content { entries: self.blocks.iter().map(entry).collect(), ..Content::default() };
+
+        let held: BTreeSet<BlockId> = self.blocks.iter().flat_map(|m| sources_of(m)).copied().collect();
+        next.expected = expected.iter().filter(|id| !held.contains(&id.0)).copied().collect();
+        next.lost = lost.iter().filter(|b| now_ms - b.noticed_ms < LOST_KEPT_MS).copied().collect();
+        for (id, entry) in entries.iter().filter(|(id, _)| !next.entries.contains_key(id)) {
+            let has_vanished = !held.contains(&entry.source.0) && !self.retired.contains(&id.0);
+            if has_vanished || catalogue.damaged_blocks().contains_key(&id.0) {
+                let noticed_ms = next.lost.last().map_or(now_ms, |last| now_ms.max(last.noticed_ms + 1));
+                let compared = (entry.copies == BlockCopies::Compared).then_some(*id);
+                next.lost.push(LostBlock { times: entry.times, noticed_ms, compared });
+            }
+        }
+        while next.lost.len() > LISTED_MAX {
+            let (first, second) = (next.lost.remove(0).times, &mut next.lost[0].times);
+            *second = TimeRange { from: first.from.min(second.from), until: first.until.max(second.until) };
+        }
+        next
+    }
+
+    /// The blocks that this node holds, each with what is known of its copies.
+    pub fn blocks(&self) -> impl Iterator<Item = (&Arc<BlockMeta>, BlockCopies)> {
+        self.blocks.iter().filter_map(|m| Some((m, self.content.entries.get(&Id(m.ulid))?.copies)))
+    }
+
+    /// Records the result of a comparison.
+    pub fn set(&mut self, id: BlockId, copies: BlockCopies) {
+        if let Some(entry) = self.content.entries.get_mut(&Id(id)).filter(|e| e.copies != copies) {
+            (entry.copies, self.is_saved) = (copies, false);
+        }
+    }
+
+    /// Has the blocks of a time compared again, because another node has lost something of it.
+    pub fn compare_again(&mut self, times: TimeRange) {
+        let overlaps = |e: &&mut Entry| e.times.from <= times.until && times.from < e.times.until;
+        for entry in self.content.entries.values_mut().filter(overlaps) {
+            self.is_saved &= entry.copies != BlockCopies::Compared;
+            entry.copies = entry.copies.min(BlockCopies::Expected);
+        }
+    }
+
+    /// The times of the blocks with one copy.
+    pub fn single_ranges(&self) -> impl Iterator<Item = TimeRange> + '_ {
+        self.content.entries.values().filter(|e| e.copies == BlockCopies::Single).map(|e| e.times)
+    }
+
+    /// The blocks that this node has lost.
+    pub fn lost(&self) -> &[LostBlock] {
+        &self.content.lost
+    }
+
+    /// Whether a lost block had a second copy.
+    pub fn had_second_copy(&self, id: BlockId) -> bool {
+        self.content.lost.iter().any(|block| block.compared == Some(Id(id)))
+    }
+
+    /// Writes the file if anything has changed. An outdated file only causes comparisons.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn save(&mut self) -> Result<(), ClusterError> {
+        if !self.is_saved && self.followed.is_some() {
+            replace_file(&self.path, &serde_json::to_string(&self.content).unwrap_or_default())?;
+            self.is_saved = true;
+        }
+        Ok(())
+    }
+}
+
+/// The sound blocks in use. A downsampled one is left out while its raw samples are there, from which each holder makes
+/// its own.
+fn held_blocks(catalogue: &CatalogueView) -> Vec<Arc<BlockMeta>> {
+    let sound = || catalogue.active_blocks().filter(|m| !catalogue.damaged_blocks().contains_key(&m.ulid));
+    let raw: BTreeSet<&BlockId> =
+        sound().filter(|m| m.resolution() == 0).flat_map(|m| sources_of(m)).collect();
+    sound()
+        .filter(|m| m.resolution() == 0 || !sources_of(m).iter().all(|id| raw.contains(id)))
+        .cloned()
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_block::BlockMetaExtras;
+
+    use super::BlockCopies::{Compared, Expected, Single};
+    use super::*;
+
+    fn id(n: u64) -> BlockId {
+        BlockId::from_parts(n, 7)
+    }
+
+    fn block(n: u64, sources: &[u64]) -> BlockMeta {
+        let extras =
+            BlockMetaExtras { sources: sources.iter().map(|n| id(*n)).collect(), ..Default::default() };
+        BlockMeta::new(id(n), n as i64 * 10, n as i64 * 10 + 10, extras)
+    }
+
+    fn states(ledger: &mut BlockLedger, blocks: &[&BlockMeta], damaged: &[u64]) -> Vec<BlockCopies> {
+        let blocks = blocks.iter().map(|m| (m.ulid, Arc::new((*m).clone()))).collect();
+        let damaged = damaged.iter().map(|n| (id(*n), "damaged".to_owned())).collect();
+        ledger.update(&Arc::new(CatalogueView::new(blocks, damaged)), 0);
+        ledger.blocks().map(|(_, copies)| copies).collect()
+    }
+
+    #[test]
+    fn a_block_has_one_copy_unless_it_or_its_sources_are_known() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || BlockLedger::open(dir.path().join("ledger"), false);
+        let (mut ledger, [cut, imported, unseen]) = (open(), [1, 2, 3].map(|n| block(n, &[])));
+        ledger.expect(&cut);
+        assert_eq!(states(&mut ledger, &[&cut, &imported], &[]), [Expected, Single]);
+        assert_eq!(Vec::from_iter(ledger.single_ranges()), [TimeRange { from: 20, until: 30 }]);
+        ledger.set(imported.ulid, Compared);
+        ledger.save().unwrap();
+        let (mut ledger, merged) = (open(), block(4, &[1, 2]));
+        assert_eq!(states(&mut ledger, &[&merged, &unseen], &[]), [Single, Expected]);
+        assert_eq!(states(&mut open(), &[&block(5, &[1, 2, 3])], &[]), [Single], "one source was never seen");
+        assert_eq!(ledger.lost(), []);
+        let mut upgraded = BlockLedger::open(dir.path().join("none"), true);
+        assert_eq!(states(&mut upgraded, &[&cut], &[]), [Expected]);
+        assert_eq!(states(&mut upgraded, &[&cut, &imported], &[]), [Expected, Single]);
+    }
+
+    #[test]
+    fn what_is_damaged_or_vanishes_is_lost_and_what_is_retired_is_not() {
+        let mut ledger = BlockLedger::open(PathBuf::new(), false);
+        let [a, b, c, d] = [1, 2, 3, 4].map(|n| block(n, &[]));
+        states(&mut ledger, &[&a, &b, &c, &d], &[]);
+        ledger.retire(&[a.ulid]);
+        ledger.set(d.ulid, Compared);
+        assert_eq!(states(&mut ledger, &[&c, &d], &[3]), [Compared]);
+        assert_eq!(
+            Vec::from_iter(ledger.lost().iter().map(|b| (b.times.from, b.noticed_ms))),
+            [(20, 0), (30, 1)]
+        );
+        ledger.compare_again(TimeRange { from: 45, until: 45 });
+        assert_eq!(states(&mut ledger, &[&d], &[]), [Expected]);
+    }
+}

@@ -1,0 +1,104 @@
+//! The blocks of a node: its bucket, the list of blocks in it, and the open ones.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use koios_block::BlockMeta;
+use koios_model::{BlockId, Clock, Labels, Reloadable};
+use koios_objstore::Bucket;
+use koios_scheduler::ComputePool;
+use koios_store::block_import::{BlockSource, ImportError, ImportTarget, Labelling, import_block};
+use koios_store::{BlockPool, CatalogueView, OwnBlocks};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use crate::block_ledger::BlockLedger;
+use crate::catalogue_handle::CatalogueHandle;
+use crate::recently_cut::RecentlyCutBlocks;
+
+/// One instance per process. It exists before the bucket is read.
+pub struct BlockStorage {
+    /// Name of this node.
+    pub node: String,
+    /// The storage directory.
+    pub dir: PathBuf,
+    /// Length of a block that is cut from the head, milliseconds.
+    pub block_range_ms: i64,
+    /// Held while the head is written to blocks and truncated, and by work that must not run meanwhile.
+    pub cutting: Arc<Mutex<()>>,
+    /// The blocks that the head was written to recently, which its responses name.
+    pub recently_cut: RecentlyCutBlocks,
+    /// Which blocks of the own bucket are known to have a second copy.
+    pub block_ledger: Arc<parking_lot::Mutex<BlockLedger>>,
+    /// The current bucket.
+    pub bucket: Bucket,
+    /// Whether the bucket belongs to this node alone. Otherwise other nodes read it and clean it up.
+    pub own_bucket: bool,
+    /// The list of blocks in the bucket.
+    pub catalogue: CatalogueHandle,
+    /// The open blocks.
+    pub block_pool: Arc<BlockPool>,
+    /// External labels of the configuration.
+    pub external: Reloadable<Labels>,
+    /// Runs the reading and writing of blocks.
+    pub pool: ComputePool,
+    /// Runtime for requests to the bucket.
+    pub net: Handle,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+}
+
+impl BlockStorage {
+    /// The current list of blocks.
+    pub fn view(&self) -> Arc<CatalogueView> {
+        self.catalogue.view.load_full()
+    }
+
+    /// See `BlockLedger::expect`.
+    pub fn expect_copy(&self, meta: &BlockMeta) {
+        if self.own_bucket {
+            self.block_ledger.lock().expect(meta);
+        }
+    }
+
+    /// Says which blocks are data of this cluster, and marks new ones as such.
+    pub fn own_blocks(&self) -> &OwnBlocks {
+        self.block_pool.own_blocks()
+    }
+
+    /// The directory of the bucket, if the bucket belongs to this node alone.
+    pub fn own_root(&self) -> Option<&Path> {
+        self.bucket.local_root().filter(|_| self.own_bucket)
+    }
+
+    /// Brings a block into the bucket as data of this cluster, unless it has the labels of another producer. `tenant` is
+    /// that of a block without labels. Queries see it after the next refresh of the catalogue.
+    ///
+    /// # Errors
+    /// `ImportError`. It is safe to repeat the call.
+    pub async fn import(
+        &self,
+        source: BlockSource<'_>,
+        tenant: Option<&str>,
+    ) -> Result<BlockId, ImportError> {
+        let view = self.view();
+        let labelling =
+            Labelling::Cluster { own: self.own_blocks(), bucket: view.blocks(), tenant, adopts: true };
+        import_block(source, labelling, self.import_target()).await
+    }
+
+    /// The bucket as the target of an import.
+    pub fn import_target(&self) -> ImportTarget<'_> {
+        self.own_root().map_or(ImportTarget::Shared(&self.bucket, &self.node), ImportTarget::Directory)
+    }
+
+    /// The temporary directory of the running deletion of series.
+    pub fn deletion_dir(&self) -> PathBuf {
+        self.dir.join("deleting")
+    }
+
+    /// The directory with the WALs of the shards.
+    pub fn head_dir(&self) -> PathBuf {
+        self.dir.join("head")
+    }
+}

@@ -1,0 +1,193 @@
+//! The node's side of `koios import`: stores a part, and says what will become of its samples.
+
+use std::collections::VecDeque;
+
+use koios_block_copies::second_copies::receivers;
+use koios_bucket_compaction::policy::{compaction_policy, local_policy};
+use koios_compact::bucket_plan::CompactionPolicy;
+use koios_compact::disk_usage::{dir_bytes, file_system_bytes};
+use koios_compact::retention::Retention;
+use koios_config::Config;
+use koios_heads::write_limits;
+use koios_model::duration::format_duration;
+use koios_model::{ErrorCode, HasErrorCode, Reloadable};
+use koios_node_storage::StorageError;
+use koios_node_storage::catalogue_handle::peers_have_catalogue;
+use koios_remote_api::import::{
+    ImportError, ImportRequest, SKIP_REASONS, UnsentSamples, decode_part, label_limits, time_range,
+};
+use koios_remote_api::read::checked_chunks::count_samples;
+use koios_remote_api::{SampleAccount, WriteLimits};
+use koios_store::block_import::cluster_labels;
+use koios_tenant::{TenantRetention, TenantScope};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::series_importer::SeriesImporter;
+
+/// A part counts as a repeat if it is among this many before it.
+const RECENT_PARTS: usize = 256;
+/// The greatest number of samples that a client is believed, so that sums do not overflow.
+const UNSENT_MAX: u64 = 1 << 40;
+
+/// Why a part is not stored.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryImportError {
+    /// It is invalid.
+    #[error(transparent)]
+    Refused(#[from] ImportError),
+    /// The disk or the bucket has failed. It is safe to repeat the request.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl HasErrorCode for HistoryImportError {
+    fn code(&self) -> ErrorCode {
+        if let Self::Refused(_) = self { ErrorCode::BadData } else { ErrorCode::Unavailable }
+    }
+}
+
+/// Takes the parts of imports.
+pub struct HistoryImport {
+    importer: SeriesImporter,
+    limits: WriteLimits,
+    /// How the bucket is compacted, and which retentions it has besides `retention`.
+    policy: CompactionPolicy,
+    /// Retention of the node's own bucket.
+    retention: Reloadable<Retention>,
+    account: SampleAccount,
+    recent_parts: Mutex<VecDeque<u128>>,
+}
+
+impl HistoryImport {
+    /// For a node with this configuration and these retentions.
+    pub fn new(
+        importer: SeriesImporter,
+        config: &Config,
+        retention: Reloadable<Retention>,
+        tenant_retention: TenantRetention,
+        account: SampleAccount,
+    ) -> Self {
+        let policy = if importer.storage.own_bucket {
+            local_policy(config, retention.get().time_ms)
+        } else {
+            compaction_policy(config).unwrap_or_default()
+        };
+        let limits = write_limits(&config.koios.receive);
+        Self {
+            importer,
+            limits,
+            policy: CompactionPolicy { tenant_retention, ..policy },
+            retention,
+            account,
+            recent_parts: Mutex::default(),
+        }
+    }
+
+    /// Stores the series of the request. Returns `data` and `warnings` of the response.
+    ///
+    /// # Errors
+    /// See `HistoryImportError`.
+    pub async fn import(&self, request: ImportRequest) -> Result<(Value, Vec<String>), HistoryImportError> {
+        let ImportRequest { job, scope, body, range, unsent } = request;
+        let storage = &self.importer.storage;
+        storage.bucket.check_writable().map_err(StorageError::from)?;
+        let (limits, now_ms, owner) =
+            (label_limits(self.limits, scope.as_ref()), storage.clock.now_ms(), scope.clone());
+        let decode =
+            move || decode_part(&body, &limits, owner.as_ref(), now_ms).map(|part| (part, xxh3_128(&body)));
+        let (series, digest) = storage.pool.run(decode).await.map_err(StorageError::from)??;
+        let (range, tenant) = (time_range(&series).or(range), scope.as_ref().and_then(TenantScope::mark));
+        let samples = series.iter().map(|(_, chunks)| count_samples(chunks)).sum();
+        self.importer.import(&format!("{job} {digest}"), tenant.map(str::to_owned), series).await?;
+        self.count(digest ^ xxh3_128(job.as_bytes()), samples, unsent);
+        let mut warnings = Vec::new();
+        if let Some((first, _)) = range {
+            warnings.extend(self.age_warnings(tenant, first));
+            warnings.extend(self.size_warning().await?);
+        }
+        let data = json!({
+            // A block that crosses no multiple of this time is compacted like those that are cut from the head.
+            "blockMilliseconds": self.policy.ranges_ms.last(),
+            "labelLimits": [limits.labels, limits.name_bytes, limits.value_bytes],
+            "tenant": scope.as_ref().and_then(TenantScope::single),
+            "storage": self.storage_identity(),
+            "isReplicated": range.is_none_or(|range| self.is_replicated(range)),
+        });
+        Ok((data, warnings))
+    }
+
+    fn count(&self, part: u128, samples: u64, (repeated, skipped): UnsentSamples) {
+        let mut recent = self.recent_parts.lock();
+        let stored = if recent.contains(&part) { 0 } else { samples };
+        if stored > 0 {
+            recent.push_front(part);
+            recent.truncate(RECENT_PARTS);
+        }
+        let repeated = repeated.min(UNSENT_MAX) + samples - stored;
+        self.account.count(stored + repeated, stored, repeated);
+        for (name, samples, times) in skipped {
+            let other =
+                koios_remote_api::DropReason::rejected("other", "other", "see the output of koios import");
+            let reason = SKIP_REASONS.into_iter().find(|reason| reason.name == name).unwrap_or(other);
+            self.account.count(samples.min(UNSENT_MAX), 0, 0);
+            self.account.count_dropped(reason, samples.min(UNSENT_MAX), times, String::new);
+        }
+    }
+
+    /// Changes when earlier parts may be gone, so that a client does not go on in an empty cluster.
+    fn storage_identity(&self) -> String {
+        let storage = &self.importer.storage;
+        let cluster = storage.own_blocks().cluster().filter(|id| !id.is_empty());
+        cluster.unwrap_or_else(|| format!("{}/{}", storage.node, self.importer.gossip.record().born))
+    }
+
+    /// Whether the other nodes can answer for the blocks that this node has of these times.
+    fn is_replicated(&self, (first, last): (i64, i64)) -> bool {
+        let (storage, view) = (&self.importer.storage, self.importer.gossip.view());
+        if !storage.own_bucket {
+            return peers_have_catalogue(&view, storage.view().digest());
+        }
+        let single = self.importer.unreplicated.all().node;
+        receivers(&view).is_empty() || single.iter().all(|r| r.until < first || r.from > last)
+    }
+
+    /// One sentence for each retention by time that has ended for a sample of the time `t`.
+    fn age_warnings(&self, tenant: Option<&str>, t: i64) -> Vec<String> {
+        let storage = &self.importer.storage;
+        let age_ms = storage.clock.now_ms().saturating_sub(t);
+        let local_ms = if storage.own_bucket { self.retention.get().time_ms } else { 0 };
+        let [raw_ms, ..] = *self.policy.retention_for(&cluster_labels(storage.own_blocks(), tenant));
+        let limits = [
+            (local_ms, "samples", "--storage.tsdb.retention.time"),
+            (raw_ms, "raw samples", "retention_raw in koios.compact"),
+        ];
+        let ended = limits.into_iter().filter(|(keep_ms, ..)| (1..age_ms).contains(keep_ms));
+        let mut warnings = Vec::from_iter(ended.map(|(keep_ms, what, setting)| {
+            let keep = format_duration(keep_ms);
+            format!(
+                "the retention will delete the imported {what} that are older than {keep}. To keep them, raise \
+                 {setting} on all nodes and import again"
+            )
+        }));
+        let of_tenant = "the retention of the tenant will delete the oldest imported samples. To keep them, raise it \
+            in the limits of the tenant and import again";
+        warnings
+            .extend(self.policy.tenant_retention.has_expired(tenant, age_ms).then(|| of_tenant.to_owned()));
+        warnings
+    }
+
+    async fn size_warning(&self) -> Result<Option<String>, StorageError> {
+        let (storage, retention) = (&self.importer.storage, self.retention.get());
+        let Some(root) = storage.own_root().map(std::path::Path::to_owned) else { return Ok(None) };
+        let head = storage.head_dir();
+        let is_full = move || {
+            let bytes_max = retention.bytes_max(file_system_bytes(&root).unwrap_or(u64::MAX));
+            bytes_max > 0 && dir_bytes(&root) + dir_bytes(&head) > bytes_max
+        };
+        let warning = "the storage is above its retention by size, which will delete the oldest samples, imported or \
+            not. To keep them, raise --storage.tsdb.retention.size on all nodes and import again";
+        Ok(storage.pool.run(is_full).await?.then(|| warning.to_owned()))
+    }
+}
