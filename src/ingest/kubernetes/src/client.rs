@@ -1,29 +1,26 @@
 //! GET requests to an API server.
 //!
-//! `kube` connects with the service account or a kubeconfig file, and renews tokens. With `api_server` the client of
-//! scrape jobs is used, because only it has all fields of `http_config`. Errors contain no secrets.
+//! Connects with `api_server`, a kubeconfig file or the service account of the pod. Errors contain no secrets.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use http::header::{ACCEPT, HeaderMap, HeaderValue, USER_AGENT};
-use http_body_util::BodyExt;
-use koios_config::{KubernetesConnection, KubernetesRole, KubernetesSd};
+use koios_config::{HttpClientConfig, KubernetesConnection, KubernetesRole, KubernetesSd, SecretSource};
 use koios_http_client::HttpClient;
 use koios_http_client::http_client::{is_closed_connection, reason};
 use koios_model::Clock;
-use kube::client::AuthError;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use crate::kubeconfig::{self, Endpoint};
 use crate::labels::text;
 use crate::metrics::WatchMetrics;
 
-const OWN_NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
+pub(crate) const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The API server itself ends a request other than a watch after a minute.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
 /// Maximum size of a response other than a watch, and of one with an error, bytes.
@@ -64,16 +61,14 @@ pub struct ApiClient {
     /// How it connects.
     pub connection: KubernetesConnection,
     pub(crate) metrics: Arc<WatchMetrics>,
-    direct: HttpClient,
-    kube: Mutex<Option<kube::Client>>,
+    clock: Arc<dyn Clock>,
+    current: Mutex<Option<Arc<(Endpoint, HttpClient)>>>,
 }
 
 impl ApiClient {
     /// A client that reads files and connects at its first request.
     pub fn new(connection: KubernetesConnection, metrics: Arc<WatchMetrics>, clock: Arc<dyn Clock>) -> Self {
-        // A connection for each watch: over HTTP/2 a new watch would use the same dead connection again.
-        let http = koios_config::HttpClientConfig { enable_http2: false, ..connection.http.clone() };
-        Self { direct: HttpClient::new(http, clock), connection, metrics, kube: Mutex::default() }
+        Self { connection, metrics, clock, current: Mutex::default() }
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Vec<u8>, RequestError> {
@@ -85,14 +80,14 @@ impl ApiClient {
         let mut response = in_time(self.send(path)).await;
         if response.as_ref().is_err_and(|why| is_closed_connection(why)) {
             // A new client has no idle connections.
-            *self.kube.lock().await = None;
+            self.forget_files().await;
             response = in_time(self.send(path)).await;
         }
         let status = response.as_ref().ok().map(|(status, ..)| *status);
         *self.metrics.requests.lock().entry(status).or_default() += 1;
         if matches!(status, None | Some(401)) {
             // The files may have a new address or new credentials by now.
-            *self.kube.lock().await = None;
+            self.forget_files().await;
         }
         let (status, has_audit_id, body) = response?;
         if status == 200 {
@@ -113,58 +108,50 @@ impl ApiClient {
             [(ACCEPT, "application/json"), (USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))];
         let headers =
             HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-        if let Some(server) = &self.connection.api_server {
-            let request = self.direct.request(http::Method::GET, &format!("{}{path}", server.reveal())).await;
-            let request = request.map_err(|e| e.to_string())?;
-            let response = request.headers(headers).send().await.map_err(|e| reason(&e))?;
-            let (status, has_audit_id) =
-                (response.status().as_u16(), response.headers().contains_key(AUDIT_ID));
-            return Ok((status, has_audit_id, response.bytes_stream().map_err(|e| reason(&e)).boxed()));
-        }
-        let mut request =
-            http::Request::get(path).body(kube::client::Body::empty()).map_err(|e| e.to_string())?;
-        *request.headers_mut() = headers;
-        let response = self.kube_client().await?.send(request).await.map_err(describe)?;
+        let (endpoint, client) = &*self.connect().await?;
+        let request = client.request(http::Method::GET, &format!("{}{path}", endpoint.url)).await;
+        let response =
+            request.map_err(|e| e.to_string())?.headers(headers).send().await.map_err(|e| reason(&e))?;
         let (status, has_audit_id) = (response.status().as_u16(), response.headers().contains_key(AUDIT_ID));
-        Ok((status, has_audit_id, response.into_body().into_data_stream().map_err(describe).boxed()))
+        Ok((status, has_audit_id, response.bytes_stream().map_err(|e| reason(&e)).boxed()))
     }
 
-    async fn kube_client(&self) -> Result<kube::Client, String> {
-        let mut kept = self.kube.lock().await;
-        if let Some(client) = &*kept {
-            return Ok(client.clone());
+    async fn forget_files(&self) {
+        self.current.lock().await.take_if(|_| self.connection.api_server.is_none());
+    }
+
+    async fn connect(&self) -> Result<Arc<(Endpoint, HttpClient)>, String> {
+        // The lock lets only one credential plugin run at a time.
+        let (mut current, now_ms) = (self.current.lock().await, self.clock.now_ms());
+        if let Some(kept) = current.as_ref().filter(|kept| kept.0.renew_at_ms.is_none_or(|ms| now_ms < ms)) {
+            return Ok(kept.clone());
         }
-        // It reads files and may run a credential plugin.
-        let file = self.connection.kubeconfig.clone();
-        let client = tokio::task::spawn_blocking(move || connect(file.as_deref())).await;
-        Ok(kept.insert(client.map_err(|e| e.to_string())??).clone())
+        let KubernetesConnection { api_server, kubeconfig, http, .. } = &self.connection;
+        let endpoint = match (api_server, kubeconfig) {
+            (Some(url), _) => Endpoint { url: url.reveal().into(), http: http.clone(), renew_at_ms: None },
+            (_, Some(path)) => Box::pin(kubeconfig::read(path, now_ms)).await.map_err(|e| format!("{}: {e}", path.display()))?,
+            _ => service_account().map_err(|why| {
+                format!("Koios does not run in a pod with a service account ({why}). Name an API server or a kubeconfig file")
+            })?,
+        };
+        // A connection for each watch: over HTTP/2 a new watch would use the same dead connection again.
+        let http = HttpClientConfig { enable_http2: false, ..endpoint.http.clone() };
+        Ok(current.insert(Arc::new((endpoint, HttpClient::new(http, self.clock.clone())))).clone())
     }
 }
 
-fn connect(kubeconfig: Option<&Path>) -> Result<kube::Client, String> {
-    let mut config = match kubeconfig {
-        Some(path) => crate::kubeconfig::read(path)?,
-        None => kube::Config::incluster().map_err(|e| {
-            format!("Koios does not run in a pod with a service account ({e}). Name an API server or a kubeconfig file")
-        })?,
-    };
-    // The caller counts failures and repeats requests.
-    config.default_retry = false;
-    kube::Client::try_from(config).map_err(describe)
-}
-
-fn describe(error: kube::Error) -> String {
-    let causes = || std::iter::successors(std::error::Error::source(&error), |cause| cause.source());
-    // These messages have the output of the plugin, which may be a token.
-    if let Some(AuthError::AuthExecRun { .. } | AuthError::AuthExecParse(_)) =
-        causes().find_map(|c| c.downcast_ref())
-    {
-        return "the credential plugin of the kubeconfig file failed; try it with `kubectl`".to_owned();
-    }
-    match causes().last().map(ToString::to_string) {
-        Some(cause) if !error.to_string().contains(&cause) => format!("{error}: {cause}"),
-        _ => error.to_string(),
-    }
+/// The error says what is missing.
+pub(crate) fn service_account() -> Result<Endpoint, String> {
+    let variable = |name: &str| std::env::var(name).map_err(|_| format!("{name} is not set"));
+    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    let host = if host.contains(':') { format!("[{host}]") } else { host };
+    let [ca, token] = ["ca.crt", "token"].map(|name| {
+        let path = format!("{ACCOUNT}/{name}");
+        std::fs::File::open(&path)
+            .map_err(|e| format!("{path}: {e}"))
+            .map(|_| SecretSource::File(path.into()))
+    });
+    Ok(Endpoint::new(&format!("https://{host}:{port}"), Some(ca?), Some(token?)))
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
@@ -187,7 +174,7 @@ async fn read_all(mut body: ResponseBody, limit: usize) -> Result<Vec<u8>, Strin
 
 /// The namespace of the own pod cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("`own_namespace` works only in a pod: {}: {source}", OWN_NAMESPACE_FILE)]
+#[error("`own_namespace` works only in a pod: {}/namespace: {source}", ACCOUNT)]
 pub struct OwnNamespaceError {
     source: std::io::Error,
 }
@@ -199,8 +186,8 @@ pub struct OwnNamespaceError {
 pub fn namespaces(config: &KubernetesSd) -> Result<Vec<String>, OwnNamespaceError> {
     let mut names = config.namespaces.clone();
     if config.own_namespace {
-        let own =
-            std::fs::read_to_string(OWN_NAMESPACE_FILE).map_err(|source| OwnNamespaceError { source })?;
+        let own = std::fs::read_to_string(format!("{ACCOUNT}/namespace"))
+            .map_err(|source| OwnNamespaceError { source })?;
         names.push(own.trim().to_owned());
     }
     names.sort();

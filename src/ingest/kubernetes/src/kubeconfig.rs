@@ -1,53 +1,127 @@
 //! The connection that a kubeconfig file describes, with the proxy that `kubectl` would use.
-//!
-//! `kube` can do this too, but it refuses values of `NO_PROXY` that other programs take, such as one that ends in a comma.
 
 use std::net::IpAddr;
 use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
 use http::Uri;
+use koios_config::{Authorization, BasicAuth, HttpClientConfig, HttpHeader, MaskedUrl, Secret, SecretSource};
+use koios_http_client::ApiError;
+use koios_http_client::api::{encode, with_scheme};
 use koios_http_client::credentials::env;
-use kube::config::{ExecAuthCluster, Kubeconfig, KubeconfigError};
+use koios_http_client::document::Document;
+use koios_http_client::http_client::read_secret;
+use koios_model::text_encoding::read_text;
+use koios_model::timestamp::parse_rfc3339;
+use serde_json::Value;
 
-/// The error has no content of the file.
-pub(crate) fn read(path: &Path) -> Result<kube::Config, String> {
-    let file = Kubeconfig::read_from(path).map_err(|e| match e {
-        // The message of the parser quotes the file.
-        KubeconfigError::Parse(_) => {
-            format!("{} is not valid; check it with `kubectl config view`", path.display())
-        }
-        other => format!("{}: {other}", path.display()),
-    })?;
-    of_current_context(file).map_err(|why| format!("{}: {why}", path.display()))
+use crate::credential_plugin;
+
+/// Credentials are renewed this long before they expire.
+const RENEWAL_MARGIN_MS: i64 = 60_000;
+
+/// Where an API server is, and how to log in.
+pub(crate) struct Endpoint {
+    pub url: String,
+    pub http: HttpClientConfig,
+    /// Set if the credentials expire.
+    pub renew_at_ms: Option<i64>,
 }
 
-fn of_current_context(file: Kubeconfig) -> Result<kube::Config, String> {
-    let context = file.contexts.into_iter().find(|named| Some(&named.name) == file.current_context.as_ref());
-    let context = context.and_then(|named| named.context).ok_or("`current-context` names no context")?;
-    let cluster = file.clusters.into_iter().find(|named| named.name == context.cluster);
-    let cluster = cluster.and_then(|named| named.cluster).ok_or("the current context names no cluster")?;
-    let user = file.auth_infos.into_iter().find(|named| Some(&named.name) == context.user.as_ref());
-    let server = cluster.server.as_deref().and_then(|url| url.parse().ok());
-    let mut config = kube::Config::new(server.ok_or("the cluster has no valid `server`")?);
-    // This form has the CA, whether the file contains it or names it.
-    let with_ca = ExecAuthCluster::try_from(&cluster).map_err(|e| e.to_string())?;
-    if let Some(ca) = &with_ca.certificate_authority_data {
-        let blocks = pem::parse_many(ca).map_err(|e| format!("the certificate authority is not PEM: {e}"))?;
-        let certificates = blocks.into_iter().filter(|block| block.tag() == "CERTIFICATE");
-        config.root_cert = Some(certificates.map(pem::Pem::into_contents).collect());
+impl Endpoint {
+    /// A file with the token is read for each request, so the token may be rotated.
+    pub fn new(url: &str, ca: Option<SecretSource>, token: Option<SecretSource>) -> Self {
+        let authorization =
+            token.map(|token| Authorization { kind: "Bearer".into(), credentials: Some(token) });
+        let mut http = HttpClientConfig { authorization, follow_redirects: false, ..Default::default() };
+        http.tls.ca = ca;
+        Self { url: url.trim_end_matches('/').to_owned(), http, renew_at_ms: None }
     }
-    config.auth_info = user.and_then(|named| named.auth_info).unwrap_or_default();
-    if let Some(plugin) = config.auth_info.exec.as_mut().filter(|plugin| plugin.provide_cluster_info) {
-        plugin.cluster = Some(with_ca);
+}
+
+/// Reads the current context, and runs its credential plugin. The error has no content of the file.
+pub(crate) async fn read(path: &Path, now_ms: i64) -> Result<Endpoint, ApiError> {
+    // The message of the parser quotes the file.
+    let documents: Vec<Value> = serde_saphyr::from_multiple(&read_text(path).map_err(|e| e.to_string())?)
+        .map_err(|_| "the file is not valid; check it with `kubectl config view`")?;
+    let named = |kind: &str, name: String| {
+        let mut entries =
+            documents.iter().map(|file| &file.item_with(&format!("{kind}s"), "name", &name)[kind]);
+        entries.find(|entry| entry.is_object())
+    };
+    let current = documents.iter().find_map(|file| file.first_text(&["current-context"]));
+    let context =
+        named("context", current.unwrap_or_default()).ok_or("`current-context` names no context")?;
+    let cluster = named("cluster", context.text("cluster")).ok_or("the current context names no cluster")?;
+    let user = named("user", context.text("user")).unwrap_or(&Value::Null);
+    let (url, dir) = (with_scheme("https", &cluster.text("server")), path.parent().unwrap_or(path));
+    let server: Uri = url.parse().map_err(|_| "the cluster has no valid `server`")?;
+    let ca = pem(cluster, "certificate-authority", dir)?;
+    let token = inline(&user["token"]).or_else(|| file(user, "tokenFile", dir));
+    let basic = inline(&user["username"]).zip(inline(&user["password"]));
+    let issued = if user["auth-provider"].is_object() {
+        credential_plugin::of_provider(&user["auth-provider"], now_ms + RENEWAL_MARGIN_MS).await?
+    } else if user["exec"].is_object() && token.is_none() && basic.is_none() {
+        let info = user.flag("exec.provideClusterInfo").then(|| cluster_info(cluster, ca.as_ref()));
+        credential_plugin::of_exec(&user["exec"], info.transpose()?, dir).await?
+    } else {
+        Value::Null
+    };
+    let mut endpoint =
+        Endpoint::new(&url, ca, inline(&issued["token"]).or(token.filter(|_| basic.is_none())));
+    endpoint.renew_at_ms =
+        parse_rfc3339(&issued.text("expirationTimestamp")).map(|ms| ms - RENEWAL_MARGIN_MS);
+    let http = &mut endpoint.http;
+    let (username, password) = basic.filter(|_| issued.is_null()).unzip();
+    http.basic_auth = username.is_some().then_some(BasicAuth { username, password });
+    http.tls.cert = inline(&issued["clientCertificateData"]).or(pem(user, "client-certificate", dir)?);
+    http.tls.key = inline(&issued["clientKeyData"]).or(pem(user, "client-key", dir)?);
+    if http.tls.cert.is_some() != http.tls.key.is_some() {
+        return Err("the user needs both `client-certificate` and `client-key`, or neither".into());
     }
-    config.accept_invalid_certs = cluster.insecure_skip_tls_verify.unwrap_or(false);
-    config.disable_compression = cluster.disable_compression.unwrap_or(false);
-    config.tls_server_name = cluster.tls_server_name;
-    let proxy =
-        cluster.proxy_url.filter(|url| !url.is_empty()).or_else(|| proxy_for(&config.cluster_url, env));
-    let proxy = proxy.map(|url| koios_http_client::api::with_scheme("http", &url).parse());
-    config.proxy_url = proxy.transpose().map_err(|e| format!("the URL of the proxy is not valid: {e}"))?;
-    Ok(config)
+    http.tls.insecure_skip_verify = cluster.flag("insecure-skip-tls-verify");
+    http.tls.server_name = cluster.first_text(&["tls-server-name"]);
+    http.headers = impersonation(user);
+    let proxy = cluster.first_text(&["proxy-url"]).or_else(|| proxy_for(&server, env));
+    http.proxy.url = proxy.map(|url| MaskedUrl::new(with_scheme("http", &url)));
+    Ok(endpoint)
+}
+
+fn inline(value: &Value) -> Option<SecretSource> {
+    value.first_text(&[""]).map(Secret::new).map(SecretSource::Inline)
+}
+
+fn file(section: &Value, key: &str, dir: &Path) -> Option<SecretSource> {
+    section.first_text(&[key]).map(|name| SecretSource::File(dir.join(name)))
+}
+
+/// The text in `KEY-data`, else the file that `KEY` names.
+fn pem(section: &Value, key: &str, dir: &Path) -> Result<Option<SecretSource>, ApiError> {
+    let data = section.text(&format!("{key}-data")).replace(char::is_whitespace, "");
+    let bytes = BASE64.decode(data).map_err(|_| format!("`{key}-data` is not valid base64"))?;
+    Ok(inline(&String::from_utf8_lossy(&bytes).into()).or_else(|| file(section, key, dir)))
+}
+
+/// What a plugin gets with `provideClusterInfo`.
+fn cluster_info(cluster: &Value, ca: Option<&SecretSource>) -> Result<Value, ApiError> {
+    let keys = ["server", "insecure-skip-tls-verify", "proxy-url", "tls-server-name"];
+    let mut info = Value::from_iter(keys.map(|key| (key, cluster[key].clone())));
+    let ca = ca.map(|ca| read_secret(ca, "CA")).transpose()?;
+    info["certificate-authority-data"] = ca.map(|ca| BASE64.encode(ca)).into();
+    let extension = cluster.item_with("extensions", "name", "client.authentication.k8s.io/exec");
+    info["config"] = extension["extension"].clone();
+    Ok(info)
+}
+
+fn impersonation(user: &Value) -> Vec<HttpHeader> {
+    let header = |name: &str, values: &Value| HttpHeader {
+        name: format!("impersonate-{name}"),
+        values: values.items("").iter().filter_map(inline).collect(),
+    };
+    let fixed = [("user", "as"), ("uid", "as-uid"), ("group", "as-groups")];
+    let extra = user.entries("as-user-extra").into_iter();
+    let extra = extra.map(|(key, values)| header(&format!("extra-{}", encode(key)), values));
+    extra.chain(fixed.map(|(name, key)| header(name, &user[key]))).collect()
 }
 
 /// The proxy of the environment for a server, by the rules of Go.

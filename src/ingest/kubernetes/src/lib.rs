@@ -9,6 +9,7 @@
 //! Contents of Secrets are never in a store.
 
 mod client;
+mod credential_plugin;
 mod kubeconfig;
 mod labels;
 mod list_page;

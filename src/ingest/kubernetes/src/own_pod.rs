@@ -9,9 +9,8 @@ use koios_config::KubernetesConnection;
 use koios_model::SystemClock;
 use serde_json::Value;
 
-use crate::client::ApiClient;
+use crate::client::{ACCOUNT, ApiClient, service_account};
 
-const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -48,14 +47,7 @@ fn account_file(name: &str) -> Result<String, LookupError> {
 }
 
 async fn get(path: &str) -> Result<Value, LookupError> {
-    let variable =
-        |name: &str| std::env::var(name).map_err(|_| outside_of_pod(&format!("{name} is not set")));
-    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let url = format!("https://{host}:{port}{path}");
-    // Without these files no later attempt can succeed.
-    account_file("ca.crt")?;
-    account_file("token")?;
+    let url = service_account().map_err(|why| outside_of_pod(&why))?.url + path;
     let client = ApiClient::new(KubernetesConnection::default(), Arc::default(), SystemClock::shared());
     let unavailable = |why: String| LookupError::Unavailable(format!("{url}: {why}"));
     let response = tokio::time::timeout(TIMEOUT, client.get(path)).await;
