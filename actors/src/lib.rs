@@ -3,7 +3,7 @@
 //! This crate owns state, schedules, admission and restarts. It contains no formats, protocols or algorithms:
 //! the work is a method of an engine crate, and an actor only decides when it runs and who gets the result.
 //!
-//! The five duties of a node are the folders `ingest` (with scraping), `upload`, `store`, `query` and `compaction`.
+//! The folders are the duties of a node, with the names that they have in `src`. The README of each duty is there.
 //!
 //! Rules: writes go through mailboxes; reads do not (actors publish immutable views). `ask` calls form a DAG;
 //! in the other direction there are only notifications. A message carries a batch, never one sample. Every
@@ -12,16 +12,12 @@
 pub mod actix_ext;
 pub mod cluster;
 pub mod compaction;
-pub mod configuration;
 #[cfg(all(test, target_os = "linux", target_env = "gnu"))]
 mod fault_tests;
 pub mod ingest;
 pub mod query;
 pub mod rules;
-pub mod sending;
-pub mod status;
 pub mod store;
-pub mod tenants;
 #[cfg(test)]
 mod testing;
 pub mod upload;

@@ -21,7 +21,7 @@ use crate::actix_ext::Mailbox;
 /// Timeout for one action of the compactor.
 const COMPACTOR_TIMEOUT: Duration = Duration::from_secs(120);
 /// The files in the directory `cluster` with what users stored through the API.
-const STORED_FILES: [&str; 2] = [crate::rules::STORED_FILE, koios_placement::deletion_log::FILE];
+const STORED_FILES: [&str; 2] = [koios_ruler::STORED_FILE, koios_placement::deletion_log::FILE];
 
 /// Runs the admin actions.
 pub struct AdminActions {

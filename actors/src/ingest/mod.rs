@@ -6,6 +6,7 @@
 //! Queries read `HeadViews` and use none of these.
 
 pub mod group_commit;
+pub mod remote_write;
 pub mod scrape;
 pub mod shard;
 pub mod shard_router;

@@ -1,7 +1,7 @@
 //! ActiveQueryTracker: limits how many queries run at the same time.
 //!
-//! Messages: `AdmitQuery` and `ReleaseQuery`. A query gets a slot at once, or when `fair_queue` says that it is its
-//! turn. A waiting query whose caller is gone is skipped. The actor does not run queries itself. Bound: 512
+//! Messages: `AdmitQuery` and `ReleaseQuery`. A query gets a slot at once, or when `fair_queue` says that it is
+//! next. A waiting query whose caller is gone is skipped. The actor does not run queries itself. Bound: 512
 //! messages. After a panic it starts with all slots free and ignores releases of slots that the previous actor gave out.
 
 use std::collections::BTreeMap;
@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message};
 use async_trait::async_trait;
+use koios_frontend::EngineMetrics;
 use koios_query::{QueryAdmission, QueryError, QueryPermit};
 use koios_runtime::AskError;
 use koios_scheduler::QueryClass;
 use koios_scheduler::fair_queue::FairQueue;
 use tokio::sync::oneshot;
 
-use super::engine_metrics::EngineMetrics;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox.

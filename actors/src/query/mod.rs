@@ -4,13 +4,11 @@
 //! |---|---|
 //! | `ActiveQueryTracker` | `AdmitQuery`, `ReleaseQuery` |
 //!
-//! The slots are the state over which queries must take turns. Planning, fetching and evaluating run in the task of each
+//! The slots are the state that queries share. Planning, fetching and evaluating run in the task of each
 //! request and send no message: `docs/internals/decisions/query-coordination.md`.
 
 pub mod admission;
 pub mod compute;
-mod engine_metrics;
 
 pub use admission::{ActiveQueryTracker, TrackerAdmission};
 pub use compute::QueryCompute;
-pub use engine_metrics::EngineMetrics;

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{Actor, Context, Handler, Message};
-use arc_swap::ArcSwap;
+use koios_ruler::running::{RunningGroup, RunningGroups};
 use koios_rules::assignment::GroupAssignment;
 use koios_rules::group_task::{GroupContext, GroupTask};
-use koios_rules::status::GroupStatus;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -22,18 +21,6 @@ use crate::actix_ext::{BoundedMessage, ExitGuard};
 pub const BOUND: usize = 4;
 /// How long the state of a group stays readable for its next owner and for the API, nanoseconds.
 const STOPPED_KEPT_NS: u64 = 30_000_000_000;
-
-/// A group that this node evaluates, or did a moment ago.
-#[derive(Clone)]
-pub struct RunningGroup {
-    /// The state of the group.
-    pub status: watch::Receiver<GroupStatus>,
-    /// When it was stopped, monotonic nanoseconds.
-    pub stopped_ns: Option<u64>,
-}
-
-/// What the actor publishes, by the keys of the groups.
-pub type RunningGroups = Arc<ArcSwap<BTreeMap<u64, RunningGroup>>>;
 
 /// The actor that starts, updates and stops the tasks of rule groups.
 pub struct RuleManager {

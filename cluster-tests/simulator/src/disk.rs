@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use koios_actors::configuration::setting_choice::SettingState;
 use koios_block::BlockMeta;
 use koios_cluster::TimeRange;
 use koios_cluster::join::peer_book::PeerBook;
+use koios_cluster_config::setting_choice::SettingState;
 use koios_model::BlockId;
 use koios_node_storage::block_ledger::BlockLedger;
 

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use koios_actors::configuration::setting_choice::{SettingState, ValueSource, keeps};
 use koios_block::BlockMeta;
 use koios_block_copies::Holdings;
 use koios_block_copies::holders::Comparison;
 use koios_cluster::{Member, TimeRange};
+use koios_cluster_config::setting_choice::{SettingState, ValueSource, keeps};
 use koios_compact::series_holdings::SeriesBatch;
 use koios_config::cluster_settings::{CLUSTER_SETTINGS, ClusterSetting, RETENTION};
 use koios_model::BlockId;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use koios_actors::configuration::setting_choice::SettingState;
 use koios_block::BlockMeta;
 use koios_block_copies::Holdings;
 use koios_cluster::view::known_targets::TargetKeys;
 use koios_cluster::{NodeRecord, TimeRange};
+use koios_cluster_config::setting_choice::SettingState;
 use koios_compact::series_holdings::SeriesBatch;
 use koios_model::{BlockId, ReplicaSlot};
 use koios_placement::quorum_write::ReplicaResult;

@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::configuration::{ConfigLoaderHandle, NodeConfiguration};
+use koios_actors::cluster::configuration::ConfigLoaderHandle;
 use koios_actors::ingest::scrape::Discovery;
 use koios_block_copies::stop_permission::StopAnswer;
 use koios_bucket_compaction::policy::{raw_retention, retention_text};
 use koios_cluster::Gossip;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog};
+use koios_cluster_config::NodeConfiguration;
 use koios_compact::retention::Retention;
 use koios_heads::HeadViews;
 use koios_http::NodeApi;
@@ -39,7 +40,7 @@ pub struct NodeApiHandler {
     pub registry: Arc<Registry>,
     pub gossip: Arc<Gossip>,
     pub peers: Arc<PeerClients>,
-    pub queues: Arc<koios_actors::sending::RemoteWriteQueues>,
+    pub queues: Arc<koios_actors::ingest::remote_write::RemoteWriteQueues>,
     pub discovery: Mailbox<Discovery>,
     pub loader: ConfigLoaderHandle,
     pub rules: Arc<RuleComponents>,

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use actix_web::web;
-use koios_actors::cluster::join::{ClusterJoin, wait_for_bucket};
-use koios_actors::cluster::{SetState, StaticPeers};
+use koios_actors::cluster::SetState;
 use koios_actors::store::endpoints;
 use koios_cluster::NodeState;
 use koios_cluster::join::JoinResult;
@@ -22,6 +21,8 @@ use koios_cluster::join::identity::hostname;
 use koios_frontend::Frontend;
 use koios_http::resource_source::ClusterResourceSource;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
+use koios_membership::StaticPeers;
+use koios_membership::join::{ClusterJoin, wait_for_bucket};
 use koios_model::SystemClock;
 use koios_node_bucket::NodeBucket;
 use koios_peer_calls::{Addressee, PeerService, WRITES_MAX};

@@ -1,10 +1,16 @@
 //! Membership over real gossip services on loopback.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use koios_cluster::gossip::gossip_keys::NodeRecord;
-use koios_cluster::{GossipOptions, KeyRing};
+use koios_block_copies::UnreplicatedRanges;
+use koios_cluster::gossip::gossip_keys::{NodeRecord, TimeRange};
+use koios_cluster::{Gossip, GossipOptions, KeyRing, LostRanges};
+use koios_heads::HeadViews;
 use koios_model::{ManualClock, SystemClock};
+use koios_node_storage::CatalogueHandle;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::*;
 use crate::store::catalogue::CatalogueActor;

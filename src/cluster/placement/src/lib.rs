@@ -13,6 +13,7 @@ pub mod block_unload;
 pub mod block_warmup;
 pub mod deletion_log;
 pub mod loopback_claims;
+pub mod queue_sender;
 pub mod quorum_write;
 pub mod scrape_balancer;
 pub mod scrape_handover;

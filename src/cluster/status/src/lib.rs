@@ -16,6 +16,7 @@ pub mod metrics;
 pub mod overview;
 mod pair_check;
 pub mod safe_to_stop;
+pub mod sample_accounts;
 pub mod second_copies;
 pub mod self_check;
 mod storage_check;
@@ -34,6 +35,7 @@ use koios_store::CatalogueView;
 pub use coverage::{Coverage, CoverageInterval, CoverageLevel};
 pub use explain::{NodeFragments, PlanExplanation};
 pub use health::{ClusterHealth, HealthIssue, HealthLevel, ViewAgreement};
+pub use sample_accounts::export_sample_accounts;
 
 use koios_query::coordinator::completeness::AbsentNode;
 use koios_query::coordinator::endpoints::{AbsentEndpoint, absent_endpoints};

@@ -9,9 +9,11 @@ pub mod large_append;
 pub mod limits;
 pub mod local_push;
 pub mod pending_copies;
+pub mod refused_sources;
 pub mod shard_routing;
 pub mod shard_writer;
 
+pub use refused_sources::export_series_limits;
 pub use shard_routing::{
     ExemplarWrite, ExemplarWriteResult, SampleWrite, SeriesId, ShardAffinity, WriteKey, WriteResult,
 };

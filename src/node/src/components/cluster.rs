@@ -4,19 +4,20 @@
 use std::sync::Arc;
 
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::cluster::membership::{Membership, MembershipSetup};
+use koios_actors::cluster::membership::Membership;
 use koios_block_copies::UnreplicatedRanges;
 use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Gossip, LostRanges};
+use koios_membership::MembershipSetup;
 use koios_peer_calls::PeerCalls;
 use koios_placement::scrape_handover::overlap_ms;
+use koios_security::NodeSecurity;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};
 use crate::settings::Settings;
-use koios_security::NodeSecurity;
 
 /// The cluster state of this node.
 pub struct ClusterComponents {

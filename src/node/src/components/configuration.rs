@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::configuration::{
-    ApplyError, ConfigLoaderHandle, ConfigLoaderSetup, ConfigurableNode, NodeConfiguration, jobs,
-    reload_secrets,
-};
+use koios_actors::cluster::configuration::ConfigLoaderHandle;
+use koios_actors::ingest::remote_write::RemoteWriteQueues;
 use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
-use koios_actors::rules::NodeRules;
-use koios_actors::sending::RemoteWriteQueues;
 use koios_cluster::{EventLog, Gossip, KeyRing};
+use koios_cluster_config::{
+    ApplyError, ConfigLoaderSetup, ConfigurableNode, NodeConfiguration, jobs, reload_secrets,
+};
 use koios_compact::retention::Retention;
 use koios_config::Config;
 use koios_frontend::Frontend;
 use koios_model::{Labels, Reloadable};
 use koios_notifier::Notifier;
+use koios_ruler::NodeRules;
 use koios_security::NodeSecurity;
 use koios_targets::scrape_jobs::ScrapeJobs;
 use koios_tools::unsupported_settings;
@@ -67,7 +67,8 @@ pub fn start_loader(
         calls: components.cluster.calls.clone(),
         events: events.clone(),
         problems: components.queries.problems.clone(),
-        storage: components.blocks.storage.clone(),
+        catalogue: components.blocks.storage.catalogue.view.clone(),
+        own_bucket: settings.own_bucket,
         hold: components.blocks.hold.clone(),
         clock: components.runtime.clock.clone(),
     };

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use koios_actors::cluster::NodeRemoval;
 use koios_actors::cluster::block_copies;
 use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::compaction::AdminActions;
@@ -11,6 +10,7 @@ use koios_block_copies::departure::DepartureSetup;
 use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, ScrapeTimes, SecondCopiesSetup};
 use koios_cluster::Gossip;
 use koios_deletion::{AdminSetup, Deletions};
+use koios_membership::NodeRemoval;
 use koios_peer_calls::PeerClients;
 
 use super::NodeComponents;
@@ -74,7 +74,7 @@ impl DepartureComponents {
         removal.start(&runtime.tasks);
         block_copies::start(second_copies(settings, components, &copies), &runtime.tasks);
         let calls = &cluster.calls;
-        koios_actors::cluster::join::register(calls, gossip);
+        koios_membership::join::register(calls, gossip);
         admin.register(calls);
         copies.register(calls);
         actor.register(calls);

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::configuration::jobs;
 use koios_actors::ingest::scrape::discovery::{self, Discovery, DiscoverySetup};
 use koios_actors::ingest::scrape::pool_setup::PoolSetup;
 use koios_actors::ingest::{SetHeadLimits, ShardActor, ShardRouter, snapshots};
 use koios_block_upload::head_start;
 use koios_cluster::join::identity::hostname;
 use koios_cluster::{Gossip, TimeRange};
+use koios_cluster_config::jobs;
 use koios_config::Config;
 use koios_distributor::metric_limits::NodeMetricLimits;
 use koios_heads::HeadViews;

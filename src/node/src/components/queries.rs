@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, TrackerAdmission};
+use koios_actors::query::{ActiveQueryTracker, QueryCompute, TrackerAdmission};
 use koios_cluster::{Gossip, NodeProblems, Reachability};
+use koios_frontend::EngineMetrics;
 use koios_model::Reloadable;
-use koios_peer_calls::health_calls;
-use koios_peer_calls::peer_auth;
 use koios_peer_calls::peer_connector::PeerConnector;
-use koios_peer_calls::{CallStreams, PeerCalls, PeerClients};
+use koios_peer_calls::{CallStreams, PeerCalls, PeerClients, health_calls, peer_auth};
 use koios_promql::EvalLimits;
 use koios_query::leaf::query_server::REQUESTS_MAX;
 use koios_query::{
@@ -20,7 +19,7 @@ use koios_remote_query::remote_reads::{RemoteReads, oldest_own_sample};
 use koios_scheduler::Work;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_sidecar::{Sidecar, SidecarSetup};
-use koios_status::self_check;
+use koios_status_check;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::PeerAccess;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_actors::sending::{RemoteWriteQueues, SendingSetup};
+use koios_actors::ingest::remote_write::{RemoteWriteQueues, SendingSetup};
 use koios_cluster::Gossip;
 use koios_distributor::ha_routing::{HaRouter, ha_settings};
 use koios_distributor::ha_tracker::HaElections;

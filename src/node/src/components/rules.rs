@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_actors::rules::{NodeRules, RuleApiError, RuleBackfill, RuleFileOptions, RuleSetup};
+use koios_actors::rules::start_rules;
 use koios_cluster::Gossip;
 use koios_frontend::Frontend;
 use koios_http::codec::response::ApiError;
 use koios_http::rule_api::{BackfillRequest, ClusterRules, GroupDetail, RuleApi};
 use koios_peer_calls::PeerClients;
 use koios_remote_api::WriteBackend;
+use koios_ruler::{NodeRules, RuleApiError, RuleBackfill, RuleFileOptions, RuleSetup};
 use koios_telemetry::Registry;
 use serde_json::Value;
 
@@ -50,10 +51,10 @@ impl RuleComponents {
             followed_files: settings.configuration.followed_rules(),
             operator_rules: components.ingest.operator_rules.subscribe(),
             storage: settings.args.storage_path.clone(),
-            shared_bucket: (!settings.own_bucket).then(|| components.blocks.storage.clone()),
+            shared_bucket: (!settings.own_bucket).then(|| components.blocks.storage.blocks.clone()),
             accepts_changes: settings.args.web_enable_admin_api,
         };
-        let rules = NodeRules::start(&components.runtime, setup, &settings.config, registry);
+        let rules = start_rules(&components.runtime, setup, &settings.config, registry);
         let importer = components.series_importer("rule-backfill", gossip).into();
         let backfill = RuleBackfill { rules: rules.clone(), importer };
         Arc::new(Self { rules, backfill })

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use koios_actors::status::{EventWatcher, LimitWatcher, NodeReporter, ReportSources};
+use koios_actors::cluster::status::{EventWatcher, LimitWatcher, NodeReporter, ReportSources};
 use koios_query::Querier;
 use koios_status::overview::collector::ReportCollector;
 

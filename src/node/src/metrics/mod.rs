@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use koios_actors::actix_ext::NodeRuntime;
-use koios_actors::configuration::{LoadStatus, NodeConfiguration};
 use koios_cluster::Gossip;
+use koios_cluster_config::{LoadStatus, NodeConfiguration};
 use koios_distributor::receiver_metrics;
 use koios_http::Readiness;
 use koios_model::RequestMemory;
@@ -48,8 +48,8 @@ impl MetricSources {
         e.gauge("prometheus_build_info", "Version of Koios on this node.", &build, 1.0);
         ingest.heads.export(e);
         ingest.target_registry.export(e);
-        koios_actors::status::export_series_limits(e, &ingest.series_limit);
-        koios_actors::status::export_sample_accounts(e, &runtime.accounts);
+        koios_heads::export_series_limits(e, &ingest.series_limit);
+        koios_status::export_sample_accounts(e, &runtime.accounts);
         request_memory(e, &runtime.memory);
         if let Some(local) = blocks.compaction.own() {
             blocks::local_bucket(e, &local.stats);

@@ -1,6 +1,6 @@
 //! Adds this node's flags to the settings of the cluster, and gives it the values that it follows.
 
-use koios_actors::configuration::NodeSettings;
+use koios_cluster_config::NodeSettings;
 use koios_config::Config;
 use koios_config::cluster_settings::{REPLICA_LABELS, RETENTION};
 use koios_model::SystemClock;

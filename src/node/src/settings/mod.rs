@@ -25,9 +25,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::configuration::{AutoReload, NodeConfiguration, SelectedConfiguration};
+use cli::RunArgs;
+use features::Features;
+use koios_actors::cluster::configuration::AutoReload;
 use koios_cluster::join::identity::check_name;
 use koios_cluster::{KeyRing, NodeRoles};
+use koios_cluster_config::{NodeConfiguration, SelectedConfiguration};
 use koios_compact::retention::Retention;
 use koios_config::{Config, ConfigErrors, WalSync};
 use koios_http::route_prefix::RoutePrefix;
@@ -40,9 +43,6 @@ use koios_store::endpoints::spec::EndpointSpec;
 use koios_store::served_block::REPLICA_LABEL;
 use koios_store::{BlockSelector, VisibilityDelays};
 use koios_tsdb::SyncMode;
-
-use cli::RunArgs;
-use features::Features;
 
 /// All settings that a node needs at its start.
 pub struct Settings {

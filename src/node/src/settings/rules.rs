@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use koios_actors::rules::EXPRESSION;
 use koios_model::duration::parse_duration;
+use koios_ruler::EXPRESSION;
 use koios_rules::RuleOptions;
 
 /// Flags for rules.

@@ -11,6 +11,7 @@
 mod cache;
 mod caller;
 mod cost;
+mod engine_metrics;
 mod execution;
 mod frontend;
 mod metadata;
@@ -26,6 +27,7 @@ mod version;
 
 pub use cache::config::{CacheConfig, CacheConfigError, RemoteConfig};
 pub use caller::Caller;
+pub use engine_metrics::EngineMetrics;
 pub use frontend::{CacheUse, Frontend, FrontendResponse};
 pub use peers::StopOutcome;
 pub use settings::FrontendSettings;

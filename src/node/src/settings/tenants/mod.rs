@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use koios_actors::tenants::LimitFiles;
+use koios_cluster_config::LimitFiles;
 use koios_config::Config;
 use koios_model::SystemClock;
 use koios_tenant::{BLOCK_LABEL, DEFAULT_TENANT, Tenancy, UsageTable, names};

@@ -1,0 +1,21 @@
+//! Errors of loading a configuration.
+
+use koios_ruler::InvalidRuleFiles;
+use koios_runtime::AskError;
+
+/// Why a part of the node cannot read or take its settings.
+pub type ApplyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why a reload failed, in whole or in part.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigurationError {
+    /// The old configuration stays active.
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    /// Everything except some rule files was loaded.
+    #[error(transparent)]
+    RuleFiles(#[from] InvalidRuleFiles),
+    /// The actor did not respond.
+    #[error(transparent)]
+    Loader(#[from] AskError),
+}

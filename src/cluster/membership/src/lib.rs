@@ -1,0 +1,11 @@
+//! This node as a member of the cluster: `join` and `static_peers` make it known, `publisher` gossips what it holds, and
+//! `node_removal` takes dead nodes out. Gossip and the member list are in the cluster crate.
+
+pub mod join;
+pub mod node_removal;
+pub mod publisher;
+pub mod static_peers;
+
+pub use node_removal::NodeRemoval;
+pub use publisher::MembershipSetup;
+pub use static_peers::StaticPeers;

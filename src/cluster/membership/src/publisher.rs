@@ -1,0 +1,200 @@
+//! Publishes the state of this node by gossip, and decides which member list assigns targets and blocks to nodes.
+//!
+//! The state is the summary of the node's own data, the digest of the blocks that it sees in the bucket, whether it is
+//! still loading blocks, its scrape load, and the hash of its member list. `OwnershipFreeze` may keep an earlier list.
+//!
+//! Invariant: a state is published together with the data that it refers to. A peer that learns that this node is ready
+//! also learns which data only this node has.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use koios_block_copies::UnreplicatedRanges;
+use koios_block_copies::scrape_ledger::SingleRanges;
+use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
+use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
+use koios_cluster::ownership::replica_placement::{FACTOR_MAX, survives_zone_loss, write_ring};
+use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
+use koios_heads::HeadViews;
+use koios_model::Clock;
+use koios_node_storage::{CatalogueHandle, WarmupState};
+use koios_store::CatalogueView;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// The oldest time of the head is rounded to five minutes, so that the published value rarely changes.
+const MIN_TIME_STEP_MS: i64 = 300_000;
+/// After this time every head has been written to blocks, with the usual block ranges and out-of-order
+/// windows.
+const HOLES_KEPT_MS: i64 = 6 * 3_600_000;
+
+/// Dependencies of the publisher.
+#[derive(Clone)]
+pub struct MembershipSetup {
+    /// The gossip service.
+    pub gossip: Arc<Gossip>,
+    /// The head of this node.
+    pub heads: Arc<HeadViews>,
+    /// The blocks that this node sees.
+    pub catalogue: CatalogueHandle,
+    /// Time ranges of which only this node or its zone has a copy.
+    pub unreplicated: UnreplicatedRanges,
+    /// Time ranges that this node lost with a part of its WAL.
+    pub losses: Arc<Mutex<LostRanges>>,
+    /// Number of nodes that scrape each target.
+    pub replicas: u8,
+    /// Receives the version of the member list that assigns targets and blocks to nodes.
+    pub ownership_view: watch::Sender<Arc<ClusterView>>,
+    /// Shared with the block loader: whether blocks are still being loaded, and when ownership may change.
+    pub warmup_state: Arc<WarmupState>,
+    /// How long the set of nodes must be unchanged before targets or blocks are given up, nanoseconds.
+    pub settled_ns: u64,
+    /// How long a new owner needs to take over, milliseconds.
+    pub linger_ms: Arc<dyn Fn() -> i64 + Send + Sync>,
+    /// Samples per second that this node scrapes.
+    pub load: Arc<dyn Fn() -> Option<u32> + Send + Sync>,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+}
+
+/// Publishes the state of this node, and decides which member list assigns targets and blocks.
+pub struct StatePublisher {
+    setup: MembershipSetup,
+    freeze: OwnershipFreeze,
+    /// Whether this node has known a target while it was ready.
+    has_targets: bool,
+}
+
+impl StatePublisher {
+    /// Has published nothing yet.
+    pub fn new(setup: MembershipSetup) -> Self {
+        Self {
+            freeze: OwnershipFreeze::default().with_settle_time(setup.settled_ns),
+            setup,
+            has_targets: false,
+        }
+    }
+
+    /// Publishes the summary of this node, with `state` if the state changed.
+    pub fn publish(&mut self, state: Option<NodeState>) {
+        let view = self.setup.gossip.view();
+        let now_ns = self.setup.clock.mono_ns();
+        let ownership_view = self.freeze.update(now_ns, &view);
+        self.setup.ownership_view.send_if_modified(|last| {
+            let changed = !Arc::ptr_eq(last, &ownership_view);
+            *last = ownership_view;
+            changed
+        });
+        let warmup_state = &self.setup.warmup_state;
+        warmup_state.settled.store(self.freeze.is_settled(now_ns), Ordering::Relaxed);
+        let warming = warmup_state.warming.load(Ordering::Relaxed);
+        let catalogue = self.setup.catalogue.view.load_full();
+        self.setup.unreplicated.follow_blocks(&catalogue, self.setup.clock.now_ms());
+        // The member list does not have the new state yet: it follows what is published here.
+        let record = self.setup.gossip.record();
+        let published = state.unwrap_or(record.state);
+        self.has_targets |= published == NodeState::Ready && record.targets != Some(0);
+        let mut head = self.head_summary(&view, &catalogue, published == NodeState::Ready);
+        if warmup_state.held_by_others.load(Ordering::Relaxed) {
+            let HeadSummary { holes, lost_alone, .. } = head;
+            head = HeadSummary { holes, lost_alone, ..HeadSummary::default() };
+        }
+        let now = self.setup.clock.now_ms();
+        let (hash, digest, load) = (view.ring_hash(), catalogue.digest(), (self.setup.load)());
+        self.setup.gossip.update_record(|r| {
+            if let Some(state) = state.filter(|s| *s != r.state) {
+                (r.state, r.since) = (state, now);
+            }
+            r.head = head;
+            r.ring_hash = hash;
+            r.catalogue = digest;
+            r.warming = warming;
+            r.load = load;
+        });
+    }
+
+    /// Summary of the head. `is_ready`: whether the node is published as ready together with it.
+    fn head_summary(&self, view: &ClusterView, catalogue: &CatalogueView, is_ready: bool) -> HeadSummary {
+        let stats = self.setup.heads.stats();
+        let mut min_time = stats.filter(|s| s.min_time <= s.max_time).map(|s| s.min_time);
+        if is_private_bucket(view) {
+            min_time = [min_time, catalogue.min_time()].into_iter().flatten().min();
+        }
+        min_time = [min_time, catalogue.status().former_min_time()].into_iter().flatten().min();
+        let min_time = if view.local_member().is_none_or(|m| m.record.takes_samples()) {
+            let window = stats.map_or(0, |s| s.out_of_order_window_ms) + SKEW_MS;
+            Some(HeadSummary::min_time_bound(min_time, self.setup.clock.now_ms(), window, MIN_TIME_STEP_MS))
+        } else {
+            // Without new samples, the oldest time of the head cannot move back.
+            min_time.map(round_down)
+        };
+        let (near, far) = self.peer_counts(view);
+        let (holes, lost_alone) = self.losses();
+        self.update_tracker(&self.setup.unreplicated.node, is_ready.then_some(near), min_time);
+        self.update_tracker(&self.setup.unreplicated.zone, is_ready.then_some(far), min_time);
+        let SingleRanges { node: unreplicated, zone: zone_unreplicated } = self.setup.unreplicated.all();
+        let series = stats.map_or(0, |s| s.series);
+        let series_log2 = (u64::BITS - series.leading_zeros()) as u8;
+        HeadSummary { min_time, unreplicated, zone_unreplicated, series_log2, holes, lost_alone }
+    }
+
+    /// Number of other nodes that share the scraping, and how many of them count as peers in other zones. The
+    /// first is 0 while some target has no second owner. The second is 0 while some target has no second
+    /// owner in another zone, or while remote write may acknowledge samples with all copies in one zone.
+    ///
+    /// Each decrease makes this node compare a part of its head. Without targets it only has samples that a quorum has stored, so
+    /// the loss of one peer among many does not count.
+    fn peer_counts(&self, view: &ClusterView) -> (usize, usize) {
+        let Some(me) = view.local_member().filter(|_| self.setup.replicas > 1) else { return (0, 0) };
+        // The copies of a node that only receives are on other receivers.
+        let only_receives = me.record.roles.has("receive") && !me.record.roles.has("scrape");
+        let ready = view.ready_members(if only_receives { "receive" } else { "scrape" });
+        let near = ready.iter().filter(|m| m.name != me.name).count();
+        let far = ready.iter().filter(|m| m.record.zone != me.record.zone).count();
+        let outlives = survives_zone_loss(&write_ring(view, self.setup.clock.now_ms()));
+        let lone = view.known.lone();
+        let most = if self.has_targets { usize::MAX } else { FACTOR_MAX };
+        (if lone.node { 0 } else { near.min(most) }, if outlives && !lone.zone { far.min(most) } else { 0 })
+    }
+
+    /// Updates the time ranges that have no copy elsewhere, given the number of `others` that have copies.
+    /// `others` is `None` while this node is not ready.
+    fn update_tracker(
+        &self,
+        tracker: &Mutex<UnreplicatedTracker>,
+        others: Option<usize>,
+        min_time: Option<i64>,
+    ) {
+        let mut tracker = tracker.lock();
+        if let Some(others) = others {
+            // While ownership is frozen, no other node takes over targets.
+            let frozen = if self.freeze.is_frozen() { (FREEZE_NS / 1_000_000) as i64 } else { 0 };
+            let linger = (self.setup.linger_ms)() + frozen;
+            if tracker.update_peers(self.setup.clock.now_ms(), others, linger)
+                && let Err(e) = tracker.save()
+            {
+                tracing::warn!(err = %e, "could not save which time ranges have only one copy");
+            }
+        }
+        if let Some(t) = min_time {
+            tracker.prune(t);
+        }
+    }
+
+    /// The lost ranges, until the other copies are in blocks written by other nodes.
+    fn losses(&self) -> (Vec<TimeRange>, Vec<TimeRange>) {
+        let mut losses = self.setup.losses.lock();
+        losses.prune(self.setup.clock.now_ms() - HOLES_KEPT_MS);
+        (losses.ranges().to_vec(), losses.unreplicated_ranges().to_vec())
+    }
+}
+
+fn round_down(t: i64) -> i64 {
+    t.div_euclid(MIN_TIME_STEP_MS) * MIN_TIME_STEP_MS
+}
+
+/// Whether no other known node uses the bucket of this node.
+fn is_private_bucket(view: &ClusterView) -> bool {
+    let Some(me) = view.local_member() else { return true };
+    !view.members.values().any(|m| m.name != me.name && m.record.bucket == me.record.bucket)
+}

@@ -1,0 +1,24 @@
+//! The rules of a node in a cluster. The rules crate evaluates them.
+//!
+//! `sources` and `stored` have the groups that the node knows, and `assignment` learns those of the peers and gives each
+//! group an owner. `query` and `host` connect the groups to storage and Alertmanagers. `problems` reports failures on
+//! `/cluster`, and `api` and `backfill` serve the HTTP API. `NodeRules` has the state that they share.
+
+mod api;
+mod assignment;
+mod backfill;
+mod host;
+mod metrics;
+mod node_rules;
+mod problems;
+mod query;
+pub mod running;
+mod sources;
+mod stored;
+
+pub use api::RuleApiError;
+pub use backfill::RuleBackfill;
+pub use host::EXPRESSION;
+pub use node_rules::{NodeRules, RuleActors, RuleRuntime, RuleSetup};
+pub use sources::{InvalidRuleFiles, RuleFileOptions};
+pub use stored::{STORED_FILE, StoreRulesError};

@@ -1,0 +1,65 @@
+//! Reports on `/cluster` why rules are not evaluated as they are written, or why their alerts do not arrive.
+
+use koios_cluster::Problem;
+use koios_rules::{RuleFailure, RuleGroup};
+
+use crate::node_rules::NodeRules;
+
+/// Longest error of a rule on `/cluster`, characters.
+const ERROR_CHARS_MAX: usize = 200;
+
+fn named(group: &RuleGroup, what: &str) -> String {
+    format!("rule group {:?} of {} {what}", group.name, group.file)
+}
+
+impl NodeRules {
+    pub(crate) fn publish_problems(&self, is_ready: bool) {
+        let set = |subject, causes: Vec<String>, advice: &str| {
+            self.problems.set(subject, causes.iter().map(|cause| Problem::degraded(cause, advice)));
+        };
+        let known = self.sources.known();
+        let assigned = self.assigned.load();
+        let invalid = known.errors.iter().map(|e| format!("rule file {} cannot be loaded", e.file));
+        set("rule files", invalid.collect(), "see the rules page, correct the file and reload");
+        let unmatched = self.sources.unmatched().into_iter();
+        let unmatched = unmatched.map(|path| format!("no rule file matches {}", path.display()));
+        set(
+            "rule patterns",
+            unmatched.collect(),
+            "add the file, or correct rule_files or --rule-file, and reload",
+        );
+        let unowned = assigned.values().filter(|a| is_ready && a.owner.is_none());
+        let advice = "give the file to a node with the role rules";
+        set("rule owners", unowned.map(|a| named(&a.loaded.group, "is not evaluated")).collect(), advice);
+        let outdated = assigned.values().filter(|a| a.is_outdated);
+        let what = "differs between nodes, and the version of another node is evaluated";
+        let advice = "give all nodes the same file and reload them";
+        set("rule versions", outdated.map(|a| named(&a.loaded.group, what)).collect(), advice);
+        set("rule evaluation", self.failing_groups(), "the rules page has the errors");
+
+        // Every node that may get an alerting rule checks, also while another one evaluates it.
+        let may_own =
+            is_ready && self.gossip.view().local_member().is_some_and(|me| me.record.roles.has("rules"));
+        let alerts = may_own && known.groups.iter().any(|g| g.group.rules.iter().any(|rule| rule.alert));
+        let undelivered = alerts.then(|| self.notifier.check_delivery().err()).flatten();
+        let advice = undelivered.as_ref().map_or("", |why| why.advice());
+        set("sending alerts", undelivered.iter().map(ToString::to_string).collect(), advice);
+    }
+
+    /// The groups that fail on this node, each with its first such rule.
+    fn failing_groups(&self) -> Vec<String> {
+        let running = self.running.load();
+        let failing = running.values().filter(|g| g.stopped_ns.is_none()).filter_map(|g| {
+            let status = g.status.borrow();
+            let mut rules = status.loaded.group.rules.iter().zip(&status.rules);
+            let (rule, why) =
+                rules.find_map(|(rule, s)| Some((rule, s.outcome.as_ref()?.error.as_ref()?)))?;
+            let why: String = match why {
+                RuleFailure::Unavailable(_) => "it cannot read or write all its data".to_owned(),
+                RuleFailure::Invalid(why) => why.chars().take(ERROR_CHARS_MAX).collect(),
+            };
+            Some(named(&status.loaded.group, &format!("fails in rule {}: {why}", rule.name)))
+        });
+        failing.collect()
+    }
+}

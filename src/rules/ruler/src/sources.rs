@@ -1,0 +1,169 @@
+//! The rule groups that this node knows: from files, from the API, and from objects of the Prometheus operator.
+//!
+//! The functions that load block while they parse. Readers get a published list and never wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use koios_config::{Config, expand_globs};
+use koios_model::Clock;
+use koios_rules::rule_set::GroupDefaults;
+use koios_rules::{Dialect, LoadedGroup, RuleError, RuleSet, RuleText};
+use koios_runtime::Tasks;
+use koios_telemetry::{Gauge, Registry};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// Names of the sources. They are part of the keys of groups, so all versions must have the same.
+const FILES: &str = "files";
+const STORED: &str = "stored";
+const EXTERNAL: &str = "external";
+
+/// The groups of all sources.
+#[derive(Default)]
+pub struct KnownRules {
+    /// Grows with each load.
+    pub revision: u64,
+    pub groups: Vec<Arc<LoadedGroup>>,
+    /// Why files could not be loaded.
+    pub errors: Vec<RuleError>,
+}
+
+/// The flags that add to the rule files of the configuration.
+pub struct RuleFileOptions {
+    /// Paths or patterns of further files.
+    pub patterns: Vec<PathBuf>,
+    /// Replaces `global.evaluation_interval`, milliseconds.
+    pub interval_ms: Option<i64>,
+}
+
+/// The rule files that were refused at the last load.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "invalid rule files keep their old groups; all else was loaded:\n{}",
+    Vec::from_iter(.0.iter().map(ToString::to_string)).join("\n")
+)]
+pub struct InvalidRuleFiles(Vec<RuleError>);
+
+/// Loads rule groups, and publishes those of all sources as one list.
+pub struct RuleSources {
+    options: RuleFileOptions,
+    clock: Arc<dyn Clock>,
+    defaults: Mutex<GroupDefaults>,
+    sets: Mutex<BTreeMap<&'static str, RuleSet>>,
+    known: ArcSwap<KnownRules>,
+    unmatched: Mutex<Vec<PathBuf>>,
+    invalid: Gauge,
+}
+
+fn defaults(options: &RuleFileOptions, config: &Config) -> GroupDefaults {
+    let interval_ms =
+        options.interval_ms.filter(|ms| *ms > 0).unwrap_or(config.global.evaluation_interval_ms);
+    GroupDefaults { interval_ms, offset_ms: config.global.rule_query_offset_ms }
+}
+
+impl RuleSources {
+    pub(crate) fn new(
+        options: RuleFileOptions,
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        registry: &Registry,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            clock,
+            defaults: defaults(&options, config).into(),
+            options,
+            sets: Mutex::default(),
+            known: ArcSwap::default(),
+            unmatched: Mutex::default(),
+            invalid: registry
+                .gauge("koios_rule_files_invalid", "Number of rule files that could not be loaded."),
+        })
+    }
+
+    /// The groups as they are now.
+    pub fn known(&self) -> Arc<KnownRules> {
+        self.known.load_full()
+    }
+
+    /// Loads the rule files. `followed` are those of the cluster's configuration, whose paths are of another machine.
+    pub(crate) fn load_files(&self, config: &Config, followed: Vec<RuleText>) {
+        *self.defaults.lock() = defaults(&self.options, config);
+        let configured = if config.file.is_some() { &config.rule_files[..] } else { &[] };
+        let mut paths = BTreeSet::new();
+        let mut unmatched = Vec::new();
+        for pattern in configured.iter().chain(&self.options.patterns) {
+            let mut found = expand_globs(std::slice::from_ref(pattern));
+            // Directories match patterns too, such as `..data` in a mounted ConfigMap.
+            found.retain(|path| path.try_exists().unwrap_or(true) && !path.is_dir());
+            if found.is_empty() {
+                // No error, as in Prometheus: charts name files that exist only when they have rules.
+                tracing::warn!(file = %pattern.display(), "there is no such rule file");
+                unmatched.push(pattern.clone());
+            }
+            paths.extend(found);
+        }
+        *self.unmatched.lock() = unmatched;
+        let read = paths.iter().map(|path| RuleText::read(path));
+        self.load(FILES, followed.into_iter().map(Ok).chain(read));
+    }
+
+    /// The rule files in force.
+    pub(crate) fn files(&self) -> Vec<RuleText> {
+        self.sets.lock().get(FILES).map(RuleSet::texts).unwrap_or_default()
+    }
+
+    /// The paths and patterns for which the last load found no file.
+    pub(crate) fn unmatched(&self) -> Vec<PathBuf> {
+        self.unmatched.lock().clone()
+    }
+
+    pub(crate) fn check_files(&self) -> Result<(), InvalidRuleFiles> {
+        let errors = self.sets.lock().get(FILES).map(|set| set.errors.clone()).unwrap_or_default();
+        if errors.is_empty() { Ok(()) } else { Err(InvalidRuleFiles(errors)) }
+    }
+
+    pub(crate) fn set_stored(&self, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
+        self.load(STORED, texts);
+    }
+
+    /// Loads the PrometheusRule objects whenever discovery has read others.
+    pub(crate) fn follow_operator(
+        self: &Arc<Self>,
+        tasks: &Tasks,
+        objects: watch::Receiver<BTreeMap<String, String>>,
+    ) {
+        tasks.supervise("operator-rules", (self.clone(), objects), |(sources, mut objects)| async move {
+            // Discovery may have read the saved objects already.
+            objects.mark_changed();
+            while objects.changed().await.is_ok() {
+                let files = objects.borrow_and_update().clone();
+                let sources = sources.clone();
+                let _ = tokio::task::spawn_blocking(move || sources.set_external(files)).await;
+            }
+        });
+    }
+
+    /// Replaces the rules from objects of the Prometheus operator: YAML by the name that the API shows as file.
+    fn set_external(&self, files: BTreeMap<String, String>) {
+        let modified_ms = self.clock.now_ms();
+        self.load(EXTERNAL, files.into_iter().map(|(file, text)| Ok(RuleText { file, text, modified_ms })));
+    }
+
+    fn load(&self, source: &'static str, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
+        let mut sets = self.sets.lock();
+        let dialect = if source == STORED { Dialect::Mimir } else { Dialect::Prometheus };
+        sets.entry(source).or_insert_with(|| RuleSet::new(dialect)).load(texts);
+        let before = self.known();
+        let defaults = *self.defaults.lock();
+        let errors: Vec<_> = sets.values().flat_map(|set| set.errors.clone()).collect();
+        for RuleError { file, what } in errors.iter().filter(|e| !before.errors.contains(e)) {
+            tracing::error!(file, err = what, "cannot load a rule file; its groups stay as they were");
+        }
+        self.invalid.set(errors.len() as f64);
+        let groups = sets.iter().flat_map(|(source, set)| set.groups(source, defaults)).collect();
+        self.known.store(Arc::new(KnownRules { revision: before.revision + 1, groups, errors }));
+    }
+}
