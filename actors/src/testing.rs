@@ -176,8 +176,8 @@ pub fn worker_context(storage: &BlockStorage) -> WorkerContext {
 
 /// The recovery of a node that is ready and alone, and whose own WAL has the number 99.
 pub fn wal_recovery(storage: Arc<BlockStorage>) -> WalRecovery {
-    let shipper = WalArchiveStats::default();
-    shipper.log.store(99, std::sync::atomic::Ordering::Relaxed);
+    let archiver = WalArchiveStats::default();
+    archiver.log.store(99, std::sync::atomic::Ordering::Relaxed);
     WalRecovery {
         storage,
         generation: 5,
@@ -187,7 +187,7 @@ pub fn wal_recovery(storage: Arc<BlockStorage>) -> WalRecovery {
         urgent_silence_ns: SILENCE_NS,
         view: Arc::new(Arc::default),
         cluster: Arc::new(|| None),
-        shipper: shipper.into(),
+        archiver: archiver.into(),
         stats: Arc::default(),
     }
 }

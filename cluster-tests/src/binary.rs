@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// Environment variable of a debug build: milliseconds until a peer adopts the archived WAL of a silent node.
-pub const ADOPT_AFTER_VARIABLE: &str = "KOIOS_ADOPT_AFTER_MS";
+/// Environment variable of a debug build: milliseconds until a peer recovers the archived WAL of a silent node.
+pub const RECOVER_AFTER_VARIABLE: &str = "KOIOS_ADOPT_AFTER_MS";
 
 /// Path of `koios`.
 pub fn koios() -> PathBuf {
@@ -37,7 +37,7 @@ pub fn require_debug_build() {
     static IS_DEBUG: OnceLock<bool> = OnceLock::new();
     let is_debug = IS_DEBUG.get_or_init(|| {
         // No flag tells the profile, but a release build lacks the name of this variable.
-        let name = ADOPT_AFTER_VARIABLE.as_bytes();
+        let name = RECOVER_AFTER_VARIABLE.as_bytes();
         std::fs::read(koios()).expect("the binary").windows(name.len()).any(|w| w[0] == name[0] && w == name)
     });
     assert!(is_debug, "this test needs a debug build of the node, and {} is none", koios().display());

@@ -12,7 +12,7 @@ use koios_model::failpoint;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 use crate::api::Api;
-use crate::binary::{ADOPT_AFTER_VARIABLE, koios, require_debug_build};
+use crate::binary::{RECOVER_AFTER_VARIABLE, koios, require_debug_build};
 use crate::netns::NetNamespace;
 use crate::{block_checker, free_ports, within};
 
@@ -22,7 +22,7 @@ const DEBUG_VARIABLES: [&str; 5] = [
     failpoint::STOP_VARIABLE,
     failpoint::PANIC_VARIABLE,
     crate::panics::DIRECTORY_VARIABLE,
-    ADOPT_AFTER_VARIABLE,
+    RECOVER_AFTER_VARIABLE,
 ];
 
 /// Sends a signal, named as for `kill`, which not every machine has.

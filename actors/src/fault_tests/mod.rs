@@ -41,7 +41,7 @@ enum Fault {
 
 /// Where the blocks of the node are.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Backend {
     OwnDirectory,
     ObjectStore,
 }
@@ -98,23 +98,23 @@ fn files_in(root: &Path, below: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 /// The state before the work, and the samples after it.
 struct Scenario {
-    place: Place,
+    backend: Backend,
     /// The files of the node. Those below `bucket` are the objects of its bucket.
     files: Vec<(PathBuf, Vec<u8>)>,
     expected: BTreeSet<(String, i64)>,
 }
 
 impl Scenario {
-    fn new(place: Place, expected: BTreeSet<(String, i64)>, fill: impl FnOnce(&Path)) -> Self {
+    fn new(backend: Backend, expected: BTreeSet<(String, i64)>, fill: impl FnOnce(&Path)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("bucket")).unwrap();
         fill(dir.path());
-        Self { place, files: files_in(dir.path(), Path::new("")), expected }
+        Self { backend, files: files_in(dir.path(), Path::new("")), expected }
     }
 
     async fn fail_each_operation(&self, work: impl AsyncFn(&Node) -> Result<(), StorageError>) {
         let mut faults = vec![Fault::File(FileFault::Once), Fault::File(FileFault::Full)];
-        if self.place == Place::ObjectStore {
+        if self.backend == Backend::ObjectStore {
             faults.extend([
                 Fault::Request { lasts: false },
                 Fault::Request { lasts: true },
@@ -136,16 +136,16 @@ impl Scenario {
             println!("{fault:?}: {} operations", n - 1);
             // Work on an object store may write no file.
             let needs_no_space =
-                self.place == Place::ObjectStore && matches!(fault, Fault::File(FileFault::Full));
+                self.backend == Backend::ObjectStore && matches!(fault, Fault::File(FileFault::Full));
             assert!(n > 1 || needs_no_space, "{fault:?} never happened");
         }
         assert!(failures.is_empty(), "{failures:?}");
     }
 
     async fn copy_to(&self, dir: &Path, store: &Arc<FaultyStore>) -> Bucket {
-        let bucket = match self.place {
-            Place::OwnDirectory => Bucket::open(&BucketConfig::directory(dir.join("bucket")), id(99)).await,
-            Place::ObjectStore => Bucket::from_store(store.clone(), None, id(99)).await,
+        let bucket = match self.backend {
+            Backend::OwnDirectory => Bucket::open(&BucketConfig::directory(dir.join("bucket")), id(99)).await,
+            Backend::ObjectStore => Bucket::from_store(store.clone(), None, id(99)).await,
         };
         let bucket = bucket.unwrap();
         for (path, bytes) in &self.files {

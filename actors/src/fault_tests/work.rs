@@ -26,7 +26,7 @@ use koios_wal_archive::decisions;
 use koios_wal_archive::file_key::WalFileKey;
 use koios_wal_archive::recovery_scan::RecoveryState;
 
-use super::{NOW_MS, Node, Place, Scenario, TIMEOUT, files_in, shard_options};
+use super::{Backend, NOW_MS, Node, Scenario, TIMEOUT, files_in, shard_options};
 use crate::actix_ext::Mailbox;
 use crate::compaction::local_compactor::{CleanTombstones, CompactNow, LocalCompactor};
 use crate::ingest::shard::ShardActor;
@@ -34,7 +34,7 @@ use crate::testing::{self, STEP, id, samples, write_own_block};
 use crate::upload::block_uploader::{BlockUploader, BlockUploaderSetup, CutAll};
 
 const BOTH: [&str; 2] = ["a", "b"];
-const PLACES: [Place; 2] = [Place::OwnDirectory, Place::ObjectStore];
+const BACKENDS: [Backend; 2] = [Backend::OwnDirectory, Backend::ObjectStore];
 
 /// A head with the samples of `times`: the first half in a checkpoint, the rest in a segment.
 fn write_head(dir: &Path, times: Range<i64>) -> Shard {
@@ -54,7 +54,7 @@ fn write_head(dir: &Path, times: Range<i64>) -> Shard {
 
 #[actix::test]
 async fn recovery_of_an_archived_wal() {
-    let scenario = Scenario::new(Place::ObjectStore, samples(&BOTH, 0..1000), |dir| {
+    let scenario = Scenario::new(Backend::ObjectStore, samples(&BOTH, 0..1000), |dir| {
         let (lost_disk, log) = (tempfile::tempdir().unwrap(), WalId { node: "n".to_owned(), log: 7 });
         let syncer = write_head(lost_disk.path(), 0..1000).syncer();
         std::fs::create_dir_all(dir.join("bucket").join(log.folder())).unwrap();
@@ -106,8 +106,8 @@ async fn hand_over_of_the_head() {
         uploader.ask(CutAll, TIMEOUT).await??;
         Ok(())
     };
-    for place in PLACES {
-        let scenario = Scenario::new(place, samples(&BOTH, 0..1000), |dir| drop(write_head(dir, 0..1000)));
+    for backend in BACKENDS {
+        let scenario = Scenario::new(backend, samples(&BOTH, 0..1000), |dir| drop(write_head(dir, 0..1000)));
         scenario.fail_each_operation(&cut_all).await;
     }
 }
@@ -131,8 +131,8 @@ async fn hand_over_of_a_block() {
         }
         receiver.end(CopyEnd { block, files: sizes.clone() }).await.map_err(StorageError::other)
     };
-    for place in PLACES {
-        Scenario::new(place, samples(&BOTH, 0..1000), |_| {}).fail_each_operation(&receive).await;
+    for backend in BACKENDS {
+        Scenario::new(backend, samples(&BOTH, 0..1000), |_| {}).fail_each_operation(&receive).await;
     }
 }
 
@@ -149,7 +149,7 @@ fn prometheus_segment(t: i64) -> Vec<u8> {
 #[actix::test]
 async fn import_of_a_prometheus_directory() {
     let expected = &samples(&BOTH, 0..1000) | &samples(&["a"], 1000..1001);
-    let scenario = Scenario::new(Place::OwnDirectory, expected, |dir| {
+    let scenario = Scenario::new(Backend::OwnDirectory, expected, |dir| {
         testing::write_block(dir, 1, &BOTH, 0..1000, Default::default());
         std::fs::create_dir(dir.join("wal")).unwrap();
         std::fs::write(dir.join("wal/00000000"), prometheus_segment(1000)).unwrap();
@@ -170,9 +170,9 @@ async fn import_of_a_block() {
         let block = koios_block::BlockEntry { id: id(1), path: dir.join(id(1).to_string()) };
         BlockImporter { storage, staging: dir.join("staging") }.import(&block, None, Check::Samples).await
     };
-    for place in PLACES {
+    for backend in BACKENDS {
         let fill = |dir: &Path| drop(testing::write_block(dir, 1, &BOTH, 0..1000, Default::default()));
-        Scenario::new(place, samples(&BOTH, 0..1000), fill).fail_each_operation(&import).await;
+        Scenario::new(backend, samples(&BOTH, 0..1000), fill).fail_each_operation(&import).await;
     }
 }
 
@@ -212,12 +212,12 @@ async fn compaction() {
         assert_eq!(node.storage.block_pool.damaged(), BTreeMap::new());
         Ok(())
     };
-    for place in PLACES {
+    for backend in BACKENDS {
         // Blocks that overlap are merged at once.
         let fill = |dir: &Path| {
             drop([(1, 0..600), (2, 400..1000)].map(|(n, t)| write_own_block(&dir.join("bucket"), n, t)))
         };
-        Scenario::new(place, samples(&BOTH, 0..1000), fill).fail_each_operation(&compact).await;
+        Scenario::new(backend, samples(&BOTH, 0..1000), fill).fail_each_operation(&compact).await;
     }
 }
 
@@ -243,9 +243,9 @@ async fn deletion() {
         .await?;
         compact_shared(storage, CompactionPolicy { clean: true, ..policy() }).await
     };
-    for place in PLACES {
+    for backend in BACKENDS {
         let expected = &samples(&["a"], 500..1000) | &samples(&["b"], 0..1000);
         let fill = |dir: &Path| drop(write_own_block(&dir.join("bucket"), 1, 0..1000));
-        Scenario::new(place, expected, fill).fail_each_operation(&delete).await;
+        Scenario::new(backend, expected, fill).fail_each_operation(&delete).await;
     }
 }

@@ -93,7 +93,7 @@ enum ListSource {
     Bucket,
     Peer(PeerListing, u64),
     /// The last listing. With `probes`, only if the bucket can be read.
-    Memory {
+    LastListing {
         probes: bool,
     },
 }
@@ -158,7 +158,7 @@ impl CatalogueActor {
             let view = match source {
                 ListSource::Bucket => None,
                 ListSource::Peer(listing, asked_ns) => catalogue.take_listing(listing, asked_ns).await,
-                ListSource::Memory { probes } => {
+                ListSource::LastListing { probes } => {
                     (!probes || is_bucket_there(&storage.bucket).await).then(|| catalogue.review())
                 }
             };
@@ -183,7 +183,7 @@ impl CatalogueActor {
         if is_lister && (is_local || age_ns >= LIST_INTERVAL_NS) {
             return ListSource::Bucket;
         }
-        ListSource::Memory { probes: is_lister || is_local || self.round.is_multiple_of(PROBE_ROUNDS) }
+        ListSource::LastListing { probes: is_lister || is_local || self.round.is_multiple_of(PROBE_ROUNDS) }
     }
 
     /// Makes a new list before the next message is handled.
@@ -218,7 +218,7 @@ impl CatalogueActor {
             "restore it or the connection to it. New samples stay in the WAL of this node until then"
         };
         BucketNotice {
-            cause: format!("the bucket {} cannot be read: {why}", self.storage.bucket.place()),
+            cause: format!("the bucket {} cannot be read: {why}", self.storage.bucket.location()),
             advice: advice.to_owned(),
         }
     }
@@ -227,7 +227,7 @@ impl CatalogueActor {
     fn publish_remembered(&self) {
         let last = self.storage.view();
         let remembered = self.catalogue.as_ref().and_then(Catalogue::remembered_view);
-        // The place was read and is empty, but it may not become a bucket.
+        // The location was read and is empty, but it may not become a bucket.
         let is_empty = self.storage.bucket.is_elsewhere() && self.storage.bucket.id().is_empty();
         let remembered =
             remembered.or_else(|| is_empty.then(|| CatalogueView::new(BTreeMap::new(), BTreeMap::new())));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use koios_block::{BlockMeta, BlockMetaExtras};
 use koios_model::{BlockId, Labels, ManualClock};
 use koios_node_bucket::former_buckets::{FormerBuckets, FormerBucketsSetup, FormerSource};
-use koios_node_bucket::known_buckets::{BucketMemory, KnownBucket};
+use koios_node_bucket::known_buckets::{KnownBucket, KnownBuckets};
 use koios_node_storage::BlockStorage;
 use koios_objstore::{Bucket, BucketConfig};
 use koios_store::{
@@ -50,7 +50,7 @@ impl Lab {
         let root = self.dir.path().join("old");
         let old = Bucket::open(&BucketConfig::directory(&root), id(98)).await.unwrap();
         let known = KnownBucket { id: old.id().to_owned(), ..KnownBucket::default() };
-        BucketMemory { current: None, former: vec![known] }.save(self.dir.path()).unwrap();
+        KnownBuckets { current: None, former: vec![known] }.save(self.dir.path()).unwrap();
         let pool = BlockPool::new(old.clone(), self.dir.path().join("old-cache"), Labels::empty());
         let catalogue = Catalogue::new(old.clone(), self.clock.clone(), VisibilityDelays::default());
         let former = Arc::new(FormerBucket::new(old, Arc::new(pool), CatalogueView::default()));
@@ -111,7 +111,7 @@ async fn blocks_move_one_by_one_and_go_on_after_a_restart() {
     lab.clock.advance_ms(61_000);
     assert!(!mover.round().await.unwrap());
     assert_eq!(lab.on_disk("old"), []);
-    assert!(BucketMemory::load(lab.dir.path()).former[0].empty && mover.sources.is_empty());
+    assert!(KnownBuckets::load(lab.dir.path()).former[0].empty && mover.sources.is_empty());
     assert_eq!(lab.storage.view().status().notices().len(), 0);
 }
 

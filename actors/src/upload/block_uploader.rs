@@ -139,7 +139,7 @@ impl BlockUploaderSetup {
         if bucket.access() == BucketAccess::Writable && bucket.installation().is_none() {
             return Ok(report);
         }
-        let _turn = self.storage.cutting.lock().await;
+        let _lock = self.storage.cutting.lock().await;
         while let Some((mint, maxt)) = next_range(&self.storage) {
             self.cut(mint, maxt, false, &mut report).await?;
         }
@@ -181,7 +181,7 @@ impl BlockUploaderSetup {
     }
 
     async fn cut_everything(&self) -> Result<CutReport, StorageError> {
-        let _turn = self.storage.cutting.lock().await;
+        let _lock = self.storage.cutting.lock().await;
         let mut report = CutReport::default();
         while let Some(stats) = self.storage.heads.stats().filter(|s| s.min_time <= s.max_time) {
             let start = stats.min_time.div_euclid(self.storage.block_range_ms) * self.storage.block_range_ms;
@@ -205,7 +205,10 @@ impl BlockUploaderSetup {
             Err(e) => Err(e.into()),
         };
         let notice = done.as_ref().err().map(|why| BucketNotice {
-            cause: format!("blocks cannot be written to the bucket {}: {why}", self.storage.bucket.place()),
+            cause: format!(
+                "blocks cannot be written to the bucket {}: {why}",
+                self.storage.bucket.location()
+            ),
             advice:
                 "make it writable again. Until then, their samples stay in the memory and the WAL of this \
                      node, which answers queries for them"

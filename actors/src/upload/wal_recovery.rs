@@ -27,10 +27,10 @@ pub fn start(recovery: WalRecovery, tasks: &Tasks) {
 /// A scan is a task that holds the lock. So it is never cut off, and a restarted loop waits for its end.
 async fn run(recovery: Arc<WalRecovery>, state: Arc<Mutex<RecoveryState>>) {
     loop {
-        let mut memory = state.clone().lock_owned().await;
-        if let Some(scan) = recovery.due(&memory) {
+        let mut locked = state.clone().lock_owned().await;
+        if let Some(scan) = recovery.due(&locked) {
             let this = recovery.clone();
-            let work = async move { this.run_scan(scan, &mut memory).await };
+            let work = async move { this.run_scan(scan, &mut locked).await };
             let outcome = match recovery.storage.net.spawn(work).await {
                 Ok(outcome) => outcome,
                 Err(panic) => {

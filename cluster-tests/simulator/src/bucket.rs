@@ -122,8 +122,8 @@ impl SimBucket {
 
     /// Number of visible blocks, and of WALs that were recovered into blocks.
     pub fn counts(&self) -> (u64, u64) {
-        let adopted = self.logs.values().filter(|l| l.commit.is_some()).count();
-        (self.metas.len() as u64, adopted as u64)
+        let recovered = self.logs.values().filter(|l| l.commit.is_some()).count();
+        (self.metas.len() as u64, recovered as u64)
     }
 }
 

@@ -63,7 +63,7 @@ pub struct Counts {
     /// Number of blocks in the bucket.
     pub blocks: u64,
     /// Number of WALs of lost nodes that were recovered into blocks.
-    pub adopted: u64,
+    pub recovered: u64,
     /// Number of time ranges that got a second copy.
     pub copied: u64,
     /// Number of times that a query left out a node because of a lease.
@@ -79,7 +79,7 @@ impl Counts {
         self.refused += other.refused;
         self.unloads += other.unloads;
         self.blocks += other.blocks;
-        self.adopted += other.adopted;
+        self.recovered += other.recovered;
         self.copied += other.copied;
         self.skipped += other.skipped;
     }
@@ -182,8 +182,8 @@ fn finish(seed: u64, mut world: World) -> Outcome {
         vec![format!("{} nodes at first, {} in the end", world.common.first, world.machines.len())];
     story.extend(world.plan.iter().map(|p| format!("{:>6}..{:<6} {:?}", p.at, p.ends, p.fault)));
     world.run();
-    let (blocks, adopted) = world.bucket.counts();
-    let counts = Counts { blocks, adopted, ..world.oracle.counts };
+    let (blocks, recovered) = world.bucket.counts();
+    let counts = Counts { blocks, recovered, ..world.oracle.counts };
     let violations = std::mem::take(&mut world.oracle.violations);
     if !violations.is_empty() {
         let processes = world.machines.iter().filter_map(|m| m.process.as_ref());

@@ -177,7 +177,7 @@ pub struct Process {
     pub(super) shipping: bool,
     pub(super) shipped_at: Ms,
     pub(super) watch: RecoveryWatcher,
-    pub(super) adopting: Option<RecoveryProgress>,
+    pub(super) recovering: Option<RecoveryProgress>,
     pub(super) deciding: bool,
     pub(super) finishing: BTreeSet<BlockId>,
     // queries
@@ -249,7 +249,7 @@ impl Process {
             shipping: false,
             shipped_at: mono,
             watch: RecoveryWatcher::new(ns(SILENCE_MS)),
-            adopting: None,
+            recovering: None,
             deciding: false,
             finishing: BTreeSet::new(),
             queries: BTreeMap::new(),

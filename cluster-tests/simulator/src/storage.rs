@@ -109,7 +109,7 @@ impl Process {
             return;
         }
         self.follow_copies();
-        self.follow_adoption();
+        self.follow_recovery();
         if self.ticks.is_multiple_of(2) {
             self.follow_blocks();
         }
@@ -331,7 +331,7 @@ impl Process {
             }
             (Tag::Logs, Done::Logs(logs)) => self.see_logs(&logs),
             (Tag::Decide(log, mine), done) => self.decided(&log, &mine, &done),
-            (Tag::Adopt, done) => self.adopting_went(done),
+            (Tag::Recover, done) => self.continue_recovery(done),
             _ => {}
         }
     }
@@ -406,29 +406,29 @@ impl Process {
         {
             self.out.push(Effect::Bucket(Op::PutMeta(Arc::new(meta)), Tag::Forget));
         }
-        if self.adopting.is_some() || self.deciding || !self.is_ready() {
+        if self.recovering.is_some() || self.deciding || !self.is_ready() {
             return;
         }
         let author = match &seen.last {
-            Some((_, d)) if matches!(d.verdict, RecoveryVerdict::Adopted { .. }) => &d.by,
+            Some((_, d)) if matches!(d.verdict, RecoveryVerdict::Recovered { .. }) => &d.by,
             _ => &log.node,
         };
-        let adopter_is_me = *author == self.common.names[self.me];
-        let alive = !mine && !adopter_is_me && self.view.members.get(author).is_some_and(|m| m.is_alive());
+        let is_author = *author == self.common.names[self.me];
+        let alive = !mine && !is_author && self.view.members.get(author).is_some_and(|m| m.is_alive());
         // The nodes after the lost one, in their order.
         let count = self.common.names.len();
         let lost = self.common.names.iter().position(|name| name == author).unwrap_or(0);
         let rank = ((self.me + count - lost - 1) % count) as u64;
         // No other node can continue a WAL of this node that is not on its disk.
-        let own = mine || adopter_is_me;
+        let own = mine || is_author;
         let silence_ns =
             if self.origins.is_urgent(&self.view, log) { URGENT_SILENCE_NS } else { ns(SILENCE_MS) };
         let wait_ns = if own { 0 } else { silence_ns + rank % 2 * RANK_NS };
         match self.watch.update_with_wait(ns(self.mono), log, seen.clone(), alive, wait_ns) {
-            Some(RecoveryAction::Adopt { term, through }) => {
-                self.decide(log, term, RecoveryVerdict::Adopted { through })
+            Some(RecoveryAction::Recover { term, through }) => {
+                self.decide(log, term, RecoveryVerdict::Recovered { through })
             }
-            Some(RecoveryAction::FinishRecovery { through }) => self.adopt(log.clone(), through),
+            Some(RecoveryAction::FinishRecovery { through }) => self.recover(log.clone(), through),
             None => {}
         }
     }
@@ -450,22 +450,23 @@ impl Process {
     fn decided(&mut self, log: &WalId, mine: &RecoveryDecision, done: &Done) {
         self.deciding = false;
         let Done::Created(created) = done else { return };
-        if let (DecisionOutcome::Won, RecoveryVerdict::Adopted { through }) =
+        if let (DecisionOutcome::Won, RecoveryVerdict::Recovered { through }) =
             (decide_outcome(mine, created), &mine.verdict)
         {
             debug_assert!(!matches!(created, CreateResult::Absent));
-            self.adopt(log.clone(), *through);
+            self.recover(log.clone(), *through);
         }
     }
 
-    fn adopt(&mut self, log: WalId, through: u64) {
-        if self.adopting.is_none() {
-            self.adopting = Some(RecoveryProgress { log, through, block: None, stored: false, busy: false });
+    fn recover(&mut self, log: WalId, through: u64) {
+        if self.recovering.is_none() {
+            self.recovering =
+                Some(RecoveryProgress { log, through, block: None, stored: false, busy: false });
         }
     }
 
-    fn follow_adoption(&mut self) {
-        let Some(a) = &mut self.adopting else { return };
+    fn follow_recovery(&mut self) {
+        let Some(a) = &mut self.recovering else { return };
         if a.busy {
             return;
         }
@@ -482,12 +483,12 @@ impl Process {
                 )
             }
         };
-        self.out.push(Effect::Bucket(op, Tag::Adopt));
+        self.out.push(Effect::Bucket(op, Tag::Recover));
     }
 
-    fn adopting_went(&mut self, done: Done) {
+    fn continue_recovery(&mut self, done: Done) {
         let id = BlockId::from_parts(self.wall as u64, u128::from(self.rng.next_number()));
-        let Some(a) = &mut self.adopting else { return };
+        let Some(a) = &mut self.recovering else { return };
         a.busy = false;
         match done {
             Done::Segments(segments) => {
@@ -495,7 +496,7 @@ impl Process {
                 segments.iter().flat_map(|s| s.iter()).for_each(|r| insert(&mut data, &r.sample));
                 match meta_of(id, &data) {
                     Some(meta) => a.block = Some((Arc::new(meta), Rc::new(data))),
-                    None => self.adopting = None,
+                    None => self.recovering = None,
                 }
             }
             Done::Ok => a.stored = true,
@@ -505,7 +506,7 @@ impl Process {
                 if let Some(meta) = mine.filter(|m| commit.block_id() == Some(m.ulid)) {
                     self.out.push(Effect::Bucket(Op::PutMeta(meta), Tag::Forget));
                 }
-                self.adopting = None;
+                self.recovering = None;
             }
             _ => {}
         }

@@ -204,7 +204,7 @@ pub enum Tag {
     /// A recovery decision for a WAL.
     Decide(WalId, RecoveryDecision),
     /// The current WAL recovery.
-    Adopt,
+    Recover,
     /// The result is not needed.
     Forget,
 }

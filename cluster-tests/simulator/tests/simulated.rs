@@ -85,7 +85,7 @@ fn promises_hold_under_faults() {
         counts.acked > 100 * seeds && counts.answers > 50 * seeds && counts.blocks > 5 * seeds,
         "{counts:?}"
     );
-    let seldom = [counts.gaps, counts.refused, counts.unloads, counts.adopted, counts.copied];
+    let seldom = [counts.gaps, counts.refused, counts.unloads, counts.recovered, counts.copied];
     assert!(seeds < 100 || seldom.iter().all(|n| *n > seeds / 20), "{counts:?}");
     assert!(counts.gaps < counts.answers / 4, "{counts:?}");
 }

@@ -111,8 +111,8 @@ impl Pair {
         Err(format!("{} of {} samples, {} series", count(&kept), count(&self.sent), kept.len()))
     }
 
-    async fn adopted(&self, node: &Node, times: f64) {
-        until("the log is adopted", TIMEOUT, || async {
+    async fn recovered(&self, node: &Node, times: f64) {
+        until("the log is recovered", TIMEOUT, || async {
             let n = node.api().metric("koios_wal_recoveries_total").await?;
             if n >= times { Ok(()) } else { Err(format!("{n} of {times}")) }
         })
@@ -165,7 +165,7 @@ fn lose_disk(a: &mut Node) {
 
 #[tokio::test]
 #[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
-async fn a_peer_adopts_the_log_of_a_lost_node() {
+async fn a_peer_recovers_the_log_of_a_lost_node() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), SOON).await;
     // The samples cross a two-hour boundary, so they are recovered into several blocks.
@@ -173,7 +173,7 @@ async fn a_peer_adopts_the_log_of_a_lost_node() {
     pair.push(&a, 10_000, 20).await;
     pair.shipped(&a).await;
     lose_disk(&mut a);
-    pair.adopted(&pair.b, 1.0).await;
+    pair.recovered(&pair.b, 1.0).await;
     until("all samples on the peer", TIMEOUT, || pair.same(&pair.b)).await;
     assert!(pair.logs().is_empty(), "the objects are gone: {:?}", pair.logs());
     assert!(pair.b.api().metric("koios_wal_recovered_blocks_total").await.expect("metric") >= 2.0);
@@ -220,22 +220,22 @@ async fn a_node_that_returns_late_begins_a_new_log() {
     pair.push(&a, 60_000, 20).await;
     pair.shipped(&a).await;
     a.kill();
-    pair.adopted(&pair.b, 1.0).await;
+    pair.recovered(&pair.b, 1.0).await;
     let mut a = pair.run_a().await;
     for node in [&a, &pair.b] {
         until("all samples, each once", TIMEOUT, || pair.same(node)).await;
     }
     pair.push(&a, 5_000, 10).await;
     pair.shipped(&a).await;
-    assert_eq!(pair.logs().len(), 1, "the adopted log has no objects: {:?}", pair.logs());
+    assert_eq!(pair.logs().len(), 1, "the recovered log has no objects: {:?}", pair.logs());
     lose_disk(&mut a);
-    pair.adopted(&pair.b, 2.0).await;
+    pair.recovered(&pair.b, 2.0).await;
     until("all samples of both logs", TIMEOUT, || pair.same(&pair.b)).await;
 }
 
 #[tokio::test]
 #[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
-async fn a_node_that_returns_without_its_disk_adopts_its_own_log() {
+async fn a_node_that_returns_without_its_disk_recovers_its_own_log() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), LATE).await;
     pair.push(&a, 60_000, 20).await;

@@ -57,7 +57,7 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 impl DrainContext {
     /// Runs all steps.
     pub async fn run(self) {
-        let copy_limit = self.departure.wait_for_turn().await;
+        let copy_limit = self.departure.wait_to_stop().await;
         self.runtime.readiness.store(Readiness::Stopping as u8, Ordering::Release);
         // Another node takes over its groups and starts unfinished merges again.
         self.shared_compaction.stop();

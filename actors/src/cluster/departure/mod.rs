@@ -1,6 +1,6 @@
 //! Leaving the cluster: this node's vote on which node may stop, its own permission to stop, and copies of its blocks.
 //!
-//! Messages: `CastVote`, `RequestStop`, `WaitForTurn`, `EndSingleCopies`, `HandOverBlocks`. Each of them may be repeated.
+//! Messages: `CastVote`, `RequestStop`, `WaitToStop`, `EndSingleCopies`, `HandOverBlocks`. Each of them may be repeated.
 //! The rules of voting are in `koios_placement::stop_permission`. Calls to peers run on the network runtime, so the actor
 //! votes while it waits for them. Invariant: a vote that was given, and what an operator has announced, outlive a
 //! restart of the actor (`DepartureState`). Bound: `BOUND` messages.
@@ -11,7 +11,7 @@ use std::time::Duration;
 use actix::{Actor, Context, Handler, Message, MessageResult, ResponseFuture};
 use koios_block_copies::CopyError;
 use koios_block_copies::departure::{DepartureSetup, DepartureState, VoteCall};
-use koios_block_copies::hand_over::StopTurn;
+use koios_block_copies::hand_over::StopPlan;
 use koios_block_copies::stop_permission::StopAnswer;
 use koios_cluster::view::departure::Departure;
 use koios_peer_calls::{CallRefusal, PeerCalls};
@@ -85,14 +85,14 @@ impl Handler<BoundedMessage<RequestStop>> for DepartureActor {
 }
 
 #[derive(Clone, Message)]
-#[rtype(result = "Option<StopTurn>")]
-struct WaitForTurn;
+#[rtype(result = "Option<StopPlan>")]
+struct WaitToStop;
 
-impl Handler<BoundedMessage<WaitForTurn>> for DepartureActor {
-    type Result = ResponseFuture<Option<StopTurn>>;
+impl Handler<BoundedMessage<WaitToStop>> for DepartureActor {
+    type Result = ResponseFuture<Option<StopPlan>>;
 
-    fn handle(&mut self, message: BoundedMessage<WaitForTurn>, _: &mut Context<Self>) -> Self::Result {
-        self.on_net(message.permit, DepartureState::wait_for_turn)
+    fn handle(&mut self, message: BoundedMessage<WaitToStop>, _: &mut Context<Self>) -> Self::Result {
+        self.on_net(message.permit, DepartureState::wait_to_stop)
     }
 }
 
@@ -171,8 +171,8 @@ impl DepartureHandle {
     }
 
     /// Waits until this node may leave. Returns the time limit for `hand_over_blocks`, if its blocks are to be copied.
-    pub async fn wait_for_turn(&self) -> Option<Duration> {
-        self.ask(WaitForTurn, RESPONSE_TIMEOUT).await.ok()??.copy_limit
+    pub async fn wait_to_stop(&self) -> Option<Duration> {
+        self.ask(WaitToStop, RESPONSE_TIMEOUT).await.ok()??.copy_limit
     }
 
     /// Ends all unreplicated ranges after the head was uploaded to a bucket that another node reads. Otherwise results

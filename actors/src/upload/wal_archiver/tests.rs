@@ -16,7 +16,7 @@ use koios_placement::wal_recovery::{
 use koios_store::BucketIssue;
 use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey, Shard, ShardOptions};
 use koios_wal_archive::archiver::ArchiverState;
-use koios_wal_archive::recovery_scan::RecoveryState as Watching;
+use koios_wal_archive::recovery_scan::RecoveryState;
 use koios_wal_archive::{WalArchiverSetup, WalRecovery, decisions};
 
 use crate::actix_ext::NodeRuntime;
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    async fn shipper(&self, generation: u64) -> WalArchiverSetup {
+    async fn archiver(&self, generation: u64) -> WalArchiverSetup {
         WalArchiverSetup {
             storage: testing::with_head(self.storage("a").await.into()),
             generation,
@@ -66,15 +66,15 @@ impl World {
         }
     }
 
-    async fn adopter(&self, node: &str) -> WalRecovery {
+    async fn recovery(&self, node: &str) -> WalRecovery {
         testing::wal_recovery(testing::with_catalogue(&self.runtime, self.storage(node).await))
     }
 
     /// Writes the decision with which `b` takes over the first WAL of `a`.
     async fn taken_over_by_b(&self, through: u64) {
-        let verdict = RecoveryVerdict::Adopted { through };
-        let adopted = RecoveryDecision { verdict, by: "b".to_owned(), generation: 5, cluster: None };
-        assert!(decisions::create_decision(&self.bucket, &first_wal(), 1, &adopted).await.unwrap());
+        let verdict = RecoveryVerdict::Recovered { through };
+        let decision = RecoveryDecision { verdict, by: "b".to_owned(), generation: 5, cluster: None };
+        assert!(decisions::create_decision(&self.bucket, &first_wal(), 1, &decision).await.unwrap());
     }
 
     /// Appends `count` samples of one series at intervals of one second.
@@ -91,8 +91,8 @@ impl World {
         assert!(self.shard.append(&AppendBatch { entries }).unwrap().rejected.is_empty());
     }
 
-    async fn ship(&self, shipper: &WalArchiverSetup, memory: &mut ArchiverState) {
-        shipper.archive(memory, &[self.shard.syncer()]).await.unwrap();
+    async fn ship(&self, archiver: &WalArchiverSetup, state: &mut ArchiverState) {
+        archiver.archive(state, &[self.shard.syncer()]).await.unwrap();
     }
 
     /// Number of samples in the existing blocks.
@@ -122,28 +122,28 @@ fn first_wal() -> WalId {
 #[actix::test]
 async fn a_silent_log_becomes_one_set_of_blocks() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+    let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());
     // One sample from 1970: the empty time range in between must cost nothing.
     world.append_at(1000);
     world.append(99);
-    world.ship(&shipper, &mut memory).await;
+    world.ship(&archiver, &mut state).await;
     world.append(50);
     assert_eq!(
-        shipper.stats.lag(world.clock.mono_ns()).as_secs(),
+        archiver.stats.lag(world.clock.mono_ns()).as_secs(),
         50,
         "it grows without an upload that ends"
     );
-    world.ship(&shipper, &mut memory).await;
+    world.ship(&archiver, &mut state).await;
     assert_eq!(world.objects().await, 2);
     let settled = BTreeMap::from([("a".to_owned(), world.clock.now_ms() - SKEW_MS)]);
 
-    let (b, c) = (world.adopter("b").await, world.adopter("c").await);
-    let (mut of_b, mut of_c) = (Watching::new(SILENCE_NS), Watching::new(SILENCE_NS));
+    let (b, c) = (world.recovery("b").await, world.recovery("c").await);
+    let (mut of_b, mut of_c) = (RecoveryState::new(SILENCE_NS), RecoveryState::new(SILENCE_NS));
     b.scan_archives(&mut of_b).await.unwrap();
     world.clock.advance_ms(SILENCE_NS / 1_000_000 - 1);
     b.scan_archives(&mut of_b).await.unwrap();
     assert_eq!(world.in_blocks().await, (0, 0), "not a moment before the silence is over");
-    // `b` takes over the WAL and dies. `c` sees the decision, waits for its turn and does the recovery.
+    // `b` takes over the WAL and dies. `c` sees the decision, waits by its rank and does the recovery.
     world.taken_over_by_b(1).await;
     c.scan_archives(&mut of_c).await.unwrap();
     world.clock.advance_ms(SILENCE_NS / 1_000_000);
@@ -151,77 +151,77 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
     assert_eq!(world.in_blocks().await, (2, 150));
     assert_eq!(world.objects().await, 0);
     assert!(c.storage.view().archives().unknown.is_empty(), "the warning ends with the recovery");
-    for (node, memory) in [(&c, &mut of_c), (&b, &mut of_b)] {
-        node.scan_archives(memory).await.unwrap();
+    for (node, state) in [(&c, &mut of_c), (&b, &mut of_b)] {
+        node.scan_archives(state).await.unwrap();
         assert_eq!(node.storage.view().archives().recovered_until, settled, "every node finds out");
     }
     // `b` was only paused and does the recovery too. The committed blocks stay, and it leaves none of its
     // own.
     let before = world.bucket.list_blocks().await.unwrap();
-    b.adopt(&first_wal()).await.unwrap();
+    b.recover(&first_wal()).await.unwrap();
     assert_eq!(world.bucket.list_blocks().await.unwrap(), before);
     assert_eq!(world.in_blocks().await, (2, 150));
 }
 
 #[actix::test]
-async fn a_node_whose_log_was_adopted_begins_another() {
+async fn a_node_whose_log_was_recovered_begins_another() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+    let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());
     world.append(10);
-    world.ship(&shipper, &mut memory).await;
+    world.ship(&archiver, &mut state).await;
     world.taken_over_by_b(0).await;
     // Paused for longer than the interval at which the chain of decisions must be read.
     world.append(61);
-    world.ship(&shipper, &mut memory).await;
-    assert_eq!(memory.ledger.as_ref().unwrap().log, 8);
+    world.ship(&archiver, &mut state).await;
+    assert_eq!(state.ledger.as_ref().unwrap().log, 8);
     let shipped = decisions::list_archived_objects(&world.bucket).await.unwrap();
     assert_eq!(shipped.into_values().map(|o| o.numbers).collect::<Vec<_>>(), [vec![0], vec![0]]);
     // The second archive has everything. The recovered one is left to the node that recovered it.
     let second = WalId { log: 8, ..first_wal() };
     let seen = decisions::read_wal_state(&world.bucket, &second).await.unwrap();
     assert_eq!(resume_action(&second, 7, &seen), ResumeAction::Continue);
-    world.adopter("c").await.adopt(&second).await.unwrap();
+    world.recovery("c").await.recover(&second).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 71));
 }
 
 #[actix::test]
 async fn an_old_ledger_catches_up_and_a_checkpoint_frees_objects() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+    let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());
     let ledger = world.dir.path().join("head/shipped.json");
     world.append(10);
-    world.ship(&shipper, &mut memory).await;
+    world.ship(&archiver, &mut state).await;
     let old = std::fs::read(&ledger).unwrap();
     world.append(10);
-    world.ship(&shipper, &mut memory).await;
+    world.ship(&archiver, &mut state).await;
     // The process ends before the second object is in the state file; the next process continues.
     std::fs::write(&ledger, old).unwrap();
-    let (shipper, mut memory) = (world.shipper(8).await, ArchiverState::default());
+    let (archiver, mut state) = (world.archiver(8).await, ArchiverState::default());
     world.append(10);
-    world.ship(&shipper, &mut memory).await;
-    assert_eq!(memory.ledger.as_ref().unwrap().object_numbers(), [0, 1, 2]);
-    assert_eq!(shipper.stats.objects.load(Relaxed), 1);
+    world.ship(&archiver, &mut state).await;
+    assert_eq!(state.ledger.as_ref().unwrap().object_numbers(), [0, 1, 2]);
+    assert_eq!(archiver.stats.objects.load(Relaxed), 1);
     world.shard.begin_checkpoint().unwrap().run().unwrap();
     world.append(1);
-    world.ship(&shipper, &mut memory).await;
-    assert_eq!(memory.ledger.as_ref().unwrap().object_numbers(), [3]);
+    world.ship(&archiver, &mut state).await;
+    assert_eq!(state.ledger.as_ref().unwrap().object_numbers(), [3]);
     assert_eq!(world.objects().await, 1);
-    world.adopter("b").await.adopt(&first_wal()).await.unwrap();
+    world.recovery("b").await.recover(&first_wal()).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 31));
 }
 
 #[actix::test]
 async fn an_archive_that_another_program_deleted_is_uploaded_again() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+    let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());
     for _ in 0..2 {
         world.append(10);
-        world.ship(&shipper, &mut memory).await;
+        world.ship(&archiver, &mut state).await;
     }
     world.bucket.delete(&first_wal().segment_key(0)).await.unwrap();
     world.append(60);
-    world.ship(&shipper, &mut memory).await;
-    world.adopter("b").await.adopt(&first_wal()).await.unwrap();
+    world.ship(&archiver, &mut state).await;
+    world.recovery("b").await.recover(&first_wal()).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 80));
 }
 
@@ -229,13 +229,13 @@ async fn an_archive_that_another_program_deleted_is_uploaded_again() {
 async fn scan(
     world: &World,
     node: &WalRecovery,
-    memory: &mut Watching,
+    state: &mut RecoveryState,
     wait_ns: u64,
 ) -> Result<(), StorageError> {
-    node.scan_archives(memory).await?;
+    node.scan_archives(state).await?;
     world.clock.advance_ms(wait_ns / 1_000_000);
-    node.scan_archives(memory).await?;
-    node.scan_archives(memory).await
+    node.scan_archives(state).await?;
+    node.scan_archives(state).await
 }
 
 fn problem(node: &WalRecovery) -> String {
@@ -252,10 +252,10 @@ async fn an_archive_that_cannot_be_read_is_kept_and_recovered_when_it_can() {
     ];
     for (damage, cause) in damages {
         let mut world = World::new().await;
-        let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+        let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());
         for _ in 0..3 {
             world.append(10);
-            world.ship(&shipper, &mut memory).await;
+            world.ship(&archiver, &mut state).await;
         }
         let key = first_wal().segment_key(1);
         let intact = world.bucket.get(&key).await.unwrap();
@@ -266,10 +266,10 @@ async fn an_archive_that_cannot_be_read_is_kept_and_recovered_when_it_can() {
             world.bucket.put(&key, damaged).await.unwrap();
         }
         let objects = world.objects().await;
-        let (b, c) = (world.adopter("b").await, world.adopter("c").await);
-        let (mut of_b, mut of_c) = (Watching::new(SILENCE_NS), Watching::new(SILENCE_NS));
-        for (node, memory) in [(&b, &mut of_b), (&c, &mut of_c)] {
-            scan(&world, node, memory, SILENCE_NS).await.unwrap();
+        let (b, c) = (world.recovery("b").await, world.recovery("c").await);
+        let (mut of_b, mut of_c) = (RecoveryState::new(SILENCE_NS), RecoveryState::new(SILENCE_NS));
+        for (node, state) in [(&b, &mut of_b), (&c, &mut of_c)] {
+            scan(&world, node, state, SILENCE_NS).await.unwrap();
             assert_eq!((world.in_blocks().await, world.objects().await), ((1, 10), objects), "{cause}");
             let coverage = node.storage.view().archives().clone();
             let (from, until) = coverage.unreadable[&first_wal()];
@@ -291,10 +291,10 @@ async fn an_archive_that_cannot_be_read_is_kept_and_recovered_when_it_can() {
 #[actix::test]
 async fn a_node_that_fails_leaves_the_archive_to_its_peers() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+    let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());
     world.append(10);
-    world.ship(&shipper, &mut memory).await;
-    let (b, mut of_b) = (world.adopter("b").await, Watching::new(SILENCE_NS));
+    world.ship(&archiver, &mut state).await;
+    let (b, mut of_b) = (world.recovery("b").await, RecoveryState::new(SILENCE_NS));
     let in_the_way = world.dir.path().join("adopting");
     std::fs::write(&in_the_way, "").unwrap();
     assert!(!scan(&world, &b, &mut of_b, SILENCE_NS).await.unwrap_err().is_bad_data());
@@ -306,8 +306,8 @@ async fn a_node_that_fails_leaves_the_archive_to_its_peers() {
     std::fs::remove_file(in_the_way).unwrap();
     let members = koios_cluster::testing::view_of("c", [koios_cluster::testing::member("b", "z", 1)]);
     let members = Arc::new(members);
-    let c = WalRecovery { view: Arc::new(move || members.clone()), ..world.adopter("c").await };
-    scan(&world, &c, &mut Watching::new(SILENCE_NS), 2 * SILENCE_NS).await.unwrap();
+    let c = WalRecovery { view: Arc::new(move || members.clone()), ..world.recovery("c").await };
+    scan(&world, &c, &mut RecoveryState::new(SILENCE_NS), 2 * SILENCE_NS).await.unwrap();
     assert_eq!((world.in_blocks().await, world.objects().await), ((1, 10), 0), "although b is alive");
     b.scan_archives(&mut of_b).await.unwrap();
     assert_eq!(problem(&b), "");
@@ -316,14 +316,14 @@ async fn a_node_that_fails_leaves_the_archive_to_its_peers() {
 #[actix::test]
 async fn the_wal_of_a_lost_disk_stays_known_as_recovered() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
+    let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());
     world.append(10);
-    world.ship(&shipper, &mut memory).await;
+    world.ship(&archiver, &mut state).await;
     let settled = BTreeMap::from([("a".to_owned(), world.clock.now_ms() - SKEW_MS)]);
     for name in ["a", "a", "b"] {
-        let (node, mut memory) = (world.adopter(name).await, Watching::new(SILENCE_NS));
+        let (node, mut state) = (world.recovery(name).await, RecoveryState::new(SILENCE_NS));
         for _ in 0..2 {
-            scan(&world, &node, &mut memory, 0).await.unwrap();
+            scan(&world, &node, &mut state, 0).await.unwrap();
         }
         assert_eq!(node.storage.view().archives().recovered_until, settled);
     }

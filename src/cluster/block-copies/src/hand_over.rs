@@ -29,7 +29,7 @@ const EARLY_COPY_DELAY: Duration = Duration::from_secs(2);
 impl DepartureState {
     /// Waits for the permission to stop. Meanwhile copies finished blocks, so that less is missing if the shutdown is
     /// aborted.
-    pub async fn wait_for_turn(self: Arc<Self>) -> StopTurn {
+    pub async fn wait_to_stop(self: Arc<Self>) -> StopPlan {
         // The set aborts the copying when the wait is over.
         let mut copying = tokio::task::JoinSet::new();
         if self.copies_blocks() {
@@ -45,7 +45,7 @@ impl DepartureState {
         } else {
             UNANNOUNCED_STOP_TIMEOUT
         };
-        StopTurn { copy_limit: (has_remaining_node && self.copies_blocks()).then_some(limit) }
+        StopPlan { copy_limit: (has_remaining_node && self.copies_blocks()).then_some(limit) }
     }
 
     /// Whether this node copies its blocks when it stops.
@@ -126,7 +126,7 @@ impl DepartureState {
 }
 
 /// What a node does after its wait for the permission to stop.
-pub struct StopTurn {
+pub struct StopPlan {
     /// Time limit for copying its blocks; `None` if it copies none.
     pub copy_limit: Option<Duration>,
 }

@@ -70,7 +70,8 @@ pub enum RecoveryVerdict {
     /// The node itself.
     Resumed,
     /// A peer, which recovers the segments up to this number, inclusive.
-    Adopted {
+    #[serde(rename = "adopted")]
+    Recovered {
         /// Last segment of the recovered range.
         through: u64,
     },
@@ -182,7 +183,7 @@ pub enum ResumeAction {
 /// What the node does with its own WAL `log`, as the process with `generation`.
 pub fn resume_action(log: &WalId, generation: u64, seen: &ArchivedWalState) -> ResumeAction {
     match &seen.last {
-        Some((_, RecoveryDecision { verdict: RecoveryVerdict::Adopted { through }, .. })) => {
+        Some((_, RecoveryDecision { verdict: RecoveryVerdict::Recovered { through }, .. })) => {
             ResumeAction::AcceptRecovery { through: *through, block: seen.commit.clone() }
         }
         Some((_, d)) if d.by == log.node && d.generation == generation => ResumeAction::Continue,
@@ -194,7 +195,7 @@ pub fn resume_action(log: &WalId, generation: u64, seen: &ArchivedWalState) -> R
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryAction {
     /// Create `adopted` under this number. The recovery starts when that has succeeded.
-    Adopt {
+    Recover {
         /// Number of the decision.
         term: u64,
         /// Last segment of the range to recover.
@@ -259,14 +260,16 @@ impl RecoveryWatcher {
             return None;
         }
         match (&w.seen.last, &w.seen.commit, w.seen.last_segment) {
-            (Some((_, RecoveryDecision { verdict: RecoveryVerdict::Adopted { through }, .. })), None, _) => {
-                Some(RecoveryAction::FinishRecovery { through: *through })
-            }
+            (
+                Some((_, RecoveryDecision { verdict: RecoveryVerdict::Recovered { through }, .. })),
+                None,
+                _,
+            ) => Some(RecoveryAction::FinishRecovery { through: *through }),
             (
                 Some((_, RecoveryDecision { verdict: RecoveryVerdict::Resumed, .. })) | None,
                 _,
                 Some(through),
-            ) => Some(RecoveryAction::Adopt { term: w.seen.next_term(), through }),
+            ) => Some(RecoveryAction::Recover { term: w.seen.next_term(), through }),
             _ => None,
         }
     }

@@ -211,7 +211,7 @@ impl LocalBucket {
 
     /// Moves a damaged block out of the bucket, into `quarantine/` below the storage path.
     pub async fn set_aside(&self, id: BlockId) -> Result<(), StorageError> {
-        let _turn = self.lock_for_change().await;
+        let _lock = self.lock_for_change().await;
         let (from, folder) = (self.root.join(id.to_string()), self.storage.dir.join("quarantine"));
         let to = folder.join(format!("{id}-{}", self.storage.clock.now_ms()));
         tracing::warn!(block = %id, dir = %to.display(), "damaged block set aside; other nodes have its samples");
@@ -233,7 +233,7 @@ impl LocalBucket {
 
     /// Creates the directory `dir` and links all visible, intact blocks into it.
     pub async fn snapshot(self: &Arc<Self>, dir: PathBuf) -> Result<Vec<BlockId>, StorageError> {
-        let _turn = self.lock_for_change().await;
+        let _lock = self.lock_for_change().await;
         let view = self.storage.catalogue.refresh().await?;
         let sound = view.active_blocks().filter(|m| !view.damaged_blocks().contains_key(&m.ulid));
         let ids: Vec<BlockId> = sound.map(|m| m.ulid).collect();

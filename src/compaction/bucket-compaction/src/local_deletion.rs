@@ -12,13 +12,13 @@ use crate::series_deletion::{SeriesDeletion, delete_in_blocks};
 impl LocalBucket {
     /// Deletes series as in a shared bucket. A running merge stops for that.
     pub async fn delete(&self, deletion: &SeriesDeletion) -> Result<u64, StorageError> {
-        let (storage, _turn) = (&self.storage, self.lock_for_change().await);
+        let (storage, _lock) = (&self.storage, self.lock_for_change().await);
         delete_in_blocks(&storage.bucket, &storage.block_pool, &storage.deletion_dir(), deletion).await
     }
 
     /// Rewrites every block that has deletions. Returns the ids of the replaced blocks.
     pub async fn clean_tombstones(self: &Arc<Self>) -> Result<Vec<BlockId>, StorageError> {
-        let _turn = self.lock_for_change().await;
+        let _lock = self.lock_for_change().await;
         let policy = CompactionPolicy {
             clean: true,
             merge: false,

@@ -35,7 +35,7 @@ impl LocalBucket {
 
     /// Runs one round, as described at the top of this module.
     pub async fn run_round(self: &Arc<Self>) -> Result<CompactionReport, StorageError> {
-        let _turn = self.change_lock.lock().await;
+        let _lock = self.change_lock.lock().await;
         let view = self.storage.catalogue.refresh().await?;
         self.check_on_start(&view).await;
         // Reads the list again, because opening the blocks may have found corrupted ones.

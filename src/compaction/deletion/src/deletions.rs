@@ -20,7 +20,7 @@ use crate::error::AdminError;
 use crate::shared_log::SharedLog;
 
 /// Dependencies of the deletions.
-pub struct AdminSetup {
+pub struct DeletionSetup {
     /// Whether the node has the admin API.
     pub enabled: bool,
     /// When the storage of the node was first used, milliseconds.
@@ -65,7 +65,7 @@ pub async fn missed_by_wal(storage: &BlockStorage) -> Result<Vec<HeadDeletion>, 
 pub struct Deletions {
     pub(crate) storage: Arc<NodeStorage>,
     /// Its dependencies.
-    pub setup: AdminSetup,
+    pub setup: DeletionSetup,
     pub(crate) log: Arc<SharedLog>,
     /// The list in a shared bucket, for a node that returns when its peers are gone.
     pub(crate) mirror: Option<Arc<BucketMirror>>,
@@ -78,7 +78,7 @@ pub struct Deletions {
 
 impl Deletions {
     /// Reads the recorded deletions.
-    pub fn open(storage: Arc<NodeStorage>, setup: AdminSetup) -> Self {
+    pub fn open(storage: Arc<NodeStorage>, setup: DeletionSetup) -> Self {
         let clock = &storage.clock;
         let log = DeletionLog::open(&storage.dir.join("cluster"), setup.born_ms).into();
         let log = Arc::new(SharedLog { log, clock: clock.clone() });

@@ -12,5 +12,5 @@ mod exchange;
 mod request;
 mod shared_log;
 
-pub use deletions::{AdminSetup, Deletions};
+pub use deletions::{DeletionSetup, Deletions};
 pub use error::AdminError;

@@ -102,7 +102,7 @@ impl Deletions {
 
     /// Records the deletion on this node, unless a node refuses it.
     async fn admit(&self, deletion: KnownDeletion) -> Result<DeleteAction, AdminError> {
-        let _turn = self.admission.lock().await;
+        let _lock = self.admission.lock().await;
         let view = self.setup.gossip.view();
         let own = |why: DeletionRefusal| AdminError::Refused { node: view.me.clone(), source: why.into() };
         if !*self.caught_up.borrow() {

@@ -9,7 +9,7 @@ use koios_actors::compaction::AdminActions;
 use koios_block_copies::departure::DepartureSetup;
 use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, ScrapeTimes, SecondCopiesSetup};
 use koios_cluster::Gossip;
-use koios_deletion::{AdminSetup, Deletions};
+use koios_deletion::{DeletionSetup, Deletions};
 use koios_membership::NodeRemoval;
 use koios_peer_calls::PeerClients;
 
@@ -90,7 +90,7 @@ fn admin_actions(
     peers: &Arc<PeerClients>,
 ) -> Arc<AdminActions> {
     let NodeComponents { runtime, ingest, blocks, queries, .. } = components;
-    let setup = AdminSetup {
+    let setup = DeletionSetup {
         enabled: settings.args.web_enable_admin_api,
         born_ms: (me.generation.born / 1_000_000) as i64,
         has_tenants: ingest.tenancy.is_some(),

@@ -53,7 +53,7 @@ impl BlockComponents {
             ready: archiver.ready.clone(),
             view: Arc::new(move || gossip.view()),
             cluster: archiver.cluster.clone(),
-            shipper: archiver.stats.clone(),
+            archiver: archiver.stats.clone(),
             stats: self.wal_archiving.recovery.clone(),
         };
         wal_recovery::start(recovery, &self.runtime.tasks);

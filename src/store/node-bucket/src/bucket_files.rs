@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use koios_store::bucket_of_cache_file;
 
-use crate::known_buckets::{BucketChoice, BucketMemory};
+use crate::known_buckets::{BucketChoice, KnownBuckets};
 
 /// File with the list of known blocks, below the storage path.
 pub const KNOWN_BLOCKS: &str = "known-blocks";
@@ -50,9 +50,9 @@ pub(crate) fn sort_lists(storage: &Path, choice: &BucketChoice) {
 
 /// Notes that nothing of this node is left in a former bucket.
 pub(crate) fn note_empty(storage: &Path, id: &str) {
-    let mut memory = BucketMemory::load(storage);
-    memory.former.iter_mut().filter(|k| k.id == id).for_each(|k| k.empty = true);
-    if let Err(why) = memory.save(storage) {
+    let mut buckets = KnownBuckets::load(storage);
+    buckets.former.iter_mut().filter(|k| k.id == id).for_each(|k| k.empty = true);
+    if let Err(why) = buckets.save(storage) {
         tracing::warn!(err = %why, "could not note that the former bucket is empty");
     }
 }

@@ -138,7 +138,7 @@ impl FormerSource {
             own: storage.own_blocks(),
             bucket: view.blocks(),
             tenant: None,
-            adopts: self.private,
+            claims: self.private,
         };
         let copied = import_block(source, labelling, storage.import_target()).await;
         if let Err(ImportError::Unreadable(e)) = &copied
@@ -163,7 +163,7 @@ impl FormerSource {
     }
 }
 
-/// Returns the place of this node among those that would copy a block of the bucket with this identity.
+/// Returns the rank of this node among those that would copy a block of the bucket with this identity.
 pub type CopierRank = Arc<dyn Fn(&str, &BlockMeta) -> Option<usize> + Send + Sync>;
 
 /// Dependencies.
@@ -172,7 +172,7 @@ pub struct FormerBucketsSetup {
     pub peers_see: Arc<dyn Fn() -> bool + Send + Sync>,
     /// How long the files of a copied block are kept for running queries.
     pub keep: Duration,
-    /// The place of this node among those that would copy a block of this bucket; `None` if it should not.
+    /// The rank of this node among those that would copy a block of this bucket; `None` if it should not.
     pub rank: CopierRank,
 }
 
@@ -250,10 +250,10 @@ impl FormerBuckets {
             let damaged = left.active_blocks().find_map(|m| left.damaged_blocks().get(&m.ulid));
             let why = read.and(cleaned).err().map(String::from).or_else(|| damaged.cloned());
             if let Some(why) = why.filter(|_| !left.blocks().is_empty()).or_else(|| source.unlisted()) {
-                let (place, blocks) = (source.former.bucket.place(), left.blocks().len().max(1));
+                let (location, blocks) = (source.former.bucket.location(), left.blocks().len().max(1));
                 problem = Some(BucketNotice {
                     cause: format!(
-                        "not all of the {blocks} blocks of this node in its former bucket {place} can be read: {why}"
+                        "not all of the {blocks} blocks of this node in its former bucket {location} can be read: {why}"
                     ),
                     advice: "restore them, or access to them. If they are lost, run `koios bucket accept \
                              --forget-former` on this node and restart it"
@@ -266,7 +266,7 @@ impl FormerBuckets {
         let is_over =
             |source: &FormerSource| source.is_empty() || source.former.bucket.id() == storage.bucket.id();
         for source in self.sources.iter().filter(|f| is_over(f)) {
-            tracing::info!(bucket = source.former.bucket.place(), "nothing is left in the former bucket");
+            tracing::info!(bucket = source.former.bucket.location(), "nothing is left in the former bucket");
             note_empty(&storage.dir, source.former.bucket.id());
             let _ = std::fs::remove_dir_all(&source.dir);
         }
@@ -283,7 +283,7 @@ impl FormerBuckets {
             cause: format!(
                 "{left} of {} blocks of this node are still being copied from its former bucket to {}",
                 left + done,
-                self.storage.bucket.place()
+                self.storage.bucket.location()
             ),
             advice: "keep the former bucket until this message is gone. Queries read the blocks there"
                 .to_owned(),

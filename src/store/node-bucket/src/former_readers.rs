@@ -45,8 +45,8 @@ fn config(storage: &Path, known: &KnownBucket) -> BucketConfig {
         return BucketConfig::directory(own_directory(storage));
     }
     BucketConfig::parse(&known.yaml, &known.base, &|name| std::env::var(name).ok()).unwrap_or_else(|e| {
-        tracing::warn!(bucket = known.place, err = %e, "cannot open the former bucket with its configuration");
-        BucketConfig::directory(&known.place)
+        tracing::warn!(bucket = known.location, err = %e, "cannot open the former bucket with its configuration");
+        BucketConfig::directory(&known.location)
     })
 }
 
@@ -130,7 +130,7 @@ pub fn copier_rank(
             nodes_on_bucket(&view, &view.local_member()?.record.bucket)
         };
         let order = owners(&stores, block_key(meta.ulid), stores.len());
-        let place = order.iter().position(|m| m.name == view.me)?;
-        (!own_bucket || place < BLOCK_OWNERS).then_some(place)
+        let rank = order.iter().position(|m| m.name == view.me)?;
+        (!own_bucket || rank < BLOCK_OWNERS).then_some(rank)
     })
 }

@@ -1,10 +1,10 @@
 //! What a node remembers of its buckets, and what follows from that at its start.
 //!
-//! The file `cluster/buckets.json` below the storage path has the identity and the place of the current
-//! bucket and of those before it. `choose` compares it with the configuration: an unchanged place must have
-//! the known bucket, so that a directory that is not mounted is no new bucket. Another place is a new bucket,
+//! The file `cluster/buckets.json` below the storage path has the identity and the location of the current
+//! bucket and of those before it. `choose` compares it with the configuration: an unchanged location must have
+//! the known bucket, so that a directory that is not mounted is no new bucket. Another location is a new bucket,
 //! and the last one becomes a former one. If only the prefix is another, a mistake is likelier, and an empty
-//! place is not accepted. An operator can accept it (`koios bucket accept`). Pure except for `load` and
+//! location is not accepted. An operator can accept it (`koios bucket accept`). Pure except for `load` and
 //! `save`. Bound: `FORMER_MAX` former buckets.
 
 use std::path::{Path, PathBuf};
@@ -28,7 +28,8 @@ pub struct KnownBucket {
     /// Whether it is the directory `bucket` below the storage path. The other fields are empty then.
     pub private: bool,
     /// Where the store is, without the prefix. Empty if an earlier version did not note it.
-    pub place: String,
+    #[serde(rename = "place")]
+    pub location: String,
     /// Prefix of its objects.
     pub prefix: String,
     /// The configuration as the operator wrote it, before variables were replaced.
@@ -43,14 +44,14 @@ pub struct KnownBucket {
 
 impl KnownBucket {
     fn is_at(&self, other: &Self) -> bool {
-        self.private == other.private && self.place == other.place && self.prefix == other.prefix
+        self.private == other.private && self.location == other.location && self.prefix == other.prefix
     }
 }
 
 /// The contents of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct BucketMemory {
+pub struct KnownBuckets {
     /// The current bucket, once it was open.
     pub current: Option<KnownBucket>,
     /// Those before it, the last one at the end.
@@ -71,7 +72,7 @@ pub struct Acceptance {
 pub struct BucketChoice {
     /// Identity that it must have; empty if it is not known.
     pub known_id: String,
-    /// Whether an empty place may become a new bucket.
+    /// Whether an empty location may become a new bucket.
     pub may_create: bool,
     /// Whether it is another bucket than at the last start.
     pub changed: bool,
@@ -79,7 +80,7 @@ pub struct BucketChoice {
     pub former: Vec<KnownBucket>,
 }
 
-impl BucketMemory {
+impl KnownBuckets {
     /// Reads the file below `storage`; empty without one.
     pub fn load(storage: &Path) -> Self {
         koios_cluster::state_file::read(&storage.join("cluster").join(FILE)).unwrap_or_default()
@@ -99,8 +100,8 @@ impl BucketMemory {
     /// Compares this with the configured bucket.
     pub fn choose(&self, configured: &KnownBucket, accepted: Acceptance) -> BucketChoice {
         let mut former = if accepted.forget_former { Vec::new() } else { self.former.clone() };
-        // Without a place, an earlier version wrote the note. An unchanged place is assumed.
-        let is_noted = |k: &KnownBucket| k.private || !k.place.is_empty();
+        // Without a location, an earlier version wrote the note. An unchanged location is assumed.
+        let is_noted = |k: &KnownBucket| k.private || !k.location.is_empty();
         let is_same = |k: &KnownBucket| k.is_at(configured) || !is_noted(k) && !configured.private;
         let Some(last) = &self.current else {
             return BucketChoice { may_create: true, former, ..BucketChoice::default() };
@@ -120,7 +121,7 @@ impl BucketMemory {
             former.push(last.clone());
             former.drain(..former.len().saturating_sub(FORMER_MAX));
         }
-        let only_prefix = last.place == configured.place && last.private == configured.private;
+        let only_prefix = last.location == configured.location && last.private == configured.private;
         let may_create = known_id.is_empty() && (accepted.current || !only_prefix);
         BucketChoice { known_id, may_create, changed: true, former }
     }
@@ -152,21 +153,21 @@ pub fn set_acceptance(storage: &Path, accepted: Option<Acceptance>) -> Result<()
 mod tests {
     use super::*;
 
-    fn at(place: &str, prefix: &str, id: &str) -> KnownBucket {
-        let private = place.is_empty();
-        let (place, prefix, id) = (place.to_owned(), prefix.to_owned(), id.to_owned());
-        KnownBucket { private, place, prefix, id, ..KnownBucket::default() }
+    fn at(location: &str, prefix: &str, id: &str) -> KnownBucket {
+        let private = location.is_empty();
+        let (location, prefix, id) = (location.to_owned(), prefix.to_owned(), id.to_owned());
+        KnownBucket { private, location, prefix, id, ..KnownBucket::default() }
     }
 
     fn choose(current: KnownBucket, former: &[KnownBucket], now: KnownBucket) -> (String, bool, Vec<String>) {
-        let memory = BucketMemory { current: Some(current), former: former.to_vec() };
-        let choice = memory.choose(&now, Acceptance::default());
+        let buckets = KnownBuckets { current: Some(current), former: former.to_vec() };
+        let choice = buckets.choose(&now, Acceptance::default());
         let former = choice.former.into_iter().map(|k| k.id).collect();
         (choice.known_id, choice.may_create, former)
     }
 
     #[test]
-    fn an_unchanged_place_must_have_the_known_bucket_and_another_one_is_new() {
+    fn an_unchanged_location_must_have_the_known_bucket_and_another_one_is_new() {
         let (own, a) = (at("", "", "O"), at("/a", "", "A"));
         let none = || -> Vec<String> { Vec::new() };
         for known in [&own, &a] {
@@ -182,20 +183,20 @@ mod tests {
         assert_eq!(choose(a, &[], wrong), (empty, false, ids(&["A"])), "not made anew");
         let unnoted = KnownBucket { id: "X".into(), ..KnownBucket::default() };
         assert_eq!(choose(unnoted, &[], at("/a", "", "")), ("X".to_owned(), false, none()));
-        let first = BucketMemory::default().choose(&at("/a", "", ""), Acceptance::default());
+        let first = KnownBuckets::default().choose(&at("/a", "", ""), Acceptance::default());
         assert!(first.may_create && first.known_id.is_empty());
     }
 
     #[test]
     fn an_operator_can_accept_what_is_there() {
         let (own, a) = (at("", "", "O"), at("/a", "", "A"));
-        let memory = BucketMemory { current: Some(a.clone()), former: vec![own] };
+        let buckets = KnownBuckets { current: Some(a.clone()), former: vec![own] };
         let accepted = Acceptance { current: true, forget_former: false };
         for now in [a, at("/a", "new", "")] {
-            let choice = memory.choose(&now, accepted);
+            let choice = buckets.choose(&now, accepted);
             assert!(choice.may_create && choice.known_id.is_empty() && choice.changed, "{choice:?}");
             assert!(!choice.former.is_empty());
-            let choice = memory.choose(&now, Acceptance { forget_former: true, ..accepted });
+            let choice = buckets.choose(&now, Acceptance { forget_former: true, ..accepted });
             assert!(choice.may_create && choice.former.is_empty());
         }
     }
@@ -203,10 +204,10 @@ mod tests {
     #[test]
     fn notes_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(BucketMemory::load(dir.path()), BucketMemory::default());
-        let memory = BucketMemory { current: Some(at("/a", "p", "A")), former: vec![at("", "", "O")] };
-        memory.save(dir.path()).unwrap();
-        assert_eq!(BucketMemory::load(dir.path()), memory);
+        assert_eq!(KnownBuckets::load(dir.path()), KnownBuckets::default());
+        let buckets = KnownBuckets { current: Some(at("/a", "p", "A")), former: vec![at("", "", "O")] };
+        buckets.save(dir.path()).unwrap();
+        assert_eq!(KnownBuckets::load(dir.path()), buckets);
         for accepted in [Acceptance { current: true, forget_former: true }, Acceptance::default()] {
             set_acceptance(dir.path(), accepted.current.then_some(accepted)).unwrap();
             assert_eq!(acceptance(dir.path()), accepted);

@@ -18,7 +18,7 @@ use koios_store::{BucketIssue, BucketNotice, bucket_of_cache_file, recall_blocks
 use tokio::runtime::Handle;
 
 use crate::bucket_files::{KNOWN_BLOCKS, own_directory_id, sort_lists};
-use crate::known_buckets::{self, BucketChoice, BucketMemory, KnownBucket};
+use crate::known_buckets::{self, BucketChoice, KnownBucket, KnownBuckets};
 
 /// How long the start waits for the bucket.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -75,21 +75,21 @@ fn configured(setup: &NodeBucketSetup) -> KnownBucket {
     }
     let (yaml, base) = setup.yaml.clone().unwrap_or_default();
     let base = std::path::absolute(&base).unwrap_or(base);
-    let (place, prefix) = (setup.config.place(), setup.config.prefix.clone());
-    KnownBucket { place, prefix, yaml, base, ..KnownBucket::default() }
+    let (location, prefix) = (setup.config.location(), setup.config.prefix.clone());
+    KnownBucket { location, prefix, yaml, base, ..KnownBucket::default() }
 }
 
 /// The notes of the last start. An earlier version only left the list of blocks, with the identity of their
 /// bucket.
-fn remembered(storage: &Path, configured: &KnownBucket) -> BucketMemory {
-    let mut memory = BucketMemory::load(storage);
-    if memory.current.is_none()
+fn remembered(storage: &Path, configured: &KnownBucket) -> KnownBuckets {
+    let mut buckets = KnownBuckets::load(storage);
+    if buckets.current.is_none()
         && let Some(id) = bucket_of_cache_file(&storage.join(KNOWN_BLOCKS)).filter(|id| !id.is_empty())
     {
         let private = own_directory_id(storage).map_or(configured.private, |own| own == id);
-        memory.current = Some(KnownBucket { id, private, ..KnownBucket::default() });
+        buckets.current = Some(KnownBucket { id, private, ..KnownBucket::default() });
     }
-    memory
+    buckets
 }
 
 /// Removes notes about the contents of the last bucket.
@@ -108,10 +108,10 @@ impl NodeBucket {
     pub async fn open(setup: NodeBucketSetup, clock: &dyn Clock, net: &Handle) -> Result<Self, StorageError> {
         let mut configured = configured(&setup);
         let NodeBucketSetup { storage, config, cluster, .. } = setup;
-        let memory = remembered(&storage, &configured);
-        let choice = memory.choose(&configured, known_buckets::acceptance(&storage));
+        let buckets = remembered(&storage, &configured);
+        let choice = buckets.choose(&configured, known_buckets::acceptance(&storage));
         configured.has_installations =
-            choice.changed || memory.current.is_none_or(|last| last.has_installations);
+            choice.changed || buckets.current.is_none_or(|last| last.has_installations);
         if choice.changed {
             forget_state_of_last(&storage);
         }
@@ -171,9 +171,9 @@ impl NodeBucket {
         let current = KnownBucket { id: self.bucket.id().to_owned(), ..self.configured.clone() };
         let is_other = |k: &&KnownBucket| k.id != current.id;
         let former = self.choice.former.iter().filter(is_other).cloned().collect();
-        let memory = BucketMemory { current: Some(current), former };
-        if memory != BucketMemory::load(&self.storage) {
-            memory.save(&self.storage)?;
+        let buckets = KnownBuckets { current: Some(current), former };
+        if buckets != KnownBuckets::load(&self.storage) {
+            buckets.save(&self.storage)?;
         }
         known_buckets::set_acceptance(&self.storage, None)
     }
@@ -206,7 +206,7 @@ impl NodeBucket {
             });
             if self.bucket.access() > known {
                 gossip.update_record(|r| self.bucket.id().clone_into(&mut r.bucket));
-                tracing::info!(bucket = self.bucket.place(), "the bucket is available");
+                tracing::info!(bucket = self.bucket.location(), "the bucket is available");
                 if let Err(why) = self.remember() {
                     tracing::warn!(err = %why, "could not note which bucket this is");
                 }
@@ -241,7 +241,7 @@ impl NodeBucket {
     fn report_read_only(&self, catalogue: &CatalogueHandle, e: &ObjstoreError) {
         if self.bucket.access() == BucketAccess::Readable {
             let notice = BucketNotice {
-                cause: format!("the bucket {} cannot be written: {e}", self.bucket.place()),
+                cause: format!("the bucket {} cannot be written: {e}", self.bucket.location()),
                 advice:
                     "give this node the permission to write. Until then, its new samples stay in its memory \
                          and WAL"

@@ -83,7 +83,7 @@ impl BlockStorage {
     ) -> Result<BlockId, ImportError> {
         let view = self.view();
         let labelling =
-            Labelling::Cluster { own: self.own_blocks(), bucket: view.blocks(), tenant, adopts: true };
+            Labelling::Cluster { own: self.own_blocks(), bucket: view.blocks(), tenant, claims: true };
         import_block(source, labelling, self.import_target()).await
     }
 

@@ -52,14 +52,14 @@ type Digests = [Option<u64>; 2];
 pub struct SeenDigests(BTreeMap<String, Digests>);
 
 impl SeenDigests {
-    /// The place of the first of `peers` with news. All others without news count as dealt with.
+    /// The index of the first of `peers` with news. All others without news count as dealt with.
     fn first_with_news(&mut self, own: Digests, peers: &[(&Member, Digests)]) -> Option<usize> {
         let (before, mut first) = (std::mem::take(&mut self.0), None);
-        for (place, (peer, digests)) in peers.iter().enumerate() {
+        for (index, (peer, digests)) in peers.iter().enumerate() {
             let seen = before.get(&peer.name).copied().unwrap_or_default();
             let has_news = (0..2).any(|n| ![None, own[n], seen[n]].contains(&digests[n]));
             self.0.insert(peer.name.clone(), if has_news { seen } else { *digests });
-            first = first.or(has_news.then_some(place));
+            first = first.or(has_news.then_some(index));
         }
         first
     }
@@ -145,8 +145,8 @@ impl SharedListing {
         // Nodes begin at different peers, and with those that can answer.
         peers.sort_by_key(|(m, digests)| (digests[1].is_none(), m.name < me.name));
         let own = [Some(self.storage.view().digest()), Some(listing.digest)];
-        let Some(place) = seen.first_with_news(own, &peers) else { return false };
-        let ((peer, learned), asked_ns) = (peers[place], self.storage.clock.mono_ns());
+        let Some(index) = seen.first_with_news(own, &peers) else { return false };
+        let ((peer, learned), asked_ns) = (peers[index], self.storage.clock.mono_ns());
         let listing = if peer.is_alive() {
             self.peers.call::<ListingCall>(peer, &(), CALL_TIMEOUT).await.ok()
         } else {

@@ -224,7 +224,7 @@ impl Bucket {
             None => self.create_identity(&draft, how.fresh_id).await?,
         };
         if !known.is_empty() && id != *known && !self.shares_blocks_with(&draft).await? {
-            return Err(ObjstoreError::Replaced { path: self.place(), found: id });
+            return Err(ObjstoreError::Replaced { path: self.location(), found: id });
         }
         let _ = self.state.open.set(OpenBucket::new(store, id, identified));
         self.state.access.send_replace(BucketAccess::Readable);
@@ -242,7 +242,7 @@ impl Bucket {
             }
             Err(e) if draft.list_blocks().await?.is_empty() => Err(e),
             Err(_) => {
-                let hash = Labels::from_pairs([("place", &*self.place())]).hash64();
+                let hash = Labels::from_pairs([("place", &*self.location())]).hash64();
                 Ok((BlockId::from_parts(0, u128::from(hash)).to_string(), false))
             }
         }
@@ -321,7 +321,7 @@ impl Bucket {
     }
 
     /// Path or URL of the bucket, without secrets.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         match (&self.state.config, &self.local_root) {
             (Some(config), _) => config.full_place(),
             (None, Some(root)) => root.display().to_string(),
@@ -334,7 +334,7 @@ impl Bucket {
             "" => "This node has its bucket under another prefix".to_owned(),
             known => format!("This node knows one there ({known}). Is the volume mounted?"),
         };
-        ObjstoreError::Missing { place: self.place(), hint }
+        ObjstoreError::Missing { place: self.location(), hint }
     }
 }
 

@@ -48,11 +48,10 @@ pub async fn run(
     for (block, why) in damaged {
         tracing::error!(block = %block.id, err = %why, "block cannot be read and is not imported");
     }
-    let adopted = sound.len();
     let own = own_bucket(storage).await?;
     let view = storage.view();
     let labelling =
-        Labelling::Cluster { own: storage.own_blocks(), bucket: view.blocks(), tenant: None, adopts: true };
+        Labelling::Cluster { own: storage.own_blocks(), bucket: view.blocks(), tenant: None, claims: true };
     let (late, is_damaged) = import_wal(storage.clone(), shards, staging, times.clone()).await?;
     for block in sound.iter().chain(&late) {
         import_block(
@@ -74,7 +73,7 @@ pub async fn run(
     ImportedBlocks::of(&root, &sound).save()?;
     atomic_file::write(&root.join(MARKER), DONE.as_bytes())?;
     tracing::info!(
-        blocks = adopted,
+        blocks = sound.len(),
         late_blocks = late.len(),
         "import finished; the original files are unchanged"
     );

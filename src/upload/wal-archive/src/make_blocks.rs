@@ -74,13 +74,13 @@ impl WalRecovery {
     }
 
     /// Turns the archived objects into blocks, unless another node has done so.
-    pub async fn adopt(&self, log: &WalId) -> Result<RecoveryOutcome, StorageError> {
-        let result = self.recover(log).await;
+    pub async fn recover(&self, log: &WalId) -> Result<RecoveryOutcome, StorageError> {
+        let result = self.make_blocks(log).await;
         let _ = tokio::fs::remove_dir_all(self.scratch()).await;
         result
     }
 
-    async fn recover(&self, log: &WalId) -> Result<RecoveryOutcome, StorageError> {
+    async fn make_blocks(&self, log: &WalId) -> Result<RecoveryOutcome, StorageError> {
         let bucket = &self.storage.bucket;
         // Also those that a node behind a partition has written since the decision, because all are deleted.
         let objects = decisions::list_wal_objects(bucket, log).await?;

@@ -28,7 +28,7 @@ pub struct WalRecovery {
     /// Identity of this node's cluster, once it has one.
     pub cluster: Arc<dyn Fn() -> Option<ClusterId> + Send + Sync>,
     /// The number of this node's current WAL.
-    pub shipper: Arc<WalArchiveStats>,
+    pub archiver: Arc<WalArchiveStats>,
     /// Counters.
     pub stats: Arc<WalRecoveryStats>,
 }

@@ -103,13 +103,13 @@ fn is_only_reading(view: &ClusterView) -> bool {
 }
 
 impl WalRecovery {
-    fn occasion(&self) -> u64 {
+    fn trigger(&self) -> u64 {
         let of_lister = self.storage.catalogue.role.open_wals_of_lister();
-        scan_schedule::occasion(&(self.view)(), of_lister, self.shipper.log.load(Relaxed))
+        scan_schedule::trigger(&(self.view)(), of_lister, self.archiver.log.load(Relaxed))
     }
 
     /// The scan that is due now.
-    pub fn due(&self, memory: &RecoveryState) -> Option<Scan> {
+    pub fn due(&self, state: &RecoveryState) -> Option<Scan> {
         let (now_ns, is_lister) = (self.storage.clock.mono_ns(), self.storage.catalogue.role.is_lister());
         // An archive that stays unreadable is not worth a listing every few seconds.
         let is_old = |r: &IncompleteRecovery| {
@@ -117,22 +117,22 @@ impl WalRecovery {
         };
         let is_urgent = || {
             let view = (self.view)();
-            memory.origins.urgent(&view).any(|log| !memory.incomplete.get(log).is_some_and(is_old))
+            state.origins.urgent(&view).any(|log| !state.incomplete.get(log).is_some_and(is_old))
         };
-        memory.schedule.due(now_ns, self.silence_ns, self.occasion(), is_lister, is_urgent)
+        state.schedule.due(now_ns, self.silence_ns, self.trigger(), is_lister, is_urgent)
     }
 
     /// Runs a scan that `due` has returned.
-    pub async fn run_scan(&self, scan: Scan, memory: &mut RecoveryState) -> Result<(), StorageError> {
+    pub async fn run_scan(&self, scan: Scan, state: &mut RecoveryState) -> Result<(), StorageError> {
         let now_ns = self.storage.clock.mono_ns();
         if scan == Scan::Decisions
             && let Ok(decided) = decisions::list_decisions(&self.storage.bucket).await
-            && memory.schedule.is_unchanged(now_ns, &decided)
+            && state.schedule.is_unchanged(now_ns, &decided)
         {
             return Ok(());
         }
-        let outcome = self.scan_archives(memory).await;
-        memory.schedule.is_watching |= outcome.is_err();
+        let outcome = self.scan_archives(state).await;
+        state.schedule.is_watching |= outcome.is_err();
         outcome
     }
 
@@ -143,7 +143,7 @@ impl WalRecovery {
         role.set_open_wals(scan_schedule::open_wals_digest(&view, wals.clone()));
         wals.any(|(log, seen)| {
             if log.node == self.storage.node {
-                log.log != self.shipper.log.load(Relaxed)
+                log.log != self.archiver.log.load(Relaxed)
                     && (seen.last_segment.is_some() || seen.commit.is_some())
             } else {
                 let is_author = seen.last.as_ref().is_some_and(|(_, last)| last.by == self.storage.node);
@@ -154,31 +154,31 @@ impl WalRecovery {
     }
 
     /// Lists all archives, publishes what queries lack, and recovers the WALs that are due.
-    pub async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), StorageError> {
-        memory.schedule.begin_scan(self.storage.clock.mono_ns(), self.occasion());
-        if !memory.schedule.is_watching {
+    pub async fn scan_archives(&self, state: &mut RecoveryState) -> Result<(), StorageError> {
+        state.schedule.begin_scan(self.storage.clock.mono_ns(), self.trigger());
+        if !state.schedule.is_watching {
             // The time since the last scan is no silence: nobody has looked.
-            memory.watch.retain(|_| false);
+            state.watch.retain(|_| false);
         }
         let decided = decisions::list_decisions(&self.storage.bucket).await?;
-        memory.schedule.record_decisions(&decided);
+        state.schedule.record_decisions(&decided);
         let shipped = decisions::list_archived_objects(&self.storage.bucket).await?;
         let known = |log: &WalId| shipped.contains_key(log) || decided.contains_key(log);
-        memory.has_recoveries = decided.values().any(|d| d.committed);
-        memory.watch.retain(known);
-        memory.decisions.retain(|(log, _), _| known(log));
-        memory.done.retain(|log, _| known(log));
-        memory.archived = shipped.keys().cloned().collect();
+        state.has_recoveries = decided.values().any(|d| d.committed);
+        state.watch.retain(known);
+        state.decisions.retain(|(log, _), _| known(log));
+        state.done.retain(|log, _| known(log));
+        state.archived = shipped.keys().cloned().collect();
         let is_open =
             |log: &WalId| shipped.contains_key(log) && !decided.get(log).is_some_and(|d| d.committed);
-        memory.incomplete.retain(|log, _| is_open(log));
-        memory.failed.retain(|log, _| is_open(log));
+        state.incomplete.retain(|log, _| is_open(log));
+        state.failed.retain(|log, _| is_open(log));
         let failed =
             |log: &WalId, e| StorageError::context(format!("archived WAL {} of {}", log.log, log.node), e);
         let (mut states, mut listed, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
         for log in shipped.keys().chain(decided.keys()).collect::<BTreeSet<_>>() {
             let objects = shipped.get(log).cloned().unwrap_or_default();
-            let read = self.read_wal_state(memory, log, &objects.numbers, decided.get(log)).await;
+            let read = self.read_wal_state(state, log, &objects.numbers, decided.get(log)).await;
             if let Some(&last_segment) = objects.numbers.last() {
                 let cluster = read.as_ref().ok().and_then(|seen| seen.last.as_ref()?.1.cluster);
                 listed.push(ListedWal {
@@ -193,16 +193,16 @@ impl WalRecovery {
                 Err(e) => outcome = outcome.and(Err(failed(log, e))),
             }
         }
-        memory.unknown =
-            memory.origins.update(&(self.view)(), (self.cluster)(), &listed, self.storage.clock.now_ms());
-        memory.schedule.is_watching = self.note_open_wals(&states) || !memory.unknown.is_empty();
+        state.unknown =
+            state.origins.update(&(self.view)(), (self.cluster)(), &listed, self.storage.clock.now_ms());
+        state.schedule.is_watching = self.note_open_wals(&states) || !state.unknown.is_empty();
         // Before the recoveries, which take long.
-        self.publish_coverage(memory).await?;
-        let current = self.shipper.log.load(Relaxed);
+        self.publish_coverage(state).await?;
+        let current = self.archiver.log.load(Relaxed);
         if !(self.ready)() || current == 0 {
             return outcome;
         }
-        memory.schedule.has_acted = true;
+        state.schedule.has_acted = true;
         // Without conditional writes, two nodes could recover the same WAL.
         if self.storage.bucket.check_writable().is_err() || !self.storage.bucket.is_conditional() {
             return outcome;
@@ -210,32 +210,32 @@ impl WalRecovery {
         let is_guest = is_only_reading(&(self.view)());
         for (log, objects, seen) in states {
             if log.node != self.storage.node || log.log != current && !is_guest {
-                let done = self.check_wal(memory, log, &objects, seen).await;
+                let done = self.check_wal(state, log, &objects, seen).await;
                 outcome = outcome.and(done.map_err(|e| failed(log, e)));
             }
         }
-        outcome.and(self.publish_coverage(memory).await)
+        outcome.and(self.publish_coverage(state).await)
     }
 
     /// Publishes the result after a refresh of the list of blocks, so that whoever reads it sees the blocks
     /// too.
-    async fn publish_coverage(&self, memory: &RecoveryState) -> Result<(), StorageError> {
-        self.storage.view().status().set(BucketIssue::Recovery, memory.notice());
+    async fn publish_coverage(&self, state: &RecoveryState) -> Result<(), StorageError> {
+        self.storage.view().status().set(BucketIssue::Recovery, state.notice());
         let mut coverage = ArchiveCoverage::default();
-        let open = memory.unknown.iter().filter(|(log, _)| !memory.done.contains_key(*log));
+        let open = state.unknown.iter().filter(|(log, _)| !state.done.contains_key(*log));
         for (log, until) in open.filter(|_| self.storage.bucket.is_conditional()) {
-            if let Some(incomplete) = memory.incomplete.get(log) {
+            if let Some(incomplete) = state.incomplete.get(log) {
                 coverage.unreadable.insert(log.clone(), incomplete.missing);
             } else {
                 coverage.unknown.insert(log.clone(), *until);
             }
         }
-        for (log, until) in memory.done.iter().filter_map(|(log, until)| Some((log, (*until)?))) {
+        for (log, until) in state.done.iter().filter_map(|(log, until)| Some((log, (*until)?))) {
             // The WAL of a later disk says nothing about that of an earlier one.
             let is_open_before = |other: &WalId| {
-                other.node == log.node && other.log < log.log && !memory.done.contains_key(other)
+                other.node == log.node && other.log < log.log && !state.done.contains_key(other)
             };
-            if memory.archived.iter().any(is_open_before) {
+            if state.archived.iter().any(is_open_before) {
                 continue;
             }
             let of_node = coverage.recovered_until.entry(log.node.clone()).or_insert(until);
@@ -244,7 +244,7 @@ impl WalRecovery {
         let (catalogue, published) = (&self.storage.catalogue, self.storage.view().archives().clone());
         if *published != coverage {
             // Only a recovery makes blocks that the list may lack.
-            if memory.has_recoveries || !memory.incomplete.is_empty() || !published.unknown.is_empty() {
+            if state.has_recoveries || !state.incomplete.is_empty() || !published.unknown.is_empty() {
                 catalogue.refresh().await?;
             }
             catalogue.actor.set_coverage(coverage, TIMEOUT).await?;
@@ -260,40 +260,40 @@ impl WalRecovery {
     }
 
     /// How long this node waits for a sign of life before it recovers the WAL of another one, nanoseconds.
-    fn wait_ns(&self, memory: &RecoveryState, view: &ClusterView, log: &WalId) -> u64 {
+    fn wait_ns(&self, state: &RecoveryState, view: &ClusterView, log: &WalId) -> u64 {
         let rank = self.rank(view, log);
-        let is_urgent = memory.origins.is_urgent(view, log);
+        let is_urgent = state.origins.is_urgent(view, log);
         rank as u64 * RANK_NS + if is_urgent { self.urgent_silence_ns } else { self.silence_ns }
     }
 
     async fn check_wal(
         &self,
-        memory: &mut RecoveryState,
+        state: &mut RecoveryState,
         log: &WalId,
         objects: &ArchivedObjects,
         seen: ArchivedWalState,
     ) -> Result<(), StorageError> {
         if seen.commit.is_some() {
-            return self.finish(memory, log, &objects.numbers).await;
+            return self.finish(state, log, &objects.numbers).await;
         }
         let (view, me, now_ns) = ((self.view)(), &self.storage.node, self.storage.clock.mono_ns());
         let (author, process) = match &seen.last {
-            Some((_, RecoveryDecision { verdict: RecoveryVerdict::Adopted { .. }, by, .. })) => {
+            Some((_, RecoveryDecision { verdict: RecoveryVerdict::Recovered { .. }, by, .. })) => {
                 (by.clone(), view.members.get(by).map(|m| &**m))
             }
             _ => (log.node.clone(), writer(&view, log)),
         };
-        let own = author == *me || author == NOBODY && (log.node == *me || memory.failed.contains_key(log));
+        let own = author == *me || author == NOBODY && (log.node == *me || state.failed.contains_key(log));
         let alive = !own && process.is_some_and(|m| m.is_alive());
         if alive {
-            memory.failed.remove(log);
+            state.failed.remove(log);
         }
-        let (wait_ns, term) = (if own { 0 } else { self.wait_ns(memory, &view, log) }, seen.next_term());
-        let Some(action) = memory.watch.update_with_wait(now_ns, log, seen, alive, wait_ns) else {
+        let (wait_ns, term) = (if own { 0 } else { self.wait_ns(state, &view, log) }, seen.next_term());
+        let Some(action) = state.watch.update_with_wait(now_ns, log, seen, alive, wait_ns) else {
             return Ok(());
         };
-        if memory.incomplete.get(log).is_some_and(|r| r.attempts.contains(&objects.attempt()))
-            || memory.failed.get(log).is_some_and(|(_, next_ns)| now_ns < *next_ns)
+        if state.incomplete.get(log).is_some_and(|r| r.attempts.contains(&objects.attempt()))
+            || state.failed.get(log).is_some_and(|(_, next_ns)| now_ns < *next_ns)
         {
             return Ok(());
         }
@@ -304,7 +304,7 @@ impl WalRecovery {
         };
         let attempt = async {
             self.check_room(objects)?;
-            if let RecoveryAction::Adopt { term, through } = action {
+            if let RecoveryAction::Recover { term, through } = action {
                 if !self.decide(log, term, through, me).await? {
                     return Ok(RecoveryOutcome::ByAnother);
                 }
@@ -316,15 +316,15 @@ impl WalRecovery {
                     "recovering the archived WAL of a dead node"
                 );
             }
-            self.adopt(log).await
+            self.recover(log).await
         };
         let result: Result<_, StorageError> = attempt.await;
-        memory.failed.remove(log);
+        state.failed.remove(log);
         match result {
-            Ok(outcome) => self.conclude(memory, log, outcome).await,
+            Ok(outcome) => self.conclude(state, log, outcome).await,
             Err(why) => {
                 let pause_ns = self.storage.clock.mono_ns().saturating_sub(now_ns) * (1 + PAUSE_FACTOR);
-                memory.failed.insert(log.clone(), (why.to_string(), now_ns + pause_ns));
+                state.failed.insert(log.clone(), (why.to_string(), now_ns + pause_ns));
                 if let Some((term, through)) = release {
                     // If this fails too, the next failure repeats it.
                     let _ = self.decide(log, term, through, NOBODY).await;
@@ -337,17 +337,17 @@ impl WalRecovery {
     /// Takes the outcome of a recovery. The warning about a whole WAL ends at once, before its objects are deleted.
     async fn conclude(
         &self,
-        memory: &mut RecoveryState,
+        state: &mut RecoveryState,
         log: &WalId,
         outcome: RecoveryOutcome,
     ) -> Result<(), StorageError> {
         match outcome {
             RecoveryOutcome::ByAnother => {}
-            RecoveryOutcome::Incomplete(record) => drop(memory.incomplete.insert(log.clone(), record)),
+            RecoveryOutcome::Incomplete(record) => drop(state.incomplete.insert(log.clone(), record)),
             RecoveryOutcome::Whole { settled, numbers, blocks } => {
-                memory.done.insert(log.clone(), settled);
-                memory.incomplete.remove(log);
-                self.publish_coverage(memory).await?;
+                state.done.insert(log.clone(), settled);
+                state.incomplete.remove(log);
+                self.publish_coverage(state).await?;
                 self.remove_archive(log, &numbers).await?;
                 self.stats.logs.fetch_add(1, Relaxed);
                 self.stats.blocks.fetch_add(blocks as u64, Relaxed);
@@ -364,14 +364,14 @@ impl WalRecovery {
 
     /// Writes the decision that `by` recovers a WAL. Returns `false` when another node was first.
     async fn decide(&self, log: &WalId, term: u64, through: u64, by: &str) -> Result<bool, StorageError> {
-        let (verdict, by) = (RecoveryVerdict::Adopted { through }, by.to_owned());
+        let (verdict, by) = (RecoveryVerdict::Recovered { through }, by.to_owned());
         let decision = RecoveryDecision { verdict, by, generation: self.generation, cluster: None };
         decisions::create_decision(&self.storage.bucket, log, term, &decision).await
     }
 
     async fn read_wal_state(
         &self,
-        memory: &mut RecoveryState,
+        state: &mut RecoveryState,
         log: &WalId,
         numbers: &[u64],
         decided: Option<&WalDecisions>,
@@ -381,18 +381,18 @@ impl WalRecovery {
         let Some(decided) = decided else { return Ok(seen) };
         if let Some(term) = decided.last {
             let key = (log.clone(), term);
-            if !memory.decisions.contains_key(&key)
+            if !state.decisions.contains_key(&key)
                 && let Some(decision) = decisions::read_decision(&self.storage.bucket, log, term).await?
             {
-                memory.decisions.insert(key.clone(), decision);
+                state.decisions.insert(key.clone(), decision);
             }
-            seen.last = memory.decisions.get(&key).map(|d| (term, d.clone()));
+            seen.last = state.decisions.get(&key).map(|d| (term, d.clone()));
         }
         if decided.is_incomplete && !decided.committed && !numbers.is_empty() {
             let record = objects::read_json(&self.storage.bucket, &IncompleteRecovery::key(log)).await?;
-            memory.incomplete.extend(record.map(|record| (log.clone(), record)));
+            state.incomplete.extend(record.map(|record| (log.clone(), record)));
         }
-        if decided.committed && numbers.is_empty() && memory.done.contains_key(log) {
+        if decided.committed && numbers.is_empty() && state.done.contains_key(log) {
             seen.commit = Some(RecoveredBlocks::new(Vec::new(), "", None).first);
         } else if decided.committed {
             seen.commit = decisions::read_recovered_blocks(&self.storage.bucket, log).await?.map(|c| c.first);
@@ -404,17 +404,17 @@ impl WalRecovery {
     /// the other node stopped before it was done.
     async fn finish(
         &self,
-        memory: &mut RecoveryState,
+        state: &mut RecoveryState,
         log: &WalId,
         numbers: &[u64],
     ) -> Result<(), StorageError> {
         if numbers.is_empty() {
-            memory.unfinished.remove(log);
+            state.unfinished.remove(log);
             // The objects were deleted after all `meta.json` files had been written.
-            if !memory.done.contains_key(log)
+            if !state.done.contains_key(log)
                 && let Some(committed) = decisions::read_recovered_blocks(&self.storage.bucket, log).await?
             {
-                memory.done.insert(log.clone(), committed.settled);
+                state.done.insert(log.clone(), committed.settled);
             }
             // For a lost disk, the commit record tells every node that its data is not missing.
             return if log.node == self.storage.node && writer(&(self.view)(), log).is_some() {
@@ -423,7 +423,7 @@ impl WalRecovery {
                 Ok(())
             };
         }
-        if memory.unfinished.insert(log.clone()) {
+        if state.unfinished.insert(log.clone()) {
             return Ok(());
         }
         let Some(committed) = decisions::read_recovered_blocks(&self.storage.bucket, log).await? else {

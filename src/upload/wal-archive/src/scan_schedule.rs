@@ -35,8 +35,8 @@ pub struct ScanSchedule {
     /// The last look of either kind.
     looked_ns: Option<u64>,
     scanned_ns: u64,
-    /// `occasion` at the last scan.
-    occasion: u64,
+    /// `trigger` at the last scan.
+    trigger: u64,
     decided: BTreeMap<WalId, WalDecisions>,
     /// Whether the last two scans found the same decisions. The first object of a WAL comes after its decision.
     is_steady: bool,
@@ -54,17 +54,17 @@ fn digest(value: impl Hash) -> u64 {
 
 /// Changes when every node should scan: with the members that are lost, the open WALs that the lister reports, and the
 /// number of this node's own WAL.
-pub fn occasion(view: &ClusterView, open_wals_of_lister: u64, own_wal: u64) -> u64 {
+pub fn trigger(view: &ClusterView, open_wals_of_lister: u64, own_wal: u64) -> u64 {
     let lost = view.peers().filter(|m| !m.is_alive() && m.record.may_hold_from().is_some());
     digest((Vec::from_iter(lost.map(|m| (&m.name, m.generation))), open_wals_of_lister, own_wal))
 }
 
 /// Whether the WAL of another node is open.
 pub fn is_open(view: &ClusterView, log: &WalId, seen: &ArchivedWalState) -> bool {
-    let is_adopted = seen.last.as_ref().is_some_and(|(_, last)| last.verdict != RecoveryVerdict::Resumed);
+    let is_taken_over = seen.last.as_ref().is_some_and(|(_, last)| last.verdict != RecoveryVerdict::Resumed);
     match seen.last_segment {
-        Some(_) => is_adopted || !writer(view, log).is_some_and(|m| m.is_alive()),
-        None => is_adopted && seen.commit.is_none(),
+        Some(_) => is_taken_over || !writer(view, log).is_some_and(|m| m.is_alive()),
+        None => is_taken_over && seen.commit.is_none(),
     }
 }
 
@@ -86,7 +86,7 @@ impl ScanSchedule {
         &self,
         now_ns: u64,
         silence_ns: u64,
-        occasion: u64,
+        trigger: u64,
         is_lister: bool,
         is_urgent: impl Fn() -> bool,
     ) -> Option<Scan> {
@@ -96,7 +96,7 @@ impl ScanSchedule {
         if !is_regular && age_ns < URGENT_INTERVAL_NS {
             return None;
         }
-        if !self.has_acted || occasion != self.occasion || self.is_watching && (is_regular || is_urgent()) {
+        if !self.has_acted || trigger != self.trigger || self.is_watching && (is_regular || is_urgent()) {
             return Some(Scan::All);
         }
         let is_known = self.is_steady && now_ns.saturating_sub(self.scanned_ns) < silence_ns;
@@ -110,9 +110,9 @@ impl ScanSchedule {
     }
 
     /// Records the beginning of a scan.
-    pub fn begin_scan(&mut self, now_ns: u64, occasion: u64) {
-        (self.looked_ns, self.scanned_ns, self.occasion, self.has_acted) =
-            (Some(now_ns), now_ns, occasion, false);
+    pub fn begin_scan(&mut self, now_ns: u64, trigger: u64) {
+        (self.looked_ns, self.scanned_ns, self.trigger, self.has_acted) =
+            (Some(now_ns), now_ns, trigger, false);
     }
 
     /// Records the decisions that a scan has found.
@@ -133,14 +133,14 @@ mod tests {
     const SECOND_NS: u64 = 1_000_000_000;
 
     /// The seconds of the full scans in twenty minutes, and the number of looks at the decisions.
-    fn scans(is_lister: bool, is_watching: bool, occasion_from: u64) -> (Vec<u64>, usize) {
+    fn scans(is_lister: bool, is_watching: bool, trigger_from: u64) -> (Vec<u64>, usize) {
         let decided = BTreeMap::from([(WalId { node: "a".into(), log: 1 }, WalDecisions::default())]);
         let (mut schedule, mut scans, mut looks) = (ScanSchedule::default(), Vec::new(), 0);
         for second in 0..1200 {
-            let (now_ns, occasion) = (second * SECOND_NS, u64::from(second >= occasion_from));
-            match schedule.due(now_ns, SILENCE_NS, occasion, is_lister, || false) {
+            let (now_ns, trigger) = (second * SECOND_NS, u64::from(second >= trigger_from));
+            match schedule.due(now_ns, SILENCE_NS, trigger, is_lister, || false) {
                 Some(Scan::All) => {
-                    schedule.begin_scan(now_ns, occasion);
+                    schedule.begin_scan(now_ns, trigger);
                     schedule.record_decisions(&decided);
                     (schedule.has_acted, schedule.is_watching) = (true, is_watching);
                     scans.push(second);
@@ -169,7 +169,7 @@ mod tests {
         let b = member("b", "z", 1);
         let alive = view_of("a", [b.clone()]);
         let dead = view_of("a", [Member { liveness: Liveness::Dead { since: 0 }, ..b }]);
-        assert_ne!(occasion(&alive, 0, 1), occasion(&dead, 0, 1));
+        assert_ne!(trigger(&alive, 0, 1), trigger(&dead, 0, 1));
         let digest = |view, seen| open_wals_digest(view, [(&log, &seen)].into_iter());
         assert_eq!(digest(&alive, written(1)), 0);
         assert_eq!(digest(&dead, ArchivedWalState::default()), 0, "nothing is archived");

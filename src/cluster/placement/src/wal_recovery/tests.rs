@@ -19,7 +19,7 @@ fn keys_sort_by_number_and_decisions_read_back() {
     assert!(log().decision_key(9) < log().decision_key(10) && log().decision_key(10) < log().commit_key());
     for d in [
         decision(RecoveryVerdict::Resumed, "a", 1),
-        decision(RecoveryVerdict::Adopted { through: 4 }, "b", 2),
+        decision(RecoveryVerdict::Recovered { through: 4 }, "b", 2),
     ] {
         let text = serde_json::to_string(&d).unwrap();
         assert_eq!(serde_json::from_str::<RecoveryDecision>(&text).unwrap(), d);
@@ -29,7 +29,7 @@ fn keys_sort_by_number_and_decisions_read_back() {
 }
 
 #[test]
-fn only_silence_is_adopted() {
+fn only_silence_is_recovered() {
     let mut w = RecoveryWatcher::new(SILENCE_NS);
     let mut seen = ArchivedWalState { last_segment: Some(2), ..ArchivedWalState::default() };
     assert_eq!(w.update(0, &log(), seen.clone(), false, 0), None);
@@ -37,7 +37,7 @@ fn only_silence_is_adopted() {
     assert_eq!(w.update(600 * S, &log(), seen.clone(), false, 1), None, "the next in rank waits longer");
     assert_eq!(
         w.update(600 * S, &log(), seen.clone(), false, 0),
-        Some(RecoveryAction::Adopt { term: 0, through: 2 })
+        Some(RecoveryAction::Recover { term: 0, through: 2 })
     );
     assert_eq!(w.update(601 * S, &log(), seen.clone(), true, 0), None, "gossip hears it");
     assert_eq!(w.update(1200 * S, &log(), seen.clone(), false, 0), None);
@@ -45,9 +45,9 @@ fn only_silence_is_adopted() {
     assert_eq!(w.update(1210 * S, &log(), seen.clone(), false, 0), None, "it came back: from the start");
     assert_eq!(
         w.update(1810 * S, &log(), seen.clone(), false, 0),
-        Some(RecoveryAction::Adopt { term: 1, through: 2 })
+        Some(RecoveryAction::Recover { term: 1, through: 2 })
     );
-    seen.last = Some((1, decision(RecoveryVerdict::Adopted { through: 2 }, "b", 1)));
+    seen.last = Some((1, decision(RecoveryVerdict::Recovered { through: 2 }, "b", 1)));
     assert_eq!(w.update(1811 * S, &log(), seen.clone(), true, 0), None, "b works on it");
     assert_eq!(
         w.update(3000 * S, &log(), seen.clone(), false, 0),
@@ -76,13 +76,13 @@ fn a_returning_node_resumes_or_obeys() {
         ResumeAction::Resume { term: 1 },
         "each start is a sign of life"
     );
-    seen.last = Some((1, decision(RecoveryVerdict::Adopted { through: 9 }, "b", 1)));
+    seen.last = Some((1, decision(RecoveryVerdict::Recovered { through: 9 }, "b", 1)));
     assert_eq!(resume_action(&log(), 6, &seen), ResumeAction::AcceptRecovery { through: 9, block: None });
 }
 
 #[test]
 fn lost_replies_and_transient_refusals_are_judged_by_reading() {
-    let mine = decision(RecoveryVerdict::Adopted { through: 1 }, "b", 2);
+    let mine = decision(RecoveryVerdict::Recovered { through: 1 }, "b", 2);
     assert_eq!(decide_outcome(&mine, &CreateResult::Won), DecisionOutcome::Won);
     assert_eq!(decide_outcome(&mine, &CreateResult::Holds(mine.clone())), DecisionOutcome::Won);
     assert_eq!(
@@ -114,9 +114,9 @@ fn exactly_one_wins_in_every_interleaving() {
         if !known.insert(m.clone()) || m.chain.len() > 4 {
             continue;
         }
-        let adopted: Vec<usize> = (0..m.chain.len()).filter(|i| m.chain[*i] != NODE as u8).collect();
-        assert!(adopted.len() <= 1, "{:?}", m.chain);
-        assert!(adopted.first().is_none_or(|i| i + 1 == m.chain.len()), "{:?}", m.chain);
+        let recovered: Vec<usize> = (0..m.chain.len()).filter(|i| m.chain[*i] != NODE as u8).collect();
+        assert!(recovered.len() <= 1, "{:?}", m.chain);
+        assert!(recovered.first().is_none_or(|i| i + 1 == m.chain.len()), "{:?}", m.chain);
         assert_eq!(m.won.iter().map(|w| usize::from(*w)).sum::<usize>(), m.chain.len());
         for who in 0..3 {
             let mut next = m.clone();
@@ -136,7 +136,7 @@ fn exactly_one_wins_in_every_interleaving() {
 fn act(m: &mut Model, who: usize, term: usize) {
     let decision_of = |i: usize| match m.chain[i] as usize {
         NODE => decision(RecoveryVerdict::Resumed, "a", i as u64),
-        other => decision(RecoveryVerdict::Adopted { through: 1 }, &format!("adopter {other}"), 0),
+        other => decision(RecoveryVerdict::Recovered { through: 1 }, &format!("peer {other}"), 0),
     };
     let last = term.checked_sub(1).map(|i| (i as u64, decision_of(i)));
     let seen = ArchivedWalState { last_segment: Some(1), last, commit: None };
@@ -145,7 +145,7 @@ fn act(m: &mut Model, who: usize, term: usize) {
     } else {
         let mut w = RecoveryWatcher::new(0);
         w.update(0, &log(), seen.clone(), false, 0);
-        matches!(w.update(0, &log(), seen.clone(), false, 0), Some(RecoveryAction::Adopt { .. }))
+        matches!(w.update(0, &log(), seen.clone(), false, 0), Some(RecoveryAction::Recover { .. }))
     };
     assert!(!wants || seen.next_term() == term as u64);
     // Create-if-absent.

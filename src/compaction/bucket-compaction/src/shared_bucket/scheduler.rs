@@ -253,7 +253,7 @@ impl CompactionScheduler {
         Some(self.setup.own_blocks.as_ref()?.owners_by_records()?.with_blocks(blocks))
     }
 
-    /// Updates the status of the groups with pending steps, and starts those whose turn has come. Returns true if it
+    /// Updates the status of the groups with pending steps, and starts those that are due here. Returns true if it
     /// has stopped at such a group, because `snapshot` is an estimate.
     async fn visit_groups(&mut self, snapshot: &BucketSnapshot, basis: Basis) -> Result<bool, StorageError> {
         let (now_ms, clean) = (self.setup.worker.clock.now_ms(), basis == Basis::Scan { clean: true });
@@ -286,11 +286,11 @@ impl CompactionScheduler {
                 next: step.to_string(),
                 ..CompactionJob::default()
             };
-            if let Some((place, term)) = self.turn_for(&mut job, terms).await? {
+            if let Some((permit, term)) = self.permit_for(&mut job, terms).await? {
                 if basis == Basis::Estimate {
                     return Ok(true);
                 }
-                self.start_group(group, snapshot.short.clone(), place, term, &mut job).await?;
+                self.start_group(group, snapshot.short.clone(), permit, term, &mut job).await?;
             }
             listed.push(job.shown(&step, backlog));
             jobs.push(job);
@@ -351,7 +351,7 @@ impl CompactionScheduler {
         Ok(seen)
     }
 
-    /// The term with which to take the lease of a group, if that is free and it is this node's turn.
+    /// The term with which to take the lease of a group, if that is free and this node has waited for its rank.
     async fn free_term(
         &mut self,
         job: &mut CompactionJob,
@@ -364,30 +364,30 @@ impl CompactionScheduler {
         Ok(watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns))
     }
 
-    /// A place and a term for the work on a group, if this node should begin it now.
-    async fn turn_for(
+    /// A permit and a term for the work on a group, if this node should begin it now.
+    async fn permit_for(
         &mut self,
         job: &mut CompactionJob,
         terms: &[u64],
     ) -> Result<Option<(OwnedSemaphorePermit, u64)>, StorageError> {
-        let place = if self.running.groups.lock().contains(&job.group) {
+        let permit = if self.running.groups.lock().contains(&job.group) {
             None
         } else {
             self.running.permits.clone().try_acquire_owned().ok()
         };
-        let Some(place) = place else {
+        let Some(permit) = permit else {
             "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);
             return self.read_lease_state(&job.group.clone(), terms, job).await.map(|_| None);
         };
         "another node will take it".clone_into(&mut job.waits);
-        Ok(self.free_term(job, terms).await?.map(|term| (place, term)))
+        Ok(self.free_term(job, terms).await?.map(|term| (permit, term)))
     }
 
     async fn start_group(
         &mut self,
         group: CompactionGroup,
         short: BTreeSet<BlockId>,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
         term: u64,
         job: &mut CompactionJob,
     ) -> Result<(), StorageError> {
@@ -409,13 +409,13 @@ impl CompactionScheduler {
             );
         }
         (job.leader, job.term, job.waits) = (self.setup.leases.owner.clone(), term, String::new());
-        let turn = GroupPermit::begin(&self.running, &group.id, place);
+        let permit = GroupPermit::begin(&self.running, &group.id, permit);
         let work = GroupWorker::new(self.setup.worker.clone(), group.policy, guard, group.blocks, short)?;
         activity.show(&run, &work.progress);
         let setup = self.setup.clone();
         self.setup.leases.net.spawn(async move {
             run_group(work, &run, &setup).await;
-            drop(turn);
+            drop(permit);
         });
         Ok(())
     }
@@ -454,13 +454,13 @@ impl CompactionScheduler {
 struct GroupPermit {
     running: Arc<RunningWork>,
     group: String,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl GroupPermit {
-    fn begin(running: &Arc<RunningWork>, group: &str, place: OwnedSemaphorePermit) -> Self {
+    fn begin(running: &Arc<RunningWork>, group: &str, permit: OwnedSemaphorePermit) -> Self {
         running.groups.lock().insert(group.to_owned());
-        Self { running: running.clone(), group: group.to_owned(), _place: place }
+        Self { running: running.clone(), group: group.to_owned(), _permit: permit }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Uploads the full segments of an output block while the rest of it is written.
 //!
 //! The merge runs on its own thread and hands over finished files. Bound: one file waits while another is uploaded;
-//! the merge waits for a free place.
+//! the merge waits until the queue has room.
 
 use std::fs::File;
 use std::io::Error;

@@ -77,7 +77,7 @@ impl InstallationSetup {
             if !self.is_guest && bucket.access() == BucketAccess::Writable {
                 records.own.written_ms = self.storage.clock.now_ms();
                 within(timeout, records.write(bucket, &replaced)).await?;
-                // Of two clusters that found the same place free, at least one sees the other.
+                // Of two clusters that found the same installation free, at least one sees the other.
                 let (again, own) = (read().await?.others, &mut records.own);
                 let is_new =
                     |other: &&ClusterRecord| records.others.iter().all(|o| o.cluster != other.cluster);
@@ -101,7 +101,10 @@ impl InstallationSetup {
     pub(super) fn report_unclaimed(&self, why: &ClaimError) {
         let status = self.storage.view().status().clone();
         let notice = (!status.notices().contains_key(&BucketIssue::Read)).then(|| BucketNotice {
-            cause: format!("this node does not write to the bucket {}: {why}", self.storage.bucket.place()),
+            cause: format!(
+                "this node does not write to the bucket {}: {why}",
+                self.storage.bucket.location()
+            ),
             advice: "correct that. Until then, its new samples stay in its memory and WAL".to_owned(),
         });
         status.set(BucketIssue::Installation, notice);

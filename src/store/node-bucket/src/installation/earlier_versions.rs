@@ -13,7 +13,7 @@ use koios_wal_archive::{archive_object, decisions};
 pub(super) const ARCHIVE_SILENCE: Duration = Duration::from_secs(40);
 const FIRST_READ_CHECK: Duration = Duration::from_millis(50);
 
-/// The clusters with archived WALs in the place of the first installation, as records.
+/// The clusters with archived WALs in the folder of the first installation, as records.
 pub(super) async fn archiving_clusters(storage: &BlockStorage) -> Result<Vec<ClusterRecord>, StorageError> {
     let bucket = storage.bucket.for_installation(Some(FIRST_INSTALLATION));
     let mut wals = Vec::from_iter(decisions::list_archived_objects(&bucket).await?);

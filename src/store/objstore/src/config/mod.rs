@@ -123,7 +123,7 @@ impl BucketConfig {
 
     /// Where the store is, without `prefix` and without secrets: an absolute path or a URL. Equal for configurations of
     /// the same store that differ only in other settings.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         match &self.provider {
             Provider::Filesystem(dir) => {
                 std::path::absolute(dir).unwrap_or_else(|_| dir.clone()).display().to_string()
@@ -137,7 +137,7 @@ impl BucketConfig {
     /// `place` with the prefix.
     pub fn full_place(&self) -> String {
         let separator = if self.prefix.is_empty() { "" } else { "/" };
-        [&*self.place(), separator, &*self.prefix].concat()
+        [&*self.location(), separator, &*self.prefix].concat()
     }
 
     /// Parses the YAML. A relative directory starts at `base`, and `env` returns the variables for `$(NAME)`.

@@ -29,7 +29,7 @@ pub enum Labelling<'a> {
         /// The tenant of a block without labels; `None` for the default one.
         tenant: Option<&'a str>,
         /// Whether a block of Koios becomes one of this cluster, whichever it names.
-        adopts: bool,
+        claims: bool,
     },
 }
 
@@ -42,7 +42,7 @@ impl Labelling<'_> {
                 let thanos = meta.thanos.get_or_insert_with(|| with_files(section.clone(), files));
                 thanos.labels.clone_from(&section.labels);
             }
-            Self::Cluster { own, bucket, tenant, adopts } => {
+            Self::Cluster { own, bucket, tenant, claims } => {
                 if meta.external_labels().is_empty() {
                     let thanos = meta.thanos.get_or_insert_with(|| with_files(ThanosMeta::default(), files));
                     thanos.labels = cluster_labels(own, tenant);
@@ -52,7 +52,7 @@ impl Labelling<'_> {
                     let origin = meta.compaction.sources.first().copied().unwrap_or(meta.ulid);
                     let thanos = meta.thanos.get_or_insert_default();
                     own.name_slot(thanos, origin, bucket);
-                    if let Some(cluster) = own.cluster().filter(|id| adopts && !id.is_empty()) {
+                    if let Some(cluster) = own.cluster().filter(|id| claims && !id.is_empty()) {
                         thanos.set_cluster(&cluster);
                     }
                 }

@@ -54,7 +54,7 @@ async fn every_source_reaches_every_target_with_its_labels_and_stays_as_it_is() 
     let of = |bucket| BlockSource::Bucket { bucket, id: id(1), scratch: &scratch, rate: None };
     let own = OwnBlocks::of_cluster(Labels::from_pairs([("site", "a")]), Arc::new(|| "c".to_owned()));
     let labelling =
-        Labelling::Cluster { own: &own, bucket: &BTreeMap::new(), tenant: Some("t"), adopts: true };
+        Labelling::Cluster { own: &own, bucket: &BTreeMap::new(), tenant: Some("t"), claims: true };
     for source in [BlockSource::Directory(&block, Check::Samples), of(&local), of(&remote)] {
         for kind in 0..3 {
             let root = tempfile::tempdir().unwrap();

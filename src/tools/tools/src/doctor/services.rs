@@ -97,7 +97,7 @@ pub(super) async fn open_bucket(bucket: Option<Bucket>) -> Vec<Finding> {
     let Some(bucket) = bucket else {
         return vec![Finding::skipped("bucket", "none is configured, so blocks stay on the local disk")];
     };
-    let (clock, place) = (SystemClock::shared(), bucket.place());
+    let (clock, place) = (SystemClock::shared(), bucket.location());
     let before = clock.now_ms();
     let unique = BlockId::from_parts(before.unsigned_abs(), RandomState::new().hash_one(before).into());
     let test = async { (bucket.test_rights(unique).await, clock.now_ms()) };
