@@ -9,7 +9,7 @@
 //! a node that runs the rounds of `scheduler`. The command `koios bucket compact --once` uses the same code.
 //! Any number of processes may do this at the same time.
 
-mod block_merger;
+pub(crate) mod block_merger;
 pub mod bucket_scanner;
 pub mod cleanup;
 pub mod delete_series;
