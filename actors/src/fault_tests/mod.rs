@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use koios_faulty_store::{FaultyStore, StoreFault};
 use koios_heads::HeadViews;
 use koios_model::{Labels, ManualClock};
 use koios_node_storage::{BlockStorage, NodeStorage, StorageError};
-use koios_objstore::faulty_store::{FaultyStore, StoreFault};
 use koios_objstore::{Bucket, BucketConfig};
 use koios_store::BlockPool;
 use koios_tsdb::{Shard, ShardOptions};

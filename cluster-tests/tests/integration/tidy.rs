@@ -70,6 +70,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("tools", 10, &[]),
     ("node", 11, &[]),
     ("simulator", 11, &[]),
+    ("faulty-store", 11, &[]),
     ("testing", 11, &[]),
     ("cluster-tests", 12, &[]),
 ];
@@ -92,7 +93,7 @@ const LIBRARIES: [(&str, &[&str]); 6] = [
     ("actix-rt", &["actors", "security"]),
     ("actix-web", &["http", "security", "node"]),
     ("chitchat", &["cluster"]),
-    ("object_store", &["objstore"]),
+    ("object_store", &["objstore", "faulty-store"]),
     (
         "tonic",
         &[
@@ -172,8 +173,16 @@ fn manifests() -> BTreeMap<String, Vec<String>> {
     let inside = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|e| e.expect("entry").path());
     let mut dirs = Vec::from_iter(inside(root.join("src")).flat_map(inside));
     dirs.extend(
-        ["src/node", "actors", "proto", "cluster-tests", "cluster-tests/simulator", "cluster-tests/testing"]
-            .map(|d| root.join(d)),
+        [
+            "src/node",
+            "actors",
+            "proto",
+            "cluster-tests",
+            "cluster-tests/faulty-store",
+            "cluster-tests/simulator",
+            "cluster-tests/testing",
+        ]
+        .map(|d| root.join(d)),
     );
     for dir in dirs.into_iter().filter(|d| d.join("Cargo.toml").exists()) {
         let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -341,7 +341,7 @@ impl Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faulty_store::{FaultyStore, StoreFault};
+    use koios_faulty_store::{FaultyStore, StoreFault};
 
     fn how(n: u64, may_create: bool) -> ConnectOptions {
         ConnectOptions { fresh_id: BlockId::from_parts(n, 0), may_create }

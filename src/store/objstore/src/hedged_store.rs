@@ -255,7 +255,7 @@ impl ObjectStore for HedgedStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faulty_store::{FaultyStore, StoreFault};
+    use koios_faulty_store::{FaultyStore, StoreFault};
 
     const HEDGING: HedgingConfig = HedgingConfig { up_to: 2, quantile: 0.9 };
 

@@ -1,9 +1,8 @@
 //! The bucket: one interface for local directories and object stores, with the same layout as Thanos.
 //!
 //! Owns opening a bucket from Thanos' YAML (`config`, `open_store`, `connect`), its identity, listing blocks, uploading a
-//! block so that an incomplete one is never visible (`meta.json` last), downloading blocks, create-if-absent, reads that
-//! are repeated when they are late (`hedged_store`, `read_race`), and a store with simulated faults for tests
-//! (`faulty_store`). All objects that only Koios uses are
+//! block so that an incomplete one is never visible (`meta.json` last), downloading blocks, create-if-absent, and reads that
+//! are repeated when they are late (`hedged_store`, `read_race`). All objects that only Koios uses are
 //! below `_koios/`, some of them once for each `installation`.
 //!
 //! Knows nothing of the content of a block.
@@ -15,7 +14,6 @@ pub mod coalesce_ranges;
 pub mod config;
 pub mod connect;
 pub mod error;
-pub mod faulty_store;
 mod gcs;
 mod hedged_store;
 pub mod identity;

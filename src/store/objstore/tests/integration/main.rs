@@ -4,3 +4,4 @@ mod credentials;
 mod gcs;
 mod requests;
 mod server;
+mod store_faults;

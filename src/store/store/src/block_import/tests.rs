@@ -7,10 +7,10 @@ use std::sync::Arc;
 use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockMetaExtras, BlockWriter};
 use koios_compact::coordination::decision;
+use koios_faulty_store::FaultyStore;
 use koios_model::SampleColumns;
 use koios_objstore::BucketConfig;
 use koios_objstore::block_transfer::upload_block;
-use koios_objstore::faulty_store::FaultyStore;
 
 use super::*;
 use crate::OwnBlocks;

@@ -1,15 +1,15 @@
 //! Faults of a bucket, scenario by scenario, and their effect on the catalogue and the block pool.
 //!
-//! `koios_objstore::faulty_store` simulates the faults. Nothing may be lost, duplicated, removed too early or locked
+//! `koios_faulty_store` simulates the faults. Nothing may be lost, duplicated, removed too early or locked
 //! for ever.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_chunk::encode_floats;
+use koios_faulty_store::StoreFault;
 use koios_model::{BlockId, Labels, ManualClock, SystemClock};
 use koios_objstore::block_transfer::{self, delete_block, upload_block};
-use koios_objstore::faulty_store::StoreFault;
 use koios_objstore::{Bucket, BucketConfig, ObjstoreError};
 use koios_store::{BlockPool, Catalogue, StoreError, VisibilityDelays};
 

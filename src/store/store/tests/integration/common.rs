@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use koios_block::{Block, BlockMetaExtras, BlockWriter};
 use koios_chunk::Chunk;
+use koios_faulty_store::FaultyStore;
 use koios_model::{BlockId, Labels, Matcher};
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::upload_block;
-use koios_objstore::faulty_store::FaultyStore;
 use koios_store::served_block::SharedBlock;
 use koios_store::{BlockPool, ExternalLabelMode, PrefetchDepth, PrefetchRequest, StoreError};
 

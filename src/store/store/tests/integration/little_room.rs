@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use koios_chunk::encode_floats;
+use koios_faulty_store::StoreFault;
 use koios_model::Labels;
 use koios_objstore::ObjstoreError;
-use koios_objstore::faulty_store::StoreFault;
 use koios_store::disk_room::FileSystemRoom;
 use koios_store::{BlockPool, PrefetchDepth, StoreError};
 

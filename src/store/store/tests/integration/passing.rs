@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 
 use koios_block::{Block, MergeIndexWriter, SegmentWriter, SequentialReader};
 use koios_chunk::{Chunk, encode_floats};
+use koios_faulty_store::StoreFault;
 use koios_model::Labels;
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::upload_block;
-use koios_objstore::faulty_store::StoreFault;
 use koios_store::StreamingBlockReader;
 use koios_store::fetch_stats::BlockPart;
 use tokio::runtime::Handle;

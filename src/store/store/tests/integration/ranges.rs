@@ -10,9 +10,9 @@ use std::sync::atomic::Ordering;
 
 use koios_block::{Block, index_parts};
 use koios_chunk::encode_floats;
+use koios_faulty_store::StoreFault;
 use koios_model::{Labels, MatchType, Matcher};
 use koios_objstore::ObjstoreError;
-use koios_objstore::faulty_store::StoreFault;
 use koios_store::disk_room::FileSystemRoom;
 use koios_store::fetch_stats::BlockPart;
 use koios_store::served_block::SharedBlock;
