@@ -128,3 +128,35 @@ async fn in_redis_with_tls_a_password_and_a_sentinel() {
     );
     check(dir.path(), flag, Some(redis)).await;
 }
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn in_a_redis_cluster_whose_listed_server_has_no_keys() {
+    require(&["redis-server", "redis-cli"]);
+    let (dir, [seed, seed_bus, owner, owner_bus]) = (scratch(), free_ports());
+    let mut servers = Vec::new();
+    for (port, bus) in [(seed, seed_bus), (owner, owner_bus)] {
+        let flags = format!(
+            "--dir {} --bind 127.0.0.1 --port {port} --requirepass hunter2 --cluster-enabled yes \
+             --cluster-port {bus} --cluster-config-file {port}.conf",
+            dir.path().display()
+        );
+        servers.push(server("redis-server", port, &flags).await);
+    }
+    let cluster = |port: u16, command: &str| {
+        let line = format!("-h 127.0.0.1 -p {port} -a hunter2 cluster {command}");
+        let output = std::process::Command::new("redis-cli").args(line.split(' ')).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_eq!(cluster(owner, "addslotsrange 0 16383"), "OK\n");
+    assert_eq!(cluster(seed, &format!("meet 127.0.0.1 {owner} {owner_bus}")), "OK\n");
+    until("the cluster is formed", TIMEOUT, async || {
+        let info = cluster(seed, "info") + &cluster(owner, "info");
+        if info.matches("cluster_state:ok").count() == 2 { Ok(()) } else { Err(info) }
+    })
+    .await;
+    let flag = format!(
+        "--query-range.response-cache-config={{type: redis, config: {{addr: '127.0.0.1:{seed}', password: hunter2}}}}"
+    );
+    check(dir.path(), flag, None).await;
+}

@@ -1,20 +1,23 @@
 //! Results in Memcached or Redis.
 //!
-//! A key belongs to one server by rendezvous hashing; a Redis Cluster may redirect it. After a failure that server is
-//! not asked for `PAUSE_NS`, so that queries do not wait for it one after the other. The others keep their keys.
+//! A key belongs to one server by rendezvous hashing. After a failure that server is not asked for `PAUSE_NS`, so that
+//! queries do not wait for it one after the other. The others keep their keys. A server that redirects a key is part of
+//! a Redis Cluster, and from then on the library routes its keys.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_memcached::AsciiProtocol;
+use futures::FutureExt;
 use koios_cluster::Problem;
 use koios_dns::AddressBook;
 use koios_model::Clock;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
-use redis::{IntoConnectionInfo, RedisConnectionInfo, RedisError};
-use tokio::sync::Semaphore;
+use redis::cluster::ClusterClient;
+use redis::cluster_async::ClusterConnection;
+use redis::{ConnectionInfo, IntoConnectionInfo, RedisConnectionInfo, RedisError};
+use tokio::sync::{OnceCell, Semaphore};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::CacheKey;
@@ -36,6 +39,7 @@ type CallResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 enum ServerConnection {
     Memcached(Box<async_memcached::Client>),
     Redis(MultiplexedConnection),
+    RedisCluster(ClusterConnection),
 }
 
 /// The last failure of a server or of the search for servers, until the next success.
@@ -45,6 +49,8 @@ struct LastFailure(Mutex<Option<(String, u64)>>);
 struct CacheServer {
     address: String,
     idle: Mutex<Vec<ServerConnection>>,
+    /// Shared by all requests. It reconnects by itself.
+    cluster: OnceCell<ClusterConnection>,
     requests: Semaphore,
     failure: LastFailure,
 }
@@ -53,8 +59,6 @@ struct CacheServer {
 struct KnownServers {
     /// Those that keys are spread over.
     listed: Vec<Arc<CacheServer>>,
-    /// By address: these, and those that a Redis Cluster has redirected to.
-    all: BTreeMap<String, Arc<CacheServer>>,
     resolved_until_ns: u64,
 }
 
@@ -88,15 +92,31 @@ impl LastFailure {
 }
 
 impl KnownServers {
-    fn at(&mut self, address: &str) -> Arc<CacheServer> {
+    fn at(&self, address: &str) -> Arc<CacheServer> {
         let new = || CacheServer {
             address: address.to_owned(),
             idle: Mutex::default(),
+            cluster: OnceCell::new(),
             requests: Semaphore::new(REQUESTS_MAX),
             failure: LastFailure::default(),
         };
-        self.all.entry(address.to_owned()).or_insert_with(|| Arc::new(new())).clone()
+        self.listed.iter().find(|known| known.address == address).cloned().unwrap_or_else(|| Arc::new(new()))
     }
+}
+
+fn redis_address(config: &RedisConfig, address: &str) -> CallResult<ConnectionInfo> {
+    let scheme = if config.tls.is_some() { "rediss" } else { "redis" };
+    Ok(format!("{scheme}://{address}").into_connection_info()?)
+}
+
+async fn connect_cluster(config: &RedisConfig, address: &str) -> CallResult<ClusterConnection> {
+    let seed = redis_address(config, address)?.set_redis_settings(config.login.clone());
+    // A node that is down must leave time to ask the others.
+    let mut client = ClusterClient::builder([seed]).connection_timeout(CONNECT_TIMEOUT / 2).retries(2);
+    if let Some(certificates) = &config.tls {
+        client = client.certs(certificates.clone());
+    }
+    Ok(client.build()?.get_async_connection().await?)
 }
 
 async fn connect_redis(
@@ -104,8 +124,7 @@ async fn connect_redis(
     address: &str,
     login: RedisConnectionInfo,
 ) -> CallResult<MultiplexedConnection> {
-    let scheme = if config.tls.is_some() { "rediss" } else { "redis" };
-    let info = format!("{scheme}://{address}").into_connection_info()?.set_redis_settings(login);
+    let info = redis_address(config, address)?.set_redis_settings(login);
     let client = match &config.tls {
         Some(certificates) => redis::Client::build_with_tls(info, certificates.clone())?,
         None => redis::Client::open(info)?,
@@ -116,6 +135,7 @@ async fn connect_redis(
 }
 
 /// The address of the master, from the first Sentinel that answers. Sentinels may have its password or none.
+/// The library's search has fixed timeouts, and needs the right to `ROLE` or `INFO`, which a user of a cache may lack.
 async fn find_master(config: &RedisConfig, name: &str, sentinels: &[String]) -> CallResult<String> {
     let mut calls = Vec::new();
     for address in sentinels {
@@ -154,7 +174,7 @@ impl RemoteCache {
 
     /// The first server that failed at its last use, for `/cluster`.
     pub fn problem(&self) -> Option<Problem> {
-        let of_server = || self.servers.lock().all.values().find_map(|server| server.failure.cause());
+        let of_server = || self.servers.lock().listed.iter().find_map(|server| server.failure.cause());
         let cause = self.search_failure.cause().or_else(of_server)?;
         Some(Problem { is_failing: false, cause, advice: format!("queries go on without it; {FIX}") })
     }
@@ -164,13 +184,18 @@ impl RemoteCache {
         self.update_servers().await;
         let score = |server: &&Arc<CacheServer>| xxh3_64_with_seed(server.address.as_bytes(), key.0 as u64);
         let server = self.servers.lock().listed.iter().max_by_key(score)?.clone();
-        match self.call_server(&server, key, value).await? {
-            Ok(found) => Some(found),
-            Err(moved_to) => {
-                let server = self.servers.lock().at(&moved_to);
-                self.call_server(&server, key, value).await?.ok()
-            }
+        let _permit = server.requests.acquire().await.ok()?;
+        if server.failure.is_paused(self.clock.mono_ns()) {
+            return None;
         }
+        let answer = self.route(&server, key, value).await;
+        let what = format!("{} at {}", self.name(), server.address);
+        server.failure.record(&what, &answer, self.clock.mono_ns());
+        if answer.is_err() {
+            // The name may have another address by now, or the Sentinels another master.
+            self.servers.lock().resolved_until_ns = 0;
+        }
+        answer.ok()
     }
 
     /// Searches for the servers if that is due. After a failure the known ones stay.
@@ -189,7 +214,6 @@ impl RemoteCache {
         self.search_failure.record(self.name(), &found, self.clock.mono_ns());
         if let Ok(addresses) = found {
             let mut servers = self.servers.lock();
-            servers.all.retain(|address, _| addresses.contains(address));
             servers.listed = addresses.iter().map(|address| servers.at(address)).collect();
             servers.resolved_until_ns = now_ns + RESOLVED_NS;
         }
@@ -211,25 +235,24 @@ impl RemoteCache {
         }
     }
 
-    /// `None` if the server fails, and an address if it redirects the key.
-    async fn call_server(
+    /// Sends a command to the server, or to the Redis Cluster that it is part of.
+    async fn route(
         &self,
         server: &CacheServer,
         key: CacheKey,
         value: Option<&[u8]>,
-    ) -> Option<Result<Option<Vec<u8>>, String>> {
-        let _permit = server.requests.acquire().await.ok()?;
-        if server.failure.is_paused(self.clock.mono_ns()) {
-            return None;
+    ) -> CallResult<Option<Vec<u8>>> {
+        let Some(redis) = &self.config.redis else { return self.send(server, key, value).await };
+        if !server.cluster.initialized() {
+            match self.send(server, key, value).await {
+                Err(e) if e.downcast_ref().and_then(RedisError::redirect_node).is_some() => {}
+                answer => return answer,
+            }
         }
-        let answer = self.send(server, key, value).await;
-        let what = format!("{} at {}", self.name(), server.address);
-        server.failure.record(&what, &answer, self.clock.mono_ns());
-        if answer.is_err() {
-            // The name may have another address by now, or the Sentinels another master.
-            self.servers.lock().resolved_until_ns = 0;
-        }
-        answer.ok()
+        let cluster = server.cluster.get_or_try_init(|| connect_cluster(redis, &server.address).boxed());
+        let cluster = tokio::time::timeout(CONNECT_TIMEOUT, cluster).await??.clone();
+        let mut connection = ServerConnection::RedisCluster(cluster);
+        tokio::time::timeout(self.config.timeout, self.command(&mut connection, key, value)).await?
     }
 
     /// Sends one command. Servers and proxies close idle connections, so a failure of one is followed by a new one.
@@ -238,7 +261,7 @@ impl RemoteCache {
         server: &CacheServer,
         key: CacheKey,
         value: Option<&[u8]>,
-    ) -> CallResult<Result<Option<Vec<u8>>, String>> {
+    ) -> CallResult<Option<Vec<u8>>> {
         let mut idle = server.idle.lock().pop();
         loop {
             let is_new = idle.is_none();
@@ -248,15 +271,12 @@ impl RemoteCache {
             };
             let answer = tokio::time::timeout(self.config.timeout, self.command(&mut connection, key, value));
             let answer = match answer.await.unwrap_or_else(|late| Err(late.into())) {
-                Ok(found) => Ok(found),
-                Err(e) => match e.downcast_ref::<RedisError>().and_then(RedisError::redirect_node) {
-                    Some((address, _)) => Err(address.to_owned()),
-                    None if is_new => return Err(e),
-                    None => {
-                        server.idle.lock().clear();
-                        continue;
-                    }
-                },
+                Ok(found) => found,
+                Err(e) if is_new => return Err(e),
+                Err(_) => {
+                    server.idle.lock().clear();
+                    continue;
+                }
             };
             let mut idle = server.idle.lock();
             if idle.len() < IDLE_MAX {
@@ -282,15 +302,20 @@ impl RemoteCache {
         value: Option<&[u8]>,
     ) -> CallResult<Option<Vec<u8>>> {
         let (name, seconds) = (format!("koios:{}", key.name()), self.config.expiration_seconds);
-        Ok(match (connection, value) {
-            (ServerConnection::Memcached(c), None) => c.get(name).await?.and_then(|found| found.data),
+        let for_redis = |name: String| match value {
+            Some(value) => redis::Cmd::set_ex(name, value, seconds),
+            None => redis::Cmd::get(name),
+        };
+        let reply: redis::Value = match (connection, value) {
+            (ServerConnection::Memcached(c), None) => {
+                return Ok(c.get(name).await?.and_then(|found| found.data));
+            }
             (ServerConnection::Memcached(c), Some(value)) => {
-                c.set(name, value, Some(seconds as i64), None).await.map(|()| None)?
+                return Ok(c.set(name, value, Some(seconds as i64), None).await.map(|()| None)?);
             }
-            (ServerConnection::Redis(c), None) => redis::cmd("GET").arg(name).query_async(c).await?,
-            (ServerConnection::Redis(c), Some(value)) => {
-                redis::cmd("SETEX").arg(name).arg(seconds).arg(value).exec_async(c).await.map(|()| None)?
-            }
-        })
+            (ServerConnection::Redis(c), _) => for_redis(name).query_async(c).await?,
+            (ServerConnection::RedisCluster(c), _) => for_redis(name).query_async(c).await?,
+        };
+        Ok(if let redis::Value::BulkString(found) = reply { Some(found) } else { None })
     }
 }
