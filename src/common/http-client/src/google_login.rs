@@ -9,11 +9,11 @@ use crate::Result;
 use crate::api::Api;
 use crate::credentials::{Token, env, in_home, metadata_client, parse_json, read_file};
 use crate::document::Document;
-use crate::google::{ExternalAccount, LIFETIME_S, PLATFORM_SCOPE, impersonate};
+use crate::google::{PLATFORM_SCOPE, text_field};
 use crate::tokens::TokenClient;
 
-/// Lifetime of a federated token for which the server states none.
-const UNSTATED_LIFETIME_S: u64 = 60;
+/// Lifetime of the token of an impersonated account, unless the file states one.
+const LIFETIME_S: u64 = 3600;
 
 impl TokenClient<'_> {
     /// A token for `scope`, by the credentials in `file`, else by the application default credentials.
@@ -22,20 +22,28 @@ impl TokenClient<'_> {
             .filter(|path| Path::new(path).exists());
         let Some(path) = file.or_else(|| env("GOOGLE_APPLICATION_CREDENTIALS")).or(of_gcloud) else {
             let fix = "no Google credentials: set GOOGLE_APPLICATION_CREDENTIALS, or give the host a service account";
-            return self.token_of_host(scope).await.map_err(|why| format!("{fix} ({why})").into());
+            return self.google_by_host(scope).await.map_err(|why| format!("{fix} ({why})").into());
         };
-        let file = parse_json(&read_file(&path)?, &path)?;
-        let Some(url) = file.first_text(&["service_account_impersonation_url"]) else {
-            return self.token_of_file(&file, scope).await;
-        };
-        let source = file.get("source_credentials").unwrap_or(&file);
-        let (authorization, _) = self.token_of_file(source, PLATFORM_SCOPE).await?;
-        let body = json!({ "scope": [scope], "delegates": file.items("delegates") });
-        let token = impersonate(self, &url, &authorization, &body).await.map_err(|e| e.to_string())?;
-        Ok((format!("Bearer {token}"), LIFETIME_S))
+        self.google_by_file(&parse_json(&read_file(&path)?, &path)?, scope).await
     }
 
-    async fn token_of_host(&self, scope: &str) -> Result<Token> {
+    /// A token by the content of a credentials file. It is that of the impersonated account, if the file names one.
+    pub async fn google_by_file(&self, file: &Value, scope: &str) -> Result<Token> {
+        let Some(url) = file.first_text(&["service_account_impersonation_url"]) else {
+            return self.token_of_file(file, scope).await;
+        };
+        let source = file.get("source_credentials").unwrap_or(file);
+        let (authorization, _) = self.token_of_file(source, PLATFORM_SCOPE).await?;
+        let lifetime =
+            file.at("service_account_impersonation.token_lifetime_seconds").as_u64().unwrap_or(LIFETIME_S);
+        let body = json!({ "scope": [scope], "delegates": file.items("delegates"), "lifetime": format!("{lifetime}s") });
+        let api = self.api(url).header("authorization", authorization);
+        let response = api.send(api.post("").await?.json(&body)).await?.text()?;
+        Ok((format!("Bearer {}", text_field(&response, "accessToken")?), lifetime))
+    }
+
+    /// A token of the service account of the host. An empty `scope` means the scopes of the host.
+    pub async fn google_by_host(&self, scope: &str) -> Result<Token> {
         let client = metadata_client(self.clock);
         let host = env("GCE_METADATA_HOST").unwrap_or_else(|| "169.254.169.254".into());
         let api = Api::new(&client, format!("http://{host}/computeMetadata/v1"))
@@ -65,17 +73,7 @@ impl TokenClient<'_> {
             fields.extend(["refresh_token", "client_id", "client_secret"].map(field));
             self.by_form(url, &fields).await
         }
-        "external_account" => {
-            // Unlike a bucket, this login accepts a file without these fields.
-            let mut complete = file.clone();
-            complete["token_url"] = url.as_str().into();
-            for name in ["audience", "subject_token_type"] {
-                complete[name] = file.text(name).into();
-            }
-            let account = ExternalAccount::parse(complete).map_err(|e| format!("external_account: {e}"))?;
-            let (token, lifetime) = account.exchange(self, scope).await.map_err(|e| e.to_string())?;
-            Ok((format!("Bearer {token}"), lifetime.unwrap_or(UNSTATED_LIFETIME_S)))
-        }
+        "external_account" => self.exchange(url, file, scope).await,
         other => Err(format!(
             "Google credentials of type {other:?} cannot be used: use service_account, authorized_user, or \
              external_account with a token file"

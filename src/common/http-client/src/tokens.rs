@@ -8,7 +8,6 @@ use koios_model::Clock;
 
 use crate::api::{Api, Query};
 use crate::credentials::Token;
-use crate::google::{TokenTransport, TransportError};
 use crate::{HttpClient, Result, oauth2};
 
 /// Requests tokens. The caller keeps them.
@@ -22,7 +21,7 @@ pub struct TokenClient<'a> {
 }
 
 impl TokenClient<'_> {
-    fn api(&self, url: impl Into<String>) -> Api<'_> {
+    pub(crate) fn api(&self, url: impl Into<String>) -> Api<'_> {
         Api::new(self.http, url).timeout(self.timeout)
     }
 
@@ -46,14 +45,5 @@ impl TokenClient<'_> {
         };
         let (client, _) = self.api(url).post("").await?.build_split();
         Ok(oauth2::fetch_token(&client, &oauth, self.clock.now_ms()).await?)
-    }
-}
-
-impl TokenTransport for TokenClient<'_> {
-    async fn send(&self, request: http::Request<String>) -> Result<String, TransportError> {
-        let (head, body) = request.into_parts();
-        let api = self.api(head.uri.to_string());
-        let request = api.request(head.method, api.url("", &[])?).await?;
-        Ok(api.send(request.headers(head.headers).body(body)).await?.text()?)
     }
 }

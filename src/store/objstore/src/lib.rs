@@ -25,6 +25,7 @@ mod read_race;
 pub mod rights;
 mod s3;
 mod small_request;
+mod temporary_credentials;
 
 pub use bucket::Bucket;
 pub use config::{BucketConfig, Provider};

@@ -1,4 +1,4 @@
-//! Single requests that `object_store` has no function for: for a region, for a token.
+//! Single requests that `object_store` has no function for, such as the one for a region.
 //!
 //! Bounds: the caller's time limit, `TRIES` attempts, 1 MiB of response.
 

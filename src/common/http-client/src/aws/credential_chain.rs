@@ -8,7 +8,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 use super::signature::{Credentials, Signature};
-use super::{Signer, endpoint, profiles};
+use super::{Signer, endpoint_in, profiles};
 use crate::Result;
 use crate::api::{Api, Reply};
 use crate::credentials::{env, metadata_client, non_empty, read_file};
@@ -75,11 +75,21 @@ impl Signer {
             if let Some(keys) = keys(env) {
                 return Ok(keys);
             }
-            if let (Some(role), Some(file)) = (env("AWS_ROLE_ARN"), env("AWS_WEB_IDENTITY_TOKEN_FILE")) {
+            if let Some((role, file)) = self.web_identity() {
                 return self.assume_role(&role, Proof::TokenFile(file)).await;
             }
         }
         self.of_profile(self.profile_name()).await
+    }
+
+    fn web_identity(&self) -> Option<(String, String)> {
+        (self.environment)("AWS_ROLE_ARN").zip((self.environment)("AWS_WEB_IDENTITY_TOKEN_FILE"))
+    }
+
+    /// New credentials of the web identity, the container or the instance, with their lifetime in seconds.
+    pub async fn role_credentials(&self) -> Result<Expiring> {
+        let Some((role, file)) = self.web_identity() else { return self.of_host().await };
+        self.assume_role(&role, Proof::TokenFile(file)).await
     }
 
     async fn of_profile(&self, mut name: String) -> Result<Expiring> {
@@ -120,6 +130,7 @@ impl Signer {
 
     /// The role of the ECS task or EKS pod, else that of the instance.
     async fn of_host(&self) -> Result<Expiring> {
+        let env = &*self.environment;
         let relative =
             env("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").map(|path| format!("http://169.254.170.2{path}"));
         let reply = if let Some(url) = relative.or_else(|| env("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
@@ -135,7 +146,9 @@ impl Signer {
     }
 
     async fn instance_metadata(&self, path: &str) -> Result<Reply> {
-        if env("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        let env = &*self.environment;
+        let is_set = |name: &str| env(name).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        if is_set("AWS_EC2_METADATA_DISABLED") {
             return Err("AWS_EC2_METADATA_DISABLED is set".into());
         }
         let client = metadata_client(&self.clock);
@@ -143,15 +156,17 @@ impl Signer {
         let api = Api::new(&client, url).header("accept", "*/*");
         let request = api.request(Method::PUT, api.url("/latest/api/token", &[])?).await?;
         let request = request.header("x-aws-ec2-metadata-token-ttl-seconds", 60).header("content-length", 0);
+        let token = api.send(request).await.and_then(|reply| reply.text());
         // Version 1 of the service needs no token.
-        let token = api.send(request).await.and_then(|reply| reply.text()).unwrap_or_default();
+        let token = if is_set("AWS_EC2_METADATA_V1_DISABLED") { token? } else { token.unwrap_or_default() };
         api.header("x-aws-ec2-metadata-token", token).get(&format!("/latest/{path}"), &[]).await
     }
 
     async fn assume_role(&self, role: &str, proof: Proof) -> Result<Expiring> {
+        let env = &*self.environment;
         let region = self.region().await?;
         let host = if self.config.use_fips_sts_endpoint { "sts-fips" } else { "sts" };
-        let api = Api::new(&self.http, endpoint(host, region)).header("accept", "*/*");
+        let api = Api::new(&self.http, endpoint_in(env, host, region)).header("accept", "*/*");
         let (action, field, value) = match &proof {
             Proof::Credentials(_, id) => ("AssumeRole", "ExternalId", id.clone().unwrap_or_default()),
             Proof::TokenFile(file) => ("AssumeRoleWithWebIdentity", "WebIdentityToken", read_file(file)?),

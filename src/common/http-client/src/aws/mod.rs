@@ -15,12 +15,15 @@ use crate::credentials::{CredentialCache, env};
 use crate::{HttpClient, Result};
 pub use signature::{Credentials, Signature};
 
+type Environment = dyn Fn(&str) -> Option<String> + Send + Sync;
+
 /// Signs requests. Finds region and credentials where the AWS tools do, and renews the credentials.
 pub struct Signer {
     config: SigV4,
     clock: Arc<dyn Clock>,
     /// For the token service.
     http: HttpClient,
+    environment: Box<Environment>,
     region: OnceCell<String>,
     credentials: CredentialCache<Credentials>,
 }
@@ -33,6 +36,7 @@ impl Signer {
         Self {
             config: config.clone(),
             http: HttpClient::new(http, clock.clone()),
+            environment: Box::new(env),
             region: OnceCell::new(),
             credentials: CredentialCache::new(clock.clone()),
             clock,
@@ -43,6 +47,12 @@ impl Signer {
     #[must_use]
     pub fn with_client(self, http: HttpClient) -> Self {
         Self { http, ..self }
+    }
+
+    /// Makes the search for a role use these variables instead of those of the process.
+    #[must_use]
+    pub fn with_environment(self, get: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { environment: Box::new(get), ..self }
     }
 
     /// Makes the next request look for credentials again.
@@ -77,6 +87,10 @@ impl Signer {
 
 /// The URL of a service. `host` is the name of the service, or that with `-fips`.
 pub fn endpoint(host: &str, region: &str) -> String {
+    endpoint_in(&env, host, region)
+}
+
+fn endpoint_in(env: &Environment, host: &str, region: &str) -> String {
     let named = env(&format!("AWS_ENDPOINT_URL_{}", host.trim_end_matches("-fips").to_ascii_uppercase()));
     let domain = match region.split('-').next() {
         Some("cn") => "amazonaws.com.cn",

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// How to get the credentials of a role. `object_store` has options with these names.
-pub(crate) const AWS_ROLE: [&str; 9] = [
+/// How to get the credentials of a role.
+const AWS_ROLE: [&str; 9] = [
     "AWS_WEB_IDENTITY_TOKEN_FILE",
     "AWS_ROLE_ARN",
     "AWS_ROLE_SESSION_NAME",

@@ -7,21 +7,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_http_client::aws::profiles;
-use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
+use koios_config::SigV4;
+use koios_http_client::ApiError;
+use koios_http_client::aws::{Credentials, Signer, profiles};
+use koios_model::SystemClock;
+use object_store::aws::{AwsCredential, AwsCredentialProvider};
 use object_store::{CredentialProvider, StaticCredentialProvider};
 use parking_lot::Mutex;
 
 use super::location::assumed_region;
 use crate::config::S3Config;
-use crate::config::environment::AWS_ROLE;
 use crate::error::ObjstoreError;
-use crate::open_store::{client, refused, retry};
+use crate::temporary_credentials::{Login, TemporaryCredentials, login_client};
 
 /// The source of credentials. Sends no request.
 ///
 /// # Errors
-/// What is wrong with the settings of a role.
+/// The CA file cannot be read.
 pub(super) fn provider(c: &S3Config) -> Result<AwsCredentialProvider, ObjstoreError> {
     let env = &c.environment;
     let keys = if c.access_key.is_empty() {
@@ -39,17 +41,36 @@ pub(super) fn provider(c: &S3Config) -> Result<AwsCredentialProvider, ObjstoreEr
     if let Some(file) = CredentialsFile::open(c) {
         return Ok(Arc::new(file));
     }
-    // `object_store` gives out its providers for roles only as a part of a store.
-    let mut builder = AmazonS3Builder::new()
-        .with_bucket_name(&c.bucket)
-        .with_region(assumed_region(c))
-        .with_client_options(client(&c.http)?)
-        .with_retry(retry(&c.http));
-    let sts = Some(("aws_endpoint_url_sts".to_owned(), &*c.sts_endpoint)).filter(|(_, url)| !url.is_empty());
-    for (key, value) in env.options(&AWS_ROLE).chain(sts) {
-        builder = builder.with_config(key.parse().map_err(refused)?, value);
+    let (config, bucket) =
+        (SigV4 { region: Some(assumed_region(c).to_owned()), ..SigV4::default() }, c.clone());
+    let signer = Signer::new(&config, SystemClock::shared())
+        .with_client(login_client(&c.http, true)?)
+        .with_environment(move |name| role_variable(&bucket, name).map(str::to_owned));
+    Ok(Arc::new(TemporaryCredentials::<AwsCredential>::new(signer)))
+}
+
+/// A variable of the AWS tools. For a bucket, some have other names or defaults.
+fn role_variable<'a>(c: &'a S3Config, name: &str) -> Option<&'a str> {
+    let env = &c.environment;
+    let is_on = |value: &str| ["1", "true", "on", "yes", "y"].iter().any(|on| value.eq_ignore_ascii_case(on));
+    match name {
+        "AWS_ENDPOINT_URL_STS" if !c.sts_endpoint.is_empty() => Some(&c.sts_endpoint),
+        "AWS_ROLE_SESSION_NAME" => env.get(name).or(Some("WebIdentitySession")),
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI" => {
+            env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").and(env.get(name))
+        }
+        "AWS_EC2_METADATA_SERVICE_ENDPOINT" => env.get("AWS_METADATA_ENDPOINT"),
+        "AWS_EC2_METADATA_V1_DISABLED" if !env.get("AWS_IMDSV1_FALLBACK").is_some_and(is_on) => Some("true"),
+        _ => env.get(name),
     }
-    Ok(builder.build().map_err(refused)?.credentials().clone())
+}
+
+#[async_trait]
+impl Login<AwsCredential> for Signer {
+    async fn fetch(&self) -> Result<(Arc<AwsCredential>, u64), ApiError> {
+        let (Credentials { key_id, secret, session_token }, lifetime) = self.role_credentials().await?;
+        Ok((Arc::new(AwsCredential { key_id, secret_key: secret, token: session_token }), lifetime))
+    }
 }
 
 fn credential(key: Option<&str>, secret: Option<&str>, token: Option<&str>) -> Option<AwsCredential> {

@@ -86,3 +86,25 @@ async fn an_external_account_of_gcs_exchanges_its_token() {
     let refused = server.open(&inline(account(json!({"executable": {}}))), &[]).await;
     assert!(refused.unwrap_err().to_string().contains("only a file or a URL"));
 }
+
+#[tokio::test]
+async fn a_role_comes_from_the_container_or_from_an_allowed_version_of_the_metadata_service() {
+    let role = |key: &str| {
+        Some((200, json!({"AccessKeyId": key, "SecretAccessKey": "s", "Token": "t"}).to_string()))
+    };
+    let server = Server::start(move |r| match &*r.line {
+        "GET /pod" if r.header("authorization") == "proof" => role("pod"),
+        "PUT /latest/api/token" => Some((403, String::new())),
+        line if line.ends_with("/name") => role("machine"),
+        line => line.contains("/latest/").then(|| (200, "name".to_owned())),
+    });
+    let (file, url) = (tempfile::NamedTempFile::new().unwrap(), format!("http://{}/pod", server.addr));
+    std::fs::write(&file, "proof\n").unwrap();
+    let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file.path().to_str().unwrap());
+    server.s3("region: r", &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str()), token]).await.unwrap();
+    assert_eq!((&*identity(&server), server.all("/pod").len()), ("pod:t", 1));
+    assert!(server.s3("region: r", &[]).await.is_err());
+    assert!(server.all("/meta-data/").is_empty());
+    server.s3("region: r", &[("AWS_IMDSV1_FALLBACK", "true")]).await.unwrap();
+    assert_eq!(identity(&server), "machine:t");
+}

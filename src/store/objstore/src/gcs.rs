@@ -1,21 +1,25 @@
 //! Opens Google Cloud Storage.
 //!
 //! Credentials come from the configuration, else from the environment or the file of application default credentials,
-//! else from the machine. `object_store` reads all kinds but `external_account`.
-
-mod external_account;
+//! else from the machine. The key of a service account goes to `object_store`, which signs with it and needs no login.
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
+use koios_http_client::google::{PLATFORM_SCOPE, credential_source};
+use koios_http_client::tokens::TokenClient;
+use koios_http_client::{ApiError, HttpClient};
+use koios_model::SystemClock;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
+use serde_json::Value;
 
-use crate::config::GcsConfig;
 use crate::config::environment::GOOGLE_ACCOUNT;
+use crate::config::{GcsConfig, config_error};
 use crate::error::ObjstoreError;
 use crate::listing_filter::FilteringConnector;
 use crate::open_store::{StorePair, refused, retry, store_pair};
-use external_account::AccountTokens;
+use crate::temporary_credentials::{LOGIN_TIMEOUT, Login, TemporaryCredentials, login_client};
 
 const DEFAULT_CREDENTIALS: &str = ".config/gcloud/application_default_credentials.json";
 
@@ -55,10 +59,46 @@ fn with_credentials(c: &GcsConfig) -> Result<GoogleCloudStorageBuilder, Objstore
         let json = std::fs::read_to_string(&file).map_err(|e| ObjstoreError::local("read", &file, e))?;
         (json, builder.with_application_credentials(file.to_string_lossy()))
     } else {
-        return Ok(builder);
+        return with_login(c, None);
     };
-    Ok(match AccountTokens::parse(&json, &c.http)? {
-        Some(account) => GoogleCloudStorageBuilder::new().with_credentials(Arc::new(account)),
-        None => builder,
-    })
+    let file: Value = serde_json::from_str(&json).unwrap_or_default();
+    if file["type"] == "external_account" {
+        let fix = "create the file with gcloud, with --credential-source-file or --credential-source-url";
+        let invalid = |why: String| config_error(" in the external_account of GCS", &why, fix);
+        if let Some(name) =
+            ["audience", "subject_token_type", "token_url"].iter().find(|name| file[**name].is_null())
+        {
+            return Err(invalid(format!("missing field `{name}`")));
+        }
+        credential_source(&file).map_err(|e| invalid(e.to_string()))?;
+    } else if file["type"] != "authorized_user" {
+        return Ok(builder);
+    }
+    with_login(c, Some(file))
+}
+
+fn with_login(c: &GcsConfig, file: Option<Value>) -> Result<GoogleCloudStorageBuilder, ObjstoreError> {
+    // The URLs of the file state their schemes; identity providers on the same machine have no TLS.
+    let tokens =
+        TemporaryCredentials::<GcpCredential>::new(GoogleLogin { file, http: login_client(&c.http, false)? });
+    Ok(GoogleCloudStorageBuilder::new().with_credentials(Arc::new(tokens)))
+}
+
+struct GoogleLogin {
+    /// `None` for the service account of the machine.
+    file: Option<Value>,
+    http: HttpClient,
+}
+
+#[async_trait]
+impl Login<GcpCredential> for GoogleLogin {
+    async fn fetch(&self) -> Result<(Arc<GcpCredential>, u64), ApiError> {
+        let tokens =
+            TokenClient { http: &self.http, clock: &SystemClock::shared(), timeout: LOGIN_TIMEOUT / 2 };
+        let (token, lifetime) = match &self.file {
+            Some(file) => tokens.google_by_file(file, PLATFORM_SCOPE).await?,
+            None => tokens.google_by_host("").await?,
+        };
+        Ok((Arc::new(GcpCredential { bearer: token.trim_start_matches("Bearer ").to_owned() }), lifetime))
+    }
 }

@@ -1,0 +1,82 @@
+//! Gives `object_store` the credentials of a login of `koios_http_client`, and renews them after half of their lifetime.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use koios_config::HttpClientConfig;
+use koios_http_client::credentials::CredentialCache;
+use koios_http_client::{ApiError, HttpClient};
+use koios_model::SystemClock;
+use object_store::CredentialProvider;
+
+use crate::config::HttpConfig;
+use crate::error::ObjstoreError;
+
+/// Time limit of a renewal with all its attempts.
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_PAUSES_MS: [u64; 3] = [100, 300, 900];
+
+/// A source of credentials that expire.
+#[async_trait]
+pub(crate) trait Login<T>: Send + Sync {
+    /// New credentials, and their lifetime in seconds.
+    async fn fetch(&self) -> Result<(Arc<T>, u64), ApiError>;
+}
+
+pub(crate) struct TemporaryCredentials<T> {
+    login: Box<dyn Login<T>>,
+    /// Locked during a renewal, so that concurrent requests share it.
+    cache: tokio::sync::Mutex<CredentialCache<Arc<T>>>,
+}
+
+impl<T> TemporaryCredentials<T> {
+    pub fn new(login: impl Login<T> + 'static) -> Self {
+        Self {
+            login: Box::new(login),
+            cache: tokio::sync::Mutex::new(CredentialCache::new(SystemClock::shared())),
+        }
+    }
+
+    async fn renew(&self) -> Result<(Arc<T>, u64), ApiError> {
+        for pause_ms in RETRY_PAUSES_MS {
+            if let Ok(renewed) = self.login.fetch().await {
+                return Ok(renewed);
+            }
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        }
+        self.login.fetch().await
+    }
+}
+
+impl<T> std::fmt::Debug for TemporaryCredentials<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TemporaryCredentials")
+    }
+}
+
+#[async_trait]
+impl<T: Send + Sync + 'static> CredentialProvider for TemporaryCredentials<T> {
+    type Credential = T;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<T>> {
+        let current = async { self.cache.lock().await.get_or(self.renew()).await };
+        let current = tokio::time::timeout(LOGIN_TIMEOUT, current).await;
+        current
+            .unwrap_or_else(|_| Err(format!("the login does not answer within {LOGIN_TIMEOUT:?}").into()))
+            .map_err(|e| object_store::Error::Generic { store: "credentials", source: e.to_string().into() })
+    }
+}
+
+/// A client for token services, with the TLS settings of the bucket.
+pub(crate) fn login_client(c: &HttpConfig, is_https_only: bool) -> Result<HttpClient, ObjstoreError> {
+    let mut config = HttpClientConfig::default();
+    (config.proxy.from_environment, config.tls.insecure_skip_verify) = (true, c.skip_verify);
+    let pem =
+        c.ca_file.as_ref().map(|file| std::fs::read(file).map_err(|e| ObjstoreError::local("read", file, e)));
+    // The client of the store reports a file that is not valid.
+    let authorities =
+        reqwest::Certificate::from_pem_bundle(&pem.transpose()?.unwrap_or_default()).unwrap_or_default();
+    let client = HttpClient::new(config, SystemClock::shared());
+    Ok(client.with_settings(move |b| b.tls_certs_merge(authorities.clone()).https_only(is_https_only)))
+}
