@@ -194,3 +194,6 @@ pub fn namespaces(config: &KubernetesSd) -> Result<Vec<String>, OwnNamespaceErro
     names.dedup();
     Ok(if names.is_empty() || config.role == KubernetesRole::Node { vec![String::new()] } else { names })
 }
+
+#[cfg(test)]
+mod tests;

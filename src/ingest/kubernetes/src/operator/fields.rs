@@ -49,7 +49,7 @@ pub(super) struct FieldConverter<'a> {
 
 impl FieldConverter<'_> {
     /// The fields of a job from those of the parts of an object, and of its scrape class. A later part wins.
-    pub fn job(&mut self, parts: &[&Value], class: &Value) -> Result<Value, String> {
+    pub(super) fn job(&mut self, parts: &[&Value], class: &Value) -> Result<Value, String> {
         let fields = parts.iter().flat_map(|part| entries(part)).filter(|(key, value)| {
             !value.is_null() && *value != "" && !NOT_COPIED.split(' ').any(|own| own == *key)
         });

@@ -13,7 +13,7 @@ pub(super) struct Requirement {
 }
 
 impl Requirement {
-    pub fn all_of(selector: &Value) -> Result<Vec<Self>, String> {
+    pub(super) fn all_of(selector: &Value) -> Result<Vec<Self>, String> {
         let equal = entries(&selector["matchLabels"]).map(|(key, value)| {
             Ok(Self { key: key.clone(), values: Some(vec![text(value).into()]), is_negated: false })
         });

@@ -33,7 +33,7 @@ pub(super) struct KeyReference<'a> {
 pub(super) struct SecretData(Mutex<Option<Result<Value, String>>>);
 
 impl SecretData {
-    pub fn value(&self, reference: &KeyReference<'_>) -> Option<Result<String, String>> {
+    pub(super) fn value(&self, reference: &KeyReference<'_>) -> Option<Result<String, String>> {
         let KeyReference { kind, name, key, .. } = *reference;
         let value = self.0.lock().as_ref()?.as_ref().map_err(String::clone).and_then(|data| {
             let text = data[key].as_str().ok_or("it does not exist")?;
