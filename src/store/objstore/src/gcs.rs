@@ -79,8 +79,8 @@ fn with_credentials(c: &GcsConfig) -> Result<GoogleCloudStorageBuilder, Objstore
 
 fn with_login(c: &GcsConfig, file: Option<Value>) -> Result<GoogleCloudStorageBuilder, ObjstoreError> {
     // The URLs of the file state their schemes; identity providers on the same machine have no TLS.
-    let tokens =
-        TemporaryCredentials::<GcpCredential>::new(GoogleLogin { file, http: login_client(&c.http, false)? });
+    let login = GoogleLogin { file, http: login_client(&c.http, false)? };
+    let tokens = TemporaryCredentials::<GcpCredential>::new(login, c.http.retries_max);
     Ok(GoogleCloudStorageBuilder::new().with_credentials(Arc::new(tokens)))
 }
 

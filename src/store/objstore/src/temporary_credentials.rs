@@ -15,7 +15,7 @@ use crate::error::ObjstoreError;
 
 /// Time limit of a renewal with all its attempts.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_PAUSES_MS: [u64; 3] = [100, 300, 900];
+const RETRY_PAUSES_MS: [u64; 4] = [100, 200, 400, 800];
 
 /// A source of credentials that expire.
 #[async_trait]
@@ -26,20 +26,22 @@ pub(crate) trait Login<T>: Send + Sync {
 
 pub(crate) struct TemporaryCredentials<T> {
     login: Box<dyn Login<T>>,
+    retries_max: usize,
     /// Locked during a renewal, so that concurrent requests share it.
     cache: tokio::sync::Mutex<CredentialCache<Arc<T>>>,
 }
 
 impl<T> TemporaryCredentials<T> {
-    pub fn new(login: impl Login<T> + 'static) -> Self {
+    pub fn new(login: impl Login<T> + 'static, retries_max: usize) -> Self {
         Self {
             login: Box::new(login),
+            retries_max,
             cache: tokio::sync::Mutex::new(CredentialCache::new(SystemClock::shared())),
         }
     }
 
     async fn renew(&self) -> Result<(Arc<T>, u64), ApiError> {
-        for pause_ms in RETRY_PAUSES_MS {
+        for pause_ms in RETRY_PAUSES_MS.into_iter().take(self.retries_max) {
             if let Ok(renewed) = self.login.fetch().await {
                 return Ok(renewed);
             }

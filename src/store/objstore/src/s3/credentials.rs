@@ -46,7 +46,7 @@ pub(super) fn provider(c: &S3Config) -> Result<AwsCredentialProvider, ObjstoreEr
     let signer = Signer::new(&config, SystemClock::shared())
         .with_client(login_client(&c.http, true)?)
         .with_environment(move |name| role_variable(&bucket, name).map(str::to_owned));
-    Ok(Arc::new(TemporaryCredentials::<AwsCredential>::new(signer)))
+    Ok(Arc::new(TemporaryCredentials::<AwsCredential>::new(signer, c.http.retries_max)))
 }
 
 /// A variable of the AWS tools. For a bucket, some have other names or defaults.
