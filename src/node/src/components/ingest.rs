@@ -224,12 +224,7 @@ impl IngestComponents {
         head_reports::register(calls, &self.heads, self.target_registry.clone());
         let setup = DiscoverySetup {
             pool: PoolSetup {
-                writer: Arc::new(WriterSetup {
-                    router: Box::new(self.router.clone()),
-                    account: components.runtime.accounts.open("scrape", ""),
-                    series_limit: self.series_limit.clone(),
-                    pool: self.runtime.pool.for_work(Work::Scrape),
-                }),
+                writer: Arc::new(self.writer_setup()),
                 tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
@@ -271,6 +266,15 @@ impl IngestComponents {
         self.runtime
             .start_actor(&mailbox, "discovery", move |exit_guard| Discovery::new(setup.clone(), exit_guard));
         mailbox
+    }
+
+    fn writer_setup(&self) -> WriterSetup {
+        WriterSetup {
+            router: Box::new(self.router.clone()),
+            account: self.runtime.accounts.open("scrape", ""),
+            series_limit: self.series_limit.clone(),
+            pool: self.runtime.pool.for_work(Work::Scrape),
+        }
     }
 
     /// Service discovery over the network. One node per zone sends the requests.

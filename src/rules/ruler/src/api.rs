@@ -238,7 +238,8 @@ impl NodeRules {
         calls.register::<StoreRules, _>(move |change| rules.clone().store_for_peer(change));
     }
 
-    /// Stores a change here and on the peers.
+    /// Stores a change here and on the peers. It is acknowledged when a second node has it, if there is one. Nodes that
+    /// miss it get it with the next assignment.
     async fn store(&self, change: StoredRules) -> Result<(), StoreRulesError> {
         self.stored.merge(change.clone(), true).await?;
         let view = self.gossip.view();

@@ -1,7 +1,4 @@
 //! Keeps the rules that came through the API in `cluster/rules.json` and in a shared bucket.
-//!
-//! A change is acknowledged when a second node has it, if there is one. Nodes that miss it get it with the next
-//! assignment.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
