@@ -19,7 +19,7 @@ use koios_remote_query::remote_reads::{RemoteReads, oldest_own_sample};
 use koios_scheduler::Work;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_sidecar::{Sidecar, SidecarSetup};
-use koios_status_check;
+use koios_status::self_check;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::PeerAccess;
