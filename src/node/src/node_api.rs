@@ -55,7 +55,7 @@ pub struct NodeApiHandler {
 #[async_trait]
 impl NodeApi for NodeApiHandler {
     fn targets(&self) -> String {
-        self.target_registry.to_json()
+        serde_json::to_string(&self.target_registry.list()).unwrap_or_default()
     }
 
     fn config_yaml(&self) -> String {
@@ -63,7 +63,7 @@ impl NodeApi for NodeApiHandler {
     }
 
     fn tsdb_status(&self, limit: usize) -> String {
-        head_reports::tsdb(&self.heads, limit)
+        serde_json::to_string(&head_reports::tsdb(&self.heads, limit)).unwrap_or_default()
     }
 
     fn runtime(&self) -> RuntimeInfo {

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{ClusterView, ConfigurationRecord, ConfigurationSource};
+use koios_peer_calls::api_calls::ConfigurationReport;
 use koios_peer_calls::api_calls::Configurations;
-use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients, Raw, Report};
+use koios_peer_calls::{CallRefusal, Json, PeerCalls, PeerClients, Report};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::content::ConfigurationResponse;
 use crate::differences::{ConfigurationSummary, differences, lines};
 use crate::state::NodeConfiguration;
 
@@ -19,7 +21,7 @@ const SUMMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
 koios_peer_calls::peer_call! {
     /// The configuration of a node. `content::read_answer` reads the response.
-    pub FetchConfiguration = Read("configuration", FetchRequest) -> Raw;
+    pub FetchConfiguration = Read("configuration", FetchRequest) -> Json<ConfigurationResponse>;
     /// The digests of the parts of a node's configuration, without their content.
     pub ConfigurationState = Read("configuration_state", ()) -> ConfigurationSummary;
 }
@@ -46,12 +48,12 @@ pub(crate) fn register(calls: &PeerCalls, configuration: &Arc<NodeConfiguration>
     calls.register_blocking::<FetchConfiguration>(move |request| {
         let offer = own.state.lock().offer.clone();
         let response = offer.and_then(|offer| offer.answer(&own.ring, &request.question, &request.have));
-        Raw::json(&response.ok_or(CallRefusal::NoAnswer)?)
+        Json::new(&response.ok_or(CallRefusal::NoAnswer)?)
     });
     let own = configuration.clone();
     calls.register_blocking::<ConfigurationState>(move |()| Ok(own.state.lock().summary()));
     let own = configuration.clone();
-    calls.register_blocking::<Configurations>(move |()| Raw::json(&own.compared()));
+    calls.register_blocking::<Configurations>(move |()| Json::new(&own.compared()));
 }
 
 impl NodeConfiguration {
@@ -81,28 +83,29 @@ impl NodeConfiguration {
     }
 
     /// The comparison for `/cluster` and its API.
-    pub(crate) fn compared(&self) -> Value {
+    pub(crate) fn compared(&self) -> ConfigurationReport {
         let record = self.record();
         let from = self.described();
         let own = self.state.lock().summary();
         let others = self.others.lock();
-        let list = |reported: &ConfigurationSummary| json!({ "leftOut": reported.left_out, "problem": reported.problem });
         let node = |(name, (r, reported)): (&String, &(ConfigurationRecord, ConfigurationSummary))| {
             let differs = if is_configured(record) { differences(&own, reported) } else { Vec::new() };
-            let mut node = list(reported);
+            let mut node = json!({ "leftOut": reported.left_out, "problem": reported.problem });
             node["node"] = json!(name);
             node["source"] = json!(r.source.as_str());
             node["differs"] =
                 differs.into_iter().map(|(part, how)| json!({ "part": part, "how": how })).collect();
             node
         };
-        let mut all = list(&own);
-        all["source"] = json!(record.source.as_str());
-        all["from"] = json!(from);
-        all["digest"] = json!(format!("{:016x}", record.digest));
-        all["others"] = others.0.iter().map(node).collect();
-        all["lines"] = json!(lines(&own, is_configured(record), &others));
-        all
+        ConfigurationReport {
+            left_out: json!(own.left_out),
+            problem: own.problem.clone(),
+            source: record.source.as_str(),
+            from,
+            digest: format!("{:016x}", record.digest),
+            others: others.0.iter().map(node).collect(),
+            lines: lines(&own, is_configured(record), &others),
+        }
     }
 }
 

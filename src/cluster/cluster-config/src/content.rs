@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use koios_cluster::KeyRing;
 use koios_cluster::gossip::sealed;
 use koios_config::{Config, expand_globs};
+use koios_peer_calls::Json;
 use koios_rules::RuleText;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use xxhash_rust::xxh64::xxh64;
 
 /// Maximum number of files.
@@ -200,6 +200,16 @@ pub struct ConfigurationOffer {
     is_secret: bool,
 }
 
+/// The revision of an offer. Unless the caller has it, the content follows in hexadecimal, encrypted or not.
+#[derive(Serialize, Deserialize)]
+pub struct ConfigurationResponse {
+    revision: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sealed: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    open: Option<String>,
+}
+
 impl ConfigurationOffer {
     /// Encodes a configuration.
     ///
@@ -212,15 +222,17 @@ impl ConfigurationOffer {
     }
 
     /// The response to a node that has the revision `have`. `question` is unique for each request.
-    pub fn answer(&self, ring: &KeyRing, question: &str, have: &str) -> Option<Value> {
-        if have == self.revision {
-            return Some(json!({ "revision": self.revision }));
+    pub fn answer(&self, ring: &KeyRing, question: &str, have: &str) -> Option<ConfigurationResponse> {
+        let mut response =
+            ConfigurationResponse { revision: self.revision.clone(), sealed: None, open: None };
+        if have != self.revision {
+            match sealed::seal(ring, question, &self.packed) {
+                Some(sealed) => response.sealed = Some(hex(&sealed)),
+                None if self.is_secret => return None,
+                None => response.open = Some(hex(&self.packed)),
+            }
         }
-        match sealed::seal(ring, question, &self.packed) {
-            Some(sealed) => Some(json!({ "revision": self.revision, "sealed": hex(&sealed) })),
-            None if self.is_secret => None,
-            None => Some(json!({ "revision": self.revision, "open": hex(&self.packed) })),
-        }
+        Some(response)
     }
 }
 
@@ -232,12 +244,11 @@ impl ConfigurationOffer {
 pub fn read_answer(
     ring: &KeyRing,
     question: &str,
-    answer: &[u8],
+    answer: &Json<ConfigurationResponse>,
 ) -> Result<(String, Option<ConfigurationContent>), String> {
-    let answer: Value = serde_json::from_slice(answer).map_err(|e| e.to_string())?;
-    let revision = answer["revision"].as_str().ok_or("the response has no revision")?.to_owned();
-    let bytes = |name: &str| answer[name].as_str().map(|t| unhex(t).ok_or("not hexadecimal")).transpose();
-    let packed = match (bytes("sealed")?, bytes("open")?) {
+    let ConfigurationResponse { revision, sealed, open } = answer.parse().map_err(|e| e.to_string())?;
+    let bytes = |text: Option<String>| text.map(|t| unhex(&t).ok_or("not hexadecimal")).transpose();
+    let packed = match (bytes(sealed)?, bytes(open)?) {
         (Some(sealed), _) => {
             sealed::open(ring, question, &sealed).ok_or("it is encrypted with another secret")?
         }
@@ -327,6 +338,10 @@ mod as_text {
 mod tests {
     use super::*;
 
+    fn sent(response: &impl Serialize) -> Json<ConfigurationResponse> {
+        koios_peer_calls::Body::decode(serde_json::to_vec(response).unwrap()).unwrap()
+    }
+
     const TEXT: &str = "scrape_configs:\n- job_name: open\n- job_name: password\n  basic_auth: {username: u, password: hidden}\n\
                         - job_name: files\n  file_sd_configs: [{files: ['t/*.json']}]\n";
 
@@ -347,11 +362,11 @@ mod tests {
         assert_eq!(left, ["job password", "job files"]);
         assert!(content.files.is_empty() && !content.text.contains("hidden"));
         let offer = ConfigurationOffer::of(&content, &ring).unwrap();
-        let answer = offer.answer(&ring, "q", "").unwrap().to_string();
-        let (revision, read) = read_answer(&ring, "q", answer.as_bytes()).unwrap();
+        let answer = offer.answer(&ring, "q", "").unwrap();
+        let (revision, read) = read_answer(&ring, "q", &sent(&answer)).unwrap();
         assert!(read.as_ref() == Some(&content));
-        let same = offer.answer(&ring, "q", &revision).unwrap().to_string();
-        assert!(read_answer(&ring, "q", same.as_bytes()).unwrap().1.is_none());
+        let same = offer.answer(&ring, "q", &revision).unwrap();
+        assert!(read_answer(&ring, "q", &sent(&same)).unwrap().1.is_none());
         // Content that was received encrypted is not sent unencrypted.
         let sealed_only = ConfigurationContent::of(&config(dir.path()), 7, true);
         assert!(ConfigurationOffer::of(&sealed_only, &ring).unwrap().answer(&ring, "q", "").is_none());
@@ -364,15 +379,14 @@ mod tests {
         let ring = KeyRing::new("c", &["0123456789abcdef".to_owned()]);
         assert!(content.left_out.is_empty() && content.text.contains("hidden"));
         assert_eq!(content.digest, ConfigurationContent::of(&config(dir.path()), 7, false).digest);
-        let answer =
-            ConfigurationOffer::of(&content, &ring).unwrap().answer(&ring, "q", "").unwrap().to_string();
-        let read = read_answer(&ring, "q", answer.as_bytes()).unwrap().1.unwrap();
+        let answer = ConfigurationOffer::of(&content, &ring).unwrap().answer(&ring, "q", "").unwrap();
+        let read = read_answer(&ring, "q", &sent(&answer)).unwrap().1.unwrap();
         assert!(read == content);
         assert_eq!(read.files.iter().map(|f| f.name.as_str()).collect::<Vec<_>>(), ["a.json", "b.json"]);
         assert_eq!(read.files[0].bytes, b"\xff\xfe[\0]\0\r\0\n\0");
-        assert!(read_answer(&ring, "another question", answer.as_bytes()).is_err());
-        let open = json!({ "revision": "r", "open": hex(&content.pack().unwrap()) }).to_string();
-        assert!(read_answer(&ring, "q", open.as_bytes()).is_err(), "somebody without the secret made it up");
+        assert!(read_answer(&ring, "another question", &sent(&answer)).is_err());
+        let open = serde_json::json!({ "revision": "r", "open": hex(&content.pack().unwrap()) });
+        assert!(read_answer(&ring, "q", &sent(&open)).is_err(), "somebody without the secret made it up");
     }
 
     #[test]

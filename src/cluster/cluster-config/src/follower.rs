@@ -192,7 +192,7 @@ impl ConfigFollower {
                 return false;
             }
         };
-        match read_answer(&configuration.ring, &request.question, &response.0) {
+        match read_answer(&configuration.ring, &request.question, &response) {
             Ok((_, None)) => {
                 let mut state = configuration.state.lock();
                 // The last error is resolved.

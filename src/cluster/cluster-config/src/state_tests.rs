@@ -73,7 +73,7 @@ fn a_kept_configuration_that_does_not_load_keeps_no_node_from_starting() {
     ConfigurationDir::below(dir.path()).save(&content).unwrap();
     let node = start(None, dir.path(), 10);
     assert!(!node.has_jobs() && node.record().is_partial);
-    let line = node.compared()["lines"][0].to_string();
+    let line = serde_json::json!(node.compared())["lines"][0].to_string();
     assert!(line.contains("teleport"), "{line}");
     fs::write(dir.path().join("cluster/configuration/content.json"), "{").unwrap();
     assert!(start(None, dir.path(), 10).record().is_partial);

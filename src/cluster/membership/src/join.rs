@@ -19,7 +19,7 @@ use koios_cluster::{ClusterView, Gossip, JoinProblem, LostRanges, TimeRange, pau
 use koios_model::Clock;
 use koios_node_storage::CatalogueHandle;
 use koios_objstore::{Bucket, BucketAccess};
-use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients, Raw};
+use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients};
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ koios_peer_calls::peer_call! {
     /// Names and generations of the living members that a node sees.
     Members = Read("members", ()) -> Vec<(String, u64)>;
     /// The record of a node, for its static peers.
-    pub(crate) Record = Read("record", ()) -> Raw;
+    pub(crate) Record = Read("record", ()) -> peer_record::PeerRecordJson;
     /// The data that another node has lost, as far as the called node knows.
     Lost = Read("lost", LostRequest) -> LostResponse;
 }
@@ -59,7 +59,7 @@ pub fn register(calls: &PeerCalls, gossip: &Gossip) {
     });
     let views = gossip.subscribe();
     calls.register::<Record, _>(move |()| {
-        ready(peer_record::encode(&views.borrow()).map(Raw::from).ok_or(CallRefusal::NoAnswer))
+        ready(peer_record::encode(&views.borrow()).ok_or(CallRefusal::NoAnswer))
     });
     let views = gossip.subscribe();
     calls.register::<Lost, _>(move |request| {

@@ -105,5 +105,5 @@ async fn request_record(
     };
     let response =
         peers.call::<Record>(&unknown, &(), RESPONSE_TIMEOUT).await.map_err(|e| e.message().to_owned())?;
-    peer_record::decode(&response.0).map_err(|e| e.to_string())
+    peer_record::decode(response).map_err(|e| e.to_string())
 }

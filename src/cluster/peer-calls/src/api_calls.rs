@@ -1,48 +1,51 @@
 //! The calls with which the HTTP API collects the parts of its responses from all nodes.
 //!
-//! They are declared here because their handlers are in crates beside and above the HTTP crate. Most responses are JSON text.
+//! They are declared here because their handlers are in crates beside and above the HTTP crate.
 //! The handlers of `Configurations`, `Security` and `Jobs` must be registered with `register_blocking`, because the API
 //! calls them with `call_blocking`.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use crate::Raw;
+pub use crate::api_responses::*;
+use crate::finding::Finding;
+use crate::{Binary, Json};
 
 crate::peer_call! {
-    /// The targets of a node: `{"active":[…],"dropped":[…],"droppedCounts":{…}}`.
-    pub Targets = Read("targets", ()) -> Raw;
+    /// The targets of a node.
+    pub Targets = Read("targets", ()) -> Json<TargetList>;
     /// The replica slots that a node scrapes.
-    pub Slots = Read("slots", ()) -> Raw;
+    pub Slots = Read("slots", ()) -> Vec<ScrapedSlot>;
     /// Targets that a node knows, no matter which node scrapes them.
-    pub Known = Read("known", KnownRequest) -> Raw;
+    pub Known = Read("known", KnownRequest) -> Json<Vec<TargetEntry>>;
     /// The labels after each relabel rule of a job. A node without the job has no answer.
-    pub RelabelSteps = Read("relabel_steps", RelabelStepsRequest) -> Raw;
-    /// The settings of a job. A node without the job has no answer.
-    pub JobSettings = Read("job_settings", JobSettingsRequest) -> Raw;
+    pub RelabelSteps = Read("relabel_steps", RelabelStepsRequest) -> Json<Vec<RelabelStep>>;
+    /// The settings of a job, in the form of the configuration. A node without the job has no answer.
+    pub JobSettings = Read("job_settings", JobSettingsRequest) -> Json<Value>;
     /// Metadata of metric families for each target.
-    pub TargetMetadata = Read("target_metadata", TargetMetadataRequest) -> Raw;
+    pub TargetMetadata = Read("target_metadata", TargetMetadataRequest) -> Json<Vec<FamilyMetadata>>;
     /// Metadata of scraped and pushed metric families.
-    pub Metadata = Read("metadata", MetadataRequest) -> Raw;
+    pub Metadata = Read("metadata", MetadataRequest) -> Json<BTreeMap<String, Vec<FamilyMetadata>>>;
     /// Exemplars in the head.
-    pub Exemplars = Read("exemplars", ExemplarsRequest) -> Raw;
+    pub Exemplars = Read("exemplars", ExemplarsRequest) -> Json<Vec<SeriesExemplars>>;
     /// Statistics of the head.
-    pub Tsdb = Read("tsdb", TsdbRequest) -> Raw;
-    /// The Alertmanagers of a node: `{"active":[…],"dropped":[…]}`.
-    pub Alertmanagers = Read("alertmanagers", ()) -> Raw;
+    pub Tsdb = Read("tsdb", TsdbRequest) -> Json<TsdbStatus>;
+    /// The Alertmanagers of a node.
+    pub Alertmanagers = Read("alertmanagers", ()) -> AlertmanagerList;
     /// By URL, the error of a node's last request to each Alertmanager, or an empty text. Has idle ones checked.
-    pub AlertmanagerErrors = Read("alertmanager_errors", ()) -> Raw;
+    pub AlertmanagerErrors = Read("alertmanager_errors", ()) -> BTreeMap<String, String>;
     /// The source of a node's configuration, and the nodes with a different one.
-    pub Configurations = Read("configurations", ()) -> Raw;
+    pub Configurations = Read("configurations", ()) -> Json<ConfigurationReport>;
     /// How a node and its connections are protected.
-    pub Security = Read("security", ()) -> Raw;
+    pub Security = Read("security", ()) -> Json<SecurityReport>;
     /// Compaction groups of the shared bucket with pending work.
-    pub Jobs = Read("jobs", ()) -> Raw;
+    pub Jobs = Read("jobs", ()) -> Json<Vec<CompactionJob>>;
     /// The text of `/metrics`.
-    pub Metrics = Read("metrics", ()) -> Raw;
+    pub Metrics = Read("metrics", ()) -> Binary;
     /// What `koios doctor` finds on a node.
-    pub DoctorChecks = Read("doctor_checks", ()) -> Raw;
+    pub DoctorChecks = Read("doctor_checks", ()) -> Json<Vec<Finding>>;
     /// Removes deleted samples from the blocks of a node.
     pub CleanTombstones = Action("clean_tombstones", ()) -> ();
 }

@@ -1,7 +1,10 @@
 //! What a call between nodes is: its name, its request and response, and why a node refuses it.
 
 use std::fmt::Display;
+use std::marker::PhantomData;
 
+use koios_proto::prost::Message;
+use koios_proto::prost::bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Status;
@@ -66,6 +69,14 @@ pub trait Body: Sized + Send + Sync + 'static {
     /// # Errors
     /// If the bytes are not a value of this type.
     fn decode(bytes: Vec<u8>) -> serde_json::Result<Self>;
+
+    /// The body as a JSON value, to be merged with others. That of a `Json` keeps the fields that this version lacks.
+    ///
+    /// # Errors
+    /// If the body is not JSON.
+    fn into_value(self) -> serde_json::Result<serde_json::Value> {
+        serde_json::from_slice(&self.into_bytes()?)
+    }
 }
 
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Body for T {
@@ -78,35 +89,62 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Body for T {
     }
 }
 
-/// Text or bytes that pass unparsed. A `Raw` request must be JSON on one line.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Raw(pub Vec<u8>);
+/// A `T` that stays encoded, for callers that pass it on or parse it on another thread.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Json<T>(Vec<u8>, PhantomData<fn() -> T>);
 
-impl Raw {
+impl<T: Serialize> Json<T> {
     /// A value as JSON text.
     ///
     /// # Errors
     /// If the value has no JSON form.
-    pub fn json(value: &impl Serialize) -> Result<Self, CallRefusal> {
-        serde_json::to_vec(value).map(Self).map_err(CallRefusal::failed)
+    pub fn new(value: &T) -> Result<Self, CallRefusal> {
+        serde_json::to_vec(value).map(|bytes| Self(bytes, PhantomData)).map_err(CallRefusal::failed)
     }
+}
 
-    /// Reads the bytes as JSON.
+impl<T: DeserializeOwned> Json<T> {
+    /// Decodes the value.
     ///
     /// # Errors
     /// If the bytes are not a value of this type.
-    pub fn parse<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+    pub fn parse(&self) -> serde_json::Result<T> {
         serde_json::from_slice(&self.0)
     }
 }
 
-impl From<String> for Raw {
-    fn from(text: String) -> Self {
-        Self(text.into_bytes())
+impl<T: 'static> Body for Json<T> {
+    fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        Ok(self.0.clone())
+    }
+
+    fn into_bytes(self) -> serde_json::Result<Vec<u8>> {
+        Ok(self.0)
+    }
+
+    fn decode(bytes: Vec<u8>) -> serde_json::Result<Self> {
+        Ok(Self(bytes, PhantomData))
     }
 }
 
-impl Body for Raw {
+/// A protobuf message. Its fields of type `Bytes` share the received buffer.
+pub struct Protobuf<T>(pub T);
+
+impl<T: Message + Default + 'static> Body for Protobuf<T> {
+    fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        Ok(self.0.encode_to_vec())
+    }
+
+    fn decode(bytes: Vec<u8>) -> serde_json::Result<Self> {
+        Message::decode(Bytes::from(bytes)).map(Self).map_err(serde::de::Error::custom)
+    }
+}
+
+/// A response in a file format of its own, such as a profile or the text of `/metrics`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Binary(pub Vec<u8>);
+
+impl Body for Binary {
     fn encode(&self) -> serde_json::Result<Vec<u8>> {
         Ok(self.0.clone())
     }

@@ -1,7 +1,7 @@
 //! The transport between the nodes of a cluster: connections, health calls, copies of pushed samples, and typed calls.
 //!
 //! A subject declares each of its calls as a type, registers a handler in the node's `PeerCalls`, and calls other nodes
-//! through `PeerClients`. Requests and responses travel as JSON, or unchanged if they are `Raw`.
+//! through `PeerClients`. Requests and responses travel as JSON, unless they are `Protobuf` or `Binary`.
 //!
 //! ```text
 //! koios_peer_calls::peer_call! {
@@ -30,12 +30,14 @@
 //! Knows nothing of queries: `QueryService` serves them.
 
 pub mod api_calls;
+mod api_responses;
 mod call;
 mod call_batches;
 pub mod cancelled_calls;
 mod channels;
 mod clients;
 mod coalescing_stream;
+pub mod finding;
 pub mod health_calls;
 mod health_schedule;
 mod legacy;
@@ -46,7 +48,7 @@ mod registry;
 mod reports;
 mod server;
 
-pub use call::{Body, CallKind, CallRefusal, PeerCall, Raw, WithData};
+pub use call::{Binary, Body, CallKind, CallRefusal, Json, PeerCall, Protobuf, WithData};
 pub use call_batches::CallStreams;
 pub use channels::ChannelPurpose;
 pub use clients::{CallError, PeerClients, continue_request};

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use koios_heads::HeadViews;
-use koios_model::{Labels, format};
-use koios_peer_calls::api_calls::{Exemplars, ExemplarsRequest, Metadata, MetadataRequest, Tsdb};
-use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
+use koios_model::format;
+use koios_peer_calls::api_calls::{
+    Exemplars, ExemplarsRequest, FamilyMetadata, Metadata, MetadataRequest, SeriesExemplars, Tsdb, TsdbStatus,
+};
+use koios_peer_calls::{CallRefusal, Json, PeerCalls};
 use koios_tenant::names::split_name;
 use koios_tsdb::Cardinality;
 use serde_json::{Value, json};
 
-use crate::target_registry::{TargetRegistry, metadata_json};
+use crate::target_registry::{TargetRegistry, family_metadata};
 
 /// Maximum number of entries per list in the statistics for a peer.
 const TSDB_ENTRIES_MAX: usize = 10_000;
@@ -20,35 +22,35 @@ const TSDB_ENTRIES_MAX: usize = 10_000;
 pub fn register(calls: &PeerCalls, views: &Arc<HeadViews>, targets: Arc<TargetRegistry>) {
     let heads = views.clone();
     calls.register_blocking::<Tsdb>(move |request| {
-        Ok(tsdb(&heads, request.limit.min(TSDB_ENTRIES_MAX)).into())
+        Json::new(&tsdb(&heads, request.limit.min(TSDB_ENTRIES_MAX)))
     });
     let heads = views.clone();
     calls.register_blocking::<Exemplars>(move |request| {
-        Raw::json(&exemplars(&heads, &request).ok_or(CallRefusal::NoAnswer)?)
+        Json::new(&exemplars(&heads, &request).ok_or(CallRefusal::NoAnswer)?)
     });
     let heads = views.clone();
     calls.register_blocking::<Metadata>(move |request| {
-        Raw::json(&metadata(&heads, &targets, &request).ok_or(CallRefusal::NoAnswer)?)
+        Json::new(&metadata(&heads, &targets, &request).ok_or(CallRefusal::NoAnswer)?)
     });
 }
 
-pub(crate) fn labels_json(labels: &Labels) -> Value {
-    Value::Object(labels.iter().map(|(name, value)| (name.to_owned(), Value::from(value))).collect())
-}
-
-fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Option<Value> {
+fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Option<Vec<SeriesExemplars>> {
     let sets = request.selectors.iter().map(|text| koios_promql::parse_selector(text).ok());
     let found = heads.exemplars(&sets.collect::<Option<Vec<_>>>()?, request.start, request.end).ok()?;
     let series = found.into_iter().map(|series| {
         let exemplars = series.exemplars.iter().map(|e| {
-            json!({ "labels": labels_json(&e.labels), "value": format::float_f(e.v), "timestamp": e.t as f64 / 1000.0 })
+            json!({ "labels": Value::from_iter(&e.labels), "value": format::float_f(e.v), "timestamp": e.t as f64 / 1000.0 })
         });
-        json!({ "seriesLabels": labels_json(&series.labels), "exemplars": Value::from_iter(exemplars) })
+        SeriesExemplars { series_labels: Value::from_iter(&series.labels), exemplars: exemplars.collect() }
     });
     Some(series.collect())
 }
 
-fn metadata(heads: &HeadViews, targets: &TargetRegistry, request: &MetadataRequest) -> Option<Value> {
+fn metadata(
+    heads: &HeadViews,
+    targets: &TargetRegistry,
+    request: &MetadataRequest,
+) -> Option<BTreeMap<String, Vec<FamilyMetadata>>> {
     let MetadataRequest { limit, per_metric, ref tenants, .. } = *request;
     let metric = request.metric.as_deref();
     let has_tenant =
@@ -68,12 +70,15 @@ fn metadata(heads: &HeadViews, targets: &TargetRegistry, request: &MetadataReque
             all.insert(name, [pushed].into());
         }
     }
-    let all = all.iter().map(|(name, entries)| (name, Value::from_iter(entries.iter().map(metadata_json))));
-    Some(json!(BTreeMap::from_iter(all)))
+    Some(
+        all.into_iter()
+            .map(|(name, entries)| (name, entries.iter().map(family_metadata).collect()))
+            .collect(),
+    )
 }
 
 /// The statistics of the head, with `limit` entries in each list.
-pub fn tsdb(heads: &HeadViews, limit: usize) -> String {
+pub fn tsdb(heads: &HeadViews, limit: usize) -> TsdbStatus {
     // Counting takes up to 40 bytes for each label pair. The head leaves room for that once.
     static COUNTING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _alone = COUNTING.lock();
@@ -85,12 +90,11 @@ pub fn tsdb(heads: &HeadViews, limit: usize) -> String {
     let empty = stats.is_none_or(|s| s.min_time > s.max_time);
     let (series, chunks) = stats.map_or((0, 0), |s| (s.series, s.chunks));
     let (min, max) = stats.filter(|_| !empty).map_or((i64::MAX, i64::MIN), |s| (s.min_time, s.max_time));
-    json!({
-        "headStats": { "numSeries": series, "numLabelPairs": found.label_pairs, "chunkCount": chunks, "minTime": min, "maxTime": max },
-        "seriesCountByMetricName": top(&found.series_by_metric),
-        "labelValueCountByLabelName": top(&found.values_by_label),
-        "memoryInBytesByLabelName": top(&found.bytes_by_label),
-        "seriesCountByLabelValuePair": top(&found.series_by_pair),
-    })
-    .to_string()
+    TsdbStatus {
+        head_stats: json!({ "numSeries": series, "numLabelPairs": found.label_pairs, "chunkCount": chunks, "minTime": min, "maxTime": max }),
+        series_count_by_metric_name: top(&found.series_by_metric),
+        label_value_count_by_label_name: top(&found.values_by_label),
+        memory_in_bytes_by_label_name: top(&found.bytes_by_label),
+        series_count_by_label_value_pair: top(&found.series_by_pair),
+    }
 }

@@ -8,10 +8,10 @@ use koios_model::Labels;
 use koios_model::duration::format_duration;
 use koios_notifier::Notifier;
 use koios_peer_calls::api_calls::{
-    AlertmanagerErrors, Alertmanagers, JobSettings, Known, RelabelSteps, Slots, TargetMetadata,
-    TargetMetadataRequest, Targets,
+    AlertmanagerErrors, AlertmanagerList, Alertmanagers, FamilyMetadata, JobSettings, Known, RelabelStep,
+    RelabelSteps, Slots, TargetMetadata, TargetMetadataRequest, Targets,
 };
-use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
+use koios_peer_calls::{CallRefusal, Json, PeerCalls};
 use serde_json::{Value, json};
 
 use crate::scrape_load::ScrapeLoad;
@@ -25,56 +25,54 @@ pub fn register(
     notifier: Arc<Notifier>,
 ) {
     let targets = registry.clone();
-    calls.register_blocking::<Targets>(move |()| Ok(targets.to_json().into()));
+    calls.register_blocking::<Targets>(move |()| Json::new(&targets.list()));
     let targets = registry.clone();
-    calls.register_blocking::<Slots>(move |()| {
-        Ok(targets.slots_json(|key, slot| load.previous_owner(key, slot)).into())
-    });
+    calls.register_blocking::<Slots>(move |()| Ok(targets.slots(|key, slot| load.previous_owner(key, slot))));
     let targets = registry.clone();
     calls.register_blocking::<Known>(move |request| {
         let keys = TargetKeys::parse(&request.keys).map_err(|_| CallRefusal::NoAnswer)?;
-        Raw::json(&targets.known_json(&keys))
+        Json::new(&targets.known_entries(&keys))
     });
     let targets = registry.clone();
     calls.register_blocking::<RelabelSteps>(move |request| {
         let job = targets.job_config(&request.job).ok_or(CallRefusal::NoAnswer)?;
-        Raw::json(&relabel_steps(&job, Labels::from_pairs(&request.labels)))
+        Json::new(&relabel_steps(&job, Labels::from_pairs(&request.labels)))
     });
     let targets = registry.clone();
     calls.register_blocking::<JobSettings>(move |request| {
         let job = targets.job_config(&request.job).ok_or(CallRefusal::NoAnswer)?;
-        Raw::json(&settings(&job))
+        Json::new(&settings(&job))
     });
     let targets = registry.clone();
     calls.register_blocking::<TargetMetadata>(move |request| {
-        Raw::json(&target_metadata(&targets, &request).ok_or(CallRefusal::NoAnswer)?)
+        Json::new(&target_metadata(&targets, &request).ok_or(CallRefusal::NoAnswer)?)
     });
     let checked = notifier.clone();
-    calls.register_blocking::<AlertmanagerErrors>(move |()| Raw::json(&checked.last_errors()));
+    calls.register_blocking::<AlertmanagerErrors>(move |()| Ok(checked.last_errors()));
     calls.register_blocking::<Alertmanagers>(move |()| {
         let urls = notifier.urls();
-        Raw::json(&json!({ "active": urls.active, "dropped": urls.dropped }))
+        Ok(AlertmanagerList { active: urls.active, dropped: urls.dropped })
     });
 }
 
 /// `None` if the selector is invalid.
-fn target_metadata(targets: &TargetRegistry, request: &TargetMetadataRequest) -> Option<Value> {
+fn target_metadata(targets: &TargetRegistry, request: &TargetMetadataRequest) -> Option<Vec<FamilyMetadata>> {
     let matchers = match &request.target {
         Some(text) => koios_promql::parse_selector(text).ok()?,
         None => Vec::new(),
     };
-    Some(targets.target_metadata(&matchers, request.metric.as_deref(), request.limit).into())
+    Some(targets.target_metadata(&matchers, request.metric.as_deref(), request.limit))
 }
 
 /// The labels after each rule. From the rule on that drops the target, they are empty.
-fn relabel_steps(job: &ScrapeConfig, labels: Labels) -> Value {
+fn relabel_steps(job: &ScrapeConfig, labels: Labels) -> Vec<RelabelStep> {
     let mut labels = Some(labels);
     let steps = job.relabel_configs.iter().map(|rule| {
         labels = labels
             .take()
             .and_then(|before| koios_config::relabel::process(&before, std::slice::from_ref(rule)));
         let output: Value = labels.iter().flatten().collect();
-        json!({ "rule": rule_json(rule), "output": output, "keep": labels.is_some() })
+        RelabelStep { rule: rule_json(rule), output, keep: labels.is_some() }
     });
     steps.collect()
 }

@@ -11,10 +11,11 @@ use koios_config::ScrapeConfig;
 use koios_model::metadata::MetricMetadata;
 use koios_model::timestamp::rfc3339;
 use koios_model::{Matcher, ReplicaSlot};
+use koios_peer_calls::api_calls::{FamilyMetadata, ScrapedSlot, TargetEntry, TargetList};
 use koios_scrape::{SharedFamilies, TargetHealth, TargetStatus};
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::job_targets::{ActiveTarget, JobTargets};
 use crate::scrape_metrics::ScrapeMetrics;
@@ -75,9 +76,9 @@ impl TargetRegistry {
         self.jobs.lock().get(job).is_none_or(|j| j.active.is_empty() && j.lingering.is_empty())
     }
 
-    /// Entries as in `to_json` for those of the targets `keys` that this node knows, whichever node scrapes
+    /// Entries as in `list` for those of the targets `keys` that this node knows, whichever node scrapes
     /// them.
-    pub fn known_json(&self, keys: &TargetKeys) -> Value {
+    pub fn known_entries(&self, keys: &TargetKeys) -> Vec<TargetEntry> {
         let jobs = self.jobs.lock();
         let targets = jobs.values().flat_map(|j| j.known.active.iter().map(|t| (t, &j.external_host)));
         let wanted = targets.filter(|(t, _)| keys.contains(t.key));
@@ -112,7 +113,12 @@ impl TargetRegistry {
 
     /// The entries of `/api/v1/targets/metadata`: of one family or of all, for the targets whose labels match all
     /// matchers; at most `limit`.
-    pub fn target_metadata(&self, matchers: &[Matcher], metric: Option<&str>, limit: usize) -> Vec<Value> {
+    pub fn target_metadata(
+        &self,
+        matchers: &[Matcher],
+        metric: Option<&str>,
+        limit: usize,
+    ) -> Vec<FamilyMetadata> {
         let mut out = Vec::new();
         for target in self.targets() {
             if out.len() >= limit {
@@ -125,12 +131,9 @@ impl TargetRegistry {
             let families = target.families.lock();
             let sorted = BTreeMap::from_iter(families.select(metric));
             for (name, family) in sorted {
-                let mut entry = metadata_json(family);
-                entry["target"] = Value::from_iter(&labels);
-                if metric.is_none() {
-                    entry["metric"] = Value::from(name);
-                }
-                out.push(entry);
+                let target = Some(Value::from_iter(&labels));
+                let metric = metric.is_none().then(|| name.to_string());
+                out.push(FamilyMetadata { target, metric, ..family_metadata(family) });
             }
         }
         out
@@ -157,25 +160,23 @@ impl TargetRegistry {
     /// Slots scraped here with their targets: `[{"key","slot","job","url","labels","health","lastError"}]`.
     /// Keys are in hexadecimal. `taken` returns the node from which a slot was taken, and until when
     /// (milliseconds); such a slot also has `takenFrom` and `takenUntil`.
-    pub fn slots_json(&self, taken: impl Fn(u64, ReplicaSlot) -> Option<(String, i64)>) -> String {
+    pub fn slots(&self, taken: impl Fn(u64, ReplicaSlot) -> Option<(String, i64)>) -> Vec<ScrapedSlot> {
         let line = |t: Arc<ActiveTarget>| {
             let s = t.status.lock();
-            let mut entry = json!({
-                "key": format!("{:016x}", t.key),
-                "slot": t.slot.0,
-                "job": s.scrape_pool,
-                "url": s.scrape_url,
-                "labels": Value::from_iter(&s.labels),
-                "health": s.health,
-                "lastError": s.last_error,
-            });
-            if let Some((from, until)) = taken(t.key, t.slot) {
-                entry["takenFrom"] = Value::from(from);
-                entry["takenUntil"] = Value::from(rfc3339(until));
+            let (taken_from, until) = taken(t.key, t.slot).unzip();
+            ScrapedSlot {
+                key: format!("{:016x}", t.key),
+                slot: t.slot.0.into(),
+                job: s.scrape_pool.clone(),
+                url: s.scrape_url.clone(),
+                labels: Value::from_iter(&s.labels),
+                health: json!(s.health),
+                last_error: s.last_error.clone(),
+                taken_from,
+                taken_until: until.map(rfc3339),
             }
-            entry
         };
-        self.targets().into_iter().map(line).collect::<Value>().to_string()
+        self.targets().into_iter().map(line).collect()
     }
 
     /// Number of targets scraped here by slot number, and number of slots scraped here by job.
@@ -190,39 +191,34 @@ impl TargetRegistry {
 
     /// `{"active":[…],"dropped":[…],"droppedCounts":{…},"warnings":[…]}`. Slots that are now assigned to
     /// another node have `"lingering": true`.
-    pub fn to_json(&self) -> String {
+    pub fn list(&self) -> TargetList {
         let jobs = self.jobs.lock().clone();
-        let (mut active, mut dropped, mut counts) = (Vec::new(), Vec::new(), Map::new());
+        let (mut active, mut dropped, mut counts) = (Vec::new(), Vec::new(), BTreeMap::new());
         let mut warnings = self.warnings.lock().clone();
         warnings.extend(jobs.values().filter_map(|job| job.config.discovery_warning()));
         for (name, job) in jobs {
             for (targets, lingering) in [(job.active, false), (job.lingering, true)] {
                 for target in targets {
-                    let mut entry = entry(&target.status.lock(), target.key);
-                    entry["slot"] = Value::from(target.slot.0);
-                    if lingering {
-                        entry["lingering"] = Value::from(true);
-                    }
-                    active.push(entry);
+                    let entry = entry(&target.status.lock(), target.key);
+                    active.push(TargetEntry { slot: Some(target.slot.0), lingering, ..entry });
                 }
             }
             let entry = |labels| json!({ "discoveredLabels": Value::from_iter(labels), "scrapePool": name });
             dropped.extend(job.known.dropped.iter().map(entry));
-            counts.insert(name, Value::from(job.known.dropped_count));
+            counts.insert(name, job.known.dropped_count);
         }
-        json!({ "active": active, "dropped": dropped, "droppedCounts": counts, "warnings": warnings })
-            .to_string()
+        TargetList { active, dropped, dropped_counts: counts, warnings }
     }
 }
 
-fn entry(status: &TargetStatus, key: u64) -> Value {
-    let mut entry = serde_json::to_value(status).unwrap_or_else(|_| json!({}));
-    entry["key"] = Value::from(format!("{key:016x}"));
-    entry
+fn entry(status: &TargetStatus, key: u64) -> TargetEntry {
+    let status = serde_json::to_value(status).unwrap_or_else(|_| json!({}));
+    TargetEntry { status, key: format!("{key:016x}"), slot: None, lingering: false }
 }
 
-pub(crate) fn metadata_json(metadata: &MetricMetadata) -> Value {
-    json!({ "type": metadata.kind.as_str(), "help": metadata.help, "unit": metadata.unit })
+pub(crate) fn family_metadata(metadata: &MetricMetadata) -> FamilyMetadata {
+    let (help, unit) = (metadata.help.clone(), metadata.unit.clone());
+    FamilyMetadata { r#type: metadata.kind.as_str(), help, unit, target: None, metric: None }
 }
 
 #[cfg(test)]
@@ -262,12 +258,10 @@ mod tests {
         assert_eq!(registry.metadata(Some("a"), 10, 1)["a"].len(), 1);
         assert_eq!((registry.metadata(None, 2, 9).len(), registry.metadata(Some("no"), 9, 9).len()), (2, 0));
         let one = registry.target_metadata(&[Matcher::equal("job", "j0")], None, 9);
-        assert_eq!(one.iter().map(|t| t["metric"].as_str().unwrap()).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(one.iter().map(|t| t.metric.as_deref().unwrap()).collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(registry.target_metadata(&[], Some("a"), 2).len(), 2);
         assert_eq!(registry.target_metadata(&[], None, 0).len(), 0);
-        let slots: Value =
-            serde_json::from_str(&registry.slots_json(|key, _| (key == 1).then(|| ("a".to_owned(), 0))))
-                .unwrap();
+        let slots = json!(registry.slots(|key, _| (key == 1).then(|| ("a".to_owned(), 0))));
         assert_eq!((slots.as_array().unwrap().len(), &slots[0]["labels"]["job"]), (3, &Value::from("j0")));
         assert_eq!((registry.slot_counts().0[&0], registry.slot_counts().1["j1"]), (3, 1));
         registry.remove("j0");

@@ -1,14 +1,14 @@
 //! What the query frontends of a cluster ask of each other, as JSON. A node of an earlier version refuses all of it.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use koios_cluster::Member;
-use koios_peer_calls::{CallError, CallRefusal, PeerCalls, Raw};
+use koios_peer_calls::{Binary, Body, CallError, CallKind, CallRefusal, PeerCall, PeerCalls};
 use koios_query::QueryServer;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -22,9 +22,14 @@ use crate::version::VersionRequest;
 /// How long an operator's request waits for a node.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-koios_peer_calls::peer_call! {
-    /// A request to the frontend of another node.
-    FrontendCall = Query("frontend", PeerRequest) -> Raw;
+/// A request to the frontend of another node. `T` is the response to that kind of `PeerRequest`.
+struct FrontendCall<T>(PhantomData<T>);
+
+impl<T: Body> PeerCall for FrontendCall<T> {
+    const NAME: &'static str = "frontend";
+    const KIND: CallKind = CallKind::Query;
+    type Request = PeerRequest;
+    type Response = T;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,11 +65,11 @@ impl Frontend {
     /// Answers the frontends of other nodes, as soon as `server` may read the data of this node.
     pub fn register(self: &Arc<Self>, calls: &PeerCalls, server: Arc<QueryServer>) {
         let frontend = self.clone();
-        calls.register::<FrontendCall, _>(move |request| {
+        calls.register::<FrontendCall<Binary>, _>(move |request| {
             let (frontend, server) = (frontend.clone(), server.clone());
             async move {
                 server.wait_until_caught_up().await?;
-                frontend.answer_peer(request).await.map(Raw).map_err(CallRefusal::Failed)
+                frontend.answer_peer(request).await.map(Binary).map_err(CallRefusal::Failed)
             }
         });
     }
@@ -93,43 +98,29 @@ impl Frontend {
         }
     }
 
-    pub(crate) async fn call_for_bytes(
-        &self,
-        node: &Member,
-        request: &PeerRequest,
-        timeout: Duration,
-    ) -> Result<Vec<u8>, String> {
-        let (coordinator, begun_ns) = (self.querier.coordinator(), self.clock.mono_ns());
-        if matches!(request, PeerRequest::Version(_)) {
-            let batched = coordinator.streams.call::<FrontendCall>(node, request, timeout).await;
-            if let Some(Raw(body)) = batched.map_err(|e| e.to_string())? {
-                return Ok(body);
-            }
-        }
-        let left = timeout.saturating_sub(Duration::from_nanos(self.clock.mono_ns() - begun_ns));
-        match coordinator.peers.call::<FrontendCall>(node, request, left).await {
-            Ok(Raw(body)) => Ok(body),
-            Err(CallError::Unknown(_)) => Err(format!("{} runs an earlier version of Koios", node.name)),
-            Err(e) => Err(e.to_string()),
-        }
-    }
-
-    pub(crate) async fn call<T: DeserializeOwned>(
+    pub(crate) async fn call<T: Body>(
         &self,
         node: &Member,
         request: &PeerRequest,
         timeout: Duration,
     ) -> Result<T, String> {
-        let body = self.call_for_bytes(node, request, timeout).await?;
-        serde_json::from_slice(&body).map_err(|e| format!("{}: {e}", node.name))
+        let (coordinator, begun_ns) = (self.querier.coordinator(), self.clock.mono_ns());
+        if matches!(request, PeerRequest::Version(_)) {
+            let batched = coordinator.streams.call::<FrontendCall<T>>(node, request, timeout).await;
+            if let Some(body) = batched.map_err(|e| e.to_string())? {
+                return Ok(body);
+            }
+        }
+        let left = timeout.saturating_sub(Duration::from_nanos(self.clock.mono_ns() - begun_ns));
+        match coordinator.peers.call::<FrontendCall<T>>(node, request, left).await {
+            Ok(body) => Ok(body),
+            Err(CallError::Unknown(_)) => Err(format!("{} runs an earlier version of Koios", node.name)),
+            Err(e) => Err(e.to_string()),
+        }
     }
 
     /// Passes the answers of all peers to `add` until it returns false. Returns a warning for each that gave none.
-    async fn ask_all<T: DeserializeOwned>(
-        &self,
-        request: &PeerRequest,
-        mut add: impl FnMut(T) -> bool,
-    ) -> Vec<String> {
+    async fn ask_all<T: Body>(&self, request: &PeerRequest, mut add: impl FnMut(T) -> bool) -> Vec<String> {
         let (view, mut warnings) = (self.querier.view(), Vec::new());
         let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
         let mut calls: FuturesUnordered<_> = peers.map(|node| self.call(node, request, TIMEOUT)).collect();

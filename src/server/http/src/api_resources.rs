@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{join, join_all};
 use koios_peer_calls::api_calls::{Exemplars, Metadata, Targets, Tsdb, TsdbRequest};
-use koios_peer_calls::{CallError, PeerCall, PeerCalls, Raw};
+use koios_peer_calls::{Body, CallError, PeerCall, PeerCalls};
 use koios_proto::thanos::RulesRequest;
 use koios_query::Querier;
 use koios_query::coordinator::endpoint_resources::{
@@ -62,17 +63,18 @@ impl ClusterApiResources {
     }
 
     /// Reports of all nodes with the node names, this node first. If a node does not report, a warning names
-    /// it.
-    pub async fn reports<C: PeerCall<Response = Raw>>(
+    /// it. `read` converts each response.
+    pub async fn reports<C: PeerCall, T>(
         &self,
         request: &C::Request,
-    ) -> (Vec<(String, Value)>, Vec<String>) {
-        let own = self.calls.call::<C>(request).await.ok().and_then(|json| json.parse().ok());
-        let mut reports: Vec<(String, Value)> = own.into_iter().map(|v| (self.me.clone(), v)).collect();
+        read: fn(C::Response) -> serde_json::Result<T>,
+    ) -> (Vec<(String, T)>, Vec<String>) {
+        let own = self.calls.call::<C>(request).await.ok().and_then(|response| read(response).ok());
+        let mut reports = Vec::from_iter(own.map(|report| (self.me.clone(), report)));
         let mut warnings = Vec::new();
         let word = C::NAME.replace('_', " ");
         for (name, report) in self.peer_reports::<C>(request).await {
-            match report.map_err(|e| e.to_string()).and_then(|json| json.parse().map_err(|e| e.to_string())) {
+            match report.map_err(|e| e.to_string()).and_then(|body| read(body).map_err(|e| e.to_string())) {
                 Ok(value) => reports.push((name, value)),
                 Err(why) => warnings.push(format!("no {word} from node {name}: {why}")),
             }
@@ -89,7 +91,7 @@ impl ClusterApiResources {
         let others = Vec::from_iter(view.members.values().filter(|m| m.name != view.me && m.can_answer()));
         let peers = &self.querier.coordinator().peers;
         let calls = Vec::from_iter(others.iter().map(|m| peers.call::<C>(m, request, REPORT_TIMEOUT)));
-        let responses = futures::future::join_all(calls).await;
+        let responses = join_all(calls).await;
         others.iter().map(|m| m.name.clone()).zip(responses).collect()
     }
 
@@ -125,14 +127,14 @@ impl ClusterApiResources {
     }
 
     /// The reports of all nodes and responses of the external endpoints to `resource`, without names.
-    pub async fn fetch_all<C: PeerCall<Response = Raw>>(
+    pub async fn fetch_all<C: PeerCall>(
         &self,
         request: &C::Request,
         resource: &ApiResourceRequest,
         via: &[String],
     ) -> WithWarnings<Value> {
-        let ((reports, mut warnings), outside) =
-            futures::future::join(self.reports::<C>(request), self.endpoint_resources(resource, via)).await;
+        let nodes = self.reports::<C, _>(request, Body::into_value);
+        let ((reports, mut warnings), outside) = join(nodes, self.endpoint_resources(resource, via)).await;
         let shown = |(_, report)| match self.tenants() {
             Some(scope) => visible::report(scope, resource, report),
             None => vec![report],
@@ -157,8 +159,7 @@ impl ClusterApiResources {
         detail: GroupDetail,
     ) -> Result<WithWarnings<Value>, String> {
         let (rules, request) = (self.node.rules(), ApiResourceRequest::Rules(resource.clone()));
-        let (mut own, mut outside) =
-            futures::future::join(rules.groups(detail), self.endpoint_resources(&request, via)).await;
+        let (mut own, mut outside) = join(rules.groups(detail), self.endpoint_resources(&request, via)).await;
         if let Some(scope) = self.tenants() {
             visible::retain_groups(scope, &mut own.groups);
         }
@@ -192,8 +193,8 @@ impl ClusterApiResources {
         resource: &ApiResourceRequest,
         via: &[String],
     ) -> WithWarnings<(String, Value)> {
-        let ((mut found, mut warnings), outside) =
-            futures::future::join(self.reports::<Targets>(&()), self.endpoint_resources(resource, via)).await;
+        let nodes = self.reports::<Targets, _>(&(), Body::into_value);
+        let ((mut found, mut warnings), outside) = join(nodes, self.endpoint_resources(resource, via)).await;
         let of_jobs = found.iter().filter_map(|(_, report)| report["warnings"].as_array()).flatten();
         warnings.extend(of_jobs.filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>());
         let (known, unscraped) = unscraped::report(self, &found).await;
@@ -213,9 +214,8 @@ impl ClusterApiResources {
         via: &[String],
     ) -> WithWarnings<Value> {
         let request = TsdbRequest { limit: limit.unsigned_abs() as usize };
-        let ((reports, mut warnings), outside) =
-            futures::future::join(self.reports::<Tsdb>(&request), self.endpoint_resources(resource, via))
-                .await;
+        let nodes = self.reports::<Tsdb, _>(&request, Body::into_value);
+        let ((reports, mut warnings), outside) = join(nodes, self.endpoint_resources(resource, via)).await;
         let own = reports.into_iter().map(|(node, sizes)| (format!("node {node}"), sizes));
         let mut all: Map<String, Value> = own.collect();
         for (name, head) in outside.found.iter().filter_map(Value::as_object).flatten() {

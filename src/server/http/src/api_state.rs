@@ -9,11 +9,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use koios_cluster::{ClusterView, EventLog};
 use koios_frontend::Frontend;
 use koios_model::{Clock, Labels, Reloadable};
-use koios_peer_calls::{PeerCall, PeerCalls, Raw};
+use koios_peer_calls::{Body, PeerCall, PeerCalls};
 use koios_query::Querier;
 use koios_remote_api::Receiver;
 use koios_remote_api::import::ImportRequest;
-use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -199,11 +198,9 @@ impl ApiState {
         }
     }
 
-    /// The response of this node to a call, or the default if it has none.
-    pub(crate) fn own_report<C: PeerCall<Request = (), Response = Raw>, T: DeserializeOwned + Default>(
-        &self,
-    ) -> T {
-        self.calls.call_blocking::<C>(&()).unwrap_or_default().parse().unwrap_or_default()
+    /// The response of this node to a call, if it has one.
+    pub(crate) fn own_report<C: PeerCall<Request = ()>>(&self) -> Option<serde_json::Value> {
+        self.calls.call_blocking::<C>(&()).ok()?.into_value().ok()
     }
 
     /// Access to the data of all nodes and external endpoints.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_peer_calls::api_calls::DoctorChecks;
-use koios_peer_calls::{CallError, CallRefusal, PeerCall, Raw};
+use koios_peer_calls::{Binary, Body, CallError, CallRefusal, PeerCall};
 use serde::{Deserialize, Serialize};
 
 use crate::api_state::ApiState;
@@ -36,7 +36,7 @@ Add the parameter node=NAME for another node of the cluster.
 
 koios_peer_calls::peer_call! {
     /// A profile, or a part of the state of a node.
-    DebugData = Read("debug_data", DataRequest) -> Raw;
+    DebugData = Read("debug_data", DataRequest) -> Binary;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub fn register(state: &web::Data<ApiState>) {
     let weak = Arc::downgrade(state);
     state.calls.register::<DebugData, _>(move |request| {
         let state = weak.upgrade();
-        async move { own_data(state.ok_or(CallRefusal::NoAnswer)?, request).await.map(Raw) }
+        async move { own_data(state.ok_or(CallRefusal::NoAnswer)?, request).await.map(Binary) }
     });
 }
 
@@ -146,20 +146,23 @@ async fn respond(
     let node = params.first("node").unwrap_or(&state.node_info.node);
     let timeout = Duration::from_secs(TIMEOUT_S + if name == "profile" { seconds } else { 0 });
     let data = match name {
-        "checks" => call::<DoctorChecks>(state, node, (), timeout).await?,
-        _ => call::<DebugData>(state, node, DataRequest { name: name.to_owned(), seconds }, timeout).await?,
+        "checks" => call::<DoctorChecks>(state, node, (), timeout).await?.into_bytes(),
+        _ => call::<DebugData>(state, node, DataRequest { name: name.to_owned(), seconds }, timeout)
+            .await?
+            .into_bytes(),
     };
+    let data = data.map_err(|e| ApiError::unavailable(e.to_string()))?;
     // A log has texts of users, which no browser may take for a page.
     let no_guessing = ("X-Content-Type-Options", "nosniff");
-    Ok(HttpResponse::Ok().content_type(content_type).insert_header(no_guessing).body(data.0))
+    Ok(HttpResponse::Ok().content_type(content_type).insert_header(no_guessing).body(data))
 }
 
-async fn call<C: PeerCall<Response = Raw>>(
+async fn call<C: PeerCall>(
     state: &ApiState,
     node: &str,
     request: C::Request,
     timeout: Duration,
-) -> Result<Raw, ApiError> {
+) -> Result<C::Response, ApiError> {
     if node == state.node_info.node {
         let calls = state.calls.clone();
         let own = state.on_network(async move { calls.call::<C>(&request).await }).await?;

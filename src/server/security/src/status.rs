@@ -10,7 +10,7 @@ use std::time::Duration;
 use koios_cluster::{ClusterView, Gossip, NodeProblems, Problem};
 use koios_config::{Credential, Transport};
 use koios_model::timestamp::rfc3339;
-use koios_peer_calls::{PeerCalls, Raw, api_calls};
+use koios_peer_calls::{Binary, Json, PeerCalls, api_calls};
 use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::{MetricWriter, Registry};
 use koios_tls::Certificate;
@@ -41,9 +41,9 @@ impl NodeSecurity {
         let security = self.clone();
         registry.collector(move |e| security.export(e));
         let security = self.clone();
-        calls.register_blocking::<api_calls::Security>(move |()| Raw::json(&security.report()));
+        calls.register_blocking::<api_calls::Security>(move |()| Json::new(&security.report()));
         let registry = registry.clone();
-        calls.register_blocking::<api_calls::Metrics>(move |()| Ok(registry.render_text().into()));
+        calls.register_blocking::<api_calls::Metrics>(move |()| Ok(Binary(registry.render_text().into())));
         if let Some(certificates) = &self.peers.certificates {
             certificates.start_renewal(tasks, gossip.clone());
         }
@@ -203,7 +203,7 @@ impl NodeSecurity {
     }
 
     /// The response to `api_calls::Security`.
-    fn report(&self) -> Value {
+    fn report(&self) -> api_calls::SecurityReport {
         let own = self.protection();
         let on = |is_on: bool| if is_on { "on" } else { "off" };
         let [https, logins, roles] = [own.has_https, own.has_logins, own.has_roles].map(on);
@@ -218,16 +218,16 @@ impl NodeSecurity {
         let connections = self.connections(&self.view(), &mut lines);
         let warnings = [self.faults(), self.warnings()].concat();
         lines.extend(warnings.iter().cloned());
-        json!({
-            "https": own.has_https,
-            "logins": own.has_logins,
-            "roles": own.has_roles,
-            "certificates": certificates,
-            "trustedCAs": trusted.unwrap_or_default(),
-            "connections": connections,
-            "warnings": warnings,
-            "lines": lines,
-        })
+        api_calls::SecurityReport {
+            https: own.has_https,
+            logins: own.has_logins,
+            roles: own.has_roles,
+            certificates,
+            trusted_cas: trusted.unwrap_or_default(),
+            connections,
+            warnings,
+            lines,
+        }
     }
 
     /// Open connections by peer, transport and direction. Incoming ones without a certificate have no known peer.

@@ -19,7 +19,7 @@ use koios_config::AlertmanagerConfig;
 use koios_notifier::Notifier;
 use koios_objstore::{Bucket, BucketConfig};
 use koios_peer_calls::api_calls::DoctorChecks;
-use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
+use koios_peer_calls::{CallRefusal, Json, PeerCalls};
 
 use crate::client::ClientArgs;
 use crate::progress::ProgressLine;
@@ -88,7 +88,7 @@ pub fn register(calls: &PeerCalls, setup: NodeSetup, bucket: Bucket, notifier: A
                 let bucket = setup.bucket.as_ref().map(|_| bucket.clone());
                 of_any_node(setup, services::open_bucket(bucket), &notifier.sets()).await
             });
-            Raw::json(&run.await.map_err(CallRefusal::failed)?)
+            Json::new(&run.await.map_err(CallRefusal::failed)?)
         }
     });
 }

@@ -27,8 +27,9 @@ pub struct PeerRecord {
     pub record: NodeRecord,
 }
 
+/// A record as it is sent.
 #[derive(Serialize, Deserialize)]
-struct PeerRecordJson {
+pub struct PeerRecordJson {
     node: String,
     generation: u64,
     gossip: SocketAddr,
@@ -36,19 +37,17 @@ struct PeerRecordJson {
 }
 
 /// The record of the node that owns `view`, as JSON; `None` before the node is in its own view.
-pub fn encode(view: &ClusterView) -> Option<String> {
+pub fn encode(view: &ClusterView) -> Option<PeerRecordJson> {
     let me: &Member = view.local_member()?;
     let pairs = me.record.encode().into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
-    let json = PeerRecordJson { node: me.name.clone(), generation: me.generation, gossip: me.gossip, pairs };
-    serde_json::to_string(&json).ok()
+    Some(PeerRecordJson { node: me.name.clone(), generation: me.generation, gossip: me.gossip, pairs })
 }
 
 /// Parses a record.
 ///
 /// # Errors
 /// What is missing or invalid.
-pub fn decode(bytes: &[u8]) -> Result<PeerRecord, ParseError> {
-    let json: PeerRecordJson = serde_json::from_slice(bytes)?;
+pub fn decode(json: PeerRecordJson) -> Result<PeerRecord, ParseError> {
     crate::join::identity::check_name("node name", &json.node)?;
     let record = NodeRecord::decode(|k| json.pairs.get(k).map(String::as_str));
     let record = record.ok_or(ParseError::IncompleteRecord)?;
@@ -69,19 +68,20 @@ mod tests {
             members: [("a".to_owned(), Arc::new(me.clone()))].into(),
             ..ClusterView::default()
         };
-        let peer_record = decode(encode(&view).unwrap().as_bytes()).unwrap();
+        let read = |text: &str| decode(serde_json::from_str(text)?);
+        let peer_record = read(&serde_json::to_string(&encode(&view).unwrap()).unwrap()).unwrap();
         assert_eq!(
             (peer_record.name, peer_record.generation, peer_record.gossip, peer_record.record),
             (me.name, me.generation, me.gossip, me.record)
         );
-        assert_eq!(encode(&ClusterView::default()), None);
+        assert!(encode(&ClusterView::default()).is_none());
         for bad in [
             "",
             "{}",
             r#"{"node":"a/b","generation":1,"gossip":"1.1.1.1:1","pairs":{}}"#,
             r#"{"node":"a","generation":1,"gossip":"1.1.1.1:1","pairs":{}}"#,
         ] {
-            assert!(decode(bad.as_bytes()).is_err(), "{bad}");
+            assert!(read(bad).is_err(), "{bad}");
         }
     }
 }

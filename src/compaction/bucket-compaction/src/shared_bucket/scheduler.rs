@@ -20,6 +20,7 @@ use koios_compact::coordination::lease::{self, LeaseWatcher};
 use koios_compact::coordination::thanos_streams::ThanosStreams;
 use koios_model::{BlockId, Labels};
 use koios_node_storage::{CatalogueHandle, StorageError};
+use koios_peer_calls::api_calls::CompactionJob;
 use koios_status::overview::compaction::{self as shown, GroupList};
 use koios_store::OwnBlocks;
 use koios_store::installations::{BlockOwner, BlockOwners};
@@ -31,7 +32,7 @@ use super::bucket_scanner::{BucketScanner, BucketSnapshot};
 use super::cleanup::remove_partial_uploads;
 use super::leases::LeaseManager;
 use super::shared_backend::SharedBackend;
-use super::stats::{CompactionJob, CompactionStats};
+use super::stats::{CompactionStats, shown_group};
 use crate::activity::{Run, backlog, shared_group};
 use crate::group_worker::{GroupWorker, WorkStopped};
 
@@ -292,7 +293,7 @@ impl CompactionScheduler {
                 }
                 self.start_group(group, snapshot.short.clone(), permit, term, &mut job).await?;
             }
-            listed.push(job.shown(&step, backlog));
+            listed.push(shown_group(&job, &step, backlog));
             jobs.push(job);
         }
         listed.sort_by_key(|group| group.state);

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use koios_compact::bucket_plan::CompactionStep;
-use koios_peer_calls::{PeerCalls, Raw, api_calls};
+use koios_peer_calls::api_calls::{CompactionJob, Jobs};
+use koios_peer_calls::{Json, PeerCalls};
 use koios_status::overview::compaction::{self as shown, Backlog, GroupList, GroupState};
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
@@ -13,49 +14,23 @@ use parking_lot::Mutex;
 use crate::activity::{CompactionActivity, shared_group, step_summary};
 use crate::work_report::WorkReport;
 
-/// Status of a group with pending steps, for users.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
-pub struct CompactionJob {
-    /// Name of the group in object paths.
-    pub group: String,
-    /// External labels of the group.
-    pub about: String,
-    /// Node that holds the lease; empty if there is none.
-    pub leader: String,
-    /// Number of the lease.
-    pub term: u64,
-    /// Current or last step of that node.
-    pub doing: String,
-    /// Samples written under this lease.
-    pub samples: u64,
-    /// Progress of the current step in percent.
-    pub percent: Option<u64>,
-    /// Estimated remaining time of the current step, milliseconds.
-    pub remaining_ms: Option<u64>,
-    /// Next step, as this node sees it.
-    pub next: String,
-    /// Why this node does not work on the group, if no node does.
-    pub waits: String,
-    /// Holder of the last lease, also if it has released that.
-    #[serde(skip)]
-    pub last_leader: String,
-}
-
-impl CompactionJob {
-    /// The group as `/cluster` shows it.
-    pub(super) fn shown(&self, next: &CompactionStep, backlog: Backlog) -> shown::CompactionGroup {
-        let is_led = !self.leader.is_empty();
-        shown::CompactionGroup {
-            name: shared_group(&self.about),
-            state: if is_led { GroupState::Running } else { GroupState::Waiting },
-            leader: is_led.then(|| self.leader.clone()),
-            term: (self.term > 0).then_some(self.term),
-            step: Some(step_summary(next)),
-            percent: self.percent.filter(|_| is_led),
-            remaining_ms: self.remaining_ms.filter(|_| is_led),
-            waits: (!is_led).then(|| "no node has taken it yet".to_owned()),
-            backlog,
-        }
+/// The group as `/cluster` shows it.
+pub(super) fn shown_group(
+    job: &CompactionJob,
+    next: &CompactionStep,
+    backlog: Backlog,
+) -> shown::CompactionGroup {
+    let is_led = !job.leader.is_empty();
+    shown::CompactionGroup {
+        name: shared_group(&job.about),
+        state: if is_led { GroupState::Running } else { GroupState::Waiting },
+        leader: is_led.then(|| job.leader.clone()),
+        term: (job.term > 0).then_some(job.term),
+        step: Some(step_summary(next)),
+        percent: job.percent.filter(|_| is_led),
+        remaining_ms: job.remaining_ms.filter(|_| is_led),
+        waits: (!is_led).then(|| "no node has taken it yet".to_owned()),
+        backlog,
     }
 }
 
@@ -81,7 +56,7 @@ pub struct CompactionStats {
 impl CompactionStats {
     /// Lets peers and the API read the groups with pending steps.
     pub fn register_calls(self: Arc<Self>, calls: &PeerCalls) {
-        calls.register_blocking::<api_calls::Jobs>(move |()| Raw::json(&*self.jobs.load_full()));
+        calls.register_blocking::<Jobs>(move |()| Json::new(&*self.jobs.load_full()));
     }
 
     /// Exports metrics, with the names of Thanos' compactor where the meaning is the same.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_peer_calls::Binary;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -99,12 +100,8 @@ impl Frontend {
         let (source, bytes) = match tier {
             CacheTier::Peer => {
                 let node = question.version.holder.as_ref()?;
-                (
-                    Some(node.name.clone()),
-                    self.call_for_bytes(node, &PeerRequest::Extent(key, question.steps), timeout)
-                        .await
-                        .ok()?,
-                )
+                let request = PeerRequest::Extent(key, question.steps);
+                (Some(node.name.clone()), self.call::<Binary>(node, &request, timeout).await.ok()?.0)
             }
             CacheTier::Disk => {
                 let disk = self.cache.disk.clone()?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use koios_cluster::Member;
 use koios_metric_usage::UsageRecord;
 use koios_model::atomic_file;
-use koios_peer_calls::{CallError, PeerCalls, Raw};
+use koios_peer_calls::{CallError, Json, PeerCalls};
 use koios_runtime::Tasks;
 
 use crate::frontend::Frontend;
@@ -26,7 +26,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 koios_peer_calls::peer_call! {
     /// The `UsageRecord` of a node: all of it, or what concerns one tenant.
-    Usage = Read("metric_usage", Option<String>) -> Raw;
+    Usage = Read("metric_usage", Option<String>) -> Json<UsageRecord>;
 }
 
 impl Frontend {
@@ -40,7 +40,7 @@ impl Frontend {
         self.querier.usage().merge(&UsageRecord::begun(now_ms, has_run_before && saved.is_none()), now_ms);
         self.querier.usage().merge(&saved.unwrap_or_default(), now_ms);
         let querier = self.querier.clone();
-        calls.register_blocking::<Usage>(move |tenant| Raw::json(&querier.usage().copy(tenant.as_deref())));
+        calls.register_blocking::<Usage>(move |tenant| Json::new(&querier.usage().copy(tenant.as_deref())));
         tasks.supervise("usage-file", (self.clone(), path), |(frontend, path)| frontend.save_usage(path));
         tasks.supervise("usage-exchange", self.clone(), Self::exchange_usage);
     }

@@ -6,10 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::{Matcher, MemoryUse, NoMemory};
-use koios_peer_calls::{CallError, ChannelPurpose, Raw};
+use koios_peer_calls::{CallError, ChannelPurpose, Protobuf};
 use koios_proto::peer as pb;
-use koios_proto::prost::Message;
-use koios_proto::prost::bytes::Bytes;
 use tonic::{Code, Status};
 
 use crate::coordinator::select::Coordinator;
@@ -39,12 +37,9 @@ impl Coordinator {
             generation: view.local_member().map_or(0, |me| me.generation),
             wants_lease: are_used(view),
         };
-        let (request, asked) = (Raw(request.encode_to_vec()), self.leases.now());
-        let Some(Raw(body)) = self.streams.call::<SmallSelect>(node, &request, scope.timeout).await? else {
-            return Ok(None);
-        };
-        let Ok(pb::SmallSelectReply { reply: Some(reply), lease }) = Message::decode(Bytes::from(body))
-        else {
+        let (request, asked) = (Protobuf(request), self.leases.now());
+        let response = self.streams.call::<SmallSelect>(node, &request, scope.timeout).await?;
+        let Some(Protobuf(pb::SmallSelectReply { reply: Some(reply), lease })) = response else {
             return Ok(None);
         };
         if let Some(pb::Lease { number, matcher, moved }) = lease

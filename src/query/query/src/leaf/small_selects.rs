@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use koios_model::{MatchType, Matcher};
-use koios_peer_calls::{CallRefusal, PeerCalls, Raw};
+use koios_peer_calls::{CallRefusal, PeerCalls, Protobuf};
 use koios_proto::peer as pb;
-use koios_proto::prost::Message;
 use koios_scheduler::request_queue::RequestKind;
 use koios_store::ExternalLabelMode;
 use koios_tenant::STORED_LABEL;
@@ -29,8 +28,8 @@ const QUICK_SERIES_MAX: usize = 256;
 const QUICK_POSTINGS_MAX: usize = 65_536;
 
 koios_peer_calls::peer_call! {
-    /// `SmallSelectRequest` and `SmallSelectReply` of `peer.proto`. Sent only through `CallStreams`.
-    pub(crate) SmallSelect = Query("small_select", Raw) -> Raw;
+    /// Sent only through `CallStreams`.
+    pub(crate) SmallSelect = Query("small_select", Protobuf<pb::SmallSelectRequest>) -> Protobuf<pb::SmallSelectReply>;
 }
 
 /// How much work a select is for the head.
@@ -104,12 +103,10 @@ impl QueryServer {
     pub fn register_small_selects(self: &Arc<Self>, calls: &PeerCalls, leases: Arc<Leases>) {
         leases.register(calls);
         let server = self.clone();
-        calls.register::<SmallSelect, _>(move |Raw(body)| {
+        calls.register::<SmallSelect, _>(move |Protobuf(request)| {
             let (server, leases) = (server.clone(), leases.clone());
             async move {
-                let request = pb::SmallSelectRequest::decode(&body[..]).map_err(CallRefusal::failed)?;
-                let reply = server.small_select(request, &leases).await.ok_or(CallRefusal::NoAnswer)?;
-                Ok(Raw(reply.encode_to_vec()))
+                server.small_select(request, &leases).await.map(Protobuf).ok_or(CallRefusal::NoAnswer)
             }
         });
     }

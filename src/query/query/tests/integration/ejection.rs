@@ -8,9 +8,9 @@ use std::time::Duration;
 use koios_cluster::{ClusterView, KeyRing, Member, Reachability};
 use koios_model::BlockId;
 use koios_model::clock::SystemClock;
+use koios_peer_calls::Binary;
 use koios_peer_calls::CallError;
 use koios_peer_calls::PeerClients;
-use koios_peer_calls::Raw;
 use koios_peer_calls::api_calls::CleanTombstones;
 use koios_peer_calls::health_calls;
 use koios_placement::scrape_handover::slot_owners;
@@ -34,7 +34,7 @@ fn view(members: &[Member]) -> ClusterView {
 }
 
 koios_peer_calls::peer_call! {
-    Members = Read("members", ()) -> Raw;
+    Members = Read("members", ()) -> Binary;
 }
 
 /// Has `peers` find out about everybody in `view`, until the sender is dropped.
@@ -109,7 +109,7 @@ async fn an_answer_brings_a_peer_back_at_once() {
         }
     };
     within("it is back", Duration::from_secs(5), back).await;
-    assert_eq!(peers.call::<Members>(&b, &(), Duration::from_secs(5)).await, Ok(Raw(b"[]".to_vec())));
+    assert_eq!(peers.call::<Members>(&b, &(), Duration::from_secs(5)).await, Ok(Binary(b"[]".to_vec())));
     let refused = peers.call::<CleanTombstones>(&b, &(), Duration::from_secs(5)).await;
     assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
 }
@@ -140,5 +140,5 @@ async fn a_request_survives_the_end_of_its_connection() {
     let reach = Arc::new(Reachability::new(clock.clone()));
     let peers = PeerClients::new(Arc::new(KeyRing::new("test", &[])), clock, reach);
     let b = member("b", closes_the_first(serve(None).await).await);
-    assert_eq!(peers.call::<Members>(&b, &(), Duration::from_secs(5)).await, Ok(Raw(b"[]".to_vec())));
+    assert_eq!(peers.call::<Members>(&b, &(), Duration::from_secs(5)).await, Ok(Binary(b"[]".to_vec())));
 }

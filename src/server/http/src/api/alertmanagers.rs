@@ -19,19 +19,18 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let resources = state.api_resources();
     let (reports, warnings) =
-        state.on_network(async move { resources.reports::<Alertmanagers>(&()).await }).await?;
-    let list = |field: &str| -> Value {
-        let urls = reports.iter().filter_map(|(_, report)| report[field].as_array()).flatten();
-        let urls: BTreeSet<&str> = urls.filter_map(Value::as_str).collect();
-        urls.into_iter().map(|url| json!({ "url": url })).collect()
-    };
-    let mut data = json!({ "activeAlertmanagers": list("active"), "droppedAlertmanagers": list("dropped") });
+        state.on_network(async move { resources.reports::<Alertmanagers, _>(&(), Ok).await }).await?;
+    let list = |urls: BTreeSet<&String>| Value::from_iter(urls.iter().map(|url| json!({ "url": url })));
+    let active = list(reports.iter().flat_map(|(_, urls)| &urls.active).collect());
+    let dropped = list(reports.iter().flat_map(|(_, urls)| &urls.dropped).collect());
+    let mut data = json!({ "activeAlertmanagers": active, "droppedAlertmanagers": dropped });
     if params.first("view") == Some("health") {
         let resources = state.api_resources();
         // The warnings above name the nodes that do not respond.
-        let (errors, _) =
-            state.on_network(async move { resources.reports::<AlertmanagerErrors>(&()).await }).await?;
-        data["lastErrors"] = Value::Object(errors.into_iter().collect());
+        let (errors, _) = state
+            .on_network(async move { resources.reports::<AlertmanagerErrors, _>(&(), Ok).await })
+            .await?;
+        data["lastErrors"] = errors.into_iter().map(|(node, by_url)| (node, json!(by_url))).collect();
     }
     Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
 }

@@ -43,7 +43,7 @@ fn with_own_state(state: &ApiState, mut data: Value) -> Value {
 
 /// How this node and its connections to peers are protected. `lines` says the same for people.
 pub fn security(state: &ApiState) -> Value {
-    state.own_report::<koios_peer_calls::api_calls::Security, _>()
+    state.own_report::<koios_peer_calls::api_calls::Security>().unwrap_or_default()
 }
 
 /// The state of the cluster as JSON.

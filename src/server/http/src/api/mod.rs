@@ -29,7 +29,7 @@ pub mod status;
 pub mod stores;
 
 use koios_metric_usage::{Reader, Reads};
-use koios_peer_calls::{PeerCall, Raw};
+use koios_peer_calls::{Body, PeerCall};
 use koios_query::MetadataRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use serde_json::Value;
@@ -66,12 +66,13 @@ pub(crate) fn metadata_request(
 ///
 /// # Errors
 /// `internal` if the task panicked.
-pub(crate) async fn reports<C: PeerCall<Response = Raw>>(
+pub(crate) async fn reports<C: PeerCall>(
     state: &ApiState,
     request: C::Request,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
     let resources = state.api_resources();
-    let reported = state.on_network(async move { resources.reports::<C>(&request).await }).await?;
+    let reported =
+        state.on_network(async move { resources.reports::<C, _>(&request, Body::into_value).await }).await?;
     let (reports, warnings) = reported;
     Ok((reports.into_iter().map(|(_, v)| v).collect(), ResponseNotes::of(warnings)))
 }
@@ -80,7 +81,7 @@ pub(crate) async fn reports<C: PeerCall<Response = Raw>>(
 ///
 /// # Errors
 /// `internal` if the task panicked.
-pub(crate) async fn api_resource_reports<C: PeerCall<Response = Raw>>(
+pub(crate) async fn api_resource_reports<C: PeerCall>(
     state: &ApiState,
     params: &Params,
     request: C::Request,

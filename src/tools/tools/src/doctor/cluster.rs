@@ -6,7 +6,7 @@ use futures::future::join_all;
 use koios_model::SystemClock;
 use serde_json::Value;
 
-use super::finding::{Finding, Level, clock_lead, or_ok};
+use super::finding::{Finding, Level, clock_lead, of_clock, or_ok};
 use crate::ToolResult;
 use crate::client::ToolClient;
 
@@ -58,10 +58,10 @@ fn compare_clocks(mut leads: Vec<(i64, &str)>) -> Vec<Finding> {
     };
     let compared = leads.iter().map(|(lead, node)| Finding {
         node: (*node).to_owned(),
-        ..Finding::of_clock(lead.saturating_sub(*usual), reference)
+        ..of_clock(lead.saturating_sub(*usual), reference)
     });
     let mut problems = Vec::from_iter(compared.filter(|finding| finding.level != Level::Ok));
-    let beside_this = Finding::of_clock(*usual, "this machine");
+    let beside_this = of_clock(*usual, "this machine");
     if beside_this.level != Level::Ok {
         problems.push(Finding { level: Level::Warning, node: (*reference).to_owned(), ..beside_this });
     }

@@ -1,6 +1,6 @@
-//! The result of one check, and how all are printed.
+//! Findings that several checks share, and how all are printed.
 
-use serde::{Deserialize, Serialize};
+pub(super) use koios_peer_calls::finding::{Finding, Level};
 
 use crate::output::layout::wrap;
 use crate::output::{printable, terminal_width};
@@ -9,74 +9,16 @@ use crate::output::{printable, terminal_width};
 const SUBJECTS: [&str; 9] =
     ["settings", "cluster", "ports", "seeds", "clock", "disk", "limits", "bucket", "alertmanagers"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Level {
-    Ok,
-    Skipped,
-    /// The node works, but is at risk.
-    Warning,
-    /// The node does not start, or fails at a part of its work.
-    Failure,
-}
-
-/// Nodes send it as JSON, and `--json` prints it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Finding {
-    pub level: Level,
-    pub subject: String,
-    /// Empty before a start, and for the whole cluster.
-    pub node: String,
-    pub message: String,
-    /// Empty if nothing is wrong.
-    pub fix: String,
-}
-
-impl Finding {
-    pub fn new(level: Level, subject: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self {
-            level,
-            subject: subject.to_owned(),
-            node: String::new(),
-            message: message.into(),
-            fix: fix.into(),
-        }
-    }
-
-    pub fn ok(subject: &str, message: impl Into<String>) -> Self {
-        Self::new(Level::Ok, subject, message, "")
-    }
-
-    pub fn skipped(subject: &str, message: impl Into<String>) -> Self {
-        Self::new(Level::Skipped, subject, message, "")
-    }
-
-    pub fn warning(subject: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self::new(Level::Warning, subject, message, fix)
-    }
-
-    pub fn failure(subject: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self::new(Level::Failure, subject, message, fix)
-    }
-
-    /// From an error whose first sentence is the cause, and whose others are the fix.
-    pub fn of_error(level: Level, subject: &str, error: &dyn std::error::Error) -> Self {
-        let text = error.to_string();
-        let (cause, fix) = text.split_once(". ").unwrap_or((&text, ""));
-        Self::new(level, subject, cause, fix)
-    }
-
-    /// A clock that is `ahead_ms` ahead of that of `other`. A cluster keeps its guarantees up to 5 s.
-    pub fn of_clock(ahead_ms: i64, other: &str) -> Self {
-        let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
-        let message =
-            format!("the clock is {:.1} s {side} that of {other}", ahead_ms.unsigned_abs() as f64 / 1000.0);
-        let fix = "synchronize the clocks with NTP, e.g. `timedatectl set-ntp true`";
-        match ahead_ms.unsigned_abs() {
-            0..=1000 => Self::ok("clock", format!("the clock agrees with that of {other}")),
-            1001..=5000 => Self::warning("clock", message, fix),
-            _ => Self::failure("clock", message, fix),
-        }
+/// A clock that is `ahead_ms` ahead of that of `other`. A cluster keeps its guarantees up to 5 s.
+pub(super) fn of_clock(ahead_ms: i64, other: &str) -> Finding {
+    let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
+    let message =
+        format!("the clock is {:.1} s {side} that of {other}", ahead_ms.unsigned_abs() as f64 / 1000.0);
+    let fix = "synchronize the clocks with NTP, e.g. `timedatectl set-ntp true`";
+    match ahead_ms.unsigned_abs() {
+        0..=1000 => Finding::ok("clock", format!("the clock agrees with that of {other}")),
+        1001..=5000 => Finding::warning("clock", message, fix),
+        _ => Finding::failure("clock", message, fix),
     }
 }
 
@@ -129,7 +71,7 @@ mod tests {
     #[test]
     fn a_slow_answer_is_no_wrong_clock() {
         assert_eq!([0, 100, 9000, 10_000].map(|theirs| clock_lead(100, theirs, 9000)), [100, 0, 0, -1000]);
-        let levels = [-1000, 1001, -5001].map(|ms| Finding::of_clock(ms, "a").level);
+        let levels = [-1000, 1001, -5001].map(|ms| of_clock(ms, "a").level);
         assert_eq!(levels, [Level::Ok, Level::Warning, Level::Failure]);
     }
 }

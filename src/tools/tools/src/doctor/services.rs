@@ -18,7 +18,7 @@ use koios_targets::sources::discover_once::discover_once;
 use tokio::time::timeout;
 
 use super::NodeSetup;
-use super::finding::{Finding, Level, clock_lead};
+use super::finding::{Finding, Level, clock_lead, of_clock};
 
 /// Time for all requests to one server.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -45,7 +45,7 @@ pub(super) async fn seeds(setup: &NodeSetup) -> Vec<Finding> {
                 Ok(answer) => {
                     findings.push(Finding::ok("seeds", format!("{} answers at {address}", answer.node)));
                     let lead = answer.now.map(|theirs| clock_lead(before, theirs, clock.now_ms()));
-                    findings.extend(lead.map(|ms| Finding::of_clock(ms, &answer.node)));
+                    findings.extend(lead.map(|ms| of_clock(ms, &answer.node)));
                 }
                 Err(problem) if is_reached && problem.may_heal() && address.ip().is_loopback() => {}
                 Err(problem) => findings.push(of_problem(problem)),
@@ -126,7 +126,7 @@ pub(super) async fn open_bucket(bucket: Option<Bucket>) -> Vec<Finding> {
                 .written_ms
                 .filter(|_| bucket.local_root().is_none())
                 .map(|ms| clock_lead(before - 1000, ms, after));
-            findings.extend(lead.map(|ms| Finding::of_clock(ms, "the object store")));
+            findings.extend(lead.map(|ms| of_clock(ms, "the object store")));
         }
     }
     findings

@@ -8,7 +8,7 @@ use crate::api_state::ApiState;
 
 /// The report of the node: `{"source","from","digest","others":[…],"lines":[…],…}`.
 pub fn of(state: &ApiState) -> Value {
-    state.own_report::<Configurations, _>()
+    state.own_report::<Configurations>().unwrap_or_default()
 }
 
 /// Lines for the page `/cluster`: the source of the configuration, then further messages.

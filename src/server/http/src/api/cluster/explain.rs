@@ -7,6 +7,7 @@
 use actix_web::{HttpResponse, web};
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
+use koios_peer_calls::api_calls::ScrapedSlot;
 use koios_query::{QueryOptions, QueryRequest};
 use koios_status::{PlanExplanation, explain};
 use serde_json::{Value, json};
@@ -110,10 +111,10 @@ fn select(e: &PlanExplanation, matchers: &[String], from: &str, until: &str) -> 
 
 async fn explain_target(state: &ApiState, wanted: &str) -> Result<HttpResponse, ApiError> {
     let (held, notes) = slots(state).await?;
-    let is_it = |e: &Value| [&e["url"], &e["labels"]["instance"], &e["key"]].iter().any(|v| *v == wanted);
-    let mut found: Vec<(u64, Value, SlotScrapers)> = Vec::new();
+    let is_it = |e: &ScrapedSlot| e.url == wanted || e.labels["instance"] == wanted || e.key == wanted;
+    let mut found: Vec<(u64, ScrapedSlot, SlotScrapers)> = Vec::new();
     for (node, entry) in held.into_iter().filter(|(_, e)| is_it(e)) {
-        let (Some(key), Some(slot)) = (key(&entry), entry["slot"].as_u64()) else { continue };
+        let (Some(key), slot) = (key(&entry), entry.slot) else { continue };
         let scraper = (node.clone(), slot, declined(&node, &entry));
         match found.iter().position(|(k, _, _)| *k == key) {
             Some(at) => found[at].2.push(scraper),
@@ -130,7 +131,7 @@ async fn explain_target(state: &ApiState, wanted: &str) -> Result<HttpResponse, 
     let (mut targets, mut lines) = (Vec::new(), Vec::new());
     for (key, entry, scrapers) in found {
         let (owners, rank) = explain::explain_target(&view, key, state.replicas);
-        lines.push(format!("target {} of job {}", text(&entry["url"]), text(&entry["job"])));
+        lines.push(format!("target {} of job {}", entry.url, entry.job));
         for (slot, owner) in owners.iter().enumerate() {
             let by: Vec<&str> =
                 scrapers.iter().filter(|(_, s, _)| *s == slot as u64).map(|(n, ..)| n.as_str()).collect();
@@ -151,10 +152,10 @@ async fn explain_target(state: &ApiState, wanted: &str) -> Result<HttpResponse, 
             rank.join(", ")
         ));
         targets.push(json!({
-            "key": entry["key"],
-            "job": entry["job"],
-            "url": entry["url"],
-            "labels": entry["labels"],
+            "key": entry.key,
+            "job": entry.job,
+            "url": entry.url,
+            "labels": entry.labels,
             "owners": owners,
             "rank": rank,
             "scrapers": scrapers.iter().map(|(n, s, _)| json!({ "node": n, "slot": s })).collect::<Value>(),

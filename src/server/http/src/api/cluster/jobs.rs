@@ -6,7 +6,7 @@
 
 use actix_web::{HttpResponse, web};
 use koios_peer_calls::api_calls::Jobs;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::field_names;
 use crate::api_state::ApiState;
@@ -14,6 +14,6 @@ use crate::codec::response::ResponseNotes;
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
-    let data = json!({ "observer": state.node_info.node, "jobs": state.own_report::<Jobs, Vec<Value>>() });
-    field_names::answer(data, ResponseNotes::default())
+    let jobs = state.own_report::<Jobs>().unwrap_or_else(|| json!([]));
+    field_names::answer(json!({ "observer": state.node_info.node, "jobs": jobs }), ResponseNotes::default())
 }

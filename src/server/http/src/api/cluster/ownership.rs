@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
 use koios_cluster::ClusterView;
-use koios_peer_calls::api_calls::Slots;
+use koios_peer_calls::api_calls::{ScrapedSlot, Slots};
 use koios_status::explain;
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 ///
 /// # Errors
 /// `internal` if the task panicked.
-pub(super) async fn slots(state: &ApiState) -> Result<(Vec<(String, Value)>, ResponseNotes), ApiError> {
+pub(super) async fn slots(state: &ApiState) -> Result<(Vec<(String, ScrapedSlot)>, ResponseNotes), ApiError> {
     let resources = state.api_resources();
     let peers = state.on_network(async move { resources.peer_reports::<Slots>(&()).await }).await?;
     let peers = peers.into_iter().map(|(name, report)| (name, report.map_err(|e| e.to_string())));
@@ -53,7 +53,7 @@ pub(super) async fn slots(state: &ApiState) -> Result<(Vec<(String, Value)>, Res
     let mut notes = ResponseNotes::default();
     let mut out = Vec::new();
     for (name, report) in [(state.node_info.node.clone(), own)].into_iter().chain(peers) {
-        match report.and_then(|json| json.parse::<Vec<Value>>().map_err(|e| e.to_string())) {
+        match report {
             Ok(list) => out.extend(list.into_iter().map(|entry| (name.clone(), entry))),
             Err(why) => notes.warnings.push(format!("no scrape assignments from node {name}: {why}")),
         }
@@ -62,19 +62,19 @@ pub(super) async fn slots(state: &ApiState) -> Result<(Vec<(String, Value)>, Res
 }
 
 /// Target key of an entry.
-pub(super) fn key(entry: &Value) -> Option<u64> {
-    u64::from_str_radix(entry["key"].as_str()?, 16).ok()
+pub(super) fn key(entry: &ScrapedSlot) -> Option<u64> {
+    u64::from_str_radix(&entry.key, 16).ok()
 }
 
 /// Details of a slot that the assigned node declined: that node, the node that scrapes the slot instead, and
 /// until when. The latter reports them.
-pub(super) fn declined(node: &str, entry: &Value) -> Option<Value> {
-    let (by, until) = (entry["takenFrom"].as_str()?, entry["takenUntil"].as_str()?);
+pub(super) fn declined(node: &str, entry: &ScrapedSlot) -> Option<Value> {
+    let (by, until) = (entry.taken_from.as_ref()?, entry.taken_until.as_ref()?);
     Some(json!({ "by": by, "to": node, "until": until }))
 }
 
 struct OwnershipTarget {
-    entry: Value,
+    entry: ScrapedSlot,
     /// Slots that the assigned node declined.
     declined: BTreeMap<u64, Value>,
     /// Names of the nodes that scrape each slot.
@@ -84,14 +84,14 @@ struct OwnershipTarget {
 fn merge(
     view: &ClusterView,
     replicas: u8,
-    held: Vec<(String, Value)>,
+    held: Vec<(String, ScrapedSlot)>,
     job: Option<&str>,
     limit: usize,
 ) -> Value {
     let mut targets: BTreeMap<u64, OwnershipTarget> = BTreeMap::new();
     for (node, entry) in held {
-        let (Some(key), Some(slot)) = (key(&entry), entry["slot"].as_u64()) else { continue };
-        if job.is_none_or(|j| entry["job"] == j) {
+        let (Some(key), slot) = (key(&entry), entry.slot) else { continue };
+        if job.is_none_or(|j| entry.job == j) {
             let declined = declined(&node, &entry);
             let new = || OwnershipTarget { entry, declined: BTreeMap::new(), scrapers: BTreeMap::new() };
             let target = targets.entry(key).or_insert_with(new);
@@ -120,10 +120,10 @@ fn merge(
         }
         if list.len() < limit {
             list.push(json!({
-                "key": target.entry["key"],
-                "job": target.entry["job"],
-                "url": target.entry["url"],
-                "labels": target.entry["labels"],
+                "key": target.entry.key,
+                "job": target.entry.job,
+                "url": target.entry.url,
+                "labels": target.entry.labels,
                 "slots": shown,
             }));
         }
@@ -145,7 +145,12 @@ mod tests {
 
     #[test]
     fn without_nodes_nobody_owns_anything_and_the_limit_holds() {
-        let entry = |key: u64, slot: u64| json!({ "key": format!("{key:016x}"), "slot": slot, "job": "j" });
+        let entry = |key: u64, slot: u64| ScrapedSlot {
+            key: format!("{key:016x}"),
+            slot,
+            job: "j".into(),
+            ..ScrapedSlot::default()
+        };
         let held =
             vec![("a".to_owned(), entry(1, 0)), ("b".to_owned(), entry(1, 1)), ("a".to_owned(), entry(2, 0))];
         let data = merge(&ClusterView::default(), 2, held.clone(), None, 1);

@@ -4,7 +4,7 @@
 
 use actix_web::{HttpResponse, web};
 use koios_peer_calls::api_calls::{JobSettings, JobSettingsRequest, RelabelSteps, RelabelStepsRequest};
-use koios_peer_calls::{PeerCall, Raw};
+use koios_peer_calls::{Body, PeerCall};
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
@@ -39,12 +39,12 @@ pub async fn config(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     Ok(success(&json!({ "yaml": yaml }).to_string(), ResponseNotes::default()))
 }
 
-async fn job_report<C: PeerCall<Response = Raw>>(
+async fn job_report<C: PeerCall>(
     state: &ApiState,
     job: &str,
     request: C::Request,
 ) -> Result<Value, ApiError> {
-    if let Some(own) = state.calls.call::<C>(&request).await.ok().and_then(|json| json.parse().ok()) {
+    if let Some(own) = state.calls.call::<C>(&request).await.ok().and_then(|json| json.into_value().ok()) {
         return Ok(own);
     }
     crate::api::reports::<C>(state, request).await?.0.pop().ok_or_else(|| {

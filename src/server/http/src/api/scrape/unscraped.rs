@@ -6,6 +6,7 @@
 
 use koios_cluster::ClusterView;
 use koios_cluster::view::known_targets::TargetKeys;
+use koios_peer_calls::Body;
 use koios_peer_calls::api_calls::{Known, KnownRequest};
 use koios_placement::scrape_handover::candidates;
 use koios_status::health::unscraped_cause;
@@ -33,7 +34,8 @@ pub(crate) async fn report(
         ));
     }
     let missing: TargetKeys = missing.iter().take(SHOWN_MAX).collect();
-    let (reported, _) = resources.reports::<Known>(&KnownRequest { keys: missing.to_text() }).await;
+    let request = KnownRequest { keys: missing.to_text() };
+    let (reported, _) = resources.reports::<Known, _>(&request, Body::into_value).await;
     let mut left: std::collections::BTreeSet<u64> = missing.iter().collect();
     let mut active = Vec::new();
     for mut entry in

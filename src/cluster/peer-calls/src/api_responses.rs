@@ -1,0 +1,197 @@
+//! The responses of `api_calls`. Label sets, and parts that the HTTP API shows as they are, are JSON values.
+//!
+//! Names and order of the fields are those on the wire and in the HTTP API.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The targets of a node.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TargetList {
+    /// One entry for each replica slot that the node scrapes.
+    pub active: Vec<TargetEntry>,
+    /// As `droppedTargets` of Prometheus.
+    pub dropped: Vec<Value>,
+    /// By job, including targets that are not listed.
+    pub dropped_counts: BTreeMap<String, usize>,
+    /// Problems of service discovery.
+    pub warnings: BTreeSet<String>,
+}
+
+/// An active target.
+#[derive(Serialize)]
+pub struct TargetEntry {
+    /// As in `activeTargets` of Prometheus.
+    #[serde(flatten)]
+    pub status: Value,
+    /// Hash of the target, hexadecimal.
+    pub key: String,
+    /// The replica slot, if the node scrapes the target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slot: Option<u8>,
+    /// Whether the node scrapes it only until the new owner does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lingering: bool,
+}
+
+/// A replica slot that a node scrapes.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ScrapedSlot {
+    /// Hash of the target, hexadecimal.
+    pub key: String,
+    /// Number of the slot.
+    pub slot: u64,
+    /// Name of the job.
+    pub job: String,
+    /// The URL that is scraped.
+    pub url: String,
+    /// Labels of the target.
+    pub labels: Value,
+    /// `up`, `down` or `unknown`.
+    pub health: Value,
+    /// Empty after a successful scrape.
+    pub last_error: String,
+    /// The assigned node, if it declined the slot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub taken_from: Option<String>,
+    /// When the slot returns to that node, RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub taken_until: Option<String>,
+}
+
+/// The result of one relabel rule.
+#[derive(Serialize)]
+pub struct RelabelStep {
+    /// As in the configuration.
+    pub rule: Value,
+    /// The labels after the rule.
+    pub output: Value,
+    /// Whether the target is still kept.
+    pub keep: bool,
+}
+
+/// Metadata of a metric family.
+#[derive(Serialize)]
+pub struct FamilyMetadata {
+    /// Its type, e.g. `counter`.
+    pub r#type: &'static str,
+    /// Its help text.
+    pub help: String,
+    /// Empty if it has none.
+    pub unit: String,
+    /// Labels of the target, in a list by target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<Value>,
+    /// Its name, in a list by target that may have several families.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metric: Option<String>,
+}
+
+/// The exemplars of a series.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SeriesExemplars {
+    /// Labels of the series.
+    pub series_labels: Value,
+    /// Each with `labels`, `value` and `timestamp`, as in Prometheus.
+    pub exemplars: Vec<Value>,
+}
+
+/// Statistics of a head. Each list has the largest entries as `name` and `value`, as in Prometheus.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TsdbStatus {
+    /// Totals and time range.
+    pub head_stats: Value,
+    /// Series of each metric.
+    pub series_count_by_metric_name: Value,
+    /// Values of each label.
+    pub label_value_count_by_label_name: Value,
+    /// Bytes of each label.
+    pub memory_in_bytes_by_label_name: Value,
+    /// Series of each label pair.
+    pub series_count_by_label_value_pair: Value,
+}
+
+/// The URLs of a node's Alertmanagers.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct AlertmanagerList {
+    /// They get the alerts.
+    pub active: BTreeSet<String>,
+    /// Dropped by relabelling.
+    pub dropped: BTreeSet<String>,
+}
+
+/// Where a node's configuration comes from, and how those of its peers differ.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ConfigurationReport {
+    /// Parts that the node could not get.
+    pub left_out: Value,
+    /// Why it does not have the expected configuration.
+    pub problem: Option<String>,
+    /// The kind of source.
+    pub source: &'static str,
+    /// The source, for people.
+    pub from: String,
+    /// Hash of the configuration, hexadecimal.
+    pub digest: String,
+    /// The peers and their differences.
+    pub others: Vec<Value>,
+    /// Messages for `/cluster`.
+    pub lines: Vec<String>,
+}
+
+/// How a node and its connections are protected.
+#[derive(Serialize)]
+pub struct SecurityReport {
+    /// Whether HTTP uses TLS.
+    pub https: bool,
+    /// Whether clients must log in.
+    pub logins: bool,
+    /// Whether roles limit what they may do.
+    pub roles: bool,
+    /// The certificates in use.
+    pub certificates: Value,
+    /// Names of the authorities that may sign the certificates of nodes.
+    #[serde(rename = "trustedCAs")]
+    pub trusted_cas: Vec<String>,
+    /// Open connections by peer and transport.
+    pub connections: Value,
+    /// What an operator should correct.
+    pub warnings: Vec<String>,
+    /// The whole report, for people.
+    pub lines: Vec<String>,
+}
+
+/// Status of a compaction group with pending steps, for users.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct CompactionJob {
+    /// Name of the group in object paths.
+    pub group: String,
+    /// External labels of the group.
+    pub about: String,
+    /// Node that holds the lease; empty if there is none.
+    pub leader: String,
+    /// Number of the lease.
+    pub term: u64,
+    /// Current or last step of that node.
+    pub doing: String,
+    /// Samples written under this lease.
+    pub samples: u64,
+    /// Progress of the current step in percent.
+    pub percent: Option<u64>,
+    /// Estimated remaining time of the current step, milliseconds.
+    pub remaining_ms: Option<u64>,
+    /// Next step, as this node sees it.
+    pub next: String,
+    /// Why this node does not work on the group, if no node does.
+    pub waits: String,
+    /// Holder of the last lease, also if it has released that.
+    #[serde(skip)]
+    pub last_leader: String,
+}
