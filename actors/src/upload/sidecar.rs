@@ -50,7 +50,7 @@ pub fn start(runtime: &NodeRuntime, sidecar: &Sidecar, role: Arc<ListingRole>, p
 async fn run_reloader(mut reloader: Reloader, problems: Arc<NodeProblems>) {
     let mut failure = None;
     loop {
-        let result = reloader.run_round().await;
+        let result = reloader.run_round().await.map_err(|e| e.to_string());
         let pause = reloader.pause(result.is_err());
         match result {
             Err(why) if failure.as_ref() != Some(&why) => {

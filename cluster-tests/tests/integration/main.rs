@@ -104,6 +104,7 @@ mod tenants;
 mod thanos_bucket;
 mod thanos_components;
 mod tidy;
+mod tidy_errors;
 mod tidy_logs;
 mod tidy_structure;
 mod tidy_tests;

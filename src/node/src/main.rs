@@ -53,7 +53,7 @@ fn main() -> ExitCode {
 }
 
 fn parse(args: Vec<std::ffi::OsString>, definition: &clap::Command) -> Result<cli::Cli, String> {
-    let line = koios_flags::accept(args, definition)?;
+    let line = koios_flags::accept(args, definition).map_err(|e| e.to_string())?;
     let matches =
         definition.clone().try_get_matches_from(line.args).unwrap_or_else(|e| koios_tools::help::exit(&e));
     let mut cli =

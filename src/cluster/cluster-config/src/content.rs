@@ -171,7 +171,7 @@ impl ConfigurationContent {
     ///
     /// # Errors
     /// If it is too large.
-    pub fn pack(&self) -> Result<Vec<u8>, String> {
+    pub(crate) fn pack(&self) -> Result<Vec<u8>, String> {
         let text = serde_json::to_vec(self).map_err(|e| e.to_string())?;
         let packed = snap::raw::Encoder::new().compress_vec(&text).map_err(|e| e.to_string())?;
         match packed.len() {
@@ -215,7 +215,7 @@ impl ConfigurationOffer {
     ///
     /// # Errors
     /// See `ConfigurationContent::pack`.
-    pub fn of(content: &ConfigurationContent, ring: &KeyRing) -> Result<Self, String> {
+    pub(crate) fn of(content: &ConfigurationContent, ring: &KeyRing) -> Result<Self, String> {
         let packed = content.pack()?;
         let revision = ring.proof(&[b"configuration", &packed]);
         Ok(Self { revision, packed, is_secret: content.is_secret })
@@ -241,7 +241,7 @@ impl ConfigurationOffer {
 ///
 /// # Errors
 /// If the response is invalid.
-pub fn read_answer(
+pub(crate) fn read_answer(
     ring: &KeyRing,
     question: &str,
     answer: &Json<ConfigurationResponse>,

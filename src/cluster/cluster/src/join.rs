@@ -71,22 +71,35 @@ impl Contacts {
 pub async fn call(seed: &str, caller: &Caller, keys: &KeyRing) -> Result<Vec<SeedResponse>, JoinProblem> {
     let addresses = resolve(&with_port(seed))
         .await
-        .map_err(|detail| JoinProblem::Resolve { seed: seed.to_owned(), detail })?;
+        .map_err(|e| JoinProblem::Resolve { seed: seed.to_owned(), detail: e.to_string() })?;
     let calls = addresses
         .into_iter()
         .map(|addr| async move { (addr, handshake::handshake(addr, seed, caller, keys).await) });
     Ok(join_all(calls).await)
 }
 
+/// Why a seed or static peer has no address.
+#[derive(Debug, thiserror::Error)]
+pub enum ResolveError {
+    /// It is a URL that does not lead to a cluster port.
+    #[error("{0}")]
+    Url(String),
+    /// The resolver is too slow.
+    #[error("no answer within {:?}", RESOLVE_TIMEOUT)]
+    Timeout,
+    /// The resolver has no address for it.
+    #[error(transparent)]
+    Dns(#[from] koios_dns::DnsError),
+}
+
 /// The addresses of a seed or static peer: at least one, and at most `ADDRESSES_MAX`.
 ///
 /// # Errors
 /// Why there is none.
-pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
-    let name = &url_seed::cluster_address(name).await?;
+pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, ResolveError> {
+    let name = &url_seed::cluster_address(name).await.map_err(ResolveError::Url)?;
     let found = tokio::time::timeout(RESOLVE_TIMEOUT, koios_dns::socket_addresses(name)).await;
-    let found = found.map_err(|_| format!("no answer within {RESOLVE_TIMEOUT:?}"))?;
-    Ok(found.map_err(|e| e.to_string())?.into_iter().take(ADDRESSES_MAX).collect())
+    Ok(found.map_err(|_| ResolveError::Timeout)??.into_iter().take(ADDRESSES_MAX).collect())
 }
 
 /// Whether a seed is an IP address, which cannot resolve to further nodes later.

@@ -77,7 +77,7 @@ impl StaticPeers {
     ) -> Result<(SocketAddr, peer_record::PeerRecord), String> {
         let addresses = match known {
             Some(address) => vec![address],
-            None => join::resolve(peer).await?,
+            None => join::resolve(peer).await.map_err(|e| e.to_string())?,
         };
         let mut failure = None;
         for address in addresses {

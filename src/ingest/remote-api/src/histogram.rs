@@ -169,19 +169,23 @@ impl HistogramMessage {
             negative: self.negative.deltas,
             custom_values,
         };
-        check_histogram(&h)?;
+        check_histogram(&h).map_err(|e| e.0)?;
         Ok(PushValue::Histogram(Arc::new(h)))
     }
 }
+
+/// Fields of a pushed histogram that contradict each other.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InconsistentHistogram(String);
 
 /// Checks a pushed histogram that is no staleness marker.
 ///
 /// # Errors
 /// What contradicts what.
-pub fn check_histogram(h: &IntHistogram) -> Result<(), String> {
-    h.validate()?;
-    check(&h.to_float())?;
-    check_sum(h)
+pub fn check_histogram(h: &IntHistogram) -> Result<(), InconsistentHistogram> {
+    h.validate().map_err(|e| InconsistentHistogram(e.to_string()))?;
+    check(&h.to_float()).and_then(|()| check_sum(h)).map_err(InconsistentHistogram)
 }
 
 /// Checks that apply to integer and float histograms.

@@ -195,22 +195,33 @@ pub fn check_labels(labels: &Labels, limits: &WriteLimits) -> Result<(), ImportE
     Err(ImportError::series(labels, why))
 }
 
+/// A time that no sample may have.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidTime {
+    /// This time, in milliseconds, is too far ahead.
+    #[error("the time {} is more than 10 minutes in the future", rfc3339(*.0))]
+    Future(i64),
+    /// It has no date.
+    #[error("a time is before the year 1")]
+    BeforeYearOne,
+}
+
 /// Checks the time of a sample.
 ///
 /// # Errors
 /// Why no sample may have it.
-pub fn check_time(t: i64, now_ms: i64) -> Result<(), String> {
+pub fn check_time(t: i64, now_ms: i64) -> Result<(), InvalidTime> {
     if t > now_ms.saturating_add(AHEAD_MS_MAX) {
-        Err(format!("the time {} is more than 10 minutes in the future", rfc3339(t)))
+        Err(InvalidTime::Future(t))
     } else if t < TIME_MS_MIN {
-        Err("a time is before the year 1".to_owned())
+        Err(InvalidTime::BeforeYearOne)
     } else {
         Ok(())
     }
 }
 
 fn check_chunk(chunk: &Chunk, now_ms: i64) -> Result<(), String> {
-    check_time(chunk.min_time, now_ms).and(check_time(chunk.max_time, now_ms))?;
+    check_time(chunk.min_time, now_ms).and(check_time(chunk.max_time, now_ms)).map_err(|e| e.to_string())?;
     if sample_times(chunk)? == Some((chunk.min_time, chunk.max_time)) {
         Ok(())
     } else {
@@ -222,7 +233,7 @@ fn check_chunk(chunk: &Chunk, now_ms: i64) -> Result<(), String> {
 ///
 /// # Errors
 /// Why the chunk is damaged or too large.
-pub fn sample_times(chunk: &Chunk) -> Result<Option<(i64, i64)>, String> {
+pub(crate) fn sample_times(chunk: &Chunk) -> Result<Option<(i64, i64)>, String> {
     if chunk.data.len() > CHUNK_BYTES_MAX {
         return Err(format!("a chunk has more than {CHUNK_BYTES_MAX} bytes"));
     }

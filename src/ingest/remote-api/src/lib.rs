@@ -44,7 +44,7 @@ pub mod write_response;
 
 pub use batch::{PushBatch, PushExemplar, PushSample, PushSeries, PushValue};
 pub use batch_builder::{DecodeError, DecodedWrite};
-pub use histogram::check_histogram;
+pub use histogram::{InconsistentHistogram, check_histogram};
 pub use inflight_memory::InflightReservation;
 pub use limits::WriteLimits;
 pub use negotiate::{ContentEncoding, WriteFormat, WriteProtocol};

@@ -9,7 +9,8 @@ use koios_flags::{accept, names, prometheus};
 use crate::settings::cli::{Cli, RunArgs};
 
 fn read(line: &str) -> Result<(String, usize), String> {
-    let line = accept(line.split(' ').map(OsString::from).collect(), &Cli::command())?;
+    let line =
+        accept(line.split(' ').map(OsString::from).collect(), &Cli::command()).map_err(|e| e.to_string())?;
     Ok((line.args.join(OsStr::new(" ")).into_string().unwrap(), line.notes.len()))
 }
 

@@ -136,7 +136,7 @@ impl Settings {
         Ok(Self {
             visibility: visibility(&args)?,
             tenancy: args.tenants.read(&config, &args.frontend.tenant_headers())?,
-            selector: args.blocks.read()?,
+            selector: args.blocks.read().map_err(|e| e.to_string())?,
             notifier: crate::settings::alerting::notifier_config(&args, &config)?,
             query_timeout_ms: timeout.max(1) as u64,
             query_concurrency: args.query_max_concurrency.unwrap_or(k.query.max_concurrency).clamp(1, 10_000)
@@ -263,7 +263,7 @@ pub fn read_config(named: Option<&Path>) -> Result<Config, ConfigErrors> {
 fn select_config(args: &RunArgs) -> Result<(Config, SelectedConfiguration), String> {
     let mut config = read_config(args.config_file.as_deref()).map_err(|e| e.to_string())?;
     let found = NodeConfiguration::select(&mut config, &args.storage_path);
-    args.overrides.apply(&mut config)?;
+    args.overrides.apply(&mut config).map_err(|e| e.to_string())?;
     args.sending.agent.then(|| agent::apply(&mut config)).transpose()?;
     // Other nodes go on without compaction, but this one has no other work.
     if args.overrides.compacts_all_blocks {

@@ -39,14 +39,28 @@ pub struct CommandLine {
     pub is_of_thanos: bool,
 }
 
+/// Why a command line cannot be used. Each message names the flag or the file.
+#[derive(Debug, thiserror::Error)]
+pub enum FlagError {
+    /// Commands or flags that Koios does not accept, each on a line of its own.
+    #[error("{0}")]
+    Refused(String),
+    /// The file with the queues of remote write cannot be read.
+    #[error("--remote-write.config-file: cannot read {}: {}", .0.display(), .1)]
+    Unreadable(std::path::PathBuf, koios_model::TextError),
+    /// The configuration in a flag is invalid.
+    #[error("{0}")]
+    Config(#[from] koios_config::ConfigErrors),
+}
+
 /// Translates the arguments for `command`. Those of a subcommand stay as they are.
 ///
 /// # Errors
 /// All flags that are unknown or that protect something Koios cannot protect.
-pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<CommandLine, String> {
+pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<CommandLine, FlagError> {
     let mut rest = args.split_off(args.len().min(1));
     program::drop_promtool_switches(&mut rest);
-    let Some(program) = program::take_program(&mut rest, command)? else {
+    let Some(program) = program::take_program(&mut rest, command).map_err(FlagError::Refused)? else {
         return Ok(CommandLine { args: [args, rest].concat(), notes: Vec::new(), is_of_thanos: false });
     };
     let (is_of_thanos, words) = (program != Program::Prometheus, program.subcommand());
@@ -71,7 +85,7 @@ pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<Comman
         }
     }
     if !reader.faults.is_empty() {
-        return Err(reader.faults.join("\n"));
+        return Err(FlagError::Refused(reader.faults.join("\n")));
     }
     for (old, flag) in std::mem::take(&mut reader.renamed) {
         if reader.is_given(&flag.0) {
@@ -81,7 +95,7 @@ pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<Comman
         }
     }
     if is_of_thanos {
-        reader.add_thanos_defaults()?;
+        reader.add_thanos_defaults().map_err(FlagError::Refused)?;
     }
     // Always with `=`, because a value may begin with a dash.
     args.extend(reader.kept.into_iter().map(|(name, value)| {

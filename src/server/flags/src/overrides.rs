@@ -14,6 +14,8 @@ use koios_model::duration::parse_duration;
 use koios_model::labels::is_legacy_label_name;
 use koios_model::{Labels, read_text};
 
+use crate::FlagError;
+
 /// Flags that replace fields of the configuration.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ConfigOverrides {
@@ -92,7 +94,7 @@ impl ConfigOverrides {
     ///
     /// # Errors
     /// The flag, the cause and the fix.
-    pub fn apply(&self, config: &mut Config) -> Result<(), String> {
+    pub fn apply(&self, config: &mut Config) -> Result<(), FlagError> {
         self.apply_labels(config);
         self.apply_compaction(config);
         self.mark_settings(config);
@@ -104,14 +106,12 @@ impl ConfigOverrides {
             self.rule_query_offset_ms.unwrap_or(config.global.rule_query_offset_ms);
         let (name, text) = match (&self.remote_write_file, &self.remote_write_yaml) {
             (Some(file), _) => {
-                let unreadable =
-                    |e| format!("--remote-write.config-file: cannot read {}: {e}", file.display());
-                (file.to_string_lossy(), read_text(file).map_err(unreadable)?)
+                (file.to_string_lossy(), read_text(file).map_err(|e| FlagError::Unreadable(file.clone(), e))?)
             }
             (None, Some(text)) => ("--remote-write.config".into(), text.clone()),
             (None, None) => return Ok(()),
         };
-        config.remote_write = koios_config::parse(&text, &name).map_err(|e| e.to_string())?.remote_write;
+        config.remote_write = koios_config::parse(&text, &name)?.remote_write;
         Ok(())
     }
 

@@ -12,6 +12,9 @@ use koios_model::timestamp::parse_time;
 /// Why the flags that select blocks are invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum SelectorError {
+    /// The file with the rules, which the text names, cannot be read.
+    #[error("{0}: {1}. Check the path")]
+    File(String, std::io::Error),
     /// The rules cannot be parsed.
     #[error(transparent)]
     Rules(Box<dyn std::error::Error + Send + Sync>),

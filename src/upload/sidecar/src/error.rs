@@ -1,4 +1,4 @@
-//! Why the sidecar cannot start. Each message names the flag and the fix.
+//! Why the sidecar cannot start, or cannot reload its Prometheus.
 
 use std::path::PathBuf;
 
@@ -43,4 +43,15 @@ pub enum SidecarError {
     /// `--prometheus.data-dir` is not a directory.
     #[error("--prometheus.data-dir: {} is not a directory. Set the data directory of the Prometheus", .0.display())]
     DataDir(PathBuf),
+}
+
+/// Why the Prometheus has not loaded its newest files.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// The files cannot be read or written.
+    #[error("{0}")]
+    Files(String),
+    /// The Prometheus cannot be reached, or refuses them.
+    #[error("{0}")]
+    Prometheus(String),
 }

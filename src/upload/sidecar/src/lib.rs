@@ -34,7 +34,7 @@ use koios_store::CatalogueView;
 
 use args::FirstSampleTime;
 pub use args::SidecarArgs;
-pub use error::SidecarError;
+pub use error::{ReloadError, SidecarError};
 use former_labels::FormerLabels;
 use prometheus_client::PrometheusClient;
 pub use prometheus_watcher::PrometheusWatcher;

@@ -18,6 +18,7 @@ use koios_model::decode_text;
 use koios_model::duration::parse_duration;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::error::ReloadError;
 use crate::prometheus_client::PrometheusClient;
 
 /// Time between two looks at the files.
@@ -95,7 +96,7 @@ impl Reloader {
     ///
     /// # Errors
     /// Why it has not got them.
-    pub async fn run_round(&mut self) -> Result<bool, String> {
+    pub async fn run_round(&mut self) -> Result<bool, ReloadError> {
         let args = self.args.clone();
         let digest = Some(blocking(move || Ok(digest_files(&args.files()))).await?);
         let is_settled =
@@ -109,7 +110,7 @@ impl Reloader {
             (self.written, self.loaded) = (digest, None);
         }
         if self.loaded != digest {
-            self.reload().await?;
+            self.reload().await.map_err(ReloadError::Prometheus)?;
             self.loaded = digest;
             tracing::info!("reloaded the Prometheus");
         }
@@ -136,8 +137,8 @@ impl Reloader {
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())?
+) -> Result<T, ReloadError> {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|e| Err(e.to_string())).map_err(ReloadError::Files)
 }
 
 impl ReloaderArgs {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use koios_store::BlockSelector;
+use koios_store::block_selector::{BlockSelector, SelectorError};
 
 /// Flags that select blocks.
 #[derive(Args, Clone, Debug, Default)]
@@ -27,17 +27,16 @@ impl SelectorArgs {
     ///
     /// # Errors
     /// The flag, the cause and the fix.
-    pub fn read(&self) -> Result<BlockSelector, String> {
+    pub fn read(&self) -> Result<BlockSelector, SelectorError> {
         let (origin, yaml) = match &self.selector_file {
             Some(file) => {
                 let origin = format!("--selector.relabel-config-file {}", file.display());
                 let yaml =
-                    std::fs::read_to_string(file).map_err(|e| format!("{origin}: {e}. Check the path"))?;
+                    std::fs::read_to_string(file).map_err(|e| SelectorError::File(origin.clone(), e))?;
                 (origin, yaml)
             }
             None => ("--selector.relabel-config".to_owned(), self.selector.clone().unwrap_or_default()),
         };
         BlockSelector::parse(&yaml, &origin, self.min_time.as_deref(), self.max_time.as_deref())
-            .map_err(|e| e.to_string())
     }
 }
