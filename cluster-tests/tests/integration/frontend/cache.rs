@@ -72,12 +72,22 @@ async fn nodes_share_results_until_blocks_change() {
         }
         found.len()
     };
-    // Until `a` has the block list of `b`, its results may be stored under another key.
-    until("the series come from the cache", TIMEOUT, || async {
+    // A request for series counts as one step.
+    let steps_after_round = async || {
         assert_eq!(hosts(&a).await, 15);
-        let stats = a.api().data("/api/v1/cluster/query_stats", &[]).await?;
+        let stats = a.api().data("/api/v1/cluster/query_stats", &[]).await.unwrap();
         let row = stats["queries"].as_array().unwrap().iter().find(|q| q["query"] == "series(m)").unwrap();
-        if row["cacheShare"].as_f64() > Some(0.0) { Ok(()) } else { Err(row.to_string()) }
+        let [cached, all, share] = ["cachedSteps", "steps", "cacheShare"].map(|f| row[f].as_f64().unwrap());
+        assert!((share - cached / all).abs() < 1e-9, "{row}");
+        (cached, all)
+    };
+    assert_eq!(steps_after_round().await.0, 0.0, "the first round fills the cache");
+    // Until `a` has the block list of `b`, its results may be stored under another key.
+    until("one of the two requests of a round comes from the cache", TIMEOUT, || async {
+        let before = steps_after_round().await;
+        let after = steps_after_round().await;
+        let round = (after.0 - before.0, after.1 - before.1);
+        if round == (1.0, 2.0) { Ok(()) } else { Err(format!("{round:?}")) }
     })
     .await;
 
