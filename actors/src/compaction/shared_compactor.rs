@@ -59,12 +59,16 @@ impl SharedCompactor {
             } else if !setup.worker.stop.load(Ordering::Relaxed) {
                 let running = Arc::new(RunningWork::new(setup.config.at_once));
                 let setup = Arc::new(setup);
-                runtime.start_actor(&Mailbox::new("leader", BOUND), "background", move |exit_guard| Self {
-                    setup: setup.clone(),
-                    running: running.clone(),
-                    scheduler: None,
-                    _exit_guard: exit_guard,
-                });
+                runtime.start_actor(
+                    &Mailbox::new("shared-compactor", BOUND),
+                    "background",
+                    move |exit_guard| Self {
+                        setup: setup.clone(),
+                        running: running.clone(),
+                        scheduler: None,
+                        _exit_guard: exit_guard,
+                    },
+                );
             }
         });
         stop

@@ -57,7 +57,7 @@ impl Drop for RunningQuerySlot {
 impl ActiveQueryTracker {
     /// Starts a tracker with this number of slots.
     pub fn start(runtime: &NodeRuntime, slots: usize) -> Mailbox<Self> {
-        let mailbox = Mailbox::new("query-desk", BOUND);
+        let mailbox = Mailbox::new("active-query-tracker", BOUND);
         let own = mailbox.clone();
         runtime.start_actor(&mailbox, "control", move |exit_guard| Self {
             active: BTreeMap::new(),
@@ -179,7 +179,7 @@ mod tests {
     async fn a_slot_from_before_a_restart_frees_no_other() {
         let (runtime, admission) = admission();
         let old = admission.admit(QueryClass::default(), 30_000).await.unwrap();
-        runtime.tasks.request_panic("query-desk");
+        runtime.tasks.request_panic("active-query-tracker");
         let _current = loop {
             match admission.admit(QueryClass::default(), 30_000).await {
                 Ok(slot) => break slot,

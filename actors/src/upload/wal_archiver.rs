@@ -33,7 +33,7 @@ impl WalArchiver {
     pub fn start(runtime: &NodeRuntime, setup: WalArchiverSetup) -> Mailbox<Self> {
         let setup = Arc::new(setup);
         let state = Arc::new(Mutex::default());
-        let mailbox = Mailbox::new("shipper", BOUND);
+        let mailbox = Mailbox::new("wal-archiver", BOUND);
         runtime.start_actor(&mailbox, "background", move |exit_guard| Self {
             setup: setup.clone(),
             state: state.clone(),

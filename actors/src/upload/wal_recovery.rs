@@ -20,7 +20,7 @@ pub fn start(recovery: WalRecovery, tasks: &Tasks) {
         recovery.storage.bucket.wait_for_access(BucketAccess::Readable).await;
         recovery.storage.bucket.wait_for_installation().await;
         let state = Arc::new(Mutex::new(RecoveryState::new(recovery.silence_ns)));
-        tasks.supervise("adopter", (Arc::new(recovery), state), |(this, state)| run(this, state));
+        tasks.supervise("wal-recovery", (Arc::new(recovery), state), |(this, state)| run(this, state));
     });
 }
 

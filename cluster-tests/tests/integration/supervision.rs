@@ -20,9 +20,9 @@ use serde_json::json;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What runs in every cluster that scrapes and alerts.
-const ALWAYS: &str = "active-queries alert-sender backfill bucket-identity catalogue config-follower config-loader \
+const ALWAYS: &str = "active-queries active-query-tracker alert-sender backfill bucket-identity catalogue config-follower config-loader \
     departure discovery endpoints event-recorder event-watcher gossip grpc-health ha-tracker health-calls limit-watcher \
-    load-recorder membership memory missed-deletions node-removal operator-rules peer-checks peer-sidecars query-cache-expiry query-desk query-log \
+    load-recorder membership memory missed-deletions node-removal operator-rules peer-checks peer-sidecars query-cache-expiry query-log \
     remote-write-log rule-assigner rules scrape-comparison scrape-pool scraper scrub second-copies security-review self-check shard shared-listing \
     settings-follower snapshots store traces uploader usage-exchange usage-file wal-sync";
 
@@ -151,7 +151,10 @@ async fn with_a_bucket_and_tenants_all_work_goes_on_after_each_task_has_panicked
         format!("{{type: FILESYSTEM, config: {{directory: {}}}}}", dir.path().join("shared").display());
     let flags = [format!("--objstore.config={bucket}"), "--tenants.enabled".to_owned()];
     let names = work_goes_on_after_panics(dir.path(), &flags).await;
-    assert_all_panicked(&names, &[ALWAYS, "adopter deletion-mirror leader rule-mirror shipper tenant-usage"]);
+    assert_all_panicked(
+        &names,
+        &[ALWAYS, "deletion-mirror rule-mirror shared-compactor tenant-usage wal-archiver wal-recovery"],
+    );
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! The calls between nodes that copy blocks, on both sides.
 //!
 //! A sender asks how much of a block a node has (`copy`) or which samples it lacks (`lacking_samples`), streams each file
-//! (`copy_file`), and has the block verified (`copy_end`). A node of version c2685d54 has no streams, and sends and gets
+//! (`copy_file`), and has the block verified (`copy_end`). A node of version 0.1.0 has no streams, and sends and gets
 //! one call for each part (`copy_part`).
 
 use std::collections::BTreeSet;
