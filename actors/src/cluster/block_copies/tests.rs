@@ -186,7 +186,7 @@ fn placement(takers: &[Arc<Taker>], nodes: Vec<Arc<Member>>, source: &Path) -> C
 #[actix::test]
 async fn only_series_with_too_few_holders_are_sent() {
     let (source, takers) = (tempfile::tempdir().unwrap(), [Taker::open().await, Taker::open().await]);
-    let extras = || crate::upload::block_uploader::block_meta_extras(&Labels::empty(), Default::default());
+    let extras = || koios_node_storage::head_parts::block_meta_extras(&Labels::empty(), Default::default());
     let own = write_block(source.path(), 1, &["a", "b", "c"], 0..50_000, extras());
     for (taker, names) in takers.iter().zip([&["a", "b"][..], &["a"]]) {
         write_block(&taker.dir.path().join("bucket"), 2, names, 0..50_000, extras());
@@ -209,7 +209,7 @@ async fn only_series_with_too_few_holders_are_sent() {
 #[actix::test]
 async fn only_the_samples_that_no_node_has_are_sent() {
     let (source, takers) = (tempfile::tempdir().unwrap(), [Taker::open().await, Taker::open().await]);
-    let extras = || crate::upload::block_uploader::block_meta_extras(&Labels::empty(), Default::default());
+    let extras = || koios_node_storage::head_parts::block_meta_extras(&Labels::empty(), Default::default());
     let own = write_block(source.path(), 1, &["a", "b"], 0..50_000, extras());
     for (taker, times) in takers.iter().zip([-9_000..20_000, 21_000..90_000]) {
         write_block(&taker.dir.path().join("bucket"), 2, &["a", "b"], times, extras());
