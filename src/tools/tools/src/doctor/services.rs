@@ -97,14 +97,14 @@ pub(super) async fn open_bucket(bucket: Option<Bucket>) -> Vec<Finding> {
     let Some(bucket) = bucket else {
         return vec![Finding::skipped("bucket", "none is configured, so blocks stay on the local disk")];
     };
-    let (clock, place) = (SystemClock::shared(), bucket.location());
+    let (clock, location) = (SystemClock::shared(), bucket.location());
     let before = clock.now_ms();
     let unique = BlockId::from_parts(before.unsigned_abs(), RandomState::new().hash_one(before).into());
     let test = async { (bucket.test_rights(unique).await, clock.now_ms()) };
     let Ok((rights, after)) = timeout(TIMEOUT, test).await else {
         return vec![Finding::failure(
             "bucket",
-            format!("{place} does not answer within {} s", TIMEOUT.as_secs()),
+            format!("{location} does not answer within {} s", TIMEOUT.as_secs()),
             CHECK_BUCKET,
         )];
     };
@@ -112,14 +112,18 @@ pub(super) async fn open_bucket(bucket: Option<Bucket>) -> Vec<Finding> {
     match rights {
         Err(missing) => findings.push(Finding::failure(
             "bucket",
-            format!("{place}: {missing}"),
+            format!("{location}: {missing}"),
             fix_of(&missing, &bucket),
         )),
         Ok(traits) => {
-            findings.push(Finding::ok("bucket", format!("{place} allows list, write, read and delete")));
+            findings.push(Finding::ok("bucket", format!("{location} allows list, write, read and delete")));
             if !traits.is_conditional {
                 let fix = "use a store that has them, or name one node in koios.compact.only_node";
-                findings.push(Finding::warning("bucket", format!("{place} has no conditional writes"), fix));
+                findings.push(Finding::warning(
+                    "bucket",
+                    format!("{location} has no conditional writes"),
+                    fix,
+                ));
             }
             // Stores round their times down to seconds. A directory has the clock of this machine.
             let lead = traits
