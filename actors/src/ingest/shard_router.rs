@@ -102,13 +102,13 @@ impl ShardRouter {
         if self.closed.load(Ordering::Acquire) { Err(IngestError::Draining) } else { Ok(()) }
     }
 
-    /// Waits until all samples of writes that have begun are in the head. `oldest_since_settled` covers all others. One
-    /// caller at a time.
+    /// Waits until all samples of writes that have begun are in the head. `oldest_since_settled` covers all others
+    /// since `from`. One caller at a time.
     ///
     /// # Errors
     /// When a write takes too long or a shard does not respond.
-    pub async fn settle(&self) -> Result<(), IngestError> {
-        self.epochs.settle().await?;
+    pub async fn settle(&self, from: i64) -> Result<(), IngestError> {
+        self.epochs.settle(from).await?;
         // A write whose caller gave up may still be in a mailbox, or half done.
         for response in join_all(self.shards.iter().map(|s| s.ask(AwaitAppends, TIMEOUT))).await {
             response??;
@@ -172,7 +172,7 @@ impl ShardWriter for ShardRouter {
         if matches!(affinity, ShardAffinity::BySource(_)) {
             self.epochs.record_scrape_lag(newest.saturating_sub(oldest));
         }
-        let _running = self.epochs.begin(oldest);
+        let _running = self.epochs.begin(oldest, newest);
         let mut written = WriteResult { ids: vec![None; len], rejected };
         let requests = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
             |(shard, (batch, positions))| async move {

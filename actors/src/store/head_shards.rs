@@ -25,8 +25,8 @@ impl HeadShards for ShardRouter {
         Ok(all)
     }
 
-    async fn settle(&self) -> Result<(), IngestError> {
-        ShardRouter::settle(self).await
+    async fn settle(&self, from: i64) -> Result<(), IngestError> {
+        ShardRouter::settle(self, from).await
     }
 
     fn oldest_since_settled(&self) -> i64 {

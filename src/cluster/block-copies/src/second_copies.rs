@@ -108,6 +108,8 @@ pub struct SecondCopies {
     pass: CopyPass,
     /// When the samples were settled (`ShardRouter::settle`) that the current pass copies, wall-clock milliseconds.
     settled_ms: Option<i64>,
+    /// Start of the earliest range of this pass, milliseconds. Late samples before it are not noticed.
+    due_from: i64,
     /// Time spent on writing the head to blocks in this pass.
     spent: Duration,
     /// Pauses after passes whose copy covered nothing.
@@ -138,6 +140,7 @@ impl SecondCopies {
             setup,
             pass: CopyPass::default(),
             settled_ms: None,
+            due_from: i64::MIN,
             spent: Duration::ZERO,
             late_backoff: Backoff::new(2 * CHECK_INTERVAL, LATE_PAUSE_MAX),
             is_zone_safe: true,
@@ -258,6 +261,10 @@ impl SecondCopies {
         me: &Member,
         to: &CopyPlacement,
     ) -> Result<Duration, CopyError> {
+        let from = due.iter().map(|range| range.from).min().unwrap_or(i64::MIN);
+        if from < std::mem::replace(&mut self.due_from, from) {
+            self.start_pass();
+        }
         if self.settled_ms.is_none() {
             self.settle().await?;
         }
@@ -301,7 +308,7 @@ impl SecondCopies {
 
     async fn settle(&mut self) -> Result<(), CopyError> {
         let now = self.storage.clock.now_ms();
-        self.storage.shards.settle().await.map_err(CopyError::storage)?;
+        self.storage.shards.settle(self.due_from).await.map_err(CopyError::storage)?;
         self.settled_ms = Some(now);
         Ok(())
     }

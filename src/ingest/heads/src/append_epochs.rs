@@ -22,13 +22,21 @@ pub struct AppendEpochs {
     epoch: AtomicU64,
     running: [AtomicU64; 2],
     oldest: [AtomicI64; 2],
+    /// Appends that end before this time are left out of `oldest`, milliseconds.
+    from: AtomicI64,
     scrape_lag: AtomicI64,
 }
 
 impl Default for AppendEpochs {
     fn default() -> Self {
         let oldest = [AtomicI64::new(i64::MAX), AtomicI64::new(i64::MAX)];
-        Self { epoch: AtomicU64::new(0), running: Default::default(), oldest, scrape_lag: AtomicI64::new(0) }
+        Self {
+            epoch: AtomicU64::new(0),
+            running: Default::default(),
+            oldest,
+            from: AtomicI64::new(i64::MIN),
+            scrape_lag: AtomicI64::new(0),
+        }
     }
 }
 
@@ -45,8 +53,8 @@ impl Drop for RunningAppend<'_> {
 }
 
 impl AppendEpochs {
-    /// Records an append whose lowest timestamp is `oldest`, until the result is dropped.
-    pub fn begin(&self, oldest: i64) -> RunningAppend<'_> {
+    /// Records an append with timestamps from `oldest` to `newest`, until the result is dropped.
+    pub fn begin(&self, oldest: i64, newest: i64) -> RunningAppend<'_> {
         loop {
             let epoch = self.epoch.load(Ordering::SeqCst);
             let index = (epoch % 2) as usize;
@@ -54,21 +62,25 @@ impl AppendEpochs {
             let running = RunningAppend { epochs: self, index };
             // Otherwise `settle` may have counted before this append did.
             if self.epoch.load(Ordering::SeqCst) == epoch {
-                self.oldest[index].fetch_min(oldest, Ordering::SeqCst);
+                if newest >= self.from.load(Ordering::SeqCst) {
+                    self.oldest[index].fetch_min(oldest, Ordering::SeqCst);
+                }
                 return running;
             }
         }
     }
 
-    /// Starts a new epoch and waits until the appends of the last one have ended. One caller at a time.
+    /// Starts a new epoch and waits until the appends of the last one have ended. One caller at a time. Appends
+    /// that end before `from` do not count, so that a sender that lags behind holds up no copy of later times.
     ///
     /// # Errors
     /// When an append takes too long.
-    pub async fn settle(&self) -> Result<(), SlowAppend> {
+    pub async fn settle(&self, from: i64) -> Result<(), SlowAppend> {
         let epoch = self.epoch.load(Ordering::SeqCst);
         let (last, next) = ((epoch % 2) as usize, ((epoch + 1) % 2) as usize);
         self.wait_for(next).await?;
         self.oldest[next].store(i64::MAX, Ordering::SeqCst);
+        self.from.store(from, Ordering::SeqCst);
         self.epoch.store(epoch + 1, Ordering::SeqCst);
         self.wait_for(last).await
     }
@@ -107,22 +119,32 @@ mod tests {
     #[tokio::test]
     async fn appends_before_the_epoch_have_ended_and_later_ones_count() {
         let epochs = AppendEpochs::default();
-        let early = epochs.begin(5);
+        let early = epochs.begin(5, 5);
         {
-            let mut settled = std::pin::pin!(epochs.settle());
+            let mut settled = std::pin::pin!(epochs.settle(0));
             assert!(
                 tokio::time::timeout(CHECK_INTERVAL * 4, &mut settled).await.is_err(),
                 "the early append still runs"
             );
-            let late = epochs.begin(70);
+            let late = epochs.begin(70, 70);
             drop(early);
             settled.await.unwrap();
             assert_eq!(epochs.oldest(), 70);
             drop(late);
         }
-        epochs.settle().await.unwrap();
+        epochs.settle(0).await.unwrap();
         assert_eq!(epochs.oldest(), i64::MAX);
-        drop(epochs.begin(9));
+        drop(epochs.begin(9, 9));
         assert_eq!(epochs.oldest(), 9);
+    }
+
+    #[tokio::test]
+    async fn only_appends_that_reach_the_copied_time_count() {
+        let epochs = AppendEpochs::default();
+        epochs.settle(50).await.unwrap();
+        drop(epochs.begin(10, 49));
+        assert_eq!(epochs.oldest(), i64::MAX);
+        drop(epochs.begin(20, 50));
+        assert_eq!(epochs.oldest(), 20);
     }
 }

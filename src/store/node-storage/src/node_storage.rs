@@ -18,8 +18,8 @@ pub trait HeadShards: Send + Sync {
     /// The WAL of each shard.
     async fn wal_syncers(&self, timeout: Duration) -> Result<Vec<WalSyncer>, IngestError>;
     /// Waits until the appends that have begun are in the head.
-    async fn settle(&self) -> Result<(), IngestError>;
-    /// The oldest timestamp that was appended since `settle`, milliseconds.
+    async fn settle(&self, from: i64) -> Result<(), IngestError>;
+    /// The oldest timestamp of the appends since `settle` that reach its `from`, milliseconds.
     fn oldest_since_settled(&self) -> i64;
     /// By how much samples of a scrape may be older than the scrape, milliseconds.
     fn scrape_lag(&self) -> i64;
