@@ -31,9 +31,17 @@ const QUIET: &[&str] =
 /// The modules whose component is not the name of their crate, or of their folder in `actors`. The first match counts.
 /// Operators filter by components, so these stay when code moves.
 const COMPONENTS: &[(&str, &str)] = &[
-    ("scrape", "actors::ingest::scrape"),
+    ("scrape", "actors::ingest::scrape targets"),
+    ("sending", "actors::ingest::remote_write"),
+    ("ingest", "distributor heads"),
+    ("admin", "actors::compaction::admin_actions deletion"),
     ("blocks", "actors::upload actors::store actors::compaction"),
-    ("cluster", "placement"),
+    ("blocks", "block_upload bucket_compaction node_bucket node_storage wal_archive"),
+    ("tenants", "cluster_config::limit_files"),
+    ("configuration", "actors::cluster::configuration cluster_config"),
+    ("status", "actors::cluster::status"),
+    ("cluster", "block_copies membership placement"),
+    ("rules", "ruler"),
     ("client", "http_client"),
     ("peer", "peer_calls"),
     ("remote", "remote_api"),
@@ -378,6 +386,20 @@ mod tests {
                     reason=\"a \\\"b\\\"\\nc\" job=node late=7\n\
                     ts=2015-07-01T20:10:51.781Z level=warn msg=plain component=custom node=n1 job=node late=7\n";
         assert_eq!(logged(LogFormat::Logfmt, "info", events), want);
+    }
+
+    #[test]
+    fn components_are_those_of_released_versions() {
+        for (target, name) in [
+            ("koios_targets::failure_log", "scrape"),
+            ("koios_actors::ingest::shard", "ingest"),
+            ("koios_cluster_config::limit_files", "tenants"),
+            ("koios_cluster_config", "configuration"),
+            ("koios_cluster::gossip", "cluster"),
+            ("koios::start", "koios"),
+        ] {
+            assert_eq!(component(target), name);
+        }
     }
 
     #[test]
