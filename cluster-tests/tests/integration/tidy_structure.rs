@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use super::tidy::{functions, report, sources};
 
 const NODE_LINES_MAX: usize = 7000;
+/// With comments, without tests.
+const ACTORS_LINES_MAX: usize = 8000;
 const FOLDER_FILES_MAX: usize = 25;
 
 /// Files that may keep all components of the node. Others are given what they use.
@@ -53,6 +55,16 @@ fn the_node_crate_only_wires() {
         .iter()
         .filter(|(path, text)| text.contains("Arc<NodeComponents>") && !KEEP_COMPONENTS.contains(&&**path));
     report(keepers.map(|(path, _)| format!("{path}: keep only the components that it uses")).collect());
+}
+
+#[test]
+fn actors_are_thin() {
+    let actors = product_sources().filter(|(path, _)| path.starts_with("actors/") && !path.contains("test"));
+    let lines: usize = actors.map(|(_, text)| text.lines().count()).sum();
+    assert!(
+        lines <= ACTORS_LINES_MAX,
+        "actors has {lines} lines, at most {ACTORS_LINES_MAX}: move protocols and formats to the crates of their duty"
+    );
 }
 
 #[test]
