@@ -45,7 +45,8 @@ impl TokenClient<'_> {
     /// A token of the service account of the host. An empty `scope` means the scopes of the host.
     pub async fn google_by_host(&self, scope: &str) -> Result<Token> {
         let client = metadata_client(self.clock);
-        let host = env("GCE_METADATA_HOST").unwrap_or_else(|| "169.254.169.254".into());
+        let host = ["GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"].into_iter().find_map(env);
+        let host = host.unwrap_or_else(|| "169.254.169.254".into());
         let api = Api::new(&client, format!("http://{host}/computeMetadata/v1"))
             .header("metadata-flavor", "Google");
         api.get("/instance/service-accounts/default/token", &[("scopes", scope)]).await?.token()
