@@ -1,12 +1,12 @@
 //! Replaces deltas with the totals of their series, for `--enable-feature=otlp-deltatocumulative`.
 //!
 //! The total of a series is its last stored sample, so a delta counts exactly if its sample is stored. A request locks its
-//! series at their holders (`locks`), adds (`history`), stores, and leaves the totals with the holders (`totals`). The
+//! series at their holders (`majority_locks`), adds (`history`), stores, and leaves the totals with the holders (`totals`). The
 //! storage is read only for series on whose total the holders do not agree.
 
 mod delta;
 mod history;
-mod locks;
+mod majority_locks;
 mod totals;
 
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::delta::Delta;
 use self::history::{History, Step};
-use self::locks::{CachedTotals, LockTotals, Locks, UnlockTotals, UpdateTotals};
+use self::majority_locks::{CachedTotals, LockTotals, Locks, UnlockTotals, UpdateTotals};
 pub(crate) use self::totals::Amount;
 use self::totals::{Total, TotalTable, Unlock};
 use crate::budget::Budget;
