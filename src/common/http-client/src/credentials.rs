@@ -30,7 +30,8 @@ impl<T: Clone> CredentialCache<T> {
         Self::keeping(clock, |lifetime| lifetime / 2)
     }
 
-    pub(crate) fn keeping(clock: Arc<dyn Clock>, kept_for: fn(Duration) -> Duration) -> Self {
+    /// An empty cache that keeps credentials with a lifetime for the time that `kept_for` gives.
+    pub fn keeping(clock: Arc<dyn Clock>, kept_for: fn(Duration) -> Duration) -> Self {
         Self { clock, kept_for, current: Mutex::new(None) }
     }
 

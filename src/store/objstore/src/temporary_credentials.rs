@@ -1,4 +1,4 @@
-//! Gives `object_store` the credentials of a login of `koios_http_client`, and renews them after half of their lifetime.
+//! Gives `object_store` the credentials of a login of `koios_http_client`, and renews them before they expire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use crate::error::ObjstoreError;
 
 /// Time limit of a renewal with all its attempts.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_PAUSES_MS: [u64; 4] = [100, 200, 400, 800];
+/// Credentials are used until this long before their end, so that most outages of a token service cost nothing.
+const RENEWAL_MARGIN: Duration = Duration::from_secs(300);
 
 /// A source of credentials that expire.
 #[async_trait]
@@ -33,22 +34,25 @@ pub(crate) struct TemporaryCredentials<T> {
 
 impl<T> TemporaryCredentials<T> {
     pub fn new(login: impl Login<T> + 'static, retries_max: usize) -> Self {
-        Self {
-            login: Box::new(login),
-            retries_max,
-            cache: tokio::sync::Mutex::new(CredentialCache::new(SystemClock::shared())),
-        }
+        let kept_for = |lifetime: Duration| lifetime.saturating_sub(RENEWAL_MARGIN).max(lifetime / 2);
+        let cache = tokio::sync::Mutex::new(CredentialCache::keeping(SystemClock::shared(), kept_for));
+        Self { login: Box::new(login), retries_max, cache }
     }
 
     async fn renew(&self) -> Result<(Arc<T>, u64), ApiError> {
-        for pause_ms in RETRY_PAUSES_MS.into_iter().take(self.retries_max) {
-            if let Ok(renewed) = self.login.fetch().await {
-                return Ok(renewed);
+        for attempt in 0..self.retries_max {
+            match self.login.fetch().await {
+                Err(why) if !is_refusal(&why) => {}
+                result => return result,
             }
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            tokio::time::sleep(Duration::from_millis(100 << attempt.min(3))).await;
         }
         self.login.fetch().await
     }
+}
+
+fn is_refusal(why: &ApiError) -> bool {
+    matches!(why, ApiError::Status { status, .. } if matches!(status.as_u16(), 400..=404))
 }
 
 impl<T> std::fmt::Debug for TemporaryCredentials<T> {

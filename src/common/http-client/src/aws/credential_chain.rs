@@ -137,7 +137,9 @@ impl Signer {
             let token =
                 env("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(|file| read_file(&file)).transpose()?;
             let token = token.or_else(|| env("AWS_CONTAINER_AUTHORIZATION_TOKEN")).unwrap_or_default();
-            Api::new(&metadata_client(&self.clock), url).header("authorization", token).get("", &[]).await?
+            // An agent with TLS may have a private CA.
+            let client = if url.starts_with("https:") { &self.http } else { &metadata_client(&self.clock) };
+            Api::new(client, url).header("authorization", token).get("", &[]).await?
         } else {
             let role = self.instance_metadata("meta-data/iam/security-credentials/").await?.text()?;
             self.instance_metadata(&format!("meta-data/iam/security-credentials/{role}")).await?
