@@ -108,21 +108,10 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
                 .acquire_owned()
                 .await
                 .map_err(|_| AskError::Down { actor: self.name })?;
-            self.deliver(body, permit).await
+            let address = self.address.load_full().ok_or(AskError::Down { actor: self.name })?;
+            address.send(BoundedMessage { body, permit }).await.map_err(|e| from_mailbox(self.name, e))
         };
         tokio::time::timeout(timeout, whole).await.map_err(|_| late)?
-    }
-
-    /// Sends a message and waits for the result. Fails at once if the mailbox is full.
-    ///
-    /// # Errors
-    /// `AskError::Overloaded`, or `Down` when the actor ended before it responded.
-    pub async fn try_ask<M>(&self, body: M) -> Result<M::Result, AskError>
-    where
-        M: Message<Result: Send> + Send + 'static,
-        A: Handler<BoundedMessage<M>>,
-    {
-        self.deliver(body, self.try_permit()?).await
     }
 
     /// Sends a message without waiting for a result. Fails if the mailbox is full.
@@ -134,24 +123,11 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         M: Message<Result = ()> + Send + 'static,
         A: Handler<BoundedMessage<M>>,
     {
-        let permit = self.try_permit()?;
+        let permit = self.permits.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| AskError::Overloaded { actor: self.name, bound: self.bound })?;
         let address = self.address.load_full().ok_or(AskError::Down { actor: self.name })?;
         address.do_send(BoundedMessage { body, permit });
         Ok(())
-    }
-
-    fn try_permit(&self) -> Result<OwnedSemaphorePermit, AskError> {
-        let permit = self.permits.clone().try_acquire_owned();
-        permit.map_err(|_| AskError::Overloaded { actor: self.name, bound: self.bound })
-    }
-
-    async fn deliver<M>(&self, body: M, permit: OwnedSemaphorePermit) -> Result<M::Result, AskError>
-    where
-        M: Message<Result: Send> + Send + 'static,
-        A: Handler<BoundedMessage<M>>,
-    {
-        let address = self.address.load_full().ok_or(AskError::Down { actor: self.name })?;
-        address.send(BoundedMessage { body, permit }).await.map_err(|e| from_mailbox(self.name, e))
     }
 }
 

@@ -14,7 +14,6 @@ pub mod snapshots;
 #[cfg(test)]
 mod tests;
 
-pub use group_commit::GroupCommitter;
 pub use shard::{
     Append, AppendExemplars, AppendMetadata, Checkpoint, DeleteSamples, GetWalSyncer, RefuseBefore,
     SetHeadLimits, ShardActor, SyncWal, Truncate,

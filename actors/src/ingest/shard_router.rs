@@ -17,9 +17,11 @@ use koios_heads::{
 };
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, METRIC_NAME, ReplicaSlot};
+use koios_node_storage::HeadShards;
 use koios_query::Leases;
-use koios_tsdb::{ExemplarEntry, ExemplarRejectReason, HeadDeletion};
+use koios_tsdb::{ExemplarEntry, ExemplarRejectReason, HeadDeletion, WalSyncer};
 
+use super::GetWalSyncer;
 use super::shard::{Append, AppendExemplars, AppendMetadata, AwaitAppends, DeleteSamples, ShardActor};
 use crate::actix_ext::Mailbox;
 
@@ -88,11 +90,6 @@ impl ShardRouter {
         &self.shards
     }
 
-    /// Shard of a series by its labels.
-    pub fn shard_of(&self, slot: ReplicaSlot, labels: &Labels) -> usize {
-        self.shard_count().shard_of(slot, labels)
-    }
-
     /// Rejects all writes from now on, because the node is shutting down.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
@@ -101,13 +98,21 @@ impl ShardRouter {
     fn check_open(&self) -> Result<(), IngestError> {
         if self.closed.load(Ordering::Acquire) { Err(IngestError::Draining) } else { Ok(()) }
     }
+}
+
+#[async_trait::async_trait]
+impl HeadShards for ShardRouter {
+    /// Shard of a series by its labels.
+    fn shard_of(&self, slot: ReplicaSlot, labels: &Labels) -> usize {
+        self.shard_count().shard_of(slot, labels)
+    }
 
     /// Waits until all samples of writes that have begun are in the head. `oldest_since_settled` covers all others
     /// since `from`. One caller at a time.
     ///
     /// # Errors
     /// When a write takes too long or a shard does not respond.
-    pub async fn settle(&self, from: i64) -> Result<(), IngestError> {
+    async fn settle(&self, from: i64) -> Result<(), IngestError> {
         self.epochs.settle(from).await?;
         // A write whose caller gave up may still be in a mailbox, or half done.
         for response in join_all(self.shards.iter().map(|s| s.ask(AwaitAppends, TIMEOUT))).await {
@@ -117,12 +122,12 @@ impl ShardRouter {
     }
 
     /// Lowest timestamp of the samples that were written since `settle`, milliseconds; `i64::MAX` without any.
-    pub fn oldest_since_settled(&self) -> i64 {
+    fn oldest_since_settled(&self) -> i64 {
         self.epochs.oldest()
     }
 
     /// By how much samples of one scrape were older than others so far, milliseconds.
-    pub fn scrape_lag(&self) -> i64 {
+    fn scrape_lag(&self) -> i64 {
         self.epochs.scrape_lag()
     }
 
@@ -130,13 +135,21 @@ impl ShardRouter {
     ///
     /// # Errors
     /// When a shard could not delete its part. It is safe to repeat the call.
-    pub async fn delete(&self, deletion: Arc<HeadDeletion>) -> Result<u64, IngestError> {
+    async fn delete(&self, deletion: Arc<HeadDeletion>) -> Result<u64, IngestError> {
         let requests = self.shards.iter().map(|s| s.ask(DeleteSamples(deletion.clone()), TIMEOUT));
         let mut series = 0;
         for response in join_all(requests).await {
             series += response??;
         }
         Ok(series)
+    }
+
+    async fn wal_syncers(&self, timeout: Duration) -> Result<Vec<WalSyncer>, IngestError> {
+        let mut all = Vec::new();
+        for shard in self.shards() {
+            all.push(shard.ask(GetWalSyncer, timeout).await??);
+        }
+        Ok(all)
     }
 }
 

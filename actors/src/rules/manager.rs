@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{Actor, Context, Handler, Message};
-use koios_ruler::running::{RunningGroup, RunningGroups};
+use koios_ruler::NodeRules;
+use koios_ruler::running::RunningGroup;
 use koios_rules::assignment::GroupAssignment;
-use koios_rules::group_task::{GroupContext, GroupTask};
+use koios_rules::group_task::GroupTask;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -24,24 +25,17 @@ const STOPPED_KEPT_NS: u64 = 30_000_000_000;
 
 /// The actor that starts, updates and stops the tasks of rule groups.
 pub struct RuleManager {
+    rules: Arc<NodeRules>,
     node: String,
-    context: GroupContext,
     net: Handle,
     tasks: BTreeMap<u64, (watch::Sender<GroupAssignment>, JoinHandle<()>)>,
-    running: RunningGroups,
     _exit_guard: ExitGuard,
 }
 
 impl RuleManager {
     /// The manager of the node with this name, without groups.
-    pub fn new(
-        node: String,
-        context: GroupContext,
-        net: Handle,
-        running: RunningGroups,
-        exit_guard: ExitGuard,
-    ) -> Self {
-        Self { node, context, net, tasks: BTreeMap::new(), running, _exit_guard: exit_guard }
+    pub fn new(node: String, rules: Arc<NodeRules>, net: Handle, exit_guard: ExitGuard) -> Self {
+        Self { node, rules, net, tasks: BTreeMap::new(), _exit_guard: exit_guard }
     }
 }
 
@@ -59,7 +53,7 @@ impl Handler<BoundedMessage<RunGroups>> for RuleManager {
 
     fn handle(&mut self, m: BoundedMessage<RunGroups>, _: &mut Context<Self>) {
         let mut before = std::mem::take(&mut self.tasks);
-        let mut running = BTreeMap::clone(&self.running.load());
+        let mut running = BTreeMap::clone(&self.rules.running.load());
         for (key, assigned) in m.body.0.iter() {
             let is_own = assigned.owner.as_ref() == Some(&self.node);
             match before.remove(key).filter(|(_, task)| !task.is_finished()) {
@@ -74,7 +68,7 @@ impl Handler<BoundedMessage<RunGroups>> for RuleManager {
                     task.abort()
                 }
                 None if is_own => {
-                    let (task, status) = GroupTask::new(self.context.clone(), assigned);
+                    let (task, status) = GroupTask::new(self.rules.context.clone(), assigned);
                     let (sender, assignments) = watch::channel(assigned.clone());
                     self.tasks.insert(*key, (sender, self.net.spawn(task.run(assignments))));
                     running.insert(*key, RunningGroup { status, stopped_ns: None });
@@ -83,10 +77,10 @@ impl Handler<BoundedMessage<RunGroups>> for RuleManager {
                 _ => {}
             }
         }
-        let now_ns = self.context.clock.mono_ns();
+        let now_ns = self.rules.context.clock.mono_ns();
         running.retain(|key, group| {
             self.tasks.contains_key(key) || now_ns - *group.stopped_ns.get_or_insert(now_ns) < STOPPED_KEPT_NS
         });
-        self.running.store(Arc::new(running));
+        self.rules.running.store(Arc::new(running));
     }
 }

@@ -53,9 +53,9 @@ pub fn start_rules(
     };
     let (calls, node) = (setup.calls.clone(), setup.gossip.view().me.clone());
     let rules = NodeRules::open(on, setup, config, registry);
-    let (context, running, net) = (rules.context.clone(), rules.running.clone(), runtime.net.clone());
+    let (shared, net) = (rules.clone(), runtime.net.clone());
     runtime.start_actor(&manager, "control", move |exit_guard| {
-        RuleManager::new(node.clone(), context.clone(), net.clone(), running.clone(), exit_guard)
+        RuleManager::new(node.clone(), shared.clone(), net.clone(), exit_guard)
     });
     let (shared, net) = (rules.clone(), runtime.net.clone());
     runtime.start_actor(&assigner, "control", move |exit_guard| {

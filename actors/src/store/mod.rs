@@ -11,7 +11,6 @@
 pub mod block_loader;
 pub mod catalogue;
 pub mod endpoints;
-mod head_shards;
 pub mod listing_rounds;
 pub mod scrub;
 #[cfg(test)]

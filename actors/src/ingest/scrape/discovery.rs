@@ -338,11 +338,9 @@ fn again(ctx: &mut Context<Discovery>) {
 }
 
 /// Applies a configuration.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct ApplyConfig(pub ScrapeJobs);
-
-impl Message for ApplyConfig {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<ApplyConfig>> for Discovery {
     type Result = ();
@@ -354,11 +352,9 @@ impl Handler<BoundedMessage<ApplyConfig>> for Discovery {
 }
 
 /// Stops all scraping on this node; other nodes take over the targets.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct StopAllJobs;
-
-impl Message for StopAllJobs {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<StopAllJobs>> for Discovery {
     type Result = ();

@@ -238,15 +238,13 @@ fn follow(ctx: &mut Context<ScrapePool>) {
 }
 
 /// Sets the configuration and the targets of the job.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct SetJobTargets {
     /// Configuration.
     pub config: Arc<ScrapeConfig>,
     /// Targets found by service discovery.
     pub set: Arc<TargetSet>,
-}
-
-impl Message for SetJobTargets {
-    type Result = ();
 }
 
 impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
@@ -294,13 +292,11 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
 }
 
 /// Stops all scrapers of the job.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct StopPool {
     /// Write stale markers, because the job was removed from the configuration.
     pub mark_stale: bool,
-}
-
-impl Message for StopPool {
-    type Result = ();
 }
 
 impl Handler<BoundedMessage<StopPool>> for ScrapePool {

@@ -261,15 +261,13 @@ impl Actor for Scraper {
 }
 
 /// Applies a new configuration of the job or the target.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct Reconfigure {
     /// Shared by the job.
     pub job: Arc<JobContext>,
     /// The same target; its interval may have changed.
     pub target: Arc<Target>,
-}
-
-impl Message for Reconfigure {
-    type Result = ();
 }
 
 impl Handler<BoundedMessage<Reconfigure>> for Scraper {
@@ -291,14 +289,12 @@ impl Handler<BoundedMessage<Reconfigure>> for Scraper {
 }
 
 /// Ends a scraper.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct StopScraper {
     /// Write stale markers, because the target disappeared from service discovery. Not set when another node
     /// scrapes it now.
     pub mark_stale: bool,
-}
-
-impl Message for StopScraper {
-    type Result = ();
 }
 
 impl Handler<BoundedMessage<StopScraper>> for Scraper {
