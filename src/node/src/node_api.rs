@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use koios_actors::actix_ext::Mailbox;
@@ -14,14 +14,13 @@ use koios_cluster::Gossip;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog};
 use koios_cluster_config::NodeConfiguration;
 use koios_compact::retention::Retention;
-use koios_heads::HeadViews;
 use koios_http::NodeApi;
 use koios_http::api_state::{DeletionRequest, Refusal, RuntimeInfo};
 use koios_http::codec::response::ApiError;
 use koios_model::Reloadable;
 use koios_peer_calls::PeerClients;
 use koios_remote_api::import::ImportRequest;
-use koios_targets::{TargetRegistry, head_reports};
+use koios_targets::head_reports;
 use koios_telemetry::Registry;
 use tokio::sync::Notify;
 
@@ -29,14 +28,12 @@ use crate::components::rules::RuleComponents;
 
 /// Everything except queries that the node offers to the HTTP API.
 pub struct NodeApiHandler {
+    pub ingest: Arc<crate::components::IngestComponents>,
     pub storage: PathBuf,
-    pub wal_corruptions: Arc<AtomicU64>,
     /// `None` with a shared bucket.
     pub retention: Option<Reloadable<Retention>>,
     /// `koios.compact.retention_raw`, milliseconds; 0 if it is not applied.
     pub raw_retention_ms: i64,
-    pub target_registry: Arc<TargetRegistry>,
-    pub heads: Arc<HeadViews>,
     pub registry: Arc<Registry>,
     pub gossip: Arc<Gossip>,
     pub peers: Arc<PeerClients>,
@@ -55,7 +52,7 @@ pub struct NodeApiHandler {
 #[async_trait]
 impl NodeApi for NodeApiHandler {
     fn targets(&self) -> String {
-        serde_json::to_string(&self.target_registry.list()).unwrap_or_default()
+        serde_json::to_string(&self.ingest.target_registry.list()).unwrap_or_default()
     }
 
     fn config_yaml(&self) -> String {
@@ -63,7 +60,7 @@ impl NodeApi for NodeApiHandler {
     }
 
     fn tsdb_status(&self, limit: usize) -> String {
-        serde_json::to_string(&head_reports::tsdb(&self.heads, limit)).unwrap_or_default()
+        serde_json::to_string(&head_reports::tsdb(&self.ingest.heads, limit)).unwrap_or_default()
     }
 
     fn runtime(&self) -> RuntimeInfo {
@@ -71,7 +68,7 @@ impl NodeApi for NodeApiHandler {
         RuntimeInfo {
             reload_ok: status.is_ok,
             config_time_ms: status.loaded_ms,
-            corruptions: self.wal_corruptions.load(Ordering::Relaxed),
+            corruptions: self.ingest.wal_corruptions.load(Ordering::Relaxed),
             retention: retention_text(&raw_retention(
                 self.retention.as_ref().map(Reloadable::get),
                 self.raw_retention_ms,
@@ -144,10 +141,10 @@ impl NodeApi for NodeApiHandler {
 
     fn wal_replay(&self) -> (u64, u64, u64) {
         let head = self.storage.join("head");
-        let shards = (0..self.heads.shards()).map(|n| head.join(format!("shard-{n}")).join("wal"));
+        let shards = (0..self.ingest.heads.shards()).map(|n| head.join(format!("shard-{n}")).join("wal"));
         let found: Vec<(u64, u64)> = shards.filter_map(|dir| koios_tsdb::segment_numbers(&dir)).collect();
         let min = found.iter().map(|f| f.0).min().unwrap_or(0);
         let max = found.iter().map(|f| f.1).max().unwrap_or(0);
-        (min, max, if self.heads.all().is_ok() { max } else { min })
+        (min, max, if self.ingest.heads.all().is_ok() { max } else { min })
     }
 }

@@ -18,7 +18,6 @@ use koios_cluster::NodeState;
 use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
-use koios_frontend::Frontend;
 use koios_http::resource_source::ClusterResourceSource;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_membership::StaticPeers;
@@ -32,7 +31,6 @@ use koios_remote_api::Receiver;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::ApiSources;
-use koios_targets::sources::shared_sources::SharedSources as TargetSources;
 use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -42,7 +40,7 @@ use crate::components::configuration::start_loader;
 use crate::components::gossip::{self, GossipStart};
 use crate::components::remote_write::{self, WritePath};
 use crate::components::rules::RuleComponents;
-use crate::components::{DepartureComponents, NodeComponents, tenants};
+use crate::components::{DepartureComponents, NodeComponents, Wiring, tenants};
 use crate::identity::Identity;
 use crate::metrics::MetricSources;
 use crate::node_api::NodeApiHandler;
@@ -103,14 +101,8 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     let opened = Arc::new(crate::components::open_bucket(&settings, &*clock, &net).await?);
     let components =
         Arc::new(NodeComponents::new(&settings, &me, clock.clone(), net, opened.bucket.clone(), security));
-    let gossiping = gossip::start(
-        &settings,
-        &me,
-        &components.cluster,
-        &components.blocks.storage.bucket,
-        listeners.handshake,
-    )
-    .await?;
+    let gossiping =
+        gossip::start(&settings, &me, &components.cluster, &opened.bucket, listeners.handshake).await?;
     components.queries.open_sidecar(
         &settings,
         &components.blocks,
@@ -174,12 +166,7 @@ impl RunningNode {
     /// Starts HTTP and gRPC. Both report "not ready" until the node is ready.
     fn start_servers(&self, web: Vec<(TcpListener, bool)>, grpc: TcpListener) -> Result<NodeServers, String> {
         let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
-        let (querier, peers) = components.queries.open_querier(
-            settings,
-            gossip,
-            &components.cluster.calls,
-            components.queries.local_querier(settings, &components.ingest, &components.blocks),
-        );
+        let (querier, peers) = components.queries.open_querier(settings, gossip, components);
         components.ingest.router.keep_leases(querier.coordinator().leases.clone());
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
         let registry = Registry::new();
@@ -191,46 +178,49 @@ impl RunningNode {
             &components.cluster.calls,
             &components.queries.problems,
         );
-        let events = components.events.clone();
-        let WritePath { distributor, receiver, otlp, replica_writer } =
-            WritePath::start(settings, components, gossip, &querier, &registry);
-        let rules =
-            RuleComponents::start(settings, components, gossip, &peers, &frontend, distributor, &registry);
-        let generation = self.me.generation.value;
-        let queues =
-            remote_write::start_queues(settings, components, gossip, &querier, generation, &registry);
-        let sources = components.ingest.sources(settings, gossip, &peers);
-        self.metric_sources(&receiver, &frontend, &sources).register(&registry);
-        let departure = DepartureComponents::start(settings, &self.me, components, gossip, &peers);
+        let (me, peers, querier, frontend) = (&self.me, &peers, &querier, &frontend);
+        let wiring =
+            Wiring { settings, me, components, gossip, peers, querier, frontend, registry: &registry };
+        let WritePath { distributor, receiver, otlp, replica_writer } = WritePath::start(wiring);
+        let rules = RuleComponents::start(wiring, distributor);
+        let queues = remote_write::start_queues(wiring);
+        let sources = components.ingest.sources(wiring);
+        let metrics = MetricSources {
+            components: components.clone(),
+            configuration: settings.configuration.clone(),
+            gossip: gossip.clone(),
+            targets: sources.clone(),
+            receiver: receiver.clone(),
+            frontend: frontend.clone(),
+        };
+        metrics.register(&registry);
+        let departure = DepartureComponents::start(wiring);
         departure.copies.export(&registry);
         let caught_up = departure.admin.deletions.caught_up();
-        let discovery =
-            components.ingest.open_discovery(settings, &self.me, components, gossip, &peers, &sources);
+        let discovery = components.ingest.open_discovery(wiring, &sources);
         tenants::register(settings, &components.cluster.calls);
         components.blocks.register_calls(&components.cluster.calls);
         let compact = &settings.config.koios.compact;
         let api = Arc::new(NodeApiHandler {
+            ingest: components.ingest.clone(),
+            registry: registry.clone(),
             storage: settings.args.storage_path.clone(),
-            wal_corruptions: components.ingest.wal_corruptions.clone(),
             retention: settings.own_bucket.then(|| components.blocks.retention.clone()),
             raw_retention_ms: if compact.enabled { compact.retention_ms[0] } else { 0 },
-            target_registry: components.ingest.target_registry.clone(),
-            heads: components.ingest.heads.clone(),
-            registry,
             gossip: gossip.clone(),
             peers: peers.clone(),
-            loader: start_loader(settings, components, gossip, &frontend, &rules.rules, &discovery, &queues),
+            loader: start_loader(wiring, &rules.rules, &discovery, &queues),
             queues,
             discovery,
             rules,
             history: components.history_import(settings, gossip),
             drain_requested: Notify::new(),
-            events: events.clone(),
+            events: components.events.clone(),
             configuration: settings.configuration.clone(),
             departure,
         });
-        self.call_static_peers(peers);
-        let state = web::Data::new(self.api_state(&api, frontend, receiver, otlp)?);
+        self.call_static_peers(peers.clone());
+        let state = web::Data::new(self.api_state(wiring, &api, receiver, otlp)?);
         koios_http::debug::register(&state);
         components.register_doctor(settings);
         let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
@@ -246,16 +236,16 @@ impl RunningNode {
 
     fn api_state(
         &self,
+        wiring: Wiring<'_>,
         api: &Arc<NodeApiHandler>,
-        frontend: Arc<Frontend>,
         receiver: Option<Arc<Receiver>>,
         otlp: Option<Arc<koios_otlp::OtlpReceiver>>,
     ) -> Result<ApiState, String> {
-        let Self { components, settings, .. } = self;
+        let Wiring { settings, components, frontend, .. } = wiring;
         Ok(ApiState {
             querier: frontend.querier().clone(),
-            node_reports: components.start_status(api, frontend.querier(), self.me.generation.restarted),
-            frontend,
+            node_reports: components.start_status(wiring, api),
+            frontend: frontend.clone(),
             downstream: crate::settings::query_frontend::downstream(settings)?,
             node: api.clone(),
             calls: components.cluster.calls.clone(),
@@ -292,10 +282,8 @@ impl RunningNode {
     ) -> Result<(), String> {
         let (components, settings) = (&self.components, &self.settings);
         let addressee = Addressee { node: self.me.name.clone(), generation: self.me.generation.value };
-        let (parts, calls) = (
-            components.queries.local_querier(settings, &components.ingest, &components.blocks),
-            components.cluster.calls.clone(),
-        );
+        let (parts, calls) =
+            (components.queries.local_querier(settings, components), components.cluster.calls.clone());
         let queries = QueryServer::new(addressee.clone(), parts, caught_up, &calls);
         queries.register_small_selects(&calls, state.querier.coordinator().leases.clone());
         state.frontend.register(&calls, queries.clone());
@@ -361,12 +349,7 @@ impl RunningNode {
             notifier: components.notifier.clone(),
             gossip: gossip.clone(),
             gossip_interval: gossip::interval(settings),
-            membership: components.cluster.open_membership(
-                settings,
-                gossip,
-                &components.ingest,
-                &components.blocks,
-            ),
+            membership: components.cluster.open_membership(settings, gossip, components),
             discovery: api.discovery.clone(),
             queues: api.queues.clone(),
             uploader: components.blocks.open_uploader(&self.me.log_id(settings)?, gossip, &components.ingest),
@@ -455,23 +438,6 @@ impl RunningNode {
         }
         self.components.runtime.arbiters.stop();
         tracing::info!("stopped");
-    }
-
-    fn metric_sources(
-        &self,
-        receiver: &Option<Arc<Receiver>>,
-        frontend: &Arc<Frontend>,
-        targets: &Arc<TargetSources>,
-    ) -> MetricSources {
-        MetricSources {
-            components: self.components.clone(),
-            configuration: self.settings.configuration.clone(),
-            gossip: self.gossiping.gossip.clone(),
-            targets: targets.clone(),
-            receiver: receiver.clone(),
-            querier: frontend.querier().clone(),
-            frontend: frontend.clone(),
-        }
     }
 
     fn node_info(&self, hostname: &str, start_ms: i64) -> NodeInfo {

@@ -15,8 +15,8 @@ use koios_security::NodeSecurity;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::NodeComponents;
 use super::runtime::NodeRuntime;
-use super::{BlockComponents, IngestComponents};
 use crate::settings::Settings;
 
 /// The cluster state of this node.
@@ -59,9 +59,9 @@ impl ClusterComponents {
         &self,
         settings: &Settings,
         gossip: &Arc<Gossip>,
-        ingest: &IngestComponents,
-        blocks: &BlockComponents,
+        components: &NodeComponents,
     ) -> Mailbox<Membership> {
+        let NodeComponents { ingest, blocks, .. } = components;
         let applied = ingest.applied.clone();
         let setup = MembershipSetup {
             gossip: gossip.clone(),

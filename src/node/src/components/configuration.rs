@@ -8,7 +8,7 @@ use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::configuration::ConfigLoaderHandle;
 use koios_actors::ingest::remote_write::RemoteWriteQueues;
 use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
-use koios_cluster::{EventLog, Gossip, KeyRing};
+use koios_cluster::{EventLog, KeyRing};
 use koios_cluster_config::{
     ApplyError, ConfigLoaderSetup, ConfigurableNode, NodeConfiguration, jobs, reload_secrets,
 };
@@ -22,7 +22,7 @@ use koios_security::NodeSecurity;
 use koios_targets::scrape_jobs::ScrapeJobs;
 use koios_tools::unsupported_settings;
 
-use super::{IngestComponents, NodeComponents};
+use super::{IngestComponents, Wiring};
 use crate::settings::Settings;
 use crate::settings::cli::RunArgs;
 use crate::settings::features::Features;
@@ -31,14 +31,12 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the actor that applies configurations, and the follower of the cluster's configuration.
 pub fn start_loader(
-    settings: &Settings,
-    components: &NodeComponents,
-    gossip: &Arc<Gossip>,
-    frontend: &Arc<Frontend>,
+    wiring: Wiring<'_>,
     rules: &Arc<NodeRules>,
     discovery: &Mailbox<Discovery>,
     queues: &Arc<RemoteWriteQueues>,
 ) -> ConfigLoaderHandle {
+    let Wiring { settings, components, gossip, peers, frontend, .. } = wiring;
     let events = &components.events;
     let setup = ConfigLoaderSetup {
         configuration: settings.configuration.clone(),
@@ -63,7 +61,7 @@ pub fn start_loader(
         }),
         rules: rules.clone(),
         gossip: gossip.clone(),
-        peers: frontend.querier().coordinator().peers.clone(),
+        peers: peers.clone(),
         calls: components.cluster.calls.clone(),
         events: events.clone(),
         problems: components.queries.problems.clone(),

@@ -8,13 +8,10 @@ use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::compaction::AdminActions;
 use koios_block_copies::departure::DepartureSetup;
 use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, ScrapeTimes, SecondCopiesSetup};
-use koios_cluster::Gossip;
 use koios_deletion::{DeletionSetup, Deletions};
 use koios_membership::NodeRemoval;
-use koios_peer_calls::PeerClients;
 
-use super::NodeComponents;
-use crate::identity::Identity;
+use super::{NodeComponents, Wiring};
 use crate::settings::Settings;
 
 /// Time between the timestamp of a scrape and its start, and for storing its samples, milliseconds.
@@ -30,15 +27,10 @@ pub struct DepartureComponents {
 
 impl DepartureComponents {
     /// Starts the departure actor, the removal of dead nodes and second copies, and answers the calls of peers.
-    pub fn start(
-        settings: &Settings,
-        me: &Identity,
-        components: &NodeComponents,
-        gossip: &Arc<Gossip>,
-        peers: &Arc<PeerClients>,
-    ) -> Self {
+    pub fn start(wiring: Wiring<'_>) -> Self {
+        let Wiring { settings, me, components, gossip, peers, .. } = wiring;
         let NodeComponents { runtime, blocks, cluster, .. } = components;
-        let admin = admin_actions(settings, me, components, gossip, peers);
+        let admin = admin_actions(wiring);
         let copies = Arc::new(CopyExchange {
             receiver: CopyReceiver {
                 storage: blocks.storage.clone(),
@@ -72,7 +64,7 @@ impl DepartureComponents {
             clock: runtime.clock.clone(),
         });
         removal.start(&runtime.tasks);
-        block_copies::start(second_copies(settings, components, &copies), &runtime.tasks);
+        block_copies::start(second_copies(wiring, &copies), &runtime.tasks);
         let calls = &cluster.calls;
         koios_membership::join::register(calls, gossip);
         admin.register(calls);
@@ -82,13 +74,8 @@ impl DepartureComponents {
     }
 }
 
-fn admin_actions(
-    settings: &Settings,
-    me: &Identity,
-    components: &NodeComponents,
-    gossip: &Arc<Gossip>,
-    peers: &Arc<PeerClients>,
-) -> Arc<AdminActions> {
+fn admin_actions(wiring: Wiring<'_>) -> Arc<AdminActions> {
+    let Wiring { settings, me, components, gossip, peers, .. } = wiring;
     let NodeComponents { runtime, ingest, blocks, queries, .. } = components;
     let setup = DeletionSetup {
         enabled: settings.args.web_enable_admin_api,
@@ -119,11 +106,8 @@ fn placement(settings: &Settings, copies: &CopyExchange, out_dir: &str) -> Place
     }
 }
 
-fn second_copies(
-    settings: &Settings,
-    components: &NodeComponents,
-    copies: &CopyExchange,
-) -> SecondCopiesSetup {
+fn second_copies(wiring: Wiring<'_>, copies: &CopyExchange) -> SecondCopiesSetup {
+    let Wiring { settings, components, .. } = wiring;
     let NodeComponents { ingest, cluster, .. } = components;
     let applied = ingest.applied.clone();
     SecondCopiesSetup {

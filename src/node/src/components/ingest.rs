@@ -18,7 +18,6 @@ use koios_distributor::metric_limits::NodeMetricLimits;
 use koios_heads::HeadViews;
 use koios_model::Reloadable;
 use koios_node_storage::NodeStorage;
-use koios_peer_calls::PeerClients;
 use koios_scheduler::Work;
 use koios_targets::first_scrapes::FirstScrapes;
 use koios_targets::scrape_jobs::ScrapeJobs;
@@ -32,8 +31,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::runtime::NodeRuntime;
-use super::{ClusterComponents, NodeComponents};
-use crate::identity::Identity;
+use super::{ClusterComponents, Wiring};
 use crate::settings::Settings;
 
 /// Scrapers fetch, decompress and parse on their threads. There is one for two processors, and at least this many.
@@ -199,15 +197,8 @@ impl IngestComponents {
     }
 
     /// Starts discovery with the configured jobs, and answers the calls of peers about targets and the head.
-    pub fn open_discovery(
-        &self,
-        settings: &Settings,
-        me: &Identity,
-        components: &NodeComponents,
-        gossip: &Arc<Gossip>,
-        peers: &Arc<PeerClients>,
-        sources: &Arc<SharedSources>,
-    ) -> Mailbox<Discovery> {
+    pub fn open_discovery(&self, wiring: Wiring<'_>, sources: &Arc<SharedSources>) -> Mailbox<Discovery> {
+        let Wiring { settings, me, components, gossip, peers, .. } = wiring;
         *self.applied.lock() =
             jobs::initial(&settings.configuration, &settings.config, settings.scrapes_nodes());
         let net = &self.runtime.net;
@@ -278,12 +269,8 @@ impl IngestComponents {
     }
 
     /// Service discovery over the network. One node per zone sends the requests.
-    pub fn sources(
-        &self,
-        settings: &Settings,
-        gossip: &Arc<Gossip>,
-        peers: &Arc<PeerClients>,
-    ) -> Arc<SharedSources> {
+    pub fn sources(&self, wiring: Wiring<'_>) -> Arc<SharedSources> {
+        let Wiring { settings, gossip, peers, .. } = wiring;
         SharedSources::new(SourcesSetup {
             views: gossip.subscribe(),
             peers: peers.clone(),

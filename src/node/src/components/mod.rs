@@ -24,7 +24,7 @@ mod wal_archive;
 
 use std::sync::Arc;
 
-use koios_cluster::EventLog;
+use koios_cluster::{EventLog, Gossip};
 use koios_model::Clock;
 use koios_notifier::Notifier;
 use koios_objstore::Bucket;
@@ -53,6 +53,19 @@ pub struct NodeComponents {
     pub queries: QueryComponents,
     /// The section `otlp` in force.
     pub otlp: koios_model::Reloadable<koios_config::OtlpConfig>,
+}
+
+/// What the components that start after the querier are built from.
+#[derive(Clone, Copy)]
+pub struct Wiring<'a> {
+    pub settings: &'a Settings,
+    pub me: &'a Identity,
+    pub components: &'a NodeComponents,
+    pub gossip: &'a Arc<Gossip>,
+    pub peers: &'a Arc<koios_peer_calls::PeerClients>,
+    pub querier: &'a Arc<koios_query::Querier>,
+    pub frontend: &'a Arc<koios_frontend::Frontend>,
+    pub registry: &'a koios_telemetry::Registry,
 }
 
 impl NodeComponents {

@@ -8,7 +8,7 @@ use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_frontend::EngineMetrics;
 use koios_model::Reloadable;
 use koios_peer_calls::peer_connector::PeerConnector;
-use koios_peer_calls::{CallStreams, PeerCalls, PeerClients, health_calls, peer_auth};
+use koios_peer_calls::{CallStreams, PeerClients, health_calls, peer_auth};
 use koios_promql::EvalLimits;
 use koios_query::leaf::query_server::REQUESTS_MAX;
 use koios_query::{
@@ -25,7 +25,7 @@ use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::PeerAccess;
 
 use super::runtime::NodeRuntime;
-use super::{BlockComponents, IngestComponents};
+use super::{BlockComponents, NodeComponents};
 use crate::settings::Settings;
 
 /// Queries of this node, and requests from other nodes.
@@ -139,12 +139,8 @@ impl QueryComponents {
     }
 
     /// The data of this node as queries read it.
-    pub fn local_querier(
-        &self,
-        settings: &Settings,
-        ingest: &IngestComponents,
-        blocks: &BlockComponents,
-    ) -> LocalQuerier {
+    pub fn local_querier(&self, settings: &Settings, components: &NodeComponents) -> LocalQuerier {
+        let NodeComponents { ingest, blocks, .. } = components;
         let q = &settings.config.koios.query;
         let limits = FragmentLimits {
             series_max: q.fragment_max_series,
@@ -177,10 +173,10 @@ impl QueryComponents {
         &self,
         settings: &Settings,
         gossip: &Gossip,
-        calls: &PeerCalls,
-        local: LocalQuerier,
+        components: &NodeComponents,
     ) -> (Arc<Querier>, Arc<PeerClients>) {
-        let peers = Arc::new(self.peer_clients(settings).with_handlers(calls));
+        let local = self.local_querier(settings, components);
+        let peers = Arc::new(self.peer_clients(settings).with_handlers(&components.cluster.calls));
         health_calls::start(&self.runtime.tasks, peers.clone(), gossip.subscribe());
         let mailbox = ActiveQueryTracker::start(&self.runtime, settings.query_concurrency);
         let k = &settings.config.koios;

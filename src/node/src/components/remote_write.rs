@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_actors::ingest::remote_write::{RemoteWriteQueues, SendingSetup};
-use koios_cluster::Gossip;
 use koios_distributor::ha_routing::{HaRouter, ha_settings};
 use koios_distributor::ha_tracker::HaElections;
 use koios_distributor::ha_tracker::holders::ClusterHolders;
@@ -19,11 +18,9 @@ use koios_heads::{LocalPush, write_limits};
 use koios_http::Readiness;
 use koios_otlp::{DeltaTotals, OtlpReceiver, OtlpSetup, Translation};
 use koios_peer_calls::ReplicaWriter;
-use koios_query::Querier;
 use koios_remote_api::{Receiver, SeriesCache, WriteBackend, WriteProtocol};
-use koios_telemetry::Registry;
 
-use super::NodeComponents;
+use super::{NodeComponents, Wiring};
 use crate::settings::Settings;
 
 /// The entries to the path of pushed samples.
@@ -39,20 +36,15 @@ pub struct WritePath {
 }
 
 impl WritePath {
-    pub fn start(
-        settings: &Settings,
-        components: &NodeComponents,
-        gossip: &Arc<Gossip>,
-        querier: &Arc<Querier>,
-        registry: &Registry,
-    ) -> Self {
+    pub fn start(wiring: Wiring<'_>) -> Self {
+        let Wiring { settings, components, gossip, peers, .. } = wiring;
         let NodeComponents { runtime, ingest, cluster, blocks, .. } = components;
-        let (receive, peers) = (&settings.config.koios.receive, &querier.coordinator().peers);
+        let receive = &settings.config.koios.receive;
         let (ranges, publisher) = (cluster.unreplicated.clone(), gossip.clone());
         let publish_unreplicated = Arc::new(move || ranges.publish(&publisher));
         let cache = Arc::new(SeriesCache::new(runtime.clock.clone()));
         let shards = LocalPush::new(ingest.router.clone(), cache.clone(), ingest.series_limit.clone());
-        let local = with_series_limits(settings, shards.clone(), components, gossip);
+        let local = with_series_limits(wiring, shards.clone());
         let distributor = Arc::new(
             Distributor::new(DistributorSetup {
                 local: local.clone(),
@@ -69,7 +61,7 @@ impl WritePath {
             .with_tenancy(settings.tenancy.clone())
             .with_replication_factor(settings.args.receive.replication_factor),
         );
-        let elections = start_elections(settings, components, gossip, querier, distributor.clone(), registry);
+        let elections = start_elections(wiring, distributor.clone());
         let writer = Arc::new(PartitionGuard {
             writer: Arc::new(HaRouter {
                 backend: distributor.clone(),
@@ -82,9 +74,9 @@ impl WritePath {
             catalogue: blocks.storage.catalogue.view.clone(),
             gossip: gossip.clone(),
         });
-        let writes = open_receiver(settings, components, writer, cache);
+        let writes = open_receiver(wiring, writer, cache);
         let receiver = is_receiver(settings).then(|| writes.clone());
-        let otlp = start_otlp(settings, components, gossip, querier, writes, registry);
+        let otlp = start_otlp(wiring, writes);
         let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
             Arc::new(LocalReplicaWriter {
                 local,
@@ -100,16 +92,10 @@ impl WritePath {
     }
 }
 
-fn start_elections(
-    settings: &Settings,
-    components: &NodeComponents,
-    gossip: &Gossip,
-    querier: &Querier,
-    backend: Arc<dyn WriteBackend>,
-    registry: &Registry,
-) -> Arc<HaElections> {
+fn start_elections(wiring: Wiring<'_>, backend: Arc<dyn WriteBackend>) -> Arc<HaElections> {
+    let Wiring { settings, components, gossip, peers, registry, .. } = wiring;
     let NodeComponents { runtime, cluster, queries, .. } = components;
-    let (peers, clock) = (querier.coordinator().peers.clone(), runtime.clock.clone());
+    let (peers, clock) = (peers.clone(), runtime.clock.clone());
     let holders = Arc::new(ClusterHolders { peers, views: gossip.subscribe(), clock: clock.clone() });
     let timeout_ms = settings.config.koios.receive.ha_failover_timeout_ms;
     let elections =
@@ -118,11 +104,11 @@ fn start_elections(
 }
 
 fn open_receiver(
-    settings: &Settings,
-    components: &NodeComponents,
+    wiring: Wiring<'_>,
     writer: Arc<dyn WriteBackend>,
     cache: Arc<SeriesCache>,
 ) -> Arc<Receiver> {
+    let Wiring { settings, components, .. } = wiring;
     let (writer, limits) =
         (with_relabelling(writer, &settings.write_relabel), write_limits(&settings.config.koios.receive));
     let receiver =
@@ -132,18 +118,12 @@ fn open_receiver(
 }
 
 /// Starts the queues of `remote_write:`, before the shards open.
-pub fn start_queues(
-    settings: &Settings,
-    components: &NodeComponents,
-    gossip: &Arc<Gossip>,
-    querier: &Arc<Querier>,
-    generation: u64,
-    registry: &Registry,
-) -> Arc<RemoteWriteQueues> {
+pub fn start_queues(wiring: Wiring<'_>) -> Arc<RemoteWriteQueues> {
+    let Wiring { settings, me, components, gossip, peers, querier, registry, .. } = wiring;
     let setup = SendingSetup {
         gossip: gossip.clone(),
-        generation,
-        peers: querier.coordinator().peers.clone(),
+        generation: me.generation.value,
+        peers: peers.clone(),
         calls: components.cluster.calls.clone(),
         querier: querier.clone(),
         heads: components.ingest.heads.clone(),
@@ -157,12 +137,8 @@ pub fn start_queues(
 }
 
 /// Stores samples in the shards of this node, within the limits of tenants.
-fn with_series_limits(
-    settings: &Settings,
-    shards: LocalPush,
-    components: &NodeComponents,
-    gossip: &Gossip,
-) -> Arc<dyn WriteBackend> {
+fn with_series_limits(wiring: Wiring<'_>, shards: LocalPush) -> Arc<dyn WriteBackend> {
+    let Wiring { settings, components, gossip, .. } = wiring;
     let heads = components.ingest.heads.clone();
     match settings.tenancy.clone() {
         Some(tenancy) => Arc::new(SeriesLimitedPush::new(shards, heads, tenancy, gossip.subscribe())),
@@ -171,19 +147,13 @@ fn with_series_limits(
 }
 
 /// Every node holds totals of deltas, also one without the receiver.
-fn start_otlp(
-    settings: &Settings,
-    components: &NodeComponents,
-    gossip: &Gossip,
-    querier: &Arc<Querier>,
-    writes: Arc<Receiver>,
-    registry: &Registry,
-) -> Option<Arc<OtlpReceiver>> {
+fn start_otlp(wiring: Wiring<'_>, writes: Arc<Receiver>) -> Option<Arc<OtlpReceiver>> {
+    let Wiring { settings, components, gossip, peers, querier, registry, .. } = wiring;
     let clock = components.runtime.clock.clone();
     let storage =
         Arc::new(ClusterSeries { querier: querier.clone(), relabel: settings.write_relabel.to_vec() });
-    let (calls, peers) = (&components.cluster.calls, querier.coordinator().peers.clone());
-    let totals = DeltaTotals::start(calls, peers, gossip.subscribe(), storage, clock.clone());
+    let calls = &components.cluster.calls;
+    let totals = DeltaTotals::start(calls, peers.clone(), gossip.subscribe(), storage, clock.clone());
     let (features, readiness) = (&settings.features, components.runtime.readiness.clone());
     let (deltas, type_and_unit_labels) = (features.otlp_deltas, features.engine.type_and_unit_labels);
     let setup = OtlpSetup {

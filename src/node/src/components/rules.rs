@@ -4,18 +4,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use koios_actors::rules::start_rules;
-use koios_cluster::Gossip;
-use koios_frontend::Frontend;
 use koios_http::codec::response::ApiError;
 use koios_http::rule_api::{BackfillRequest, ClusterRules, GroupDetail, RuleApi};
-use koios_peer_calls::PeerClients;
 use koios_remote_api::WriteBackend;
 use koios_ruler::{NodeRules, RuleApiError, RuleBackfill, RuleFileOptions, RuleSetup};
-use koios_telemetry::Registry;
 use serde_json::Value;
 
-use super::NodeComponents;
-use crate::settings::Settings;
+use super::Wiring;
 
 /// The rules of the node and their backfill.
 pub struct RuleComponents {
@@ -24,15 +19,8 @@ pub struct RuleComponents {
 }
 
 impl RuleComponents {
-    pub fn start(
-        settings: &Settings,
-        components: &NodeComponents,
-        gossip: &Arc<Gossip>,
-        peers: &Arc<PeerClients>,
-        frontend: &Arc<Frontend>,
-        writer: Arc<dyn WriteBackend>,
-        registry: &Registry,
-    ) -> Arc<Self> {
+    pub fn start(wiring: Wiring<'_>, writer: Arc<dyn WriteBackend>) -> Arc<Self> {
+        let Wiring { settings, components, gossip, peers, frontend, registry, .. } = wiring;
         let args = &settings.args.rules;
         let url = settings.url(gossip.record().http);
         let setup = RuleSetup {

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use koios_actors::cluster::status::{EventWatcher, LimitWatcher, NodeReporter, ReportSources};
-use koios_query::Querier;
 use koios_status::overview::collector::ReportCollector;
 
-use super::NodeComponents;
+use super::{NodeComponents, Wiring};
 use crate::node_api::NodeApiHandler;
 
 impl NodeComponents {
@@ -17,13 +16,8 @@ impl NodeComponents {
     }
 
     /// Starts the watchers and the reporter. Returns what asks all nodes for their reports.
-    pub fn start_status(
-        &self,
-        api: &NodeApiHandler,
-        querier: &Arc<Querier>,
-        is_restarted: bool,
-    ) -> Arc<ReportCollector> {
-        let NodeApiHandler { gossip, peers, events, .. } = api;
+    pub fn start_status(&self, wiring: Wiring<'_>, api: &NodeApiHandler) -> Arc<ReportCollector> {
+        let Wiring { me, gossip, peers, querier, .. } = wiring;
         let event_watcher = EventWatcher {
             gossip: gossip.clone(),
             peers: peers.clone(),
@@ -32,7 +26,7 @@ impl NodeComponents {
             local: self.blocks.compaction.own().cloned(),
             cuts_failed: self.blocks.cuts_failed.clone(),
             ownership_view: self.cluster.ownership_view.subscribe(),
-            events: events.clone(),
+            events: self.events.clone(),
         };
         event_watcher.start(&self.runtime.tasks);
         let limit_watcher = LimitWatcher {
@@ -55,8 +49,8 @@ impl NodeComponents {
             departure: api.departure.actor.clone(),
             own_bucket: self.blocks.compaction.own().cloned(),
             shared_compaction: self.blocks.shared_compaction.clone(),
-            log: events.clone(),
-            is_restarted,
+            log: self.events.clone(),
+            is_restarted: me.generation.restarted,
         };
         let history = NodeReporter::start(sources, &self.cluster.calls).history.clone();
         ReportCollector::new(querier.clone(), self.cluster.calls.clone(), self.runtime.clock.clone(), history)

@@ -13,7 +13,6 @@ use koios_cluster_config::{LoadStatus, NodeConfiguration};
 use koios_distributor::receiver_metrics;
 use koios_http::Readiness;
 use koios_model::RequestMemory;
-use koios_query::Querier;
 use koios_remote_api::Receiver;
 use koios_runtime::TaskStatus;
 use koios_targets::sources::shared_sources::SharedSources as TargetSources;
@@ -31,7 +30,6 @@ pub struct MetricSources {
     pub gossip: Arc<Gossip>,
     pub targets: Arc<TargetSources>,
     pub receiver: Option<Arc<Receiver>>,
-    pub querier: Arc<Querier>,
 }
 
 impl MetricSources {
@@ -62,7 +60,7 @@ impl MetricSources {
         koios_status::membership_metrics::export(e, &self.gossip);
         self.targets.export(e);
         scrape_balance(e, &ingest.scrape_load);
-        koios_status::metrics::export(e, &self.querier, runtime.clock.now_ms());
+        koios_status::metrics::export(e, self.frontend.querier(), runtime.clock.now_ms());
         replica_slots(e, &ingest.target_registry);
         for (direction, bytes) in
             [("received", &cluster.peer_bytes.received), ("sent", &cluster.peer_bytes.sent)]
