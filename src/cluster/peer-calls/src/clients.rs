@@ -444,6 +444,6 @@ mod tests {
         let member =
             Member { name: "n".into(), generation: 1, gossip: rpc, liveness: Liveness::Alive, record };
         let answer = peers.call::<crate::api_calls::Targets>(&member, &(), Duration::from_secs(5)).await;
-        assert!(matches!(answer, Err(CallError::Unreachable(_))), "{answer:?}");
+        assert!(matches!(answer, Err(CallError::Unreachable(_))), "{:?}", answer.err());
     }
 }
