@@ -32,16 +32,13 @@ fn plugin(script: &str) -> Value {
 #[tokio::test]
 async fn each_kind_of_user_logs_in() {
     let gcp = json!({ "access-token": "old", "expiry": "1970-01-01T00:00:01Z",
-        "cmd-path": "echo", "cmd-args": r#"{"a":{"b":"new"}}"#, "token-key": "{.a.b}" });
+        "cmd-path": "/bin/echo", "cmd-args": r#"{"a":{"b":"new"}}"#, "token-key": "{.a.b}" });
     for (user, want) in [
         (json!({ "token": "t", "tokenFile": "missing" }), "Bearer t"),
         (json!({ "username": "a", "password": "b" }), "Basic YTpi"),
         (json!({ "auth-provider": { "name": "oidc", "config": { "id-token": "id" } } }), "Bearer id"),
         (json!({ "auth-provider": { "name": "gcp", "config": gcp } }), "Bearer new"),
-        (
-            plugin("printenv KUBERNETES_EXEC_INFO | grep -q /k8s/ && echo status: {token: $A}"),
-            "Bearer hunter2",
-        ),
+        (plugin("case $KUBERNETES_EXEC_INFO in */k8s/*) echo status: {token: $A}; esac"), "Bearer hunter2"),
     ] {
         let (_dir, client) = client_of(&user);
         assert_eq!(headers(&client).await["authorization"], want);
