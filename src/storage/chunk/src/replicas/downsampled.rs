@@ -68,12 +68,17 @@ pub(super) fn first_raw_time(chunk: &Chunk) -> Result<i64, ChunkError> {
     Ok(first.map_or(chunk.min_time, |t| t.min(chunk.min_time)))
 }
 
-/// Milliseconds between the samples of a chunk; 0 for a raw one. It is an hour if the windows end with full hours and
-/// one of them may be longer than five minutes.
-pub(super) fn resolution(chunk: &Chunk) -> Result<i64, ChunkError> {
-    if chunk.encoding != Encoding::Aggregate {
-        return Ok(0);
-    }
+/// Milliseconds between the samples of a chunk; 0 for a raw one.
+///
+/// # Errors
+/// When the chunk is damaged.
+#[inline]
+pub fn resolution(chunk: &Chunk) -> Result<i64, ChunkError> {
+    if chunk.encoding == Encoding::Aggregate { window_length(chunk) } else { Ok(0) }
+}
+
+/// An hour if the windows end with full hours and one of them may be longer than five minutes.
+fn window_length(chunk: &Chunk) -> Result<i64, ChunkError> {
     // The last window ends with the last sample, at any time.
     let fits = |t: i64| t == chunk.max_time || t == window_end(t, HOUR);
     if !fits(chunk.min_time) {

@@ -19,7 +19,8 @@ type Part<'a> = (Replica, &'a [Chunk]);
 type Run = (ReplicaSlot, SampleColumns);
 
 /// Whether two replicas sample at the same times: slots of one target, or copies from one other producer.
-pub(super) fn is_one_observer(a: Replica, b: Replica) -> bool {
+#[inline]
+pub fn is_one_observer(a: Replica, b: Replica) -> bool {
     a.labels_hash == b.labels_hash && a.slot.is_foreign() == b.slot.is_foreign()
 }
 

@@ -21,6 +21,7 @@ mod finest;
 mod follow;
 pub mod overlap;
 pub mod penalty;
+mod reader;
 #[cfg(test)]
 mod tests;
 mod thanos;
@@ -30,8 +31,9 @@ use koios_model::{ReplicaSlot, SampleColumns};
 
 use crate::{Aggregate, Chunk, ChunkError, Encoding};
 pub use counter::CounterTotals;
-pub use downsampled::{ChunkAggregate, FIVE_MINUTES, HOUR, window_end, window_start};
-pub use exact::{is_preferred, wins};
+pub use downsampled::{ChunkAggregate, FIVE_MINUTES, HOUR, resolution, window_end, window_start};
+pub use exact::{is_one_observer, is_preferred, wins};
+pub use reader::ReplicaReader;
 
 /// Samples in a chunk that is encoded again, as in the head.
 const SAMPLES_PER_CHUNK: usize = 120;
