@@ -288,7 +288,7 @@ async fn match_block(
             matchers: set.into(),
             label_mode: ExternalLabelMode::WithoutClusterLabels,
             depth: PrefetchDepth::Series,
-            keep: None,
+            only: None,
             picked_max: u64::MAX,
             series_max: u64::MAX,
             bytes_max: u64::MAX,

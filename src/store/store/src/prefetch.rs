@@ -15,9 +15,7 @@ use koios_model::{Labels, Matcher};
 
 use crate::error::{StoreError, blocking};
 use crate::fetch_stats::BlockPart;
-use crate::served_block::{
-    ExternalLabelMode, ServedBlock, SharedBlock, match_external_labels, override_external_labels,
-};
+use crate::served_block::{ExternalLabelMode, ServedBlock, SharedBlock, match_external_labels};
 use crate::sparse_block::SparseBlock;
 
 /// Number of series whose index entries and chunks are processed at a time.
@@ -43,9 +41,6 @@ pub enum PrefetchDepth {
     Chunks,
 }
 
-/// Whether a series is wanted, by its labels in the result.
-pub type SeriesFilter = Arc<dyn Fn(&Labels) -> bool + Send + Sync>;
-
 /// The part of a query that decides what is read.
 #[derive(Clone)]
 pub struct PrefetchRequest {
@@ -55,8 +50,8 @@ pub struct PrefetchRequest {
     pub label_mode: ExternalLabelMode,
     /// How much is read.
     pub depth: PrefetchDepth,
-    /// Optional filter for series, and a name that identifies this filter.
-    pub keep: Option<(SeriesFilter, String)>,
+    /// The ascending numbers of the series of this block whose entries and chunks are wanted, instead of all that match.
+    pub only: Option<Arc<[u32]>>,
     /// If the postings contain more series than this, nothing but postings is fetched.
     pub picked_max: u64,
     /// Fetching stops when more series than this are wanted.
@@ -102,9 +97,9 @@ impl PrefetchPlan {
         let meta = block.block().meta();
         let range =
             if range.0 <= meta.min_time && meta.max_time <= range.1 { (i64::MIN, i64::MAX) } else { range };
-        let shard = request.keep.as_ref().map_or("", |(_, name)| name);
+        let only = &request.only;
         let bounds = (picked_max, series_max, bytes_max);
-        let key = format!("{matchers:?} {range:?} {depth:?} {label_mode:?} {external} {shard} {bounds:?}");
+        let key = format!("{matchers:?} {range:?} {depth:?} {label_mode:?} {external} {only:?} {bounds:?}");
         Some(Self { request: request.clone(), range, external, matchers, key })
     }
 
@@ -145,12 +140,8 @@ impl PrefetchPlan {
         block: &Block,
         numbers: &[u32],
     ) -> Result<(Vec<FilePart>, (u64, u64)), BlockError> {
-        let keep = self.request.keep.as_ref();
-        let keep =
-            keep.map(|(keep, _)| |l: &Labels| keep(&override_external_labels(&self.external, l.clone())));
         let mut parts = Vec::new();
-        let counts =
-            block.needed_chunks(numbers, self.range, keep.as_ref().map(|keep| keep as _), &mut parts)?;
+        let counts = block.needed_chunks(numbers, self.range, None, &mut parts)?;
         Ok((parts, counts))
     }
 }
@@ -171,7 +162,10 @@ impl Prefetcher<'_> {
         self.ensure_present(lists, BlockPart::Postings).await?;
         let (lists, numbers) = self
             .work(|b, plan| {
-                let numbers = b.block().index().select(&plan.matchers)?;
+                let numbers = match &plan.request.only {
+                    Some(only) => only.to_vec(),
+                    None => b.block().index().select(&plan.matchers)?,
+                };
                 Ok((plan.needed_values(b.block(), &numbers)?, numbers))
             })
             .await?;

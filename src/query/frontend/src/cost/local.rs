@@ -102,7 +102,7 @@ async fn read_postings(
         matchers: matchers.clone(),
         label_mode: ExternalLabelMode::WithoutClusterLabels,
         depth: PrefetchDepth::Series,
-        keep: None,
+        only: None,
         picked_max: 0,
         series_max: u64::MAX,
         bytes_max: u64::MAX,

@@ -215,7 +215,7 @@ impl LocalQuerier {
             matchers: matchers.clone().into(),
             label_mode,
             depth: if name.is_empty() { PrefetchDepth::Labels } else { PrefetchDepth::Values(name.clone()) },
-            keep: None,
+            only: None,
             picked_max: u64::MAX,
             series_max: u64::MAX,
             bytes_max: u64::MAX,
@@ -334,14 +334,12 @@ impl LocalQuerier {
     ) -> Result<Vec<BlockRange>, StopReason> {
         let (limits, of) = (&*self.limits, blocks.len() as u64);
         let may_split = scope.may_split && form != SeriesForm::Lazy;
-        let shard = scope.shard;
         let bound = |split: u64, left: u64, own: u64| if may_split { split } else { left.min(own) };
         let question = PrefetchRequest {
             matchers: matchers.into(),
             label_mode: scope.label_mode,
             depth: if form == SeriesForm::Labels { PrefetchDepth::Series } else { PrefetchDepth::Chunks },
-            keep: (shard != FragmentShard::WHOLE)
-                .then(|| (Arc::new(move |l: &Labels| shard.contains(l)) as _, format!("{shard:?}"))),
+            only: None,
             picked_max: if may_split { limits.split_series } else { u64::MAX },
             series_max: scope.series_max.min(limits.series_max),
             bytes_max: bound(limits.split_bytes, scope.bytes_max, limits.bytes_max),

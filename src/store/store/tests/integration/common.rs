@@ -66,7 +66,7 @@ pub fn request(matchers: &[Matcher], depth: PrefetchDepth) -> PrefetchRequest {
         matchers: matchers.into(),
         label_mode,
         depth,
-        keep: None,
+        only: None,
         picked_max,
         series_max,
         bytes_max,

@@ -150,9 +150,8 @@ async fn only_as_deep_as_the_question() {
     assert_eq!(bytes(BlockPart::Chunks), 0);
     let why = block.select(&disk, 0, DAY_MS).unwrap_err().to_string();
     assert!(why.contains(" of chunks/00000") && why.ends_with("is not here"), "{why}");
-    let shard: koios_store::prefetch::SeriesFilter = Arc::new(|l: &Labels| l.hash64().is_multiple_of(4));
-    let some =
-        PrefetchRequest { keep: Some((shard, "0 of 4".into())), ..request(&disk, PrefetchDepth::Chunks) };
+    let only = Some(local.index().select(&disk).unwrap().into_iter().step_by(4).collect());
+    let some = PrefetchRequest { only, ..request(&disk, PrefetchDepth::Chunks) };
     prepared(&block_pool, &some, (0, DAY_MS)).await.unwrap();
     let part = bytes(BlockPart::Chunks);
     let bounded = PrefetchRequest { bytes_max: 1, ..request(&disk, PrefetchDepth::Chunks) };
