@@ -54,6 +54,12 @@ impl ByteRanges {
         range.is_empty() || self.end_of(range.start) >= range.end
     }
 
+    /// Whether a byte of the range is in the set.
+    pub fn overlaps(&self, range: &Range<u64>) -> bool {
+        !range.is_empty()
+            && self.ends.range(..range.end).next_back().is_some_and(|(_, end)| *end > range.start)
+    }
+
     /// The first position from `start` on that is not in the set.
     fn end_of(&self, start: u64) -> u64 {
         self.ends.range(..=start).next_back().map_or(start, |(_, end)| start.max(*end))
@@ -146,6 +152,7 @@ mod tests {
             let wanted = wanted.0..wanted.0 + wanted.1;
             let missing: Vec<u64> = extents.missing(wanted.clone()).into_iter().flatten().collect();
             let want: Vec<u64> = wanted.clone().filter(|b| !bytes.contains(b)).collect();
+            prop_assert_eq!(extents.overlaps(&wanted), wanted.clone().any(|b| bytes.contains(&b)));
             prop_assert_eq!(extents.covers(wanted), want.is_empty());
             prop_assert_eq!(missing, want);
         }

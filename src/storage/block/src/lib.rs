@@ -48,7 +48,7 @@ pub use index::{ChunkRef, IndexReader, IndexWriter, LastLabels, MergeIndexWriter
 pub use merge_writer::MergeBlockWriter;
 pub use meta::{BlockMeta, BlockMetaExtras};
 pub use mmap::{FileRegion, map_file};
-pub use needed_ranges::{FilePart, index_parts};
+pub use needed_ranges::{ChunkSelection, FilePart, index_parts};
 pub use postings::{PostingsCache, PostingsSource, ValueTest, intersect, select_postings, subtract, union};
 pub use segment::{RawChunk, SegmentReader, SegmentWriter, is_segment};
 pub use segment_sink::{SegmentSink, StreamedOutput};

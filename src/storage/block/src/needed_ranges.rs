@@ -7,12 +7,12 @@
 
 use std::ops::Range;
 
-use koios_model::{Labels, Matcher};
+use koios_model::Matcher;
 
 use crate::block::Block;
 use crate::decoder::damaged;
 use crate::error::BlockError;
-use crate::index::{HEADER_BYTES, INDEX_FILE, LastLabels, TOC_BYTES, Toc};
+use crate::index::{ChunkRef, HEADER_BYTES, INDEX_FILE, TOC_BYTES, Toc};
 
 /// Size of the length prefix, encoding byte and checksum of a chunk.
 const CHUNK_FRAME_BYTES: u64 = 7;
@@ -47,6 +47,50 @@ impl FilePart {
         match self {
             Self::List(range) | Self::Series(_, range) | Self::Chunk(_, range) => range,
         }
+    }
+}
+
+/// The chunks that a time range selects of some series. All ranges are inclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChunkSelection {
+    /// Number of series with such chunks.
+    pub series: u64,
+    /// Lower bound for the bytes of their data.
+    pub bytes: u64,
+    /// The earliest start and the latest end of a range that selects no other chunk.
+    widest: (i64, i64),
+    /// The latest start and the earliest end of a range that selects all of them.
+    narrowest: (i64, i64),
+}
+
+impl Default for ChunkSelection {
+    fn default() -> Self {
+        Self { series: 0, bytes: 0, widest: (i64::MIN, i64::MAX), narrowest: (i64::MAX, i64::MIN) }
+    }
+}
+
+impl ChunkSelection {
+    /// Whether this range selects the same chunks.
+    pub fn holds_for(&self, (start, end): (i64, i64)) -> bool {
+        (self.widest.0..=self.narrowest.0).contains(&start)
+            && (self.narrowest.1..=self.widest.1).contains(&end)
+    }
+
+    /// Whether a chunk of the same series is among them.
+    fn contains(&self, chunk: &ChunkRef) -> bool {
+        self.widest.0 <= chunk.max_time && chunk.min_time <= self.widest.1
+    }
+
+    /// Records the times of a chunk. Returns whether the range selects it.
+    fn record(&mut self, chunk: &ChunkRef, range: (i64, i64)) -> bool {
+        if chunk.max_time < range.0 {
+            self.widest.0 = self.widest.0.max(chunk.max_time + 1);
+        } else if chunk.min_time > range.1 {
+            self.widest.1 = self.widest.1.min(chunk.min_time - 1);
+        } else {
+            self.narrowest = (self.narrowest.0.min(chunk.max_time), self.narrowest.1.max(chunk.min_time));
+        }
+        self.contains(chunk)
     }
 }
 
@@ -98,9 +142,8 @@ impl Block {
         numbers.iter().enumerate().map(part).collect()
     }
 
-    /// The chunks of some series that overlap the inclusive range. Only series count for whose labels `keep` is
-    /// true. The series entries must be present. Also returns the number of series with such chunks, and the
-    /// minimum size of the data in bytes.
+    /// The chunks of some series that overlap the inclusive range, without those in `known`, an earlier selection of
+    /// these series. All of them are added to `selection`. The series entries must be present.
     ///
     /// # Errors
     /// `BlockError` for the first damaged part.
@@ -108,38 +151,33 @@ impl Block {
         &self,
         numbers: &[u32],
         range: (i64, i64),
-        keep: Option<&dyn Fn(&Labels) -> bool>,
-        out: &mut Vec<FilePart>,
-    ) -> Result<(u64, u64), BlockError> {
+        known: Option<&ChunkSelection>,
+        selection: &mut ChunkSelection,
+    ) -> Result<Vec<FilePart>, BlockError> {
         let chunks = self.meta().stats.num_chunks.max(1);
         let guess = self.likely_bytes("chunk_max_size", self.segments().total_bytes().div_ceil(chunks));
-        let (mut refs, mut last) = (Vec::new(), LastLabels::default());
-        let from = out.len();
-        let mut series = 0;
+        let (mut refs, mut new) = (Vec::new(), Vec::new());
         for &number in numbers {
-            let before = out.len();
             refs.clear();
-            let labels = self.index().chunk_refs(number, |at| refs.push(at))?;
-            for (i, at) in
-                refs.iter().enumerate().filter(|(_, at)| at.min_time <= range.1 && range.0 <= at.max_time)
-            {
+            self.index().chunk_refs(number, |at| refs.push(at))?;
+            let mut has_chunks = false;
+            for (i, at) in refs.iter().enumerate() {
+                if !selection.record(at, range) {
+                    continue;
+                }
+                has_chunks = true;
                 let (reference, start) = (at.reference, at.reference & 0xffff_ffff);
                 let next = refs.get(i + 1).map(|next| next.reference);
                 let next = next.filter(|next| next >> 32 == reference >> 32 && *next > reference);
-                out.push(FilePart::Chunk(reference, start..next.map_or(start, |next| next & 0xffff_ffff)));
+                let end = next.map_or(start, |next| next & 0xffff_ffff);
+                selection.bytes += (end - start).saturating_sub(CHUNK_FRAME_BYTES);
+                if !known.is_some_and(|known| known.contains(at)) {
+                    new.push(FilePart::Chunk(reference, start..end));
+                }
             }
-            if out.len() > before
-                && let Some(keep) = keep
-                && !keep(&self.index().labels_at(labels, &mut last)?)
-            {
-                out.truncate(before);
-            }
-            series += u64::from(out.len() > before);
+            selection.series += u64::from(has_chunks);
         }
-        let new = &mut out[from..];
         new.sort_unstable_by_key(|p| (p.segment(), p.range().start));
-        let sure = new.iter().map(|p| p.range()).map(|r| (r.end - r.start).saturating_sub(CHUNK_FRAME_BYTES));
-        let bytes = sure.sum();
         for i in 0..new.len() {
             let segment = new[i].segment();
             let next = new.get(i + 1).filter(|next| next.segment() == segment).map(|next| next.range().start);
@@ -150,7 +188,7 @@ impl Block {
                 range.end = likely_end(range.start, next, guess);
             }
         }
-        Ok((series, bytes))
+        Ok(new)
     }
 
     /// How much to fetch of a part whose length is not known. With the largest size, which compactors record in

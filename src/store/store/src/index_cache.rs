@@ -13,7 +13,7 @@ use koios_block::{BlockError, PostingsCache};
 use koios_model::Matcher;
 use quick_cache::{Weighter, sync::Cache};
 
-use crate::prefetch::PrefetchResult;
+use crate::prefetch::Prefetched;
 
 /// Default size of the cache, in bytes.
 pub const INDEX_CACHE_BYTES: u64 = 128 << 20;
@@ -25,7 +25,7 @@ const OVERHEAD: usize = 96;
 /// A cached result.
 #[derive(Clone)]
 enum CacheEntry {
-    Prefetch(PrefetchResult),
+    Prefetch(Prefetched),
     Postings(Arc<[u32]>),
 }
 
@@ -124,15 +124,20 @@ impl BlockIndexCache {
     }
 
     /// Returns the cached result of a prefetch.
-    pub(crate) fn get_prefetch(&self, key: &str) -> Option<PrefetchResult> {
-        self.all.walked.count(match self.get(key) {
+    pub(crate) fn get_prefetch(&self, key: &str) -> Option<Prefetched> {
+        self.all.walked.count(self.peek_prefetch(key))
+    }
+
+    /// Like `get_prefetch`, but does not count as a lookup.
+    pub(crate) fn peek_prefetch(&self, key: &str) -> Option<Prefetched> {
+        match self.get(key) {
             Some(CacheEntry::Prefetch(found)) => Some(found),
             _ => None,
-        })
+        }
     }
 
     /// Caches the result of a prefetch.
-    pub(crate) fn insert_prefetch(&self, key: &str, found: PrefetchResult) {
+    pub(crate) fn insert_prefetch(&self, key: &str, found: Prefetched) {
         self.all.insert(self.number, key, || CacheEntry::Prefetch(found), 0);
     }
 }
@@ -189,7 +194,7 @@ mod tests {
         let count = |c: &AtomicU64| c.load(Ordering::Relaxed);
         assert_eq!((count(&all.postings.requests), count(&all.postings.hits)), (5, 2));
         assert_eq!(one.get_prefetch("q"), None);
-        one.insert_prefetch("q", PrefetchResult { picked: 3, ..PrefetchResult::default() });
+        one.insert_prefetch("q", Prefetched { picked: 3, ..Prefetched::default() });
         assert_eq!(one.get_prefetch("q").unwrap().picked, 3);
         assert_eq!(other.get_prefetch("q"), None);
     }

@@ -1,7 +1,7 @@
 //! Reads byte ranges of the bucket for several blocks.
 //!
-//! Bounds: `REQUESTS_MAX` requests at a time, two attempts each. A request that is late makes room for another one, so
-//! that blocks whose reads hang do not delay others; up to `LATE_MAX` late ones run in addition.
+//! Bounds: `REQUESTS_MAX` requests at a time, fewer of large ones, two attempts each. A request that is late makes room
+//! for others, so that blocks whose reads hang do not delay them; up to `LATE_MAX` late ones run in addition.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,9 +16,11 @@ use crate::disk_room::DiskRoom;
 use crate::fetch_stats::{BlockPart, FetchStats};
 
 /// Maximum number of concurrent range requests.
-pub(crate) const REQUESTS_MAX: usize = 16;
+pub(crate) const REQUESTS_MAX: usize = 64;
+/// A request counts once for each this many bytes, which bounds the memory of responses.
+const REQUEST_UNIT_BYTES: u64 = 1 << 20;
 /// Maximum number of late requests in addition.
-const LATE_MAX: usize = 48;
+const LATE_MAX: usize = 192;
 /// Time after which a request is late.
 const LATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts per request.
@@ -48,14 +50,15 @@ impl RangeFetcher {
         }
     }
 
-    /// Runs a request when there is room for it.
-    pub(crate) async fn run<T>(&self, request: impl Future<Output = T>) -> T {
-        let room = self.requests.acquire().await.expect("BUG: nobody closes it");
+    /// Runs a request for about this many bytes when there is room for it.
+    pub(crate) async fn run<T>(&self, bytes: u64, request: impl Future<Output = T>) -> T {
+        let units = bytes.div_ceil(REQUEST_UNIT_BYTES).clamp(1, REQUESTS_MAX as u64) as u32;
+        let room = self.requests.acquire_many(units).await.expect("BUG: nobody closes it");
         let mut request = std::pin::pin!(request);
         if let Ok(done) = tokio::time::timeout(LATE_TIMEOUT, &mut request).await {
             return done;
         }
-        let _held = match self.late.try_acquire() {
+        let _held = match self.late.try_acquire_many(units) {
             Ok(late) => {
                 drop(room);
                 late
@@ -66,6 +69,7 @@ impl RangeFetcher {
     }
 
     /// Reads a range of an object. Errors of the store are tried again, silence is not: that was done already.
+    /// Call it inside of `run`.
     pub(crate) async fn range(
         &self,
         path: &str,
@@ -74,7 +78,7 @@ impl RangeFetcher {
     ) -> Result<Bytes, ObjstoreError> {
         let mut tries = 1;
         loop {
-            match self.run(self.bucket.get_range(path, range.clone())).await {
+            match self.bucket.get_range(path, range.clone()).await {
                 Err(ObjstoreError::Store { .. }) if tries < TRIES => tries += 1,
                 got => {
                     self.counts.fetched(kind, got.as_ref().map_or(0, |b| b.len() as u64));

@@ -8,27 +8,31 @@
 //! Every reader still checks the data, so a damaged disk or a truncated response leads to an error, never to wrong
 //! data. Bounds: requests of at most 4 MiB each, as many at a time as `range_fetcher` allows.
 
+mod fetching;
+
 use std::fs::{File, OpenOptions};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
 use koios_block::{
     Block, BlockError, BlockMeta, FetchedFile, PresentRanges, Tombstones, index_parts, is_segment,
 };
 use koios_model::{BlockId, atomic_file};
-use koios_objstore::{ObjstoreError, block_transfer, coalesce_ranges};
+use koios_objstore::{ObjstoreError, block_transfer};
+use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate};
 
+use self::fetching::PendingRange;
 use crate::block_memory::MemoryFiles;
 use crate::block_visibility::{TOMBSTONES, has_tombstones};
 use crate::cache_file::{self, put_bytes, take_bytes, take_u64};
-use crate::error::{StoreError, blocking};
+use crate::error::StoreError;
 use crate::fetch_stats::{BlockPart, FetchStats};
-use crate::range_fetcher::{REQUESTS_MAX, RangeFetcher};
+use crate::range_fetcher::RangeFetcher;
 
 /// Bytes at the end of an index that are requested first: its table of contents, and all of a small index.
 const TAIL_BYTES: u64 = 2048;
@@ -63,12 +67,13 @@ impl BlockListing {
     pub(crate) async fn fetch(fetcher: &RangeFetcher, id: BlockId) -> Result<Self, StoreError> {
         let (path, bucket) = (format!("{id}/{}", block_transfer::META), &fetcher.bucket);
         let folder = id.to_string();
-        let (meta, listed) = tokio::join!(fetcher.run(bucket.get(&path)), fetcher.run(bucket.list(&folder)));
+        let (meta, listed) =
+            tokio::join!(fetcher.run(0, bucket.get(&path)), fetcher.run(0, bucket.list(&folder)));
         let (meta, mut files, mut tombstones) = (meta?, vec![], None);
         for (path, bytes) in listed? {
             match path.strip_prefix(&format!("{id}/")) {
                 Some(TOMBSTONES) if has_tombstones(bytes) => {
-                    tombstones = Some(fetcher.run(bucket.get(&path)).await?);
+                    tombstones = Some(fetcher.run(0, bucket.get(&path)).await?);
                 }
                 Some(name) if name == INDEX || is_segment(name) => {
                     files.push(SparseFile { name: name.to_owned(), bytes, present: Arc::default() });
@@ -106,8 +111,11 @@ pub(crate) struct SparseBlock {
     data: FetchedData,
     /// The index, then the segments in order.
     files: Vec<SparseFile>,
-    /// Held while missing parts are fetched, so that two queries do not fetch the same part.
-    pub(crate) filling: tokio::sync::Mutex<()>,
+    pending: Mutex<Vec<PendingRange>>,
+    /// Whether ranges were added since they were saved. Held while files are changed.
+    is_unsaved: Arc<Mutex<bool>>,
+    /// How often present bytes were found damaged. Prefetches from before may lack them.
+    pub(crate) repairs: AtomicU64,
 }
 
 impl SparseBlock {
@@ -181,7 +189,15 @@ impl SparseBlock {
     }
 
     fn new(fetcher: RangeFetcher, id: BlockId, data: FetchedData, files: Vec<SparseFile>) -> Self {
-        Self { fetcher, id, data, files, filling: tokio::sync::Mutex::default() }
+        Self {
+            fetcher,
+            id,
+            data,
+            files,
+            pending: Mutex::default(),
+            is_unsaved: Arc::default(),
+            repairs: AtomicU64::new(0),
+        }
     }
 
     /// Opens what an earlier process left in `dir`; `None` when its present ranges cannot be read.
@@ -235,7 +251,8 @@ impl SparseBlock {
         let index = &self.files[0];
         let from = index.bytes.saturating_sub(TAIL_BYTES);
         let path = format!("{}/{INDEX}", self.id);
-        let tail = self.fetcher.range(&path, from..index.bytes, BlockPart::Header).await?;
+        let tail = self.fetcher.range(&path, from..index.bytes, BlockPart::Header);
+        let tail = self.fetcher.run(TAIL_BYTES, tail).await?;
         let parts = index_parts(&tail, index.bytes)?;
         self.write(0, from, tail).await?;
         let needed = parts.iter().map(|p| p.end - p.start).sum();
@@ -268,64 +285,12 @@ impl SparseBlock {
         &self.fetcher.counts
     }
 
-    /// Fetches the missing parts of some ranges of the index (`None`) or of a segment.
-    ///
-    /// # Errors
-    /// Errors of the bucket or the disk. Parts that were fetched before stay.
-    pub(crate) async fn fetch_ranges(
-        &self,
-        segment: Option<usize>,
-        wanted: Vec<Range<u64>>,
-        data: BlockPart,
-    ) -> Result<(), StoreError> {
-        self.fetch_while(segment, wanted, data, &|| true).await
-    }
-
-    /// Like `fetch_ranges`, but sends no further request when `is_needed` is false.
-    ///
-    /// # Errors
-    /// `Abandoned` then.
-    pub(crate) async fn fetch_while(
-        &self,
-        segment: Option<usize>,
-        wanted: Vec<Range<u64>>,
-        data: BlockPart,
-        is_needed: &(dyn Fn() -> bool + Sync),
-    ) -> Result<(), StoreError> {
-        let number = segment.map_or(0, |s| s + 1);
-        let Some(file) = self.files.get(number) else { return Ok(()) };
-        let missing = file.present.missing(wanted.into_iter().map(|r| r.start..r.end.min(file.bytes)));
-        let path = format!("{}/{}", self.id, file.name);
-        let one = |part: Range<u64>| {
-            let path = &path;
-            async move {
-                if !is_needed() {
-                    return Err(StoreError::Abandoned);
-                }
-                let bytes = self.fetcher.range(path, part.clone(), data).await?;
-                // Queries may be reading what was present in the gaps, so that is not written again.
-                for new in file.present.missing([part.clone()]) {
-                    let within = (new.start - part.start) as usize..(new.end - part.start) as usize;
-                    self.write(number, new.start, bytes.slice(within)).await?;
-                }
-                Ok(())
-            }
-        };
-        // Memory is too scarce for unwanted bytes. The two parts of a header have all series between them.
-        let takes_gaps = self.is_on_disk() && data != BlockPart::Header;
-        let gap_bytes = if takes_gaps { coalesce_ranges::CHEAP_GAP_BYTES } else { 0 };
-        stream::iter(coalesce_ranges::coalesce(missing, gap_bytes))
-            .map(one)
-            .buffer_unordered(REQUESTS_MAX)
-            .try_collect()
-            .await
-    }
-
     /// Frees a range of the index (`None`) or of a segment. If the file system cannot free parts of a file, the space
     /// stays in use until the file is deleted.
     pub(crate) fn drop_range(&self, segment: Option<usize>, range: Range<u64>) {
         let Some(file) = self.file(segment).filter(|_| !range.is_empty()) else { return };
         let FetchedData::Disk(dir) = &self.data else { return };
+        let _guard = self.is_unsaved.lock();
         file.present.remove(range.clone());
         let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         if let Ok(open) = OpenOptions::new().write(true).open(dir.join(&file.name)) {
@@ -333,27 +298,14 @@ impl SparseBlock {
         }
     }
 
-    /// Writes fetched bytes into the file with this number.
-    async fn write(&self, number: usize, at: u64, bytes: Bytes) -> Result<(), StoreError> {
-        let (file, data, disk) = (&self.files[number], self.data.clone(), self.fetcher.disk.clone());
-        let (end, name) = (at + bytes.len() as u64, file.name.clone());
-        let work = move || match data {
-            FetchedData::Memory(memory, ..) => memory.write(number, at, &bytes).map_err(in_memory),
-            FetchedData::Disk(dir) => {
-                let path = dir.join(name);
-                let write = || OpenOptions::new().write(true).open(&path)?.write_all_at(&bytes, at);
-                disk.write(bytes.len() as u64, write).map_err(|e| local("write", &path, e))
-            }
-        };
-        blocking(self.id, work).await?;
-        file.present.add(at..end);
-        Ok(())
-    }
-
     /// Saves the list of present ranges. Call it after the data was written: a crash in between only means that some
     /// parts are fetched again.
     pub(crate) fn save_present_ranges(&self) -> std::io::Result<()> {
         let FetchedData::Disk(dir) = &self.data else { return Ok(()) };
+        let mut is_unsaved = self.is_unsaved.lock();
+        if !*is_unsaved {
+            return Ok(());
+        }
         let mut out = MAGIC.to_vec();
         for file in &self.files {
             let extents: Vec<Range<u64>> = file.present.extents().iter().collect();
@@ -365,7 +317,9 @@ impl SparseBlock {
                 out.extend(r.end.to_le_bytes());
             }
         }
-        Ok(cache_file::write(&dir.join(EXTENTS), out)?)
+        cache_file::write(&dir.join(EXTENTS), out)?;
+        *is_unsaved = false;
+        Ok(())
     }
 }
 

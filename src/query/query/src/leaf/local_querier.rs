@@ -22,8 +22,7 @@ use crate::leaf::fragment_reader::{FragmentReader, StopReason, parts_needed};
 use crate::leaf::head_states::HeadStates;
 use crate::request::error::QueryError;
 use crate::request::fragment::{
-    DataPart, FragmentRequest, FragmentResponse, FragmentShard, LabelValues, MissingPart, MissingReason,
-    SeriesForm,
+    DataPart, FragmentRequest, FragmentResponse, LabelValues, MissingPart, MissingReason, SeriesForm,
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, STRING_BYTES, text_memory_bytes};
 use crate::samples::lazy_block_series::LazyBlockSeries;

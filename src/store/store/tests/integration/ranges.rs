@@ -7,8 +7,10 @@ use std::mem::discriminant;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use koios_block::{Block, index_parts};
+use futures::FutureExt;
+use koios_block::{Block, ChunkSelection, index_parts};
 use koios_chunk::encode_floats;
 use koios_faulty_store::StoreFault;
 use koios_model::{Labels, MatchType, Matcher};
@@ -47,7 +49,7 @@ fn needed_ranges(block: &Block, matchers: &[Matcher], range: (i64, i64)) -> Vec<
     let header = index_parts(&index, index.len() as u64).unwrap();
     let numbers = block.index().select(matchers).unwrap();
     let mut parts = [block.needed_postings(matchers).unwrap(), block.needed_series(&numbers)].concat();
-    block.needed_chunks(&numbers, range, None, &mut parts).unwrap();
+    parts.extend(block.needed_chunks(&numbers, range, None, &mut ChunkSelection::default()).unwrap());
     let kinds = parts.chunk_by(|a, b| (discriminant(a), a.segment()) == (discriminant(b), b.segment()));
     let kinds = kinds.map(|parts| parts.iter().map(|part| block.exact_range(part).unwrap()).collect());
     kinds.chain(header.map(|part| vec![part])).collect()
@@ -194,6 +196,49 @@ async fn many_who_ask_at_once_share_what_comes() {
         assert_eq!(done.unwrap().select(&[], 0, DAY_MS).unwrap().len() as i64, 3 * SERIES);
     }
     assert_eq!(many.fetch_stats().bytes().0, one.fetch_stats().bytes().0);
+}
+
+/// A chunk has two hours.
+#[tokio::test]
+async fn a_range_that_moves_costs_only_its_new_chunks() {
+    const HOUR_MS: i64 = DAY_MS / 24;
+    let (b, local) = with_block().await;
+    let (pool, disk) = (without_disk(&b), [Matcher::equal("__name__", "disk")]);
+    let (block, wanted) = (pool.get(id(1)).await.unwrap(), request(&disk, PrefetchDepth::Chunks));
+    let stopped = PrefetchRequest { series_max: 1, ..wanted.clone() };
+    pool.prefetch(&block, &stopped, (0, 3 * HOUR_MS)).await.unwrap();
+    let first = pool.prefetch(&block, &wanted, (0, 3 * HOUR_MS)).await.unwrap().1;
+    let limited = PrefetchRequest { series_max: 1000, ..wanted.clone() };
+    let moved = pool.prefetch(&block, &limited, (HOUR_MS, 4 * HOUR_MS - 1)).now_or_never();
+    assert_eq!(moved.expect("it needs no task").unwrap().1, first);
+    let checked = || pool.fetch_stats().part(BlockPart::Chunks).touched.load(Ordering::Relaxed);
+    assert_eq!(checked(), 2 * SERIES as u64);
+    pool.prefetch(&block, &wanted, (HOUR_MS, 4 * HOUR_MS)).await.unwrap();
+    assert_eq!(checked(), 3 * SERIES as u64);
+    assert_eq!(block.select(&disk, 0, 4 * HOUR_MS).unwrap(), local.select(&disk, 0, 4 * HOUR_MS).unwrap());
+}
+
+#[tokio::test]
+async fn a_query_does_not_wait_for_other_ranges_of_its_block() {
+    let (b, _) = with_block().await;
+    let pool = b.pool("cache");
+    let [cpu, net] =
+        ["cpu", "net"].map(|name| request(&[Matcher::equal("__name__", name)], PrefetchDepth::Chunks));
+    let block = pool.get(id(1)).await.unwrap();
+    let before = b.faulty.request_count();
+    b.faulty.set(vec![StoreFault::Stall { share: 1.0 }]);
+    let both = futures::future::join(
+        pool.prefetch(&block, &cpu, (0, DAY_MS)),
+        pool.prefetch(&block, &net, (0, DAY_MS)),
+    );
+    let mut both = std::pin::pin!(both);
+    // It ends before a silent request is repeated.
+    for _ in 0..150 {
+        if b.faulty.request_count() < before + 2 {
+            assert!(tokio::time::timeout(Duration::from_millis(10), &mut both).await.is_err());
+        }
+    }
+    assert!(b.faulty.request_count() >= before + 2, "each has requested its postings");
 }
 
 /// Chunks that become damaged on disk are fetched again, as far as they fail verification.
