@@ -1,7 +1,7 @@
 //! BlockLoader: loads the blocks that this node owns before queries need them, and closes those that other
 //! nodes own.
 //!
-//! Messages: `RoundDue` every second, `ViewChanged`, `LoadFinished` and `OwnerResponded`. If several nodes use the same bucket, it loads the blocks owned
+//! Messages: `RoundDue` every second, `ViewChanged`, `LoadFinished` and `OwnerResponded`. It loads the blocks owned
 //! by this node, four at a time. After a start `WarmupState` says that the node is loading, until that is
 //! done (`koios_placement::block_warmup`). It closes open blocks of other owners when membership has been
 //! unchanged for some time and the owners have confirmed that they have the blocks loaded
@@ -39,6 +39,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const ROUND: Duration = Duration::from_secs(1);
 /// Number of blocks loaded at a time.
 const LOADS: usize = 4;
+/// A node that is alone loads blocks of an object store ahead if they have this many series.
+const COSTLY_SERIES: u64 = 1000;
 /// Rounds between two checks when nothing changed.
 const CHECK_INTERVAL: u64 = 60;
 /// Rounds between two checks which blocks to close. An owner then responds twice before its first response
@@ -116,9 +118,13 @@ impl BlockLoader {
         let blocks: Vec<BlockId> = newest.into_iter().map(|(_, id)| id).collect();
         let mine = |id| block_owners(stores, id).iter().any(|m| m.name == me);
         let others = stores.iter().any(|m| m.name != me);
+        let is_remote = self.setup.storage.bucket.local_root().is_none();
+        let is_costly = |id| {
+            is_remote && catalogue.blocks().get(&id).is_some_and(|m| m.stats.num_series >= COSTLY_SERIES)
+        };
         self.warmup.update(
             self.setup.storage.clock.mono_ns(),
-            &WarmupInput { blocks: &blocks, mine: &mine, others },
+            &WarmupInput { blocks: &blocks, mine: &mine, is_costly: &is_costly, others },
         );
     }
 

@@ -5,12 +5,12 @@
 //! | `KOIOS_BENCH_MINIO` | the program, by default `minio` |
 //! | `KOIOS_BENCH_THANOS` | the program; without it, Koios is measured alone |
 //! | `KOIOS_BENCH_DIR` | a directory that keeps the bucket between runs, about 1.6 GiB |
-//! | `KOIOS_BENCH_SERIES` | series at a time, by default 50000 |
+//! | `KOIOS_BENCH_SERIES` | series at a time, at least 1000, by default 50000 |
 //! | `KOIOS_BENCH_SOURCE` | `compactor` marks the blocks as those of Thanos; by default they are those of Koios |
 //! | `KOIOS_BENCH_QUERY` | only the queries whose names contain this text |
 //!
-//! Each query gets new processes with empty directories. Thanos reads the headers of all indexes when it starts, and a
-//! single node of Koios when a query needs them. So the cold query is shown alone, and together with the start. The warm
+//! Each query gets new processes with empty directories. Both systems read the headers of all indexes when they
+//! start. So the cold query is shown alone, and together with the start. The warm
 //! one is the mean of further runs. No result cache is used. Requests and bytes are all that the S3 server answers.
 
 mod data;

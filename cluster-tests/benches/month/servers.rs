@@ -91,7 +91,7 @@ pub struct System {
     _processes: Box<dyn Any>,
 }
 
-/// One node with its files in the empty directory `root`, once it knows the blocks.
+/// One node with its files in the empty directory `root`, once it has opened the blocks.
 pub async fn koios(root: &Path, store_port: u16) -> System {
     let proxy = StoreProxy::start(store_port).await;
     let spec = on_object_store("koios", root, &bucket_yaml(proxy.port)).without_block_checks();
@@ -99,7 +99,7 @@ pub async fn koios(root: &Path, store_port: u16) -> System {
     let node = spec.start();
     node.ready().await;
     for block in data::blocks() {
-        until_shown(spec.ports[0], "/api/v1/blocks", &block.id.to_string()).await;
+        until_shown(spec.ports[0], "/api/v1/blocks?view=loaded", &block.id.to_string()).await;
     }
     System { addr: spec.http(), pids: vec![node.pid()], proxy, _processes: Box::new(node) }
 }

@@ -1,11 +1,11 @@
 //! Decides which blocks a node loads before queries need them. Pure logic without I/O.
 //!
-//! Loading a block means fetching the header of its index, and a query should not wait for that. Where several nodes
-//! serve a bucket, each one loads the blocks that it owns ahead of queries, newest first. A joining node publishes that
+//! Loading a block means fetching the header of its index, and a query should not wait for that. Each node loads
+//! the blocks that it owns ahead of queries, newest first. A joining node publishes that
 //! it is warming until it has done so, and queries go to the nodes that had the blocks before. Blocks that the node
 //! gets later are loaded ahead too, but the node does not publish that: a new block is loaded nowhere yet, and the
-//! blocks of a node that left go to their second owner. A node that is alone loads blocks only when queries need them,
-//! because no other node could answer meanwhile.
+//! blocks of a node that left go to their second owner. A node that is alone loads only the blocks that are costly to
+//! load, and is never warming, because no other node could answer meanwhile.
 //!
 //! Invariants: a node warms up once per process, for at most `WARMUP_TIMEOUT_NS`. A block is loaded ahead once each
 //! time the node becomes its owner, so a block that was closed for lack of memory stays closed. A block that fails to
@@ -28,6 +28,8 @@ pub struct WarmupInput<'a> {
     pub blocks: &'a [BlockId],
     /// Whether this node owns a block.
     pub mine: &'a dyn Fn(BlockId) -> bool,
+    /// Whether a block is so costly to load that a node that is alone loads it ahead too.
+    pub is_costly: &'a dyn Fn(BlockId) -> bool,
     /// Whether other nodes serve the same bucket.
     pub others: bool,
 }
@@ -51,7 +53,7 @@ impl BlockWarmup {
     /// nodes. Then call it when nodes or blocks have changed, and at least once a minute.
     pub fn update(&mut self, now_ns: u64, sight: &WarmupInput<'_>) {
         let begun_ns = *self.begun_ns.get_or_insert(now_ns);
-        let is_owned = |id: &BlockId| sight.others && (sight.mine)(*id);
+        let is_owned = |id: &BlockId| (sight.others || (sight.is_costly)(*id)) && (sight.mine)(*id);
         let owned: BTreeSet<BlockId> = sight.blocks.iter().copied().filter(is_owned).collect();
         let waits: BTreeSet<BlockId> = self.wanted.drain(..).collect();
         self.failed.retain(|id, _| owned.contains(id));
@@ -63,7 +65,8 @@ impl BlockWarmup {
         self.wanted = sight.blocks.iter().filter(is_wanted).take(BLOCKS_MAX).copied().collect();
         self.wanted.reverse();
         self.owned = owned;
-        self.is_warm |= self.is_done() || now_ns.saturating_sub(begun_ns) >= WARMUP_TIMEOUT_NS;
+        self.is_warm |=
+            !sight.others || self.is_done() || now_ns.saturating_sub(begun_ns) >= WARMUP_TIMEOUT_NS;
     }
 
     /// The next block to load. Report the end of loading with `record_result`.
@@ -109,7 +112,10 @@ mod tests {
     }
 
     fn look(w: &mut BlockWarmup, now: u64, blocks: &[BlockId], others: bool, mine: fn(u64) -> bool) {
-        w.update(now * S, &WarmupInput { blocks, mine: &|id| mine(id.timestamp_ms()), others });
+        w.update(
+            now * S,
+            &WarmupInput { blocks, mine: &|id| mine(id.timestamp_ms()), is_costly: &|_| false, others },
+        );
     }
 
     /// Loads all wanted blocks, in order.
@@ -145,6 +151,15 @@ mod tests {
         assert_eq!((load(&mut w), w.is_warming()), (vec![], false));
         look(&mut w, 5, &ids(3), true, |_| true);
         assert_eq!((load(&mut w), w.is_warming()), (vec![2, 1, 0], false));
+    }
+
+    #[test]
+    fn alone_costly_blocks_are_loaded_ahead_without_warming() {
+        let mut w = BlockWarmup::default();
+        let is_costly = |id: BlockId| id.timestamp_ms() != 1;
+        w.update(0, &WarmupInput { blocks: &ids(3), mine: &|_| true, is_costly: &is_costly, others: false });
+        assert!(!w.is_warming());
+        assert_eq!(load(&mut w), [2, 0]);
     }
 
     #[test]
