@@ -7,6 +7,7 @@
 mod cluster;
 mod finding;
 mod machine;
+mod production;
 mod services;
 
 use std::ffi::OsString;

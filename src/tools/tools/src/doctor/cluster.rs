@@ -10,7 +10,7 @@ use super::finding::{Finding, Level, clock_lead, of_clock, or_ok};
 use crate::ToolResult;
 use crate::client::ToolClient;
 
-const TIMEOUT: Duration = Duration::from_secs(70);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(70);
 
 pub(super) async fn check(client: &ToolClient, url: &str) -> ToolResult<Vec<Finding>> {
     let (state, nodes) = crate::debug_bundle::cluster_state(client, url).await?;
@@ -35,7 +35,8 @@ pub(super) async fn check(client: &ToolClient, url: &str) -> ToolResult<Vec<Find
         Vec::from_iter(found.into_iter().map(|finding| Finding { node: node.clone(), ..finding }))
     };
     findings.extend(join_all(nodes.iter().map(of_node)).await.concat());
-    Ok(findings)
+    let checklist = super::production::check(client, url, &state, &findings).await;
+    Ok([findings, checklist].concat())
 }
 
 /// How far the clock of a node is at least ahead of this one, milliseconds.

@@ -6,8 +6,18 @@ use crate::output::layout::wrap;
 use crate::output::{printable, terminal_width};
 
 /// The subjects in the order in which they are printed.
-const SUBJECTS: [&str; 9] =
-    ["settings", "cluster", "ports", "seeds", "clock", "disk", "limits", "bucket", "alertmanagers"];
+const SUBJECTS: [&str; 10] = [
+    "settings",
+    "cluster",
+    "ports",
+    "seeds",
+    "clock",
+    "disk",
+    "limits",
+    "bucket",
+    "alertmanagers",
+    "production",
+];
 
 /// A clock that is `ahead_ms` ahead of that of `other`. A cluster keeps its guarantees up to 5 s.
 pub(super) fn of_clock(ahead_ms: i64, other: &str) -> Finding {
