@@ -242,9 +242,10 @@ impl RunningNode {
         otlp: Option<Arc<koios_otlp::OtlpReceiver>>,
     ) -> Result<ApiState, String> {
         let Wiring { settings, components, frontend, .. } = wiring;
+        let request_metrics = RequestMetrics::register(&api.registry);
         Ok(ApiState {
             querier: frontend.querier().clone(),
-            node_reports: components.start_status(wiring, api),
+            node_reports: components.start_status(wiring, api, &request_metrics),
             frontend: frontend.clone(),
             downstream: crate::settings::query_frontend::downstream(settings)?,
             node: api.clone(),
@@ -253,7 +254,7 @@ impl RunningNode {
             net: components.runtime.net.clone(),
             clock: components.runtime.clock.clone(),
             readiness: components.runtime.readiness.clone(),
-            request_metrics: RequestMetrics::register(&api.registry),
+            request_metrics,
             lifecycle: settings.args.web_enable_lifecycle,
             reloads: settings.args.web_enable_reload,
             admin: settings.args.web_enable_admin_api,

@@ -40,6 +40,8 @@ pub struct ReportSources {
     pub querier: Arc<Querier>,
     /// Counts the queries.
     pub queries: Arc<EngineMetrics>,
+    /// The seconds of queries and of writes over HTTP.
+    pub latencies: [koios_telemetry::Histogram; 2],
     /// Counts the targets.
     pub targets: Arc<TargetRegistry>,
     /// Counts the rule groups.
@@ -117,9 +119,9 @@ impl NodeReporter {
             groups: self.sources.shared_compaction.groups.lock().clone(),
         });
         let problems = querier.coordinator().local_querier.health().problems;
-        let (load, graphs, disk_forecast) = {
+        let (load, graphs, long_graphs, disk_forecast) = {
             let history = self.load.lock();
-            (history.load(now_ms), history.graphs(), history.disk_forecast())
+            (history.load(now_ms), history.graphs(), history.long_graphs(), history.disk_forecast())
         };
         let (may_stop, ready_peers) = koios_status::with_status_input(querier, now_ms, |input| {
             let peers = koios_status::safe_to_stop::ready_peers(input).map(|m| m.name.clone());
@@ -128,6 +130,7 @@ impl NodeReporter {
         NodeReport {
             load,
             graphs,
+            long_graphs,
             disk_forecast,
             may_stop,
             ready_peers,

@@ -135,7 +135,7 @@ async fn record_load(reporter: Arc<NodeReporter>) {
 }
 
 fn read_load(reporter: &NodeReporter, memory: &FreeMemory, saves: bool) {
-    let ReportSources { runtime, storage, queries, targets, rules, .. } = &reporter.sources;
+    let ReportSources { runtime, storage, queries, latencies, targets, rules, .. } = &reporter.sources;
     let (head, disk) = (storage.heads.stats(), used_and_available_bytes(&storage.dir).ok());
     let (begun, running) = queries.query_counts();
     let load = Load {
@@ -156,6 +156,7 @@ fn read_load(reporter: &NodeReporter, memory: &FreeMemory, saves: bool) {
         samples: head.map(|head| head.samples_appended as f64),
         queries: Some(begun),
         cpu_seconds: koios_telemetry::cpu_seconds(),
+        requests: latencies.each_ref().map(|seconds| [seconds.count() as f64, seconds.sum() * 1000.0]),
     };
     let mut history = reporter.load.lock();
     history.record(runtime.clock.now_ms(), load, totals);

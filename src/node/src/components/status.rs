@@ -16,7 +16,12 @@ impl NodeComponents {
     }
 
     /// Starts the watchers and the reporter. Returns what asks all nodes for their reports.
-    pub fn start_status(&self, wiring: Wiring<'_>, api: &NodeApiHandler) -> Arc<ReportCollector> {
+    pub fn start_status(
+        &self,
+        wiring: Wiring<'_>,
+        api: &NodeApiHandler,
+        requests: &koios_http::RequestMetrics,
+    ) -> Arc<ReportCollector> {
         let Wiring { me, gossip, peers, querier, .. } = wiring;
         let event_watcher = EventWatcher {
             gossip: gossip.clone(),
@@ -44,6 +49,7 @@ impl NodeComponents {
             storage: self.blocks.storage.clone(),
             querier: querier.clone(),
             queries: self.queries.metrics.clone(),
+            latencies: requests.latencies.clone(),
             targets: self.ingest.target_registry.clone(),
             rules: api.rules.rules.clone(),
             departure: api.departure.actor.clone(),

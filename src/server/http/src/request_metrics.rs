@@ -11,7 +11,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::StatusCode;
 use actix_web::middleware::Next;
 use actix_web::{Error, web};
-use koios_telemetry::{CounterVec, HistogramVec, Registry};
+use koios_telemetry::{CounterVec, Histogram, HistogramVec, Registry};
 
 use crate::api_state::ApiState;
 
@@ -20,6 +20,8 @@ pub struct RequestMetrics {
     requests: CounterVec,
     seconds: HistogramVec,
     bytes: HistogramVec,
+    /// The seconds of all queries and of all writes, for `/cluster`.
+    pub latencies: [Histogram; 2],
 }
 
 impl RequestMetrics {
@@ -43,6 +45,7 @@ impl RequestMetrics {
                 &["handler"],
                 &[1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9],
             ),
+            latencies: std::array::from_fn(|_| Histogram::new([].into())),
         }
     }
 }
@@ -81,6 +84,12 @@ impl Drop for MeasuredBody {
         let ns = self.state.clock.mono_ns().saturating_sub(self.start_ns);
         metrics.seconds.with(&[handler]).observe(ns as f64 / 1e9);
         metrics.bytes.with(&[handler]).observe(self.bytes as f64);
+        let [queries, writes] = &metrics.latencies;
+        match handler.rsplit_once("/v1/") {
+            Some((_, "query" | "query_range")) => queries.observe(ns as f64 / 1e9),
+            Some((_, "write" | "push" | "receive" | "otlp" | "metrics")) => writes.observe(ns as f64 / 1e9),
+            _ => {}
+        }
     }
 }
 

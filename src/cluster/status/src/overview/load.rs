@@ -1,6 +1,7 @@
-//! The load of a node: its last hour, and when its disk will be full. Pure.
+//! The load of a node: its last week, and when its disk will be full. Pure.
 //!
-//! Bounds: one point for each reading of the last hour, and one for every five minutes of the last day.
+//! Bounds: one point for each reading of the last hour, for every five minutes of the disk's day, and for every half
+//! hour of the last week.
 
 use std::collections::VecDeque;
 
@@ -15,6 +16,10 @@ pub const INTERVAL_MS: i64 = 5000;
 const STALE_MS: i64 = 6 * INTERVAL_MS;
 /// Maximum number of points of a graph, beside the one that is still being filled.
 const GRAPH_POINTS: i64 = 60;
+/// The lengths of the graphs that have more than the last hour.
+const LONG_RANGES_MS: [i64; 2] = [DAY_MS, 7 * DAY_MS];
+/// Time between two points of the week.
+const WEEK_STEP_MS: i64 = 30 * MINUTE_MS;
 /// Time between two points of the disk's day.
 const DISK_STEP_MS: i64 = 5 * MINUTE_MS;
 /// The trend of this last time counts if it fills the disk within `SOON_MS`. A slower one may be the WAL,
@@ -44,6 +49,10 @@ pub struct Load {
     pub queries_per_second: Option<f64>,
     /// Those of them that run or wait now.
     pub running_queries: Option<f64>,
+    /// Mean time until the response to a query over HTTP, in the last minute.
+    pub query_latency_ms: Option<f64>,
+    /// The same for remote write and OTLP.
+    pub write_latency_ms: Option<f64>,
     /// CPU seconds per second.
     pub used_cores: Option<f64>,
     /// Cores that the process may use.
@@ -71,9 +80,11 @@ pub struct Totals {
     pub queries: Option<f64>,
     /// CPU time of the process.
     pub cpu_seconds: Option<f64>,
+    /// The number of answered requests and the sum of their milliseconds: for queries, and for writes.
+    pub requests: [[f64; 2]; 2],
 }
 
-/// The last hour, oldest first. Each list has one value for each time of `at`.
+/// The load over time, oldest first. Each list has one value for each time of `at`, or none from an older version.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LoadGraphs {
@@ -91,6 +102,10 @@ pub struct LoadGraphs {
     pub memory_bytes: Vec<f64>,
     /// See `Load::disk_used_bytes`.
     pub disk_used_bytes: Vec<f64>,
+    /// See `Load::query_latency_ms`; 0 for a time without requests.
+    pub query_latency_ms: Vec<f64>,
+    /// See `Load::write_latency_ms`; 0 for a time without requests.
+    pub write_latency_ms: Vec<f64>,
 }
 
 /// When a disk will be full if it goes on as before.
@@ -103,8 +118,9 @@ pub struct DiskForecast {
     pub measured_ms: i64,
 }
 
-/// A time, and the values in the order of `LoadGraphs`.
-type Point = (i64, [f64; 6]);
+/// A time, the first six values of `LoadGraphs`, and the growth of `Totals::requests` per hour, which 0.2.0 has not saved.
+type Point = (i64, Vec<f64>);
+const POINT_VALUES: usize = 10;
 /// A time, and the used space without the cache.
 type DiskPoint = (i64, f64);
 
@@ -113,6 +129,8 @@ type DiskPoint = (i64, f64);
 pub struct LoadHistory {
     version: u32,
     points: VecDeque<Point>,
+    #[serde(default)]
+    week: VecDeque<Point>,
     disk_day: VecDeque<DiskPoint>,
     #[serde(skip)]
     disk_recent: VecDeque<DiskPoint>,
@@ -126,6 +144,59 @@ fn push<T>(points: &mut VecDeque<(i64, T)>, point: (i64, T), span_ms: i64) {
     points.push_back(point);
 }
 
+/// The mean of each value, at the time of the last point.
+fn mean(points: &[&Point]) -> Point {
+    let sum = |i: usize| points.iter().map(|point| point.1.get(i).unwrap_or(&0.0)).sum::<f64>();
+    let values = (0..POINT_VALUES).map(|i| round(sum(i) / points.len() as f64));
+    (points[points.len() - 1].0, values.collect())
+}
+
+/// The points of the last `range_ms` as means of equal times, which are shorter while the history is.
+fn means(points: &VecDeque<Point>, interval_ms: i64, range_ms: i64) -> Vec<Point> {
+    let end = points.back().map_or(0, |last| last.0);
+    let points = since(points, end - range_ms);
+    let span_ms = points.first().map_or(0, |first| end - first.0).clamp(0, range_ms - 1);
+    let step_ms = (span_ms / (GRAPH_POINTS * interval_ms) + 1) * interval_ms;
+    points.chunk_by(|a, b| a.0 / step_ms == b.0 / step_ms).map(mean).collect()
+}
+
+fn since(points: &VecDeque<Point>, start_ms: i64) -> Vec<&Point> {
+    points.iter().filter(|point| point.0 >= start_ms).collect()
+}
+
+/// Of queries and of writes, in a result of `mean`. Each request has the same weight.
+fn latencies((_, values): &Point) -> [Option<f64>; 2] {
+    [6, 8].map(|i| (values[i] > 0.0).then(|| round(values[i + 1] / values[i])))
+}
+
+impl LoadGraphs {
+    fn new(means: &[Point]) -> Self {
+        let values = |i: usize| means.iter().map(|point| point.1[i]).collect();
+        let latency = |i: usize| means.iter().map(|point| latencies(point)[i].unwrap_or(0.0)).collect();
+        Self {
+            at: means.iter().map(|point| point.0).collect(),
+            series: values(0),
+            samples_per_second: values(1),
+            queries_per_second: values(2),
+            used_cores: values(3),
+            memory_bytes: values(4),
+            disk_used_bytes: values(5),
+            query_latency_ms: latency(0),
+            write_latency_ms: latency(1),
+        }
+    }
+
+    /// These graphs of an hour, or the result of `LoadHistory::long_graphs` that suits a range, if it reaches further back.
+    pub(super) fn for_range<'a>(&'a self, long: &'a [Self; 2], range_ms: i64) -> &'a Self {
+        let long = &long[usize::from(range_ms > DAY_MS)];
+        if range_ms > HOUR_MS && !long.at.is_empty() && long.at.first() < self.at.first() {
+            long
+        } else {
+            self
+        }
+    }
+}
+
 impl LoadHistory {
     /// Reads the result of `to_json`. Anything else gives an empty history.
     pub fn from_json(json: &[u8]) -> Self {
@@ -134,8 +205,9 @@ impl LoadHistory {
 
     /// The graphs and the disk's day.
     pub fn to_json(&self) -> Vec<u8> {
-        let (points, disk_day) = (self.means().into(), self.disk_day.clone());
-        serde_json::to_vec(&Self { version: VERSION, points, disk_day, ..Self::default() })
+        let points = means(&self.points, INTERVAL_MS, HOUR_MS).into();
+        let (week, disk_day) = (self.week.clone(), self.disk_day.clone());
+        serde_json::to_vec(&Self { version: VERSION, points, week, disk_day, ..Self::default() })
             .unwrap_or_default()
     }
 
@@ -157,7 +229,15 @@ impl LoadHistory {
                 load.memory_bytes,
                 load.disk_used_bytes,
             ];
-            push(&mut self.points, (now_ms, values.map(Option::unwrap_or_default)), HOUR_MS);
+            let requests = totals.requests.iter().flatten().zip(before.requests.iter().flatten());
+            let per_hour = requests.map(|(now, before)| (now - before).max(0.0) * 3600.0 / seconds);
+            let values = values.into_iter().map(Option::unwrap_or_default).chain(per_hour);
+            push(&mut self.points, (now_ms, values.collect()), HOUR_MS);
+            [load.query_latency_ms, load.write_latency_ms] =
+                latencies(&mean(&since(&self.points, now_ms - MINUTE_MS)));
+            let step_start = now_ms - now_ms.rem_euclid(WEEK_STEP_MS);
+            self.week.retain(|point| point.0 < step_start);
+            push(&mut self.week, mean(&since(&self.points, step_start)), LONG_RANGES_MS[1]);
         }
         if let Some(used) = load.disk_used_bytes {
             let point = (now_ms, used - load.disk_cache_bytes.unwrap_or(0.0));
@@ -175,33 +255,14 @@ impl LoadHistory {
         last.map(|(_, load, _)| load.clone()).unwrap_or_default()
     }
 
-    /// The points as means of equal times, which are shorter while the history is.
-    fn means(&self) -> Vec<Point> {
-        let span_ms = self.points.back().zip(self.points.front()).map_or(0, |(last, first)| last.0 - first.0);
-        let step_ms = (span_ms / (GRAPH_POINTS * INTERVAL_MS) + 1).min(MINUTE_MS / INTERVAL_MS) * INTERVAL_MS;
-        let points = Vec::from_iter(self.points.iter().copied());
-        let mean = |part: &[Point]| {
-            let of = |i: usize| round(part.iter().map(|point| point.1[i]).sum::<f64>() / part.len() as f64);
-            (part[part.len() - 1].0, std::array::from_fn(of))
-        };
-        points.chunk_by(|a, b| a.0 / step_ms == b.0 / step_ms).map(mean).collect()
-    }
-
     /// The last hour.
     pub fn graphs(&self) -> LoadGraphs {
-        let means = self.means();
-        let [series, samples_per_second, queries_per_second, used_cores, memory_bytes, disk_used_bytes] =
-            std::array::from_fn(|i| means.iter().map(|point| point.1[i]).collect());
-        let at = means.iter().map(|point| point.0).collect();
-        LoadGraphs {
-            at,
-            series,
-            samples_per_second,
-            queries_per_second,
-            used_cores,
-            memory_bytes,
-            disk_used_bytes,
-        }
+        LoadGraphs::new(&means(&self.points, INTERVAL_MS, HOUR_MS))
+    }
+
+    /// The last day and the last week.
+    pub fn long_graphs(&self) -> [LoadGraphs; 2] {
+        LONG_RANGES_MS.map(|range_ms| LoadGraphs::new(&means(&self.week, WEEK_STEP_MS, range_ms)))
     }
 
     /// When the disk will be full: by the trend of the last day, or by that of the last minutes if it is steep.
@@ -279,6 +340,42 @@ mod tests {
             Some(1),
             "a sudden flood"
         );
+    }
+
+    #[test]
+    fn each_request_has_the_same_weight_in_a_latency() {
+        let mut history = LoadHistory::default();
+        for (ms, queries) in
+            [(0, [0.0, 0.0]), (5000, [9.0, 90.0]), (10_000, [9.0, 90.0]), (15_000, [10.0, 200.0])]
+        {
+            let totals =
+                Totals { mono_ns: ms as u64 * 1_000_000, requests: [queries, [0.0; 2]], ..Totals::default() };
+            history.record(ms, Load::default(), totals);
+        }
+        let load = history.load(15_000);
+        assert_eq!((load.query_latency_ms, load.write_latency_ms), (Some(20.0), None));
+        assert_eq!(history.graphs().query_latency_ms, [10.0, 0.0, 110.0]);
+        assert_eq!(history.long_graphs()[0].query_latency_ms, [20.0]);
+    }
+
+    #[test]
+    fn a_range_gets_the_hour_the_day_or_the_week() {
+        let hours_shown = |hours: i64| {
+            let mut history = LoadHistory::default();
+            for step in 0..=2 * hours {
+                history.record(step * WEEK_STEP_MS, Load::default(), Totals::default());
+            }
+            let history = LoadHistory::from_json(&history.to_json());
+            let (hour, long) = (history.graphs(), history.long_graphs());
+            assert_eq!(hour.for_range(&Default::default(), DAY_MS), &hour, "an older node");
+            [HOUR_MS, DAY_MS, 30 * DAY_MS].map(|range_ms| {
+                let at = &hour.for_range(&long, range_ms).at;
+                assert!(at.len() <= 61);
+                (at[at.len() - 1] - at[0]) / HOUR_MS
+            })
+        };
+        assert_eq!(hours_shown(5), [1, 4, 4]);
+        assert_eq!(hours_shown(9 * 24), [1, 24, 165], "the first mean has three hours");
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub struct NodeDetails {
     pub no_report: Option<String>,
     /// The load now.
     pub load: Load,
-    /// The load of the last hour.
+    /// The load of the last hour, day or week, by the range of the timeline.
     pub graphs: LoadGraphs,
     /// When its disk will be full.
     pub disk_forecast: Option<DiskForecast>,
@@ -96,7 +96,7 @@ impl Overview {
             history.read(|events| Timeline::new(input, reports, events, &filter, &request.timeline));
         holdings.lanes.retain(|lane| lane.is_bucket || is_shown(&lane.name));
         Self {
-            nodes: members.map(|m| (m.name.clone(), details(input, m, reports, only.is_some()))).collect(),
+            nodes: members.map(|m| (m.name.clone(), details(input, m, reports, request))).collect(),
             holdings,
             compaction: history.read(|events| Compaction::new(input.view, reports, events, only)),
             history: history.read(|events| filter.list(events)),
@@ -104,18 +104,18 @@ impl Overview {
     }
 }
 
-fn details(input: &StatusInput<'_>, m: &Member, reports: &Reports, has_actors: bool) -> NodeDetails {
+fn details(input: &StatusInput<'_>, m: &Member, reports: &Reports, request: &OverviewRequest) -> NodeDetails {
     let Some(report) = reports.of(m) else {
         return NodeDetails { no_report: Some(reports.why_none(m)), ..NodeDetails::default() };
     };
     NodeDetails {
         no_report: report.is_partial.then(|| "it runs an older version".to_owned()),
         load: report.load.clone(),
-        graphs: report.graphs.clone(),
+        graphs: report.graphs.for_range(&report.long_graphs, request.timeline.range_ms.unwrap_or(0)).clone(),
         disk_forecast: report.disk_forecast,
         may_stop: report.checked_may_stop(input),
         problems: report.problems.clone(),
         restarts: report.actors.iter().map(|actor| actor.restarts).sum(),
-        actors: if has_actors { report.actors.clone() } else { Vec::new() },
+        actors: if request.node.is_some() { report.actors.clone() } else { Vec::new() },
     }
 }

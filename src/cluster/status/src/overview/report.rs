@@ -47,6 +47,8 @@ pub struct NodeReport {
     pub load: Load,
     /// The load of the last hour.
     pub graphs: LoadGraphs,
+    /// That of the last day, and of the last week.
+    pub long_graphs: [LoadGraphs; 2],
     /// `None` until the disk has been watched for long enough.
     pub disk_forecast: Option<DiskForecast>,
     /// Whether the node may stop now.

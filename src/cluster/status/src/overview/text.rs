@@ -117,6 +117,8 @@ fn load_row(name: &str, node: &NodeDetails) -> Vec<String> {
         count(load.targets),
         count(load.rule_groups),
         count(load.queries_per_second),
+        count(load.query_latency_ms),
+        count(load.write_latency_ms),
     ]
 }
 
@@ -131,6 +133,8 @@ fn node_sections(name: &str, node: &NodeDetails) -> String {
         row("series", &g.series, count),
         row("samples/s", &g.samples_per_second, count),
         row("queries/s", &g.queries_per_second, count),
+        row("query ms", &g.query_latency_ms, count),
+        row("write ms", &g.write_latency_ms, count),
         row("used cores", &g.used_cores, |cores| format!("{:.2}", cores.unwrap_or(0.0))),
         row("memory", &g.memory_bytes, bytes),
         row("disk", &g.disk_used_bytes, bytes),
@@ -240,7 +244,7 @@ impl Overview {
     pub fn load_text<'a>(&self, names: impl Iterator<Item = &'a str>) -> String {
         let nodes = Vec::from_iter(names.filter_map(|name| Some((name, self.nodes.get(name)?))));
         let mut rows = vec![titles(
-            "node|may stop|disk|full in|cpu|memory|series|samples/s|targets|rule groups|queries/s",
+            "node|may stop|disk|full in|cpu|memory|series|samples/s|targets|rule groups|queries/s|query ms|write ms",
         )];
         rows.extend(nodes.iter().map(|(name, node)| load_row(name, node)));
         let mut reasons: Vec<(&String, Vec<&str>)> = Vec::new();
@@ -254,7 +258,10 @@ impl Overview {
         }
         let reasons = reasons.iter().map(|(reason, names)| format!("{}: {reason}", names.join(", ")));
         let of_one = nodes.iter().filter(|(_, node)| !node.actors.is_empty());
-        section("load, with graphs of up to an hour", table(&rows))
+        let spans =
+            nodes.iter().filter_map(|(_, node)| Some(node.graphs.at.last()? - node.graphs.at.first()?));
+        let span = spans.max().filter(|ms| *ms > 3_600_000).map_or("an hour".to_owned(), rough);
+        section(&format!("load, with graphs of up to {span}"), table(&rows))
             + &section("why nodes may not just stop", reasons)
             + &of_one.map(|(name, node)| node_sections(name, node)).collect::<String>()
     }
