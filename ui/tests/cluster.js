@@ -126,6 +126,17 @@ onCall("on call: the fullest node", async ({ page, open, click, sees, role, rows
   await inspect("cluster-node");
 });
 
+onCall("on call: the latency of a node, and longer graphs", async ({ page, open, sees, param }) => {
+  await open("cluster");
+  await until(async () => {
+    await nodes.a.data("query", { query: "1" });
+    return /\d.*s$/.test((await cellOf(page, "a", "query-latency").innerText()).trim());
+  });
+  await sees("–", cellOf(page, "a", "write-latency"));
+  await page.getByLabel("Range of the graphs").selectOption("7d");
+  await until(() => param("range") === "7d");
+});
+
 onCall("on call: who holds last Tuesday", async ({ page, open, click, enter, sees, role, param }) => {
   await open("cluster");
   await click("30d");

@@ -32,6 +32,7 @@ export type QueryStats = {
   sources?: Source[];
   cache?: { steps: number; cachedSteps: number; bypassed: string | null };
   missing?: MissingRange[];
+  fallbacks?: string[];
 };
 
 export type Exemplar = { labels: Labels; value: string; timestamp: number };

@@ -58,6 +58,14 @@ export function SourceTable({ sources }: { sources: Source[] }) {
   );
 }
 
+export function Fallbacks({ stats }: Pick<QueryAnswer, "stats">) {
+  return (
+    stats?.fallbacks && (
+      <p className="dim">All copies were fetched instead of a pushdown: {stats.fallbacks.join("; ")}</p>
+    )
+  );
+}
+
 export function Origin({ answer }: { answer: QueryAnswer }) {
   // Behind a load balancer, an older node may have answered, which does not say it.
   if (!answer.stats?.sources) return null;
@@ -87,6 +95,7 @@ export function Origin({ answer }: { answer: QueryAnswer }) {
         </p>
       ))}
       <SourceTable sources={sources} />
+      <Fallbacks stats={answer.stats} />
       <Properties
         of={{
           Time: `${formatSeconds(timings.execQueueTime)} waiting, ${formatSeconds(timings.queryPreparationTime)} fetching, ${formatSeconds(timings.innerEvalTime)} evaluating`,

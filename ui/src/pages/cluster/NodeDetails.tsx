@@ -9,7 +9,9 @@ import { useZone } from "../../lib/settings";
 import { formatTime } from "../../lib/time";
 import { formatBytes, formatCount, plural } from "../../lib/units";
 import {
+  DAY_MS,
   forecastText,
+  latency,
   percent,
   rough,
   share,
@@ -19,19 +21,21 @@ import {
   type Graphed,
   type Issue,
 } from "./overview";
-import { Condition, graphSpan, Message, Sparkline, VERDICTS } from "./parts";
+import { Condition, GraphRange, graphSpan, Message, Sparkline, VERDICTS } from "./parts";
 
 type GraphProps = { node: ClusterNode; name: Graphed; title: string; format: (value: number) => string; note: string };
 
 function Graph({ node, name, title, format, note }: GraphProps) {
   const zone = useZone();
   const [hover, setHover] = useState<number>();
-  const { at, [name]: values } = node.graphs;
+  const { at, [name]: values = [] } = node.graphs;
   const [span, max] = [graphSpan([node]), Math.max((name === "diskUsedBytes" && node.load.diskBytes) || 0, ...values)];
-  const clock = (time: number) => formatTime(time / 1000, zone).slice(11, span[1] - span[0] < 600_000 ? 19 : 16);
+  const length = span[1] - span[0];
+  const clock = (time: number) =>
+    formatTime(time / 1000, zone).slice(length > DAY_MS / 2 ? 5 : 11, length < 600_000 ? 19 : 16);
   const follow = ({ clientX, currentTarget }: PointerEvent) => {
     const box = currentTarget.getBoundingClientRect();
-    setHover(span[0] + ((clientX - box.left) / box.width) * (span[1] - span[0]));
+    setHover(span[0] + ((clientX - box.left) / box.width) * length);
   };
   const index = hover === undefined ? -1 : at.findIndex((time) => time >= hover);
   const value = index < 0 ? node.load[name] : values[index];
@@ -39,15 +43,15 @@ function Graph({ node, name, title, format, note }: GraphProps) {
     <section className="card graph" aria-label={title}>
       <p className="dim">{title}</p>
       <p>
-        <b className="figure">{value === null ? "–" : format(value)}</b>{" "}
+        <b className="figure">{value == null ? "–" : format(value)}</b>{" "}
         <span className="dim">{index < 0 ? note && `· ${note}` : `at ${clock(at[index])}`}</span>
       </p>
-      {at.length > 1 && (
+      {values.length > 1 && (
         <div onPointerMove={follow} onPointerLeave={() => setHover(undefined)}>
           <Sparkline at={at} values={values} span={span} max={max} />
           <small className="axis">
             <span>{clock(span[0])}</span>
-            <span>from 0 to {format(max)}</span>
+            <span>0–{format(max)}</span>
             <span>{clock(span[1])}</span>
           </small>
         </div>
@@ -67,6 +71,8 @@ function Graphs({ node }: { node: ClusterNode }) {
     ["series", "Series", short, "in the head"],
     ["samplesPerSecond", "Samples a second", short, counted(load.targets, "target", "scrapes")],
     ["queriesPerSecond", "Queries a second", short, counted(load.ruleGroups, "rule group", "evaluates")],
+    ["queryLatencyMs", "Query latency", latency, "mean of 1m"],
+    ["writeLatencyMs", "Write latency", latency, "mean of 1m"],
     [
       "usedCores",
       "CPU",
@@ -105,7 +111,7 @@ function MayStop({ node: { mayStop, name, http } }: { node: ClusterNode }) {
         </p>
       ))}
       This page reserves nothing. Before you stop the node, wait for its turn:
-      <pre>{`koios cluster safe-to-stop --restart --wait=5m \\\n  --url=${location.protocol}//${http}`}</pre>
+      <pre>{`koios cluster safe-to-stop \\\n  --restart --wait=5m \\\n  --url=${location.protocol}//${http}`}</pre>
     </Notice>
   );
 }
@@ -153,7 +159,14 @@ export function NodeSummary({ node, issues }: { node: ClusterNode; issues: Issue
           <MayStop node={node} />
         </div>
       </div>
-      {node.load.ruleGroups !== null && <Graphs node={node} />}
+      {node.load.ruleGroups !== null && (
+        <>
+          <div className="row">
+            Graphs of up to <GraphRange />
+          </div>
+          <Graphs node={node} />
+        </>
+      )}
     </>
   );
 }

@@ -13,6 +13,7 @@ import {
   diskShare,
   diskTone,
   forecastText,
+  latency,
   percent,
   rough,
   share,
@@ -24,7 +25,7 @@ import {
   type Graphed,
   type Overview,
 } from "./overview";
-import { Bar, Condition, graphSpan, Message, NodeLink, Sign, Sparkline, VERDICTS } from "./parts";
+import { Bar, Condition, GraphRange, graphSpan, Message, NodeLink, Sign, Sparkline, VERDICTS } from "./parts";
 
 type Column = {
   id: string;
@@ -55,6 +56,22 @@ const COLUMNS: Column[] = [
     graph: "queriesPerSecond",
   },
   {
+    id: "query-latency",
+    title: "Query latency",
+    hint: "Mean time to answer a query, in the last minute",
+    value: of("queryLatencyMs"),
+    format: latency,
+    graph: "queryLatencyMs",
+  },
+  {
+    id: "write-latency",
+    title: "Write latency",
+    hint: "Mean time to answer remote write and OTLP, in the last minute",
+    value: of("writeLatencyMs"),
+    format: latency,
+    graph: "writeLatencyMs",
+  },
+  {
     id: "cpu",
     title: "CPU",
     hint: "Share of the cores that the node may use",
@@ -78,7 +95,8 @@ const FEW = 9;
 /** Rows that are shown without a click, beside those of nodes in trouble. */
 const ROWS = { wide: 24, narrow: 6 };
 
-const NEARLY_AN_HOUR_MS = 57 * 60_000;
+/** The first point is the mean of the time before it. */
+const ONE_MORE_POINT = 1.025;
 
 const needsAttention = (node: ClusterNode) => ["bad", "warn"].includes(condition(node).tone) || !!diskTone(node);
 
@@ -88,11 +106,11 @@ function Cell({ column, node, graph }: { column: Column; node: ClusterNode; grap
   const tone = { disk: diskTone(node), memory: shareTone(share(memoryBytes, memoryLimitBytes)) }[column.id];
   return (
     <td data-title={column.title} data-column={column.id}>
-      {Number.isNaN(value) ? (
+      {Number.isNaN(value) && !(column.graph && node.graphs[column.graph]?.some(Boolean)) ? (
         <span className="dim">–</span>
       ) : (
         <div className="reading">
-          <b data-tone={tone}>{(column.format ?? short)(value)}</b>
+          <b data-tone={tone}>{Number.isNaN(value) ? "–" : (column.format ?? short)(value)}</b>
           {column.id === "disk" ? (
             <>
               <small data-tone={tone}>{forecastText(node)}</small>
@@ -169,7 +187,7 @@ export function NodeTable({ of: { nodes, observer } }: { of: Overview }) {
   const [sortId, setSort] = useParam("sort");
   const [filter, setFilter] = useParam("search");
   const [showsAll, setShowsAll] = useState(false);
-  const isNarrow = useMediaQuery("(max-width: 1000px)", false, { getInitialValueInEffect: false });
+  const isNarrow = useMediaQuery("(max-width: 1270px)", false, { getInitialValueInEffect: false });
   const sort = COLUMNS.find((column) => column.id === sortId);
   const words = filter.toLowerCase().split(" ");
   const text = (node: ClusterNode) => `${node.name} ${node.zone} ${condition(node).text} ${node.version}`.toLowerCase();
@@ -182,7 +200,10 @@ export function NodeTable({ of: { nodes, observer } }: { of: Overview }) {
 
   const span = graphSpan(nodes);
   const maxima = new Map(
-    COLUMNS.map(({ graph }) => [graph, graph ? Math.max(...nodes.map((node) => Math.max(...node.graphs[graph]))) : 0]),
+    COLUMNS.map(({ graph }) => [
+      graph,
+      graph ? Math.max(...nodes.map((node) => Math.max(...(node.graphs[graph] ?? [])))) : 0,
+    ]),
   );
   const graph = ({ graphs }: ClusterNode, name: Graphed) => (
     <Sparkline at={graphs.at} values={graphs[name]} span={span} max={maxima.get(name)!} />
@@ -199,11 +220,8 @@ export function NodeTable({ of: { nodes, observer } }: { of: Overview }) {
 
   const aside = (
     <>
-      {span[1] > span[0] && (
-        <span className="dim">
-          Graphs: the last {span[1] - span[0] > NEARLY_AN_HOUR_MS ? "hour" : rough(span[1] - span[0])}
-        </span>
-      )}
+      {span[1] > span[0] && <span className="dim">Graphs: the last {rough((span[1] - span[0]) * ONE_MORE_POINT)}</span>}
+      <GraphRange />
       {nodes.length > FEW && <FilterInput value={filter} onChange={setFilter} hint="Filter by name, zone or state" />}
       {nodes.length > 1 && (
         <Choice

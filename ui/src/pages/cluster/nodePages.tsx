@@ -106,7 +106,12 @@ export function FlagsPage() {
               size={200}
               rows={Object.entries(flags).filter(matches).sort()}
               columns={[
-                { title: "Flag", width: "50%", sort: ([name]) => name, cell: ([name]) => <code>--{name}</code> },
+                {
+                  title: "Flag",
+                  width: "50%",
+                  sort: ([name]) => name,
+                  cell: ([name]) => <code className="flag">--{name}</code>,
+                },
                 {
                   title: "Value",
                   sort: ([, value]) => value,

@@ -4,10 +4,17 @@
 import { href } from "../../api/client";
 import type { Tone } from "../../components/feedback";
 import { formatDuration } from "../../lib/time";
-import { formatValue } from "../../lib/units";
+import { formatSeconds, formatValue } from "../../lib/units";
 
 export type Graphed =
-  "series" | "samplesPerSecond" | "queriesPerSecond" | "usedCores" | "memoryBytes" | "diskUsedBytes";
+  | "series"
+  | "samplesPerSecond"
+  | "queriesPerSecond"
+  | "usedCores"
+  | "memoryBytes"
+  | "diskUsedBytes"
+  | "queryLatencyMs"
+  | "writeLatencyMs";
 type Counted = "targets" | "ruleGroups" | "runningQueries" | "cores" | "memoryLimitBytes" | "diskBytes";
 
 export type Actor = {
@@ -35,7 +42,8 @@ export type ClusterNode = {
   roles: string[];
   noReport: string | null;
   load: Record<Graphed | Counted | "diskCacheBytes", number | null>;
-  graphs: Record<Graphed | "at", number[]>;
+  /** Older nodes lack some. */
+  graphs: { at: number[] } & Partial<Record<Graphed, number[]>>;
   diskForecast: { fullInMs: number | null; measuredMs: number } | null;
   mayStop: { verdict: "yes" | "afterHandover" | "no"; reasons: string[] } | null;
   problems: string[];
@@ -121,6 +129,7 @@ export const share = (part: number | null, whole: number | null) => (part ?? NaN
 export const diskShare = ({ load }: ClusterNode) => share(load.diskUsedBytes, load.diskBytes);
 export const percent = (part: number) => `${(100 * part).toFixed(part < 0.0995 && part > 0 ? 1 : 0)}%`;
 export const short = (value: number) => formatValue(value < 10 ? +value.toFixed(1) : Math.round(value), "number", 3);
+export const latency = (ms: number) => formatSeconds(ms / 1000);
 
 /** A duration in its largest unit, up to days. */
 export const rough = (ms: number) =>

@@ -2,7 +2,9 @@
 
 import type { ReactNode } from "react";
 import type { Tone } from "../../components/feedback";
+import { Choice } from "../../components/inputs";
 import { Badge } from "../../components/values";
+import { setParams, useSearch } from "../../lib/location";
 import { useZone } from "../../lib/settings";
 import { localizeTimes } from "../../lib/time";
 import { condition, nodeHref, type ClusterNode } from "./overview";
@@ -42,8 +44,18 @@ export function Bar({ share, tone }: { share: number; tone?: Tone }) {
   );
 }
 
-/** Values that are further apart belong to two processes, milliseconds. */
-const GAP_MS = 150_000;
+/** Values that are further apart than this belong to two processes, milliseconds. */
+function gapMs(at: number[]) {
+  const steps = at.slice(1).map((time, i) => time - at[i]);
+  return 2.5 * Math.max(60_000, steps.sort((a, b) => a - b)[steps.length >> 1]);
+}
+
+/** The graphs have the range of the lanes, up to a week. */
+export function GraphRange() {
+  const range = useSearch().get("range") || "1h";
+  const onChange = (range: string) => setParams({ range: range === "1h" ? "" : range, end: "" });
+  return <Choice label="Range of the graphs" value={range} onChange={onChange} options={["1h", "1d", "7d"]} />;
+}
 
 /** The times that the graphs of all these nodes have in common. */
 export function graphSpan(nodes: ClusterNode[]): [number, number] {
@@ -51,13 +63,14 @@ export function graphSpan(nodes: ClusterNode[]): [number, number] {
   return [Math.min(...times), Math.max(...times)];
 }
 
-type GraphProps = { at: number[]; values: number[]; span: [number, number]; max: number };
+type GraphProps = { at: number[]; values?: number[]; span: [number, number]; max: number };
 
 /** An area from 0 to `max`. It takes its size from the styles. */
-export function Sparkline({ at, values, span: [start, end], max }: GraphProps) {
+export function Sparkline({ at, values = [], span: [start, end], max }: GraphProps) {
   const runs: [x: string, y: string][][] = [];
-  at.forEach((time, i) => {
-    if (!(time - at[i - 1] <= GAP_MS)) runs.push([]);
+  const gap = gapMs(at);
+  at.slice(0, values.length).forEach((time, i) => {
+    if (!(time - at[i - 1] <= gap)) runs.push([]);
     const [x, y] = [(100 * (time - start)) / (end - start || 1), 96 - (90 * values[i]) / (max || 1)];
     runs.at(-1)!.push([x.toFixed(1), y.toFixed(1)]);
   });

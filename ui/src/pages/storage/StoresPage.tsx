@@ -68,7 +68,7 @@ export function StoresPage() {
         </Card>
       ))
     ) : (
-      <Empty title="No external stores" example="koios --endpoint=sidecar.example.org:10901">
+      <Empty title="No external stores" example="koios --endpoint=sidecar:10901">
         The nodes of this cluster are on the <a href="cluster">cluster page</a>. To query Thanos components or another
         cluster too, name them with a flag.
       </Empty>

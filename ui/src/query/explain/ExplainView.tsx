@@ -10,6 +10,7 @@ import { groupBy } from "../../lib/labels";
 import { useZone } from "../../lib/settings";
 import { localizeTimes, now } from "../../lib/time";
 import { formatSeconds, plural } from "../../lib/units";
+import { Fallbacks } from "../Origin";
 import { queryParams, type Panel } from "../panelState";
 import { QueryError } from "../QueryError";
 import { parseParts, type Part } from "../syntax";
@@ -21,7 +22,7 @@ const SERIES_MAX = 10_000;
 function partParams(part: Part, panel: Panel) {
   // One sample of each series is enough. Most functions refuse the two modifiers.
   const expr = part.isRange && !/anchored|smoothed/.test(part.label) ? `last_over_time(${part.text})` : part.text;
-  return { ...queryParams({ ...panel, expr, tab: "table" }, panel.end!), limit: SERIES_MAX, stats: "true" };
+  return { ...queryParams({ ...panel, expr, tab: "table" }, panel.end!), limit: SERIES_MAX, stats: "all" };
 }
 
 function Summary({ type, series, stats }: QueryAnswer) {
@@ -59,6 +60,7 @@ function TreeNode(props: Props & { chosen?: Part; onChoose: (part: Part) => void
         {value && <Summary {...value} />}
         {error && <small className="error">{error.message}</small>}
       </div>
+      <Fallbacks stats={value?.stats} />
       {part.children.length > 0 && (
         <ul>
           {part.children.map((child, i) => (
