@@ -38,6 +38,9 @@ pub struct QueryArgs {
     /// table, api (the whole response), or promql or json as promtool prints them. Default: table on a terminal, else api.
     #[arg(short = 'o', long, global = true, hide_possible_values = true)]
     format: Option<Format>,
+    /// With an instant or a range query, also print what each source cost, and why a pushdown was not used.
+    #[arg(long, global = true)]
+    stats: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -216,7 +219,8 @@ fn in_path(name: &str) -> String {
 pub(crate) async fn run(args: QueryArgs) -> ToolResult<bool> {
     let width = terminal_width();
     let format = args.format.unwrap_or(if width.is_some() { Format::Table } else { Format::Api });
-    let request = args.what.request(format)?;
+    let mut request = args.what.request(format)?;
+    request.params.extend(args.stats.then(|| ("stats", "all".to_owned())));
     let (client, url) = (args.client.open(true)?, request.url.unwrap_or(args.url));
     // With a pipe, the next program may be writing to the terminal.
     let progress = width.map(|_| ProgressLine::new("waiting for the answer", None));
@@ -238,6 +242,9 @@ pub(crate) async fn run(args: QueryArgs) -> ToolResult<bool> {
         _ => table::lines(data, request.axis, width.unwrap_or(PIPE_WIDTH)),
     };
     print!("{}", String::from_iter(lines.iter().map(|line| format!("{line}\n"))));
+    if let Some(stats) = data.get("stats") {
+        eprintln!("{stats:#}");
+    }
     for (key, word) in [("warnings", "warning"), ("infos", "note")] {
         items(&response[key]).iter().for_each(|note| eprintln!("{word}: {}", printable(text_of(note))));
     }
