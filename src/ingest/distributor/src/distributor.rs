@@ -74,6 +74,7 @@ pub struct Distributor {
     permits: Arc<SendPermits>,
     numbers: Arc<PeerNumbers>,
     owners: OwnerCache,
+    replica_labels: Arc<[String]>,
     tenancy: Option<Arc<Tenancy>>,
     /// Whether samples with one copy are refused.
     needs_two_copies: bool,
@@ -97,6 +98,7 @@ impl Distributor {
             permits: Arc::new(SendPermits::new()),
             numbers,
             owners,
+            replica_labels: Arc::default(),
             tenancy: None,
             needs_two_copies: false,
         }
@@ -107,6 +109,12 @@ impl Distributor {
     #[must_use]
     pub fn with_replication_factor(self, factor: usize) -> Self {
         Self { needs_two_copies: quorum(factor) > 1, ..self }
+    }
+
+    /// Sends series that differ only in these labels to the same nodes, where queries can deduplicate them.
+    #[must_use]
+    pub fn with_replica_labels(self, names: &[String]) -> Self {
+        Self { replica_labels: names.into(), ..self }
     }
 
     fn check_one_copy(&self, batch: &PushBatch) -> Result<(), PushError> {
@@ -243,7 +251,7 @@ impl WriteBackend for Distributor {
         let usable = |m: &Member| m.is_ready() && (m.name == me || !self.setup.peers.is_ejected(m));
         let ring = write_ring(&view, self.setup.clock.now_ms());
         let ring = nodes_of_tenant(self.tenancy.as_deref(), &batch, ring, &usable);
-        let Some(ring) = WriteRing::new(ring, me, usable) else {
+        let Some(ring) = WriteRing::new(ring, me, usable, self.replica_labels.clone()) else {
             self.check_one_copy(&batch)?;
             return self.write_locally(batch).await;
         };

@@ -59,6 +59,7 @@ impl WritePath {
                 net: runtime.net.clone(),
             })
             .with_tenancy(settings.tenancy.clone())
+            .with_replica_labels(settings.replica_labels().of_own_series())
             .with_replication_factor(settings.args.receive.replication_factor),
         );
         let elections = start_elections(wiring, distributor.clone());

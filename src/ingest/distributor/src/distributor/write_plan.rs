@@ -2,7 +2,7 @@
 //!
 //! In a ring of up to three nodes every series goes to all of them. In a larger one, a cache has the nodes of each series
 //! for as long as the ring stays the same. Series with the same nodes are counted together. Their spares differ, so
-//! those are found only when a node has failed.
+//! those are found only when a node has failed. Replica labels do not count, so the series of an HA pair have the same nodes.
 //!
 //! Bound: `SeriesCache::passing_room` entries of 32 bytes. Other series are ranked each time.
 
@@ -15,6 +15,7 @@ use koios_cluster::ownership::replica_placement::{
 };
 use koios_cluster::{Member, ReplicaPlacement};
 use koios_model::Clock;
+use koios_model::labels::hash_labels;
 use koios_placement::QuorumWrite;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite, WriteOutcome};
 use koios_remote_api::fingerprint::FingerprintTable;
@@ -47,6 +48,8 @@ pub(super) struct WriteRing {
     nodes: Vec<Arc<Member>>,
     /// Names of the nodes that take no writes.
     unusable: Vec<String>,
+    /// The same for all rings that share an `OwnerCache`.
+    replica_labels: Arc<[String]>,
 }
 
 /// Where the parts of a batch are sent first.
@@ -60,9 +63,14 @@ pub(super) struct WritePlan<'a> {
 
 impl WriteRing {
     /// `None` when there is no other node than `me`.
-    pub(super) fn new(nodes: Vec<Arc<Member>>, me: &str, usable: impl Fn(&Member) -> bool) -> Option<Self> {
+    pub(super) fn new(
+        nodes: Vec<Arc<Member>>,
+        me: &str,
+        usable: impl Fn(&Member) -> bool,
+        replica_labels: Arc<[String]>,
+    ) -> Option<Self> {
         let unusable = nodes.iter().filter(|m| !usable(m)).map(|m| m.name.clone()).collect();
-        nodes.iter().any(|m| m.name != me).then_some(Self { nodes, unusable })
+        nodes.iter().any(|m| m.name != me).then_some(Self { nodes, unusable, replica_labels })
     }
 
     /// There are two nodes. One copy is enough, but it must be recorded which node has it.
@@ -92,8 +100,16 @@ impl WriteRing {
         place_series(&self.nodes, series_key_of_hash("", hash), &|m| !self.unusable.contains(&m.name))
     }
 
+    /// The hash of the stored labels without the replica labels.
+    fn hash_of(&self, series: &PushSeries) -> u64 {
+        if self.replica_labels.is_empty() {
+            return series.hash64();
+        }
+        hash_labels(series.labels().iter().filter(|(name, _)| self.replica_labels.iter().all(|n| n != name)))
+    }
+
     fn rank(&self, series: &PushSeries) -> Owners {
-        let chosen = self.placement(series.hash64()).map(|placed| placed.nodes).unwrap_or_default();
+        let chosen = self.placement(self.hash_of(series)).map(|placed| placed.nodes).unwrap_or_default();
         let mut positions = (0..).zip(&self.nodes).filter(|(_, m)| chosen.iter().any(|c| Arc::ptr_eq(c, m)));
         std::array::from_fn(|_| positions.next().map_or(u16::MAX, |(at, _)| at))
     }
@@ -180,8 +196,12 @@ impl BatchQuorum<'_> {
     /// Returns requests to spares.
     pub(super) fn record_failure(&mut self, node: &str) -> Vec<ReplicaWrite> {
         if let Some(responses) = self.responses.take() {
-            let placed =
-                self.batch.series.iter().map(|series| self.ring.placement(series.hash64())).collect();
+            let placed = self
+                .batch
+                .series
+                .iter()
+                .map(|series| self.ring.placement(self.ring.hash_of(series)))
+                .collect();
             // Its first requests are those that were sent already, and only failures lead to others.
             self.write = QuorumWrite::grouped(placed, self.batch.series_indexes()).0;
             for (node, results) in responses {
@@ -210,8 +230,28 @@ mod tests {
 
     #[test]
     fn the_same_nodes_are_asked_as_if_each_sample_were_placed_while_the_ring_changes() {
+        assert_placed_like(batch(40), &[], &batch(40));
+    }
+
+    #[test]
+    fn named_replica_labels_change_neither_owners_nor_spares() {
+        let (plain, names) = (batch(40), ["copy".to_owned(), "replica".to_owned()]);
+        assert_placed_like(plain.clone(), &names, &plain);
+        for (name, value) in [("replica", "a"), ("replica", "b"), ("copy", "a")] {
+            let mut replica = PushBatch::clone(&plain);
+            for series in &mut replica.series {
+                *series = PushSeries::new(series.labels().with(name, value), series.samples.clone());
+            }
+            let replica = Arc::new(replica);
+            assert_placed_like(replica.clone(), &names, &plain);
+            assert_placed_like(replica.clone(), &[], &replica);
+        }
+    }
+
+    /// Checks that each sample of `pushed` goes to the nodes that all labels of the same sample of `like` lead to.
+    fn assert_placed_like(pushed: Arc<PushBatch>, replica_labels: &[String], like: &PushBatch) {
         let series = Arc::new(SeriesCache::new(ManualClock::at(0)));
-        let source = CopySource::by_numbers(batch(40), Arc::new(PeerNumbers::new(series.clone())));
+        let source = CopySource::by_numbers(pushed, Arc::new(PeerNumbers::new(series.clone())));
         let cache = OwnerCache::new(series, ManualClock::at(0));
         for (size, zones, down) in
             (2..8).flat_map(|n| (1..4).flat_map(move |z| [9, 9, 1].map(|down| (n, z, down))))
@@ -221,15 +261,11 @@ mod tests {
             );
             let usable = |m: &Member| m.name != format!("n{down}");
             let place = |at: u32| {
-                place_series(
-                    &nodes,
-                    series_key_of_hash("", source.batch.series[at as usize].hash64()),
-                    &usable,
-                )
+                place_series(&nodes, series_key_of_hash("", like.series[at as usize].hash64()), &usable)
             };
             let (mut model, first) =
                 QuorumWrite::new(source.batch.series_indexes().into_iter().map(place).collect());
-            let ring = WriteRing::new(nodes.clone(), "n0", usable).unwrap();
+            let ring = WriteRing::new(nodes.clone(), "n0", usable, replica_labels.into()).unwrap();
             let WritePlan { mut quorum, sends, .. } = ring.plan(&source, &cache);
             assert_eq!(shown(&sends), shown(&first));
             for (number, send) in sends.into_iter().enumerate() {
