@@ -12,9 +12,7 @@ use arc_swap::ArcSwapOption;
 use futures::future::join_all;
 use koios_heads::append_epochs::AppendEpochs;
 use koios_heads::shard_routing::{RoutedWrites, ShardCount};
-use koios_heads::{
-    ExemplarWrite, ExemplarWriteResult, IngestError, SampleWrite, ShardAffinity, ShardWriter, WriteResult,
-};
+use koios_heads::{ExemplarWrite, ExemplarWriteResult, IngestError, ShardAffinity, ShardWriter, WriteResult};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, METRIC_NAME, ReplicaSlot};
 use koios_node_storage::HeadShards;
@@ -27,8 +25,6 @@ use crate::actix_ext::Mailbox;
 
 /// Longest wait until a shard has stored and synced a batch.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Samples that are routed before other tasks of the thread run: less than a millisecond.
-const ROUTED_UNYIELDING: usize = 8192;
 
 /// Routes writes to the shards of this node.
 #[derive(Clone)]
@@ -163,22 +159,6 @@ impl ShardWriter for ShardRouter {
         self.start_timestamps
     }
 
-    async fn write(
-        &self,
-        writes: Vec<SampleWrite>,
-        affinity: ShardAffinity,
-    ) -> Result<WriteResult, IngestError> {
-        self.check_open()?;
-        let mut routed = RoutedWrites::new(self.shard_count(), writes.len(), affinity);
-        for write in writes {
-            if routed.len % ROUTED_UNYIELDING == ROUTED_UNYIELDING - 1 {
-                tokio::task::yield_now().await;
-            }
-            routed.add(write);
-        }
-        self.append(routed).await
-    }
-
     async fn append(&self, routed: RoutedWrites) -> Result<WriteResult, IngestError> {
         self.check_open()?;
         let RoutedWrites { parts, affinity, len, oldest, newest, has_labels, rejected, .. } = routed;
@@ -256,19 +236,34 @@ impl ShardWriter for ShardRouter {
 
 #[cfg(test)]
 mod tests {
-    use koios_heads::{SeriesId, WriteKey};
-    use koios_tsdb::HeadValue;
+    use actix::Arbiter;
+    use koios_heads::{HeadViews, SampleWrite, WriteKey};
+    use koios_model::ManualClock;
+    use koios_runtime::Tasks;
+    use koios_tsdb::{HeadValue, Shard, ShardOptions};
 
     use super::*;
+    use crate::actix_ext::Supervisor;
 
-    #[tokio::test]
+    #[actix::test]
     async fn a_write_that_the_shutdown_overtakes_is_to_be_sent_again() {
-        let router = ShardRouter::new(Vec::new());
-        let sample = SampleWrite { series: WriteKey::Id(SeriesId(1)), t: 1, v: HeadValue::Float(1.0) };
-        let mut write =
-            std::pin::pin!(router.write(vec![sample; ROUTED_UNYIELDING], ShardAffinity::BySeries));
+        let dir = tempfile::tempdir().unwrap();
+        let (options, heads) = (ShardOptions::new(dir.path(), 0), Arc::new(HeadViews::new(1)));
+        let actor = move |exit_guard| {
+            let open = || Shard::open(options.clone(), ManualClock::at(2_000)).map(|opened| opened.0);
+            ShardActor::new(0, open, &heads, Tasks::current(), exit_guard)
+        };
+        let mailbox = Mailbox::new("shard", 1);
+        // On this thread, the shard cannot respond before the test waits.
+        let supervisor = Supervisor::start(&Tasks::current(), mailbox.clone(), Arbiter::current(), actor);
+        let router = ShardRouter::new(vec![mailbox]);
+        let mut routed = RoutedWrites::new(router.shard_count(), 1, ShardAffinity::BySeries);
+        let series = WriteKey::Labels(ReplicaSlot(0), Labels::from_pairs([(METRIC_NAME, "m")]));
+        routed.add(SampleWrite { series, t: 1_000, v: HeadValue::Float(1.0) });
+        let mut write = std::pin::pin!(router.append(routed));
         assert!(futures::poll!(&mut write).is_pending());
         router.close();
         assert!(matches!(write.await, Err(IngestError::Draining)));
+        supervisor.stop();
     }
 }

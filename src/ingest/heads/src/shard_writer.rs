@@ -4,7 +4,7 @@ use koios_model::metadata::MetricMetadata;
 
 use crate::error::IngestError;
 use crate::shard_routing::{
-    ExemplarWrite, ExemplarWriteResult, RoutedWrites, SampleWrite, ShardAffinity, ShardCount, WriteResult,
+    ExemplarWrite, ExemplarWriteResult, RoutedWrites, ShardAffinity, ShardCount, WriteResult,
 };
 
 /// Writes batches to the shards of this node.
@@ -22,13 +22,6 @@ pub trait ShardWriter: Send + Sync {
     /// # Errors
     /// When a shard could not store or sync its part. Other shards may have stored theirs; it is safe to send
     /// the batch again.
-    async fn write(
-        &self,
-        writes: Vec<SampleWrite>,
-        affinity: ShardAffinity,
-    ) -> Result<WriteResult, IngestError>;
-
-    /// Writes a batch, like `write`, for a writer that has no list of its samples.
     async fn append(&self, routed: RoutedWrites) -> Result<WriteResult, IngestError>;
 
     /// Writes exemplars of existing series. They are written to the WAL, but the call does not wait for a

@@ -7,7 +7,9 @@
 /// The possible times between two ticks, milliseconds. Each divides the one before.
 const TICKS_MS: [i64; 3] = [100, 50, 10];
 /// Fewest ticks in a scrape interval.
-const TICKS_PER_INTERVAL_MIN: i64 = 100;
+const TICKS_PER_INTERVAL_MIN: i64 = 20;
+/// Shorter scrape intervals have no ticks, milliseconds.
+const INTERVAL_MIN_MS: i64 = 1000;
 /// Samples are written at every third tick.
 const TICKS_PER_WRITE: i64 = 3;
 
@@ -15,7 +17,7 @@ const TICKS_PER_WRITE: i64 = 3;
 /// have the same delay, and rates do not change.
 pub(crate) fn tick_ms(interval_ms: i64) -> i64 {
     let fits = |tick: &i64| interval_ms % tick == 0 && interval_ms / tick >= TICKS_PER_INTERVAL_MIN;
-    TICKS_MS.into_iter().find(fits).unwrap_or(1)
+    TICKS_MS.into_iter().find(fits).filter(|_| interval_ms >= INTERVAL_MIN_MS).unwrap_or(1)
 }
 
 /// When the request of the scrape that is due at `due_ms` begins: at the first tick from then on.
@@ -103,8 +105,8 @@ mod tests {
     #[test]
     fn scrapes_begin_and_are_written_together() {
         assert_eq!(
-            [60_000, 10_000, 5_000, 1_000, 15_010, 15_001, 990].map(tick_ms),
-            [100, 100, 50, 10, 10, 1, 1]
+            [60_000, 10_000, 5_000, 2_000, 1_000, 15_010, 15_001, 990].map(tick_ms),
+            [100, 100, 100, 100, 50, 10, 1, 1]
         );
         assert_eq!([1200, 1201, 1300, 16_201].map(|due| start_time(15_000, due)), [1200, 1300, 1300, 16_300]);
         assert_eq!([1305, 1499, 1501].map(|now| write_time(15_000, 1201, now)), [1500, 1500, 1800]);

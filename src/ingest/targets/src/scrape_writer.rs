@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use koios_heads::local_push::to_push_reason;
+use koios_heads::shard_routing::RoutedWrites;
 use koios_heads::{
     ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, ShardWriter, WriteKey, WriteResult,
 };
@@ -135,17 +136,14 @@ impl ScrapeWriter {
             (report, reports)
         };
         let (me, (report, mut reports)) = self.compute(series, read).await?;
-        if let Some(pause) = pause {
-            pause.await;
-        }
-        let (mut me, mut stored) = me.write().await?;
+        let (mut me, mut stored) = me.write(pause).await?;
         me.count_left_out(due, &report);
         if let Some(up) = reports.first_mut() {
             if stored.is_err() || me.refused.contains_key(&RejectReason::SeriesLimit) {
                 up.v = 0.0;
             }
             me.batch = reports;
-            let (back, written) = me.write().await?;
+            let (back, written) = me.write(None).await?;
             (me, stored) = (back, stored.and(written));
         }
         if stored.is_ok() {
@@ -189,7 +187,7 @@ impl ScrapeWriter {
     /// Writes staleness markers for all series, because the target is gone.
     pub async fn end(self: Box<Self>, at: i64) -> Step<Result<(), IngestError>> {
         let (me, ()) = self.compute(0, move |me| me.batch = me.state.on_target_removed(at)).await?;
-        me.write().await
+        me.write(None).await
     }
 
     /// Runs a step that processes about this many series, or those in the cache when they are more.
@@ -218,32 +216,38 @@ impl ScrapeWriter {
     }
 
     /// The current batch, as the storage takes it.
-    fn writes(&self) -> Vec<SampleWrite> {
-        let write = |s: &ScrapedSample| {
+    fn writes(&self) -> RoutedWrites {
+        let mut routed = RoutedWrites::new(self.setup.router.shard_count(), self.batch.len(), self.affinity);
+        for s in &self.batch {
             let value = match &s.histogram {
                 None => HeadValue::Float(s.v),
                 Some(NativeHistogram::Int(h)) => HeadValue::Histogram(h.clone()),
                 Some(NativeHistogram::Float(h)) => HeadValue::FloatHistogram(h.clone()),
             };
-            SampleWrite { series: self.key(s.series), t: s.t, v: value.with_start(s.start) }
-        };
-        self.batch.iter().map(write).collect()
+            routed.add(SampleWrite { series: self.key(s.series), t: s.t, v: value.with_start(s.start) });
+        }
+        routed
     }
 
     /// Writes the current batch. If the storage no longer knows the reference of a series, its sample is written again
     /// with labels.
-    async fn write(mut self: Box<Self>) -> Step<Result<(), IngestError>> {
+    async fn write(mut self: Box<Self>, mut pause: Option<Sleep>) -> Step<Result<(), IngestError>> {
         for _ in 0..2 {
             let count = self.batch.len();
             let (me, writes) = self.compute(count, |me| me.writes()).await?;
-            let written = match me.setup.router.write(writes, me.affinity).await {
+            // No work is left after the pause, so the scrapes of a tick reach their shard before it begins a sync.
+            if let Some(pause) = pause.take() {
+                pause.await;
+            }
+            let has_labels = writes.has_labels;
+            let written = match me.setup.router.append(writes).await {
                 Ok(written) => written,
                 Err(e) => {
                     me.count_dropped(NOT_WRITTEN, count as u64, me.batch.last().map_or(0, |sample| sample.t));
                     return Ok((me, Err(e)));
                 }
             };
-            (self, ()) = me.compute(count, move |me| me.take_result(&written)).await?;
+            (self, ()) = me.compute(count, move |me| me.take_result(&written, has_labels)).await?;
             if self.batch.is_empty() {
                 break;
             }
@@ -253,9 +257,10 @@ impl ScrapeWriter {
 
     /// Stores references and counts rejected samples. The samples whose references are no longer known become the
     /// current batch.
-    fn take_result(&mut self, written: &WriteResult) {
+    fn take_result(&mut self, written: &WriteResult, has_labels: bool) {
         let batch = std::mem::take(&mut self.batch);
-        for (sample, id) in batch.iter().zip(&written.ids).filter(|(_, id)| id.is_some()) {
+        let new_ids = if has_labels { &written.ids[..] } else { &[] };
+        for (sample, id) in batch.iter().zip(new_ids).filter(|(_, id)| id.is_some()) {
             self.state.set_reference(sample.series, id.map(|id| id.0));
         }
         self.count_written(&batch, written);
