@@ -48,9 +48,17 @@ impl Block {
     /// # Errors
     /// `BlockError` for the first problem.
     pub fn compare_checksums(&self, pace: &mut dyn FnMut(usize)) -> Result<(), BlockError> {
-        for number in self.index().select(&[])? {
-            for at in &self.index().series(number)?.chunks {
-                pace(self.segments().chunk(at)?.data.len() + size_of::<ChunkRef>());
+        let (index, mut labels, mut chunks) = (self.index(), Vec::new(), Vec::new());
+        let is_known = |symbol: u64| (1..u64::from(index.symbol_count())).contains(&symbol);
+        for number in index.select(&[])? {
+            index.numbered_series(number, &mut labels, &mut chunks)?;
+            // Symbols are sorted, so their numbers usually show that the labels are valid. Texts take far longer to read.
+            let is_sorted = index.has_numbered_symbols() && labels.windows(2).all(|w| w[0].0 < w[1].0);
+            if !is_sorted || !labels.iter().all(|label| is_known(label.0) && is_known(label.1)) {
+                index.series(number)?;
+            }
+            for at in &chunks {
+                pace(self.segments().raw_chunk(at)?.data.len() + size_of::<ChunkRef>());
             }
         }
         for name in self.index().label_names() {

@@ -60,6 +60,25 @@ impl BlockWriter {
         Ok(())
     }
 
+    /// The numbers of a name and a value, for `add_numbered`.
+    ///
+    /// # Errors
+    /// `BlockError::Write` when the block has too many symbols.
+    pub fn symbols(&mut self, (name, value): (&str, &str)) -> Result<(u32, u32), BlockError> {
+        Ok((self.index.symbol(name)?, self.index.symbol(value)?))
+    }
+
+    /// Like `add_series`, with labels from `symbols`.
+    ///
+    /// # Errors
+    /// As `add_series`, but a wrong order of series is an error of `finish`.
+    pub fn add_numbered(&mut self, labels: &[(u32, u32)], chunks: &[Chunk]) -> Result<(), BlockError> {
+        chunks.iter().try_for_each(|chunk| self.draft.add(chunk))?;
+        self.index.add_numbered(labels, &self.draft.refs)?;
+        self.draft.end_series();
+        Ok(())
+    }
+
     /// Number of series so far.
     pub fn series(&self) -> u64 {
         self.draft.written.stats.num_series

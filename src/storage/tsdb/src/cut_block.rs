@@ -77,10 +77,12 @@ pub fn sample_count_and_digest(
 ) -> Result<(u64, u64), TsdbError> {
     let (mut samples, mut digest, last) = (0, 0u64, maxt.saturating_sub(1));
     let (listed, mut columns) = (ListedSeries::new(views, &wanted.into())?, SampleColumns::default());
+    let mut chunks = Vec::new();
     for (position, series) in listed.labels.series.iter().enumerate() {
         cooperative::yield_now();
         columns.clear();
-        for chunk in listed.chunks(position, mint, last)? {
+        listed.read(position, mint, last, &mut chunks)?;
+        for chunk in chunks.drain(..) {
             chunk.read(mint, last, &mut columns)?;
         }
         let (table, pairs) = listed.labels.pairs_of(series);
@@ -113,34 +115,48 @@ pub fn cut_block(
     let Some(last) = maxt.checked_sub(1).filter(|last| *last >= mint) else { return Ok(None) };
     let listed = ListedSeries::new(views, &wanted.into())?;
     let mut writer: Option<BlockWriter> = None;
+    // For each shard and label pair, its symbols in the block once a series has needed them.
+    let mut symbols = vec![Vec::new(); views.len()];
+    let (mut found, mut chunks, mut labels) = (Vec::new(), Vec::new(), Vec::new());
     for same in LabelOrder::new(&listed.labels, None).iter() {
         cooperative::yield_now();
-        let mut parts: Vec<Vec<Chunk>> = vec![Vec::new(); same.len()];
-        for (position, part) in same.iter().zip(&mut parts) {
-            for chunk in listed.chunks(*position as usize, mint, last)? {
-                push_clipped(chunk, mint, last, part)?;
-            }
+        chunks.clear();
+        let mut parts = 0;
+        for position in same {
+            let before = chunks.len();
+            listed.read(*position as usize, mint, last, &mut found)?;
+            found.drain(..).try_for_each(|chunk| push_clipped(chunk, mint, last, &mut chunks))?;
+            parts += usize::from(chunks.len() > before);
         }
-        parts.retain(|p| !p.is_empty());
-        let chunks = match parts.len() {
+        match parts {
             0 => continue,
-            1 => parts.swap_remove(0),
-            _ => merge(parts)?,
-        };
+            1 => {}
+            _ => chunks = merge(&chunks)?,
+        }
         let writer = match &mut writer {
             Some(writer) => writer,
             None => writer.insert(BlockWriter::create(out_dir, id)?),
         };
-        writer.add_series(&listed.labels.labels_of(&listed.labels.series[same[0] as usize]), &chunks)?;
+        let (table, pairs) = listed.labels.pairs_of(&listed.labels.series[same[0] as usize]);
+        let symbols = &mut symbols[listed.locations[same[0] as usize].2 as usize];
+        symbols.resize(table.len(), None);
+        labels.clear();
+        for &pair in pairs {
+            labels.push(match &mut symbols[pair as usize] {
+                Some(known) => *known,
+                unknown => *unknown.insert(writer.symbols(table.text(pair))?),
+            });
+        }
+        writer.add_numbered(&labels, &chunks)?;
     }
     writer.map(|w| w.finish(mint, maxt, extras)).transpose().map_err(TsdbError::from)
 }
 
 /// Merges the chunks of a series that several shards have, which happens after the number of shards changed.
 /// Where two have a sample at the same time, the first shard's value is used.
-fn merge(parts: Vec<Vec<Chunk>>) -> Result<Vec<Chunk>, TsdbError> {
+fn merge(chunks: &[Chunk]) -> Result<Vec<Chunk>, TsdbError> {
     let mut all = SampleColumns::default();
-    for chunk in parts.iter().flatten() {
+    for chunk in chunks {
         chunk.read(i64::MIN, i64::MAX, &mut all)?;
     }
     let mut order: Vec<usize> = (0..all.len()).collect();
@@ -154,7 +170,7 @@ fn merge(parts: Vec<Vec<Chunk>>) -> Result<Vec<Chunk>, TsdbError> {
 /// The series of a cut, in the order of their shards. Reading them needs no lock of an index.
 #[derive(Default)]
 struct ListedSeries {
-    /// Without chunks.
+    /// Without chunks. All series of a shard have the same table.
     labels: InternedList,
     /// Reference, cell and shard of each series.
     locations: Vec<(u64, u32, u32)>,
@@ -189,16 +205,16 @@ impl ListedSeries {
         Ok(listed)
     }
 
-    /// The chunks of the series at a position that overlap `mint..=last`.
-    fn chunks(&self, position: usize, mint: i64, last: i64) -> Result<Vec<Chunk>, TsdbError> {
-        let ((id, cell, shard), mut found) = (self.locations[position], Vec::new());
+    /// Adds the chunks of the series at a position that overlap `mint..=last`.
+    fn read(&self, position: usize, mint: i64, last: i64, out: &mut Vec<Chunk>) -> Result<(), TsdbError> {
+        let (id, cell, shard) = self.locations[position];
         let (pages, rule) = &self.shards[shard as usize];
         let state = pages[cell as usize / PAGE].cell(cell as usize).lock();
         // The cell may belong to another series by now. Then this one has no samples any more.
         if state.id == id {
-            state.read(mint, last, VisibleBatches::ALL, *rule, &mut found)?;
+            state.read(mint, last, VisibleBatches::ALL, *rule, out)?;
         }
-        Ok(found)
+        Ok(())
     }
 }
 

@@ -95,8 +95,8 @@ impl MergeIndexWriter {
     /// `BlockError::Write` when the series does not sort after the previous one, its labels are not sorted, its
     /// chunks overlap, or a symbol does not exist; `Io`.
     pub fn add_series(&mut self, labels: &[(u32, u32)], chunks: &[ChunkRef]) -> Result<(), BlockError> {
-        self.check(labels, chunks)?;
-        labels.clone_into(self.last.get_or_insert_default());
+        self.check_labels(labels)?;
+        self.check_order(labels, chunks)?;
         let mut encoded = std::mem::take(&mut self.scratch);
         encode_chunks(&mut encoded, chunks);
         self.append(labels, &encoded)?;
@@ -129,7 +129,7 @@ impl MergeIndexWriter {
         Ok(())
     }
 
-    fn check(&self, labels: &[(u32, u32)], chunks: &[ChunkRef]) -> Result<(), BlockError> {
+    fn check_labels(&self, labels: &[Label]) -> Result<(), BlockError> {
         let known = |n: u32| (1..self.symbols.count).contains(&n);
         let sorted = labels.windows(2).all(|w| w[0].0 < w[1].0);
         if !sorted || !labels.iter().all(|(name, value)| known(*name) && known(*value)) {
@@ -137,6 +137,11 @@ impl MergeIndexWriter {
                 "labels {labels:?} are not sorted, empty or not announced"
             )));
         }
+        Ok(())
+    }
+
+    /// Checks that a series sorts after that of the last call, and that its chunks ascend.
+    pub(super) fn check_order(&mut self, labels: &[Label], chunks: &[ChunkRef]) -> Result<(), BlockError> {
         let after = self.last.as_ref().is_none_or(|last| last.as_slice() < labels);
         if !after || !in_order(chunks) {
             let mut named = Vec::with_capacity(labels.len());
@@ -145,6 +150,7 @@ impl MergeIndexWriter {
             }
             return Err(out_of_order(&Labels::from_sorted(named), after));
         }
+        labels.clone_into(self.last.get_or_insert_default());
         Ok(())
     }
 
@@ -283,6 +289,18 @@ mod tests {
         assert_eq!(a.len() as u64, size);
         assert!(a == b);
         assert_eq!(fs::read_dir(&two).unwrap().count(), 1, "no spool is left");
+    }
+
+    #[test]
+    fn series_with_provisional_numbers_must_be_in_the_order_of_their_texts() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut w = IndexWriter::create(dir.path()).unwrap();
+        for value in ["n", "m"] {
+            let label = (w.symbol("__name__").unwrap(), w.symbol(value).unwrap());
+            w.add_numbered(&[label], &[]).unwrap();
+        }
+        let e = w.finish().unwrap_err().to_string();
+        assert!(e.contains("series m does not sort after"), "{e}");
     }
 
     #[test]

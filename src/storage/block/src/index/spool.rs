@@ -3,11 +3,11 @@
 //! A spool is written once, then mapped, and has no name from then on. Postings are collected in runs of a limited size.
 //! Series come in ascending order, so the list of a label is its lists in all runs, one after the other.
 
-use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
+use hashbrown::HashMap;
 use koios_chunk::varint::put_uvarint;
 
 use crate::decoder::BlockDecoder;
@@ -70,6 +70,7 @@ impl PostingsSpool {
         Self { dir: dir.to_path_buf(), run, run_entries: 0, run_bytes_max, spooled: Vec::new(), entries: 0 }
     }
 
+    #[inline]
     pub(super) fn push(&mut self, label: Label, series: u32) -> Result<(), BlockError> {
         self.run.entry(label).or_default().extend_from_slice(&series.to_be_bytes());
         self.run_entries += 1;
@@ -78,6 +79,7 @@ impl PostingsSpool {
         if is_full { self.end_run() } else { Ok(()) }
     }
 
+    #[cold]
     fn end_run(&mut self) -> Result<(), BlockError> {
         let mut lists = Vec::from_iter(self.run.drain());
         lists.sort_unstable_by_key(|(label, _)| *label);

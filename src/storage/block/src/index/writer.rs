@@ -4,11 +4,11 @@
 //! written to a spool file with provisional symbol numbers. At the end they are passed to a `MergeIndexWriter` with the
 //! final ones. Memory: the symbols. Unsorted series and unsorted or overlapping chunks are refused.
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
+use hashbrown::HashMap;
 use koios_chunk::varint::{put_bytes, put_uvarint, put_varint};
 use koios_model::Labels;
 use koios_model::failpoint::{self, FailpointWriter};
@@ -55,18 +55,34 @@ impl IndexWriter {
             return Err(out_of_order(labels, after));
         }
         self.last = Some(labels.clone());
+        let mut numbered = Vec::with_capacity(labels.len());
+        for (name, value) in labels {
+            numbered.push((self.symbol(name)?, self.symbol(value)?));
+        }
+        self.add_numbered(&numbered, chunks)
+    }
+
+    /// Like `add_series`, with numbers from `symbol`. Only `finish` can tell whether the series are in order.
+    pub(crate) fn add_numbered(
+        &mut self,
+        labels: &[(u32, u32)],
+        chunks: &[ChunkRef],
+    ) -> Result<(), BlockError> {
+        if !in_order(chunks) {
+            return Err(BlockError::Write(format!("chunks {chunks:?} are not in time order")));
+        }
         self.entry.clear();
         put_uvarint(&mut self.entry, labels.len() as u64);
-        for text in labels.iter().flat_map(<[&str; 2]>::from) {
-            let symbol = self.symbol(text)?;
-            put_uvarint(&mut self.entry, symbol.into());
+        for &(name, value) in labels {
+            put_uvarint(&mut self.entry, name.into());
+            put_uvarint(&mut self.entry, value.into());
         }
         encode_chunks(&mut self.chunks, chunks);
         put_bytes(&mut self.entry, &self.chunks);
         self.spool.write(&self.entry)
     }
 
-    fn symbol(&mut self, text: &str) -> Result<u32, BlockError> {
+    pub(crate) fn symbol(&mut self, text: &str) -> Result<u32, BlockError> {
         if let Some(&n) = self.symbols.get(text) {
             return Ok(n);
         }
@@ -96,6 +112,7 @@ impl IndexWriter {
             for _ in 0..d.uvarint()? {
                 labels.push((renumber[d.uvarint()? as usize], renumber[d.uvarint()? as usize]));
             }
+            index.check_order(&labels, &[])?;
             index.append(&labels, d.bytes()?)?;
             behind.passed(d.offset());
         }
