@@ -261,6 +261,7 @@ impl BlockUploaderSetup {
                 tracing::warn!(err = %e, "could not truncate the WAL; will retry after the next block");
             }
         }
+        koios_runtime::allocator::return_free_memory();
         report.blocks.extend(made);
         Ok(())
     }

@@ -29,8 +29,9 @@ const PIECES_MIN: usize = 3;
 const MAPPED_MIN: i32 = 512 << 10;
 /// Free memory that the end of a heap may have before it is returned at once, bytes. The scrapes that are written
 /// together free several megabytes, which the next ones need again.
-#[cfg(target_env = "gnu")]
 const KEPT_MAX: i32 = 8 << 20;
+/// The same from a `trim` until the next look. `malloc_trim` shortens only the first heap; the others shrink in `free`.
+const KEPT_AFTER_TRIM: i32 = 1 << 20;
 /// How often an allocation that the system refuses is tried again, and the pause before.
 const RETRIES: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
@@ -106,7 +107,7 @@ pub(crate) fn is_short() -> bool {
 }
 
 /// Has the free memory of the process returned to the system soon.
-pub(crate) fn return_free_memory() {
+pub fn return_free_memory() {
     WANTED.store(true, Ordering::Relaxed);
 }
 
@@ -121,12 +122,18 @@ pub fn prepare() {
 pub fn start_trimming(tasks: &Tasks) {
     let run = |()| async {
         let (mut schedule, mut load) = (TrimSchedule::default(), RecentLoad::default());
+        let mut has_trimmed = true;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
+            if has_trimmed {
+                keep_at_most(KEPT_MAX);
+            }
             restore_reserve();
             let used = crate::free_memory::used_bytes();
             let has_finished = load.has_ended(cpu_time());
-            if schedule.is_due(used, WANTED.swap(false, Ordering::Relaxed) || has_finished) {
+            has_trimmed = schedule.is_due(used, WANTED.swap(false, Ordering::Relaxed) || has_finished);
+            if has_trimmed {
+                keep_at_most(KEPT_AFTER_TRIM);
                 trim();
                 schedule.record(used, crate::free_memory::used_bytes());
             }
@@ -165,8 +172,14 @@ fn configure() {
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, heaps);
         libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_MIN);
-        libc::mallopt(libc::M_TRIM_THRESHOLD, KEPT_MAX);
     }
+    keep_at_most(KEPT_MAX);
+}
+
+#[cfg(target_env = "gnu")]
+fn keep_at_most(bytes: i32) {
+    // SAFETY: `mallopt` takes numbers. Other threads only compare with this one, and either value is valid.
+    unsafe { libc::mallopt(libc::M_TRIM_THRESHOLD, bytes) };
 }
 
 /// Returns free memory to the system now. It waits for the locks of the heaps.
@@ -179,6 +192,9 @@ pub fn trim() {
 /// Other C libraries return free memory by themselves or not at all.
 #[cfg(not(target_env = "gnu"))]
 fn configure() {}
+
+#[cfg(not(target_env = "gnu"))]
+fn keep_at_most(_: i32) {}
 
 #[cfg(not(target_env = "gnu"))]
 pub fn trim() {}

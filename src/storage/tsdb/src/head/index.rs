@@ -3,7 +3,7 @@
 //! A label pair (name and value) is interned once and has a number; the labels of a series are a sorted list of
 //! these numbers. Postings list *ordinals*, which are positions in `series`. Ordinals ascend with the series
 //! references, so a new series is always appended at the end of its postings. A removed series leaves a gap: an
-//! entry without cell and labels. When there are more gaps than series, the series are renumbered, which
+//! entry without cell and labels. When more than a fifth are gaps, the series are renumbered, which
 //! changes `epoch`.
 //!
 //! Invariants: `series` is sorted by reference; postings are strictly ascending; a pair without series is
@@ -174,11 +174,11 @@ impl HeadIndex {
         had
     }
 
-    /// The series without gaps, when there are more gaps than series and more than `gaps_max`. Their order stays. The
+    /// The series without gaps, when more than a fifth and more than `gaps_max` are gaps. Their order stays. The
     /// postings must have been pruned. This takes long, and changes nothing so that readers can go on.
     pub(crate) fn renumbered(&self, gaps_max: usize) -> Option<Numbering> {
         let left = self.series.len() - self.gaps;
-        if self.gaps <= gaps_max.max(left) {
+        if self.gaps <= gaps_max.max(left / 4) {
             return None;
         }
         let mut table = LabelTable::clone(&self.pairs);

@@ -4,7 +4,7 @@
 //! and the series' position in the index. References are mapped to cells through pages of 256, labels through a
 //! hash table of cells. Invariant: a cell in use is in both maps, and its `id` is the reference.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use hashbrown::{HashMap, HashTable};
 use koios_model::{Labels, ReplicaSlot};
@@ -71,6 +71,9 @@ const GAPS_MAX: usize = 4096;
 const NONE: u32 = u32::MAX;
 /// References per page of the map.
 const REFS: u64 = 256;
+
+/// Stands for each page without a series. Nothing is written to it.
+static EMPTY_PAGE: LazyLock<Arc<SeriesPage>> = LazyLock::new(|| Arc::new(SeriesPage::new()));
 
 #[derive(Default)]
 pub(super) struct SeriesTable {
@@ -239,9 +242,13 @@ impl SeriesTable {
     /// Adds a series with its label pairs to the index, and prepares the memory for its samples.
     pub(super) fn register(&mut self, index: &mut HeadIndex, cell: u32, slot: ReplicaSlot, pairs: &[PairId]) {
         while self.pages.len() * PAGE < self.hot.len() {
-            let page = Arc::new(SeriesPage::new());
-            self.pages.push(page.clone());
-            index.pages.push(page);
+            self.pages.push(EMPTY_PAGE.clone());
+            index.pages.push(EMPTY_PAGE.clone());
+        }
+        let page = cell as usize / PAGE;
+        if Arc::ptr_eq(&self.pages[page], &EMPTY_PAGE) {
+            self.pages[page] = Arc::new(SeriesPage::new());
+            index.pages[page] = self.pages[page].clone();
         }
         self.series(cell).reset(self.hot[cell as usize].id);
         let hot = &mut self.hot[cell as usize];
@@ -269,8 +276,19 @@ impl SeriesTable {
                 self.release(cell);
             }
         }
+        self.free_pages(&mut index, dead);
         drop(index);
         self.trim_refs();
+    }
+
+    /// Frees the pages of these cells that have no series left.
+    fn free_pages(&mut self, index: &mut HeadIndex, cells: &[u32]) {
+        for same in cells.chunk_by(|a, b| *a as usize / PAGE == *b as usize / PAGE) {
+            let page = same[0] as usize / PAGE;
+            if self.hot[page * PAGE..].iter().take(PAGE).all(|hot| hot.id == 0) {
+                (self.pages[page], index.pages[page]) = (EMPTY_PAGE.clone(), EMPTY_PAGE.clone());
+            }
+        }
     }
 
     /// Renumbers the index once it has many gaps.
@@ -287,6 +305,29 @@ impl SeriesTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_page_has_memory_only_while_it_has_a_series() {
+        let (mut t, mut index) = (SeriesTable::default(), HeadIndex::default());
+        let pairs = [index.intern("a", "b")];
+        let add = |t: &mut SeriesTable, index: &mut HeadIndex, id: u64| {
+            let cell = t.restore(id, id * 7);
+            t.register(index, cell, ReplicaSlot(0), &pairs);
+            cell
+        };
+        let are_empty =
+            |pages: &[Arc<SeriesPage>]| [0, 1, 2].map(|at: usize| Arc::ptr_eq(&pages[at], &EMPTY_PAGE));
+        let cells: Vec<u32> = (1..=600).map(|id| add(&mut t, &mut index, id)).collect();
+        for &cell in &cells[1..] {
+            t.release(cell);
+        }
+        t.free_pages(&mut index, &cells[1..]);
+        assert_eq!([are_empty(&t.pages), are_empty(&index.pages)], [[false, true, true]; 2]);
+        let cell = add(&mut t, &mut index, 601);
+        assert_eq!([are_empty(&t.pages), are_empty(&index.pages)], [[false, true, false]; 2]);
+        let ids = [0, cell - PAGE as u32, cell].map(|cell| index.cell(cell).unwrap().lock().id);
+        assert_eq!(ids, [1, 0, 601]);
+    }
 
     #[test]
     fn references_come_and_go() {
