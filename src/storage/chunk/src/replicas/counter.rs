@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use koios_model::SampleColumns;
 use koios_model::histogram::{CounterReset, FloatHistogram};
+use koios_model::{Sample, SampleColumns};
 
 use crate::{Chunk, ChunkError, Encoding};
 
@@ -87,25 +87,33 @@ impl CounterTotals {
     /// # Errors
     /// When a chunk is damaged.
     pub fn of(chunks: &[&Chunk]) -> Result<Self, ChunkError> {
-        let is_raw = chunks.iter().all(|chunk| chunk.encoding != Encoding::Aggregate);
-        let mut totals = Self::default();
-        let mut one = SampleColumns::default();
+        Self::with_buffers(chunks.iter().copied(), SampleColumns::default(), &mut SampleColumns::default())
+    }
+
+    /// Like `of`, with empty columns for the result, and columns for one chunk at a time.
+    pub(super) fn with_buffers<'c>(
+        chunks: impl Iterator<Item = &'c Chunk> + Clone,
+        samples: SampleColumns,
+        one: &mut SampleColumns,
+    ) -> Result<Self, ChunkError> {
+        let is_raw = chunks.clone().all(super::is_raw);
+        let mut totals = Self { samples, last: None, lacks_raw: false };
         for chunk in chunks {
             one.clear();
             if chunk.encoding == Encoding::Aggregate {
-                chunk.read_counter(&mut one)?;
+                chunk.read_counter(one)?;
             } else {
-                chunk.read(i64::MIN, i64::MAX, &mut one)?;
+                chunk.read(i64::MIN, i64::MAX, one)?;
             }
             if one.histograms.is_none() && totals.samples.histograms.is_none() && !totals.lacks_raw {
-                totals.add_floats(&one);
+                totals.add_floats(one);
                 continue;
             }
             for (i, &t) in one.times.iter().enumerate() {
                 if !is_raw || one.histogram(i).is_none() {
-                    totals.add(t, Value::at(&one, i));
+                    totals.add(t, Value::at(one, i));
                 } else if totals.samples.times.last().is_none_or(|last| *last < t) {
-                    totals.samples.push_from(&one, i);
+                    totals.samples.push_from(one, i);
                 }
             }
             let ends_with_raw = matches!(one.times[..], [.., a, b] if a == b);
@@ -135,23 +143,31 @@ impl CounterTotals {
 
     /// Like `add` for each sample, where these and all earlier ones are floats.
     fn add_floats(&mut self, floats: &SampleColumns) {
-        let mut last = self.last_float();
-        let SampleColumns { times, values, .. } = &mut self.samples;
-        let mut end = times.last().copied().zip(values.last().copied());
-        for (&t, &v) in floats.times.iter().zip(&floats.values) {
-            if v.is_nan() || end.is_some_and(|(time, _)| t < time) {
-                continue;
-            }
-            if end.is_none_or(|(time, _)| time < t) {
-                let total =
-                    end.zip(last).map_or(v, |((_, total), last)| total + if v < last { v } else { v - last });
-                times.push(t);
-                values.push(total);
-                end = Some((t, total));
-            }
-            last = Some(v);
+        let mut numbers = floats.iter().filter(|sample| !sample.v.is_nan());
+        if self.samples.is_empty()
+            && let Some(first) = numbers.next()
+        {
+            self.add(first.t, Value::Float(first.v));
         }
-        self.last = last.map(Value::Float);
+        let Some(mut last) = self.last_float() else { return };
+        let SampleColumns { times, values, .. } = &mut self.samples;
+        let mut len = times.len();
+        let (mut end, mut total) = (times[len - 1], values[len - 1]);
+        times.resize(len + floats.len(), 0);
+        values.resize(times.len(), 0.0);
+        let (new_times, totals) = (&mut times[..], &mut values[..]);
+        for Sample { t, v } in numbers {
+            if t > end {
+                total += if v < last { v } else { v - last };
+                (new_times[len], totals[len]) = (t, total);
+                (len, end, last) = (len + 1, t, v);
+            } else if t == end {
+                last = v;
+            }
+        }
+        times.truncate(len);
+        values.truncate(len);
+        self.last = Some(Value::Float(last));
     }
 
     pub(super) fn last_raw(&self) -> Option<Value> {

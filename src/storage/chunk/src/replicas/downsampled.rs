@@ -1,5 +1,6 @@
 //! Reads downsampled chunks as samples, and finds what a chunk does not store: its resolution and its first raw time.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use koios_model::SampleColumns;
@@ -77,6 +78,11 @@ pub fn resolution(chunk: &Chunk) -> Result<i64, ChunkError> {
     if chunk.encoding == Encoding::Aggregate { window_length(chunk) } else { Ok(0) }
 }
 
+/// The greatest `resolution` of the chunks.
+pub(super) fn coarsest<'c>(mut chunks: impl Iterator<Item = &'c Chunk>) -> Result<i64, ChunkError> {
+    chunks.try_fold(0, |coarsest, chunk| Ok(resolution(chunk)?.max(coarsest)))
+}
+
 /// An hour if the windows end with full hours and one of them may be longer than five minutes.
 fn window_length(chunk: &Chunk) -> Result<i64, ChunkError> {
     // The last window ends with the last sample, at any time.
@@ -84,44 +90,56 @@ fn window_length(chunk: &Chunk) -> Result<i64, ChunkError> {
     if !fits(chunk.min_time) {
         return Ok(FIVE_MINUTES);
     }
-    let mut times = vec![first_raw_time(chunk)?];
+    let (mut last, mut all_fit, mut has_long) = (first_raw_time(chunk)?, true, false);
+    let mut add = |t: i64| {
+        all_fit &= fits(t);
+        has_long |= window_end(t, FIVE_MINUTES).abs_diff(last) > FIVE_MINUTES as u64;
+        last = t;
+    };
     match chunk.aggregate(Aggregate::Count)?.filter(|counts| counts.encoding == Encoding::Xor) {
         Some(counts) => {
             for sample in XorIter::new(&counts.data)?.take(TELLING_WINDOWS) {
-                times.push(sample?.t);
+                add(sample?.t);
             }
         }
-        None => times.push(chunk.min_time),
+        None => add(chunk.min_time),
     }
-    let is_long = |pair: &[i64]| window_end(pair[1], FIVE_MINUTES).abs_diff(pair[0]) > FIVE_MINUTES as u64;
-    let is_hourly = times[1..].iter().all(|t| fits(*t)) && times.windows(2).any(is_long);
-    Ok(if is_hourly { HOUR } else { FIVE_MINUTES })
+    Ok(if all_fit && has_long { HOUR } else { FIVE_MINUTES })
 }
 
-/// Reads raw and downsampled chunks that are in time order and do not overlap.
-pub(super) fn read(chunks: &[Chunk], options: &ReadOptions) -> Result<SampleColumns, ChunkError> {
+/// Reads raw and downsampled chunks that are in time order and do not overlap. The result replaces `out`.
+pub(super) fn read(
+    chunks: &[Cow<'_, Chunk>],
+    options: &ReadOptions,
+    scratch: &mut SampleColumns,
+    out: &mut SampleColumns,
+) -> Result<(), ChunkError> {
+    out.clear();
     let is_instant = options.lookback_ms > 0;
     let aggregate = match options.aggregate {
         ChunkAggregate::Single(Aggregate::Counter) => {
-            return Ok(CounterTotals::of(&Vec::from_iter(chunks))?.samples);
+            let chunks = chunks.iter().map(Cow::as_ref);
+            *out = CounterTotals::with_buffers(chunks, std::mem::take(out), scratch)?.samples;
+            return Ok(());
         }
         // An instant selector takes one value of the window, whatever is done with it afterwards.
         ChunkAggregate::Single(Aggregate::Count | Aggregate::Sum) if is_instant => ChunkAggregate::Average,
         other => other,
     };
-    let mut out = SampleColumns::default();
     for chunk in chunks {
         if is_instant && resolution(chunk)? > options.lookback_ms {
-            repeat_windows(chunk, aggregate, options.lookback_ms, &mut out)?;
+            repeat_windows(chunk, aggregate, options.lookback_ms, out)?;
             continue;
         }
         if options.is_weighted && chunk.encoding == Encoding::Aggregate {
             out.weights.resize(out.len(), 1.0);
-            out.weights.extend(column(chunk, Aggregate::Count)?.values);
+            scratch.clear();
+            append_column(chunk, Aggregate::Count, scratch)?;
+            out.weights.extend(&scratch.values);
         }
-        decode(chunk, aggregate, &mut out)?;
+        decode(chunk, aggregate, scratch, out)?;
     }
-    Ok(out)
+    Ok(())
 }
 
 /// Repeats the value of each window within that window, so that an instant selector finds it at any time.
@@ -133,7 +151,7 @@ fn repeat_windows(
 ) -> Result<(), ChunkError> {
     let (resolution, first) = (resolution(chunk)?, first_raw_time(chunk)?);
     let mut windows = SampleColumns::default();
-    decode(chunk, aggregate, &mut windows)?;
+    decode(chunk, aggregate, &mut SampleColumns::default(), &mut windows)?;
     for (i, &end) in windows.times.iter().enumerate() {
         let after_last = out.times.last().map_or(i64::MIN, |t| t.saturating_add(1));
         let from = window_start(end, resolution).max(first).max(after_last);
@@ -147,40 +165,44 @@ fn repeat_windows(
 /// One aggregate of a downsampled chunk; empty if the chunk lacks it. Not for the counter.
 pub(super) fn column(chunk: &Chunk, which: Aggregate) -> Result<SampleColumns, ChunkError> {
     let mut out = SampleColumns::default();
-    decode(chunk, ChunkAggregate::Single(which), &mut out)?;
+    append_column(chunk, which, &mut out)?;
     Ok(out)
 }
 
+fn append_column(chunk: &Chunk, which: Aggregate, out: &mut SampleColumns) -> Result<(), ChunkError> {
+    chunk.aggregate(which)?.map_or(Ok(()), |part| part.read(i64::MIN, i64::MAX, out))
+}
+
 /// Appends the samples of a raw chunk, or one value for each window of a downsampled one. Not for the counter.
-pub(super) fn decode(
+fn decode(
     chunk: &Chunk,
     aggregate: ChunkAggregate,
+    scratch: &mut SampleColumns,
     out: &mut SampleColumns,
 ) -> Result<(), ChunkError> {
     match aggregate {
         _ if chunk.encoding != Encoding::Aggregate => chunk.read(i64::MIN, i64::MAX, out),
-        ChunkAggregate::Single(which) => {
-            chunk.aggregate(which)?.map_or(Ok(()), |part| part.read(i64::MIN, i64::MAX, out))
-        }
-        ChunkAggregate::Average => append_averages(chunk, out),
+        ChunkAggregate::Single(which) => append_column(chunk, which, out),
+        ChunkAggregate::Average => append_averages(chunk, scratch, out),
     }
 }
 
-fn append_averages(chunk: &Chunk, out: &mut SampleColumns) -> Result<(), ChunkError> {
-    let (counts, sums) = (column(chunk, Aggregate::Count)?, column(chunk, Aggregate::Sum)?);
-    if counts.times != sums.times {
+fn append_averages(
+    chunk: &Chunk,
+    counts: &mut SampleColumns,
+    out: &mut SampleColumns,
+) -> Result<(), ChunkError> {
+    let from = out.len();
+    counts.clear();
+    append_column(chunk, Aggregate::Count, counts)?;
+    append_column(chunk, Aggregate::Sum, out)?;
+    if counts.times != out.times[from..] {
         let what = "counts and sums of a downsampled chunk have different times";
         return Err(ChunkError::Damaged { sample: 0, what });
     }
-    for (i, (&t, &count)) in counts.times.iter().zip(&counts.values).enumerate() {
-        match sums.histogram(i) {
-            None => out.push(t, sums.values[i] / count),
-            Some(sum) => {
-                let mut mean = (**sum).clone();
-                mean.div(count);
-                out.push_histogram(t, Arc::new(mean));
-            }
-        }
+    out.values[from..].iter_mut().zip(&counts.values).for_each(|(sum, count)| *sum /= count);
+    for (sum, count) in out.histograms.iter_mut().flat_map(|all| &mut all[from..]).zip(&counts.values) {
+        sum.iter_mut().for_each(|sum| Arc::make_mut(sum).div(*count));
     }
     Ok(())
 }

@@ -9,14 +9,13 @@ use std::sync::Arc;
 use koios_model::histogram::{CounterReset, FloatHistogram};
 use koios_model::{ReplicaSlot, SampleColumns, is_stale};
 
-use super::{ALL_TIME, Replica, Replicas, SAMPLES_PER_CHUNK, overlap};
-use crate::{Chunk, ChunkError, Encoding};
+use super::reader::{ReplicaChunk, decode};
+use super::runs::{Run, Runs, append, count_while, has_nan, is_plain};
+use super::{ALL_TIME, Replica, SAMPLES_PER_CHUNK, is_raw, overlap};
+use crate::{Chunk, ChunkError};
 
 /// Runs with fewer samples in their common time are never taken for two observers.
 const APART_SAMPLES_MIN: usize = 3;
-
-type Part<'a> = (Replica, &'a [Chunk]);
-type Run = (ReplicaSlot, SampleColumns);
 
 /// Whether two replicas sample at the same times: slots of one target, or copies from one other producer.
 #[inline]
@@ -42,53 +41,11 @@ pub fn wins(a: (ReplicaSlot, f64), b: (ReplicaSlot, f64), is_up: bool) -> bool {
     if a.0 != b.0 { a.0 < b.0 } else { a.1.to_bits() > b.1.to_bits() }
 }
 
-/// The raw samples of each observer.
-pub(super) fn runs(replicas: &Replicas, is_up: bool) -> Result<Vec<SampleColumns>, ChunkError> {
-    let parts: Vec<Part<'_>> = replicas.parts().collect();
-    let mut runs = Vec::new();
-    for observer in parts.chunk_by(|a, b| is_one_observer(a.0, b.0)) {
-        if observer[0].0.slot.is_foreign() {
-            let united = unite(observer.iter().copied(), is_up)?;
-            for lane in overlap::lanes(&united) {
-                runs.push(decode(lane, ALL_TIME)?);
-            }
-        } else {
-            let mut run = SampleColumns::default();
-            read_slots(observer.iter().copied(), is_up, i64::MIN, i64::MAX, &mut run)?;
-            runs.push(run);
-        }
-    }
-    Ok(runs)
-}
-
-/// Appends the raw samples in `[mint, maxt]` of one observer to `out`.
-pub(super) fn read_slots<'a>(
-    parts: impl Iterator<Item = Part<'a>>,
-    is_up: bool,
-    mint: i64,
-    maxt: i64,
-    out: &mut SampleColumns,
-) -> Result<(), ChunkError> {
-    let mut runs = Vec::new();
-    for (replica, chunks) in parts {
-        for lane in overlap::lanes(chunks.iter().filter(|c| is_raw(c) && c.overlaps(mint, maxt))) {
-            runs.push((replica.slot, decode(lane, (mint, maxt))?));
-        }
-    }
-    runs.retain(|(_, run)| !run.is_empty());
-    merge(&runs, is_up, out);
-    Ok(())
-}
-
 /// The raw chunks of one observer in time order. Only chunks that overlap are encoded again.
 ///
 /// Chunks of another producer still overlap if they turn out to be those of two servers with the same labels.
-pub(super) fn unite<'a>(
-    parts: impl Iterator<Item = Part<'a>>,
-    is_up: bool,
-) -> Result<Vec<Chunk>, ChunkError> {
-    let with_slot = |(replica, chunks): Part<'a>| chunks.iter().map(move |chunk| (replica.slot, chunk));
-    let mut all: Vec<(ReplicaSlot, &Chunk)> = parts.flat_map(with_slot).filter(|(_, c)| is_raw(c)).collect();
+pub(super) fn unite(chunks: &[ReplicaChunk<'_>], is_up: bool) -> Result<Vec<Chunk>, ChunkError> {
+    let mut all = Vec::from_iter(chunks.iter().filter(|(_, c)| is_raw(c)).map(|(of, c)| (of.slot, *c)));
     all.sort_by_key(|(_, chunk)| (chunk.min_time, chunk.max_time));
     let mut out = Vec::with_capacity(all.len());
     let mut last_slot = None;
@@ -102,18 +59,20 @@ pub(super) fn unite<'a>(
         let mut slots: Vec<ReplicaSlot> = group.iter().map(|(slot, _)| *slot).collect();
         slots.sort_unstable();
         slots.dedup();
-        let mut runs = Vec::new();
+        let mut runs = Runs::default();
         for slot in slots {
             for lane in overlap::lanes(group.iter().filter(|(of, _)| *of == slot).map(|(_, chunk)| *chunk)) {
-                runs.push((slot, decode(lane, ALL_TIME)?));
+                decode(lane.into_iter(), ALL_TIME, runs.add(slot))?;
             }
         }
-        if slot.is_foreign() && runs[1..].iter().any(|(_, run)| are_apart(&runs[0].1.times, &run.times)) {
+        let runs = runs.all();
+        let is_apart = |run: &Run| are_apart(&runs[0].samples.times, &run.samples.times);
+        if slot.is_foreign() && runs[1..].iter().any(is_apart) {
             out.extend(group.iter().map(|(_, chunk)| (*chunk).clone()));
             continue;
         }
         let mut merged = SampleColumns::default();
-        merge(&runs, is_up, &mut merged);
+        merge(runs, is_up, &mut merged);
         out.extend(crate::encode(&merged, SAMPLES_PER_CHUNK));
     }
     Ok(out)
@@ -131,46 +90,48 @@ fn are_apart(a: &[i64], b: &[i64]) -> bool {
     fewer >= APART_SAMPLES_MIN && a.len().max(b.len()) <= 2 * fewer && 2 * common < fewer
 }
 
-fn is_raw(chunk: &Chunk) -> bool {
-    chunk.encoding != Encoding::Aggregate
-}
-
-fn decode(lane: Vec<&Chunk>, range: (i64, i64)) -> Result<SampleColumns, ChunkError> {
-    let mut run = SampleColumns::default();
-    lane.into_iter().try_for_each(|chunk| chunk.read(range.0, range.1, &mut run))?;
-    Ok(run)
-}
-
 /// Merges sorted runs into `out`.
-fn merge(runs: &[Run], is_up: bool, out: &mut SampleColumns) {
-    let is_plain = |c: &SampleColumns| c.histograms.is_none() && c.starts.is_none();
-    if let [(_, only)] = runs
-        && is_plain(only)
-        && is_plain(out)
-    {
-        out.times.extend_from_slice(&only.times);
-        out.values.extend_from_slice(&only.values);
-        return;
+pub(super) fn merge(runs: &mut [Run], is_up: bool, out: &mut SampleColumns) {
+    let are_plain = runs.iter().all(|run| is_plain(&run.samples));
+    let time = |run: &Run| run.samples.times.get(run.at).copied();
+    let sample = |run: &Run| (run.slot, run.samples.values[run.at]);
+    let (mut last_run, mut count) = (None, usize::MAX);
+    while let Some(t) = runs.iter().filter_map(time).min() {
+        let present = runs.iter().enumerate().filter(|(_, run)| time(run) == Some(t));
+        let best = present.reduce(|a, b| if wins(sample(b.1), sample(a.1), is_up) { b } else { a });
+        let Some((number, best)) = best else { return };
+        if are_plain {
+            // The look ahead grows with its success, so that the time stays linear where runs alternate.
+            let most = count.saturating_mul(4).min(best.samples.len() - best.at);
+            let others = runs[..number].iter().chain(&runs[number + 1..]);
+            count = others.fold(most, |most, other| count_kept(best, other, most, is_up).max(1));
+            append(&best.samples, best.at..best.at + count, out);
+        } else {
+            count = 1;
+            push(out, &best.samples, best.at, last_run.replace(number) == Some(number));
+        }
+        runs.iter_mut().filter(|run| time(run) == Some(t)).for_each(|run| run.at += count);
     }
-    let mut at = vec![0usize; runs.len()];
-    let mut last_run = None;
-    while let Some(t) = runs.iter().zip(&at).filter_map(|((_, c), i)| c.times.get(*i)).min().copied() {
-        let mut best: Option<((ReplicaSlot, f64), usize)> = None;
-        for (run, ((slot, c), i)) in runs.iter().zip(&at).enumerate() {
-            if c.times.get(*i) == Some(&t) {
-                let candidate = (*slot, c.values[*i]);
-                if best.is_none_or(|(b, _)| wins(candidate, b, is_up)) {
-                    best = Some((candidate, run));
-                }
-            }
-        }
-        if let Some((_, run)) = best {
-            push(out, &runs[run].1, at[run], last_run.replace(run) == Some(run));
-        }
-        for ((_, c), i) in runs.iter().zip(&mut at) {
-            *i += usize::from(c.times.get(*i) == Some(&t));
-        }
+}
+
+/// How many of the next floats of `run` are all before those of `other`, or all kept at the same times. At most `most`.
+fn count_kept(run: &Run, other: &Run, most: usize, is_up: bool) -> usize {
+    let (times, values) = (&run.samples.times[run.at..][..most], &run.samples.values[run.at..]);
+    let same = match &other.samples.times[other.at..] {
+        [] => return most,
+        [next, ..] if *next > times[0] => return count_while(times, |t| t < next),
+        others if others.starts_with(times) => most,
+        others => times.iter().zip(others).take_while(|(a, b)| a == b).count(),
+    };
+    if run.slot < other.slot && !is_up && !has_nan(&values[..same]) {
+        return same;
     }
+    let is_kept = |a: f64, b: f64| a.to_bits() == b.to_bits() || wins((run.slot, a), (other.slot, b), is_up);
+    values[..same]
+        .iter()
+        .zip(&other.samples.values[other.at..])
+        .take_while(|(a, b)| is_kept(**a, **b))
+        .count()
 }
 
 /// Copies one sample. The counter reset hint of a histogram holds only if the sample `continues` its own predecessor.

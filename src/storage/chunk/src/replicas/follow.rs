@@ -8,63 +8,82 @@
 use koios_model::{SampleColumns, is_stale};
 
 use super::exact;
+use super::runs::{Run, append, count_while, has_nan, is_plain};
 
 /// Merges the runs of several observers within the inclusive `range`. At equal times earlier runs are preferred.
 /// Samples outside the range only tell how often a replica samples.
-pub(super) fn follow(runs: Vec<SampleColumns>, range: (i64, i64), is_counter: bool) -> SampleColumns {
-    let runs = without_lone_markers(runs);
-    let mut cursors: Vec<Cursor<'_>> = runs.iter().map(|run| Cursor::new(run, range)).collect();
-    let mut out = SampleColumns::default();
+pub(super) fn follow(runs: &mut [Run], range: (i64, i64), is_counter: bool, out: &mut SampleColumns) {
+    out.clear();
+    if runs.iter().any(|run| has_nan(&run.samples.values)) {
+        remove_lone_markers(runs);
+    }
+    for run in runs.iter_mut() {
+        run.at = count_while(run.times(), |t| *t < range.0);
+        run.end = count_while(run.times(), |t| *t <= range.1);
+    }
     let mut counter = CounterOffset::default();
-    let first = cursors.iter().enumerate().filter(|(_, c)| c.at < c.end).min_by_key(|(_, c)| c.times()[c.at]);
-    let Some((mut current, _)) = first else { return out };
-    let mut continues = false;
+    let first = runs.iter().enumerate().filter(|(_, r)| r.at < r.end).min_by_key(|(_, r)| r.times()[r.at]);
+    let Some((mut current, _)) = first else { return };
+    let (mut continues, mut count) = (false, usize::MAX);
     loop {
-        let Cursor { run, at, end } = cursors[current];
-        if is_counter && run.histogram(at).is_none() && !run.values[at].is_nan() {
+        let Run { samples: ref run, mut at, end, .. } = runs[current];
+        if is_plain(run) {
+            // The look ahead grows with its success, so that the time stays linear where runs alternate.
+            let most = count.saturating_mul(64).min(end - at);
+            let others = runs[..current].iter().chain(&runs[current + 1..]);
+            count = others.fold(most, |most, other| 1 + other.steps_without_gap(&run.times[at..at + most]));
+            let from = out.len();
+            append(run, at..at + count, out);
+            if is_counter {
+                counter.adjust_all(&mut out.values[from..]);
+            }
+            at += count - 1;
+        } else if is_counter && run.histogram(at).is_none() && !run.values[at].is_nan() {
             out.push(run.times[at], counter.adjust(run.values[at]));
         } else {
-            exact::push(&mut out, run, at, continues);
+            exact::push(out, run, at, continues);
         }
         let (last, next) = (run.times[at], run.times.get(at + 1).copied());
-        cursors.iter_mut().for_each(|cursor| cursor.skip_through(last));
-        let others = cursors.iter().enumerate().filter(|(number, _)| *number != current);
-        let fillers = others.filter_map(|(number, cursor)| Some((cursor.filler(last, next)?, number)));
-        match fillers.min_by_key(|(at, number)| cursors[*number].times()[*at]) {
+        runs[current].at = at + 1;
+        runs.iter_mut().for_each(|run| run.at = run.position_after(last));
+        let others = runs.iter().enumerate().filter(|(number, _)| *number != current);
+        let fillers = others.filter_map(|(number, run)| Some((run.filler(last, next)?, number)));
+        match fillers.min_by_key(|(at, number)| runs[*number].times()[*at]) {
             Some((at, number)) => {
-                counter.switch_to(&cursors[number], last);
-                cursors[number].at = at;
+                counter.switch_to(&runs[number], last);
+                runs[number].at = at;
                 current = number;
                 continues = false;
             }
-            None if at + 1 < end => continues = true,
-            None => return out,
+            None if runs[current].at < end => continues = true,
+            None => return,
         }
     }
 }
 
-/// The position of the next sample of a run, and the position after its last sample in range.
-#[derive(Clone, Copy)]
-struct Cursor<'a> {
-    run: &'a SampleColumns,
-    at: usize,
-    end: usize,
-}
-
-impl<'a> Cursor<'a> {
-    fn new(run: &'a SampleColumns, range: (i64, i64)) -> Self {
-        let at = run.times.partition_point(|t| *t < range.0);
-        Self { run, at, end: run.times.partition_point(|t| *t <= range.1) }
+impl Run {
+    fn times(&self) -> &[i64] {
+        &self.samples.times
     }
 
-    fn times(&self) -> &'a [i64] {
-        &self.run.times
+    fn position_after(&self, last: i64) -> usize {
+        self.at + count_while(self.times().get(self.at..self.end).unwrap_or_default(), |t| *t <= last)
     }
 
-    fn skip_through(&mut self, last: i64) {
-        while self.at < self.end && self.times()[self.at] <= last {
-            self.at += 1;
-        }
+    /// For how many of the first steps between the `followed` times this run is surely no `filler`.
+    fn steps_without_gap(&self, followed: &[i64]) -> usize {
+        let (times, at) = (self.times(), self.position_after(followed[0]));
+        let Some(first) = times[..self.end].get(at) else { return followed.len() - 1 };
+        let before_first = count_while(&followed[1..], |next| next <= first);
+        let Some(from) = at.checked_sub(1) else { return before_first };
+        // As a rule, this run has one sample in each step.
+        let has_no_gap = |(step, own): &(&[i64], &[i64])| {
+            let (last, next, before, t) = (step[0], step[1], own[0], own[1]);
+            let interval = (t.wrapping_sub(before) as u64).min(own[2].wrapping_sub(t) as u64);
+            let is_short = next.wrapping_sub(last) as u64 <= interval.wrapping_add(interval / 2);
+            (before < last && last < t && is_short) || (before <= last && next <= t)
+        };
+        followed.windows(2).zip(times[from..].windows(3)).take_while(has_no_gap).count().max(before_first)
     }
 
     /// The position at which this run takes over from one that has a sample at `last` and the following one at `next`.
@@ -101,7 +120,7 @@ fn interval_at(times: &[i64], at: usize) -> Option<u64> {
 }
 
 /// Removes staleness markers at which another replica still sees the series.
-fn without_lone_markers(mut runs: Vec<SampleColumns>) -> Vec<SampleColumns> {
+fn remove_lone_markers(runs: &mut [Run]) {
     let sees = |run: &SampleColumns, t: i64| {
         let after = run.times.partition_point(|at| *at <= t);
         let Some(before) = after.checked_sub(1) else { return false };
@@ -111,20 +130,19 @@ fn without_lone_markers(mut runs: Vec<SampleColumns>) -> Vec<SampleColumns> {
     };
     let cleaned = |run: &SampleColumns| {
         let is_lone =
-            |i: usize| is_stale(run.values[i]) && runs.iter().any(|other| sees(other, run.times[i]));
+            |i: usize| is_stale(run.values[i]) && runs.iter().any(|other| sees(&other.samples, run.times[i]));
         (0..run.len()).any(is_lone).then(|| {
             let mut kept = SampleColumns::default();
             (0..run.len()).filter(|i| !is_lone(*i)).for_each(|i| kept.push_from(run, i));
             kept
         })
     };
-    let changed: Vec<Option<SampleColumns>> = runs.iter().map(cleaned).collect();
+    let changed: Vec<Option<SampleColumns>> = runs.iter().map(|run| cleaned(&run.samples)).collect();
     for (run, kept) in runs.iter_mut().zip(changed) {
         if let Some(kept) = kept {
-            *run = kept;
+            run.samples = kept;
         }
     }
-    runs
 }
 
 /// Keeps a counter continuous where replicas run at different heights, such as those of a Prometheus' own metrics.
@@ -147,10 +165,20 @@ impl CounterOffset {
         shown
     }
 
+    /// Adjusts all values but NaNs.
+    fn adjust_all(&mut self, values: &mut [f64]) {
+        let mut numbers = values.iter_mut().filter(|v| !v.is_nan());
+        if self.last.is_some_and(|(stored, shown)| stored != shown) {
+            numbers.for_each(|v| *v = self.adjust(*v));
+        } else if let Some(last) = numbers.next_back() {
+            self.last = Some((*last, *last));
+        }
+    }
+
     /// Measures the next increase from the value that the new replica had at `last`.
-    fn switch_to(&mut self, next: &Cursor<'_>, last: i64) {
+    fn switch_to(&mut self, next: &Run, last: i64) {
         let (Some((stored, _)), Some(before)) = (&mut self.last, next.at.checked_sub(1)) else { return };
-        let (low, high) = (next.run.values[before], next.run.values[next.at]);
+        let (low, high) = (next.samples.values[before], next.samples.values[next.at]);
         let has_reset = high < low;
         let is_same_counter =
             if has_reset { *stored >= low || *stored <= high } else { (low..=high).contains(stored) };

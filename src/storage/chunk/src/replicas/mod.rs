@@ -23,6 +23,9 @@ pub mod overlap;
 pub mod penalty;
 mod reader;
 #[cfg(test)]
+mod reader_tests;
+mod runs;
+#[cfg(test)]
 mod tests;
 mod thanos;
 mod windows;
@@ -143,7 +146,7 @@ impl Replicas {
     }
 
     /// Each replica with its chunks.
-    pub fn parts(&self) -> impl Iterator<Item = (Replica, &[Chunk])> {
+    pub fn parts(&self) -> impl Iterator<Item = (Replica, &[Chunk])> + Clone {
         let (one, several) = match &self.0 {
             Parts::One(replica, chunks) => (Some((*replica, chunks.as_slice())), &[][..]),
             Parts::Several(all) => (None, all.as_slice()),
@@ -188,7 +191,7 @@ impl Replicas {
     /// # Errors
     /// When a chunk is damaged.
     pub fn resolution(&self) -> Result<i64, ChunkError> {
-        self.chunks().try_fold(0, |coarsest, chunk| Ok(downsampled::resolution(chunk)?.max(coarsest)))
+        downsampled::coarsest(self.chunks())
     }
 
     /// The chunks with samples in `[mint, maxt]`, if there is nothing to merge: they are raw, of one slot, and do not
@@ -197,13 +200,8 @@ impl Replicas {
         let mut parts = self.parts();
         let (Some((replica, chunks)), None) = (parts.next(), parts.next()) else { return None };
         let wanted = move |chunk: &&Chunk| chunk.overlaps(mint, maxt);
-        let mut run_end = i64::MIN;
-        let follows = |chunk: &Chunk| {
-            let follows = chunk.min_time > run_end && chunk.encoding != Encoding::Aggregate;
-            run_end = chunk.max_time;
-            follows
-        };
-        let is_plain = !replica.slot.is_foreign() && chunks.iter().all(follows);
+        let is_plain =
+            !replica.slot.is_foreign() && chunks.iter().all(is_raw) && chunks.iter().all(overlap::follows());
         is_plain.then(|| chunks.iter().filter(wanted))
     }
 
@@ -220,27 +218,7 @@ impl Replicas {
         maxt: i64,
         out: &mut SampleColumns,
     ) -> Result<(), ChunkError> {
-        if let Some(mut only) = self.only_run(mint, maxt) {
-            return only.try_for_each(|chunk| chunk.read(mint, maxt, out));
-        }
-        let resolution = self.resolution()?;
-        let is_foreign = self.parts().all(|(replica, _)| replica.slot.is_foreign());
-        // Start timestamps hold for the stored values only, so the engine handles the resets of such a counter.
-        let has_starts = resolution == 0 && options.is_counter && self.chunks().any(Chunk::has_start_fields);
-        let unadjusted =
-            ReadOptions { aggregate: ChunkAggregate::Average, is_counter: false, ..options.clone() };
-        let options = if has_starts { &unadjusted } else { options };
-        let samples = if is_foreign && resolution <= options.resolution_ms {
-            thanos::read(self, options)?
-        } else if resolution > 0 {
-            downsampled::read(&self.unite(is_up, &options.aggregate.needs())?, options)?
-        } else if is_foreign || self.needs_choice() {
-            follow::follow(exact::runs(self, is_up)?, options.range, options.is_counter)
-        } else {
-            return exact::read_slots(self.parts(), is_up, mint, maxt, out);
-        };
-        append_range(&samples, mint, maxt, out);
-        Ok(())
+        ReplicaReader::default().read(self.parts(), || is_up, options, mint, maxt, out)
     }
 
     /// Chunks in time order that do not overlap and have each sample once. Chunks that overlap nothing are not decoded.
@@ -249,24 +227,11 @@ impl Replicas {
     /// # Errors
     /// When a chunk is damaged.
     pub fn unite(&self, is_up: bool, wanted: &[Aggregate]) -> Result<Vec<Chunk>, ChunkError> {
-        let mut chunks = if self.needs_choice() {
-            crate::encode(&follow::follow(exact::runs(self, is_up)?, ALL_TIME, false), SAMPLES_PER_CHUNK)
-        } else {
-            exact::unite(self.parts(), is_up)?
-        };
-        let raw = chunks.len();
-        chunks.extend(self.chunks().filter(|chunk| chunk.encoding == Encoding::Aggregate).cloned());
-        if chunks.len() == raw { Ok(chunks) } else { windows::unite(chunks, wanted) }
+        ReplicaReader::default().unite(self.parts(), is_up, wanted)
     }
 }
 
-/// Appends the samples in `[mint, maxt]`, with their weights.
-fn append_range(samples: &SampleColumns, mint: i64, maxt: i64, out: &mut SampleColumns) {
-    let from = samples.times.partition_point(|t| *t < mint);
-    let until = samples.times.partition_point(|t| *t <= maxt);
-    if from < samples.weights.len() {
-        out.weights.resize(out.len(), 1.0);
-        out.weights.extend((from..until).map(|i| samples.weight(i)));
-    }
-    (from..until).for_each(|i| out.push_from(samples, i));
+#[inline]
+fn is_raw(chunk: &Chunk) -> bool {
+    chunk.encoding != Encoding::Aggregate
 }

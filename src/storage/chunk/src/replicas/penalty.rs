@@ -7,7 +7,7 @@
 //!
 //! At a switch between replicas, a replica may adjust its values (`lift`). Queries do that for counters, stored
 //! samples are never changed. Invariant: times of the result ascend if those of every replica do. Memory: one
-//! allocation per replica.
+//! allocation per replica after the second.
 
 /// The penalty before there were two samples, milliseconds.
 const FIRST_PENALTY_MS: i64 = 5000;
@@ -26,6 +26,9 @@ pub trait ReplicaIterator {
 
     /// Moves forward to the first sample at `t` or later. Returns false when there is none.
     fn seek(&mut self, t: i64) -> bool;
+
+    /// Moves forward by this many samples, which must exist.
+    fn skip(&mut self, count: usize);
 
     /// Time of the current sample, milliseconds.
     fn time(&self) -> i64;
@@ -52,44 +55,16 @@ impl ReplicaIterator for TimeCursor<'_> {
         self.at < self.times.len()
     }
 
+    fn skip(&mut self, count: usize) {
+        self.at += count;
+    }
+
     fn time(&self) -> i64 {
         self.times[self.at]
     }
 }
 
-/// Merges all replicas. Earlier ones are preferred.
-pub struct DedupIterator<R> {
-    all: Option<DedupSource<R>>,
-    begun: bool,
-}
-
-impl<R: ReplicaIterator> DedupIterator<R> {
-    /// Starts before the first sample. The time per sample grows with the number of replicas.
-    pub fn new(replicas: impl IntoIterator<Item = R>) -> Self {
-        let all = replicas
-            .into_iter()
-            .map(DedupSource::One)
-            .reduce(|a, b| DedupSource::Two(Box::new(DedupPair::new(a, b))));
-        Self { all, begun: false }
-    }
-
-    /// Moves to the next sample. Returns the replica that provides it.
-    pub fn advance(&mut self) -> Option<&R> {
-        let all = self.all.as_mut()?;
-        let more = match (&mut *all, self.begun) {
-            (all, false) => all.begin(),
-            (DedupSource::One(r), true) => r.time().checked_add(1).is_some_and(|t| r.seek(t)),
-            (DedupSource::Two(f), true) => f.next(),
-        };
-        self.begun = true;
-        if !more {
-            self.all = None;
-        }
-        self.all.as_ref().map(DedupSource::current)
-    }
-}
-
-/// Deduplicates two replicas with these sample times, like `DedupIterator`. For each sample of the result, calls
+/// Deduplicates two replicas with these sample times, like `DedupPair`. For each sample of the result, calls
 /// `pick` with whether it is from `a`, and its position there.
 pub fn dedup_two(a: &[i64], b: &[i64], mut pick: impl FnMut(bool, usize)) {
     let (mut i, mut j) = (0, 0);
@@ -133,7 +108,7 @@ pub fn dedup_two(a: &[i64], b: &[i64], mut pick: impl FnMut(bool, usize)) {
 /// Merges many parts of replicas, each treated like a replica of its own. `parts` are their times, sorted by their first
 /// samples. Calls `pick` with the number of the part and the position there of each sample of the result.
 ///
-/// The result is that of `DedupIterator` without adjusted values. But the time depends on how many parts overlap, not on
+/// The result is that of `DedupPair` without adjusted values. But the time depends on how many parts overlap, not on
 /// their total number.
 pub fn dedup_parts<'a>(parts: impl Iterator<Item = &'a [i64]>, mut pick: impl FnMut(usize, usize)) {
     let cursors = parts.enumerate().map(|(replica, times)| TimeCursor { replica, times, at: 0 });
@@ -171,6 +146,10 @@ enum DedupSource<R> {
 }
 
 impl<R: ReplicaIterator> DedupSource<R> {
+    fn of(replicas: impl Iterator<Item = R>) -> Option<Self> {
+        replicas.map(Self::One).reduce(|a, b| Self::Two(Box::new(DedupPair::new(a, b))))
+    }
+
     fn begin(&mut self) -> bool {
         match self {
             Self::One(r) => r.begin(),
@@ -218,7 +197,8 @@ impl<R: ReplicaIterator> DedupSource<R> {
     }
 }
 
-struct DedupPair<R> {
+/// Merges the last replica with all earlier ones, which are preferred.
+pub(super) struct DedupPair<R> {
     a: DedupSource<R>,
     b: DedupSource<R>,
     /// Whether the first and the second replica have samples left.
@@ -231,17 +211,47 @@ struct DedupPair<R> {
 }
 
 impl<R: ReplicaIterator> DedupPair<R> {
+    /// Starts before the first sample. `None` with fewer than two replicas. The time per sample grows with their number.
+    pub fn of(mut replicas: impl DoubleEndedIterator<Item = R>) -> Option<Self> {
+        let last = DedupSource::One(replicas.next_back()?);
+        Some(Self::new(DedupSource::of(replicas)?, last))
+    }
+
+    /// Like `next`, as often as the penalty alone keeps the current replica. `later` are the times of its next samples.
+    pub fn stay(&mut self, later: &[i64]) {
+        let (own, other, is_on, penalty) = if self.on_a {
+            (&mut self.a, &mut self.b, &mut self.b_on, &mut self.penalty_b)
+        } else {
+            (&mut self.b, &mut self.a, &mut self.a_on, &mut self.penalty_a)
+        };
+        let (DedupSource::One(own), Some(mut last)) = (own, self.last) else { return };
+        let (mut skipped, mut count) = (i64::MIN, 0);
+        for &t in later {
+            // An overflow only ends the loop.
+            let other_from = last.wrapping_add(1).wrapping_add(*penalty);
+            if t <= last || (t >= other_from && *is_on) {
+                break;
+            }
+            (skipped, *penalty, last) = (skipped.max(other_from), penalty_after(Some(last), t), t);
+            count += 1;
+        }
+        if self.last.replace(last) != Some(last) {
+            own.skip(count);
+            *is_on = *is_on && other.seek(skipped);
+        }
+    }
+
     fn new(mut a: DedupSource<R>, mut b: DedupSource<R>) -> Self {
         let (a_on, b_on) = (a.begin(), b.begin());
         Self { a, b, a_on, b_on, penalty_a: 0, penalty_b: 0, last: None, on_a: true }
     }
 
-    fn current(&self) -> &R {
+    pub fn current(&self) -> &R {
         if self.on_a { self.a.current() } else { self.b.current() }
     }
 
     /// Moves to the next sample of the result.
-    fn next(&mut self) -> bool {
+    pub fn next(&mut self) -> bool {
         let is_on = if self.on_a { self.a_on } else { self.b_on };
         let value = if is_on { self.current().float() } else { None };
         let was = self.on_a;
@@ -292,8 +302,13 @@ mod tests {
 
     fn folded(runs: &[&[i64]]) -> Vec<(usize, i64)> {
         let cursors = runs.iter().enumerate().map(|(replica, times)| TimeCursor { replica, times, at: 0 });
-        let mut all = DedupIterator::new(cursors);
-        std::iter::from_fn(|| all.advance().map(|r| (r.replica, r.time()))).collect()
+        let Some(mut all) = DedupSource::of(cursors) else { return Vec::new() };
+        let (mut picked, mut has_more) = (Vec::new(), all.begin());
+        while has_more {
+            picked.push((all.current().replica, all.current().time()));
+            has_more = all.seek(all.current().time() + 1);
+        }
+        picked
     }
 
     proptest! {

@@ -4,66 +4,46 @@
 //! loses its resets first, and is raised where it would fall at a switch. Unlike in Thanos, the copies of each replica
 //! are united before. Limit: `LANES_MAX` lanes are merged at a time; the result is one of the next.
 
-use koios_model::{ReplicaSlot, SampleColumns};
+use koios_model::SampleColumns;
 
-use super::penalty::{DedupIterator, ReplicaIterator};
-use super::{ChunkAggregate, CounterTotals, ReadOptions, Replicas, downsampled, exact, overlap};
-use crate::{Aggregate, Chunk, ChunkError, Encoding};
+use super::penalty::{DedupPair, ReplicaIterator};
+use super::runs::{Run, append, count_while, is_plain};
+use super::{ReadOptions, exact};
 
 /// Maximum number of lanes that are merged at a time.
 const LANES_MAX: usize = 100;
 
-pub(super) fn read(replicas: &Replicas, options: &ReadOptions) -> Result<SampleColumns, ChunkError> {
-    let mut chunks = Vec::new();
-    for copies in replicas.observers() {
-        chunks.extend(copies.unite(false, &options.aggregate.needs())?);
-    }
-    overlap::sort(&mut chunks);
-    let lanes = overlap::lanes(&chunks);
-    // A single Prometheus that answers itself is read as it would read its data: with the resets of counters.
-    let is_live = replicas.parts().any(|(replica, _)| replica.slot == ReplicaSlot::LIVE);
-    let is_alone = is_live && lanes.len() == 1 && chunks.iter().all(|c| c.encoding != Encoding::Aggregate);
-    let aggregate = if is_alone { ChunkAggregate::Average } else { options.aggregate };
-    let runs = lanes.into_iter().map(|lane| read_lane(&lane, aggregate)).collect::<Result<_, _>>()?;
-    Ok(deduplicate(runs, options))
-}
-
-fn read_lane(lane: &[&Chunk], aggregate: ChunkAggregate) -> Result<SampleColumns, ChunkError> {
-    if aggregate == ChunkAggregate::Single(Aggregate::Counter) {
-        return Ok(CounterTotals::of(lane)?.samples);
-    }
-    let mut samples = SampleColumns::default();
-    lane.iter().try_for_each(|chunk| downsampled::decode(chunk, aggregate, &mut samples))?;
-    Ok(samples)
-}
-
 /// Merges lanes, given in order of preference. Samples before the range of the query do not count.
-fn deduplicate(mut runs: Vec<SampleColumns>, options: &ReadOptions) -> SampleColumns {
+pub(super) fn deduplicate(mut runs: &mut [Run], options: &ReadOptions, out: &mut SampleColumns) {
+    let ReadOptions { range, is_counter, .. } = *options;
+    out.clear();
     while runs.len() > 1 {
-        let later = runs.split_off(runs.len().min(LANES_MAX));
-        let cursor = |samples| LaneCursor {
-            samples,
-            at: 0,
-            range: options.range,
-            is_counter: options.is_counter,
-            lifted: 0.0,
-        };
-        runs = vec![drained(DedupIterator::new(runs.into_iter().map(cursor)))];
-        runs.extend(later);
+        let last = runs.len().min(LANES_MAX) - 1;
+        let lanes = runs[..=last].iter().map(|run| &run.samples);
+        if let Some(all) =
+            DedupPair::of(lanes.map(|samples| LaneCursor { samples, at: 0, range, is_counter, lifted: 0.0 }))
+        {
+            drain(all, out);
+        }
+        runs = &mut runs[last..];
+        std::mem::swap(&mut runs[0].samples, out);
+        out.clear();
     }
-    runs.pop().unwrap_or_default()
+    if let [only] = runs {
+        std::mem::swap(&mut only.samples, out);
+    }
 }
 
 /// A position in the samples of one lane.
-struct LaneCursor {
-    samples: SampleColumns,
+struct LaneCursor<'a> {
+    samples: &'a SampleColumns,
     at: usize,
     range: (i64, i64),
     is_counter: bool,
     lifted: f64,
 }
 
-impl LaneCursor {
+impl LaneCursor<'_> {
     fn value(&self) -> f64 {
         let stored = self.samples.values[self.at];
         // Any addition would turn a staleness marker into an ordinary NaN.
@@ -71,7 +51,7 @@ impl LaneCursor {
     }
 }
 
-impl ReplicaIterator for LaneCursor {
+impl ReplicaIterator for LaneCursor<'_> {
     fn begin(&mut self) -> bool {
         self.seek(self.range.0) && self.time() <= self.range.1
     }
@@ -81,8 +61,12 @@ impl ReplicaIterator for LaneCursor {
             return false;
         }
         let t = t.max(self.range.0);
-        self.at += self.samples.times[self.at..].iter().take_while(|at| **at < t).count();
+        self.at += count_while(&self.samples.times[self.at..], |at| *at < t);
         self.at < self.samples.len()
+    }
+
+    fn skip(&mut self, count: usize) {
+        self.at += count;
     }
 
     fn time(&self) -> i64 {
@@ -100,18 +84,24 @@ impl ReplicaIterator for LaneCursor {
     }
 }
 
-fn drained(mut all: DedupIterator<LaneCursor>) -> SampleColumns {
-    let mut out = SampleColumns::default();
-    let mut before: Option<(*const LaneCursor, usize)> = None;
-    while let Some(lane) = all.advance() {
-        let continues = before == lane.at.checked_sub(1).map(|at| (std::ptr::from_ref(lane), at));
-        if lane.samples.histogram(lane.at).is_some() {
-            exact::push(&mut out, &lane.samples, lane.at, continues);
+fn drain(mut all: DedupPair<LaneCursor<'_>>, out: &mut SampleColumns) {
+    let mut before = None;
+    while all.next() {
+        let LaneCursor { samples, at, range, lifted, .. } = *all.current();
+        let lane = std::ptr::from_ref(samples);
+        if is_plain(samples) {
+            let (later, from) = (&samples.times[at + 1..], out.len());
+            all.stay(&later[..count_while(later, |t| *t <= range.1)]);
+            append(samples, at..all.current().at + 1, out);
+            if lifted != 0.0 {
+                out.values[from..].iter_mut().for_each(|v| *v += lifted);
+            }
+        } else if samples.histogram(at).is_some() {
+            exact::push(out, samples, at, before == at.checked_sub(1).map(|at| (lane, at)));
         } else {
-            out.push(lane.time(), lane.value());
-            out.set_start(lane.samples.start(lane.at));
+            out.push(samples.times[at], all.current().value());
+            out.set_start(samples.start(at));
         }
-        before = Some((std::ptr::from_ref(lane), lane.at));
+        before = Some((lane, at));
     }
-    out
 }
