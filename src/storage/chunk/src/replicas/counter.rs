@@ -4,10 +4,11 @@
 //! and repeats the last timestamp with the last raw value. A chunk of histograms cannot hold that last value after a
 //! reset. Then the step to the next chunk is unknown and counts as no increase.
 
+use std::mem::replace;
 use std::sync::Arc;
 
+use koios_model::SampleColumns;
 use koios_model::histogram::{CounterReset, FloatHistogram};
-use koios_model::{Sample, SampleColumns};
 
 use crate::{Chunk, ChunkError, Encoding};
 
@@ -143,31 +144,29 @@ impl CounterTotals {
 
     /// Like `add` for each sample, where these and all earlier ones are floats.
     fn add_floats(&mut self, floats: &SampleColumns) {
-        let mut numbers = floats.iter().filter(|sample| !sample.v.is_nan());
-        if self.samples.is_empty()
-            && let Some(first) = numbers.next()
-        {
-            self.add(first.t, Value::Float(first.v));
+        let mut at = 0;
+        while at < floats.len() {
+            self.add(floats.times[at], Value::Float(floats.values[at]));
+            at += 1 + self.add_usual(&floats.times[at + 1..], &floats.values[at + 1..]);
         }
-        let Some(mut last) = self.last_float() else { return };
-        let SampleColumns { times, values, .. } = &mut self.samples;
-        let mut len = times.len();
-        let (mut end, mut total) = (times[len - 1], values[len - 1]);
-        times.resize(len + floats.len(), 0);
-        values.resize(times.len(), 0.0);
-        let (new_times, totals) = (&mut times[..], &mut values[..]);
-        for Sample { t, v } in numbers {
-            if t > end {
-                total += if v < last { v } else { v - last };
-                (new_times[len], totals[len]) = (t, total);
-                (len, end, last) = (len + 1, t, v);
-            } else if t == end {
-                last = v;
-            }
-        }
-        times.truncate(len);
-        values.truncate(len);
-        self.last = Some(Value::Float(last));
+    }
+
+    /// Adds floats up to the first reset, NaN or time that does not ascend. Returns their number.
+    fn add_usual(&mut self, times: &[i64], values: &[f64]) -> usize {
+        let (Some(first), Some(at)) = (self.last_float(), self.samples.len().checked_sub(1)) else {
+            return 0;
+        };
+        let (mut end, mut last, mut total) = (self.samples.times[at], first, self.samples.values[at]);
+        let is_usual = |&(&t, &v): &(&i64, &f64)| replace(&mut end, t) < t && replace(&mut last, v) <= v;
+        let count = times.iter().zip(values).take_while(is_usual).count();
+        last = first;
+        self.samples.times.extend_from_slice(&times[..count]);
+        self.samples.values.extend(values[..count].iter().map(move |&v| {
+            total += v - replace(&mut last, v);
+            total
+        }));
+        self.last = Some(Value::Float(values[..count].last().copied().unwrap_or(first)));
+        count
     }
 
     pub(super) fn last_raw(&self) -> Option<Value> {

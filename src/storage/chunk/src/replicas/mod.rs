@@ -22,8 +22,6 @@ mod follow;
 pub mod overlap;
 pub mod penalty;
 mod reader;
-#[cfg(test)]
-mod reader_tests;
 mod runs;
 #[cfg(test)]
 mod tests;

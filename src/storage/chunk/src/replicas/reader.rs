@@ -3,6 +3,9 @@
 //! Floats need no allocation once the buffers have grown, unless chunks must be encoded again: downsampled ones, or
 //! those of one other producer, that overlap and differ.
 
+#[cfg(test)]
+mod tests;
+
 use std::borrow::Cow;
 
 use koios_model::{ReplicaSlot, SampleColumns};

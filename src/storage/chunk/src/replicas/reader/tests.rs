@@ -7,9 +7,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::runs::Runs;
 use super::*;
 use crate::encode_floats;
+use crate::replicas::{CounterTotals, wins};
 
 /// Scrapes every 15 s with some jitter, gaps, resets and staleness markers.
 fn scrapes() -> impl Strategy<Value = Vec<Chunk>> {
@@ -35,7 +35,7 @@ fn add_run(runs: &mut Runs, samples: impl Iterator<Item = (i64, f64)>) {
 
 fn decoded<'c>(chunks: impl Iterator<Item = &'c Chunk>) -> SampleColumns {
     let mut samples = SampleColumns::default();
-    reader::decode(chunks, ALL_TIME, &mut samples).unwrap();
+    decode(chunks, ALL_TIME, &mut samples).unwrap();
     samples
 }
 
