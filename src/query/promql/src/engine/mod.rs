@@ -64,6 +64,8 @@ pub(crate) struct Ctx<'a> {
     pub worked: StdCell<usize>,
     /// If set, only these series of one select are read.
     pub part: Option<SeriesRange>,
+    /// Whether selectors ignore `SelectNode::labels`, because their rows are sent with all labels.
+    pub reads_all_labels: bool,
     /// State that is shared with other threads.
     pub shared: Option<Arc<SharedEvaluation>>,
     /// Rows of parts that were evaluated by pushdown.
@@ -123,6 +125,7 @@ impl<'a> Ctx<'a> {
             samples_queryable: StdCell::new(0),
             worked: StdCell::new(0),
             part: None,
+            reads_all_labels: false,
             shared: None,
             given: Vec::new(),
         }

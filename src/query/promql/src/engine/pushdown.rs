@@ -7,7 +7,8 @@
 //!
 //! Below some aggregations only partial results are transferred. `count`, `group`, `min`, `max`, `sum` and `avg`
 //! get one row per group, `topk` and `bottomk` only the rows that can be in the result. An operand in which the other
-//! operand only looks up its partners is reduced to the labels that are matched.
+//! operand only looks up its partners is reduced to the labels that are matched. So is the other one, with the grouping
+//! labels, if the results are only summed or counted and the order of the groups is not shown.
 
 use std::sync::Arc;
 
@@ -107,6 +108,9 @@ impl Ctx<'_> {
                     self.find_spots(e, if is_looked_up { Consumer::Lookup } else { Consumer::Rows }, spots);
                 }
             }
+            PlanNodeKind::Aggregate(a) if self.has_unordered_join(node, a) => {
+                a.expr.unwrap_parens().children().for_each(|e| self.find_spots(e, Consumer::Lookup, spots));
+            }
             PlanNodeKind::Aggregate(a) if is_divisible(a) && !self.shows_order_of_groups(a) => {
                 self.find_spots(&a.expr, Consumer::Partial(a), spots)
             }
@@ -116,6 +120,15 @@ impl Ctx<'_> {
             }
             _ => {}
         }
+    }
+
+    /// Whether the argument of an aggregation is a join that needs neither the order nor all labels of its operands.
+    fn has_unordered_join(&self, node: &PlanNode, a: &AggregateNode) -> bool {
+        let PlanNodeKind::Binary(b) = &a.expr.unwrap_parens().kind else { return false };
+        // The result of a range query is sorted by labels.
+        let hides_order = a.grouping.is_empty() || (self.is_range() && is_operand_of(&self.plan.root, node));
+        let adds = matches!(a.op, AggOp::Sum | AggOp::Avg | AggOp::Count | AggOp::Group);
+        adds && hides_order && b.streams_many() && looked_up(b).is_some()
     }
 
     /// Whether a ranking returns its groups in the order of their first series, which its best rows do not tell.
@@ -146,6 +159,12 @@ impl Ctx<'_> {
             sink(row.clone())
         })
     }
+}
+
+/// Whether only binary operators and parentheses lie between `root` and `node`.
+fn is_operand_of(root: &PlanNode, node: &PlanNode) -> bool {
+    let is_operator = matches!(root.kind, PlanNodeKind::Binary(_) | PlanNodeKind::Paren(_));
+    std::ptr::eq(root, node) || (is_operator && root.children().any(|child| is_operand_of(child, node)))
 }
 
 /// The operand whose order and other labels do not reach the result of an operator with `on`.
@@ -182,7 +201,8 @@ pub(crate) fn evaluate_part(
     let Some(spot) = find(plan, what) else { return Ok(None) };
     let mut sets: SeriesSets = (0..plan.selects.len()).map(|_| Box::<MemorySet>::default() as _).collect();
     sets[what.input] = set;
-    Ctx::for_sets(plan, sets, control)?.part_rows(&spot)
+    let reads_all_labels = matches!(spot.consumer, Consumer::Rows);
+    Ctx { reads_all_labels, ..Ctx::for_sets(plan, sets, control)? }.part_rows(&spot)
 }
 
 impl Ctx<'_> {
@@ -218,13 +238,7 @@ impl Ctx<'_> {
                 self.aggregate_rows(a, &tl, &mut |row| send(row, Vec::new()))?
             }
             Consumer::Partial(a) => is_divisible = self.partial_rows(a, &tl, &mut send)?,
-            Consumer::Lookup => self.raw_rows(spot.node, &tl, &mut |row| send(row, Vec::new()))?,
-            Consumer::Rows | Consumer::Function => {
-                let mut restore_labels = self.label_restorer(spot.node);
-                self.raw_rows(spot.node, &tl, &mut |mut row| {
-                    restore_labels(&mut row).and_then(|()| send(row, Vec::new()))
-                })?;
-            }
+            _ => self.raw_rows(spot.node, &tl, &mut |row| send(row, Vec::new()))?,
         }
         Ok(is_divisible.then_some(rows))
     }

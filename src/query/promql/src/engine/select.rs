@@ -29,7 +29,7 @@ impl<'c> Ctx<'c> {
             _ => 0..input.len(),
         };
         let (mint, maxt) = select.bounds;
-        let mut reader = input.set.reader(select.labels.as_deref());
+        let mut reader = input.set.reader(select.labels.as_deref().filter(|_| !self.reads_all_labels));
         let mut charge = self.budget.charge();
         for i in series {
             columns.clear();

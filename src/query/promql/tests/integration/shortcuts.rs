@@ -203,6 +203,46 @@ fn join(n: &mut Numbers) -> String {
     }
 }
 
+/// Like `pruned`, with the parts evaluated on three nodes.
+fn pushed_down(store: &[Arc<MemorySeries>], plan: &Arc<QueryPlan>, pruned: &Arc<AtomicUsize>) -> String {
+    let (mut inputs, mut pushed, control) = (plan.inputs_from(store, None), Vec::new(), QueryControl::new());
+    for part in plan.pushdown_parts() {
+        let select = &plan.selects()[part.input];
+        let of_node = |node: usize| {
+            let series = store.iter().filter(|s| select.matches(&s.labels)).skip(node).step_by(3);
+            let list = MemorySet { series: series.cloned().collect(), until_ms: None };
+            let set = Pruning { list, is_unordered: select.is_unordered, pruned: pruned.clone() };
+            plan.evaluate_part(&part, Box::new(set), &control).unwrap()
+        };
+        let rows: Option<Vec<_>> = (0..3).map(of_node).collect();
+        if let Some(rows) = rows {
+            inputs[part.input] = Box::<MemorySet>::default();
+            pushed.push((part, rows));
+        }
+    }
+    shown(plan.evaluate_parallel(inputs, pushed, &control, Arc::new(Helper)))
+}
+
+#[test]
+fn aggregated_joins_are_pushed_down_with_few_labels() {
+    let count = Arc::new(AtomicUsize::new(0));
+    for seed in 0..30 {
+        let n = &mut Numbers(seed << 32);
+        let mut store = store(n, 14);
+        store.retain(|series| series.columns.histograms.is_none());
+        for _ in 0..20 {
+            let op = n.pick(&["sum", "sum by (ns)", "avg by (node, ns)", "count by (ns)"]);
+            let query = format!("{op} ({})", join(n)).replace("MANY", "__name__=\"many\"");
+            let plan = plan(&query, &params(n));
+            let want = listed(&store, &plan);
+            if want.is_ok() {
+                assert_eq!(pushed_down(&store, &plan, &count), shown(want), "{query}, seed {seed}");
+            }
+        }
+    }
+    assert!(count.load(Ordering::Relaxed) > 100);
+}
+
 #[test]
 fn joins_that_are_only_aggregated_give_what_others_give() {
     let (count, mut errors, mut results) = (Arc::new(AtomicUsize::new(0)), 0, 0);
