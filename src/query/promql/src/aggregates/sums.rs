@@ -60,6 +60,9 @@ impl ExactSums {
 
     #[inline(always)]
     fn add_lanes<const N: usize>(&mut self, at: usize, terms: &[f64; N]) {
+        if terms.iter().fold(true, |all, term| all & (term.abs() < LARGE)) {
+            return add_to_levels(&mut self.small, self.width, at, *terms);
+        }
         let (mut small, mut has_large) = ([0.0; N], false);
         for (small, term) in small.iter_mut().zip(terms) {
             let is_small = term.abs() < LARGE;

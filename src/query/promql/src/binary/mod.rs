@@ -27,10 +27,10 @@ pub(crate) fn changes_schema(op: BinaryOp) -> bool {
 /// Applies an arithmetic operator to a column of floats and one float per step.
 pub(super) fn arithmetic(col: &mut Column, op: BinaryOp, other: &[f64], swapped: bool) {
     match (op, swapped) {
-        (BinaryOp::Add, false) => col.map_floats(|i, v| v + other[i]),
-        (BinaryOp::Mul, false) => col.map_floats(|i, v| v * other[i]),
-        (BinaryOp::Sub, false) => col.map_floats(|i, v| v - other[i]),
-        (BinaryOp::Div, false) => col.map_floats(|i, v| v / other[i]),
+        (BinaryOp::Add, false) => col.combine_floats(other, |v, o| v + o),
+        (BinaryOp::Mul, false) => col.combine_floats(other, |v, o| v * o),
+        (BinaryOp::Sub, false) => col.combine_floats(other, |v, o| v - o),
+        (BinaryOp::Div, false) => col.combine_floats(other, |v, o| v / o),
         (_, false) => col.map_floats(|i, v| scalar_op(op, v, other[i])),
         (_, true) => col.map_floats(|i, v| scalar_op(op, other[i], v)),
     }

@@ -115,7 +115,8 @@ impl Column {
 
     /// Creates a column from the array of `into_raw`, also that of another node.
     pub fn of_raw(values: Vec<f64>) -> Self {
-        Self { values: Floats::Heap(values), hists: None }
+        let values = if let [one] = values[..] { Floats::Inline([one]) } else { Floats::Heap(values) };
+        Self { values, hists: None }
     }
 
     /// The float array. Only for columns without histograms.
@@ -175,18 +176,24 @@ impl Column {
 
     /// Sets the steps from `first` on to the last of `values` in their windows `(from, to)`, unless that is a staleness
     /// marker. Returns the number of steps that got a value.
+    #[inline(never)]
     pub fn set_newest(&mut self, first: usize, windows: &[(usize, usize)], values: &[f64]) -> u64 {
-        let mut count = 0;
-        for (cell, &(_, to)) in self.values[first..].iter_mut().zip(windows).filter(|(_, w)| w.0 < w.1) {
-            let v = values[to - 1];
-            // One comparison rules out the marker and both special NaNs.
-            if !v.is_nan() {
-                (*cell, count) = (v, count + 1);
-            } else if !is_stale(v) {
-                (*cell, count) = (sane(v), count + 1);
+        let mut missing = 0;
+        for (cell, &(from, to)) in self.values[first..][..windows.len()].iter_mut().zip(windows) {
+            match values.get(to.wrapping_sub(1)) {
+                // One comparison rules out the marker and both special NaNs.
+                Some(&v) if from < to && !v.is_nan() => *cell = v,
+                Some(&v) if from < to && !is_stale(v) => {
+                    std::hint::cold_path();
+                    *cell = sane(v);
+                }
+                _ => {
+                    std::hint::cold_path();
+                    missing += 1;
+                }
             }
         }
-        count
+        (windows.len() - missing) as u64
     }
 
     pub fn set_hist(&mut self, i: usize, h: Arc<FloatHistogram>) {
@@ -227,9 +234,17 @@ impl Column {
     /// Keeps only the steps at which `other` has a value too. Both must have no histograms.
     pub fn retain_common_floats(&mut self, other: &Self) {
         for (v, o) in self.values.iter_mut().zip(other.raw()) {
-            if !Self::is_present(*o) {
-                *v = f64::from_bits(ABSENT_BITS);
-            }
+            *v = if Self::is_present(*o) { *v } else { *o };
+        }
+    }
+
+    /// Like `map_floats` with the values of `other`, for one operation of arithmetic: see `raw_mut`. Without branches
+    /// the loop takes several steps at a time.
+    #[inline]
+    pub fn combine_floats(&mut self, other: &[f64], f: impl Fn(f64, f64) -> f64) {
+        for (v, o) in self.values.iter_mut().zip(other) {
+            let result = f(*v, *o);
+            *v = if Self::is_present(*v) { result } else { *v };
         }
     }
 

@@ -38,7 +38,8 @@ impl SeriesSamples {
             c.weights.resize(c.len(), 1.0);
         }
         // Without an early exit the search takes several values at a time.
-        if c.values.iter().fold(false, |found, v| found | is_stale(*v)) {
+        if c.values.iter().fold(false, |found, v| found | v.is_nan()) && c.values.iter().any(|v| is_stale(*v))
+        {
             let keep: Vec<bool> = c.values.iter().map(|v| !is_stale(*v)).collect();
             retain(&mut c.times, &keep);
             retain(&mut c.values, &keep);

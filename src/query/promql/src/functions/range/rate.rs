@@ -87,17 +87,24 @@ impl FloatRate {
             Window { samples, from, to, start, end, hist_count: 0 }
         };
         ctx.stepwise_row(series, tl, frame, |piece, col| {
-            let steps = || (piece.first..).zip(piece.windows.iter().copied());
+            let steps = (piece.first..).zip(piece.windows.iter().copied());
             if !piece.is_repeated || self.factors.is_empty() {
                 self.factors.clear();
-                self.factors.extend(steps().map(|(i, (from, to))| {
+                self.factors.extend(steps.map(|(i, (from, to))| {
                     if to - from >= 2 {
                         self.reach.set_window(&window(i, from, to), SeriesStart::Open);
                     }
                     self.reach.usual(per_second)
                 }));
             }
-            let cells = steps().zip(&self.factors).zip(&mut col.raw_mut()[piece.first..]);
+            let cells = &mut col.raw_mut()[piece.first..];
+            let done = if has_drops {
+                0
+            } else {
+                usual_changes(values, piece.windows, &self.factors, counter, cells)
+            };
+            let rest = (piece.first + done..).zip(piece.windows[done..].iter().copied());
+            let cells = rest.zip(&self.factors[done..]).zip(&mut cells[done..]);
             for (((i, (from, to)), usual), cell) in cells.filter(|(((_, (from, to)), _), _)| to - from >= 2) {
                 let first = values[from];
                 let change = if has_drops {
@@ -120,6 +127,27 @@ impl FloatRate {
     pub fn forget(&mut self) {
         self.factors.clear();
     }
+}
+
+/// Fills the cells of a series without resets, up to the first window in which a counter is near zero. Returns their
+/// number. A loop without calls keeps its state in registers.
+#[inline(never)]
+fn usual_changes(
+    values: &[f64],
+    windows: &[(usize, usize)],
+    factors: &[UsualFactor],
+    counter: bool,
+    cells: &mut [f64],
+) -> usize {
+    for (done, ((&(from, to), usual), cell)) in windows.iter().zip(factors).zip(cells).enumerate() {
+        let [first, .., last] = values[from..to] else { continue };
+        let change = last - first;
+        if counter && !usual.holds_for(first, change) && change > 0.0 && first >= 0.0 {
+            return done;
+        }
+        *cell = change * usual.factor;
+    }
+    windows.len()
 }
 
 #[inline(never)]
