@@ -191,6 +191,7 @@ impl Process {
     }
 
     fn chunks(&self, data: &BlockData, series: &[u16], range: (Ms, Ms), answer: &mut FragmentResponse) {
+        let mut found = Vec::new();
         for s in series {
             for (key, samples) in data.range((*s, ReplicaSlot(0))..=(*s, ReplicaSlot(ReplicaSlot::MAX))) {
                 let mut columns = SampleColumns::default();
@@ -198,10 +199,11 @@ impl Process {
                 if !columns.is_empty() {
                     let chunks = encode_xor(&columns, 120);
                     let labels = self.common.labels[s].clone();
-                    answer.series.push(SeriesChunks { labels, slot: key.1, chunks });
+                    found.push(SeriesChunks { labels, slot: key.1, chunks });
                 }
             }
         }
+        answer.series.append(found.into_iter().collect());
     }
 
     pub(super) fn answered(
@@ -253,10 +255,11 @@ impl Process {
         let gaps = q.rounds.take().expect("BUG: a query without rounds").into_missing_ranges();
         let gaps = gaps.iter().map(|g| (g.from, g.until)).collect();
         let mut result = ReadAnswer { series: Vec::new(), gaps };
+        let found = Vec::from_iter(q.answers.iter().flat_map(|a| a.series.clone().into_series()));
         for s in q.series.iter() {
             let labels = &self.common.labels[s];
             let mut merged = MergedSeries::new(labels.clone());
-            for part in q.answers.iter().flat_map(|a| &a.series).filter(|p| p.labels == *labels) {
+            for part in found.iter().filter(|p| p.labels == *labels) {
                 merged.add(part.slot, part.chunks.clone());
             }
             merged.sort_chunks();

@@ -67,6 +67,9 @@ pub struct SelectRequest {
     /// Leave the chunks out.
     #[prost(bool, tag = "3")]
     pub labels_only: bool,
+    /// The asker can read `SelectReply.list`. Nodes before 0.3.0 cannot, and never send it.
+    #[prost(bool, tag = "4")]
+    pub takes_list: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SelectReply {
@@ -74,6 +77,9 @@ pub struct SelectReply {
     pub series: ::prost::alloc::vec::Vec<Series>,
     #[prost(message, optional, tag = "2")]
     pub trailer: ::core::option::Option<Trailer>,
+    /// Instead of `series`: with each label only once (`series_wire.rs`).
+    #[prost(bytes = "vec", tag = "3")]
+    pub list: ::prost::alloc::vec::Vec<u8>,
 }
 /// The call "small_select": a select that the node serves only if it reads few series of its head.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -178,7 +184,7 @@ pub struct Missing {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EvaluateRequest {
-    /// Blocks and a shard; times are those of the select.
+    /// Blocks; times are those of the select.
     #[prost(message, optional, tag = "1")]
     pub scope: ::core::option::Option<Scope>,
     /// The whole query, and when it is evaluated, milliseconds.
@@ -217,6 +223,32 @@ pub struct EvaluateRequest {
     pub tenants: ::prost::alloc::string::String,
     #[prost(string, tag = "18")]
     pub default_tenant: ::prost::alloc::string::String,
+    /// The label that tells several tenants apart.
+    #[prost(string, tag = "19")]
+    pub tenant_label: ::prost::alloc::string::String,
+    /// As in `ReplicaLabels` and `SampleReader`.
+    #[prost(string, repeated, tag = "20")]
+    pub replica_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "21")]
+    pub replica_labels_named: bool,
+    #[prost(string, tag = "22")]
+    pub slot_label: ::prost::alloc::string::String,
+    #[prost(bool, tag = "23")]
+    pub keep_replicas: bool,
+    #[prost(message, optional, tag = "24")]
+    pub shard: ::core::option::Option<SeriesShard>,
+}
+/// The series whose hash, by or without the labels, is `index` modulo `count`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeriesShard {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    #[prost(bool, tag = "3")]
+    pub by: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeadsRequest {

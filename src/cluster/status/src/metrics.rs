@@ -23,6 +23,11 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
         let help = "Total number of fragments that a node did not serve, by reason. Most are then served by another node.";
         e.counter("koios_query_fragments_missing_total", help, &[("reason", reason)], n as f64);
     }
+    for (reason, n) in stats.fallbacks() {
+        let help =
+            "Total number of selects that fetched all copies because no pushdown was possible, by reason.";
+        e.counter("koios_query_selects_without_pushdown_total", help, &[("reason", reason)], n as f64);
+    }
     hedging(e, querier);
     for (name, help, counter) in [
         (

@@ -6,6 +6,8 @@
 //! A list never moves and never crosses the end of a page. Lists that are no longer needed stay until `take_lists`.
 //! Invariant: a `PairList` is only used with the table that created it, or with a later clone.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::Labels;
@@ -41,6 +43,10 @@ pub struct LabelTable {
     pairs: Vec<Arc<[LabelPair; PAIR_PAGE]>>,
     len: usize,
     lists: Vec<Arc<Vec<PairId>>>,
+    /// Where in `copied` the name and the value of the pairs from number `len` on are.
+    spans: Vec<[Range<usize>; 2]>,
+    copied: String,
+    copied_names: BTreeMap<Box<str>, Range<usize>>,
 }
 
 impl LabelTable {
@@ -65,6 +71,19 @@ impl LabelTable {
         id
     }
 
+    /// Adds a pair without an allocation of its own, for tables that selects make. No `push` may follow.
+    pub fn copy_pair(&mut self, (name, value): (&str, &str)) -> PairId {
+        let mut copy = |text: &str| {
+            self.copied.push_str(text);
+            self.copied.len() - text.len()..self.copied.len()
+        };
+        let known = self.copied_names.get(name).cloned();
+        let name =
+            known.unwrap_or_else(|| self.copied_names.entry(name.into()).or_insert(copy(name)).clone());
+        self.spans.push([name, copy(value)]);
+        (self.len + self.spans.len() - 1) as PairId
+    }
+
     /// Gives a number to another pair, and returns the one that had it.
     pub fn replace(&mut self, id: PairId, pair: LabelPair) -> LabelPair {
         let page = Arc::make_mut(&mut self.pairs[id as usize / PAIR_PAGE]);
@@ -74,6 +93,10 @@ impl LabelTable {
     /// Name and value of a pair.
     #[inline]
     pub fn text(&self, id: PairId) -> (&str, &str) {
+        if let Some(copied) = (id as usize).checked_sub(self.len) {
+            let [name, value] = self.spans[copied].clone();
+            return (&self.copied[name], &self.copied[value]);
+        }
         let pair = &self[id as usize];
         (&pair.name, &pair.value)
     }
@@ -86,7 +109,9 @@ impl LabelTable {
         let number = self.lists.len() - 1;
         let page = Arc::make_mut(&mut self.lists[number]);
         let at = (number << 16 | page.len()) as u32;
-        page.reserve_exact(list.len().max(LIST_PAGE) - page.len());
+        // Most tables of selects are small.
+        let room = if number == 0 { (page.len() + list.len()).next_power_of_two() } else { LIST_PAGE };
+        page.reserve_exact(list.len().max(room) - page.len());
         page.extend_from_slice(list);
         PairList { at, len: list.len() as u32 }
     }
@@ -103,6 +128,12 @@ impl LabelTable {
     /// Removes all lists, and returns a table without pairs that has them.
     pub fn take_lists(&mut self) -> Self {
         Self { lists: std::mem::take(&mut self.lists), ..Self::default() }
+    }
+
+    /// Memory of the lists and of the copied pairs, bytes.
+    pub fn copied_bytes(&self) -> usize {
+        let lists: usize = self.lists.iter().map(|page| page.capacity() * size_of::<PairId>()).sum();
+        lists + self.copied.capacity() + self.spans.capacity() * size_of::<[Range<usize>; 2]>()
     }
 
     /// The label set of pairs, which must be in label order.

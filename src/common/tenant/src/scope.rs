@@ -6,7 +6,7 @@ use std::fmt;
 use koios_model::{Labels, MatchType, Matcher};
 
 use crate::limits::{Limit, Resource};
-use crate::names::{BLOCK_LABEL, STORED_LABEL, renamed, split_name, with_label};
+use crate::names::{BLOCK_LABEL, FEDERATION_LABEL, STORED_LABEL, renamed, split_name, with_label};
 
 /// The tenants of a request, with their limits. Its `Debug` form is part of the keys of cached results.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +28,13 @@ impl TenantScope {
     pub fn new(tenant: &str, default: &str) -> Self {
         let (default, names) = (default.to_owned(), Some([tenant.to_owned()].into()));
         Self { default, names, shown: None, wanted: Vec::new(), limits: BTreeMap::new() }
+    }
+
+    /// The scope that a peer has sent as its text, `default_tenant` and `shown_label`. It has no limits.
+    pub fn from_peer(text: &str, default: &str, shown: &str) -> Self {
+        let names = (text != "*").then(|| text.split_terminator('|').map(str::to_owned).collect());
+        let shown = [BLOCK_LABEL, FEDERATION_LABEL].into_iter().find(|label| *label == shown);
+        Self { names, shown, ..Self::new(default, default) }
     }
 
     /// The name of the default tenant.
@@ -127,6 +134,20 @@ impl TenantScope {
             labels = with_label(&labels, &format!("original_{shown}"), own);
         }
         Some(with_label(&labels, shown, tenant))
+    }
+
+    /// The names of the labels that `visible_labels` looks at or changes.
+    pub fn label_names(&self, is_foreign: bool) -> Vec<String> {
+        let names = [Some(STORED_LABEL), is_foreign.then_some(BLOCK_LABEL), self.shown].into_iter().flatten();
+        names.map(str::to_owned).chain(self.shown.map(|shown| format!("original_{shown}"))).collect()
+    }
+
+    /// Whether a series names its tenant in another way than Koios stores it. A series with other stored labels may then
+    /// have the same visible ones.
+    pub fn is_unusual(&self, stored: &Labels, is_foreign: bool) -> bool {
+        stored.get(STORED_LABEL) == Some(&self.default)
+            || self.shown.is_some_and(|shown| stored.get(shown).is_some())
+            || (is_foreign && stored.get(BLOCK_LABEL).is_some_and(|tenant| tenant != self.default))
     }
 
     /// The name that clients see for a result of `names::stored_name`; `None` if it belongs to another tenant.

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use koios_chunk::{Chunk, CopyDetail, InternedList, SeriesChunks, SeriesCopy, Window};
+use koios_chunk::{Chunk, CopyDetail, InternedList, SeriesCopy, Window};
 use koios_model::metadata::MetricMetadata;
-use koios_model::{Labels, Matcher, TextSet};
+use koios_model::{Matcher, TextSet};
 use koios_query::{FoundSeries, HeadError, HeadReader};
 use koios_remote_write_queue::ArrivalLog;
 use koios_telemetry::MetricWriter;
@@ -171,17 +171,6 @@ impl HeadReader for HeadViews {
         self.pinned()?.select(matchers, mint, maxt, add)
     }
 
-    fn series(
-        &self,
-        matchers: &[Matcher],
-        mint: i64,
-        maxt: i64,
-        keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, HeadError> {
-        let window = Window { mint, maxt, newest_at: None };
-        Ok(tsdb::FoundSeries::new(self.all()?, matchers, window).labels(keep))
-    }
-
     fn matching(&self, matchers: &[Matcher]) -> usize {
         self.all().map_or(0, |views| views.iter().map(|v| v.matching(matchers)).sum())
     }
@@ -190,8 +179,13 @@ impl HeadReader for HeadViews {
         self.all().map_or(0, |views| views.iter().map(|v| v.matching_at_most(matchers)).sum())
     }
 
-    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<Box<dyn FoundSeries>, HeadError> {
-        Ok(Box::new(FoundInShards(tsdb::FoundSeries::new(self.all()?, matchers, *window))))
+    fn find(
+        &self,
+        matchers: &[Matcher],
+        window: &Window,
+        replica_labels: &[String],
+    ) -> Result<Box<dyn FoundSeries>, HeadError> {
+        self.pinned()?.find(matchers, window, replica_labels)
     }
 
     fn pin(&self) -> Option<Arc<dyn HeadReader>> {
@@ -240,8 +234,14 @@ impl HeadReader for PinnedShards {
         read.map(|()| list).map_err(|e| HeadError::Read(e.into()))
     }
 
-    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<Box<dyn FoundSeries>, HeadError> {
-        Ok(Box::new(FoundInShards(tsdb::FoundSeries::in_states(self.0.clone(), matchers, *window))))
+    fn find(
+        &self,
+        matchers: &[Matcher],
+        window: &Window,
+        replica_labels: &[String],
+    ) -> Result<Box<dyn FoundSeries>, HeadError> {
+        let found = tsdb::FoundSeries::in_states(self.0.clone(), matchers, *window);
+        Ok(Box::new(FoundInShards(found.with_replica_labels(replica_labels))))
     }
 
     fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<TextSet, HeadError> {
@@ -263,12 +263,12 @@ impl HeadReader for PinnedShards {
 struct FoundInShards(tsdb::FoundSeries);
 
 impl FoundSeries for FoundInShards {
-    fn hashes(&self) -> &[u64] {
+    fn keys(&self) -> &[u64] {
         self.0.hashes()
     }
 
-    fn has_digests(&self) -> bool {
-        self.0.has_only_pushed_slot()
+    fn in_other_slots(&self) -> usize {
+        self.0.in_other_slots()
     }
 
     fn classes(&self, key: u64, class_of: &dyn Fn(u64) -> u16) -> Vec<u16> {
@@ -288,7 +288,7 @@ impl FoundSeries for FoundInShards {
         self.0.describe(wanted, detail, visit);
     }
 
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError> {
-        self.0.read(wanted).map_err(|e| HeadError::Read(e.into()))
+    fn read(&self, wanted: &dyn Fn(usize) -> bool, has_chunks: bool) -> Result<InternedList, HeadError> {
+        self.0.read(wanted, has_chunks).map_err(|e| HeadError::Read(e.into()))
     }
 }

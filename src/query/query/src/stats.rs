@@ -5,10 +5,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::request::fragment::{MissingPart, MissingReason};
 
+/// Why all copies of a select are fetched instead of a pushdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Fallback {
+    #[error("data may be missing")]
+    MissingData,
+    #[error("some blocks are coarser than the requested resolution")]
+    Resolution,
+    #[error("endpoints beside the cluster take part")]
+    Endpoints,
+    #[error("the request asks for external labels, or leaves out this node")]
+    Request,
+    #[error("nodes did not answer in time")]
+    Node,
+}
+
+/// The names of `Fallback` in metrics, in its order.
+const FALLBACKS: [&str; 5] = ["missing_data", "resolution", "endpoints", "request", "node"];
+
 /// Counters of a node as coordinator.
 #[derive(Debug, Default)]
 pub struct CoordinatorStats {
     missing: [AtomicU64; MissingReason::ALL.len()],
+    pub(crate) fallbacks: [AtomicU64; FALLBACKS.len()],
     /// Fragment requests that a node did not answer.
     pub unanswered: AtomicU64,
     /// Fragment requests of a later round that the coordinator served itself: as the last resort, or for blocks just
@@ -36,6 +55,11 @@ impl CoordinatorStats {
         for m in missing {
             count(&self.missing[m.reason as usize]);
         }
+    }
+
+    /// Number of selects that could not be pushed down, by reason.
+    pub fn fallbacks(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        FALLBACKS.into_iter().zip(self.fallbacks.iter().map(|n| n.load(Ordering::Relaxed)))
     }
 
     /// Number of parts not served, by reason.

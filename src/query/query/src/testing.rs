@@ -32,7 +32,7 @@ pub fn view(me: &str, members: Vec<Member>) -> ClusterView {
 /// A request to evaluate a sum over the head.
 pub fn pushdown_request() -> PushdownRequest {
     PushdownRequest {
-        tenant: None,
+        reader: Default::default(),
         scope: FragmentRequest { own: true, ..scope() },
         query: "sum(x)".into(),
         params: QueryParams { lookback_ms: 7, ..QueryParams::range(1, 9, 2) },

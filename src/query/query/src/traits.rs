@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use koios_chunk::{Chunk, InternedList, SeriesChunks, Window};
-use koios_model::{Labels, Matcher, MemoryUse, TextSet};
+use koios_chunk::{Chunk, InternedList, Window};
+use koios_model::{Matcher, MemoryUse, TextSet};
 use koios_promql::{HelperTask, HelperThreads, QueryControl};
 use koios_scheduler::{LightQuery, QueryClass};
 use tokio::runtime::Handle;
 
 pub use self::found_series::FoundSeries;
-pub(crate) use self::found_series::SelectedSeries;
 use crate::request::error::QueryError;
 
 /// Why the head cannot answer.
@@ -45,21 +44,6 @@ pub trait HeadReader: Send + Sync + 'static {
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<InternedList, HeadError>;
 
-    /// Those series of `select` for which `keep` is true, without chunks.
-    ///
-    /// # Errors
-    /// When the head cannot answer.
-    fn series(
-        &self,
-        matchers: &[Matcher],
-        mint: i64,
-        maxt: i64,
-        keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, HeadError> {
-        let series = self.select(matchers, mint, maxt, &mut |_| true)?.into_series();
-        Ok(series.filter(|s| keep(&s.labels)).map(|s| SeriesChunks { chunks: Vec::new(), ..s }).collect())
-    }
-
     /// Approximate number of matching series, at any time.
     fn matching(&self, matchers: &[Matcher]) -> usize {
         self.select(matchers, i64::MIN, i64::MAX, &mut |_| true).map_or(0, |found| found.series.len())
@@ -75,9 +59,12 @@ pub trait HeadReader: Send + Sync + 'static {
     ///
     /// # Errors
     /// When the head cannot answer.
-    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<Box<dyn FoundSeries>, HeadError> {
-        Ok(Box::new(SelectedSeries::new(self.select(matchers, window.mint, window.maxt, &mut |_| true)?)))
-    }
+    fn find(
+        &self,
+        matchers: &[Matcher],
+        window: &Window,
+        replica_labels: &[String],
+    ) -> Result<Box<dyn FoundSeries>, HeadError>;
 
     /// A head whose `select` and `find` see the samples that this one has now. `None` if it cannot be kept so.
     fn pin(&self) -> Option<Arc<dyn HeadReader>> {

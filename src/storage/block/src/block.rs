@@ -155,16 +155,30 @@ impl Block {
         maxt: i64,
     ) -> Result<Vec<SeriesChunks>, BlockError> {
         let mut out = Vec::new();
-        let mut cursor = self.cursor(None);
         for number in self.select_series(matchers, mint, maxt)? {
-            cursor.seek(number, mint, maxt)?;
-            let mut chunks = cursor.chunks()?;
+            let (mut entry, mut chunks) = (self.index.series(number)?, Vec::new());
+            entry.chunks.retain(|at| at.min_time <= maxt && mint <= at.max_time);
+            self.add_chunks(number, &entry.chunks, &mut chunks)?;
             chunks.retain(|chunk| chunk.overlaps(mint, maxt));
             if !chunks.is_empty() {
-                out.push(SeriesChunks { labels: cursor.labels()?, slot: self.slot, chunks });
+                out.push(SeriesChunks { labels: entry.labels, slot: self.slot, chunks });
             }
         }
         Ok(out)
+    }
+
+    /// Numbers of the series that satisfy all matchers, in label order. Empty when the block has no samples in
+    /// `mint..=maxt`. May contain series without chunks in that range.
+    ///
+    /// # Errors
+    /// `BlockError` for the first damaged part.
+    pub fn select_series(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<u32>, BlockError> {
+        if self.meta.overlaps(mint, maxt) { self.index.select(matchers) } else { Ok(Vec::new()) }
+    }
+
+    /// Whether all these chunks of a series are deleted.
+    pub fn is_deleted(&self, number: u32, refs: &[ChunkRef]) -> bool {
+        refs.iter().all(|at| is_covered(at, self.tombstones.get(u64::from(number))))
     }
 
     /// A complete series: its labels and its chunks in time order, without deleted samples. A chunk without deleted
@@ -210,8 +224,21 @@ impl Block {
     /// # Errors
     /// `BlockError` for the first damaged part.
     pub fn read_chunks(&self, number: u32, refs: &[ChunkRef]) -> Result<Vec<Chunk>, BlockError> {
-        let deleted = self.tombstones.get(u64::from(number));
         let mut chunks = Vec::with_capacity(refs.len());
+        self.add_chunks(number, refs, &mut chunks).map(|()| chunks)
+    }
+
+    /// Like `read_chunks`, and appends them to `chunks`.
+    ///
+    /// # Errors
+    /// As `read_chunks`.
+    pub fn add_chunks(
+        &self,
+        number: u32,
+        refs: &[ChunkRef],
+        chunks: &mut Vec<Chunk>,
+    ) -> Result<(), BlockError> {
+        let deleted = self.tombstones.get(u64::from(number));
         for at in refs {
             if is_covered(at, deleted) {
                 continue;
@@ -225,7 +252,7 @@ impl Block {
             let left = chunk.retain(|t| !deleted.iter().any(|i| i.contains(t)));
             chunks.extend(left.map_err(|source| BlockError::Chunk { reference: at.reference, source })?);
         }
-        Ok(chunks)
+        Ok(())
     }
 
     /// Label names of the series that satisfy the matchers and have data in `mint..=maxt`, sorted.

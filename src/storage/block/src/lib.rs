@@ -29,7 +29,6 @@ pub mod revisions;
 mod segment;
 mod segment_sink;
 mod sequential_reader;
-mod series_cursor;
 mod tombstones;
 mod verify;
 mod writer;
@@ -53,7 +52,6 @@ pub use postings::{PostingsCache, PostingsSource, ValueTest, intersect, select_p
 pub use segment::{RawChunk, SegmentReader, SegmentWriter, is_segment};
 pub use segment_sink::{SegmentSink, StreamedOutput};
 pub use sequential_reader::SequentialReader;
-pub use series_cursor::SeriesCursor;
 pub use tombstones::{Interval, Tombstones};
 pub use verify::VerifyReport;
 pub use writer::{BlockWriter, UnpublishedBlock};

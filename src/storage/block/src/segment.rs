@@ -135,12 +135,6 @@ impl SegmentReader {
         Ok(RawChunk { encoding, data: &bytes[data], bytes: &bytes[start..end] })
     }
 
-    /// Size of a chunk's data, from its length prefix only.
-    pub(crate) fn data_len(&self, at: &ChunkRef) -> Result<u64, BlockError> {
-        let (file, bytes, offset) = self.segment(at.reference)?;
-        self.or_absent(at.reference, BlockDecoder::new(bytes, file, offset)?.uvarint(), 1)
-    }
-
     /// Byte range of a chunk in its segment, from its length prefix.
     pub(crate) fn range(&self, reference: u64) -> Result<Range<u64>, BlockError> {
         let (file, bytes, offset) = self.segment(reference)?;

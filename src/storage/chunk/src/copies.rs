@@ -1,12 +1,30 @@
-//! Describes when a copy of a series has samples, without reading them.
+//! Describes a copy of a series by digests.
 //!
 //! Usually several nodes hold a series. With this information a querier can find a copy that has every needed
-//! sample, and need not fetch the others. Owns the types and the arithmetic of regular times. `koios_query` decides
-//! which copies are read.
+//! sample, and need not fetch the others. Heads and blocks describe their copies; `koios_query` decides which are read.
 
-use std::num::NonZeroU64;
+use koios_model::labels::hash_labels;
+use koios_model::{ReplicaSlot, SampleColumns, is_stale, stale_nan};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use koios_model::ReplicaSlot;
+use crate::{Chunk, ChunkError};
+
+/// The labels that are the same for the series of a scrape target.
+pub const TARGET_LABELS: [&str; 2] = ["instance", "job"];
+
+/// The hash of labels without the replica labels, which all replicas of a series have in common.
+pub fn key_of<'a>(
+    labels: impl Iterator<Item = (&'a str, &'a str)> + Clone,
+    replica_labels: &[String],
+) -> u64 {
+    hash_labels(labels.filter(|(name, _)| replica_labels.iter().all(|other| other != name)))
+}
+
+/// A hash of the `TARGET_LABELS` among these.
+pub fn target_of<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> u16 {
+    let of_target = labels.filter(|(name, _)| TARGET_LABELS.contains(name));
+    of_target.fold(0, |hash, (_, value)| xxh3_64_with_seed(value.as_bytes(), hash)) as u16
+}
 
 /// The samples of a series that a query uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,108 +37,157 @@ pub struct Window {
     pub newest_at: Option<i64>,
 }
 
-/// Times of the samples of a copy within a window.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Times {
-    /// Samples at `first`, `first + step` and so on until `last`, without staleness markers.
-    Regular {
-        /// Time of the first sample, milliseconds.
-        first: i64,
-        /// Time of the last sample, milliseconds.
-        last: i64,
-        /// Interval in milliseconds; 0 when there is one sample.
-        step: u32,
-        /// There may be samples between the start of the window and `first`.
-        more: bool,
-    },
-    /// The times are not known.
-    Unknown,
-}
-
-/// A copy of a series.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A copy of a series. Its digests cover its labels too, and are 0 where they are not known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SeriesCopy {
-    /// `Labels::hash64` of the series' labels.
-    pub hash: u64,
     /// Of two copies with the same timestamp, the lower slot counts.
     pub slot: ReplicaSlot,
-    /// Times of its samples.
-    pub times: Times,
-    /// Hash of the samples that the query uses, if known. Copies with the same digest give the same result. The
-    /// replicas of pushed series have one slot, so their times do not tell whose values count.
-    pub digest: Option<NonZeroU64>,
+    /// Digest of the times of the samples and staleness markers that the query uses. Of slots with the same, the lowest one
+    /// is enough. For `up` it covers the values, because there the healthiest slot counts.
+    pub times: u64,
+    /// Digest of the samples that the query uses. Within one slot, times do not tell whose values count.
+    pub samples: u64,
 }
 
-/// The parts of a `SeriesCopy` that are asked for. Each takes time to find out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyDetail {
-    /// Only its times.
-    Times,
-    /// Only its digest. The copy may have no sample within the window, if a chunk overlaps that.
-    Digest,
-    /// Both.
-    All,
+/// The digests of a `SeriesCopy` that are asked for. Each takes time to find out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopyDetail {
+    /// That of its times.
+    pub times: bool,
+    /// That of its samples.
+    pub samples: bool,
 }
 
-impl Times {
-    /// The part within a window of regular samples from `from` to `last`. `None` when the window has no samples.
-    /// `earlier` returns whether there may be samples in a time range before `from`.
-    pub fn within(
-        window: &Window,
-        (from, last, step): (i64, i64, u32),
-        earlier: impl Fn(i64, i64) -> bool,
-    ) -> Option<Self> {
-        let width = i64::from(step.max(1));
-        if last < window.mint {
-            return None;
+/// Hashes only the times at which the interval changes, so regular samples take a constant time.
+struct TimesDigest {
+    digest: u64,
+    last: i64,
+    step: i64,
+}
+
+impl TimesDigest {
+    fn new(series: u64, first: i64) -> Self {
+        Self { digest: series, last: first, step: 0 }
+    }
+
+    #[inline]
+    fn add_time(&mut self, t: i64) {
+        let step = t.wrapping_sub(std::mem::replace(&mut self.last, t));
+        if step != std::mem::replace(&mut self.step, step) {
+            self.add(step as u64);
         }
-        let last = at_or_before(last, width, window.maxt);
-        if last < from {
-            // Only samples before the regular ones can be in the window.
-            return earlier(window.mint, window.maxt).then_some(Self::Unknown);
-        }
-        if last < window.mint {
-            return None;
-        }
-        let newest = window.newest_at.map(|t| at_or_before(last, width, t));
-        let (first, more) = match newest {
-            Some(newest) if newest >= from.max(window.mint) => (newest, true),
-            _ if from <= window.mint => (at_or_before(last, width, window.mint + width - 1), false),
-            _ => (from, earlier(window.mint, from - 1)),
-        };
-        let step = if first == last { 0 } else { step };
-        Some(Self::Regular { first, last, step, more })
+    }
+
+    /// Adds something about the last sample. Returns the digest.
+    #[inline]
+    fn add(&mut self, word: u64) -> u64 {
+        self.digest = xxh3_64([self.digest, self.last as u64, word].map(u64::to_le_bytes).as_flattened());
+        self.digest
     }
 }
 
-/// The latest of the times `last`, `last - step` and so on that is not after `t`.
-fn at_or_before(last: i64, step: i64, t: i64) -> i64 {
-    if last <= t { last } else { last - (last - t + step - 1) / step * step }
+impl Window {
+    /// All samples.
+    pub const ALL: Self = Self { mint: i64::MIN, maxt: i64::MAX, newest_at: None };
+
+    /// `SeriesCopy::times` for the chunks of the series with this hash. They are decoded into `samples`.
+    ///
+    /// # Errors
+    /// When a chunk is damaged or downsampled.
+    pub fn times_of_chunks(
+        &self,
+        series: u64,
+        is_up: bool,
+        chunks: &[Chunk],
+        samples: &mut SampleColumns,
+    ) -> Result<u64, ChunkError> {
+        samples.clear();
+        chunks.iter().try_for_each(|chunk| chunk.read(self.mint, self.maxt, samples))?;
+        let from =
+            self.newest_at.map_or(0, |at| samples.times.partition_point(|t| *t <= at).saturating_sub(1));
+        let mut digest = TimesDigest::new(series, samples.times.get(from).copied().unwrap_or(i64::MIN));
+        for (t, v) in samples.times[from..].iter().zip(&samples.values[from..]) {
+            digest.add_time(*t);
+            if is_up || is_stale(*v) {
+                digest.add(v.to_bits());
+            }
+        }
+        Ok(digest.add(0))
+    }
+
+    /// The same for samples at `from`, `from + step` and so on until `last`, which may be a staleness marker. `None` if that
+    /// does not tell it. `has_earlier` returns whether the window may have samples before `from`.
+    #[inline]
+    pub fn times_of_run(
+        &self,
+        series: u64,
+        (from, last, step): (i64, i64, u32),
+        ends_with_marker: bool,
+        has_earlier: impl Fn() -> bool,
+    ) -> Option<u64> {
+        let step = i64::from(step.max(1));
+        let at_or_before = |t: i64| if last <= t { last } else { last - (last - t + step - 1) / step * step };
+        let start = from.max(self.mint);
+        let end = Some(at_or_before(self.maxt)).filter(|end| *end >= start)?;
+        let first = match self.newest_at.map(at_or_before) {
+            Some(newest) if newest >= start => newest.min(end),
+            _ if from <= self.mint => at_or_before(self.mint + step - 1),
+            _ if has_earlier() => return None,
+            _ => from,
+        };
+        let mut digest = TimesDigest::new(series, first);
+        digest.add_time(end.min(first + step));
+        digest.last = end;
+        if ends_with_marker && end == last {
+            digest.add(stale_nan().to_bits());
+        }
+        Some(digest.add(0))
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
+    fn digest(window: &Window, samples: &[(i64, bool)]) -> u64 {
+        let mut columns = SampleColumns::default();
+        samples
+            .iter()
+            .for_each(|(t, is_marker)| columns.push(*t, if *is_marker { stale_nan() } else { 1.0 }));
+        window
+            .times_of_chunks(7, false, &crate::encode_xor(&columns, 3), &mut SampleColumns::default())
+            .unwrap()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(3000))]
+
+        #[test]
+        fn a_run_has_the_digest_of_its_samples(
+            (from, count, step, has_marker) in (10i64..30, 0i64..8, 1u32..5, any::<bool>()),
+            earlier in proptest::option::of(0i64..10),
+            (mint, width, more, newest) in (0i64..50, 0i64..20, 0i64..20, any::<bool>()),
+        ) {
+            let window = Window { mint, maxt: mint + width + more, newest_at: newest.then_some(mint + width) };
+            let run = (0..=count).map(|n| (from + n * i64::from(step), has_marker && n == count));
+            let samples = Vec::from_iter(earlier.map(|t| (t, false)).into_iter().chain(run));
+            let run = (from, from + count * i64::from(step), step);
+            match window.times_of_run(7, run, has_marker, || earlier >= Some(mint)) {
+                Some(quick) => prop_assert_eq!(quick, digest(&window, &samples)),
+                None => prop_assert!(earlier.is_some() || samples.iter().all(|s| s.0 < mint || s.0 > window.maxt)),
+            }
+        }
+    }
+
     #[test]
-    fn a_window_cuts_regular_times() {
-        let of = |mint, maxt, newest_at, run| {
-            Times::within(&Window { mint, maxt, newest_at }, run, |from, to| from <= 15 && to >= 5)
+    fn other_times_and_markers_have_other_digests() {
+        let samples = |n: u32| {
+            let kinds = (0..8).map(|t| (i64::from(t), n / 3u32.pow(t) % 3));
+            Vec::from_iter(kinds.filter(|(_, kind)| *kind > 0).map(|(t, kind)| (t, kind == 2)))
         };
-        let regular = |first, last, step, more| Some(Times::Regular { first, last, step, more });
-        let run = (20, 60, 10);
-        assert_eq!(of(25, 100, None, run), regular(30, 60, 10, false));
-        assert_eq!(of(20, 49, None, run), regular(20, 40, 10, false));
-        assert_eq!(of(10, 49, None, run), regular(20, 40, 10, true));
-        assert_eq!(of(16, 49, None, run), regular(20, 40, 10, false));
-        assert_eq!(of(61, 100, None, run), None);
-        assert_eq!(of(41, 49, None, run), None);
-        assert_eq!(of(0, 10, None, run), Some(Times::Unknown));
-        assert_eq!(of(16, 19, None, run), None);
-        assert_eq!(of(0, 57, Some(57), run), regular(50, 50, 0, true));
-        assert_eq!(of(0, 60, Some(35), run), regular(30, 60, 10, true));
-        assert_eq!(of(38, 60, Some(39), run), regular(40, 60, 10, false), "none is seen at first");
-        assert_eq!(of(0, 60, Some(19), run), regular(20, 60, 10, true));
-        assert_eq!(of(0, 60, Some(60), (60, 60, 0)), regular(60, 60, 0, true));
+        let all = (0..6561).map(|n| digest(&Window::ALL, &samples(n)));
+        assert_eq!(std::collections::BTreeSet::from_iter(all).len(), 6561);
     }
 }

@@ -1,12 +1,12 @@
-//! The result of a select in the head: series whose labels are still numbers.
+//! The series of a select, from heads, blocks and peers alike: their labels are numbers into tables.
 //!
-//! A series takes 32 bytes beside its chunks, and no allocation. Nothing here refers to the head, so the list stays the
-//! same whatever happens there. Invariant: the chunks of a series are in time order and do not overlap.
+//! A series takes 32 bytes beside its chunks, and no allocation. Nothing here refers to a head, so the list stays the
+//! same whatever happens there.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use koios_model::label_table::{LabelPair, LabelTable, PairId, PairList};
+use koios_model::label_table::{LabelTable, PairId, PairList};
 use koios_model::{Labels, ReplicaSlot};
 
 use crate::{Chunk, SeriesChunks};
@@ -14,28 +14,35 @@ use crate::{Chunk, SeriesChunks};
 /// One series of an `InternedList`.
 #[derive(Clone, Copy, Debug)]
 pub struct InternedSeries {
-    /// `Labels::hash64` of its stored labels.
+    /// `Labels::hash64` of its stored labels. In a pushdown, `key_of` them.
     pub hash: u64,
     /// Its labels in its table.
     pub labels: PairList,
     /// Position of its table in `InternedList::tables`.
-    pub table: u16,
+    pub table: u32,
     /// The replica slot that wrote it.
     pub slot: ReplicaSlot,
     chunks: (u32, u32),
 }
 
-/// Series of some shards.
+/// Where the labels of some series are.
+#[derive(Clone, Debug)]
+pub struct SeriesTables {
+    /// Has their pairs.
+    pub pairs: Arc<LabelTable>,
+    /// Has their lists. It is the same table until labels are changed.
+    pub lists: Arc<LabelTable>,
+}
+
+/// Copies of series.
 #[derive(Clone, Debug, Default)]
 pub struct InternedList {
     /// The series, in any order. Several may have the same labels.
     pub series: Vec<InternedSeries>,
-    /// The labels of each shard.
-    pub tables: Vec<Arc<LabelTable>>,
+    /// The labels of each shard, block or message.
+    pub tables: Vec<SeriesTables>,
     /// The chunks of all series.
     pub chunks: Vec<Chunk>,
-    /// Has the pair lists of all series instead of `tables`, after labels were removed from them.
-    pub lists: Option<Arc<LabelTable>>,
 }
 
 impl InternedSeries {
@@ -55,12 +62,60 @@ impl InternedList {
         slot: ReplicaSlot,
         first_chunk: usize,
     ) {
-        if self.tables.last().is_none_or(|last| !Arc::ptr_eq(last, table)) {
-            self.tables.push(table.clone());
+        if self.tables.last().is_none_or(|last| !Arc::ptr_eq(&last.lists, table)) {
+            self.tables.push(SeriesTables { pairs: table.clone(), lists: table.clone() });
         }
-        let table = u16::try_from(self.tables.len() - 1).expect("BUG: more tables than a head has shards");
+        let table = self.tables.len() as u32 - 1;
         let chunks = (first_chunk as u32, self.chunks.len() as u32);
         self.series.push(InternedSeries { hash, labels, table, slot, chunks });
+    }
+
+    /// The series that `next` returns until it has none. It adds their labels to the table and their chunks to the list, and
+    /// returns labels, hash and slot.
+    pub fn build(
+        mut next: impl FnMut(&mut LabelTable, &mut Vec<Chunk>) -> Option<(PairList, u64, ReplicaSlot)>,
+    ) -> Self {
+        let (mut table, mut list, mut chunks) = (LabelTable::default(), Self::default(), (0, 0));
+        while let Some((labels, hash, slot)) = next(&mut table, &mut list.chunks) {
+            chunks = (chunks.1, list.chunks.len() as u32);
+            list.series.push(InternedSeries { hash, labels, table: 0, slot, chunks });
+        }
+        let table = Arc::new(table);
+        list.tables.push(SeriesTables { pairs: table.clone(), lists: table });
+        list
+    }
+
+    /// Adds all series of another list.
+    pub fn append(&mut self, mut other: Self) {
+        if self.series.is_empty() {
+            *self = other;
+            return;
+        }
+        let (tables, chunks) = (self.tables.len() as u32, self.chunks.len() as u32);
+        self.series.extend(other.series.iter().map(|series| InternedSeries {
+            table: tables + series.table,
+            chunks: (chunks + series.chunks.0, chunks + series.chunks.1),
+            ..*series
+        }));
+        self.tables.append(&mut other.tables);
+        self.chunks.append(&mut other.chunks);
+    }
+
+    /// The series for which `keep` is true.
+    #[must_use]
+    pub fn filtered(&self, mut keep: impl FnMut(&InternedSeries) -> bool) -> Self {
+        let mut list = Self { tables: self.tables.clone(), ..Self::default() };
+        for series in self.series.iter().filter(|series| keep(series)) {
+            let first = list.chunks.len() as u32;
+            list.chunks.extend_from_slice(self.chunks_of(series));
+            list.series.push(InternedSeries { chunks: (first, list.chunks.len() as u32), ..*series });
+        }
+        list
+    }
+
+    /// Size of the data of all chunks, bytes.
+    pub fn chunk_bytes(&self) -> u64 {
+        self.chunks.iter().map(|chunk| chunk.data.len() as u64).sum()
     }
 
     /// The chunks of a series.
@@ -72,8 +127,8 @@ impl InternedList {
     /// The table of a series, and its pairs there in label order.
     #[inline]
     pub fn pairs_of(&self, series: &InternedSeries) -> (&LabelTable, &[PairId]) {
-        let table = &*self.tables[usize::from(series.table)];
-        (table, self.lists.as_deref().unwrap_or(table).list(series.labels))
+        let tables = &self.tables[series.table as usize];
+        (&tables.pairs, tables.lists.list(series.labels))
     }
 
     /// All labels of a series.
@@ -92,21 +147,20 @@ impl InternedList {
     }
 }
 
-/// For heads without an index. Equal pairs get different numbers.
+/// For sources that send labels as text. Only neighbours share the numbers of equal pairs.
 impl FromIterator<SeriesChunks> for InternedList {
     fn from_iter<I: IntoIterator<Item = SeriesChunks>>(series: I) -> Self {
-        let (mut table, mut list) = (LabelTable::default(), Self::default());
-        for SeriesChunks { labels, slot, chunks } in series {
-            let pair = |(name, value): (&str, &str)| {
-                table.push(LabelPair { name: name.into(), value: value.into() })
-            };
-            let pairs: Vec<PairId> = labels.iter().map(pair).collect();
-            let first_chunk = list.chunks.len() as u32;
-            list.chunks.extend(chunks);
-            let (hash, chunks) = (labels.hash64(), (first_chunk, list.chunks.len() as u32));
-            list.series.push(InternedSeries { hash, labels: table.add_list(&pairs), table: 0, slot, chunks });
-        }
-        list.tables.push(Arc::new(table));
-        list
+        let (mut series, mut pairs, mut before) = (series.into_iter(), Vec::new(), Vec::new());
+        Self::build(|table, all_chunks| {
+            let SeriesChunks { labels, slot, chunks } = series.next()?;
+            std::mem::swap(&mut pairs, &mut before);
+            pairs.clear();
+            for (at, pair) in labels.iter().enumerate() {
+                let known = before.get(at).copied().filter(|id| table.text(*id) == pair);
+                pairs.push(known.unwrap_or_else(|| table.copy_pair(pair)));
+            }
+            all_chunks.extend(chunks);
+            Some((table.add_list(&pairs), labels.hash64(), slot))
+        })
     }
 }

@@ -1,6 +1,7 @@
-//! Sorts series of the head by their labels, without making the labels.
+//! Sorts series by their labels, without making the labels.
 //!
-//! A radix sort over the positions of the labels: series that agree in their first labels are divided by the next one.
+//! Copies are found by their hashes, and only one of them is sorted.
+//! That is a radix sort over the positions of the labels: series that agree in their first labels are divided by the next one.
 //! Each step looks only at the numbers of the pairs, and compares the text of each distinct pair instead of that of
 //! each series. Invariant: the order is that of `Labels`.
 
@@ -16,6 +17,8 @@ use crate::InternedList;
 
 /// Up to this many series are sorted by comparing them.
 const COMPARED_MAX: usize = 8;
+/// Most comparisons of pairs that are remembered. A power of two.
+const KNOWN_PAIRS_MAX: usize = 1 << 15;
 /// Series between two points at which the sort gives way to other work.
 const UNYIELDING: usize = 1 << 12;
 
@@ -37,9 +40,12 @@ impl LabelOrder {
     /// Sorts the series. With `counted_by`, label sets may stay in any order among neighbours that have the same values of
     /// these labels; series whose hashes differ must then differ in their labels.
     pub fn new(list: &InternedList, counted_by: Option<&[String]>) -> Self {
-        let mut positions = Vec::from_iter(0..list.series.len() as u32);
+        let mut sort = Sort { list, buckets: Vec::new(), equal: Vec::new() };
+        let (firsts, has_collision) = sort.first_copies();
+        let mut positions = Vec::from_iter((0..firsts.len() as u32).filter(|at| firsts[*at as usize] == *at));
+        let counted_by = counted_by.filter(|_| !has_collision);
         let last_counted = counted_by.map(|names| names.iter().max().map_or("", String::as_str));
-        let mut sort = Sort { list, buckets: vec![(0..positions.len(), 0)], equal: Vec::new() };
+        sort.buckets.push((0..positions.len(), 0));
         let mut scratch = Scratch::default();
         while let Some((range, depth)) = sort.buckets.pop() {
             let (from, part) = (range.start, &mut positions[range.clone()]);
@@ -50,7 +56,7 @@ impl LabelOrder {
             cooperative::yield_now();
             let (table, pairs) = sort.pairs(part[0]);
             let name = pairs[..depth].last().map_or("", |&id| table.text(id).0);
-            if last_counted.is_some_and(|last| last <= name) && sort.has_distinct_hashes(part, &mut scratch) {
+            if last_counted.is_some_and(|last| last <= name) {
                 continue;
             }
             match sort.shared_labels(part, depth) {
@@ -58,20 +64,29 @@ impl LabelOrder {
                 _ => sort.divide(part, from, depth, &mut scratch),
             }
         }
-        Self::with_equal(positions, sort.equal)
+        if positions.len() == firsts.len() && sort.equal.is_empty() {
+            return Self { positions, starts: Vec::new() };
+        }
+        Self::with_copies(&positions, sort.equal, &firsts)
     }
 
-    /// `equal` are the ranges of `positions` whose series have the same labels.
-    fn with_equal(mut positions: Vec<u32>, mut equal: Vec<Range<usize>>) -> Self {
-        let (mut starts, mut next) = (Vec::new(), 0);
-        equal.sort_unstable_by_key(|range| range.start);
-        for range in equal {
-            starts.extend(next..=range.start as u32);
-            next = range.end as u32;
-            positions[range].sort_unstable();
+    /// `equal` are the ranges of `sorted` whose series have the same labels. Each series goes with its entry in `firsts`.
+    fn with_copies(sorted: &[u32], equal: Vec<Range<usize>>, firsts: &[u32]) -> Self {
+        let mut begins_set = vec![true; sorted.len()];
+        equal.into_iter().for_each(|range| begins_set[range][1..].fill(false));
+        let (mut set_of, mut sets) = (vec![0u32; firsts.len()], 0);
+        for (position, begins) in sorted.iter().zip(begins_set) {
+            sets += u32::from(begins);
+            set_of[*position as usize] = sets - 1;
         }
-        if !starts.is_empty() {
-            starts.extend(next..=positions.len() as u32);
+        let (mut starts, mut positions) = (vec![0u32; sets as usize + 1], vec![0; firsts.len()]);
+        firsts.iter().for_each(|first| starts[set_of[*first as usize] as usize] += 1);
+        (1..starts.len()).for_each(|set| starts[set] += starts[set - 1]);
+        // Each set is filled from its end.
+        for (position, first) in firsts.iter().enumerate().rev() {
+            let start = &mut starts[set_of[*first as usize] as usize];
+            *start -= 1;
+            positions[*start as usize] = position as u32;
         }
         Self { positions, starts }
     }
@@ -124,7 +139,7 @@ impl Hasher for IdHasher {
 /// Memory for dividing a bucket, which all buckets use.
 #[derive(Default)]
 struct Scratch<'a> {
-    /// Table and number of pairs, or hashes of series.
+    /// Table and number of pairs.
     numbers: Vec<u64>,
     /// Each distinct pair with the number of its series. Each shard has a number of its own for a pair, so a text may be
     /// there several times.
@@ -153,11 +168,35 @@ impl<'a> Sort<'a> {
         self.list.pairs_of(&self.list.series[position as usize])
     }
 
-    fn has_distinct_hashes(&self, part: &[u32], Scratch { numbers, .. }: &mut Scratch<'a>) -> bool {
-        numbers.clear();
-        numbers.extend(part.iter().map(|&position| self.list.series[position as usize].hash));
-        numbers.sort_unstable();
-        numbers.is_sorted_by(|a, b| a < b)
+    /// For each series the first one with its hash, or itself if that has other labels; and whether that happened.
+    fn first_copies(&self) -> (Vec<u32>, bool) {
+        let mut by_hash = Vec::from_iter(self.list.series.iter().map(|series| series.hash).zip(0u32..));
+        by_hash.sort_unstable_by_key(|(hash, _)| *hash);
+        let (mut firsts, mut has_collision) = (Vec::from_iter(0..by_hash.len() as u32), false);
+        for copies in by_hash.chunk_by(|a, b| a.0 == b.0).filter(|copies| copies.len() > 1) {
+            let first = copies.iter().map(|copy| copy.1).min().unwrap_or(0);
+            copies.iter().for_each(|copy| firsts[copy.1 as usize] = first);
+        }
+        // Pairs of two tables that were found to be equal lately. Most come again, and then need no look at their texts.
+        let mut known = Vec::new();
+        for (position, first) in (0u32..).zip(&mut firsts).filter(|(position, first)| position != *first) {
+            cooperative::yield_now();
+            known.resize((4 * by_hash.len()).next_power_of_two().min(KNOWN_PAIRS_MAX), [END_ID; 4]);
+            let [a, b] = [position, *first].map(|at| &self.list.series[at as usize]);
+            let ((table_a, pairs_a), (table_b, pairs_b)) = (self.list.pairs_of(a), self.list.pairs_of(b));
+            let is_same = |(&of_a, &of_b): (&PairId, &PairId)| {
+                let (pairs, at) = ([a.table, of_a, b.table, of_b], 2 * of_a as usize + b.table as usize);
+                let at = at & (known.len() - 1);
+                if known[at] != pairs && table_a.text(of_a) == table_b.text(of_b) {
+                    known[at] = pairs;
+                }
+                known[at] == pairs
+            };
+            if pairs_a.len() != pairs_b.len() || !pairs_a.iter().zip(pairs_b).all(is_same) {
+                (*first, has_collision) = (position, true);
+            }
+        }
+        (firsts, has_collision)
     }
 
     /// Number of first labels that two series share, as far as it is within `range`.
@@ -265,7 +304,7 @@ impl<'a> Sort<'a> {
         pair_numbers.shrink_to(4 * part.len().max(256));
         texts.extend(counts.iter().map(|&(pair, _)| match pair as PairId {
             END_ID => END,
-            id => list.tables[(pair >> 32) as usize].text(id),
+            id => list.tables[(pair >> 32) as usize].pairs.text(id),
         }));
         std::hint::black_box(
             texts.iter().fold(0, |touched, pair| touched ^ pair.1.bytes().next_back().unwrap_or(0)),
@@ -309,6 +348,7 @@ mod tests {
         fn the_order_is_that_of_labels(
             sets in vec(btree_map("[Zab]", "(same start )?[x\\x00é]{1,2}(, long end[01])?", 0..4), 0..150),
             has_duplicates in any::<bool>(),
+            hash_bits in prop_oneof![Just(u64::MAX), Just(7)],
             has_shared_label in any::<bool>(),
             counted_by in proptest::option::of(vec("[AZab]", 0..3)),
         ) {
@@ -317,7 +357,8 @@ mod tests {
             let mut seen = std::collections::HashSet::new();
             labels.retain(|labels| seen.insert(labels.clone()) || has_duplicates);
             let series = |labels: &Labels| SeriesChunks { labels: labels.clone(), slot: ReplicaSlot(0), chunks: Vec::new() };
-            let list: InternedList = labels.iter().map(series).collect();
+            let mut list: InternedList = labels.iter().map(series).collect();
+            list.series.iter_mut().for_each(|series| series.hash &= hash_bits);
             let order = LabelOrder::new(&list, counted_by.as_deref());
 
             let mut model: BTreeMap<&Labels, Vec<u32>> = BTreeMap::new();

@@ -31,13 +31,13 @@ mod xor_iter;
 
 pub use aggregate::Aggregate;
 pub use chunk::{Chunk, ChunkError, Encoding, SeriesChunks, first_time, read_samples, sample_count};
-pub use copies::{CopyDetail, SeriesCopy, Times, Window};
+pub use copies::{CopyDetail, SeriesCopy, TARGET_LABELS, Window, key_of, target_of};
 pub use encode_columns::{encode, encode_floats, encode_xor};
 pub use histogram::{
     Coder, FloatCoder, HistogramAppender, HistogramIter, IntCoder, IntHistogram, REDUCIBLE_SCHEMAS,
     pack_buckets,
 };
-pub use interned::{InternedList, InternedSeries};
+pub use interned::{InternedList, InternedSeries, SeriesTables};
 pub use label_order::LabelOrder;
 pub use typed_samples::{ChunkPacker, StoredSample, StoredValue};
 pub use xor::{XorAppender, XorEncoder};

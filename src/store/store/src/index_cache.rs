@@ -6,6 +6,7 @@
 //! used when the block is opened again. Bound: the bytes of all entries, including keys. Rarely used entries are
 //! removed first (S3-FIFO, see the crate `quick_cache`).
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -27,6 +28,8 @@ const OVERHEAD: usize = 96;
 enum CacheEntry {
     Prefetch(Prefetched),
     Postings(Arc<[u32]>),
+    /// What a reader has made of the index, and its bytes.
+    Decoded(Arc<dyn Any + Send + Sync>, usize),
 }
 
 /// Number of the block's opening, and the key within it.
@@ -37,8 +40,12 @@ struct EntryWeighter;
 
 impl Weighter<CacheKey, CacheEntry> for EntryWeighter {
     fn weight(&self, key: &CacheKey, entry: &CacheEntry) -> u64 {
-        let postings = if let CacheEntry::Postings(numbers) = entry { size_of_val(&**numbers) } else { 0 };
-        (postings + key.1.len() + size_of::<CacheKey>() + size_of::<CacheEntry>() + OVERHEAD) as u64
+        let content = match entry {
+            CacheEntry::Postings(numbers) => size_of_val(&**numbers),
+            CacheEntry::Decoded(_, bytes) => *bytes,
+            CacheEntry::Prefetch(_) => 0,
+        };
+        (content + key.1.len() + size_of::<CacheKey>() + size_of::<CacheEntry>() + OVERHEAD) as u64
     }
 }
 
@@ -113,12 +120,32 @@ impl IndexCache {
 
 /// The cache entries of one opening of a block.
 #[derive(Clone, Debug)]
-pub(crate) struct BlockIndexCache {
+pub struct BlockIndexCache {
     all: Arc<IndexCache>,
     number: u64,
 }
 
 impl BlockIndexCache {
+    /// What `decode` returns, or has returned for this key. It also tells the bytes of that.
+    ///
+    /// # Errors
+    /// Those of `decode`.
+    pub fn decoded<T: Any + Send + Sync, E>(
+        &self,
+        key: &str,
+        decode: impl FnOnce() -> Result<(T, usize), E>,
+    ) -> Result<Arc<T>, E> {
+        if let Some(CacheEntry::Decoded(known, _)) = self.get(key)
+            && let Some(known) = self.all.postings.count(known.downcast().ok())
+        {
+            return Ok(known);
+        }
+        let (decoded, bytes) = decode()?;
+        let decoded = Arc::new(decoded);
+        self.all.insert(self.number, key, || CacheEntry::Decoded(decoded.clone(), bytes), bytes);
+        Ok(decoded)
+    }
+
     fn get(&self, key: &str) -> Option<CacheEntry> {
         self.all.entries.get(&(self.number, key.into()))
     }

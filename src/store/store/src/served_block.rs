@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use koios_block::{Block, BlockError};
 use koios_chunk::SeriesChunks;
-use koios_model::{BlockId, Labels, Matcher, ReplicaSlot};
+use koios_model::{BlockId, Labels, Matcher};
 use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 
 use crate::index_cache::{BlockIndexCache, IndexCache};
@@ -57,7 +57,8 @@ impl ServedBlock {
         self.sparse.as_ref()
     }
 
-    pub(crate) fn index_cache(&self) -> &BlockIndexCache {
+    /// Its part of the index cache.
+    pub fn index_cache(&self) -> &BlockIndexCache {
         &self.index_cache
     }
 
@@ -86,14 +87,6 @@ impl ServedBlock {
 
     fn visible_labels(&self) -> Labels {
         self.external_labels(ExternalLabelMode::WithoutClusterLabels)
-    }
-
-    /// Whether its series can be returned as they are in the block: they get no additional labels, are no replicas of
-    /// another producer, and are not downsampled.
-    pub fn needs_no_relabeling(&self) -> bool {
-        self.visible_labels().is_empty()
-            && self.block.slot() != ReplicaSlot::FOREIGN
-            && self.block.meta().resolution() == 0
     }
 
     /// Series and their chunks that overlap `[mint, maxt]`, in label order.

@@ -222,12 +222,9 @@ fn block(dir: &Path, hour: u64) -> Block {
 fn read_block(dir: &Path) {
     let (block, matchers, mut out) = (block(dir, 0), matchers(), SampleColumns::default());
     counted(&mut || {
-        let mut cursor = block.cursor(None);
-        for number in block.select_series(&matchers, START, time(TICKS)).expect("postings") {
+        for series in block.select(&matchers, START, time(TICKS)).expect("series") {
             out.clear();
-            cursor.seek(number, START, time(TICKS)).expect("a series");
-            black_box(cursor.labels().expect("labels"));
-            cursor.read(START, time(TICKS), &mut out).expect("samples");
+            series.chunks.iter().for_each(|chunk| chunk.read(START, time(TICKS), &mut out).expect("samples"));
         }
     });
     assert_eq!(out.len(), TICKS as usize);

@@ -326,7 +326,8 @@ pub(crate) async fn select_series(
                 s.labels = with_label(&s.labels, STORED_LABEL, s.labels.value(BLOCK_LABEL));
             }
         }
-        answers.push(FragmentResponse { series, ..FragmentResponse::default() });
+        answers
+            .push(FragmentResponse { series: series.into_iter().collect(), ..FragmentResponse::default() });
     }
     gaps.extend(missing_ranges(&absent, &answering, select, catalogue));
     (answers, gaps)

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use koios_chunk::replicas::{window_end, window_start};
 use koios_cluster::ClusterView;
 
-use crate::coordinator::select::{Coordinator, SelectResult, SelectedSeries};
+use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::select_params::SelectParams;
-use crate::samples::merge::{MergedList, MergedSeries};
+use crate::samples::merge::MergedList;
+use crate::samples::selected_series::SelectedSeries;
 use crate::traits::run_on_pool;
 
 impl Coordinator {
@@ -26,35 +27,34 @@ impl Coordinator {
         let SelectResult { series, content, gaps } = self.fetch_range(view, select, form).await?;
         let (level, asked, range) =
             (content.resolution_ms, select.max_resolution_ms, (select.mint, select.maxt));
-        let mut list = match series {
-            SelectedSeries::List(list) if level > asked => list,
-            SelectedSeries::Symbols(series) if level > asked => {
-                run_on_pool(&*self.local_querier.pool, move || series.into_list()).await?
-            }
-            series => return Ok(SelectResult { series, content, gaps }),
-        };
+        if level <= asked {
+            return Ok(SelectResult { series, content, gaps });
+        }
         let before = (window_start(range.0, level), range.0.saturating_sub(1));
         let after = (range.1.saturating_add(1), window_end(range.1, level));
         let mut edges = Vec::new();
         for (mint, maxt) in [before, after].into_iter().filter(|(mint, maxt)| mint <= maxt) {
             let edge = SelectParams { mint, maxt, ..select.clone() };
             match Box::pin(self.fetch_range(view, &edge, SeriesForm::Chunks)).await {
-                Ok(SelectResult { series: SelectedSeries::List(more), .. }) => edges.extend(more.series),
+                Ok(more) => edges.push(more.series),
                 // Limits hold for the requested range. Without its edges, the coarse windows there are taken.
-                Ok(_) | Err(QueryError::Limit(_)) => {}
+                Err(QueryError::Limit(_)) => {}
                 Err(e) => return Err(e),
             }
         }
+        let memory = self.local_querier.memory.request();
         let work = move || {
-            keep_finest(&mut list, edges, asked, range);
-            SelectResult { content: list.content(), series: SelectedSeries::List(list), gaps }
+            let mut list = series.into_list(&memory)?;
+            keep_finest(&mut list, &edges, asked, range);
+            let series = SelectedSeries::from(list);
+            Ok(SelectResult { content: series.content(), series, gaps })
         };
-        run_on_pool(&*self.local_querier.pool, work).await
+        run_on_pool(&*self.local_querier.pool, work).await?
     }
 }
 
-fn keep_finest(list: &mut MergedList, edges: Vec<MergedSeries>, resolution_ms: i64, range: (i64, i64)) {
-    for edge in edges {
+fn keep_finest(list: &mut MergedList, edges: &[SelectedSeries], resolution_ms: i64, range: (i64, i64)) {
+    for edge in edges.iter().flat_map(SelectedSeries::iter) {
         if let Ok(at) = list.series.binary_search_by(|series| series.labels.cmp(&edge.labels)) {
             list.series[at].replicas.append(edge.replicas);
         }

@@ -6,7 +6,6 @@ use koios_scheduler::memory_queue::MemoryWaiter;
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
-use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
 
 impl Querier {
@@ -14,15 +13,13 @@ impl Querier {
     pub(super) async fn execute_with_memory(
         &self,
         run: &RunningQuery,
-        form: SeriesForm,
     ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
         let (mut waiter, memory) = (MemoryWaiter::default(), &*self.coordinator.local_querier.memory);
         loop {
             let running = self.memory_queue.begin();
-            let answered = match self.execute(run, form).await {
-                // Damage shows only while a block is read. With lists, a block that cannot be read is
-                // requested from another node or reported as missing.
-                Err(QueryError::Eval(EvalError::Source(_))) => self.execute(run, SeriesForm::Chunks).await,
+            let answered = match self.execute(run, self.limits().push_down).await {
+                // The text of an error may name labels that rows from other nodes lack.
+                Err(QueryError::Eval(EvalError::Source(_))) => self.execute(run, false).await,
                 other => other,
             };
             drop(running);

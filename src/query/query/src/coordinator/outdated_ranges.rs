@@ -6,12 +6,13 @@
 //! stays unknown; its target had vanished by the time of the evaluation.
 
 use koios_model::{SampleColumns, cooperative};
-use koios_promql::Select;
+use koios_promql::{Select, SeriesSet};
 
 use crate::coordinator::querier::Querier;
-use crate::coordinator::select::{SelectResult, SelectedSeries};
+use crate::coordinator::select::SelectResult;
 use crate::request::error::QueryError;
 use crate::request::missing_range::MissingRange;
+use crate::samples::selected_series::SelectedSeries;
 
 impl Querier {
     /// Runs `remove_outdated` on the compute pool, because it may decode chunks.
@@ -35,7 +36,6 @@ impl Querier {
 
 /// Removes the missing ranges that do not concern the result of `select` in a query with this lookback delta.
 fn remove_outdated(gaps: &mut Vec<MissingRange>, select: &Select, lookback_ms: i64, series: &SelectedSeries) {
-    let SelectedSeries::List(list) = series else { return };
     if select.hints.range_ms > 0 {
         return;
     }
@@ -43,7 +43,7 @@ fn remove_outdated(gaps: &mut Vec<MissingRange>, select: &Select, lookback_ms: i
     let last = gaps.iter().map(|g| g.until).filter(|until| *until < first_ms).max();
     let Some(last) = last else { return };
     let is_newer = |t: i64| last < t && t <= first_ms;
-    let has_newer = |s: &crate::samples::merge::MergedSeries| {
+    let has_newer = |s: crate::samples::merge::MergedSeries| {
         // Chunks begin and end with a sample, which often saves decoding them.
         s.replicas.chunks().any(|chunk| is_newer(chunk.min_time) || is_newer(chunk.max_time)) || {
             cooperative::yield_now();
@@ -51,7 +51,7 @@ fn remove_outdated(gaps: &mut Vec<MissingRange>, select: &Select, lookback_ms: i
             s.read_deduplicated(last + 1, first_ms, &mut newer).is_ok() && !newer.is_empty()
         }
     };
-    if !list.series.is_empty() && list.series.iter().all(has_newer) {
+    if !series.is_empty() && series.iter().all(has_newer) {
         gaps.retain(|g| g.until >= first_ms);
     }
 }
@@ -67,8 +67,8 @@ mod tests {
     use crate::samples::merge::{MergedList, MergedSeries};
 
     fn left(chunks: &[&[i64]], range_ms: i64, until: i64) -> usize {
-        let series = chunks.iter().map(|times| {
-            let mut series = MergedSeries::new(Labels::empty());
+        let series = chunks.iter().zip(["a", "b"]).map(|(times, name)| {
+            let mut series = MergedSeries::new(Labels::from_pairs([(name, "1")]));
             let mut samples = SampleColumns::default();
             times.iter().for_each(|t| samples.push(*t, 1.0));
             series.add(ReplicaSlot::LIVE, encode_xor(&samples, 120));
@@ -93,7 +93,7 @@ mod tests {
             remedy: Remedy::StartNode,
             is_brief: false,
         }];
-        remove_outdated(&mut gaps, &select, 300, &SelectedSeries::List(list));
+        remove_outdated(&mut gaps, &select, 300, &list.into());
         gaps.len()
     }
 

@@ -12,7 +12,6 @@ use koios_tenant::{CapacityUse, TenantScope};
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTimings};
 use crate::coordinator::tenants::check_query_length;
 use crate::request::error::QueryError;
-use crate::request::fragment::SeriesForm;
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::QueryOptions;
 use crate::request::query_trace::QueryTrace;
@@ -174,8 +173,7 @@ impl Querier {
             pending: PendingRequests::default(),
             setup: setup.clone(),
         };
-        let form = if run.options.allow_pushdown() { SeriesForm::Lazy } else { SeriesForm::Chunks };
-        let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run, form)).await;
+        let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run)).await;
         let is_late = self.clock.mono_ns() >= run.deadline_ns;
         let (output, gaps, fetched_ns) =
             executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;

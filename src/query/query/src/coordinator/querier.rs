@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use koios_chunk::replicas::ReadOptions;
 use koios_cluster::ClusterView;
 use koios_model::{Clock, Labels, Matcher, Reloadable, TextSet};
 use koios_promql::{
@@ -23,19 +22,16 @@ use tokio::sync::watch;
 
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::pushdown::{FetchedInput, QueryInput};
-use crate::coordinator::select::{Coordinator, SelectResult, SelectedSeries};
-use crate::coordinator::tenants::has_fetch_limits;
+use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_options::{MaxResolution, QueryOptions};
 use crate::request::query_trace::QueryTrace;
 use crate::request::select_params::SelectParams;
-use crate::samples::merge::MergedList;
 use crate::samples::replica_labels::ReplicaLabels;
-use crate::samples::sample_reader::{
-    SampleReader, lookback_of, read_options, resolution_of, resolution_warning,
-};
+use crate::samples::sample_reader::{SampleReader, lookback_of, resolution_of, resolution_warning};
+use crate::samples::selected_series::SelectedSeries;
 use crate::stats::count;
 use crate::traits::{PoolHelpers, QueryAdmission, run_on_pool};
 use koios_scheduler::QueryClass;
@@ -245,14 +241,15 @@ impl Querier {
     pub(super) async fn execute(
         &self,
         run: &RunningQuery,
-        form: SeriesForm,
+        push_down: bool,
     ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
         let timeout = Duration::from_nanos(run.deadline_ns.saturating_sub(self.clock.mono_ns()));
         let wants = self.select_params(run, timeout);
-        let parts = self.pushdown_parts(run, form);
+        let is_alone = run.view.members.values().all(|m| m.name == run.view.me || !m.can_answer());
+        let parts = (push_down && !is_alone).then(|| run.plan.pushdown_parts());
         let fetches = run.plan.selects().iter().zip(&wants);
         let fetches: Vec<_> =
-            fetches.map(|(s, params)| self.fetch(run, s, params, parts.as_deref(), form)).collect();
+            fetches.map(|(s, params)| self.fetch(run, s, params, parts.as_deref())).collect();
         let work = stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect::<Vec<_>>();
         // Not dropped before the error is made: it names the running requests.
         let mut work = std::pin::pin!(work);
@@ -265,15 +262,17 @@ impl Querier {
         for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(fetched) {
             let selected = match selected {
                 FetchedInput::Series(selected) => selected,
-                FetchedInput::Rows(part, rows) => {
+                FetchedInput::Rows(part, rows, content) => {
                     pushed.push((part, rows));
-                    inputs.push(SelectedSeries::List(MergedList::default()));
-                    continue;
+                    SelectResult { content, ..SelectResult::default() }
                 }
             };
             let SelectResult { series, content, gaps: more } =
                 self.without_outdated(selected, select, run.params.lookback_ms).await?;
             gaps.extend(more);
+            if content.needs_choice {
+                params.trace.record_replica_choice();
+            }
             thanos |= content.has_other_producers;
             if content.resolution_ms > params.max_resolution_ms {
                 warnings.extend(resolution_warning(select, content.resolution_ms, is_explicit));
@@ -319,24 +318,19 @@ impl Querier {
         });
         if run.setup.shards > 1
             && pushed.is_empty()
-            && let [SelectedSeries::List(_) | SelectedSeries::Head(_) | SelectedSeries::Symbols(_)] =
-                inputs[..]
+            && inputs.len() == 1
             && let Some((by, labels)) = run.plan.shard_labels()
         {
             let shard = SeriesShard { index: 0, count: run.setup.shards as u64, by, labels };
-            return self
-                .evaluate_shards(run, inputs.remove(0).into_series_set().into(), shard, control, helpers)
-                .await;
+            return self.evaluate_shards(run, Arc::new(inputs.remove(0)), shard, control, helpers).await;
         }
         let (plan, inputs) =
-            (run.plan.clone(), inputs.into_iter().map(SelectedSeries::into_series_set).collect());
+            (run.plan.clone(), inputs.into_iter().map(|series| Box::new(series) as _).collect());
         Ok(self.run_on_pool(move || plan.evaluate_parallel(inputs, pushed, &control, helpers)).await??)
     }
 
     fn select_params(&self, run: &RunningQuery, timeout: Duration) -> Vec<SelectParams> {
         let selects = run.plan.selects();
-        let first = selects.iter().map(|s| s.min_time_ms).min().unwrap_or(0);
-        let last = selects.iter().map(|s| s.max_time_ms).max().unwrap_or(0);
         let replica_labels = self.replica_labels(&run.options);
         let label_mode =
             if run.options.has_external_labels { ExternalLabelMode::All } else { Default::default() };
@@ -347,17 +341,12 @@ impl Querier {
                 max_resolution_ms,
                 label_mode,
                 reader: SampleReader {
-                    options: ReadOptions {
-                        resolution_ms: max_resolution_ms,
-                        range: (first, last),
-                        ..read_options(&s.hints.func, s.hints.range_ms, run.params.lookback_ms)
-                    },
                     replica_labels: replica_labels.clone(),
                     keep_replicas: run.options.keep_replicas,
                     shard: run.options.shard.clone(),
-                    counted_by: s.counted_by().map(<[String]>::to_vec),
                     ..SampleReader::default()
-                },
+                }
+                .for_select(&run.plan, s, run.params.lookback_ms, max_resolution_ms),
                 hints: s.hints.clone(),
                 exclude_local: run.exclude_local,
                 outside: run.options.endpoint_options(),
@@ -373,13 +362,6 @@ impl Querier {
             .collect()
     }
 
-    /// The parts of the query that other nodes can evaluate. `None` if all copies of all selects have to be fetched, as
-    /// after fetched data turned out to be damaged.
-    fn pushdown_parts(&self, run: &RunningQuery, form: SeriesForm) -> Option<Vec<PushdownPart>> {
-        let alone = run.view.members.values().all(|m| m.name == run.view.me || !m.can_answer());
-        (self.limits.push_down && form == SeriesForm::Lazy && !alone).then(|| run.plan.pushdown_parts())
-    }
-
     /// Fetches one select of the query.
     async fn fetch(
         &self,
@@ -387,15 +369,13 @@ impl Querier {
         select: &Select,
         params: &SelectParams,
         parts: Option<&[PushdownPart]>,
-        form: SeriesForm,
     ) -> Result<FetchedInput, QueryError> {
-        let tenants = params.reader.tenants.as_ref();
-        let may_push = || {
-            tenants.is_none_or(|scope| scope.single().is_some() && !has_fetch_limits(scope))
-                && !self.coordinator.needs_endpoints(params)
-        };
-        let Some(parts) = parts.filter(|_| may_push()) else {
-            return self.coordinator.select(&run.view, params, form).await.map(FetchedInput::Series);
+        let Some(parts) = parts else {
+            return self
+                .coordinator
+                .select(&run.view, params, SeriesForm::Chunks)
+                .await
+                .map(FetchedInput::Series);
         };
         let part = parts.iter().find(|part| part.input == select.id);
         let input = QueryInput { query: &run.query, params: &run.params, select, part };
@@ -415,9 +395,9 @@ impl Querier {
             request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
         for matchers in &request.selectors {
             let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
-            let selected = self.coordinator.select(&view, &select, SeriesForm::Labels).await?;
-            all.extend(selected.series.into_list()?.series.into_iter().map(|s| s.labels));
-            gaps.extend(selected.gaps);
+            let (list, more) = self.coordinator.select_list(&view, &select, SeriesForm::Labels).await?;
+            all.extend(list.series.into_iter().map(|s| s.labels));
+            gaps.extend(more);
         }
         all.sort();
         all.dedup();

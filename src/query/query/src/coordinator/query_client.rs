@@ -14,7 +14,7 @@ use crate::coordinator::select::Coordinator;
 use crate::leaf::small_selects::SmallSelect;
 use crate::leases::{Lease, are_used};
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues};
-use crate::request::fragment_limits::{memory_bytes, query_limit_text};
+use crate::request::fragment_limits::{SERIES_BYTES, chunk_memory_bytes, query_limit_text};
 use crate::request::fragment_pb;
 
 impl Coordinator {
@@ -175,27 +175,27 @@ fn select_request(
         scope: Some(fragment_pb::scope_to_pb(scope, node, ring_hash, scope.timeout.as_millis() as u64)),
         matchers: fragment_pb::matchers_to_pb(matchers),
         labels_only,
+        takes_list: true,
     }
 }
 
 /// Adds a message to a response. Returns whether it had the trailer.
 fn add_reply(
     answer: &mut FragmentResponse,
-    reply: pb::SelectReply,
+    mut reply: pb::SelectReply,
     scope: &FragmentRequest,
     budget: &FetchBudget,
 ) -> Result<bool, Status> {
-    let (mut bytes, mut memory) = (0, 0);
-    for series in reply.series {
-        let series = fragment_pb::series_from_pb(series).map_err(Status::data_loss)?;
-        bytes += series.chunks.iter().map(|c| c.data.len() as u64).sum::<u64>();
-        memory += memory_bytes(&series);
-        answer.series.push(series);
-    }
+    let list = fragment_pb::take_series(&mut reply).map_err(Status::data_loss)?;
+    // The message stays, because the chunks refer to it.
+    let labels: usize = list.tables.iter().map(|tables| 2 * tables.pairs.copied_bytes()).sum();
+    let memory = labels as u64 + SERIES_BYTES * list.series.len() as u64 + chunk_memory_bytes(&list.chunks);
+    let bytes = list.chunk_bytes();
+    answer.series.append(list);
     if !budget.charge_decoded(bytes, memory) {
         return Err(Status::resource_exhausted(query_limit_text("bytes", budget.most, "max_bytes")));
     }
-    if answer.series.len() as u64 > scope.series_max {
+    if answer.series.series.len() as u64 > scope.series_max {
         return Err(Status::resource_exhausted(query_limit_text("series", scope.series_max, "max_series")));
     }
     let Some(trailer) = reply.trailer else { return Ok(false) };

@@ -7,7 +7,6 @@ use koios_tenant::TenantScope;
 
 use crate::coordinator::external_labels;
 use crate::coordinator::querier::Querier;
-use crate::coordinator::select::SelectResult;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
@@ -67,11 +66,10 @@ impl Querier {
         };
         let view = self.after_returns(self.view(), select.mint, select.maxt).await;
         let select = self.restricted(select, tenants.as_ref());
-        let mut work = std::pin::pin!(self.coordinator.select(&view, &select, SeriesForm::Chunks));
+        let mut work = std::pin::pin!(self.coordinator.select_list(&view, &select, SeriesForm::Chunks));
         let worked = tokio::time::timeout(select.timeout, &mut work).await;
         let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;
-        let SelectResult { series, gaps, .. } = selected.inspect_err(|e| self.count_failure(e))?;
-        let list = series.into_list()?;
+        let (list, gaps) = selected.inspect_err(|e| self.count_failure(e))?;
         if !gaps.is_empty() {
             let stats = &self.coordinator.stats;
             count(if partial { &stats.partial } else { &stats.refused });

@@ -9,10 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use koios_chunk::SeriesChunks;
+use koios_chunk::{InternedList, SeriesChunks};
 use koios_cluster::{ClusterView, Member};
-use koios_model::{Matcher, MemoryUse, TextSet};
-use koios_promql::{EvalError, SeriesSet};
+use koios_model::{Matcher, TextSet};
+use koios_promql::SeriesSet;
 use koios_store::endpoints::EndpointSet;
 
 use crate::coordinator::endpoints;
@@ -25,17 +25,15 @@ use crate::leaf::small_selects::HeadWork;
 use crate::leases::{Leases, are_used};
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
-use crate::request::fragment_limits::{query_limit_text, text_memory_bytes};
+use crate::request::fragment_limits::text_memory_bytes;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
-use crate::samples::head_series::{HeadSeries, sorted_list};
-use crate::samples::lazy_block_series::LazyBlockSeries;
-use crate::samples::merge::{ListContent, MergedList, MergedSeries};
+use crate::samples::merge::{MergedList, MergedSeries};
 use crate::samples::sample_reader::SampleReader;
-use crate::samples::symbol_list::SymbolList;
-use crate::samples::symbol_series::SymbolSeries;
+use crate::samples::selected_series::{SelectedSeries, SeriesContent};
 use crate::stats::{CoordinatorStats, count};
+use crate::traits::run_on_pool;
 use koios_peer_calls::{CallError, CallStreams, PeerClients};
 
 /// How long a node alone is waited for when other nodes have the same data. A node with data that no other has may
@@ -45,26 +43,13 @@ pub(crate) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Series with at most this many chunks together are merged in about a tenth of a millisecond.
 const QUICK_CHUNKS_MAX: usize = 512;
 
-/// Series sorted by labels, with replicas merged.
-#[derive(Debug)]
-pub enum SelectedSeries {
-    /// As a list.
-    List(MergedList),
-    /// Still in their block.
-    Lazy(LazyBlockSeries),
-    /// From the head, with interned labels.
-    Head(HeadSeries),
-    /// From several blocks, with the ranks of their labels.
-    Symbols(SymbolSeries),
-}
-
 /// Series from the whole cluster.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SelectResult {
     /// Sorted by labels, each with all its replicas.
     pub series: SelectedSeries,
     /// What they are made of.
-    pub content: ListContent,
+    pub content: SeriesContent,
     /// What may be missing.
     pub gaps: Vec<MissingRange>,
 }
@@ -112,21 +97,14 @@ impl Coordinator {
         select: &SelectParams,
         form: SeriesForm,
     ) -> Result<SelectResult, QueryError> {
-        // Series that are merged with those of other nodes are needed as a list.
-        let alone = view.members.values().all(|m| m.name == view.me || !m.serves_own_data())
-            && !self.needs_endpoints(select);
         let left = &self.time_left(select);
         let budget = &FetchBudget::new(select.bytes_max, self.local_querier.memory.request());
         let head = select.fragment(true, Vec::new(), false);
         let fetch = &Fetch {
             view,
             matchers: &select.matchers,
-            form: if form == SeriesForm::Lazy && !alone { SeriesForm::Chunks } else { form },
-            own_work: if alone {
-                HeadWork::Large
-            } else {
-                self.local_querier.head_work(&head, &select.matchers)
-            },
+            form,
+            own_work: self.local_querier.head_work(&head, &select.matchers),
             budget,
             left,
         };
@@ -166,14 +144,10 @@ impl Coordinator {
         }
         answers.extend(beside);
         gaps.extend(missing);
-        let (content, series) = self.merge_responses(answers, select.reader.clone(), gaps.is_empty()).await?;
-        if content.needs_choice {
-            select.trace.record_replica_choice();
-        }
-        if series.len() as u64 > select.series_max {
-            return Err(QueryError::Limit(query_limit_text("series", select.series_max, "max_series")));
-        }
-        Ok(SelectResult { series, content, gaps })
+        let merged =
+            self.merge(answers.into_iter().map(|answer| answer.series).collect(), select, false).await?;
+        select.check_size(merged.series.len() as u64, 0)?;
+        Ok(SelectResult { gaps, ..merged })
     }
 
     /// The series of one fragment, in the cheapest way that is likely to work.
@@ -207,25 +181,35 @@ impl Coordinator {
         self.select_at(node, view.ring_hash(), scope, matchers, labels_only, budget).await
     }
 
-    /// Runs `merge`, on the compute pool unless the change of thread would cost more.
-    pub(super) async fn merge_responses(
+    /// Merges the series of several sources, on the compute pool unless the change of thread would cost more. `has_keys` is
+    /// as for `SelectedSeries::new`.
+    pub(super) async fn merge(
         &self,
-        mut answers: Vec<FragmentResponse>,
-        reader: SampleReader,
-        is_complete: bool,
-    ) -> Result<(ListContent, SelectedSeries), QueryError> {
-        let has_blocks = |a: &FragmentResponse| !a.of_blocks.is_empty() || a.picked.is_some();
-        answers.retain(|a| !a.series.is_empty() || !a.head.series.is_empty() || has_blocks(a));
-        let chunks = |a: &FragmentResponse| {
-            let listed = a.series.iter().take(QUICK_CHUNKS_MAX + 1).map(|s| s.chunks.len().max(1));
-            a.head.chunks.len() + listed.sum::<usize>()
+        lists: Vec<InternedList>,
+        select: &SelectParams,
+        has_keys: bool,
+    ) -> Result<SelectResult, QueryError> {
+        let size: usize = lists.iter().map(|list| list.series.len().max(list.chunks.len())).sum();
+        let (reader, pool) = (select.reader.clone(), &*self.local_querier.pool);
+        let work = move || {
+            let mut all = InternedList::default();
+            lists.into_iter().for_each(|list| all.append(list));
+            let series = SelectedSeries::new(all, &reader, has_keys);
+            SelectResult { content: series.content(), series, gaps: Vec::new() }
         };
-        let is_quick =
-            !answers.iter().any(has_blocks) && answers.iter().map(chunks).sum::<usize>() <= QUICK_CHUNKS_MAX;
+        if size <= QUICK_CHUNKS_MAX { Ok(work()) } else { run_on_pool(pool, work).await }
+    }
+
+    /// Like `select`, with all labels.
+    pub(super) async fn select_list(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        form: SeriesForm,
+    ) -> Result<(MergedList, Vec<MissingRange>), QueryError> {
+        let SelectResult { series, gaps, .. } = self.select(view, select, form).await?;
         let memory = self.local_querier.memory.request();
-        let work =
-            move || merge(answers, reader, is_complete, &memory).map(|series| (series.content(), series));
-        if is_quick { work() } else { crate::traits::run_on_pool(&*self.local_querier.pool, work).await? }
+        Ok((run_on_pool(&*self.local_querier.pool, move || series.into_list(&memory)).await??, gaps))
     }
 
     /// All matching series with replicas unmerged and chunks as they are stored: one entry for each label set and
@@ -242,10 +226,8 @@ impl Coordinator {
     ) -> Result<(Vec<SeriesChunks>, Vec<MissingRange>), QueryError> {
         let reader =
             SampleReader { plain: true, tenants: select.reader.tenants.clone(), ..SampleReader::default() };
-        let form = if form == SeriesForm::Lazy { SeriesForm::Chunks } else { form };
-        let SelectResult { series, gaps, .. } =
-            self.select(view, &SelectParams { reader, ..select.clone() }, form).await?;
-        Ok((series.into_list()?.series.into_iter().flat_map(MergedSeries::into_parts).collect(), gaps))
+        let (list, gaps) = self.select_list(view, &SelectParams { reader, ..select.clone() }, form).await?;
+        Ok((list.series.into_iter().flat_map(MergedSeries::into_parts).collect(), gaps))
     }
 
     /// `label_values` as they are stored.
@@ -420,102 +402,4 @@ fn own_failure(e: QueryError) -> CallError {
         QueryError::Overloaded(text) => CallError::Full(text),
         other => CallError::Refused(other.to_string()),
     }
-}
-
-impl SelectedSeries {
-    pub(super) fn len(&self) -> usize {
-        match self {
-            Self::List(list) => list.series.len(),
-            Self::Lazy(picked) => picked.len(),
-            Self::Head(series) => series.len(),
-            Self::Symbols(series) => series.len(),
-        }
-    }
-
-    fn content(&self) -> ListContent {
-        match self {
-            Self::List(list) => list.content(),
-            Self::Symbols(series) => series.content(),
-            Self::Head(series) => series.content(),
-            Self::Lazy(_) => ListContent::default(),
-        }
-    }
-
-    /// The series as a list.
-    ///
-    /// # Errors
-    /// When the block that they are still in is damaged.
-    pub fn into_list(self) -> Result<MergedList, QueryError> {
-        match self {
-            Self::List(list) => Ok(list),
-            Self::Symbols(series) => Ok(series.into_list()),
-            Self::Head(series) => Ok(series.into_list()),
-            Self::Lazy(picked) => {
-                let series = picked.into_list().map_err(EvalError::unreadable)?;
-                Ok(MergedList::new(vec![series], SampleReader::default()))
-            }
-        }
-    }
-
-    /// The series for the engine.
-    pub fn into_series_set(self) -> Box<dyn SeriesSet> {
-        match self {
-            Self::List(list) => Box::new(list),
-            Self::Lazy(picked) => Box::new(picked),
-            Self::Head(series) => Box::new(series),
-            Self::Symbols(series) => Box::new(series),
-        }
-    }
-}
-
-/// Merges responses that have series. Those of the head stay interned if they are all there is, and those of one block stay
-/// there if none is a replica of another; otherwise they join the lists. Those of several blocks are merged by their
-/// symbols. A response that is not complete becomes a list, because `outdated_ranges` looks at lists.
-fn merge(
-    mut answers: Vec<FragmentResponse>,
-    reader: SampleReader,
-    is_complete: bool,
-    memory: &MemoryUse,
-) -> Result<SelectedSeries, QueryError> {
-    if let [FragmentResponse { picked, .. }] = &mut answers[..]
-        && let Some(picked) =
-            picked.take_if(|lazy| !lazy.may_have_label(reader.replica_labels.of_own_series()))
-    {
-        return Ok(SelectedSeries::Lazy(picked));
-    }
-    if let [FragmentResponse { head, series, of_blocks, picked: None, .. }] = &mut answers[..]
-        && series.is_empty()
-        && of_blocks.is_empty()
-        && is_complete
-    {
-        match HeadSeries::new(std::mem::take(head), &reader) {
-            Ok(series) => return Ok(SelectedSeries::Head(series)),
-            Err(list) => *head = list,
-        }
-    }
-    let (mut lists, mut heads, mut of_blocks) = (Vec::with_capacity(answers.len()), Vec::new(), Vec::new());
-    for mut answer in answers {
-        of_blocks.append(&mut answer.of_blocks);
-        if !answer.head.series.is_empty() {
-            match HeadSeries::for_merge(answer.head, &reader) {
-                Ok(head) => heads.push(head),
-                Err(head) => lists.push(sorted_list(head, memory)?),
-            }
-        }
-        if let Some(picked) = answer.picked.take() {
-            answer.series.extend(picked.into_list().map_err(EvalError::unreadable)?);
-        }
-        lists.push(answer.series);
-    }
-    if !(is_complete && SymbolSeries::can_merge(&of_blocks, &reader)) {
-        lists.extend(of_blocks.drain(..).map(SymbolList::into_list));
-    }
-    memory.add((lists.iter().map(Vec::len).sum::<usize>() * size_of::<MergedSeries>()) as u64)?;
-    let mut list = MergedList::new(lists, reader);
-    heads.into_iter().try_for_each(|head| head.merge_into(&mut list, memory))?;
-    Ok(if of_blocks.is_empty() {
-        SelectedSeries::List(list)
-    } else {
-        SelectedSeries::Symbols(SymbolSeries::new(of_blocks, list))
-    })
 }

@@ -13,12 +13,35 @@ use crate::coordinator::querier::Querier;
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
+use crate::request::fragment_limits::query_limit_text;
 use crate::request::missing_range::MissingRange;
 use crate::request::select_params::SelectParams;
 
-/// Whether series have to be counted where they are merged, which rules out pushdown.
-pub(super) fn has_fetch_limits(scope: &TenantScope) -> bool {
-    scope.limit(Resource::QuerySeries).or(scope.limit(Resource::QueryBytes)).is_some()
+impl SelectParams {
+    /// The lower of `own` and the limit of the tenants.
+    pub(super) fn limit(&self, resource: Resource, own: u64) -> u64 {
+        self.reader
+            .tenants
+            .as_ref()
+            .and_then(|scope| scope.limit(resource))
+            .map_or(own, |limit| limit.value.min(own))
+    }
+
+    /// Applies the limits of the node and of the tenants to the series of the result, and to the size of their chunks.
+    pub(super) fn check_size(&self, series: u64, bytes: u64) -> Result<(), QueryError> {
+        for (resource, size, own, what, setting) in [
+            (Resource::QuerySeries, series, self.series_max, "series", "max_series"),
+            (Resource::QueryBytes, bytes, self.bytes_max, "bytes", "max_bytes"),
+        ] {
+            if let Some(scope) = &self.reader.tenants {
+                scope.check(resource, size).map_err(|limit| QueryError::Limit(limit.to_string()))?;
+            }
+            if size > own {
+                return Err(QueryError::Limit(query_limit_text(what, own, setting)));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A select may cover this much more than the limit on the range of a query, so that a graph of the whole range may have
@@ -104,23 +127,16 @@ impl Coordinator {
         if form != SeriesForm::Labels {
             check_select_length(scope, select.mint, select.maxt)?;
         }
-        // Series that stay in their block keep their stored labels, and are not counted exactly.
-        let needs_list = !scope.is_default() || has_fetch_limits(scope);
-        let form = if form == SeriesForm::Lazy && needs_list { SeriesForm::Interned } else { form };
         let bytes = scope.limit(Resource::QueryBytes).filter(|limit| limit.value < select.bytes_max);
         let select =
             SelectParams { bytes_max: bytes.map_or(select.bytes_max, |limit| limit.value), ..select.clone() };
-        let found = self.fetch_series(view, &select, form).await.map_err(|e| match (e, bytes) {
+        self.fetch_series(view, &select, form).await.map_err(|e| match (e, bytes) {
             // Peers know only the number, and name the usual setting.
             (QueryError::Limit(text), Some(limit)) if text.contains("query.max_bytes") => {
                 QueryError::Limit(limit.to_string())
             }
             (e, _) => e,
-        })?;
-        scope
-            .check(Resource::QuerySeries, found.series.len() as u64)
-            .map_err(|limit| QueryError::Limit(limit.to_string()))?;
-        Ok(found)
+        })
     }
 
     /// Label names (with an empty `name`) or the values of one label, sorted and unique.

@@ -1,106 +1,145 @@
 //! What a holder tells the coordinator of its copies: a summary of each group, or a list.
 
-use std::num::NonZeroU64;
-
 use hashbrown::HashMap;
-use koios_chunk::{CopyDetail, SeriesCopy};
-use koios_model::{ReplicaSlot, cooperative};
+use koios_chunk::{CopyDetail, SeriesCopy, TARGET_LABELS};
+use koios_model::{ReplicaSlot, SampleColumns, cooperative};
 
+use crate::leaf::fragment_reader::{BlockRead, StopReason};
 use crate::leaf::head_copies::{HeldCopies, declined};
-use crate::request::copies::{CopyBits, CopyKind, CopyList, ListedCopy};
+use crate::request::copies::{CopyBits, CopyGroups, GroupSummary, ListedCopy};
 use crate::request::copy_groups::Grouping;
-use crate::request::copy_summary::{CopyGroups, GroupSummary, TargetGroups};
-use crate::request::error::QueryError;
 
 /// Memory that listing a copy takes, bytes.
-const LISTED_BYTES: u64 = 80;
+const LISTED_BYTES: u64 = 128;
+/// Pushed series are all in the first slot. Series count as scraped if more than one in this many are not.
+const SCRAPED_SHARE: usize = 16;
 
-impl HeldCopies {
-    /// As `FoundSeries::describe`, for all copies.
-    fn describe(
+impl BlockRead {
+    /// The group of each row of the table.
+    pub(super) fn groups(&self, by_target: bool, grouping: &Grouping) -> Vec<u16> {
+        let rows = self.table.rows.iter();
+        if by_target {
+            rows.map(|row| row.target).collect()
+        } else {
+            grouping.compute_groups(&Vec::from_iter(rows.map(|row| row.key)))
+        }
+    }
+
+    /// As `FoundSeries::describe`, with positions in the table.
+    pub(super) fn describe(
         &self,
         wanted: &dyn Fn(usize) -> bool,
         detail: CopyDetail,
         visit: &mut dyn FnMut(usize, SeriesCopy),
-    ) {
-        self.found.describe(wanted, detail, visit);
-        let in_blocks = (self.in_head()..).zip(&self.block_copies);
-        in_blocks.filter(|(at, _)| wanted(*at)).for_each(|(at, copy)| visit(at, *copy));
+    ) -> Result<(), StopReason> {
+        let (block, mut refs, mut scratch) = (self.block.block(), Vec::new(), SampleColumns::default());
+        for at in self.rows.iter().map(|at| *at as usize).filter(|at| wanted(*at)) {
+            cooperative::yield_now();
+            let row = &self.table.rows[at];
+            block
+                .index()
+                .chunks_in_range(row.number, self.range.0, self.range.1, &mut refs)
+                .map_err(declined)?;
+            if !block.is_deleted(row.number, &refs) {
+                visit(at, row.describe(block, &refs, detail, &mut scratch).map_err(declined)?);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl HeldCopies {
+    /// Calls `visit` with the position and the description of each wanted copy that has samples.
+    fn describe(
+        &self,
+        wanted: &dyn Fn(usize) -> bool,
+        detail: CopyDetail,
+        mut visit: impl FnMut(usize, ListedCopy),
+    ) -> Result<(), StopReason> {
+        let keys = self.found.keys();
+        self.found.describe(wanted, detail, &mut |at, copy| {
+            visit(at, ListedCopy { key: keys[at], is_in_blocks: false, copy })
+        });
+        self.blocks_by_position().try_for_each(|(first, read)| {
+            read.describe(&|at| wanted(first + at), detail, &mut |at, copy| {
+                visit(first + at, ListedCopy { key: read.table.rows[at].key, is_in_blocks: true, copy });
+            })
+        })
     }
 
-    /// Summarizes all copies, which must have digests.
-    pub(super) fn summarize(&mut self, grouping: &Grouping) -> Result<CopyGroups, QueryError> {
-        let mut groups =
-            grouping.groups(self.found.hashes(), |key, class_of| self.found.classes(key, class_of));
-        groups
-            .extend(grouping.compute_groups(&Vec::from_iter(self.block_copies.iter().map(|copy| copy.hash))));
-        let empty = |group: u16| GroupSummary::empty(group, Some(ReplicaSlot::PUSHED));
-        let all = (0..=u16::MAX).take(1 << grouping.bits()).map(empty).collect();
-        let mut summary = CopyGroups { groups: all, ..CopyGroups::default() };
-        let (in_head, mut is_damaged, mut summarized) = (self.in_head(), false, vec![None; groups.len()]);
-        self.describe(&|_| true, CopyDetail::Digest, &mut |at, copy| {
-            summary.groups[usize::from(groups[at])].add_samples(&copy);
-            summarized[at] = Some(groups[at]);
-            summary.has_head |= at < in_head;
-            is_damaged |= copy.digest.is_none();
-        });
+    /// Each of `in_blocks`, after the position of its first row.
+    pub(super) fn blocks_by_position(&self) -> impl Iterator<Item = (usize, &BlockRead)> {
+        self.in_blocks.iter().scan(self.found.keys().len(), |next, read| {
+            Some((std::mem::replace(next, *next + read.rows.len()), read))
+        })
+    }
+
+    /// Whether the copies are compared by their targets and times. Either way gives the right result.
+    fn are_scraped(&self) -> bool {
+        let (mut all, mut others) = (self.found.keys().len(), self.found.in_other_slots());
+        for read in &self.in_blocks {
+            let slot = read.block.block().slot();
+            all += read.rows.len();
+            others += if slot == ReplicaSlot::PUSHED || slot.is_foreign() { 0 } else { read.rows.len() };
+        }
+        let reader = &self.sample_reader;
+        let splits_replicas =
+            reader.replica_labels.names.iter().any(|name| TARGET_LABELS.contains(&name.as_str()));
+        others * SCRAPED_SHARE > all && !reader.keep_replicas && !splits_replicas
+    }
+
+    /// Summarizes all copies.
+    pub(super) fn summarize(&mut self) -> Result<CopyGroups, StopReason> {
+        let (by_target, found) = (self.are_scraped(), &self.found);
+        let mut groups = if by_target {
+            found.targets()
+        } else {
+            self.grouping.groups(found.keys(), |function, class_of| found.classes(function, class_of))
+        };
+        groups.extend(self.in_blocks.iter().flat_map(|read| read.groups(by_target, &self.grouping)));
+        let (mut summaries, mut summarized) = (HashMap::new(), vec![None; groups.len()]);
+        let detail = CopyDetail { times: by_target, samples: !by_target };
+        self.describe(&|_| true, detail, |at, ListedCopy { copy, .. }| {
+            // A digest of samples covers the slot.
+            let (digest, slot) =
+                if by_target { (copy.times, copy.slot) } else { (copy.samples, ReplicaSlot::PUSHED) };
+            let empty = GroupSummary { group: groups[at], copies: 0, digest: 0, slot: Some(slot) };
+            let summary = summaries.entry(empty.group).or_insert(empty);
+            summary.copies += 1;
+            summary.digest = summary.digest.wrapping_add(digest);
+            summary.slot = summary.slot.filter(|of_others| *of_others == slot && digest != 0);
+            summarized[at] = Some(empty.group);
+        })?;
         self.groups = summarized;
-        summary.groups.retain(|group| group.copies > 0);
-        if is_damaged { Err(declined("a chunk of the head does not decode")) } else { Ok(summary) }
-    }
-
-    /// Summarizes the copies in the head by their targets and times. There must be no others.
-    pub(super) fn summarize_targets(&mut self) -> Result<CopyGroups, QueryError> {
-        let (targets, window, mut summary) = (self.found.targets(), self.window(), TargetGroups::default());
-        self.groups = vec![None; targets.len()];
-        self.found.describe(&|_| true, CopyDetail::Times, &mut |at, copy| {
-            self.groups[at] = Some(summary.add(&window, targets[at], &copy));
-        });
-        let summary = summary.finish();
-        check_slots(summary.groups.iter().filter_map(|group| group.slot))?;
-        Ok(summary)
+        Ok(CopyGroups { by_target, groups: summaries.into_values().collect() })
     }
 
     /// Whether the copy at a position was summarized in one of these groups.
     #[inline]
     pub(super) fn is_in(&self, groups: &CopyBits, at: usize) -> bool {
-        self.groups.get(at).copied().flatten().is_some_and(|group| groups.has(group.into()))
+        self.groups[at].is_some_and(|group| groups.has(group.into()))
     }
 
-    /// Lists the copies of some groups, or all.
-    pub(super) fn list(&mut self, groups: Option<&CopyBits>) -> Result<CopyList, QueryError> {
-        let (mut kinds, mut numbers) = (Vec::<CopyKind>::new(), HashMap::new());
-        let (in_head, mut number) = (self.in_head(), 0);
-        let is_wanted = |at: usize| groups.is_none_or(|set| self.is_in(set, at));
-        let count = (0..self.len()).filter(|at| is_wanted(*at)).count();
-        self.memory.add(LISTED_BYTES * count as u64)?;
-        let mut all = Vec::with_capacity(count);
-        self.describe(&is_wanted, CopyDetail::All, &mut |at, copy| {
-            let kind = CopyKind { slot: copy.slot, times: copy.times, is_in_blocks: at >= in_head };
-            // The series of one target are usually next to each other.
-            if kinds.get(number as usize) != Some(&kind) {
-                number = *numbers.entry(kind).or_insert_with(|| {
-                    kinds.push(kind);
-                    kinds.len() as u32 - 1
-                });
+    /// Lists the copies of some groups.
+    pub(super) fn list(&mut self, groups: &CopyBits, times: bool) -> Result<Vec<ListedCopy>, StopReason> {
+        let count = (0..self.groups.len()).filter(|at| self.is_in(groups, *at)).count();
+        self.reader.memory.add(LISTED_BYTES * count as u64).map_err(declined)?;
+        let (mut all, mut list) = (Vec::with_capacity(count), Vec::new());
+        let detail = CopyDetail { times: times && !self.sample_reader.keep_replicas, samples: true };
+        self.describe(&|at| self.is_in(groups, at), detail, |at, copy| all.push((copy, at as u32)))?;
+        let entry = |(listed, _): &(ListedCopy, u32)| (listed.key, listed.is_in_blocks, listed.copy.slot);
+        all.sort_unstable_by_key(entry);
+        self.listed.clear();
+        for parts in all.chunk_by(|a, b| entry(a) == entry(b)) {
+            let (mut sum, add) =
+                (parts[0].0, |a: u64, b: u64| if a == 0 || b == 0 { 0 } else { a.wrapping_add(b) });
+            for (ListedCopy { copy, .. }, _) in &parts[1..] {
+                sum.copy.times = add(sum.copy.times, copy.times);
+                sum.copy.samples = add(sum.copy.samples, copy.samples);
             }
-            all.push((copy.hash, copy.digest.map_or(0, NonZeroU64::get), number, at as u32));
-        });
-        check_slots(kinds.iter().map(|kind| kind.slot))?;
-        cooperative::yield_now();
-        all.sort_unstable_by_key(|copy| copy.0);
-        self.listed = all.iter().map(|copy| copy.3).collect();
-        let copies =
-            all.into_iter().map(|(hash, digest, kind, _)| ListedCopy { hash, digest, kind }).collect();
-        Ok(CopyList { copies, kinds })
-    }
-}
-
-/// Fails if another producer wrote any of the slots.
-pub(super) fn check_slots(mut slots: impl Iterator<Item = ReplicaSlot>) -> Result<(), QueryError> {
-    if slots.any(ReplicaSlot::is_foreign) {
-        Err(declined("another producer wrote some of it"))
-    } else {
-        Ok(())
+            self.listed.extend(parts.iter().map(|(_, at)| (*at, list.len() as u32)));
+            list.push(sum);
+        }
+        Ok(list)
     }
 }

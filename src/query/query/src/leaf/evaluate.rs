@@ -1,116 +1,97 @@
 //! The last step of a pushdown on a holder: reads the copies that the coordinator has chosen, as rows or as chunks.
-//!
-//! Series that are one copy in the head are evaluated with their interned labels. Only those that have to be merged, with
-//! blocks or with the copies of other nodes, become a list.
 
-use hashbrown::{HashMap, HashSet};
-use koios_chunk::{InternedList, SeriesChunks};
+use hashbrown::HashMap;
+use koios_chunk::{CopyDetail, InternedList};
 use koios_promql::SeriesSet;
 
-use crate::leaf::chosen_copies::ChosenCopies;
-use crate::leaf::head_copies::{HeldCopies, declined};
-use crate::request::copies::{CopyAnswer, CopyChunks, ReadForm, ReadOrder};
-use crate::request::error::QueryError;
+use crate::leaf::fragment_reader::{BlockRead, StopReason};
+use crate::leaf::head_copies::{HeldCopies, check_whole, declined};
+use crate::request::copies::{CopyAnswer, CopyBits, HolderRows, ReadOrder};
 use crate::request::fragment::FragmentResponse;
-use crate::request::fragment_limits::{FragmentLimits, FragmentSize};
-use crate::samples::head_series::{HeadSeries, sorted_list};
-use crate::samples::merge::MergedList;
-use crate::samples::sample_reader::SampleReader;
+use crate::request::fragment_limits::{FragmentSize, SERIES_BYTES, chunk_memory_bytes};
+use crate::samples::selected_series::SelectedSeries;
 use crate::traits::CancelFlag;
 
 impl HeldCopies {
-    /// Reads what was chosen. No other step can follow.
+    /// The copies of these groups, these listed ones, and the series of these further blocks.
     pub(super) fn read(
-        &mut self,
-        order: ReadOrder,
-        limits: &FragmentLimits,
-        stop: &CancelFlag,
-    ) -> Result<CopyAnswer, QueryError> {
-        let chosen = self.choose(&order.groups, &order.listed);
-        let merged =
-            if order.form == ReadForm::Rows { self.merged_series(&order, &chosen) } else { HashSet::new() };
-        let is_merged = |at: usize| !merged.is_empty() && merged.contains(&self.hash(at));
-        let head = self.read_head(&chosen, |at| !is_merged(at))?;
-        let mut series = Vec::new();
-        if !merged.is_empty() {
-            series = sorted_list(self.read_head(&chosen, is_merged)?, &self.memory)?;
-        }
-        let blocks = (self.in_head()..).zip(std::mem::take(&mut self.in_blocks));
-        series.extend(blocks.filter_map(|(at, series)| chosen.has(at).then_some(series)));
-        add_copies(&mut series, order.additions)?;
-
-        let mut size = FragmentSize::default();
-        head.series.iter().for_each(|one| size.add(head.chunks_of(one)));
-        series.iter().for_each(|one| size.add(&one.chunks));
-        size.check(&self.request.scope, limits)?;
-        let is_as_stored = self.request.tenant.as_ref().is_none_or(|scope| scope.is_default());
-        let head = if order.form == ReadForm::Chunks || !is_as_stored {
-            series.extend(sorted_list(head, &self.memory)?);
-            InternedList::default()
-        } else {
-            head
-        };
-        if order.form == ReadForm::Rows {
-            return self.rows(head, series, stop);
-        }
-        Ok(CopyAnswer::Series(Box::new(FragmentResponse { series, head, ..FragmentResponse::default() })))
-    }
-
-    /// The hashes of the chosen series that are more than one copy in the head.
-    fn merged_series(&self, order: &ReadOrder, chosen: &ChosenCopies) -> HashSet<u64> {
-        let hash = |at: usize| chosen.has(at).then(|| self.hash(at));
-        let mut merged: HashSet<u64> = (self.in_head()..self.len()).filter_map(hash).collect();
-        merged.extend(order.additions.iter().map(|copy| copy.hash));
-        let mut before = None;
-        let listed = self.listed.iter().filter_map(|at| hash(*at as usize));
-        merged.extend(listed.filter(|hash| before.replace(*hash) == Some(*hash)));
-        merged
-    }
-
-    /// Evaluates the part over the series of `head` and over the others. No series may be in both.
-    fn rows(
         &self,
-        head: InternedList,
-        mut series: Vec<SeriesChunks>,
+        groups: &CopyBits,
+        listed: &CopyBits,
+        mut blocks: Vec<BlockRead>,
         stop: &CancelFlag,
-    ) -> Result<CopyAnswer, QueryError> {
-        let counted_by = self.plan.selects()[self.request.what.input].counted_by().map(<[String]>::to_vec);
-        let reader =
-            SampleReader { tenants: self.request.tenant.clone(), counted_by, ..SampleReader::default() };
-        let mut sets: Vec<Box<dyn SeriesSet>> = Vec::new();
-        match HeadSeries::new(head, &reader) {
-            Ok(head) => sets.push(Box::new(head)),
-            Err(head) => series.extend(sorted_list(head, &self.memory)?),
+    ) -> Result<InternedList, StopReason> {
+        let mut is_chosen = Vec::from_iter((0..self.groups.len()).map(|at| self.is_in(groups, at)));
+        self.listed.iter().for_each(|(at, entry)| is_chosen[*at as usize] |= listed.has(*entry as usize));
+        let (series, mut size) =
+            (self.found.read(&|at| is_chosen[at], true).map_err(declined)?, FragmentSize::default());
+        series.series.iter().for_each(|one| size.add(series.chunks_of(one)));
+        self.reader.go_on(&size, SERIES_BYTES * size.series + chunk_memory_bytes(&series.chunks), stop)?;
+        blocks.extend(self.blocks_by_position().map(|(first, read)| {
+            let mut read = read.clone();
+            read.rows.retain(|at| is_chosen[first + *at as usize]);
+            read
+        }));
+        let mut response = FragmentResponse { series, ..FragmentResponse::default() };
+        self.reader.read_blocks(&blocks, &mut response, size, stop)?;
+        check_whole(&response.missing).map(|()| response.series)
+    }
+
+    /// Reads what was ordered. `shared` is this node's share of the shared bucket.
+    pub(super) fn evaluate(
+        &self,
+        order: ReadOrder,
+        mut shared: Vec<BlockRead>,
+        stop: &CancelFlag,
+    ) -> Result<CopyAnswer, StopReason> {
+        if !self.sample_reader.keep_replicas {
+            drop_needless_slots(&mut shared)?;
         }
-        sets.push(Box::new(MergedList::new(vec![series], reader)));
-        let (control, mut parts) = (stop.control(self.memory.clone()), Vec::new());
-        for set in sets.into_iter().filter(|set| !set.is_empty()) {
-            match self.plan.evaluate_part(&self.request.what, set, &control)? {
-                Some(rows) => parts.push(rows),
-                None => return Ok(CopyAnswer::Indivisible),
-            }
+        let mut list = self.read(&order.groups, &order.listed, shared, stop)?;
+        list.append(order.additions);
+        if !order.as_rows {
+            return Ok(CopyAnswer::Series(list));
         }
-        Ok(CopyAnswer::Rows(parts))
+        let (bytes, series) = (list.chunk_bytes(), SelectedSeries::new(list, &self.sample_reader, true));
+        let size = HolderRows {
+            content: series.content(),
+            series: series.len() as u64,
+            bytes,
+            ..HolderRows::default()
+        };
+        if series.is_ambiguous {
+            return Ok(CopyAnswer::Indivisible);
+        }
+        // The coordinator refuses the query by this size.
+        if size.series > self.request.scope.series_max {
+            return Ok(CopyAnswer::Rows(size));
+        }
+        let control = stop.control(self.reader.memory.clone());
+        let rows =
+            self.plan.evaluate_part(&self.request.what, Box::new(series), &control).map_err(declined)?;
+        Ok(rows.map_or(CopyAnswer::Indivisible, |rows| CopyAnswer::Rows(HolderRows { rows, ..size })))
     }
 }
 
-/// Adds the copies of other nodes to a list, with the labels of the series there that has the same hash.
-fn add_copies(series: &mut Vec<SeriesChunks>, additions: Vec<CopyChunks>) -> Result<(), QueryError> {
-    if additions.is_empty() {
-        return Ok(());
-    }
-    let mut by_hash: HashMap<u64, usize> = HashMap::with_capacity(series.len());
-    for (at, SeriesChunks { labels, .. }) in series.iter().enumerate() {
-        if by_hash.insert(labels.hash64(), at).is_some_and(|other| series[other].labels != *labels) {
-            return Err(declined("two series have the same hash"));
+/// Leaves out the series of a block that another block has at the same times in a lower slot.
+fn drop_needless_slots(blocks: &mut [BlockRead]) -> Result<(), StopReason> {
+    let start = |read: &BlockRead| read.block.block().meta().min_time;
+    let slot = |read: &BlockRead| read.block.block().slot();
+    blocks.sort_by_key(|read| (start(read), slot(read)));
+    for same_time in blocks.chunk_by_mut(|a, b| start(a) == start(b)) {
+        if same_time.iter().all(|read| slot(read) == slot(&same_time[0]) || slot(read).is_foreign()) {
+            continue;
         }
-    }
-    let placed = additions.into_iter().map(|copy| Some((*by_hash.get(&copy.hash)?, copy)));
-    let mut placed: Vec<_> = placed.collect::<Option<_>>().ok_or_else(|| declined("a series was removed"))?;
-    // Sorted runs are cheap to merge.
-    placed.sort_unstable_by_key(|(at, _)| *at);
-    for (at, CopyChunks { slot, chunks, .. }) in placed {
-        series.push(SeriesChunks { labels: series[at].labels.clone(), slot, chunks });
+        let mut lowest = HashMap::with_capacity(same_time[0].rows.len());
+        for read in same_time {
+            let mut needed = Vec::new();
+            read.describe(&|_| true, CopyDetail { times: true, samples: false }, &mut |at, copy| {
+                if copy.times == 0 || *lowest.entry(copy.times).or_insert(copy.slot) == copy.slot {
+                    needed.push(at as u32);
+                }
+            })?;
+            read.rows = needed;
+        }
     }
     Ok(())
 }

@@ -4,32 +4,43 @@
 //! response from blocks would be too large and should be requested in shards. A damaged block is reported as missing
 //! as a whole; the others are served.
 
-use std::cell::Cell;
+use std::sync::Arc;
 
 use koios_block::BlockError;
-use koios_chunk::{Chunk, InternedSeries, SeriesChunks};
+use koios_chunk::{Chunk, InternedList, Window};
+use koios_model::labels::hash_labels;
 use koios_model::{Labels, Matcher, MemoryUse, cooperative};
-use koios_store::served_block::{match_external_labels, override_external_labels};
+use koios_store::served_block::{SharedBlock, match_external_labels};
 
-use crate::leaf::local_querier::BlockRange;
+use crate::leaf::block_table::{BlockTable, TableBuilder};
 use crate::request::error::QueryError;
-use crate::request::fragment::SHARDS_MAX;
 use crate::request::fragment::{
-    DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, SeriesForm,
+    DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, SHARDS_MAX, SeriesForm,
 };
-use crate::request::fragment_limits::{FragmentLimits, FragmentSize, chunk_memory_bytes, memory_bytes};
-use crate::samples::head_series::sorted_list;
-use crate::samples::symbol_list::SymbolReader;
+use crate::request::fragment_limits::{FragmentLimits, FragmentSize, SERIES_BYTES, chunk_memory_bytes};
+use crate::samples::interned_labels::edit_labels;
+use crate::samples::replica_labels::ReplicaLabels;
 use crate::traits::{CancelFlag, HeadReader};
+
+/// A table has the series of whole days, so that it serves a moving range, and does not have all that ever were in a long block.
+const TABLE_RANGE_MS: i64 = 86_400_000;
+/// Series of a table between two looks at its memory.
+const UNCHARGED_SERIES: usize = 1024;
 
 /// Why reading ended early.
 pub(crate) enum StopReason {
-    /// A limit is exceeded.
+    /// A limit is exceeded, or the compute pool is full.
     LimitExceeded(QueryError),
     /// The fragment should be requested in this many shards.
     Split(u32),
     /// The caller has gone.
     Cancelled,
+}
+
+impl From<QueryError> for StopReason {
+    fn from(e: QueryError) -> Self {
+        Self::LimitExceeded(e)
+    }
 }
 
 enum FragmentReadError {
@@ -49,18 +60,30 @@ impl From<BlockError> for FragmentReadError {
     }
 }
 
-/// One fragment being read.
-pub(crate) struct FragmentReader<'a> {
-    pub scope: &'a FragmentRequest,
-    pub matchers: &'a [Matcher],
-    pub limits: &'a FragmentLimits,
-    pub form: SeriesForm,
-    pub stop: &'a CancelFlag,
-    /// Memory that the response takes.
-    pub memory: &'a MemoryUse,
+/// What is read of a block.
+#[derive(Clone)]
+pub(crate) struct BlockRead {
+    pub block: SharedBlock,
+    /// Inclusive.
+    pub range: (i64, i64),
+    /// Set by `FragmentReader::find_series`: its matching series, and the positions of those that are wanted.
+    pub table: Arc<BlockTable>,
+    pub rows: Vec<u32>,
 }
 
-impl FragmentReader<'_> {
+/// One fragment being read.
+pub(crate) struct FragmentReader {
+    pub scope: FragmentRequest,
+    pub matchers: Vec<Matcher>,
+    pub limits: Arc<FragmentLimits>,
+    pub form: SeriesForm,
+    /// The hashes of series from blocks leave these out.
+    pub replica_labels: ReplicaLabels,
+    /// Memory that the response takes.
+    pub memory: Arc<MemoryUse>,
+}
+
+impl FragmentReader {
     /// Adds the series of the head, with `external` labels. The head is never split: each shard would cost another
     /// pass over all matching series.
     pub fn read_head(
@@ -68,87 +91,148 @@ impl FragmentReader<'_> {
         head: &dyn HeadReader,
         external: &Labels,
         answer: &mut FragmentResponse,
-        tally: &mut FragmentSize,
-    ) -> Result<(), StopReason> {
-        let scope = self.scope;
-        let Some(matchers) = match_external_labels(external, self.matchers) else {
-            answer.served.push(DataPart::NodeData);
-            return Ok(());
-        };
-        let (mut size, refused) = (FragmentSize::default(), Cell::new(None));
-        let has_room = |bytes: u64| {
-            refused.set(refused.get().or_else(|| self.memory.add(bytes).err()));
-            refused.get().is_none() && !self.stop.is_set()
-        };
-        let keep = |labels: &Labels| {
-            scope.shard.contains(labels) && has_room((size_of::<SeriesChunks>() + labels.heap_bytes()) as u64)
-        };
-        let is_over_limit =
-            |size: &FragmentSize| scope.shard == FragmentShard::WHOLE && size.series > scope.series_max;
+        stop: &CancelFlag,
+    ) -> Result<FragmentSize, StopReason> {
+        let (scope, mut size, mut stopped) = (&self.scope, FragmentSize::default(), Ok(()));
         let mut add = |chunks: &[Chunk]| {
             size.add(chunks);
-            has_room(size_of::<InternedSeries>() as u64 + chunk_memory_bytes(chunks)) && !is_over_limit(&size)
+            if stopped.is_ok() {
+                stopped = self.go_on(&size, SERIES_BYTES + chunk_memory_bytes(chunks), stop);
+            }
+            stopped.is_ok()
         };
-        let read = if self.form == SeriesForm::Labels {
-            head.series(&matchers, scope.mint, scope.maxt, &keep).map(|series| answer.series = series)
-        } else {
-            head.select(&matchers, scope.mint, scope.maxt, &mut add).map(|list| answer.head = list)
+        let read = match match_external_labels(external, &self.matchers) {
+            None => Ok(InternedList::default()),
+            Some(matchers) if self.form == SeriesForm::Chunks && scope.shard == FragmentShard::WHOLE => {
+                head.select(&matchers, scope.mint, scope.maxt, &mut add)
+            }
+            Some(matchers) => head
+                .find(&matchers, &Window { mint: scope.mint, maxt: scope.maxt, newest_at: None }, &[])
+                .and_then(|found| {
+                    found.read(&|at| scope.shard.contains(found.keys()[at]), self.form == SeriesForm::Chunks)
+                })
+                .inspect(|list| _ = list.series.iter().all(|series| add(list.chunks_of(series)))),
         };
-        if let Some(e) = refused.get() {
-            return Err(StopReason::LimitExceeded(e.into()));
-        }
-        if self.stop.is_set() {
-            return Err(StopReason::Cancelled);
-        }
-        if is_over_limit(&size) {
-            return size.check(scope, self.limits).map_err(StopReason::LimitExceeded);
-        }
+        stopped?;
         match read {
-            Ok(()) => answer.served.push(DataPart::NodeData),
-            Err(error) => {
-                answer.missing.push(MissingPart::corrupt(DataPart::NodeData, error));
-                return Ok(());
+            Ok(list) => {
+                answer.series = with_external_labels(list, external);
+                answer.served.push(DataPart::NodeData);
             }
+            Err(error) => answer.missing.push(MissingPart::corrupt(DataPart::NodeData, error)),
         }
-        let stays_interned = matches!(self.form, SeriesForm::Lazy | SeriesForm::Interned);
-        if stays_interned && external.is_empty() && scope.shard == FragmentShard::WHOLE {
-            *tally = size;
-        } else {
-            let list = sorted_list(std::mem::take(&mut answer.head), self.memory);
-            let list = list.map_err(|e| StopReason::LimitExceeded(e.into()))?;
-            answer.series.extend(list.into_iter().filter(|series| scope.shard.contains(&series.labels)));
-            for series in &mut answer.series {
-                series.labels = override_external_labels(external, std::mem::take(&mut series.labels));
-                tally.add(&series.chunks);
-            }
-        }
-        tally.check(scope, self.limits).map_err(StopReason::LimitExceeded)
+        Ok(size)
     }
 
-    /// Adds the series of blocks.
+    /// Takes memory, and checks whether reading goes on at this size.
+    #[inline]
+    pub fn go_on(&self, size: &FragmentSize, bytes: u64, stop: &CancelFlag) -> Result<(), StopReason> {
+        if stop.is_set() {
+            return Err(StopReason::Cancelled);
+        }
+        self.memory.add(bytes).map_err(QueryError::from)?;
+        Ok(size.check(&self.scope, &self.limits)?)
+    }
+
+    /// Finds the matching series of each block. Moves damaged blocks to `missing`.
+    pub fn find_series(
+        &self,
+        blocks: &mut Vec<BlockRead>,
+        missing: &mut Vec<MissingPart>,
+        stop: &CancelFlag,
+    ) -> Result<(), StopReason> {
+        let (count, mut picked) = (blocks.len() as u64, 0);
+        for (read, number) in std::mem::take(blocks).into_iter().zip(1..) {
+            match self.table_of(&read, stop) {
+                Ok(table) => {
+                    picked += table.rows.len() as u64;
+                    blocks.push(BlockRead { rows: (0..table.rows.len() as u32).collect(), table, ..read });
+                }
+                Err(FragmentReadError::Halt(halt)) => return Err(halt),
+                Err(FragmentReadError::Damage(e)) => {
+                    missing.push(MissingPart::corrupt(DataPart::Block(read.block.id()), e))
+                }
+            }
+            self.check_series(picked, picked * count / number)?;
+        }
+        Ok(())
+    }
+
+    fn table_of(&self, read: &BlockRead, stop: &CancelFlag) -> Result<Arc<BlockTable>, FragmentReadError> {
+        let (block, external) = (read.block.block(), read.block.external_labels(self.scope.label_mode));
+        let Some(matchers) = match_external_labels(&external, &self.matchers) else {
+            return Ok(Arc::default());
+        };
+        let start = |t: i64| t.saturating_sub(t.rem_euclid(TABLE_RANGE_MS));
+        let last = start(read.range.1).saturating_add(TABLE_RANGE_MS - 1).min(block.meta().max_time);
+        let days = (start(read.range.0).max(block.meta().min_time), last);
+        let (names, shard) = (self.replica_labels.of_slot(block.slot()), self.scope.shard);
+        read.block.index_cache().decoded(
+            &format!("series {matchers:?} {external} {names:?} {days:?} {shard:?}"),
+            || {
+                let numbers = block.select_series(&matchers, days.0, days.1)?;
+                self.check_series(numbers.len() as u64, numbers.len() as u64)?;
+                let (mut builder, mut size) =
+                    (TableBuilder::new(block, &external, names), FragmentSize::default());
+                let (mut symbols, mut refs, mut bytes) = (Vec::new(), Vec::new(), 0);
+                for numbers in numbers.chunks(UNCHARGED_SERIES) {
+                    cooperative::yield_now();
+                    for &number in numbers {
+                        block.index().numbered_series(number, &mut symbols, &mut refs)?;
+                        refs.retain(|at| at.min_time <= days.1 && days.0 <= at.max_time);
+                        if !refs.is_empty() && builder.add(number, &symbols, shard)? {
+                            refs.retain(|at| at.min_time <= read.range.1 && read.range.0 <= at.max_time);
+                            size.series += u64::from(!block.is_deleted(number, &refs));
+                        }
+                    }
+                    let before = std::mem::replace(&mut bytes, builder.bytes());
+                    self.go_on(&size, (bytes - before) as u64, stop)?;
+                }
+                Ok((builder.finish(), bytes))
+            },
+        )
+    }
+
+    /// Adds the series that were found in blocks.
     pub fn read_blocks(
         &self,
-        blocks: &[BlockRange],
+        blocks: &[BlockRead],
         answer: &mut FragmentResponse,
-        tally: &mut FragmentSize,
+        mut size: FragmentSize,
+        stop: &CancelFlag,
     ) -> Result<(), StopReason> {
-        let mut picked = 0u64;
-        let is_whole = self.scope.shard == FragmentShard::WHOLE && !self.scope.may_split;
-        let is_lazy = self.form == SeriesForm::Lazy && is_whole;
-        for (at, block) in blocks.iter().enumerate() {
-            let part = DataPart::Block(block.0.id());
-            let (before, held) = (answer.series.len(), *tally);
-            let read = if is_lazy {
-                self.read_symbols(block, answer, tally)
-            } else {
-                self.read_block(blocks, at, &mut picked, &mut answer.series, tally)
-            };
+        let (count, mut done) = (blocks.iter().map(|read| read.rows.len()).sum::<usize>(), 0);
+        for BlockRead { block, range, table, rows } in blocks {
+            let (part, block, list) = (DataPart::Block(block.id()), block.block(), &mut answer.series);
+            let (before, mut refs) = ((list.series.len(), list.chunks.len(), size), Vec::new());
+            let read = rows.iter().map(|at| &table.rows[*at as usize]).try_for_each(|row| {
+                // For each series, because one of a long block has thousands of chunks.
+                cooperative::yield_now();
+                block.index().chunks_in_range(row.number, range.0, range.1, &mut refs)?;
+                let first = list.chunks.len();
+                let has_samples = match self.form {
+                    SeriesForm::Labels => !block.is_deleted(row.number, &refs),
+                    SeriesForm::Chunks => block
+                        .add_chunks(row.number, &refs, &mut list.chunks)
+                        .map(|()| list.chunks.len() > first)?,
+                };
+                done += 1;
+                if has_samples {
+                    list.push(&table.labels, row.labels, row.key, block.slot(), first);
+                    size.add(&list.chunks[first..]);
+                    self.check_bytes(&size, f64::from(done) / count as f64)?;
+                    // The data of the chunks stays in its mapped file.
+                    self.go_on(&size, SERIES_BYTES + size_of_val(&list.chunks[first..]) as u64, stop)?;
+                }
+                Ok(())
+            });
             match read {
                 Ok(()) => answer.served.push(part),
                 Err(FragmentReadError::Halt(halt)) => return Err(halt),
                 Err(FragmentReadError::Damage(e)) => {
-                    answer.series.truncate(before);
-                    *tally = held;
+                    list.series.truncate(before.0);
+                    list.chunks.truncate(before.1);
+                    size = before.2;
                     answer.missing.push(MissingPart::corrupt(part, e));
                 }
             }
@@ -156,86 +240,14 @@ impl FragmentReader<'_> {
         Ok(())
     }
 
-    /// Like `read_block`, without making labels.
-    fn read_symbols(
-        &self,
-        (block, range): &BlockRange,
-        answer: &mut FragmentResponse,
-        tally: &mut FragmentSize,
-    ) -> Result<(), FragmentReadError> {
-        let external = block.external_labels(self.scope.label_mode);
-        let Some(matchers) = match_external_labels(&external, self.matchers) else { return Ok(()) };
-        let take = |bytes| self.memory.add(bytes).map_err(|e| StopReason::LimitExceeded(e.into()));
-        let (mut reader, before) = (SymbolReader::new(block.block(), external), tally.series);
-        for number in block.block().select_series(&matchers, range.0, range.1)? {
-            cooperative::yield_now();
-            if self.stop.is_set() {
-                return Err(StopReason::Cancelled.into());
-            }
-            if let Some(chunks) = reader.add(number, *range)? {
-                tally.add(chunks);
-                take(size_of::<SeriesChunks>() as u64 + chunk_memory_bytes(chunks))?;
-                tally.check(self.scope, self.limits).map_err(StopReason::LimitExceeded)?;
-            }
+    /// Checks whether the response has too many series, with those so far and an estimate of all.
+    pub fn check_series(&self, so_far: u64, all: u64) -> Result<(), StopReason> {
+        let most = self.limits.split_series;
+        if self.scope.may_split && so_far > most {
+            Err(StopReason::Split(parts_needed(all, most)))
+        } else {
+            Ok(())
         }
-        if tally.series > before {
-            let list = reader.finish()?;
-            take(list.label_bytes())?;
-            answer.of_blocks.push(list);
-        }
-        Ok(())
-    }
-
-    fn read_block(
-        &self,
-        blocks: &[BlockRange],
-        at: usize,
-        picked: &mut u64,
-        out: &mut Vec<SeriesChunks>,
-        tally: &mut FragmentSize,
-    ) -> Result<(), FragmentReadError> {
-        let ((block, (mint, maxt)), of) = (&blocks[at], blocks.len());
-        let (scope, inner) = (self.scope, block.block());
-        let external = &block.external_labels(scope.label_mode);
-        let Some(matchers) = match_external_labels(external, self.matchers) else { return Ok(()) };
-        let numbers = inner.select_series(&matchers, *mint, *maxt)?;
-        *picked += numbers.len() as u64;
-        if scope.may_split && *picked > self.limits.split_series {
-            let all = *picked * of as u64 / (at as u64 + 1);
-            return Err(StopReason::Split(parts_needed(all, self.limits.split_series)).into());
-        }
-        let labels_only = self.form == SeriesForm::Labels;
-        let (from, mut cursor) = (out.len(), inner.cursor(None));
-        for (i, number) in numbers.iter().enumerate() {
-            // For each series, because one of a long block has thousands of chunks.
-            cooperative::yield_now();
-            if self.stop.is_set() {
-                return Err(StopReason::Cancelled.into());
-            }
-            cursor.seek(*number, *mint, *maxt)?;
-            if !cursor.has_chunks() || (labels_only && cursor.is_deleted()) {
-                continue;
-            }
-            let labels = override_external_labels(external, cursor.labels()?);
-            if !scope.shard.contains(&labels) {
-                continue;
-            }
-            let chunks = if labels_only { Vec::new() } else { cursor.chunks()? };
-            if chunks.is_empty() && !labels_only {
-                continue;
-            }
-            let series = SeriesChunks { labels, slot: inner.slot(), chunks };
-            tally.add(&series.chunks);
-            self.memory.add(memory_bytes(&series)).map_err(|e| StopReason::LimitExceeded(e.into()))?;
-            out.push(series);
-            let done = (at as f64 + (i + 1) as f64 / numbers.len() as f64) / of as f64;
-            self.check_bytes(tally, done)?;
-            tally.check(scope, self.limits).map_err(StopReason::LimitExceeded)?;
-        }
-        if !external.is_empty() {
-            out[from..].sort_by(|a, b| a.labels.cmp(&b.labels));
-        }
-        Ok(())
     }
 
     /// Checks whether the response is too large; `done` is the share of it that was read.
@@ -246,6 +258,20 @@ impl FragmentReader<'_> {
         }
         Err(StopReason::Split(parts_needed((tally.bytes as f64 / done) as u64, most)))
     }
+}
+
+/// Adds external labels, which replace stored ones of the same name.
+fn with_external_labels(mut list: InternedList, external: &Labels) -> InternedList {
+    if !external.is_empty() {
+        let names = Vec::from_iter(external.iter().map(|(name, _)| name.to_owned()));
+        edit_labels(&mut list, &names, &mut |_, _| Some((external.clone(), 0)));
+        for at in 0..list.series.len() {
+            cooperative::yield_now();
+            let (table, pairs) = list.pairs_of(&list.series[at]);
+            list.series[at].hash = hash_labels(pairs.iter().map(|id| table.text(*id)));
+        }
+    }
+    list
 }
 
 /// Number of shards for a response of size `held`, with at most `most` in each.

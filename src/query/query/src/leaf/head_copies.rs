@@ -1,53 +1,59 @@
-//! A holder's side of a pushdown: which copies of series it has in its head and in blocks.
+//! A holder's side of a pushdown: which copies of series it has in its head and in a bucket of its own.
 //!
 //! What was found is kept until the last step, which is in `evaluate`. A head drops samples only when they are in a
 //! block. So after each step the node checks that the blocks it answers for are still those that it has read, and names
 //! the blocks that were cut lately. Any failure is answered with `CopyAnswer::Declined`.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use koios_chunk::{SeriesChunks, SeriesCopy, Times, Window};
-use koios_model::{BlockId, Matcher, MemoryUse, cooperative};
-use koios_promql::{QueryPlan, parse};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use koios_chunk::Window;
+use koios_promql::{QueryPlan, Select, parse};
+use koios_store::{BlockRanges, PrefetchDepth};
 
-use crate::leaf::described_copies::check_slots;
-use crate::leaf::local_querier::LocalQuerier;
-use crate::request::copies::{CopyAnswer, CopyReply, CopyStep};
+use crate::leaf::fragment_reader::{BlockRead, FragmentReader, StopReason};
+use crate::leaf::local_querier::{FETCH_SHARE, LocalQuerier, deadline};
+use crate::request::copies::{CopyAnswer, CopyBits, CopyReply, CopyStep};
+use crate::request::copy_groups::Grouping;
 use crate::request::error::QueryError;
-use crate::request::fragment::{FragmentRequest, SeriesForm};
-use crate::request::fragment_limits::memory_bytes;
-use crate::request::pushdown::{PushdownRequest, window};
+use crate::request::fragment::{FragmentRequest, MissingPart, SeriesForm};
+use crate::request::fragment_limits::FragmentSize;
+use crate::request::pushdown::PushdownRequest;
+use crate::samples::sample_reader::SampleReader;
 use crate::stats::count;
-use crate::traits::{CancelFlag, FoundSeries, SelectedSeries, run_cancellable};
+use crate::traits::{CancelFlag, FoundSeries, run_cancellable};
 
 /// Memory for a copy that was found, without its samples, bytes.
 const FOUND_BYTES: u64 = 40;
 
-/// The copies that this node has for a request. Their positions are those in the head, and then those in `in_blocks`.
+/// The copies that this node has for a request. Their positions are those in the head, and then the rows of `in_blocks`.
 pub(crate) struct HeldCopies {
     pub(super) request: Arc<PushdownRequest>,
     pub(super) plan: QueryPlan,
-    matchers: Vec<Matcher>,
+    pub(super) reader: Arc<FragmentReader>,
+    pub(super) sample_reader: SampleReader,
+    pub(super) grouping: Grouping,
     pub(super) found: Box<dyn FoundSeries>,
-    /// In label order.
-    pub(super) in_blocks: Vec<SeriesChunks>,
-    /// The description of each of `in_blocks`.
-    pub(super) block_copies: Vec<SeriesCopy>,
-    /// The blocks that these were read from.
-    blocks: Vec<BlockId>,
-    /// The group of each copy that had samples; empty if they were not summarized.
+    pub(super) in_blocks: Vec<BlockRead>,
+    /// The blocks that these were found in.
+    blocks: BlockRanges,
+    /// The group of each copy that has samples.
     pub(super) groups: Vec<Option<u16>>,
-    /// The position of each copy of the list that was sent.
-    pub(super) listed: Vec<u32>,
-    pub(super) memory: Arc<MemoryUse>,
+    /// The positions of the copies that were listed, each with that of its entry in the list.
+    pub(super) listed: Vec<(u32, u32)>,
 }
 
 /// The error for a request that this node does not take part in.
-pub(super) fn declined(why: impl ToString) -> QueryError {
-    QueryError::Internal(why.to_string())
+pub(super) fn declined(why: impl ToString) -> StopReason {
+    QueryError::Internal(why.to_string()).into()
 }
+
+/// Fails if anything is missing.
+pub(super) fn check_whole(missing: &[MissingPart]) -> Result<(), StopReason> {
+    missing.first().map_or(Ok(()), |part| Err(declined(format!("a block is missing: {}", part.detail))))
+}
+
+/// The work of a step for the compute pool.
+type StepWork = Box<dyn FnOnce(&CancelFlag) -> Result<(CopyAnswer, HeldCopies), StopReason> + Send>;
 
 impl LocalQuerier {
     /// Does the next step of a request. `held` is what the step before has returned, and `finish` is applied to the reply
@@ -59,17 +65,12 @@ impl LocalQuerier {
         step: CopyStep,
         finish: fn(CopyReply) -> T,
     ) -> (Option<HeldCopies>, T) {
-        let work = async {
-            let mut held = match (held, &step) {
-                (None, CopyStep::Find { .. }) => self.read_block_copies(request).await?,
-                (None, _) | (_, CopyStep::Find { .. }) => return Err(declined("the steps are out of order")),
-                (Some(held), _) => held,
-            };
-            let querier = self.clone();
-            let job = move |stop: &CancelFlag| -> Result<_, QueryError> {
-                let is_last = matches!(step, CopyStep::Read(_));
-                let answer = held.answer(&querier, step, stop)?;
-                if querier.blocks_of(&held.request, &held.matchers)? != held.blocks {
+        let (querier, is_last) = (self.clone(), matches!(step, CopyStep::Read(_)));
+        let answered = async {
+            let work = self.prepare(request, held, step).await?;
+            let job = move |stop: &CancelFlag| {
+                let (answer, held) = work(stop)?;
+                if querier.own_blocks(&held.request, &held.reader)? != held.blocks {
                     return Err(declined("a block appeared"));
                 }
                 let moved = querier.recently_cut_blocks(&held.request.scope);
@@ -77,130 +78,144 @@ impl LocalQuerier {
             };
             run_cancellable(&*self.pool, job).await?
         };
-        let refusal =
-            |e: QueryError| CopyReply { answer: CopyAnswer::Declined(e.to_string()), moved: Vec::new() };
-        work.await.unwrap_or_else(|e| (None, finish(refusal(e))))
+        answered.await.unwrap_or_else(|halt| {
+            let why =
+                if let StopReason::LimitExceeded(e) = halt { e.to_string() } else { "stopped".to_owned() };
+            (None, finish(CopyReply { answer: CopyAnswer::Declined(why), moved: Vec::new() }))
+        })
     }
 
-    /// The blocks that this node reads for a request.
-    fn blocks_of(&self, request: &PushdownRequest, matchers: &[Matcher]) -> Result<Vec<BlockId>, QueryError> {
+    /// Fetches what a step reads of blocks.
+    async fn prepare(
+        &self,
+        request: &Arc<PushdownRequest>,
+        held: Option<HeldCopies>,
+        step: CopyStep,
+    ) -> Result<StepWork, StopReason> {
+        Ok(match (held, step) {
+            (None, CopyStep::Find { grouping, has_replicas }) => {
+                self.prepare_find(request, grouping, has_replicas).await?
+            }
+            (None, _) | (_, CopyStep::Find { .. }) => return Err(declined("the steps are out of order")),
+            (Some(mut held), CopyStep::List(groups, has_times)) => {
+                Box::new(move |_| Ok((CopyAnswer::List(held.list(&groups, has_times)?), held)))
+            }
+            (Some(held), CopyStep::Send(listed)) => Box::new(move |stop| {
+                Ok((CopyAnswer::Series(held.read(&CopyBits::default(), &listed, Vec::new(), stop)?), held))
+            }),
+            (Some(held), CopyStep::Read(mut order)) => {
+                let mut shared = Vec::new();
+                if let Some(share) = order.blocks.take() {
+                    let blocks = request.scope.blocks.iter().copied().zip(share.ranges.clone()).collect();
+                    let (groups, grouping) = (order.groups.clone(), held.grouping.clone());
+                    let choose = move |read: &mut BlockRead| {
+                        let (of_rows, rows) = (read.groups(share.by_target, &grouping), &read.table.rows);
+                        read.rows.retain(|at| {
+                            share.contains(&groups, of_rows[*at as usize], rows[*at as usize].key)
+                        });
+                    };
+                    shared = self.fetch_chosen(&held.reader, blocks, choose).await?;
+                }
+                Box::new(move |stop| Ok((held.evaluate(*order, shared, stop)?, held)))
+            }
+        })
+    }
+
+    /// The first step. The query is planned with the limits of this node.
+    async fn prepare_find(
+        &self,
+        request: &Arc<PushdownRequest>,
+        grouping: Grouping,
+        has_replicas: bool,
+    ) -> Result<StepWork, StopReason> {
+        count(&self.served.fragments);
+        let (scope, mut params) = (&request.scope, request.params.clone());
+        (params.limits.bytes_max, params.limits.series_max) = (self.limits.bytes_max, self.limits.series_max);
+        let plan = QueryPlan::new(&parse(&request.query).map_err(declined)?, &params).map_err(declined)?;
+        let is_meant = |s: &&Select| (s.min_time_ms, s.max_time_ms) == (scope.mint, scope.maxt);
+        let select = plan
+            .selects()
+            .get(request.what.input)
+            .filter(is_meant)
+            .ok_or_else(|| declined("no such select"))?;
+        let mut matchers = select.matchers.clone();
+        let tenants =
+            request.reader.tenants.as_ref().map(|tenants| Arc::new(tenants.restrict(&mut matchers)));
+        let sample_reader = SampleReader { tenants, ..request.reader.clone() }.for_select(
+            &plan,
+            select,
+            params.lookback_ms,
+            scope.max_resolution_ms,
+        );
+        let reader = self.reader(
+            FragmentRequest { series_max: u64::MAX, ..scope.clone() },
+            matchers,
+            SeriesForm::Chunks,
+        );
+        let reader =
+            Arc::new(FragmentReader { replica_labels: request.reader.replica_labels.clone(), ..reader });
+        let newest_at = (select.hints.range_ms == 0 && !has_replicas)
+            .then(|| scope.mint.saturating_add(params.lookback_ms - 1));
+        let window = Window { mint: scope.mint, maxt: scope.maxt, newest_at };
+        let blocks = self.own_blocks(request, &reader)?;
+        let in_blocks = self.fetch_chosen(&reader, blocks.clone(), |_| ()).await?;
+        let (head, request) = (self.head_states.head_for(&self.head, scope), request.clone());
+        Ok(Box::new(move |_| {
+            let found = head
+                .find(&reader.matchers, &window, reader.replica_labels.of_own_series())
+                .map_err(declined)?;
+            reader.memory.add(FOUND_BYTES * found.keys().len() as u64).map_err(declined)?;
+            let (groups, listed) = Default::default();
+            let mut held = HeldCopies {
+                request,
+                plan,
+                reader,
+                sample_reader,
+                grouping,
+                found,
+                in_blocks,
+                blocks,
+                groups,
+                listed,
+            };
+            Ok((CopyAnswer::Groups(held.summarize()?), held))
+        }))
+    }
+
+    /// The blocks that only this node reads for a request.
+    fn own_blocks(
+        &self,
+        request: &PushdownRequest,
+        reader: &FragmentReader,
+    ) -> Result<BlockRanges, StopReason> {
         let (catalogue, scope) = (self.catalogue.load(), &request.scope);
         if !catalogue.status().former_ranges(scope.mint, scope.maxt, scope.max_resolution_ms).is_empty() {
             return Err(declined("some of it is in a former bucket"));
         }
-        if !scope.whole_bucket {
-            return Ok(scope.blocks.clone());
-        }
-        let own = request.raw_blocks(&catalogue, matchers);
-        own.ok_or_else(|| declined("its blocks are unknown, too many, downsampled or of another producer"))
-    }
-
-    /// The beginning of the first step: plans the query with the limits of this node, and reads blocks.
-    async fn read_block_copies(&self, request: &Arc<PushdownRequest>) -> Result<HeldCopies, QueryError> {
-        let mut params = request.params.clone();
-        (params.limits.bytes_max, params.limits.series_max) = (self.limits.bytes_max, self.limits.series_max);
-        let plan = QueryPlan::new(&parse(&request.query)?, &params)?;
-        let select = plan.selects().get(request.what.input);
-        let is_meant = |s: &&koios_promql::Select| {
-            (s.min_time_ms, s.max_time_ms) == (request.scope.mint, request.scope.maxt)
-        };
-        let matchers = request.matchers(select.filter(is_meant).ok_or_else(|| declined("no such select"))?);
-        let (blocks, mut in_blocks) = (self.blocks_of(request, &matchers)?, Vec::new());
-        if blocks.is_empty() {
-            count(&self.served.fragments);
+        if scope.whole_bucket {
+            request.blocks(&catalogue, &reader.matchers).map_err(declined)
         } else {
-            let scope = FragmentRequest {
-                own: false,
-                whole_bucket: false,
-                blocks: blocks.clone(),
-                ..request.scope.clone()
-            };
-            let response = self.select(&scope, matchers.clone(), SeriesForm::Chunks).await?;
-            if let Some(missing) = response.missing.first() {
-                return Err(declined(format!("a block is missing: {}", missing.detail)));
-            }
-            in_blocks = response.series;
+            Ok(BlockRanges::new())
         }
-        Ok(HeldCopies {
-            request: request.clone(),
-            plan,
-            matchers,
-            found: Box::<SelectedSeries>::default(),
-            in_blocks,
-            block_copies: Vec::new(),
-            blocks,
-            groups: Vec::new(),
-            listed: Vec::new(),
-            memory: Arc::new(self.memory.request()),
-        })
-    }
-}
-
-impl HeldCopies {
-    fn answer(
-        &mut self,
-        querier: &LocalQuerier,
-        step: CopyStep,
-        stop: &CancelFlag,
-    ) -> Result<CopyAnswer, QueryError> {
-        Ok(match step {
-            CopyStep::Find { pushed, by_target } => {
-                self.find(querier)?;
-                match (self.found.has_digests(), pushed) {
-                    (true, Some(grouping)) => CopyAnswer::Groups(self.summarize(&grouping)?),
-                    (false, _) if by_target && self.in_blocks.is_empty() => {
-                        CopyAnswer::Groups(self.summarize_targets()?)
-                    }
-                    _ => CopyAnswer::List(self.list(None)?),
-                }
-            }
-            CopyStep::List(groups) => CopyAnswer::List(self.list(Some(&groups))?),
-            CopyStep::Send(listed) => CopyAnswer::Chunks(self.chunks(&listed)?),
-            CopyStep::Read(order) => self.read(order, &querier.limits, stop)?,
-        })
     }
 
-    /// Finds the copies in the head, and makes one copy of all that the blocks have of a series and slot.
-    fn find(&mut self, querier: &LocalQuerier) -> Result<(), QueryError> {
-        let head = querier.head_states.head_for(&querier.head, &self.request.scope);
-        self.found = head.find(&self.matchers, &self.window()).map_err(declined)?;
-        self.in_blocks.sort_by(|a, b| (&a.labels, a.slot).cmp(&(&b.labels, b.slot)));
-        self.in_blocks.dedup_by(|later, first| {
-            let is_same = later.slot == first.slot && later.labels == first.labels;
-            if is_same {
-                first.chunks.append(&mut later.chunks);
-            }
-            is_same
-        });
-        for series in &mut self.in_blocks {
-            cooperative::yield_now();
-            self.memory.add(memory_bytes(series))?;
-            series.chunks.sort_by_key(|chunk| (chunk.min_time, chunk.max_time));
-            series.chunks.dedup();
-            let digest = series.chunks.iter().fold(2, |digest, chunk| xxh3_64_with_seed(&chunk.data, digest));
-            let (hash, digest) = (series.labels.hash64(), NonZeroU64::new(digest));
-            self.block_copies.push(SeriesCopy { hash, slot: series.slot, times: Times::Unknown, digest });
+    /// Opens blocks, and fetches the chunks of the series that `choose` keeps.
+    async fn fetch_chosen(
+        &self,
+        reader: &Arc<FragmentReader>,
+        blocks: BlockRanges,
+        choose: impl Fn(&mut BlockRead) + Send + 'static,
+    ) -> Result<Vec<BlockRead>, StopReason> {
+        if blocks.is_empty() {
+            return Ok(Vec::new());
         }
-        check_slots(self.block_copies.iter().map(|copy| copy.slot))?;
-        Ok(self.memory.add(FOUND_BYTES * self.len() as u64)?)
-    }
-
-    pub(super) fn window(&self) -> Window {
-        window(&self.plan.selects()[self.request.what.input], self.request.params.lookback_ms)
-    }
-
-    /// Number of all copies.
-    pub(super) fn len(&self) -> usize {
-        self.in_head() + self.block_copies.len()
-    }
-
-    /// Number of the copies in the head.
-    pub(super) fn in_head(&self) -> usize {
-        self.found.hashes().len()
-    }
-
-    /// The hash of the series at a position.
-    pub(super) fn hash(&self, at: usize) -> u64 {
-        self.found.hashes().get(at).copied().unwrap_or_else(|| self.block_copies[at - self.in_head()].hash)
+        let (until, missing) = (deadline(&reader.scope, FETCH_SHARE), &mut Vec::new());
+        let blocks = self.open_blocks(blocks, Vec::new(), &reader.scope, missing).await;
+        check_whole(missing)?;
+        let blocks = self.find_in_blocks(reader, blocks, until, missing, choose).await?;
+        let blocks = self
+            .prefetch(reader, blocks, PrefetchDepth::Chunks, FragmentSize::default(), until, missing)
+            .await?;
+        check_whole(missing).map(|()| blocks)
     }
 }

@@ -49,11 +49,11 @@ impl HeadStates {
 
 #[cfg(test)]
 mod tests {
-    use koios_chunk::{Chunk, InternedList};
+    use koios_chunk::{Chunk, InternedList, Window};
     use koios_model::{Matcher, TextSet};
 
     use super::*;
-    use crate::traits::HeadError;
+    use crate::traits::{FoundSeries, HeadError};
 
     struct Head;
 
@@ -70,6 +70,10 @@ mod tests {
             _: &mut dyn FnMut(&[Chunk]) -> bool,
         ) -> Result<InternedList, HeadError> {
             Ok(InternedList::default())
+        }
+
+        fn find(&self, _: &[Matcher], _: &Window, _: &[String]) -> Result<Box<dyn FoundSeries>, HeadError> {
+            Err(HeadError::NotOpen(0))
         }
 
         fn label_names(&self, _: &[Matcher], _: i64, _: i64) -> Result<TextSet, HeadError> {

@@ -8,24 +8,23 @@ use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
 use futures::{StreamExt, stream};
-use koios_block::{Block, BlockError, BlockMeta};
+use koios_block::{BlockError, BlockMeta};
 use koios_cluster::NodeProblems;
 use koios_model::{BlockId, HasErrorCode, Labels, Matcher, RequestMemory, TextSet};
-use koios_store::served_block::{SharedBlock, match_external_labels};
+use koios_store::served_block::match_external_labels;
 use koios_store::{
     BlockPool, BlockRanges, CatalogueView, ExternalLabelMode, FormerBucket, PrefetchDepth, PrefetchRequest,
-    PrefetchResult, StoreError,
+    StoreError,
 };
 use tokio::time::Instant;
 
-use crate::leaf::fragment_reader::{FragmentReader, StopReason, parts_needed};
+use crate::leaf::fragment_reader::{BlockRead, FragmentReader, StopReason, parts_needed};
 use crate::leaf::head_states::HeadStates;
 use crate::request::error::QueryError;
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, LabelValues, MissingPart, MissingReason, SeriesForm,
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, STRING_BYTES, text_memory_bytes};
-use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::stats::{ServedStats, count};
 use crate::traits::{CpuPool, HeadError, HeadReader, run_cancellable};
 use koios_scheduler::request_admission::RequestAdmission;
@@ -58,12 +57,6 @@ pub struct LocalQuerier {
     pub problems: Arc<NodeProblems>,
 }
 
-/// Collects the blocks that have not been fetched at `until`.
-struct MissingAt<'a> {
-    until: Instant,
-    parts: &'a mut Vec<MissingPart>,
-}
-
 /// Counts a fragment whose caller went away before it was read.
 struct CountAbandoned<'a>(Option<&'a AtomicU64>);
 
@@ -88,55 +81,89 @@ impl LocalQuerier {
         form: SeriesForm,
     ) -> Result<FragmentResponse, QueryError> {
         count(&self.served.fragments);
-        let until = deadline(scope, FETCH_SHARE);
         let mut left = CountAbandoned(Some(&self.served.stopped));
-        let (mut answer, mut tally) = (FragmentResponse::default(), FragmentSize::default());
-        let memory = Arc::new(self.memory.request());
-        if scope.own {
-            let head = self.head_states.head_for(&self.head, scope);
-            let (scope, wanted) = (scope.clone(), matchers.clone());
-            let (limits, external, memory) = (self.limits.clone(), self.head_labels(&scope), memory.clone());
-            let read = run_cancellable(&*self.pool, move |stop| {
-                let (scope, limits) = (&scope, &*limits);
-                let memory = &*memory;
-                let reading = FragmentReader { scope, matchers: &wanted, limits, form, stop, memory };
-                let done = reading.read_head(&*head, &external, &mut answer, &mut tally);
-                done.map(|()| (answer, tally))
-            });
-            match read.await? {
-                Ok(read) => (answer, tally) = read,
-                Err(halt) => return self.to_response(halt, &mut left),
+        let read = self.read_fragment(Arc::new(self.reader(scope.clone(), matchers, form))).await;
+        left.0 = None;
+        read.or_else(|halt| match halt {
+            StopReason::LimitExceeded(e) => Err(e),
+            StopReason::Split(split) => {
+                count(&self.served.split);
+                Ok(FragmentResponse { split, ..FragmentResponse::default() })
             }
+            StopReason::Cancelled => Err(QueryError::Internal("stopped although somebody waits".into())),
+        })
+    }
+
+    pub(super) fn reader(
+        &self,
+        scope: FragmentRequest,
+        matchers: Vec<Matcher>,
+        form: SeriesForm,
+    ) -> FragmentReader {
+        let (limits, memory) = (self.limits.clone(), Arc::new(self.memory.request()));
+        FragmentReader { scope, matchers, limits, form, replica_labels: Default::default(), memory }
+    }
+
+    async fn read_fragment(&self, reader: Arc<FragmentReader>) -> Result<FragmentResponse, StopReason> {
+        let (scope, mut answer, mut size) =
+            (&reader.scope, FragmentResponse::default(), FragmentSize::default());
+        let until = deadline(scope, FETCH_SHARE);
+        if scope.own {
+            let (head, reader) = (self.head_states.head_for(&self.head, scope), reader.clone());
+            let external = self.head_labels(scope);
+            let read = move |stop: &_| {
+                reader.read_head(&*head, &external, &mut answer, stop).map(|size| (answer, size))
+            };
+            (answer, size) = run_cancellable(&*self.pool, read).await??;
         }
         let former = self.former_blocks(scope);
         // Not earlier: what the head has dropped by now is in a block that the catalogue shows by now.
         answer.moved = self.recently_cut_blocks(scope);
-        let (blocks, missing) = self.open_blocks(scope, &matchers, former, deadline(scope, OPEN_SHARE)).await;
-        answer.missing.extend(missing);
-        let missing = &mut MissingAt { until, parts: &mut answer.missing };
-        let blocks = match self.prefetch_blocks(scope, &matchers, form, blocks, tally, missing).await {
-            Ok(blocks) => blocks,
-            Err(halt) => return self.to_response(halt, &mut left),
-        };
-        if !blocks.is_empty() {
-            let (scope, limits) = (scope.clone(), self.limits.clone());
-            let read = run_cancellable(&*self.pool, move |stop| {
-                let (scope, limits) = (&scope, &*limits);
-                let memory = &*memory;
-                let reading = FragmentReader { scope, matchers: &matchers, limits, form, stop, memory };
-                if form == SeriesForm::Lazy && tally.series == 0 {
-                    return read_lazy(&mut answer, &blocks, &reading).map(|()| answer);
-                }
-                reading.read_blocks(&blocks, &mut answer, &mut tally).map(|()| answer)
-            });
-            match read.await? {
-                Ok(read) => answer = read,
-                Err(halt) => return self.to_response(halt, &mut left),
-            }
+        let missing = &mut answer.missing;
+        let mut blocks =
+            self.open_blocks(self.block_ranges(scope, &reader.matchers), former, scope, missing).await;
+        let is_found = scope.shard != FragmentShard::WHOLE;
+        if is_found {
+            blocks = self.find_in_blocks(&reader, blocks, until, missing, |_| ()).await?;
         }
-        left.0 = None;
+        let depth =
+            if reader.form == SeriesForm::Labels { PrefetchDepth::Series } else { PrefetchDepth::Chunks };
+        let mut blocks = self.prefetch(&reader, blocks, depth, size, until, missing).await?;
+        if !blocks.is_empty() {
+            let read = move |stop: &_| {
+                if !is_found {
+                    reader.find_series(&mut blocks, &mut answer.missing, stop)?;
+                }
+                reader.read_blocks(&blocks, &mut answer, size, stop).map(|()| answer)
+            };
+            answer = run_cancellable(&*self.pool, read).await??;
+        }
         self.add_ranges(&mut answer.missing);
         Ok(answer)
+    }
+
+    /// Finds the matching series of blocks before any chunk is fetched, so that `choose` can leave some out.
+    pub(super) async fn find_in_blocks(
+        &self,
+        reader: &Arc<FragmentReader>,
+        blocks: Vec<BlockRead>,
+        until: Instant,
+        missing: &mut Vec<MissingPart>,
+        choose: impl Fn(&mut BlockRead) + Send + 'static,
+    ) -> Result<Vec<BlockRead>, StopReason> {
+        let mut blocks = self
+            .prefetch(reader, blocks, PrefetchDepth::Series, FragmentSize::default(), until, missing)
+            .await?;
+        let (reader, mut damaged) = (reader.clone(), Vec::new());
+        let find = move |stop: &_| {
+            reader.find_series(&mut blocks, &mut damaged, stop)?;
+            blocks.iter_mut().for_each(choose);
+            blocks.retain(|read| !read.rows.is_empty());
+            Ok::<_, StopReason>((blocks, damaged))
+        };
+        let (blocks, damaged) = run_cancellable(&*self.pool, find).await??;
+        missing.extend(damaged);
+        Ok(blocks)
     }
 
     /// Adds the time range to each missing block.
@@ -161,23 +188,6 @@ impl LocalQuerier {
             RequestKind::Small
         } else {
             RequestKind::Head
-        }
-    }
-
-    /// Turns an early stop into a response or an error.
-    fn to_response(
-        &self,
-        halt: StopReason,
-        left: &mut CountAbandoned<'_>,
-    ) -> Result<FragmentResponse, QueryError> {
-        left.0 = None;
-        match halt {
-            StopReason::LimitExceeded(e) => Err(e),
-            StopReason::Split(split) => {
-                count(&self.served.split);
-                Ok(FragmentResponse { split, ..FragmentResponse::default() })
-            }
-            StopReason::Cancelled => Err(QueryError::Internal("stopped although somebody waits".into())),
         }
     }
 
@@ -207,26 +217,21 @@ impl LocalQuerier {
         let former = self.former_blocks(scope);
         // After the head was read, as in `select`.
         response.moved = self.recently_cut_blocks(scope);
-        let (blocks, mut missing) =
-            self.open_blocks(scope, &matchers, former, deadline(scope, OPEN_SHARE)).await;
-        let label_mode = scope.label_mode;
-        let question = PrefetchRequest {
-            matchers: matchers.clone().into(),
-            label_mode,
-            depth: if name.is_empty() { PrefetchDepth::Labels } else { PrefetchDepth::Values(name.clone()) },
-            only: None,
-            picked_max: u64::MAX,
-            series_max: u64::MAX,
-            bytes_max: u64::MAX,
-        };
-        let late = &mut MissingAt { until, parts: &mut missing };
-        let blocks = self.prefetch(blocks, &question, late, |_, _| Ok(())).await.unwrap_or_default();
-        response.missing.extend(missing);
+        let (missing, label_mode) = (&mut response.missing, scope.label_mode);
+        let blocks = self.open_blocks(self.block_ranges(scope, &matchers), former, scope, missing).await;
+        let depth = if name.is_empty() { PrefetchDepth::Labels } else { PrefetchDepth::Values(name.clone()) };
+        let whole = FragmentRequest { may_split: false, ..scope.clone() };
+        let reader = self.reader(whole, matchers.clone(), SeriesForm::Labels);
+        // Only chunks count for limits.
+        let blocks = self
+            .prefetch(&reader, blocks, depth, FragmentSize::default(), until, missing)
+            .await
+            .unwrap_or_default();
         if !blocks.is_empty() {
             let memory = self.memory.request();
             response = run_cancellable(&*self.pool, move |_| {
                 let mut sets = vec![std::mem::take(&mut response.values)];
-                for (block, _) in blocks {
+                for BlockRead { block, .. } in blocks {
                     memory.add(block.block().index().value_count(&name) as u64 * STRING_BYTES)?;
                     let read = match name.as_str() {
                         "" => block.label_names(&matchers, (mint, maxt), label_mode),
@@ -280,15 +285,8 @@ impl LocalQuerier {
         }
     }
 
-    /// Opens the blocks of a fragment side by side, each with the time range to read. Those that are not open at
-    /// `until` are missing.
-    async fn open_blocks(
-        &self,
-        scope: &FragmentRequest,
-        matchers: &[Matcher],
-        former: Vec<(Arc<FormerBucket>, BlockRanges)>,
-        until: Instant,
-    ) -> (Vec<BlockRange>, Vec<MissingPart>) {
+    /// The blocks of a fragment in the present bucket.
+    fn block_ranges(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> BlockRanges {
         let (mint, maxt) = (scope.mint, scope.maxt);
         let mut wanted = if scope.whole_bucket {
             self.catalogue.load().covering_block_ranges(mint, maxt, scope.max_resolution_ms)
@@ -297,20 +295,37 @@ impl LocalQuerier {
         };
         wanted.retain(|id, _| !self.catalogue.load().is_of_other_tenant(*id, matchers));
         wanted.extend(scope.blocks.iter().map(|id| (*id, vec![(mint, maxt)])));
+        wanted
+    }
+
+    /// Opens blocks side by side, once for each time range to read. Those that are not open in time are missing.
+    pub(super) async fn open_blocks(
+        &self,
+        wanted: BlockRanges,
+        former: Vec<(Arc<FormerBucket>, BlockRanges)>,
+        scope: &FragmentRequest,
+        missing: &mut Vec<MissingPart>,
+    ) -> Vec<BlockRead> {
+        let until = deadline(scope, OPEN_SHARE);
         let current = std::iter::once((self.block_pool.clone(), wanted));
         let pools = current.chain(former.into_iter().map(|(f, blocks)| (f.block_pool.clone(), blocks)));
         let all = pools.flat_map(|(pool, blocks)| blocks.into_iter().map(move |block| (pool.clone(), block)));
         let one = async |(pool, (id, ranges)): PooledRanges| (id, ranges, pool.get_until(id, until).await);
         let mut opened: Vec<_> = stream::iter(all).map(one).buffer_unordered(OPENED_AT_ONCE).collect().await;
         opened.sort_by_key(|(id, ..)| *id);
-        let (mut open, mut missing) = (Vec::with_capacity(opened.len()), Vec::new());
+        let mut open = Vec::with_capacity(opened.len());
         for (id, ranges, found) in opened {
             match found {
-                Ok(block) => open.extend(ranges.into_iter().map(|r| (block.clone(), r))),
+                Ok(block) => open.extend(ranges.into_iter().map(|range| BlockRead {
+                    block: block.clone(),
+                    range,
+                    table: Arc::default(),
+                    rows: Vec::new(),
+                })),
                 Err(e) => missing.push(missing_block(id, &e)),
             }
         }
-        (open, missing)
+        open
     }
 
     /// The pool that has this block open.
@@ -320,80 +335,62 @@ impl LocalQuerier {
         other.map_or_else(|| self.block_pool.clone(), |f| f.block_pool.clone())
     }
 
-    /// Prefetches what the request reads from each block, and returns the blocks for which that worked. The limits
-    /// are those of reading, so nothing is fetched for a response that would be refused.
-    async fn prefetch_blocks(
+    /// Prefetches what is read from each block: the series that were chosen, or else all that match. Returns the blocks for
+    /// which that worked in time. The limits are those of reading, so nothing is fetched for a response that would be refused.
+    pub(super) async fn prefetch(
         &self,
-        scope: &FragmentRequest,
-        matchers: &[Matcher],
-        form: SeriesForm,
-        blocks: Vec<BlockRange>,
-        mut tally: FragmentSize,
-        missing: &mut MissingAt<'_>,
-    ) -> Result<Vec<BlockRange>, StopReason> {
-        let (limits, of) = (&*self.limits, blocks.len() as u64);
-        let may_split = scope.may_split && form != SeriesForm::Lazy;
-        let bound = |split: u64, left: u64, own: u64| if may_split { split } else { left.min(own) };
-        let question = PrefetchRequest {
-            matchers: matchers.into(),
+        reader: &FragmentReader,
+        blocks: Vec<BlockRead>,
+        depth: PrefetchDepth,
+        mut size: FragmentSize,
+        until: Instant,
+        missing: &mut Vec<MissingPart>,
+    ) -> Result<Vec<BlockRead>, StopReason> {
+        if blocks.is_empty() {
+            return Ok(blocks);
+        }
+        let (scope, limits, count) = (&reader.scope, &*self.limits, blocks.len() as u64);
+        let request = &PrefetchRequest {
+            matchers: reader.matchers.as_slice().into(),
             label_mode: scope.label_mode,
-            depth: if form == SeriesForm::Labels { PrefetchDepth::Series } else { PrefetchDepth::Chunks },
+            depth,
             only: None,
-            picked_max: if may_split { limits.split_series } else { u64::MAX },
+            picked_max: if scope.may_split { limits.split_series } else { u64::MAX },
             series_max: scope.series_max.min(limits.series_max),
-            bytes_max: bound(limits.split_bytes, scope.bytes_max, limits.bytes_max),
+            bytes_max: if scope.may_split {
+                limits.split_bytes
+            } else {
+                scope.bytes_max.min(limits.bytes_max)
+            },
         };
-        let mut sum = PrefetchResult::default();
-        let bounded = |at: u64, found: PrefetchResult| {
-            sum.picked += found.picked;
-            if may_split && sum.picked > limits.split_series {
-                return Err(StopReason::Split(parts_needed(sum.picked * of / (at + 1), limits.split_series)));
-            }
-            tally.series += found.series;
-            tally.bytes += found.bytes;
-            if may_split && tally.bytes > limits.split_bytes {
-                // The prefetch may have stopped before the last series of this block.
-                let all = found.bytes.saturating_mul(found.picked) / found.series.max(1);
-                let all = (tally.bytes - found.bytes).saturating_add(all.max(found.bytes));
-                return Err(StopReason::Split(parts_needed(
-                    all.saturating_mul(of) / (at + 1),
-                    limits.split_bytes,
-                )));
-            }
-            tally.check(scope, limits).map_err(StopReason::LimitExceeded)
-        };
-        self.prefetch(blocks, &question, missing, bounded).await
-    }
-
-    /// Prefetches from each block. `bounded` sees the result of each, with the number of earlier ones, and can stop the
-    /// rest. Blocks of which not everything is here in time are missing.
-    async fn prefetch(
-        &self,
-        blocks: Vec<BlockRange>,
-        question: &PrefetchRequest,
-        missing: &mut MissingAt<'_>,
-        mut bounded: impl FnMut(u64, PrefetchResult) -> Result<(), StopReason>,
-    ) -> Result<Vec<BlockRange>, StopReason> {
-        let until = missing.until;
-        let one = async |(number, (block, range)): (usize, BlockRange)| {
-            let found = self.pool_of(block.id()).prefetch_until(&block, question, range, until).await;
-            (number, range, found.map_err(|e| missing_block(block.id(), &e)))
+        let one = |read: BlockRead| async move {
+            let only = (!read.rows.is_empty())
+                .then(|| read.rows.iter().map(|at| read.table.rows[*at as usize].number).collect());
+            let (request, pool) =
+                (PrefetchRequest { only, ..request.clone() }, self.pool_of(read.block.id()));
+            (pool.prefetch_until(&read.block, &request, read.range, until).await, read)
         };
         // Not in order: a block that is late does not delay others.
-        let all = stream::iter(blocks).enumerate().map(one).buffer_unordered(PREPARED_AT_ONCE);
-        let mut all = std::pin::pin!(all.enumerate());
-        let mut here: Vec<(usize, BlockRange)> = Vec::new();
-        while let Some((at, (number, range, found))) = all.next().await {
-            match found {
-                Ok((block, found)) => {
-                    bounded(at as u64, found)?;
-                    here.push((number, (block, range)));
-                }
-                Err(absent) => missing.parts.push(absent),
+        let all = stream::iter(blocks).map(one).buffer_unordered(PREPARED_AT_ONCE);
+        let (mut all, mut here, mut picked) = (std::pin::pin!(all), Vec::new(), 0);
+        while let Some((found, read)) = all.next().await {
+            let found = found.map_err(|e| missing.push(missing_block(read.block.id(), &e)));
+            let Ok((block, found)) = found else { continue };
+            here.push(BlockRead { block, ..read });
+            picked += found.picked;
+            reader.check_series(picked, picked * count / here.len() as u64)?;
+            // The prefetch may have stopped before the last series of this block.
+            let of_block = found.bytes.max(found.bytes.saturating_mul(found.picked) / found.series.max(1));
+            let of_all = size.bytes.saturating_add(of_block).saturating_mul(count) / here.len() as u64;
+            size.series += found.series;
+            size.bytes += found.bytes;
+            if scope.may_split && size.bytes > limits.split_bytes {
+                return Err(StopReason::Split(parts_needed(of_all, limits.split_bytes)));
             }
+            size.check(scope, limits)?;
         }
-        here.sort_unstable_by_key(|(number, _)| *number);
-        Ok(here.into_iter().map(|(_, block)| block).collect())
+        here.sort_unstable_by_key(|read| (read.block.block().meta().min_time, read.block.id(), read.range));
+        Ok(here)
     }
 }
 
@@ -410,7 +407,7 @@ fn missing_block(id: BlockId, e: &StoreError) -> MissingPart {
 }
 
 /// The end of a share of the time for a request.
-fn deadline(scope: &FragmentRequest, share: f64) -> Instant {
+pub(super) fn deadline(scope: &FragmentRequest, share: f64) -> Instant {
     // Adding the duration to the current time would panic if it is very long.
     tokio::time::sleep(scope.timeout.mul_f64(share)).deadline()
 }
@@ -418,7 +415,7 @@ fn deadline(scope: &FragmentRequest, share: f64) -> Instant {
 /// Share of the time for a request in which blocks may be opened. The rest is for reading those that are open.
 const OPEN_SHARE: f64 = 0.5;
 /// Share of the time in which blocks may be opened and fetched. Afterwards the query goes on without the others.
-const FETCH_SHARE: f64 = 0.85;
+pub(super) const FETCH_SHARE: f64 = 0.85;
 /// Blocks opened at the same time for one request. The block pool limits its requests to the bucket.
 const OPENED_AT_ONCE: usize = 64;
 /// The most series of the head in a small request. Reading them takes a few milliseconds.
@@ -428,55 +425,6 @@ const PREPARED_AT_ONCE: usize = 16;
 
 /// Times to read of a block, with the pool that opens it.
 type PooledRanges = (Arc<BlockPool>, (BlockId, Vec<(i64, i64)>));
-/// A block and the inclusive time range to read from it.
-pub(crate) type BlockRange = (SharedBlock, (i64, i64));
-
-/// Finds series without reading them. If only one block has any, they are returned as `LazyBlockSeries`, otherwise
-/// read.
-fn read_lazy(
-    answer: &mut FragmentResponse,
-    blocks: &[BlockRange],
-    reading: &FragmentReader<'_>,
-) -> Result<(), StopReason> {
-    let scope = reading.scope;
-    let mut picked = Vec::new();
-    for (block, (mint, maxt)) in blocks {
-        let inner = match_external_labels(&block.external_labels(scope.label_mode), reading.matchers);
-        match inner.map_or(Ok(Vec::new()), |m| block.block().select_series(&m, *mint, *maxt)) {
-            Ok(numbers) if numbers.is_empty() => answer.served.push(DataPart::Block(block.id())),
-            found => picked.push(((block, (*mint, *maxt)), found)),
-        }
-    }
-    if let [((block, range), Ok(numbers))] = &mut picked[..]
-        && block.needs_no_relabeling()
-        && let Ok(bytes) = apply_series_filter(block.block(), numbers, scope)
-    {
-        let tally = FragmentSize { series: numbers.len() as u64, bytes, samples: 0 };
-        tally.check(scope, reading.limits).map_err(StopReason::LimitExceeded)?;
-        answer.served.push(DataPart::Block(block.id()));
-        answer.picked = Some(LazyBlockSeries::new((*block).clone(), std::mem::take(numbers), *range));
-        return Ok(());
-    }
-    let with_series: Vec<BlockRange> =
-        picked.into_iter().map(|((block, range), _)| (block.clone(), range)).collect();
-    reading.read_blocks(&with_series, answer, &mut FragmentSize::default())
-}
-
-/// Drops series without samples in range, if the limit on series depends on it. Returns the size of their chunks, or
-/// 0 if the whole block is within the limit.
-fn apply_series_filter(
-    block: &Block,
-    numbers: &mut Vec<u32>,
-    scope: &FragmentRequest,
-) -> Result<u64, BlockError> {
-    if numbers.len() as u64 > scope.series_max {
-        block.retain_in_range(numbers, scope.mint, scope.maxt)?;
-    }
-    if block.bytes() <= scope.bytes_max {
-        return Ok(0);
-    }
-    block.chunk_bytes(numbers, scope.mint, scope.maxt)
-}
 
 /// Label names or values of the head, including external labels.
 fn head_label_values(

@@ -1,11 +1,11 @@
 //! The leaf: answers requests from the data that this node can read, for peers and for its own coordinator.
 //!
-//! Owns the reading of the head and of blocks (`local_querier`, `fragment_reader`, `head_states`), the evaluation of parts of queries
-//! (`head_copies`, `described_copies`, `chosen_copies`, `evaluate`), and
+//! Owns the reading of the head and of blocks (`local_querier`, `fragment_reader`, `block_table`, `head_states`), the evaluation of parts of queries
+//! (`head_copies`, `described_copies`, `evaluate`), and
 //! their gRPC side (`query_server`, `head_server`, `small_selects`).
 //! Asks no other node.
 
-mod chosen_copies;
+mod block_table;
 mod described_copies;
 mod evaluate;
 mod fragment_reader;

@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_chunk::SeriesChunks;
 use koios_model::Matcher;
 use koios_peer_calls::protocol::overloaded_status;
 use koios_peer_calls::{Addressee, CallRefusal, PeerCalls, QueryService, Replies, health_calls, sender};
@@ -130,7 +129,7 @@ impl QueryService for QueryServer {
         let form = if request.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
         let querier = self.querier_for(selected_mark(&matchers));
         let answer = querier.select(&scope, matchers, form).await.map_err(|e| status(&e))?;
-        let replies = response_messages(answer).map(move |r| {
+        let replies = response_messages(answer, request.takes_list).map(move |r| {
             let _held = &permit;
             Ok(r)
         });
@@ -154,7 +153,8 @@ impl QueryService for QueryServer {
         };
         let permit = self.admit(peer, kind, timeout).await?;
         part.scope.timeout = permit.time_left();
-        let querier = self.querier_for(part.tenant.as_deref().and_then(TenantScope::mark)).into_owned();
+        let querier =
+            self.querier_for(part.reader.tenants.as_deref().and_then(TenantScope::mark)).into_owned();
         Ok(Box::pin(head_server::serve(querier, part, first.frame, requests, permit)))
     }
 
@@ -173,24 +173,21 @@ impl QueryService for QueryServer {
 }
 
 /// Splits a response into messages; the last one has the trailer.
-fn response_messages(answer: FragmentResponse) -> impl Iterator<Item = pb::SelectReply> {
+fn response_messages(answer: FragmentResponse, takes_list: bool) -> impl Iterator<Item = pb::SelectReply> {
     let trailer = fragment_pb::trailer_to_pb(&answer.served, &answer.missing, &answer.moved, answer.warnings);
-    let trailer = pb::Trailer { split_into: answer.split, ..trailer };
-    let replies = series_batches(answer.series).map(|series| pb::SelectReply { series, trailer: None });
-    replies.chain(std::iter::once(pb::SelectReply { series: Vec::new(), trailer: Some(trailer) }))
-}
-
-/// Splits series into messages.
-fn series_batches(series: Vec<SeriesChunks>) -> impl Iterator<Item = Vec<pb::Series>> {
-    let mut series = series.into_iter().peekable();
+    let (mut trailer, list) = (Some(pb::Trailer { split_into: answer.split, ..trailer }), answer.series);
+    let mut next = 0;
     std::iter::from_fn(move || {
-        series.peek()?;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while bytes < BATCH_BYTES && batch.len() < BATCH_SERIES {
-            let Some(s) = series.next() else { break };
-            bytes += s.chunks.iter().map(|c| c.data.len() + 16).sum::<usize>();
-            batch.push(fragment_pb::series_to_pb(s));
+        trailer.as_ref()?;
+        let (from, mut bytes) = (next, 0);
+        while bytes < BATCH_BYTES && next < list.series.len().min(from + BATCH_SERIES) {
+            bytes += list.chunks_of(&list.series[next]).iter().map(|c| c.data.len() + 16).sum::<usize>();
+            next += 1;
         }
-        Some(batch)
+        let trailer = trailer.take_if(|_| next == list.series.len());
+        Some(pb::SelectReply {
+            trailer,
+            ..fragment_pb::reply_to_pb(&list, &list.series[from..next], takes_list)
+        })
     })
 }

@@ -125,13 +125,14 @@ impl QueryServer {
         if let Some(at) = data.lacking_label(&scope, &matchers) {
             // Without the other matchers, whose patterns would be compiled. A series may have come meanwhile.
             let answer = data.on_this_thread().select(&scope, vec![matchers[at].clone()], form).await.ok()?;
-            if !answer.series.is_empty() || !answer.missing.is_empty() {
+            if !answer.series.series.is_empty() || !answer.missing.is_empty() {
                 return None;
             }
             let holder =
                 (request.wants_lease && can_be_leased(&scope)).then_some((request.node, request.generation));
             return Some(to_reply(
                 answer,
+                select.takes_list,
                 holder.and_then(|holder| self.lease(leases, &holder, &matchers, at)),
             ));
         }
@@ -142,7 +143,7 @@ impl QueryServer {
         };
         let permit = self.admit(leases.address_of(&request.node)?, RequestKind::Small, timeout).await.ok()?;
         scope.timeout = permit.time_left();
-        Some(to_reply(querier.select(&scope, matchers, form).await.ok()?, None))
+        Some(to_reply(querier.select(&scope, matchers, form).await.ok()?, select.takes_list, None))
     }
 
     fn lease(&self, leases: &Leases, holder: &Holder, matchers: &[Matcher], at: usize) -> Option<pb::Lease> {
@@ -153,8 +154,8 @@ impl QueryServer {
     }
 }
 
-fn to_reply(answer: FragmentResponse, lease: Option<pb::Lease>) -> pb::SmallSelectReply {
+fn to_reply(answer: FragmentResponse, takes_list: bool, lease: Option<pb::Lease>) -> pb::SmallSelectReply {
     let trailer = fragment_pb::trailer_to_pb(&answer.served, &answer.missing, &answer.moved, answer.warnings);
-    let series = answer.series.into_iter().map(fragment_pb::series_to_pb).collect();
-    pb::SmallSelectReply { reply: Some(pb::SelectReply { series, trailer: Some(trailer) }), lease }
+    let series = fragment_pb::reply_to_pb(&answer.series, &answer.series.series, takes_list);
+    pb::SmallSelectReply { reply: Some(pb::SelectReply { trailer: Some(trailer), ..series }), lease }
 }

@@ -1,16 +1,16 @@
 //! The steps in which a coordinator and the holders of a select's series agree on who reads which copy.
 //!
-//! A **copy** here is what one node has of one series and slot, either in its head or in blocks. Series are told apart
-//! by the hash of their labels, so no labels travel before the result. A **group** is some series that are compared
-//! together (`copy_groups`, `copy_summary`).
+//! A **copy** here is what one node has of one series and slot, either in its head or in a bucket of its own. Series are told
+//! apart by their key (`koios_chunk::key_of`), so no labels travel before the result, and the replicas of an HA pair stay
+//! together. A **group** is some series that are compared together: those of a target, or pushed ones (`copy_groups`).
 
-use koios_chunk::{Chunk, Times};
+use koios_chunk::{InternedList, SeriesCopy};
 use koios_model::{BlockId, ReplicaSlot};
 use koios_promql::PushdownRows;
 
 use crate::request::copy_groups::Grouping;
-use crate::request::copy_summary::CopyGroups;
-use crate::request::fragment::FragmentResponse;
+use crate::request::fragment::FragmentShard;
+use crate::samples::selected_series::SeriesContent;
 
 /// There are at most two to the power of this many groups.
 pub(crate) const GROUP_BITS_MAX: u8 = 16;
@@ -21,45 +21,62 @@ pub(crate) fn group_of(hash: u64, bits: u8) -> usize {
 }
 
 /// What a holder is asked to do next.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub(crate) enum CopyStep {
-    /// The first step: find the copies. They are summarized if possible, or else listed.
+    /// The first step: find the copies, and summarize them.
     Find {
         /// The groups for pushed series.
-        pushed: Option<Grouping>,
-        /// Whether scraped series are summarized by target.
-        by_target: bool,
+        grouping: Grouping,
+        /// Whether an instant selector may depend on more than the newest sample, because a replica is chosen.
+        has_replicas: bool,
     },
-    /// List the copies of these groups.
-    List(CopyBits),
-    /// Send the chunks of these listed copies.
+    /// List the copies of these groups, and whether with the digests of their times.
+    List(CopyBits, bool),
+    /// Send these listed copies.
     Send(CopyBits),
     /// The last step.
-    Read(ReadOrder),
+    Read(Box<ReadOrder>),
 }
 
-/// The copies that a holder reads for the result.
-#[derive(Clone, Debug, Default, PartialEq)]
+/// What a holder reads for the result.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ReadOrder {
     /// All copies of these groups.
     pub groups: CopyBits,
     /// These listed copies.
     pub listed: CopyBits,
     /// Copies of other holders, which are merged with the own ones of their series.
-    pub additions: Vec<CopyChunks>,
-    pub form: ReadForm,
+    pub additions: InternedList,
+    pub blocks: Option<BlockShare>,
+    /// Whether the part of the query is evaluated. Otherwise the series are returned.
+    pub as_rows: bool,
 }
 
-/// The form of a holder's result.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ReadForm {
-    /// The rows of the part of the query.
-    Rows,
-    /// Labels and chunks.
-    #[default]
-    Chunks,
-    /// Like `Chunks`, with the interned labels of the head if possible. Only for the coordinator's own node.
-    Lazy,
+/// The series that a holder reads from the blocks of the shared bucket: those of which it reads copies, and a share of those
+/// that no holder has a copy of.
+#[derive(Clone, Debug)]
+pub(crate) struct BlockShare {
+    /// The times to read of each block of the request.
+    pub ranges: Vec<Vec<(i64, i64)>>,
+    /// Whether the groups are targets.
+    pub by_target: bool,
+    /// The groups that any holder reads as a whole.
+    pub taken: CopyBits,
+    /// Its share of the other series, by their keys.
+    pub rest: FragmentShard,
+    /// The keys of listed series for which the opposite of `rest` holds, ascending.
+    pub exceptions: Vec<u64>,
+}
+
+impl BlockShare {
+    /// Whether it has a series, for a holder that reads these groups.
+    #[inline]
+    pub(crate) fn contains(&self, groups: &CopyBits, group: u16, key: u64) -> bool {
+        if self.taken.has(group.into()) {
+            return groups.has(group.into());
+        }
+        self.rest.contains(key) != self.exceptions.binary_search(&key).is_ok()
+    }
 }
 
 /// The reply to a step.
@@ -74,49 +91,52 @@ pub(crate) struct CopyReply {
 #[derive(Debug)]
 pub(crate) enum CopyAnswer {
     Groups(CopyGroups),
-    List(CopyList),
-    Chunks(Vec<CopyChunks>),
-    /// Several results, each for other series.
-    Rows(Vec<PushdownRows>),
-    Series(Box<FragmentResponse>),
+    /// Ascending by key.
+    List(Vec<ListedCopy>),
+    Series(InternedList),
+    Rows(HolderRows),
     /// The rows of these series cannot be combined with those of others.
     Indivisible,
     /// Why this node does not take part.
     Declined(String),
 }
 
-/// Copies one by one, ascending by hash.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CopyList {
-    pub copies: Vec<ListedCopy>,
-    pub kinds: Vec<CopyKind>,
+/// A summary of all copies of a holder.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CopyGroups {
+    /// Whether the groups are targets, and their digests are of times. The slots of a scraped series never have equal samples.
+    pub by_target: bool,
+    /// Those of which the holder has anything.
+    pub groups: Vec<GroupSummary>,
 }
 
-/// A copy in a `CopyList`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ListedCopy {
-    /// `Labels::hash64` of the series.
-    pub hash: u64,
-    /// As `SeriesCopy::digest`; 0 if it is not known.
+/// What a holder has of one group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupSummary {
+    pub group: u16,
+    pub copies: u32,
+    /// The sum of their digests.
     pub digest: u64,
-    /// Position in `CopyList::kinds`.
-    pub kind: u32,
+    /// The slot of all; `None` if they have to be listed.
+    pub slot: Option<ReplicaSlot>,
 }
 
-/// What many copies have in common, such as those of one target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct CopyKind {
-    pub slot: ReplicaSlot,
-    pub times: Times,
+/// One copy. Its digests are the sums of those of its replicas and blocks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ListedCopy {
+    pub key: u64,
     pub is_in_blocks: bool,
+    pub copy: SeriesCopy,
 }
 
-/// The samples of a copy.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct CopyChunks {
-    pub hash: u64,
-    pub slot: ReplicaSlot,
-    pub chunks: Vec<Chunk>,
+/// The rows of a holder, and what they were computed from.
+#[derive(Debug, Default)]
+pub(crate) struct HolderRows {
+    pub rows: PushdownRows,
+    pub content: SeriesContent,
+    pub series: u64,
+    /// Size of their chunks.
+    pub bytes: u64,
 }
 
 /// A set of groups or of listed copies: a bit for each, starting with the lowest bit of the first byte.

@@ -1,6 +1,6 @@
 //! Divides series into the groups that holders compare by a digest. Pure.
 //!
-//! Any division by the hash of the labels gives the right result, if all holders use the same one. It saves work where all
+//! Any division by the keys of series gives the right result, if all holders use the same one. It saves work where all
 //! nodes that have a part of a group have all of it. So in a ring with more nodes than copies, only series that the ring
 //! gives to the same three nodes are in one group.
 
@@ -52,13 +52,15 @@ impl Grouping {
         (bits <= GROUP_BITS_MAX && (ring.is_empty() || fits())).then_some(Self { bits, ring })
     }
 
-    /// For series that were pushed to `ring`.
-    pub(crate) fn for_ring(bits: u8, ring: &[Arc<Member>]) -> Option<Self> {
+    /// For series that were pushed to `ring`, with more bits if that needs them.
+    pub(crate) fn for_ring(bits: u8, ring: &[Arc<Member>]) -> Self {
         let node = |m: &Arc<Member>| {
             let zone = ring.iter().position(|other| other.record.zone == m.record.zone).unwrap_or(0) as u16;
             RingNode { name: m.name.clone(), zone, weight: m.record.weight }
         };
-        Self::new(bits, ring.iter().map(node).collect()).filter(|_| !ring.is_empty())
+        let needed = triples(ring.len()).next_power_of_two().ilog2() as u8;
+        let by_nodes = Self::new(bits.max(needed), ring.iter().map(node).collect());
+        by_nodes.filter(|_| ring.len() > FACTOR_MAX).unwrap_or(Self { bits, ring: Vec::new() })
     }
 
     pub(crate) fn bits(&self) -> u8 {
@@ -153,7 +155,7 @@ mod tests {
             let hashes = || (0..3000u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let mut nodes_of_group = BTreeMap::new();
             for (hash, group) in
-                hashes().zip(Grouping::for_ring(12, &ring).unwrap().compute_groups(&Vec::from_iter(hashes())))
+                hashes().zip(Grouping::for_ring(12, &ring).compute_groups(&Vec::from_iter(hashes())))
             {
                 let placed = place_series(&ring, series_key_of_hash("", hash), &|_| true).unwrap().nodes;
                 let names = BTreeSet::from_iter(placed.iter().map(|m| m.name.clone()));
@@ -165,7 +167,7 @@ mod tests {
                 );
             }
             assert!(nodes_of_group.len() > 1000, "{}", nodes_of_group.len());
-            assert_eq!(Grouping::for_ring(1, &ring), None);
+            assert!(1 << Grouping::for_ring(1, &ring).bits >= triples(ring.len()));
         }
     }
 }

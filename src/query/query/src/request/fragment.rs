@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use koios_chunk::{InternedList, SeriesChunks};
-use koios_model::{BlockId, Labels, TextSet};
+use koios_chunk::InternedList;
+use koios_model::{BlockId, TextSet};
 use koios_store::ExternalLabelMode;
-
-use crate::samples::lazy_block_series::LazyBlockSeries;
-use crate::samples::symbol_list::SymbolList;
 
 /// Which part of a node's data is requested, and how much of it at most.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,9 +72,9 @@ impl FragmentShard {
     /// All series.
     pub const WHOLE: Self = Self { index: 0, count: 1 };
 
-    /// Whether the shard contains a series.
-    pub fn contains(self, labels: &Labels) -> bool {
-        self.count <= 1 || labels.hash64() % u64::from(self.count) == u64::from(self.index)
+    /// Whether the shard contains the series with this hash.
+    pub fn contains(self, hash: u64) -> bool {
+        self.count <= 1 || hash % u64::from(self.count) == u64::from(self.index)
     }
 }
 
@@ -150,23 +147,13 @@ pub enum SeriesForm {
     Labels,
     /// With their chunks.
     Chunks,
-    /// Like `Chunks`, but those of the head may keep their interned labels.
-    Interned,
-    /// With their chunks, and without their labels as text if possible. Only for all series, with their stored labels.
-    Lazy,
 }
 
 /// The response to a `FragmentRequest`. It always says what was served.
 #[derive(Clone, Debug, Default)]
 pub struct FragmentResponse {
     /// Series; several may have the same labels.
-    pub series: Vec<SeriesChunks>,
-    /// More series, those of the head; only for `SeriesForm::Lazy` and `Interned`.
-    pub head: InternedList,
-    /// More series, those of blocks; only for `SeriesForm::Lazy`.
-    pub of_blocks: Vec<SymbolList>,
-    /// Or all series, still in their block; only for `SeriesForm::Lazy`.
-    pub picked: Option<LazyBlockSeries>,
+    pub series: InternedList,
     /// Parts that are in `series`.
     pub served: Vec<DataPart>,
     /// Parts that are not.

@@ -4,7 +4,7 @@
 //! fragment has limits of its own. The smaller one applies, and the error names it, its value and the setting that
 //! raises it. Below both is the size from which a fragment is requested in shards instead.
 
-use koios_chunk::{Chunk, SeriesChunks};
+use koios_chunk::Chunk;
 
 use crate::request::error::QueryError;
 use crate::request::fragment::FragmentRequest;
@@ -36,10 +36,8 @@ impl Default for FragmentLimits {
     }
 }
 
-/// Memory of a series that was read, bytes.
-pub(crate) fn memory_bytes(series: &SeriesChunks) -> u64 {
-    (size_of::<SeriesChunks>() + series.labels.heap_bytes()) as u64 + chunk_memory_bytes(&series.chunks)
-}
+/// Memory of a selected series without its labels and chunks, bytes: in its list, and while that is sorted.
+pub(crate) const SERIES_BYTES: u64 = 64;
 
 /// Memory of a short label value in a list of strings, bytes.
 pub(crate) const STRING_BYTES: u64 = 64;
@@ -74,7 +72,15 @@ impl FragmentSize {
     ///
     /// # Errors
     /// `QueryError::Limit` for the first limit that is exceeded.
+    #[inline]
     pub fn check(&self, scope: &FragmentRequest, own: &FragmentLimits) -> Result<(), QueryError> {
+        let is_within = self.series <= scope.series_max.min(own.series_max)
+            && self.bytes <= scope.bytes_max.min(own.bytes_max)
+            && self.samples <= scope.samples_max.min(own.samples_max);
+        if is_within { Ok(()) } else { self.refusal(scope, own) }
+    }
+
+    fn refusal(&self, scope: &FragmentRequest, own: &FragmentLimits) -> Result<(), QueryError> {
         for (what, held, left, most, of_query, of_fragment) in [
             ("series", self.series, scope.series_max, own.series_max, "max_series", "fragment_max_series"),
             ("bytes", self.bytes, scope.bytes_max, own.bytes_max, "max_bytes", "fragment_max_bytes"),

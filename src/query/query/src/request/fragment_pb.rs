@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use koios_chunk::{Chunk, Encoding, SeriesChunks};
+use koios_chunk::{Chunk, Encoding, InternedList, InternedSeries, SeriesChunks};
 use koios_cluster::Member;
 use koios_model::{BlockId, Labels, MatchType, Matcher, ReplicaSlot};
+use koios_promql::{WireReader, WireWriter};
 use koios_proto::peer as pb;
 use koios_store::ExternalLabelMode;
+use tonic::codegen::Bytes;
 
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, MissingReason,
 };
 use crate::request::select_params::SelectParams;
+use crate::request::series_wire::{read_series, write_series};
 
 /// Maximum number of matchers in a request.
 pub const MATCHERS_MAX: usize = 256;
@@ -135,29 +138,44 @@ pub(crate) fn labels_from_pb(texts: &[String]) -> Result<Labels, String> {
     Ok(if is_sorted { Labels::from_sorted(pairs) } else { Labels::from_pairs(pairs) })
 }
 
-/// Encodes a series.
-pub(crate) fn series_to_pb(s: SeriesChunks) -> pb::Series {
-    pb::Series {
-        labels: labels_to_pb(&s.labels),
-        slot: u32::from(s.slot.0),
-        chunks: s
-            .chunks
-            .into_iter()
-            .map(|c| pb::Chunk {
-                min_time: c.min_time,
-                max_time: c.max_time,
-                encoding: c.encoding as u32,
-                data: c.data,
-            })
-            .collect(),
+/// A message with some series of a list, in the form that the asker can read.
+pub(crate) fn reply_to_pb(
+    list: &InternedList,
+    series: &[InternedSeries],
+    takes_list: bool,
+) -> pb::SelectReply {
+    if takes_list {
+        let mut w = WireWriter::default();
+        write_series(&mut w, list, series);
+        return pb::SelectReply { list: w.0, ..pb::SelectReply::default() };
     }
+    let chunk = |c: &Chunk| pb::Chunk {
+        min_time: c.min_time,
+        max_time: c.max_time,
+        encoding: c.encoding as u32,
+        data: c.data.clone(),
+    };
+    let one = |s: &InternedSeries| pb::Series {
+        labels: labels_to_pb(&list.labels_of(s)),
+        slot: u32::from(s.slot.0),
+        chunks: list.chunks_of(s).iter().map(chunk).collect(),
+    };
+    pb::SelectReply { series: series.iter().map(one).collect(), ..pb::SelectReply::default() }
 }
 
-/// Decodes a series from a peer.
+/// Takes the series out of a message from a peer.
 ///
 /// # Errors
-/// What is wrong with it.
-pub(crate) fn series_from_pb(s: pb::Series) -> Result<SeriesChunks, String> {
+/// What is wrong with them.
+pub(crate) fn take_series(reply: &mut pb::SelectReply) -> Result<InternedList, String> {
+    if reply.list.is_empty() {
+        return reply.series.drain(..).map(series_from_pb).collect();
+    }
+    let whole = Bytes::from(std::mem::take(&mut reply.list));
+    read_series(&mut WireReader::new(&whole), &whole).ok_or_else(|| "the series are malformed".to_owned())
+}
+
+fn series_from_pb(s: pb::Series) -> Result<SeriesChunks, String> {
     let labels = labels_from_pb(&s.labels)?;
     let slot = u8::try_from(s.slot).map_err(|_| format!("slot {} does not exist", s.slot))?;
     let chunk = |c: pb::Chunk| {
@@ -288,8 +306,12 @@ mod tests {
         };
         let texts = ["b", "2", "a", "1", "c", ""].map(str::to_owned);
         assert_eq!(labels_from_pb(&texts).unwrap(), Labels::from_pairs([("a", "1"), ("b", "2")]));
-        let back = series_from_pb(series_to_pb(series.clone())).unwrap();
-        assert_eq!((&back.labels, back.slot, &back.chunks), (&series.labels, series.slot, &series.chunks));
+        let sent = [series.clone(), SeriesChunks { labels: series.labels.with("b", "é"), ..series }];
+        let list = InternedList::from_iter(sent.clone());
+        for takes_list in [false, true] {
+            let back = take_series(&mut reply_to_pb(&list, &list.series, takes_list)).unwrap();
+            assert_eq!(Vec::from_iter(back.into_series()), sent);
+        }
     }
 
     #[test]

@@ -6,7 +6,6 @@
 pub(crate) mod copies;
 pub(crate) mod copies_wire;
 pub(crate) mod copy_groups;
-pub(crate) mod copy_summary;
 pub mod error;
 pub mod fragment;
 pub mod fragment_limits;
@@ -18,4 +17,5 @@ pub(crate) mod pushdown_pb;
 pub mod query_options;
 pub mod query_trace;
 pub mod select_params;
+pub(crate) mod series_wire;
 pub mod status;

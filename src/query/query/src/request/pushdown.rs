@@ -2,22 +2,18 @@
 
 use std::sync::Arc;
 
-use koios_chunk::Window;
-use koios_model::{BlockId, Matcher};
-use koios_promql::{PushdownPart, QueryParams, Select};
-use koios_tenant::TenantScope;
-
-use koios_store::CatalogueView;
+use koios_model::Matcher;
+use koios_promql::{PushdownPart, QueryParams};
+use koios_store::{BlockRanges, CatalogueView};
 
 use crate::request::fragment::FragmentRequest;
-
-/// Maximum number of blocks that a node reads for one request.
-const BLOCKS_MAX: usize = 64;
+use crate::samples::sample_reader::SampleReader;
+use crate::stats::Fallback;
 
 /// The part of a query that a node should evaluate.
 #[derive(Clone, Debug)]
 pub struct PushdownRequest {
-    /// Times, limits and blocks. The head is always read, and the shard holds only for the blocks.
+    /// Times, limits and blocks. The head is always read. The limit on series is for those of the result, not for copies.
     pub scope: FragmentRequest,
     /// Text of the whole query.
     pub query: String,
@@ -27,45 +23,30 @@ pub struct PushdownRequest {
     pub what: PushdownPart,
     /// The heads that are asked (`Member::head_id`). Blocks that are copies of them have nothing else.
     pub heads: Arc<[String]>,
-    /// The one tenant whose data is read, if the asking node has tenants.
-    pub tenant: Option<Arc<TenantScope>>,
+    /// Tenants, replicas and shard. The node that evaluates takes the rest from the query.
+    pub reader: SampleReader,
 }
 
 impl PushdownRequest {
-    /// The matchers for the stored series of a select of the query.
-    pub(crate) fn matchers(&self, select: &Select) -> Vec<Matcher> {
-        let mut matchers = select.matchers.clone();
-        if let Some(scope) = &self.tenant {
-            scope.restrict(&mut matchers);
+    /// The blocks that may have samples which the heads that are asked do not have.
+    pub(crate) fn blocks(
+        &self,
+        catalogue: &CatalogueView,
+        matchers: &[Matcher],
+    ) -> Result<BlockRanges, Fallback> {
+        let scope = &self.scope;
+        let mut blocks = catalogue.covering_block_ranges(scope.mint, scope.maxt, scope.max_resolution_ms);
+        let is_asked = |head: &str| self.heads.iter().any(|asked| asked == head);
+        blocks.retain(|id, _| {
+            !catalogue.blocks()[id].copied_head().is_some_and(is_asked)
+                && !catalogue.is_of_other_tenant(*id, matchers)
+        });
+        // What is read of such a block depends on what all nodes have beyond the range: see `finest_samples`.
+        if blocks.keys().any(|id| catalogue.blocks()[id].resolution() > scope.max_resolution_ms) {
+            return Err(Fallback::Resolution);
         }
-        matchers
+        if catalogue.was_read() { Ok(blocks) } else { Err(Fallback::MissingData) }
     }
-
-    /// The blocks that may have samples which the heads that are asked do not have. `None` if they are not known or too
-    /// many, or if one is downsampled or of another producer: how those are read depends on the whole query.
-    pub(crate) fn raw_blocks(&self, catalogue: &CatalogueView, matchers: &[Matcher]) -> Option<Vec<BlockId>> {
-        let (scope, mut blocks) = (&self.scope, Vec::new());
-        for id in catalogue.covering_block_ranges(scope.mint, scope.maxt, scope.max_resolution_ms).into_keys()
-        {
-            let meta = catalogue.blocks().get(&id)?;
-            let is_copy = meta.copied_head().is_some_and(|head| self.heads.iter().any(|asked| asked == head));
-            if is_copy || catalogue.is_of_other_tenant(id, matchers) {
-                continue;
-            }
-            if meta.is_foreign() || meta.resolution() > 0 {
-                return None;
-            }
-            blocks.push(id);
-        }
-        (catalogue.was_read() && blocks.len() <= BLOCKS_MAX).then_some(blocks)
-    }
-}
-
-/// The samples that a select reads.
-pub(crate) fn window(select: &Select, lookback_ms: i64) -> Window {
-    let (mint, maxt) = (select.min_time_ms, select.max_time_ms);
-    let newest_at = (select.hints.range_ms == 0).then(|| mint.saturating_add(lookback_ms - 1));
-    Window { mint, maxt, newest_at }
 }
 
 #[cfg(test)]
@@ -86,7 +67,10 @@ mod tests {
         let blocks = |heads: &[&str], mint, catalogue: &CatalogueView| {
             let heads = heads.iter().map(|h| (*h).to_owned()).collect();
             let scope = FragmentRequest { mint, maxt: mint + 5, ..scope() };
-            PushdownRequest { heads, scope, ..pushdown_request() }.raw_blocks(catalogue, &[])
+            PushdownRequest { heads, scope, ..pushdown_request() }
+                .blocks(catalogue, &[])
+                .ok()
+                .map(|blocks| Vec::from_iter(blocks.into_keys()))
         };
         assert_eq!(blocks(&["a/7", "c/1"], 0, &catalogue).unwrap(), ids[1..]);
         assert_eq!(blocks(&[], 0, &catalogue).unwrap(), ids);

@@ -2,12 +2,16 @@
 //!
 //! Nodes of version 0.1.0 have other steps, and sums that depend on their order. They never set `Scope::own` in a request
 //! and refuse one that has it. This version does the opposite, so that each falls back to fetching chunks from the other.
+//! So do nodes of 0.2.0, whose first step has another number.
 
 use koios_promql::{EngineOptions, PushdownPart, QueryParams};
 use koios_proto::peer as pb;
+use koios_store::SeriesShard;
 use koios_tenant::TenantScope;
 
 use crate::request::pushdown::PushdownRequest;
+use crate::samples::replica_labels::ReplicaLabels;
+use crate::samples::sample_reader::SampleReader;
 
 /// Maximum length of a query from a peer, bytes.
 const QUERY_BYTES_MAX: usize = 1 << 20;
@@ -15,7 +19,8 @@ const QUERY_BYTES_MAX: usize = 1 << 20;
 /// Encodes a request.
 pub(crate) fn request_to_pb(part: &PushdownRequest, scope: pb::Scope) -> pb::EvaluateRequest {
     let p = &part.params;
-    let tenant = part.tenant.as_deref();
+    let (tenant, replicas) = (part.reader.tenants.as_deref(), &part.reader.replica_labels);
+    let shard = |SeriesShard { index, count, by, labels }| pb::SeriesShard { index, count, by, labels };
     pb::EvaluateRequest {
         scope: Some(scope),
         query: part.query.clone(),
@@ -34,6 +39,12 @@ pub(crate) fn request_to_pb(part: &PushdownRequest, scope: pb::Scope) -> pb::Eva
         heads: part.heads.to_vec(),
         tenants: tenant.map(ToString::to_string).unwrap_or_default(),
         default_tenant: tenant.map(|scope| scope.default_tenant().to_owned()).unwrap_or_default(),
+        tenant_label: tenant.and_then(TenantScope::shown_label).unwrap_or_default().to_owned(),
+        replica_labels: replicas.names.to_vec(),
+        replica_labels_named: replicas.is_named,
+        slot_label: replicas.slot_label.to_string(),
+        keep_replicas: part.reader.keep_replicas,
+        shard: part.reader.shard.clone().map(shard),
     }
 }
 
@@ -65,8 +76,21 @@ pub(crate) fn request_from_pb(
     let (input, location) = (r.input as usize, (r.line, r.column));
     let what = PushdownPart { input, location, partial: r.partial };
     let heads = r.heads.into();
-    let tenant = (!r.tenants.is_empty()).then(|| TenantScope::new(&r.tenants, &r.default_tenant).into());
-    Ok(PushdownRequest { scope, tenant, query: r.query, params, what, heads })
+    let tenants = || TenantScope::from_peer(&r.tenants, &r.default_tenant, &r.tenant_label).into();
+    let (names, slot_label) = (r.replica_labels.into(), r.slot_label.into());
+    let reader = SampleReader {
+        tenants: (!r.default_tenant.is_empty()).then(tenants),
+        replica_labels: ReplicaLabels { names, is_named: r.replica_labels_named, slot_label },
+        keep_replicas: r.keep_replicas,
+        shard: r.shard.map(|pb::SeriesShard { index, count, by, labels }| SeriesShard {
+            index,
+            count,
+            by,
+            labels,
+        }),
+        ..SampleReader::default()
+    };
+    Ok(PushdownRequest { scope, reader, query: r.query, params, what, heads })
 }
 
 #[cfg(test)]
@@ -76,7 +100,18 @@ mod tests {
 
     #[test]
     fn requests_survive_the_wire() {
-        let part = PushdownRequest { tenant: Some(TenantScope::new("a", "b").into()), ..pushdown_request() };
+        let reader = SampleReader {
+            tenants: Some(TenantScope::from_peer("a|c", "b", "__tenant_id__").into()),
+            replica_labels: ReplicaLabels {
+                names: ["r".into()].into(),
+                is_named: true,
+                slot_label: "s".into(),
+            },
+            keep_replicas: true,
+            shard: Some(SeriesShard { index: 1, count: 2, by: true, labels: vec!["l".into()] }),
+            ..SampleReader::default()
+        };
+        let part = PushdownRequest { reader, ..pushdown_request() };
         let back = request_from_pb(request_to_pb(&part, pb::Scope::default()), part.scope.clone()).unwrap();
         assert_eq!(format!("{back:?}"), format!("{part:?}"));
     }

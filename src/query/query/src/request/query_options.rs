@@ -75,12 +75,6 @@ pub struct QueryOptions {
 }
 
 impl QueryOptions {
-    /// Whether other nodes may evaluate parts of the query: all data counts, replicas are merged, and series
-    /// have their stored labels.
-    pub(crate) fn allow_pushdown(&self) -> bool {
-        !self.keep_replicas && self.stores.is_empty() && self.shard.is_none() && !self.has_external_labels
-    }
-
     /// The options for endpoints beside the cluster.
     pub(crate) fn endpoint_options(&self) -> EndpointOptions {
         EndpointOptions {

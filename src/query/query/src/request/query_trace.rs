@@ -32,24 +32,19 @@ pub struct SourceCost {
 
 impl SourceCost {
     pub(crate) fn of_response(response: &FragmentResponse, micros: u64) -> Self {
-        let chunks = response.series.iter().flat_map(|s| &s.chunks).chain(&response.head.chunks);
-        let of_blocks = || response.of_blocks.iter().flat_map(|list| list.chunks());
-        let chunks = chunks.chain(of_blocks().flatten());
-        let (series, bytes) = response.picked.as_ref().map_or((0, 0), |lazy| lazy.approximate_size());
         let block = |part: &DataPart| if let DataPart::Block(id) = part { Some(*id) } else { None };
         Self {
             blocks: response.served.iter().filter_map(block).take(BLOCKS_MAX).collect(),
             requests: 1,
-            series: series
-                + (response.series.len() + response.head.series.len() + of_blocks().count()) as u64,
-            bytes: bytes + chunks.map(|c| c.data.len() as u64).sum::<u64>(),
+            series: response.series.series.len() as u64,
+            bytes: response.series.chunk_bytes(),
             micros,
             error: None,
         }
     }
 
-    pub(crate) fn of_rows(parts: &[PushdownRows], micros: u64) -> Self {
-        let rows = || parts.iter().flat_map(|part| &part.rows);
+    pub(crate) fn of_rows(part: &PushdownRows, micros: u64) -> Self {
+        let rows = || part.rows.iter();
         let bytes = rows().map(|row| (8 * row.values.len() + row.encoded.len()) as u64).sum();
         Self { requests: 1, series: rows().count() as u64, bytes, micros, ..Self::default() }
     }
@@ -63,6 +58,7 @@ pub type QuerySources = BTreeMap<(String, &'static str), SourceCost>;
 pub struct QueryTrace {
     sources: Arc<Mutex<QuerySources>>,
     has_replica_choice: Arc<AtomicBool>,
+    fallbacks: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl QueryTrace {
@@ -93,6 +89,16 @@ impl QueryTrace {
     /// Whether a replica was followed, so that the value of a step may depend on where the query begins.
     pub fn has_replica_choice(&self) -> bool {
         self.has_replica_choice.load(Ordering::Relaxed)
+    }
+
+    /// Records why all copies of a select were fetched.
+    pub(crate) fn record_fallback(&self, why: String) {
+        self.fallbacks.lock().insert(why);
+    }
+
+    /// Why all copies were fetched instead of a pushdown.
+    pub fn fallbacks(&self) -> Vec<String> {
+        self.fallbacks.lock().iter().cloned().collect()
     }
 
     /// All sources so far.

@@ -1,21 +1,17 @@
-//! Works on the labels of the head's series while they are numbers: makes those that the engine needs, and removes those
-//! that a result does not show.
-//!
-//! Invariant: a series shows the labels, and has the replica, that `merge` would give it.
+//! Works on labels while they are numbers: makes those that the engine needs, and changes those that a result shows in
+//! another way than they are stored.
 
-use koios_chunk::{InternedList, InternedSeries};
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use koios_chunk::{InternedList, InternedSeries, SeriesTables};
 use koios_model::label_table::{LabelTable, NameFinder, PairId};
-use koios_model::labels::hash_labels;
-use koios_model::{Labels, cooperative};
-use koios_tenant::{STORED_LABEL, TenantScope};
-
-use crate::samples::replica_labels::replica_hash;
-use crate::samples::sample_reader::SampleReader;
+use koios_model::{Labels, ReplicaSlot, cooperative};
 
 /// Most label sets that a `LabelMaker` remembers. A power of two.
 const KNOWN_MAX: usize = 1024;
-/// Series between two points at which a loop gives way to other work.
-const UNYIELDING: usize = 1 << 12;
+/// Series whose labels `edit_labels` loads into the cache of the processor at a time.
+const PRELOADED: usize = 256;
 
 /// Finds the pairs with some names in the series of a list.
 struct NamedPairs<'a> {
@@ -37,7 +33,7 @@ impl<'a> NamedPairs<'a> {
     #[inline]
     fn find(&mut self, list: &InternedList, series: &InternedSeries, out: &mut Vec<PairId>) {
         let (table, pairs) = list.pairs_of(series);
-        let finders = &mut self.finders[usize::from(series.table) * self.names..][..self.names];
+        let finders = &mut self.finders[series.table as usize * self.names..][..self.names];
         out.clear();
         out.extend(finders.iter_mut().filter_map(|finder| finder.find(table, pairs)));
     }
@@ -69,7 +65,7 @@ impl<'a> LabelMaker<'a> {
         let Some(NamedPairs { finders, names }) = &self.named else {
             return pairs.iter().copied().fold(0, touch);
         };
-        let finders = &finders[usize::from(series.table) * names..][..*names];
+        let finders = &finders[series.table as usize * names..][..*names];
         finders.iter().filter_map(|finder| finder.guess(pairs)).fold(0, touch)
     }
 
@@ -80,7 +76,7 @@ impl<'a> LabelMaker<'a> {
         };
         let Some(named) = &mut self.named else { return make(pairs) };
         named.find(self.list, series, &mut self.key);
-        self.key.push(series.table.into());
+        self.key.push(series.table);
         if self.known.is_empty() {
             self.known.resize(self.list.series.len().next_power_of_two().min(KNOWN_MAX), None);
         }
@@ -98,67 +94,76 @@ impl<'a> LabelMaker<'a> {
     }
 }
 
-/// What `hide_labels` has removed.
-pub(super) struct HiddenLabels {
-    /// `Replica::labels_hash` of each series. Empty if none had a replica label.
-    pub replicas: Vec<u32>,
-    /// Whether series whose hashes differ still differ in their labels.
-    pub hashes_hold: bool,
+/// What becomes of the series of one table and slot that have the same labels of some names.
+struct LabelEdit {
+    removed: Vec<PairId>,
+    added: Vec<PairId>,
+    tag: u32,
 }
 
-/// Removes the mark of the tenant and the replica labels from the series. `None`, with the list unchanged, if `reader`
-/// has to do more: add labels, drop series, or treat series of other producers.
-pub(super) fn hide_labels(list: &mut InternedList, reader: &SampleReader) -> Option<HiddenLabels> {
-    let is_foreign = |series: &InternedSeries| series.slot.is_foreign();
-    if reader.keep_replicas || reader.plain || reader.shard.is_some() || list.series.iter().any(is_foreign) {
-        return None;
+impl LabelEdit {
+    /// Replaces the pairs `found` by `labels`.
+    fn new(table: &mut Arc<LabelTable>, found: &[PairId], (labels, tag): (Labels, u32)) -> Self {
+        let (mut removed, mut added) = (found.to_vec(), Vec::new());
+        for pair in &labels {
+            match removed.iter().position(|id| table.text(*id) == pair) {
+                Some(at) => _ = removed.remove(at),
+                None => added.push(Arc::make_mut(table).copy_pair(pair)),
+            }
+        }
+        Self { removed, added, tag }
     }
-    let marked = reader.tenants.as_deref().map_or(Some(0), |scope| count_marked(list, scope))?;
-    let names = reader.replica_labels.of_own_series().iter().map(String::as_str);
-    let (mut named, mut removed) = (NamedPairs::new(list, names.clone()), Vec::new());
-    let has_replicas = named.names > 0
-        && list.series.chunks(UNYIELDING).inspect(|_| cooperative::yield_now()).flatten().any(|series| {
-            named.find(list, series, &mut removed);
-            !removed.is_empty()
-        });
-    let hashes_hold = !has_replicas && (marked == 0 || marked == list.series.len());
-    let mut hidden = HiddenLabels { replicas: Vec::new(), hashes_hold };
-    if marked == 0 && !has_replicas {
-        return Some(hidden);
+
+    #[inline]
+    fn apply(&self, table: &LabelTable, pairs: &[PairId], out: &mut Vec<PairId>) {
+        out.clear();
+        out.extend_from_slice(pairs);
+        self.removed.iter().for_each(|removed| out.retain(|id| id != removed));
+        for &added in &self.added {
+            out.insert(out.partition_point(|id| table.text(*id).0 < table.text(added).0), added);
+        }
     }
-    let mark = (marked > 0).then_some(STORED_LABEL);
-    let mut named = NamedPairs::new(list, names.chain(mark));
-    let (mut lists, mut shown) = (LabelTable::default(), Vec::new());
-    for at in 0..list.series.len() {
-        if at.is_multiple_of(UNYIELDING) {
+}
+
+/// Changes the labels with some names. `edit` gets those that a series has and its slot, about once for each combination. It
+/// returns their replacement and a tag, or `None` to drop the series. Returns the tag of each series. Hashes stay as they are.
+pub(crate) fn edit_labels(
+    list: &mut InternedList,
+    names: &[String],
+    edit: &mut dyn FnMut(Labels, ReplicaSlot) -> Option<(Labels, u32)>,
+) -> Vec<u32> {
+    let (mut named, stored) = (NamedPairs::new(list, names.iter().map(String::as_str)), list.series.len());
+    let (mut lists, mut tags) = (LabelTable::default(), Vec::with_capacity(stored));
+    let (mut key, mut last_key, mut shown) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut edits, mut current) = (HashMap::<Vec<u32>, Option<LabelEdit>>::new(), None);
+    let mut tables = Vec::from_iter(list.tables.iter().map(|tables| tables.pairs.clone()));
+    for at in 0..stored {
+        if at.is_multiple_of(PRELOADED) {
             cooperative::yield_now();
+            let next = list.series[at..].iter().take(PRELOADED).map(|series| list.pairs_of(series).1);
+            std::hint::black_box(next.fold(0, |touched, pairs| touched ^ pairs.first().unwrap_or(&0)));
         }
-        let (table, pairs) = list.pairs_of(&list.series[at]);
-        named.find(list, &list.series[at], &mut removed);
-        shown.clear();
-        shown.extend(pairs.iter().filter(|id| !removed.contains(id)));
-        if has_replicas {
-            let labels = removed.iter().map(|&id| table.text(id)).filter(|(name, _)| Some(*name) != mark);
-            hidden.replicas.push(labels.clone().next().map_or(0, |_| replica_hash(hash_labels(labels))));
+        let mut series = list.series[at];
+        let table = &mut tables[series.table as usize];
+        named.find(list, &series, &mut key);
+        key.extend([series.table, series.slot.0.into()]);
+        if key.iter().ne(&last_key) {
+            let found = &key[..key.len() - 2];
+            let new = || edit(table.labels(found), series.slot).map(|new| LabelEdit::new(table, found, new));
+            current = edits.entry_ref(&key[..]).or_insert_with(new).as_ref();
+            std::mem::swap(&mut key, &mut last_key);
         }
-        list.series[at].labels = lists.add_list(&shown);
+        let Some(edit) = current else { continue };
+        if !edit.removed.is_empty() || !edit.added.is_empty() {
+            edit.apply(table, list.pairs_of(&series).1, &mut shown);
+            series.labels = lists.add_list(&shown);
+            series.table += list.tables.len() as u32;
+        }
+        list.series[tags.len()] = series;
+        tags.push(edit.tag);
     }
-    list.lists = Some(lists.into());
-    Some(hidden)
-}
-
-/// Number of series with the mark of a tenant. `None` unless all belong to the only tenant of the scope.
-fn count_marked(list: &InternedList, scope: &TenantScope) -> Option<usize> {
-    scope.single()?;
-    let (mut named, mut mark) = (NamedPairs::new(list, std::iter::once(STORED_LABEL)), Vec::new());
-    let (mut marked, mut allowed) = (0, None);
-    for series in list.series.chunks(UNYIELDING).inspect(|_| cooperative::yield_now()).flatten() {
-        named.find(list, series, &mut mark);
-        let own = (series.table, mark.first().copied());
-        if allowed != Some(own) && !scope.contains(own.1.map(|id| list.pairs_of(series).0.text(id).1)) {
-            return None;
-        }
-        (marked, allowed) = (marked + mark.len(), Some(own));
-    }
-    Some(marked)
+    list.series.truncate(tags.len());
+    let lists = Arc::new(lists);
+    list.tables.extend(tables.into_iter().map(|pairs| SeriesTables { pairs, lists: lists.clone() }));
+    tags
 }

@@ -54,10 +54,5 @@ pub(crate) fn remove_labels(labels: &mut Labels, names: &[String]) -> u32 {
     }
     let removed = labels.keep(names);
     *labels = labels.without(names);
-    replica_hash(removed.hash64())
-}
-
-/// `Replica::labels_hash` for removed labels with this hash.
-pub(super) fn replica_hash(hash: u64) -> u32 {
-    (hash as u32).max(1)
+    (removed.hash64() as u32).max(1)
 }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use koios_chunk::Aggregate;
 use koios_chunk::replicas::{ChunkAggregate, FIVE_MINUTES, HOUR, ReadOptions};
 use koios_model::duration::format_duration;
-use koios_promql::Select;
+use koios_model::{Labels, ReplicaSlot};
+use koios_promql::{QueryPlan, Select};
 use koios_store::{PREFER_RAW, SeriesShard};
 use koios_tenant::TenantScope;
 
-use crate::samples::replica_labels::ReplicaLabels;
+use crate::samples::replica_labels::{ReplicaLabels, remove_labels};
 
 /// Functions that read the increase of a counter.
 const COUNTER: [&str; 6] = ["increase", "rate", "irate", "resets", "xincrease", "xrate"];
@@ -48,6 +49,53 @@ pub struct SampleReader {
     pub counted_by: Option<Vec<String>>,
     /// The tenants to which the select was restricted.
     pub tenants: Option<Arc<TenantScope>>,
+}
+
+impl SampleReader {
+    /// With the options for a select of a plan, which prefers this resolution.
+    #[must_use]
+    pub fn for_select(self, plan: &QueryPlan, select: &Select, lookback_ms: i64, resolution_ms: i64) -> Self {
+        let first = plan.selects().iter().map(|s| s.min_time_ms).min().unwrap_or(0);
+        let last = plan.selects().iter().map(|s| s.max_time_ms).max().unwrap_or(0);
+        let of_function = read_options(&select.hints.func, select.hints.range_ms, lookback_ms);
+        let options = ReadOptions { resolution_ms, range: (first, last), ..of_function };
+        Self { options, counted_by: select.counted_by().map(<[String]>::to_vec), ..self }
+    }
+
+    /// The names of the labels that `shown_labels` looks at or changes, for series up to this slot.
+    pub(crate) fn label_names(&self, slot: ReplicaSlot) -> Vec<String> {
+        let mut names =
+            self.tenants.as_ref().map_or(Vec::new(), |scope| scope.label_names(slot.is_foreign()));
+        if self.keep_replicas {
+            names.push(self.replica_labels.slot_label.to_string());
+        } else if !self.plain {
+            names.extend_from_slice(self.replica_labels.of_slot(slot));
+        }
+        names
+    }
+
+    /// The labels that the result shows for a stored series, and its `Replica::labels_hash`. `None` if it is another tenant's.
+    pub fn shown_labels(&self, mut labels: Labels, slot: ReplicaSlot) -> Option<(Labels, u32)> {
+        if let Some(scope) = &self.tenants {
+            labels = scope.visible_labels(&labels, slot.is_foreign())?;
+        }
+        if self.keep_replicas {
+            return Some((self.replica_labels.with_slot(labels, slot), 0));
+        }
+        let replica =
+            if self.plain { 0 } else { remove_labels(&mut labels, self.replica_labels.of_slot(slot)) };
+        Some((labels, replica))
+    }
+
+    /// Whether a series may be shown like one that differs from it in more than its replica labels.
+    pub(crate) fn is_ambiguous(&self, stored: &Labels, slot: ReplicaSlot) -> bool {
+        let is_removed = |name: &str| self.replica_labels.of_slot(slot).iter().any(|other| other == name);
+        let by_tenant = |scope: &TenantScope| {
+            scope.is_unusual(stored, slot.is_foreign()) || scope.shown_label().is_some_and(is_removed)
+        };
+        self.tenants.as_deref().is_some_and(by_tenant)
+            || (self.keep_replicas && stored.get(&self.replica_labels.slot_label).is_some())
+    }
 }
 
 /// The coarsest resolution that gives a select as many samples in its range as its function needs.

@@ -35,15 +35,12 @@ fn deleted_ranges_are_not_read() {
     assert_eq!(block.select(&[], 6_000, 250_000).unwrap().len(), 2);
 
     let all = block.select_series(&[], i64::MIN, i64::MAX).unwrap();
-    let mut left = all.clone();
-    block.retain_in_range(&mut left, 121_000, 230_000).unwrap();
-    assert_eq!(left, [all[0], all[2]]);
-    let mut cursor = block.cursor(None);
-    cursor.seek(all[1], 0, 260_000).unwrap();
-    let mut none = SampleColumns::default();
-    assert!(!cursor.read(0, 260_000, &mut none).unwrap() && none.is_empty());
-    let chunks = cursor.chunks().unwrap();
-    assert_eq!(chunks, got[1].chunks);
+    let is_deleted = |number: &u32| {
+        let mut refs = Vec::new();
+        block.index().chunks_in_range(*number, 121_000, 230_000, &mut refs).unwrap();
+        block.is_deleted(*number, &refs)
+    };
+    assert_eq!(Vec::from_iter(all.iter().map(is_deleted)), [false, true, false]);
 }
 
 #[test]

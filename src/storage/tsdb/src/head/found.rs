@@ -7,9 +7,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use koios_chunk::{CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times, Window};
+use koios_chunk::{CopyDetail, InternedList, SeriesCopy, Window, key_of, target_of};
 use koios_model::label_table::LabelTable;
-use koios_model::{Labels, MatchType, Matcher, ReplicaSlot, cooperative};
+use koios_model::{MatchType, Matcher, ReplicaSlot, SampleColumns, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::classes::KnownClasses;
@@ -27,7 +27,9 @@ pub struct FoundSeries {
     shards: Vec<FoundInShard>,
     series: Vec<Found>,
     hashes: Vec<u64>,
-    has_only_pushed_slot: bool,
+    /// Stands for the labels that `hashes` leave out.
+    left_out: u64,
+    in_other_slots: usize,
 }
 
 struct FoundInShard {
@@ -78,7 +80,7 @@ impl FoundSeries {
     /// Like `new`, for earlier states of the shards.
     pub fn in_states(states: Vec<HeadState>, matchers: &[Matcher], window: Window) -> Self {
         let (mut shards, mut series, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
-        let mut has_only_pushed_slot = true;
+        let mut in_other_slots = 0;
         for HeadState { view, reader } in states {
             let (first, mut epoch) = (series.len(), 0);
             loop {
@@ -88,7 +90,7 @@ impl FoundSeries {
                     for (ordinal, indexed) in indexed.filter(|(_, s)| s.cell != NO_CELL) {
                         series.push(Found { id: indexed.id, ordinal });
                         hashes.push(indexed.hash);
-                        has_only_pushed_slot &= indexed.slot == ReplicaSlot::PUSHED;
+                        in_other_slots += usize::from(indexed.slot != ReplicaSlot::PUSHED);
                     }
                     Ok(())
                 });
@@ -100,7 +102,19 @@ impl FoundSeries {
             }
             shards.push(FoundInShard { view, reader, epoch, positions: first..series.len() });
         }
-        Self { window, shards, series, hashes, has_only_pushed_slot }
+        Self { window, shards, series, hashes, left_out: 0, in_other_slots }
+    }
+
+    /// Leaves these labels out of the hashes. The head remembers the results for the next call with the same names.
+    #[must_use]
+    pub fn with_replica_labels(mut self, names: &[String]) -> Self {
+        let is_used = |name: &String| self.shards.iter().any(|s| s.view.index.read().value_count(name) > 0);
+        if names.iter().any(is_used) {
+            self.left_out = names.iter().fold(0, |hash, name| xxh3_64_with_seed(name.as_bytes(), hash));
+            let key = |index: &HeadIndex, at: usize| key_of(self.series[at].labels(index), names);
+            self.hashes = self.remembered(|view| &view.keys, self.left_out, key, |key| key);
+        }
+        self
     }
 
     /// `Labels::hash64` of each series.
@@ -108,57 +122,54 @@ impl FoundSeries {
         &self.hashes
     }
 
-    /// Whether all series are in the slot of pushed ones, which alone has digests.
-    pub fn has_only_pushed_slot(&self) -> bool {
-        self.has_only_pushed_slot
+    /// About how many series are not in the slot of pushed ones, which alone has digests of samples.
+    pub fn in_other_slots(&self) -> usize {
+        self.in_other_slots
     }
 
     /// The result of `class_of` for the hash of each series. The head remembers it for the next call with this `key`.
     pub fn classes(&self, key: u64, class_of: &dyn Fn(u64) -> u16) -> Vec<u16> {
-        self.remembered(|view| &view.classes, key, |_, at| class_of(self.hashes[at]))
+        let class = |_: &HeadIndex, at: usize| class_of(self.hashes[at]).into();
+        self.remembered(|view| &view.classes, key ^ self.left_out, class, |class| class as u16)
     }
 
-    /// A hash of the labels `instance` and `job` of each series, which is the same on all nodes.
+    /// `target_of` each series.
     pub fn targets(&self) -> Vec<u16> {
-        let target = |index: &HeadIndex, at: usize| {
-            let pairs = self.series[at]
-                .index_position(index)
-                .map_or(&[][..], |index_position| index.pairs_of(&index.series[index_position]));
-            let of_target = pairs
-                .iter()
-                .map(|pair| index.pairs.text(*pair))
-                .filter(|(name, _)| matches!(*name, "instance" | "job"));
-            of_target.fold(0, |hash, (_, value)| xxh3_64_with_seed(value.as_bytes(), hash)) as u16
-        };
-        self.remembered(|view| &view.targets, 0, target)
+        let target = |index: &HeadIndex, at: usize| target_of(self.series[at].labels(index)).into();
+        self.remembered(|view| &view.targets, 0, target, |target| target as u16)
     }
 
-    fn remembered(
+    fn remembered<const WORDS: usize, T>(
         &self,
-        known: fn(&HeadView) -> &KnownClasses,
+        known: fn(&HeadView) -> &KnownClasses<WORDS>,
         key: u64,
-        compute: impl Fn(&HeadIndex, usize) -> u16,
-    ) -> Vec<u16> {
+        compute: impl Fn(&HeadIndex, usize) -> u64,
+        narrow: impl Fn(u64) -> T,
+    ) -> Vec<T> {
         let mut classes = Vec::with_capacity(self.series.len());
         for shard in &self.shards {
             let Some(last) = self.series[shard.positions.clone()].last() else { continue };
             let table = known(&shard.view).table(key, shard.epoch, last.ordinal as usize + 1);
             for piece in shard.pieces() {
                 let index = shard.view.index.read();
-                classes.extend(piece.map(|at| table.get_or(self.series[at].ordinal, || compute(&index, at))));
+                classes.extend(
+                    piece
+                        .map(|at| table.get_or(self.series[at].ordinal, || compute(&index, at)))
+                        .map(&narrow),
+                );
             }
         }
         classes
     }
 
-    /// Calls `visit` with the position and the description of each wanted series that has samples in the window.
+    /// Calls `visit` with the position and the description of each wanted series that has a chunk in the window.
     pub fn describe(
         &self,
         wanted: &dyn Fn(usize) -> bool,
         detail: CopyDetail,
         visit: &mut dyn FnMut(usize, SeriesCopy),
     ) {
-        let window = &self.window;
+        let (window, mut chunks, mut samples) = (&self.window, Vec::new(), SampleColumns::default());
         for shard in &self.shards {
             let (view, mut health) = (&shard.view, None);
             let (reader, settings) = (&shard.reader, (view.rule(), view.encodings.start_timestamps));
@@ -169,58 +180,46 @@ impl FoundSeries {
                     .filter(|at| wanted(*at))
                     .filter_map(|at| Some((at, self.series[at].index_position(&index)?)));
                 index.lock_each(index_positions, SeriesState::prefetch_state, |at, indexed, state| {
-                    let times = match detail {
-                        CopyDetail::Digest => {
-                            state.has_visible(window, reader.sees).then_some(Times::Unknown)
-                        }
-                        _ => state.times(window, reader.sees),
-                    };
-                    let Some(mut times) = times else { return };
-                    // Of several copies of the series `up`, the healthiest counts, whatever its slot.
-                    if health.binary_search(&indexed.id).is_ok() {
-                        times = Times::Unknown;
+                    if !state.has_visible(window, reader.sees) {
+                        return;
                     }
-                    let has_digest = detail != CopyDetail::Times && indexed.slot == ReplicaSlot::PUSHED;
-                    let digest =
-                        has_digest.then(|| digest::of_series(state, window, reader.sees, settings)).flatten();
-                    visit(at, SeriesCopy { hash: indexed.hash, slot: indexed.slot, times, digest });
+                    let (hash, mut copy) =
+                        (indexed.hash, SeriesCopy { slot: indexed.slot, times: 0, samples: 0 });
+                    if detail.times {
+                        let is_up = health.binary_search(&indexed.id).is_ok();
+                        let decoded = || {
+                            chunks.clear();
+                            state
+                                .read(window.mint, window.maxt, reader.sees, settings.0, &mut chunks)
+                                .ok()?;
+                            window.times_of_chunks(hash, is_up, &chunks, &mut samples).ok()
+                        };
+                        let regular = state.regular_times(hash, window, reader.sees).filter(|_| !is_up);
+                        copy.times = regular.or_else(decoded).unwrap_or(0);
+                    }
+                    if detail.samples && indexed.slot == ReplicaSlot::PUSHED {
+                        let of_samples = digest::of_series(state, window, reader.sees, settings);
+                        copy.samples =
+                            of_samples.map_or(0, |d| digest::add_bytes(d, &hash.to_le_bytes()).get());
+                    }
+                    visit(at, copy);
                 });
             }
         }
     }
 
-    /// For each position, whether the series has samples in the window.
+    /// For each position, whether the series has a chunk in the window.
     pub fn with_samples(&self) -> Vec<bool> {
         let mut has_samples = vec![false; self.series.len()];
-        self.describe(&|_| true, CopyDetail::Times, &mut |at, _| has_samples[at] = true);
+        self.describe(&|_| true, CopyDetail::default(), &mut |at, _| has_samples[at] = true);
         has_samples
     }
 
-    /// Labels and slots of the series with samples for which `keep` is true, without chunks.
-    pub fn labels(&self, keep: &dyn Fn(&Labels) -> bool) -> Vec<SeriesChunks> {
-        let (has_samples, mut out) = (self.with_samples(), Vec::new());
-        for shard in &self.shards {
-            for piece in shard.pieces() {
-                let index = shard.view.index.read();
-                let index_positions = piece
-                    .filter(|at| has_samples[*at])
-                    .filter_map(|at| self.series[at].index_position(&index));
-                for indexed in index_positions.map(|index_position| &index.series[index_position]) {
-                    let labels = index.labels(indexed);
-                    if keep(&labels) {
-                        out.push(SeriesChunks { labels, slot: indexed.slot, chunks: Vec::new() });
-                    }
-                }
-            }
-        }
-        out
-    }
-
-    /// The series at the positions that are wanted.
+    /// The series at the positions that are wanted, with their chunks or without.
     ///
     /// # Errors
     /// `TsdbError::Chunk` when a chunk of the head does not decode.
-    pub fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, TsdbError> {
+    pub fn read(&self, wanted: &dyn Fn(usize) -> bool, has_chunks: bool) -> Result<InternedList, TsdbError> {
         let (mut out, mut open) = (InternedList::default(), OpenChunkCopies::default());
         for shard in &self.shards {
             let (Window { mint, maxt, .. }, sees, rule) = (self.window, shard.reader.sees, shard.view.rule());
@@ -233,12 +232,18 @@ impl FoundSeries {
                 let mut failure = None;
                 let index_positions = piece
                     .filter(|at| wanted(*at))
-                    .filter_map(|at| Some(((), self.series[at].index_position(&index)?)));
-                index.lock_each(index_positions, SeriesState::prefetch, |(), indexed, state| {
+                    .filter_map(|at| Some((self.hashes[at], self.series[at].index_position(&index)?)));
+                index.lock_each(index_positions, SeriesState::prefetch, |hash, indexed, state| {
                     let first = out.chunks.len();
+                    if !has_chunks {
+                        if state.has_visible(&self.window, sees) {
+                            out.push(table, indexed.run, hash, indexed.slot, first);
+                        }
+                        return;
+                    }
                     match state.read_with(mint, maxt, sees, rule, &mut open, &mut out.chunks) {
                         Ok(()) if out.chunks.len() == first => {}
-                        Ok(()) => out.push(table, indexed.run, indexed.hash, indexed.slot, first),
+                        Ok(()) => out.push(table, indexed.run, hash, indexed.slot, first),
                         Err(e) => failure = Some(e),
                     }
                 });
@@ -252,7 +257,7 @@ impl FoundSeries {
 
 /// The ascending references of the series named `up`, where the times of copies decide between them.
 fn health_series(index: &HeadIndex, detail: CopyDetail) -> Vec<u64> {
-    let ordinals = if detail == CopyDetail::Digest { &[] } else { index.having("__name__", "up") };
+    let ordinals = if detail.times { index.having("__name__", "up") } else { &[] };
     ordinals.iter().map(|ordinal| index.series[*ordinal as usize].id).collect()
 }
 
@@ -268,6 +273,12 @@ impl FoundInShard {
 }
 
 impl Found {
+    /// Its labels; none if it was removed.
+    fn labels<'a>(&self, index: &'a HeadIndex) -> impl Iterator<Item = (&'a str, &'a str)> + Clone {
+        let pairs = self.index_position(index).map_or(&[][..], |at| index.pairs_of(&index.series[at]));
+        pairs.iter().map(|pair| index.pairs.text(*pair))
+    }
+
     /// The series' current position in the index.
     #[inline]
     fn index_position(&self, index: &HeadIndex) -> Option<usize> {

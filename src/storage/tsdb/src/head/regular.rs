@@ -1,13 +1,14 @@
 //! Tracks whether the newest samples of a series have a regular interval.
 //!
 //! Keeps two numbers per series, updated with each append: how many of its newest samples are at equal
-//! intervals, and the interval. A staleness marker ends the run. Code that changes samples other
+//! intervals, and the interval. A staleness marker is the last sample of its run. Code that changes samples other
 //! than by appending calls `end`; counting then starts again with the next sample.
 
 /// The newest samples of a series that have equal intervals.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Regular {
-    samples: u32,
+    /// Negative if the last one is a staleness marker.
+    samples: i32,
     /// Interval in milliseconds. Meaningless with a single sample.
     step: u32,
 }
@@ -15,7 +16,7 @@ pub(crate) struct Regular {
 impl Regular {
     /// Counts a sample at `t`, whose predecessor is at `last`.
     #[inline]
-    pub(crate) fn add(&mut self, last: Option<i64>, t: i64) {
+    pub(crate) fn add(&mut self, last: Option<i64>, t: i64, is_marker: bool) {
         let step = last.and_then(|last| u32::try_from(t - last).ok());
         match step {
             Some(step) if self.samples > 1 && step == self.step => {
@@ -24,24 +25,32 @@ impl Regular {
             Some(step) if self.samples > 0 => *self = Self { samples: 2, step },
             _ => *self = Self { samples: 1, step: 0 },
         }
+        if is_marker {
+            self.samples = -self.samples;
+        }
     }
 
-    /// Starts again: a staleness marker came, or samples were changed.
+    /// Starts again: samples were changed.
     pub(crate) fn end(&mut self) {
         *self = Self::default();
     }
 
     /// Accounts for a truncation: samples before `first` are gone, the newest is at `last`.
     pub(crate) fn truncate(&mut self, first: i64, last: i64) {
-        if self.samples > 1 && self.first(last).is_some_and(|from| from < first) {
-            self.samples = u32::try_from((last - first) / i64::from(self.step.max(1)) + 1).unwrap_or(1);
+        if self.first(last).is_some_and(|from| from < first) {
+            let left = i32::try_from((last - first) / i64::from(self.step.max(1)) + 1).unwrap_or(1);
+            self.samples = left * self.samples.signum();
         }
     }
 
     /// Time of the first regular sample, when the newest is at `last`.
     pub(crate) fn first(&self, last: i64) -> Option<i64> {
-        let before = self.samples.checked_sub(1)?;
+        let before = self.samples.unsigned_abs().checked_sub(1)?;
         Some(last - i64::from(before) * i64::from(self.step))
+    }
+
+    pub(crate) fn ends_with_marker(&self) -> bool {
+        self.samples < 0
     }
 
     pub(crate) fn step(&self) -> u32 {

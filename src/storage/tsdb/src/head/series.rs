@@ -7,7 +7,7 @@
 
 use std::num::NonZeroU64;
 
-use koios_chunk::{Chunk, ChunkError, Times, Window};
+use koios_chunk::{Chunk, ChunkError, Window};
 use koios_model::is_stale;
 use parking_lot::Mutex;
 
@@ -149,11 +149,7 @@ impl SeriesState {
     /// Appends a sample that is newer than all others. Returns the number of chunks that were opened, 0 or 1.
     #[inline]
     pub(crate) fn append(&mut self, t: i64, v: f64, start: i64, rule: ChunkRule) -> usize {
-        if is_stale(v) {
-            self.regular.end()
-        } else {
-            self.regular.add(self.last_time(), t)
-        }
+        self.regular.add(self.last_time(), t, is_stale(v));
         if let Some(open) = &mut self.open
             && open.append_float(t, v, start, rule)
         {
@@ -170,11 +166,7 @@ impl SeriesState {
         if let (HeadValue::Float(v), start) = v.split_start() {
             return self.append(t, *v, start, rule);
         }
-        if v.is_stale() {
-            self.regular.end()
-        } else {
-            self.regular.add(self.last_time(), t)
-        }
+        self.regular.add(self.last_time(), t, v.is_stale());
         let Some(next) = OpenChunk::append_histogram(self.open.as_mut(), t, v, rule) else { return 0 };
         self.close_open();
         self.open = Some(next);
@@ -235,21 +227,15 @@ impl SeriesState {
             && self.has_between(window.mint, window.maxt)
     }
 
-    /// Times of the series' samples within a window, without those of batches that are not visible. `None` without
-    /// samples.
-    pub(crate) fn times(&self, window: &Window, sees: VisibleBatches) -> Option<Times> {
-        let last = self.last_time().filter(|_| self.has_visible(window, sees))?;
-        let visible = last.min(self.visible_until(sees));
-        if self.late.as_ref().is_some_and(|l| l.overlaps(window.mint, window.maxt)) {
-            return Some(Times::Unknown);
-        }
-        match self.regular.first(last) {
-            Some(first) if first <= visible => {
-                let earlier = |from, to| self.has_between(from, to);
-                Times::within(window, (first, visible, self.regular.step()), earlier)
-            }
-            _ => Some(Times::Unknown),
-        }
+    /// `SeriesCopy::times` of the visible samples, if it is known without reading them. `hash` is that of the labels.
+    #[inline]
+    pub(crate) fn regular_times(&self, hash: u64, window: &Window, sees: VisibleBatches) -> Option<u64> {
+        let has_late = self.late.as_ref().is_some_and(|l| l.overlaps(window.mint, window.maxt));
+        let last = self.last_time().filter(|_| !has_late)?;
+        let (first, visible) = (self.regular.first(last)?, last.min(self.visible_until(sees)));
+        let (run, is_ended) = ((first, visible, self.regular.step()), self.regular.ends_with_marker());
+        window
+            .times_of_run(hash, run, is_ended && visible == last, || self.has_between(window.mint, first - 1))
     }
 
     /// Removes the samples within `mint..=maxt`.

@@ -1,7 +1,6 @@
 //! Two heads that get the same changes, or miss some: their digests are equal only where their samples are.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 use std::path::Path;
 
 use koios_chunk::{CopyDetail, InternedList, Window};
@@ -35,7 +34,8 @@ fn apply(shard: &mut Shard, change: &Change, now: i64) {
     match *change {
         Change::Append(back) => {
             let t = now - back * 100;
-            shard.append(&batch((0..SERIES).map(|n| entry(n, t, ((t / 300) as f64).into())))).unwrap();
+            let value = |n| if n == 2 && t % 700 == 0 { koios_model::stale_nan() } else { (t / 300) as f64 };
+            shard.append(&batch((0..SERIES).map(|n| entry(n, t, value(n).into())))).unwrap();
         }
         Change::Delete(back) => {
             shard.delete(&[vec![Matcher::equal("job", "job1")]], now - back * 100, now - back * 50).unwrap();
@@ -47,15 +47,23 @@ fn apply(shard: &mut Shard, change: &Change, now: i64) {
 }
 
 /// The digest and the samples of each series, by its hash.
-fn copies(shard: &Shard, window: Window) -> BTreeMap<u64, (NonZeroU64, Vec<(i64, u64)>)> {
+fn copies(shard: &Shard, window: Window) -> BTreeMap<u64, (u64, Vec<(i64, u64)>)> {
     let (found, mut copies) = (FoundSeries::new(vec![shard.view()], &[], window), BTreeMap::new());
-    found.describe(&|_| true, CopyDetail::Digest, &mut |_, copy| {
-        copies.insert(copy.hash, (copy.digest.unwrap(), Vec::new()));
+    let mut times = BTreeMap::new();
+    found.describe(&|_| true, CopyDetail { times: true, samples: true }, &mut |at, copy| {
+        assert_ne!(copy.samples, 0);
+        times.insert(found.hashes()[at], copy.times);
+        copies.insert(found.hashes()[at], (copy.samples, Vec::new()));
     });
-    for series in found.read(&|_| true).unwrap().into_series() {
+    for series in found.read(&|_| true, true).unwrap().into_series() {
         let samples = series.read(window.mint, window.maxt).unwrap();
         let copy = copies.get_mut(&series.labels.hash64()).expect("what is read was described");
         copy.1.extend(samples.iter().map(|s| (s.t, s.v.to_bits())));
+        let hash = series.labels.hash64();
+        assert_eq!(
+            window.times_of_chunks(hash, false, &series.chunks, &mut Default::default()),
+            Ok(times[&hash])
+        );
     }
     copies
 }
@@ -116,6 +124,11 @@ fn the_class_of_a_series_is_computed_once_for_each_function() {
     let (one, all) = (targets(&[Matcher::equal("job", "job1")]), targets(&[]));
     assert!(all[1] == one[0] && all[0] != one[0], "{all:?}");
     assert_eq!(classes(&[], 2, 5), [9; SERIES], "targets are kept beside them");
+    for name in ["job", "job", "__name__", "absent"] {
+        let found = FoundSeries::new(vec![shard.view()], &[], window).with_replica_labels(&[name.to_owned()]);
+        let series = found.read(&|_| true, false).unwrap().into_series();
+        assert_eq!(Vec::from_iter(series.map(|s| s.labels.without(&[name]).hash64())), found.hashes());
+    }
 }
 
 #[test]
@@ -131,7 +144,7 @@ fn found_series_are_read_in_the_state_in_which_they_were_found() {
     let mut selected = InternedList::default();
     state.select_into(&[], (0, 9000), &mut selected, &mut |_| true).unwrap();
     let found_later = FoundSeries::in_states(vec![state], &[], window);
-    for list in [found.read(&|_| true).unwrap(), found_later.read(&|_| true).unwrap(), selected] {
+    for list in [found.read(&|_| true, true).unwrap(), found_later.read(&|_| true, true).unwrap(), selected] {
         let times = list.into_series().map(|s| Vec::from_iter(s.read(0, 9000).unwrap().iter().map(|s| s.t)));
         assert_eq!(Vec::from_iter(times), [[1000], [1000]]);
     }

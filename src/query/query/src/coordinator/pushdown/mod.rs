@@ -1,6 +1,6 @@
 //! Pushdown: each series is read once, on a node that holds it, and parts of a query are evaluated there.
 //!
-//! Owns the conditions, and what happens after a setback. The select must be large, no series may have a replica label,
+//! Owns the conditions, and what happens after a setback. The select must be large,
 //! and `holders` must find nodes that together have all data. `koios_promql` says which parts of a query can be evaluated
 //! elsewhere; of other selects the chunks of one copy are fetched. A holder that is silent is left out of the next
 //! attempt. After any other failure all copies are fetched, as for a small select.
@@ -15,19 +15,21 @@ mod rounds;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_cluster::{ClusterView, Member};
-use koios_promql::{PushdownPart, PushdownRows, QueryParams, Select};
+use koios_promql::{PushdownPart, PushdownRows, QueryParams, Select, SeriesSet};
+use koios_store::ExternalLabelMode;
+use koios_tenant::Resource;
 
 use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, SeriesForm};
-use crate::request::pushdown::{PushdownRequest, window};
+use crate::request::pushdown::PushdownRequest;
 use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
-use crate::stats::count;
+use crate::samples::selected_series::SeriesContent;
+use crate::stats::{Fallback, count};
 use crate::traits::run_on_pool;
 use heads::ReadCopies;
 use holders::{HolderInput, Holders};
@@ -37,8 +39,6 @@ use rounds::{Attempt, Setback};
 /// request to each node.
 const SERIES_MIN: usize = 200;
 const SERIES_PER_HOLDER_MIN: usize = 25;
-/// Where this node has a copy of every pushed series, one request is usually enough, and this many series pay for it.
-const SERIES_MIN_ALL_HERE: usize = 40;
 /// A select that seemed to be small is given up at this many series for each head and block, or more in a large cluster.
 const SMALL_SERIES_MAX: u64 = 1000;
 /// Up to this many series are counted in the head without a change of thread.
@@ -68,12 +68,11 @@ pub struct QueryInput<'a> {
 
 /// What the engine gets for a select.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "there is one for each select of a query")]
 pub enum FetchedInput {
     /// Its series.
     Series(SelectResult),
-    /// The rows of the part that reads it.
-    Rows(PushdownPart, Vec<PushdownRows>),
+    /// The rows of the part that reads it, and what their series were made of.
+    Rows(PushdownPart, Vec<PushdownRows>, SeriesContent),
 }
 
 impl QueryInput<'_> {
@@ -87,6 +86,8 @@ impl QueryInput<'_> {
         PushdownRequest {
             scope: FragmentRequest {
                 timeout: select.timeout / 2,
+                series_max: select.limit(Resource::QuerySeries, select.series_max),
+                bytes_max: select.limit(Resource::QueryBytes, select.bytes_max),
                 ..select.fragment(true, Vec::new(), false)
             },
             query: self.query.to_owned(),
@@ -95,7 +96,7 @@ impl QueryInput<'_> {
                 .part
                 .cloned()
                 .unwrap_or(PushdownPart { input: self.select.id, ..PushdownPart::default() }),
-            tenant: select.reader.tenants.clone(),
+            reader: select.reader.clone(),
             heads: Arc::default(),
         }
     }
@@ -123,25 +124,20 @@ impl Coordinator {
         select: &SelectParams,
     ) -> Result<FetchedInput, QueryError> {
         let begun_us = self.hedger.now_us();
-        let fetch = |select| self.select(view, select, SeriesForm::Lazy);
-        let Some(holders) =
-            self.holders(view, &input.request(select), select, input.wants_rows(), &mut Vec::new())
-        else {
+        let fetch = |select| self.select(view, select, SeriesForm::Chunks);
+        let Some(holders) = self.holders(view, &input.request(select), select, &mut Vec::new()) else {
             return fetch(select).await.map(FetchedInput::Series);
         };
         let mut series = self.matching_here(select).await * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
-        let series_min = match holders.others {
-            0..FACTOR_MAX => SERIES_MIN_ALL_HERE,
-            others => SERIES_MIN.max(SERIES_PER_HOLDER_MIN * others),
-        };
+        let series_min = SERIES_MIN.max(SERIES_PER_HOLDER_MIN * holders.others);
         let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
         let small = SelectParams {
             series_max: series_max.min(select.series_max),
             trace: QueryTrace::default(),
             ..select.clone()
         };
-        // A few series in blocks may have many samples, and no copies have to be compared.
-        if series < series_min && holders.others > 0 {
+        // Series that are only in blocks cannot be counted, may have many samples, and have no copies to compare.
+        if series < series_min && (holders.others > 0 || series > 0 || !input.wants_rows()) {
             match fetch(&small).await {
                 Err(QueryError::Limit(_)) if series_max < select.series_max => {
                     series = 8 * series_max as usize
@@ -152,13 +148,13 @@ impl Coordinator {
                 }
             }
         }
-        if let Some(fetched) = Box::pin(self.push_down(view, input, select, series)).await {
+        if let Some(fetched) = Box::pin(self.push_down(view, input, select, series)).await? {
             return Ok(fetched);
         }
         // A select that knows its time goes on without what is late, instead of failing.
         let timeout = select.timeout.saturating_sub(Duration::from_micros(self.micros_since(begun_us)));
         let rest = SelectParams { timeout, ..select.clone() };
-        self.select(view, &rest, SeriesForm::Lazy).await.map(FetchedInput::Series)
+        self.select(view, &rest, SeriesForm::Chunks).await.map(FetchedInput::Series)
     }
 
     /// About how many series of this node's head match.
@@ -180,36 +176,50 @@ impl Coordinator {
         view: &ClusterView,
         request: &PushdownRequest,
         select: &SelectParams,
-        wants_rows: bool,
         silent: &mut Vec<Arc<Member>>,
     ) -> Option<Holders> {
         let is_ejected =
             |m: &&Arc<Member>| m.can_answer() && self.peers.reachability().is_ejected(&m.name, m.generation);
         silent.extend(view.members.values().filter(is_ejected).cloned());
-        let input =
-            HolderInput { view, select, request, silent, avoid: &|m| self.should_avoid(m), wants_rows };
-        Holders::plan(&input, self.local_querier.catalogue.load_full()).filter(|_| !select.exclude_local)
+        let input = HolderInput { view, select, request, silent, avoid: &|m| self.should_avoid(m) };
+        let planned = if select.exclude_local || select.label_mode == ExternalLabelMode::All {
+            Err(Fallback::Request)
+        } else if self.needs_endpoints(select) {
+            Err(Fallback::Endpoints)
+        } else {
+            Holders::plan(&input, self.local_querier.catalogue.load_full())
+        };
+        planned.map_err(|reason| self.record_fallback(select, reason, reason.to_string())).ok()?
+    }
+
+    fn record_fallback(&self, select: &SelectParams, reason: Fallback, why: String) {
+        count(&self.stats.fallbacks[reason as usize]);
+        select.trace.record_fallback(why);
     }
 
     /// Has each series of an input read on one node. `series` is an estimate of their number. `None` means that all
     /// copies have to be fetched.
+    ///
+    /// # Errors
+    /// When the series exceed a limit.
     pub async fn push_down(
         &self,
         view: &Arc<ClusterView>,
         input: QueryInput<'_>,
         select: &SelectParams,
         series: usize,
-    ) -> Option<FetchedInput> {
-        if self.has_replica_labels(view, select).await {
-            return None;
-        }
+    ) -> Result<Option<FetchedInput>, QueryError> {
+        let mut failure = Some(Fallback::Node.to_string());
         let (mut request, mut wants_rows, mut silent) =
             (input.request(select), input.wants_rows(), Vec::new());
         let (timeout, first_us) = (request.scope.timeout, self.hedger.now_us());
         for _ in 0..ATTEMPTS_MAX {
             request.scope.timeout =
                 timeout.saturating_sub(Duration::from_micros(self.micros_since(first_us)));
-            let Some(holders) = self.holders(view, &request, select, wants_rows, &mut silent) else { break };
+            let Some(holders) = self.holders(view, &request, select, &mut silent) else {
+                failure = None;
+                break;
+            };
             let budget = FetchBudget::new(select.bytes_max, self.local_querier.memory.request());
             let attempt = Attempt {
                 coordinator: self,
@@ -219,13 +229,16 @@ impl Coordinator {
                 budget,
                 begun_us: self.hedger.now_us(),
             };
-            let read = attempt.read(window(input.select, input.params.lookback_ms), series, wants_rows);
+            let read = attempt.read(series, wants_rows);
             match tokio::time::timeout(request.scope.timeout, read).await {
                 // A new block may have samples that a head has dropped meanwhile.
                 Ok(Ok(_)) if !self.has_same_blocks(&holders, select) => {}
                 Ok(Ok(read)) => {
                     trace_silent(select, &silent);
-                    return self.to_input(read, input, select, wants_rows).await;
+                    if wants_rows {
+                        count(&self.stats.pushed);
+                    }
+                    return self.to_input(read, request.what, select).await.map(Some);
                 }
                 Ok(Err(Setback::Silent(nodes, why))) => {
                     count(&self.stats.unanswered);
@@ -235,50 +248,45 @@ impl Coordinator {
                 Ok(Err(Setback::Indivisible)) => wants_rows = false,
                 Ok(Err(Setback::Declined(why))) => {
                     tracing::debug!(reason = why, "pushdown not possible; fetching chunks instead");
+                    failure = Some(why);
                     break;
                 }
                 Err(_) => break,
             }
         }
         count(&self.stats.push_declined);
-        None
+        failure.into_iter().for_each(|why| self.record_fallback(select, Fallback::Node, why));
+        Ok(None)
     }
 
     fn has_same_blocks(&self, holders: &Holders, select: &SelectParams) -> bool {
         let now = self.local_querier.catalogue.load_full();
         Arc::ptr_eq(&now, &holders.catalogue)
-            || holders.nodes[0]
-                .1
-                .raw_blocks(&now, &select.matchers)
-                .is_some_and(|blocks| blocks == holders.blocks)
+            || holders.nodes[0].1.blocks(&now, &select.matchers).is_ok_and(|blocks| blocks == holders.blocks)
     }
 
+    /// Applies the limits to what all holders have read.
     async fn to_input(
         &self,
         read: ReadCopies,
-        input: QueryInput<'_>,
+        part: PushdownPart,
         select: &SelectParams,
-        wants_rows: bool,
-    ) -> Option<FetchedInput> {
-        if wants_rows {
-            count(&self.stats.pushed);
+    ) -> Result<FetchedInput, QueryError> {
+        if read.rows.is_empty() {
+            let bytes = read.series.iter().map(|list| list.chunk_bytes()).sum();
+            let merged = self.merge(read.series, select, true).await?;
+            return select
+                .check_size(merged.series.len() as u64, bytes)
+                .map(|()| FetchedInput::Series(merged));
         }
-        match read {
-            ReadCopies::Rows(rows) => Some(FetchedInput::Rows(input.part?.clone(), rows)),
-            ReadCopies::Series(responses) => {
-                let (content, series) =
-                    self.merge_responses(responses, select.reader.clone(), true).await.ok()?;
-                Some(FetchedInput::Series(SelectResult { series, content, gaps: Vec::new() }))
-            }
-        }
-    }
-
-    /// Whether matching series may have replica labels. Their replicas are then different series to the holders, and have
-    /// to be merged here.
-    async fn has_replica_labels(&self, view: &Arc<ClusterView>, select: &SelectParams) -> bool {
-        let names = select.reader.replica_labels.of_own_series();
-        let found = join_all(names.iter().map(|name| self.fetch_label_values(view, select, name))).await;
-        !found.iter().all(|one| one.as_ref().is_ok_and(|(values, gaps)| values.is_empty() && gaps.is_empty()))
+        let all = || read.rows.iter();
+        select.check_size(all().map(|rows| rows.series).sum(), all().map(|rows| rows.bytes).sum())?;
+        let content = SeriesContent {
+            resolution_ms: all().map(|rows| rows.content.resolution_ms).max().unwrap_or(0),
+            has_other_producers: all().any(|rows| rows.content.has_other_producers),
+            needs_choice: all().any(|rows| rows.content.needs_choice),
+        };
+        Ok(FetchedInput::Rows(part, read.rows.into_iter().map(|rows| rows.rows).collect(), content))
     }
 }
 

@@ -1,0 +1,184 @@
+//! The matching series of a block with their labels as numbers, as a head has them.
+//!
+//! The text of each distinct pair of symbols is looked up once. Blocks never change, so a table stays in the index cache, and
+//! with it what comparing its copies has found. Memory: about 110 bytes a series, and the texts.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use hashbrown::HashMap;
+use koios_block::{Block, BlockError, ChunkRef};
+use koios_chunk::{Chunk, CopyDetail, SeriesCopy, Window, key_of, target_of};
+use koios_model::label_table::{LabelTable, PairId, PairList};
+use koios_model::labels::hash_labels;
+use koios_model::{Labels, METRIC_NAME, SampleColumns};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::request::fragment::FragmentShard;
+
+/// Series of a block, in its order.
+#[derive(Default)]
+pub(crate) struct BlockTable {
+    pub labels: Arc<LabelTable>,
+    pub rows: Vec<BlockRow>,
+}
+
+/// A series of a block, with the external labels.
+pub(crate) struct BlockRow {
+    pub number: u32,
+    pub labels: PairList,
+    /// `Labels::hash64`, `key_of` and `target_of` its labels.
+    hash: u64,
+    pub key: u64,
+    pub target: u16,
+    is_up: bool,
+    times: KnownDigest,
+    samples: KnownDigest,
+}
+
+/// A digest, and the same combined with what it is of. Halves from two queries do not fit, so it needs no lock.
+#[derive(Default)]
+struct KnownDigest([AtomicU64; 2]);
+
+impl KnownDigest {
+    fn get_or(&self, of: u64, compute: impl FnOnce() -> Result<u64, BlockError>) -> Result<u64, BlockError> {
+        let mut digest = self.0[0].load(Relaxed);
+        if digest ^ self.0[1].load(Relaxed) != of {
+            digest = compute()?;
+            self.0[0].store(digest, Relaxed);
+            self.0[1].store(digest ^ of, Relaxed);
+        }
+        Ok(digest)
+    }
+}
+
+impl BlockRow {
+    /// Describes these chunks of the series, of which there is at least one. Digests are sums over the chunks, so merging
+    /// blocks does not change them.
+    pub fn describe(
+        &self,
+        block: &Block,
+        refs: &[ChunkRef],
+        detail: CopyDetail,
+        scratch: &mut SampleColumns,
+    ) -> Result<SeriesCopy, BlockError> {
+        let (slot, of) = (block.slot(), refs[0].reference.rotate_left(20) ^ refs.len() as u64);
+        let sum = |digest: &mut dyn FnMut(&Chunk) -> Option<u64>| {
+            let chunks = block.read_chunks(self.number, refs)?;
+            Ok(chunks
+                .iter()
+                .try_fold(0, |sum: u64, chunk| Some(sum.wrapping_add(digest(chunk)?)))
+                .unwrap_or(0))
+        };
+        let mut copy = SeriesCopy { slot, ..SeriesCopy::default() };
+        if detail.times && !slot.is_foreign() {
+            let mut times = |c: &Chunk| {
+                Window::ALL.times_of_chunks(self.hash, self.is_up, std::slice::from_ref(c), scratch).ok()
+            };
+            copy.times = self.times.get_or(of, || sum(&mut times))?;
+        }
+        if detail.samples {
+            let mut samples = |c: &Chunk| Some(xxh3_64_with_seed(&c.data, self.hash ^ u64::from(slot.0)));
+            copy.samples = self.samples.get_or(of, || sum(&mut samples))?;
+        }
+        Ok(copy)
+    }
+}
+
+/// The symbols of a name and a value.
+type Symbols = (u64, u64);
+
+/// Makes a `BlockTable`, series by series.
+pub(crate) struct TableBuilder<'a> {
+    block: &'a Block,
+    replica_labels: &'a [String],
+    labels: LabelTable,
+    rows: Vec<BlockRow>,
+    /// Labels that all series get. They replace stored ones of the same name.
+    external: Vec<PairId>,
+    known: HashMap<Symbols, PairId>,
+    /// The labels of the series before, with their names. Neighbours share many.
+    previous: Vec<(Symbols, PairId, &'a str)>,
+    pairs: Vec<PairId>,
+}
+
+impl<'a> TableBuilder<'a> {
+    pub fn new(block: &'a Block, external: &Labels, replica_labels: &'a [String]) -> Self {
+        let (mut labels, rows, known, previous, pairs): (LabelTable, _, _, _, _) = Default::default();
+        let external = external.iter().map(|pair| labels.copy_pair(pair)).collect();
+        Self { block, replica_labels, labels, rows, external, known, previous, pairs }
+    }
+
+    /// Adds a series if it is in the shard, and returns whether it is.
+    pub fn add(
+        &mut self,
+        number: u32,
+        symbols: &[Symbols],
+        shard: FragmentShard,
+    ) -> Result<bool, BlockError> {
+        self.look_up(symbols)?;
+        let Self { labels, pairs, .. } = self;
+        pairs.clear();
+        pairs.extend(self.previous.iter().map(|known| known.1));
+        for &added in &self.external {
+            match pairs.binary_search_by_key(&labels.text(added).0, |id| labels.text(*id).0) {
+                Ok(at) => pairs[at] = added,
+                Err(at) => pairs.insert(at, added),
+            }
+        }
+        let texts = Vec::from_iter(pairs.iter().map(|id| labels.text(*id)));
+        let hash = hash_labels(texts.iter().copied());
+        if !shard.contains(hash) {
+            return Ok(false);
+        }
+        let key = if self.replica_labels.is_empty() {
+            hash
+        } else {
+            key_of(texts.iter().copied(), self.replica_labels)
+        };
+        let (is_up, target) = (texts.contains(&(METRIC_NAME, "up")), target_of(texts.into_iter()));
+        let (labels, (times, samples)) = (labels.add_list(pairs), Default::default());
+        self.rows.push(BlockRow { number, labels, hash, key, target, is_up, times, samples });
+        Ok(true)
+    }
+
+    /// Sets `previous` to these labels, and checks them.
+    fn look_up(&mut self, symbols: &[Symbols]) -> Result<(), BlockError> {
+        let (index, mut has_other_names, mut is_damaged) = (self.block.index(), false, false);
+        self.previous.resize(symbols.len(), ((u64::MAX, u64::MAX), PairId::MAX, ""));
+        for (&symbols, (before, id, name)) in symbols.iter().zip(&mut self.previous) {
+            if symbols.0 != before.0 || *id == PairId::MAX {
+                (*name, has_other_names) = (index.symbol(symbols.0)?, true);
+            }
+            if std::mem::replace(before, symbols) == symbols {
+                continue;
+            }
+            *id = if let Some(known) = self.known.get(&symbols) {
+                *known
+            } else {
+                let value = index.symbol(symbols.1)?;
+                is_damaged |= value.is_empty();
+                *self.known.entry(symbols).or_insert(self.labels.copy_pair((name, value)))
+            };
+        }
+        if is_damaged || (has_other_names && !self.previous.is_sorted_by(|a, b| a.2 < b.2)) {
+            let what = "labels of a series are not sorted or have an empty value";
+            return Err(BlockError::Damaged {
+                file: "index".to_owned(),
+                offset: index.series_section().start,
+                what,
+            });
+        }
+        Ok(())
+    }
+
+    /// Memory of the table so far, bytes.
+    pub fn bytes(&self) -> usize {
+        self.labels.copied_bytes() + size_of_val(&*self.rows)
+    }
+
+    pub fn finish(mut self) -> BlockTable {
+        self.rows.shrink_to_fit();
+        BlockTable { labels: Arc::new(self.labels), rows: self.rows }
+    }
+}
