@@ -1,14 +1,14 @@
 //! Finds HA pairs that are counted twice: series in the head that differ only in a usual replica label, which nobody has
 //! named. The label may also be an application's, so this is a note and no problem.
 //!
-//! Bounds: one hash for each of `SERIES_MAX` series, and a hundredth of the time of one processor.
+//! Bounds: 56 bytes for each series with such a label, and a hundredth of the time of one processor.
 
-use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use koios_chunk::Window;
 use koios_cluster::Problem;
-use koios_model::{Clock, Labels, MatchType, Matcher};
+use koios_model::{Clock, MatchType, Matcher};
 
 use koios_query::coordinator::querier::Querier;
 use koios_query::samples::replica_labels::USUAL_NAMES;
@@ -63,17 +63,13 @@ fn has_pair(head: &dyn HeadReader, name: &str) -> bool {
     let Some(has_label) = Matcher::new(MatchType::NotEqual, name, "").ok().filter(|_| has_values) else {
         return false;
     };
-    let (seen, is_found) = (RefCell::new(HashMap::new()), Cell::new(false));
-    let look = |labels: &Labels| {
-        if !is_found.get() {
-            let (others, all, mut seen) =
-                (labels.without(&[name]).hash64(), labels.hash64(), seen.borrow_mut());
-            is_found.set(seen.get(&others).is_some_and(|known| *known != all));
-            if seen.len() < SERIES_MAX {
-                seen.insert(others, all);
-            }
-        }
-        false
-    };
-    head.series(&[has_label], i64::MIN, i64::MAX, &look).is_ok() && is_found.get()
+    let found = head.find(&[has_label], &Window::ALL, &[]).and_then(|found| found.read(&|_| true, false));
+    let mut seen = HashMap::new();
+    found.unwrap_or_default().into_series().any(|series| {
+        koios_model::cooperative::yield_now();
+        let (others, all) = (series.labels.without(&[name]).hash64(), series.labels.hash64());
+        let known =
+            if seen.len() < SERIES_MAX { seen.insert(others, all) } else { seen.get(&others).copied() };
+        known.is_some_and(|known| known != all)
+    })
 }

@@ -291,12 +291,4 @@ impl Block {
             Ok(!self.index.select(matchers)?.is_empty())
         }
     }
-
-    /// Labels of the series that satisfy the matchers, sorted.
-    ///
-    /// # Errors
-    /// `BlockError`.
-    pub fn series_labels(&self, matchers: &[Matcher]) -> Result<Vec<Labels>, BlockError> {
-        self.index.select_labels(matchers)
-    }
 }

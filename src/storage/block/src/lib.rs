@@ -43,7 +43,7 @@ pub use byte_ranges::{ByteRanges, PresentRanges};
 pub use byte_source::ByteSource;
 pub use crc::crc32c;
 pub use error::{BlockError, MetaError};
-pub use index::{ChunkRef, IndexReader, IndexWriter, LastLabels, MergeIndexWriter, SeriesEntry};
+pub use index::{ChunkRef, IndexReader, IndexWriter, MergeIndexWriter, SeriesEntry};
 pub use merge_writer::MergeBlockWriter;
 pub use meta::{BlockMeta, BlockMetaExtras};
 pub use mmap::{FileRegion, map_file};

@@ -421,7 +421,7 @@ const OPENED_AT_ONCE: usize = 64;
 /// The most series of the head in a small request. Reading them takes a few milliseconds.
 const SMALL_SERIES_MAX: usize = 1000;
 /// Blocks prefetched at the same time for one request.
-const PREPARED_AT_ONCE: usize = 16;
+const PREPARED_AT_ONCE: usize = 64;
 
 /// Times to read of a block, with the pool that opens it.
 type PooledRanges = (Arc<BlockPool>, (BlockId, Vec<(i64, i64)>));

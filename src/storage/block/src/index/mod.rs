@@ -13,7 +13,7 @@ mod tables;
 mod writer;
 
 pub use merge_writer::MergeIndexWriter;
-pub use reader::{IndexReader, LabelsPosition, LastLabels, SeriesEntry};
+pub use reader::{IndexReader, SeriesEntry};
 pub use writer::IndexWriter;
 
 use crate::crc::crc32c;

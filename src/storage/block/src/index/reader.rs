@@ -28,40 +28,6 @@ pub struct SeriesEntry {
     pub chunks: Vec<ChunkRef>,
 }
 
-/// The labels of the previous series with their symbol numbers. Neighbouring series share most labels, so only
-/// changed symbols are looked up. Use one value with one index only.
-#[derive(Debug, Default)]
-pub struct LastLabels<'a> {
-    known: Vec<CachedLabel<'a>>,
-    /// Label names whose values are read; `None` means all.
-    wanted: Option<&'a [String]>,
-    /// Buffer in which labels are joined.
-    text: Vec<u8>,
-}
-
-/// One label of the previous series.
-#[derive(Clone, Copy, Debug)]
-struct CachedLabel<'a> {
-    name: (u64, &'a str),
-    /// Symbol number and text. The number is `NOT_READ` for labels that are not wanted.
-    value: (u64, &'a str),
-    wanted: bool,
-}
-
-/// Symbol number of a value that was not read.
-const NOT_READ: u64 = u64::MAX;
-
-impl<'a> LastLabels<'a> {
-    /// Starts without a previous series. Reads only labels with these names, or all.
-    pub(crate) fn only(wanted: Option<&'a [String]>) -> Self {
-        Self { wanted, ..Self::default() }
-    }
-}
-
-/// Position of a series' labels in the index.
-#[derive(Clone, Copy)]
-pub struct LabelsPosition<'a>(BlockDecoder<'a>);
-
 /// An open index.
 #[derive(Debug)]
 pub struct IndexReader {
@@ -190,19 +156,13 @@ impl IndexReader {
         self.entry(number).map(drop)
     }
 
-    /// Calls `visit` with all chunks of a series. Returns the position of its labels.
+    /// Calls `visit` with all chunks of a series.
     #[inline]
-    pub(crate) fn chunk_refs(
-        &self,
-        number: u32,
-        visit: impl FnMut(ChunkRef),
-    ) -> Result<LabelsPosition<'_>, BlockError> {
-        let entry = self.entry(number)?;
-        let mut d = entry;
+    pub(crate) fn chunk_refs(&self, number: u32, visit: impl FnMut(ChunkRef)) -> Result<(), BlockError> {
+        let mut d = self.entry(number)?;
         let pairs = d.uvarint()?;
         d.skip_uvarints(pairs.saturating_mul(2))?;
-        read_chunks(&mut d, visit)?;
-        Ok(LabelsPosition(entry))
+        read_chunks(&mut d, visit)
     }
 
     /// All symbols in the order of the file, for merging indexes.
@@ -287,13 +247,13 @@ impl IndexReader {
     /// `BlockError::Damaged`.
     pub fn series(&self, number: u32) -> Result<SeriesEntry, BlockError> {
         let mut d = self.entry(number)?;
-        let labels = self.read_labels(&mut d, &mut LastLabels::default())?;
+        let labels = self.read_labels(&mut d)?;
         let mut chunks = Vec::new();
         read_chunks(&mut d, |c| chunks.push(c))?;
         Ok(SeriesEntry { labels, chunks })
     }
 
-    /// Reads the chunks of a series that overlap `mint..=maxt` into `out`. Returns the position of its labels.
+    /// Reads the chunks of a series that overlap `mint..=maxt` into `out`.
     ///
     /// # Errors
     /// `BlockError::Damaged`.
@@ -303,28 +263,9 @@ impl IndexReader {
         mint: i64,
         maxt: i64,
         out: &mut Vec<ChunkRef>,
-    ) -> Result<LabelsPosition<'_>, BlockError> {
+    ) -> Result<(), BlockError> {
         out.clear();
         self.chunk_refs(number, |c| out.extend((c.min_time <= maxt && mint <= c.max_time).then_some(c)))
-    }
-
-    /// Reads those labels of a series that `last` wants. Pass the same `last` to every call for this index.
-    ///
-    /// # Errors
-    /// `BlockError::Damaged`.
-    pub fn labels_at<'a>(
-        &'a self,
-        at: LabelsPosition<'_>,
-        last: &mut LastLabels<'a>,
-    ) -> Result<Labels, BlockError> {
-        let mut d = at.0;
-        self.read_labels(&mut d, last)
-    }
-
-    /// The labels of the series that satisfy the matchers. Does not read their chunks.
-    pub(crate) fn select_labels(&self, matchers: &[Matcher]) -> Result<Vec<Labels>, BlockError> {
-        let mut last = LastLabels::default();
-        self.select(matchers)?.into_iter().map(|n| self.read_labels(&mut self.entry(n)?, &mut last)).collect()
     }
 
     /// Offset of a series in the file.
@@ -346,52 +287,15 @@ impl IndexReader {
         entry.map_err(|e| self.locate_error(e, || self.entry_range(number)))
     }
 
-    fn read_labels<'a>(
-        &'a self,
-        d: &mut BlockDecoder<'_>,
-        last: &mut LastLabels<'a>,
-    ) -> Result<Labels, BlockError> {
-        let at = d.offset();
-        let count = d.uvarint()? as usize;
-        // While the label names equal those of the previous series, their order and whether they are wanted need no
-        // check.
-        let mut as_before = true;
-        let mut before = "";
-        // Put back only after success, because labels of a damaged series would count as checked.
-        let mut known = std::mem::take(&mut last.known);
-        for i in 0..count {
-            let (name, value) = (d.uvarint()?, d.uvarint()?);
-            let mut now = match known.get(i) {
-                Some(same) if same.name.0 == name => *same,
-                _ => {
-                    let text = self.symbols.get(name)?;
-                    let wanted = last.wanted.is_none_or(|list| list.iter().any(|w| w == text));
-                    as_before = false;
-                    CachedLabel { name: (name, text), value: (NOT_READ, ""), wanted }
-                }
-            };
-            if now.wanted && now.value.0 != value {
-                now.value = (value, self.symbols.get(value)?);
-            }
-            if (now.wanted && now.value.1.is_empty()) || (!as_before && i > 0 && before >= now.name.1) {
-                return Err(damaged(
-                    INDEX_FILE,
-                    at,
-                    "labels of a series are not sorted or have an empty value",
-                ));
-            }
-            before = now.name.1;
-            match known.get_mut(i) {
-                Some(cached) => *cached = now,
-                None => known.push(now),
-            }
+    fn read_labels(&self, d: &mut BlockDecoder<'_>) -> Result<Labels, BlockError> {
+        let (at, mut pairs) = (d.offset(), Vec::with_capacity(16));
+        for _ in 0..d.uvarint()? {
+            pairs.push((self.symbols.get(d.uvarint()?)?, self.symbols.get(d.uvarint()?)?));
         }
-        known.truncate(count);
-        let wanted = known.iter().filter(|k| k.wanted);
-        let pairs = wanted.map(|k| (k.name.1.as_bytes(), k.value.1.as_bytes()));
-        let labels = Labels::from_sorted_bytes(&mut last.text, pairs);
-        last.known = known;
-        labels.ok_or_else(|| damaged(INDEX_FILE, at, "text is not UTF-8"))
+        if pairs.iter().any(|pair| pair.1.is_empty()) || !pairs.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(damaged(INDEX_FILE, at, "labels of a series are not sorted or have an empty value"));
+        }
+        Ok(Labels::from_sorted(pairs))
     }
 
     /// Numbers of the series that satisfy all matchers, ascending, which is label order.

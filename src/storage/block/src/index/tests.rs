@@ -6,7 +6,7 @@ use bytes::Bytes;
 use koios_model::{Labels, MatchType, Matcher};
 use proptest::prelude::*;
 
-use super::{ChunkRef, IndexReader, IndexWriter, LastLabels};
+use super::{ChunkRef, IndexReader, IndexWriter};
 
 fn write(series: &[(Labels, Vec<ChunkRef>)]) -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
@@ -59,16 +59,11 @@ fn reads_what_it_wrote() {
     assert_eq!(r.label_names(), ["a", "b"]);
     assert_eq!(r.label_values("a").unwrap(), ["1", "2"]);
     assert_eq!(r.symbol_count(), 5);
-    let (mut refs, mut last) = (Vec::new(), LastLabels::default());
+    let mut refs = Vec::new();
     r.chunks_in_range(numbers[0], 21, 24, &mut refs).unwrap();
     assert_eq!(refs, []);
     r.chunks_in_range(numbers[0], 21, 25, &mut refs).unwrap();
     assert_eq!(refs, [series[0].1[1]]);
-    // Labels do not depend on the series read before, also when that one had more labels.
-    for at in [1, 0, 0, 1, 1] {
-        let labels = r.chunks_in_range(numbers[at], -5, 30, &mut refs).unwrap();
-        assert_eq!(r.labels_at(labels, &mut last).unwrap(), series[at].0);
-    }
     assert!(r.series(1).is_err() && r.series(u32::MAX).is_err());
 }
 

@@ -222,7 +222,9 @@ fn matchers_and_ranges_on_prometheus_own_block() {
         vec![matcher(MatchType::NotRegex, "__name__", "prometheus_.*|go_.*")],
         vec![matcher(MatchType::Equal, "le", ""), matcher(MatchType::Regex, "code", "2..|")],
     ] {
-        let got = block.series_labels(&matchers).unwrap();
+        let got = Vec::from_iter(
+            block.select(&matchers, i64::MIN, i64::MAX).unwrap().into_iter().map(|s| s.labels),
+        );
         let want: Vec<_> = all
             .iter()
             .map(|s| s.labels.clone())

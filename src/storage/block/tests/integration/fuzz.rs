@@ -9,8 +9,8 @@ use crate::fuzzing;
 use bytes::Bytes;
 use fuzzing::{fuzz, fuzz_sealed, snapshot};
 use koios_block::{
-    Block, BlockMeta, ChunkRef, IndexReader, IndexWriter, Interval, LastLabels, SegmentReader, SegmentWriter,
-    Tombstones, crc32c,
+    Block, BlockMeta, ChunkRef, IndexReader, IndexWriter, Interval, SegmentReader, SegmentWriter, Tombstones,
+    crc32c,
 };
 use koios_chunk::{Chunk, Encoding};
 use koios_model::{Labels, MatchType, Matcher, SampleColumns};
@@ -115,12 +115,12 @@ fn read_index(bytes: &[u8]) {
     let Ok(index) = IndexReader::open(Bytes::copy_from_slice(bytes)) else { return };
     if let Ok(all) = index.select(&[]) {
         assert!(all.len() <= bytes.len() / 4);
-        let mut last = LastLabels::default();
         for number in all.into_iter().take(50) {
-            let alone = index.series(number).ok();
-            let after = index.chunks_in_range(number, i64::MIN, i64::MAX, &mut Vec::new());
-            if let (Some(alone), Ok(labels)) = (alone, after.and_then(|at| index.labels_at(at, &mut last))) {
-                assert_eq!(alone.labels, labels, "labels do not depend on what was read before");
+            let mut refs = Vec::new();
+            if let (Ok(whole), Ok(())) =
+                (index.series(number), index.chunks_in_range(number, i64::MIN, i64::MAX, &mut refs))
+            {
+                assert_eq!(whole.chunks, refs);
             }
         }
     }
