@@ -39,7 +39,7 @@ pub fn stats_param(params: &Params) -> StatsParam {
     }
 }
 
-/// The fields that `stats=all` adds: where the answer came from, and what it lacks.
+/// The fields that `stats=all` adds: where the answer came from, what it lacks, and why a pushdown was not used.
 pub fn sources(answer: &FrontendResponse) -> String {
     let sources = answer.trace.sources().into_iter().map(|((node, kind), cost)| {
         json!({
@@ -58,7 +58,10 @@ pub fn sources(answer: &FrontendResponse) -> String {
         json!({ "from": from, "until": until, "nodes": gap.holders, "reason": gap.reason_text() })
     });
     let (sources, missing) = (Value::from_iter(sources), Value::from_iter(missing));
-    format!(",\"sources\":{sources},\"cache\":{},\"missing\":{missing}", json!(answer.cache))
+    let reasons = answer.trace.fallbacks();
+    let fallbacks =
+        if reasons.is_empty() { String::new() } else { format!(",\"fallbacks\":{}", json!(reasons)) };
+    format!(",\"sources\":{sources},\"cache\":{},\"missing\":{missing}{fallbacks}", json!(answer.cache))
 }
 
 /// Writes `,"stats":{…}`, the last field of `data`, with `more` at its end.
