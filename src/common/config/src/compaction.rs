@@ -5,6 +5,7 @@
 //! because a Thanos compactor may be working on them.
 
 use crate::koios_section::{at_least_one, positive};
+use crate::reader::document::default_by_reading;
 use crate::reader::section_reader::Section;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -50,58 +51,31 @@ pub struct CompactSection {
     pub only_node: Option<String>,
 }
 
-impl Default for CompactSection {
-    fn default() -> Self {
-        Self {
-            enabled: true,
-            include_thanos_blocks: false,
-            concurrency: 1,
-            memory_limit: 512 << 20,
-            disk_limit: 20 << 30,
-            segment_bytes: 448 << 20,
-            lease_ms: 60_000,
-            consistency_delay_ms: HOUR_MS / 2,
-            delete_delay_ms: 48 * HOUR_MS,
-            partial_upload_delete_delay_ms: 48 * HOUR_MS,
-            downsampling: true,
-            downsample_min_block_ms: [40 * HOUR_MS, 240 * HOUR_MS],
-            retention_ms: [0; 3],
-            retention_overrides: Vec::new(),
-            replica_labels: Vec::new(),
-            merges_replicas_exactly: false,
-            only_node: None,
-        }
-    }
-}
+default_by_reading!(CompactSection, read);
 
 fn retention(s: &mut Section<'_>) -> [i64; 3] {
     ["retention_raw", "retention_5m", "retention_1h"].map(|name| s.duration(name).unwrap_or(0))
 }
 
 pub(crate) fn read(s: &mut Section<'_>) -> CompactSection {
-    let d = CompactSection::default();
     let retention_ms = retention(s);
     let retention_overrides =
         s.each("retention_overrides", |one| (one.string("selector").unwrap_or_default(), retention(one)));
     CompactSection {
-        enabled: s.boolean("enabled").unwrap_or(d.enabled),
-        include_thanos_blocks: s.boolean("include_thanos_blocks").unwrap_or(d.include_thanos_blocks),
-        concurrency: at_least_one(s, "concurrency", d.concurrency),
-        memory_limit: s.size("memory_limit").unwrap_or(d.memory_limit),
-        disk_limit: s.size("disk_limit").unwrap_or(d.disk_limit),
-        segment_bytes: s.size("segment_size").unwrap_or(d.segment_bytes),
-        lease_ms: positive(s, "lease", d.lease_ms),
-        consistency_delay_ms: s.duration("consistency_delay").unwrap_or(d.consistency_delay_ms),
-        delete_delay_ms: s.duration("delete_delay").unwrap_or(d.delete_delay_ms),
-        partial_upload_delete_delay_ms: positive(
-            s,
-            "partial_upload_delete_delay",
-            d.partial_upload_delete_delay_ms,
-        ),
-        downsampling: s.boolean("downsampling").unwrap_or(d.downsampling),
+        enabled: s.boolean("enabled").unwrap_or(true),
+        include_thanos_blocks: s.flag("include_thanos_blocks"),
+        concurrency: at_least_one(s, "concurrency", 1),
+        memory_limit: s.size("memory_limit").unwrap_or(512 << 20),
+        disk_limit: s.size("disk_limit").unwrap_or(20 << 30),
+        segment_bytes: s.size("segment_size").unwrap_or(448 << 20),
+        lease_ms: positive(s, "lease", 60_000),
+        consistency_delay_ms: s.duration("consistency_delay").unwrap_or(HOUR_MS / 2),
+        delete_delay_ms: s.duration("delete_delay").unwrap_or(48 * HOUR_MS),
+        partial_upload_delete_delay_ms: positive(s, "partial_upload_delete_delay", 48 * HOUR_MS),
+        downsampling: s.boolean("downsampling").unwrap_or(true),
         downsample_min_block_ms: [
-            positive(s, "downsample_5m_min_block_duration", d.downsample_min_block_ms[0]),
-            positive(s, "downsample_1h_min_block_duration", d.downsample_min_block_ms[1]),
+            positive(s, "downsample_5m_min_block_duration", 40 * HOUR_MS),
+            positive(s, "downsample_1h_min_block_duration", 240 * HOUR_MS),
         ],
         retention_ms,
         retention_overrides,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use koios_model::Labels;
 
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
+use crate::reader::document::default_by_reading;
 use crate::reader::section_reader::{Section, SpannedText, one_of};
 use crate::reader::yaml::YamlError;
 
@@ -79,32 +80,11 @@ pub struct GlobalConfig {
     pub extra_scrape_metrics: bool,
 }
 
-impl Default for GlobalConfig {
-    fn default() -> Self {
-        Self {
-            scrape_interval_ms: 60_000,
-            scrape_timeout_ms: 10_000,
-            scrape_protocols: ScrapeProtocol::DEFAULT.to_vec(),
-            evaluation_interval_ms: 60_000,
-            rule_query_offset_ms: 0,
-            external_labels: Labels::empty(),
-            query_log_file: None,
-            scrape_failure_log_file: None,
-            limits: ScrapeLimits::default(),
-            name_scheme: NameScheme::Utf8,
-            escaping_scheme: EscapingScheme::AllowUtf8,
-            scrape_native_histograms: false,
-            convert_classic_histograms_to_nhcb: false,
-            always_scrape_classic_histograms: false,
-            extra_scrape_metrics: false,
-        }
-    }
-}
+default_by_reading!(GlobalConfig, |s| GlobalConfig::read(s, &|_| None));
 
 impl GlobalConfig {
     pub(crate) fn read(s: &mut Section<'_>, env: &dyn Fn(&str) -> Option<String>) -> Self {
-        let d = Self::default();
-        let interval = s.nonzero_duration("scrape_interval").unwrap_or(d.scrape_interval_ms);
+        let interval = s.nonzero_duration("scrape_interval").unwrap_or(60_000);
         let timeout = s.nonzero_duration("scrape_timeout");
         if let Some(timeout) = timeout.filter(|t| *t > interval) {
             timeout_too_long(s, timeout, interval, None);
@@ -113,11 +93,9 @@ impl GlobalConfig {
         let native = s.flag("scrape_native_histograms");
         let out = Self {
             scrape_interval_ms: interval,
-            scrape_timeout_ms: timeout.unwrap_or(d.scrape_timeout_ms.min(interval)),
+            scrape_timeout_ms: timeout.unwrap_or(interval.min(10_000)),
             scrape_protocols: protocols(s).unwrap_or_else(|| default_protocols(native)),
-            evaluation_interval_ms: s
-                .nonzero_duration("evaluation_interval")
-                .unwrap_or(d.evaluation_interval_ms),
+            evaluation_interval_ms: s.nonzero_duration("evaluation_interval").unwrap_or(60_000),
             rule_query_offset_ms: s.duration("rule_query_offset").unwrap_or(0),
             external_labels: external_labels(s, scheme, env),
             query_log_file: s.path("query_log_file"),

@@ -7,6 +7,7 @@ use koios_model::ReplicaSlot;
 
 use crate::compaction::CompactSection;
 use crate::name_schemes::NameScheme;
+use crate::reader::document::default_by_reading;
 use crate::reader::section_reader::Section;
 use crate::security::SecuritySection;
 
@@ -43,19 +44,7 @@ pub struct ClusterSection {
     pub dead_node_retention_ms: i64,
 }
 
-impl Default for ClusterSection {
-    fn default() -> Self {
-        Self {
-            name: "default".into(),
-            zone: None,
-            join: Vec::new(),
-            static_peers: Vec::new(),
-            secret_file: None,
-            gossip_interval_ms: 1000,
-            dead_node_retention_ms: 600_000,
-        }
-    }
-}
+default_by_reading!(ClusterSection, cluster);
 
 /// `koios.scrape`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,11 +53,7 @@ pub struct ScrapeSection {
     pub replicas: u8,
 }
 
-impl Default for ScrapeSection {
-    fn default() -> Self {
-        Self { replicas: 2 }
-    }
-}
+default_by_reading!(ScrapeSection, scrape);
 
 /// When the WAL is synced to disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -119,22 +104,7 @@ pub struct StorageSection {
     pub max_series_per_metric: u64,
 }
 
-impl Default for StorageSection {
-    fn default() -> Self {
-        Self {
-            block_range_ms: 7_200_000,
-            wal_sync: WalSync::default(),
-            wal_sync_interval_ms: 1000,
-            out_of_order_window_ms: 1_800_000,
-            retention_ms: 15 * 86_400_000,
-            objstore_config_file: None,
-            wal_archive: WalArchiveMode::default(),
-            wal_archive_interval_ms: 15_000,
-            max_head_series: 0,
-            max_series_per_metric: 0,
-        }
-    }
-}
+default_by_reading!(StorageSection, storage);
 
 /// `koios.store`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,11 +117,7 @@ pub struct StoreSection {
     pub rebalance_delay_ms: i64,
 }
 
-impl Default for StoreSection {
-    fn default() -> Self {
-        Self { disk_cache_size: 20 << 30, index_cache_size: 128 << 20, rebalance_delay_ms: 120_000 }
-    }
-}
+default_by_reading!(StoreSection, store);
 
 /// `koios.query`
 #[derive(Clone, Debug, PartialEq)]
@@ -196,31 +162,7 @@ pub struct QuerySection {
     pub self_check_interval_ms: i64,
 }
 
-impl Default for QuerySection {
-    fn default() -> Self {
-        Self {
-            timeout_ms: 120_000,
-            max_concurrency: 20,
-            max_samples: 50_000_000,
-            max_bytes: 2 << 30,
-            max_series: 10_000_000,
-            max_fetched_samples: 2_000_000_000,
-            fragment_max_series: 5_000_000,
-            fragment_max_bytes: 1 << 30,
-            fragment_max_samples: 1_000_000_000,
-            fragment_split_series: 20_000,
-            fragment_split_bytes: 32 << 20,
-            hedging: true,
-            push_down: true,
-            lookback_delta_ms: 300_000,
-            replica_labels: vec!["replica".into()],
-            slot_label: "replica".into(),
-            auto_downsampling: false,
-            partial_response: true,
-            self_check_interval_ms: 5000,
-        }
-    }
-}
+default_by_reading!(QuerySection, query);
 
 /// `koios.receive`: limits for remote write; 0 means no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -246,20 +188,7 @@ pub struct ReceiveSection {
 /// Largest value of `body_size_limit`, bytes.
 const BODY_SIZE_MAX: u64 = 32 << 20;
 
-impl Default for ReceiveSection {
-    fn default() -> Self {
-        Self {
-            label_limit: 128,
-            label_name_length_limit: 1024,
-            label_value_length_limit: 64 << 10,
-            body_size_limit: BODY_SIZE_MAX,
-            accept_ha_samples: false,
-            ha_cluster_label: "cluster".into(),
-            ha_replica_label: "__replica__".into(),
-            ha_failover_timeout_ms: 30_000,
-        }
-    }
-}
+default_by_reading!(ReceiveSection, receive);
 
 /// The `koios:` section.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -335,7 +264,6 @@ fn is_seed(text: &str) -> bool {
 }
 
 fn cluster(s: &mut Section<'_>) -> ClusterSection {
-    let d = ClusterSection::default();
     let mut addresses = |name, is_valid: fn(&str) -> bool, whose: &str, fix: &str| {
         let all = s.texts(name);
         for bad in all.iter().filter(|address| !is_valid(&address.text)) {
@@ -348,13 +276,13 @@ fn cluster(s: &mut Section<'_>) -> ClusterSection {
     let fix = "write `host:port` with the gRPC port, e.g. `node-2:10901`";
     let static_peers = addresses("static_peers", is_host_and_port, "a static peer", fix);
     ClusterSection {
-        name: s.non_empty("name").unwrap_or(d.name),
+        name: s.non_empty("name").unwrap_or("default".into()),
         zone: s.non_empty("zone"),
         join,
         static_peers,
         secret_file: s.path("secret_file"),
-        gossip_interval_ms: positive(s, "gossip_interval", d.gossip_interval_ms),
-        dead_node_retention_ms: positive(s, "dead_node_retention", d.dead_node_retention_ms),
+        gossip_interval_ms: positive(s, "gossip_interval", 1000),
+        dead_node_retention_ms: positive(s, "dead_node_retention", 600_000),
     }
 }
 
@@ -368,18 +296,17 @@ fn storage(s: &mut Section<'_>) -> StorageSection {
         &[("batch", WalSync::Batch), ("interval", WalSync::Interval), ("os", WalSync::Os)];
     use WalArchiveMode::{Always, Auto, Never};
     const ARCHIVE_MODES: &[(&str, WalArchiveMode)] = &[("auto", Auto), ("always", Always), ("never", Never)];
-    let d = StorageSection::default();
     let out = StorageSection {
-        block_range_ms: positive(s, "block_range", d.block_range_ms),
+        block_range_ms: positive(s, "block_range", 7_200_000),
         wal_sync: s.one_of("wal_sync", SYNCS).unwrap_or_default(),
-        wal_sync_interval_ms: positive(s, "wal_sync_interval", d.wal_sync_interval_ms),
-        out_of_order_window_ms: s.duration("out_of_order_window").unwrap_or(d.out_of_order_window_ms),
-        retention_ms: s.duration("retention").unwrap_or(d.retention_ms),
+        wal_sync_interval_ms: positive(s, "wal_sync_interval", 1000),
+        out_of_order_window_ms: s.duration("out_of_order_window").unwrap_or(1_800_000),
+        retention_ms: s.duration("retention").unwrap_or(15 * 86_400_000),
         objstore_config_file: s.path("objstore_config_file"),
         wal_archive: s.one_of("wal_archive", ARCHIVE_MODES).unwrap_or_default(),
-        wal_archive_interval_ms: positive(s, "wal_archive_interval", d.wal_archive_interval_ms),
-        max_head_series: s.integer("max_head_series").unwrap_or(d.max_head_series),
-        max_series_per_metric: s.integer("max_series_per_metric").unwrap_or(d.max_series_per_metric),
+        wal_archive_interval_ms: positive(s, "wal_archive_interval", 15_000),
+        max_head_series: s.integer("max_head_series").unwrap_or(0),
+        max_series_per_metric: s.integer("max_series_per_metric").unwrap_or(0),
     };
     // Thanos compacts blocks of 2 hours into aligned time ranges. Blocks of other durations would not fit
     // into them.
@@ -391,11 +318,10 @@ fn storage(s: &mut Section<'_>) -> StorageSection {
 }
 
 fn store(s: &mut Section<'_>) -> StoreSection {
-    let default = StoreSection::default();
     StoreSection {
-        disk_cache_size: s.size("disk_cache_size").unwrap_or(default.disk_cache_size),
-        index_cache_size: s.size("index_cache_size").unwrap_or(default.index_cache_size),
-        rebalance_delay_ms: s.duration("rebalance_delay").unwrap_or(default.rebalance_delay_ms),
+        disk_cache_size: s.size("disk_cache_size").unwrap_or(20 << 30),
+        index_cache_size: s.size("index_cache_size").unwrap_or(128 << 20),
+        rebalance_delay_ms: s.duration("rebalance_delay").unwrap_or(120_000),
     }
 }
 
@@ -414,42 +340,41 @@ fn label_name(s: &mut Section<'_>, key: &'static str) -> Option<String> {
 }
 
 fn query(s: &mut Section<'_>) -> QuerySection {
-    let d = QuerySection::default();
-    let replica_labels = if s.has("replica_labels") { s.strings("replica_labels") } else { d.replica_labels };
+    let replica_labels =
+        if s.has("replica_labels") { s.strings("replica_labels") } else { vec!["replica".into()] };
     s.allow("replica_labels");
     QuerySection {
-        timeout_ms: positive(s, "timeout", d.timeout_ms),
-        max_concurrency: s.integer_in("max_concurrency", 1..=100_000).unwrap_or(d.max_concurrency),
-        max_samples: s.integer("max_samples").unwrap_or(d.max_samples),
-        max_bytes: s.size("max_bytes").unwrap_or(d.max_bytes),
-        max_series: at_least_one(s, "max_series", d.max_series),
-        max_fetched_samples: at_least_one(s, "max_fetched_samples", d.max_fetched_samples),
-        fragment_max_series: at_least_one(s, "fragment_max_series", d.fragment_max_series),
-        fragment_max_bytes: s.size("fragment_max_bytes").unwrap_or(d.fragment_max_bytes).max(1),
-        fragment_max_samples: at_least_one(s, "fragment_max_samples", d.fragment_max_samples),
-        fragment_split_series: at_least_one(s, "fragment_split_series", d.fragment_split_series),
-        fragment_split_bytes: s.size("fragment_split_bytes").unwrap_or(d.fragment_split_bytes).max(1),
-        hedging: s.boolean("hedging").unwrap_or(d.hedging),
-        push_down: s.boolean("push_down").unwrap_or(d.push_down),
-        lookback_delta_ms: positive(s, "lookback_delta", d.lookback_delta_ms),
+        timeout_ms: positive(s, "timeout", 120_000),
+        max_concurrency: s.integer_in("max_concurrency", 1..=100_000).unwrap_or(20),
+        max_samples: s.integer("max_samples").unwrap_or(50_000_000),
+        max_bytes: s.size("max_bytes").unwrap_or(2 << 30),
+        max_series: at_least_one(s, "max_series", 10_000_000),
+        max_fetched_samples: at_least_one(s, "max_fetched_samples", 2_000_000_000),
+        fragment_max_series: at_least_one(s, "fragment_max_series", 5_000_000),
+        fragment_max_bytes: s.size("fragment_max_bytes").unwrap_or(1 << 30).max(1),
+        fragment_max_samples: at_least_one(s, "fragment_max_samples", 1_000_000_000),
+        fragment_split_series: at_least_one(s, "fragment_split_series", 20_000),
+        fragment_split_bytes: s.size("fragment_split_bytes").unwrap_or(32 << 20).max(1),
+        hedging: s.boolean("hedging").unwrap_or(true),
+        push_down: s.boolean("push_down").unwrap_or(true),
+        lookback_delta_ms: positive(s, "lookback_delta", 300_000),
         replica_labels,
-        slot_label: label_name(s, "slot_label").unwrap_or(d.slot_label),
-        auto_downsampling: s.boolean("auto_downsampling").unwrap_or(d.auto_downsampling),
-        partial_response: s.boolean("partial_response").unwrap_or(d.partial_response),
-        self_check_interval_ms: s.duration("self_check_interval").unwrap_or(d.self_check_interval_ms),
+        slot_label: label_name(s, "slot_label").unwrap_or("replica".into()),
+        auto_downsampling: s.flag("auto_downsampling"),
+        partial_response: s.boolean("partial_response").unwrap_or(true),
+        self_check_interval_ms: s.duration("self_check_interval").unwrap_or(5000),
     }
 }
 
 fn receive(s: &mut Section<'_>) -> ReceiveSection {
-    let d = ReceiveSection::default();
     ReceiveSection {
-        label_limit: s.integer("label_limit").unwrap_or(d.label_limit),
-        label_name_length_limit: s.integer("label_name_length_limit").unwrap_or(d.label_name_length_limit),
-        label_value_length_limit: s.integer("label_value_length_limit").unwrap_or(d.label_value_length_limit),
-        body_size_limit: s.size("body_size_limit").unwrap_or(d.body_size_limit),
-        accept_ha_samples: s.boolean_or("accept_ha_samples", d.accept_ha_samples),
-        ha_cluster_label: label_name(s, "ha_cluster_label").unwrap_or(d.ha_cluster_label),
-        ha_replica_label: label_name(s, "ha_replica_label").unwrap_or(d.ha_replica_label),
-        ha_failover_timeout_ms: positive(s, "ha_failover_timeout", d.ha_failover_timeout_ms),
+        label_limit: s.integer("label_limit").unwrap_or(128),
+        label_name_length_limit: s.integer("label_name_length_limit").unwrap_or(1024),
+        label_value_length_limit: s.integer("label_value_length_limit").unwrap_or(64 << 10),
+        body_size_limit: s.size("body_size_limit").unwrap_or(BODY_SIZE_MAX),
+        accept_ha_samples: s.boolean_or("accept_ha_samples", false),
+        ha_cluster_label: label_name(s, "ha_cluster_label").unwrap_or("cluster".into()),
+        ha_replica_label: label_name(s, "ha_replica_label").unwrap_or("__replica__".into()),
+        ha_failover_timeout_ms: positive(s, "ha_failover_timeout", 30_000),
     }
 }

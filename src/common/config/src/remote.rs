@@ -6,6 +6,7 @@ use crate::cloud_logins::{AzureAd, GoogleIam, azure_ad, google_iam};
 use crate::cluster_part::secret_sources;
 use crate::http_client::{HttpClientConfig, SecretSource, check_header, source, url};
 use crate::name_schemes::NameScheme;
+use crate::reader::document::default_by_reading;
 use crate::reader::section_reader::Section;
 use crate::reader::yaml::{YamlError, YamlNode, YamlSpan};
 use crate::relabel::{RelabelRule, rules};
@@ -259,34 +260,17 @@ fn tenant(name: &str) -> Result<String, (String, String)> {
     ))
 }
 
-impl Default for QueueConfig {
-    fn default() -> Self {
-        Self {
-            capacity: 10_000,
-            max_shards: 50,
-            min_shards: 1,
-            max_samples_per_send: 2000,
-            batch_send_deadline_ms: 5000,
-            min_backoff_ms: 30,
-            max_backoff_ms: 5000,
-            retry_on_http_429: false,
-            sample_age_limit_ms: 0,
-        }
-    }
-}
+default_by_reading!(QueueConfig, queue);
 
 fn queue(s: &mut Section<'_>) -> QueueConfig {
-    let d = QueueConfig::default();
     let out = QueueConfig {
-        capacity: s.integer_in("capacity", 1..=100_000_000).unwrap_or(d.capacity),
-        max_shards: s.integer_in("max_shards", 1..=10_000).unwrap_or(d.max_shards),
-        min_shards: s.integer_in("min_shards", 1..=10_000).unwrap_or(d.min_shards),
-        max_samples_per_send: s
-            .integer_in("max_samples_per_send", 1..=10_000_000)
-            .unwrap_or(d.max_samples_per_send),
-        batch_send_deadline_ms: s.duration("batch_send_deadline").unwrap_or(d.batch_send_deadline_ms),
-        min_backoff_ms: s.duration("min_backoff").unwrap_or(d.min_backoff_ms),
-        max_backoff_ms: s.duration("max_backoff").unwrap_or(d.max_backoff_ms),
+        capacity: s.integer_in("capacity", 1..=100_000_000).unwrap_or(10_000),
+        max_shards: s.integer_in("max_shards", 1..=10_000).unwrap_or(50),
+        min_shards: s.integer_in("min_shards", 1..=10_000).unwrap_or(1),
+        max_samples_per_send: s.integer_in("max_samples_per_send", 1..=10_000_000).unwrap_or(2000),
+        batch_send_deadline_ms: s.duration("batch_send_deadline").unwrap_or(5000),
+        min_backoff_ms: s.duration("min_backoff").unwrap_or(30),
+        max_backoff_ms: s.duration("max_backoff").unwrap_or(5000),
         retry_on_http_429: s.flag("retry_on_http_429"),
         sample_age_limit_ms: s.duration("sample_age_limit").unwrap_or(0),
     };
@@ -302,20 +286,13 @@ fn queue(s: &mut Section<'_>) -> QueueConfig {
     out
 }
 
-impl Default for MetadataConfig {
-    fn default() -> Self {
-        Self { send: true, send_interval_ms: 60_000, max_samples_per_send: 2000 }
-    }
-}
+default_by_reading!(MetadataConfig, metadata);
 
 fn metadata(s: &mut Section<'_>) -> MetadataConfig {
-    let d = MetadataConfig::default();
     MetadataConfig {
-        send: s.boolean_or("send", d.send),
-        send_interval_ms: s.duration("send_interval").unwrap_or(d.send_interval_ms),
-        max_samples_per_send: s
-            .integer_in("max_samples_per_send", 1..=10_000_000)
-            .unwrap_or(d.max_samples_per_send),
+        send: s.boolean_or("send", true),
+        send_interval_ms: s.duration("send_interval").unwrap_or(60_000),
+        max_samples_per_send: s.integer_in("max_samples_per_send", 1..=10_000_000).unwrap_or(2000),
     }
 }
 
