@@ -12,7 +12,7 @@ use crate::reader::document::read_document;
 use crate::reader::section_reader::{Section, SpannedText, scalar};
 use crate::reader::yaml::{YamlEntry, YamlError, YamlKind, YamlSpan};
 use crate::relabel::{RelabelRule, rules};
-use crate::service_discovery::{FileSd, HttpSd, StaticGroup, UNSUPPORTED, file_sd, http_sd, static_group};
+use crate::service_discovery::{FileSd, HttpSd, StaticGroup, file_sd, http_sd, static_group};
 
 /// URL scheme of targets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -204,7 +204,7 @@ impl ScrapeConfig {
         self.static_configs = s.each("static_configs", |s| static_group(s, self.name_scheme, is_final));
         self.file_sd_configs = s.each("file_sd_configs", file_sd);
         self.http_sd_configs = s.each("http_sd_configs", http_sd).into_iter().flatten().collect();
-        self.unsupported_sd_configs = UNSUPPORTED.iter().copied().filter(|name| s.skip(name)).collect();
+        self.unsupported_sd_configs = providers::unsupported_mechanisms(s);
     }
 
     fn times(&mut self, s: &mut Section<'_>, global: &GlobalConfig) {

@@ -1,5 +1,4 @@
-//! Service discovery: static targets, targets from files, from HTTP servers and from `providers`. Other
-//! mechanisms are accepted and find no targets. The job keeps their names, so that the node can say so.
+//! Service discovery: static targets, targets from files and from HTTP servers. `providers` has the others.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -44,9 +43,6 @@ pub struct HttpSd {
     /// HTTP client settings.
     pub http: HttpClientConfig,
 }
-
-/// Mechanisms of Prometheus 3.14 that are not supported yet.
-pub(crate) const UNSUPPORTED: &[&str] = &["oci_sd_configs"];
 
 pub(crate) fn http_sd(s: &mut Section<'_>) -> Option<HttpSd> {
     if s.raw("url").is_none() {

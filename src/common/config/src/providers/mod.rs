@@ -6,6 +6,7 @@
 
 mod mechanisms;
 mod reader;
+mod unsupported_discovery;
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ use crate::http_client::{HttpClientConfig, SecretSource};
 use crate::secrets::secret::MaskedUrl;
 
 pub(crate) use reader::{read, valid_entries};
+pub(crate) use unsupported_discovery::unsupported_mechanisms;
 
 /// One source of targets.
 #[derive(Clone, Debug, PartialEq)]

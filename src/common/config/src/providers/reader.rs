@@ -4,6 +4,7 @@
 //! stays valid. For the same reason secrets are masked by their key, as in those versions: nodes compare masked texts.
 
 use super::mechanisms::{Client, Kind, MECHANISMS, Mechanism};
+use super::unsupported_discovery::check_aws_role;
 use super::{ProviderConfig, Setting};
 use crate::cluster_part::{has_secret, resolve};
 use crate::http_client::{HttpClientConfig, SecretSource, source, tls, url};
@@ -137,10 +138,7 @@ fn check_combinations(s: &Section<'_>, config: &ProviderConfig) {
                 require(s, key, "`authentication_method: OAuth`");
             }
         }
-        "aws" if !matches!(config.text("role"), "ec2" | "lightsail") => {
-            let cause = "only the roles `ec2` and `lightsail` are supported";
-            s.invalid(1204, "role", cause, "list the targets in `file_sd_configs` or `http_sd_configs`");
-        }
+        "aws" => check_aws_role(s, config.text("role")),
         "consul" => {
             exclude(&["token"], &["authorization", "oauth2"]);
             exclude(&["username", "password"], &["basic_auth"]);
