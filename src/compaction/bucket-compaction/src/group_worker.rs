@@ -18,7 +18,7 @@ use koios_compact::coordination::cleanup::{self, MarkedBlockAction};
 use koios_compact::estimate::{MergeEstimate, SourceStats, estimate_downsample, estimate_merge};
 use koios_compact::{CompactError, MergeOptions, downsample_block, merge_blocks};
 use koios_model::{BlockId, Clock, RequestMemory, failpoint};
-use koios_node_storage::{StorageError, objects};
+use koios_node_storage::StorageError;
 use koios_objstore::Bucket;
 use koios_store::block_import::publish::list_block_objects;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark, requests_data_removal};
@@ -394,7 +394,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
         let Some(seen) = self.blocks.get(&block) else { return Ok(()) };
         let (meta, bucket) = (seen.meta.clone(), self.backend.bucket().clone());
         let path = BlockMark::Deletion.path(block);
-        let Some(mark) = objects::read(&bucket, &path).await? else {
+        let Some(mark) = bucket.find(&path).await? else {
             // The mark was removed meanwhile.
             self.unmark(block);
             return Ok(());

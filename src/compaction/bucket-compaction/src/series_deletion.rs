@@ -17,7 +17,7 @@ use koios_compact::coordination::lease::LeaseWatcher;
 use koios_compact::{DeletionScope, add_deletions};
 use koios_model::matcher::MatchType;
 use koios_model::{BlockId, Labels, Matcher};
-use koios_node_storage::{DataError, StorageError, objects};
+use koios_node_storage::{DataError, StorageError};
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::{META, fetch_file};
 use koios_store::block_import::publish::{list_block_objects, read_decision};
@@ -105,7 +105,7 @@ impl SeriesDeletion {
 /// # Errors
 /// When the object store does not respond, or the file is corrupted.
 pub async fn read_tombstones(bucket: &Bucket, id: BlockId) -> Result<Tombstones, StorageError> {
-    let Some(bytes) = objects::read(bucket, &format!("{id}/{TOMBSTONES}")).await? else {
+    let Some(bytes) = bucket.find(&format!("{id}/{TOMBSTONES}")).await? else {
         return Ok(Tombstones::default());
     };
     Tombstones::decode(&bytes).map_err(|e| StorageError::context(format!("block {id}"), e))
@@ -187,7 +187,7 @@ pub async fn count_matching_series(
 }
 
 async fn read_meta(bucket: &Bucket, id: BlockId) -> Result<Option<BlockMeta>, StorageError> {
-    let json = objects::read(bucket, &format!("{id}/{META}")).await?;
+    let json = bucket.find(&format!("{id}/{META}")).await?;
     let meta = json.map(|json| BlockMeta::parse(&json)).transpose();
     Ok(meta.map_err(|e| DataError::Corrupted(format!("{META}: {e}")))?)
 }

@@ -17,7 +17,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{DataError, StorageError};
 use crate::listing_role::ListingRole;
-use crate::objects;
 
 /// Folder of the objects.
 const FOLDER: &str = "_koios/stored";
@@ -120,17 +119,17 @@ impl BucketMirror {
 
     /// Returns whether the object has everything that this node has.
     async fn merge_object(&self) -> Result<bool, StorageError> {
-        let object = objects::read(&self.bucket, &self.key).await?;
+        let object = self.bucket.find(&self.key).await?;
         let why = match self.content.merge(object.as_deref()).await {
             Err(why) if why.is_bad_data() => why,
             merged => return merged,
         };
-        if objects::read(&self.bucket, &self.key).await? != object {
+        if self.bucket.find(&self.key).await? != object {
             return Err(format!("two reads of {} differ", self.key).into());
         }
         let object = object.unwrap_or_default();
         let kept = format!("{}.{:016x}.unreadable", self.key, xxh3_64(&object));
-        if objects::read(&self.bucket, &kept).await?.is_none() {
+        if self.bucket.find(&kept).await?.is_none() {
             self.bucket.put(&kept, object).await?;
             tracing::error!(object = self.key, err = %why, kept, "cannot read an object; going on without it");
         }

@@ -94,10 +94,10 @@ impl Bucket {
         let path = format!("{KOIOS_FOLDER}/{CLUSTER}");
         let there = match self.find(&path).await? {
             Some(there) => there,
-            None => match self.create_if_absent(&path, cluster.as_bytes().to_vec()).await {
-                Ok(()) | Err(ObjstoreError::Exists(_)) => self.get(&path).await?,
-                Err(e) => return Err(e),
-            },
+            None => {
+                self.try_create(&path, cluster.as_bytes().to_vec()).await?;
+                self.get(&path).await?
+            }
         };
         let found = String::from_utf8_lossy(&there);
         match found.trim() {
@@ -257,6 +257,14 @@ impl Bucket {
         }
         let detail = "the object store reports that the object exists, but does not return it".to_owned();
         Err(ObjstoreError::Store { op: "create", path: path.to_owned(), detail })
+    }
+
+    /// As `create_if_absent`, but returns `false` if another writer was first.
+    pub async fn try_create(&self, path: &str, bytes: Vec<u8>) -> Result<bool, ObjstoreError> {
+        match self.create_if_absent(path, bytes).await {
+            Err(ObjstoreError::Exists(_)) => Ok(false),
+            created => created.map(|()| true),
+        }
     }
 
     pub(crate) async fn put_if_absent(&self, path: &str, bytes: Vec<u8>) -> Result<(), ObjstoreError> {

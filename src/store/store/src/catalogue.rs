@@ -361,10 +361,7 @@ impl Catalogue {
 
     /// The content of a mark; `None` if it was removed meanwhile.
     async fn read_mark(&self, id: BlockId, file: &str) -> Result<Option<bytes::Bytes>, ObjstoreError> {
-        match self.bucket.get(&format!("{id}/{file}")).await {
-            Err(ObjstoreError::NotFound(_)) => Ok(None),
-            read => read.map(Some),
-        }
+        self.bucket.find(&format!("{id}/{file}")).await
     }
 }
 

@@ -21,7 +21,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use koios_block::BlockMeta;
 use koios_model::{BlockId, Clock, Matcher, SystemClock};
 use koios_objstore::config::flags::read_bucket;
-use koios_objstore::{Bucket, ObjstoreError, Provider};
+use koios_objstore::{Bucket, Provider};
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 use koios_store::{Catalogue, VisibilityDelays};
 
@@ -302,14 +302,11 @@ pub(crate) fn print_damaged(damaged: &BTreeMap<BlockId, String>) {
 async fn mark(bucket: &Bucket, marker: MarkArg, id: BlockId, details: &str, seconds: i64) -> ToolResult {
     let path = format!("{id}/{}", marker.file());
     bucket.get(&format!("{id}/meta.json")).await?;
-    match bucket.get(&path).await {
-        Ok(_) => Err(format!("{path} already exists. Remove it first with --remove").into()),
-        Err(ObjstoreError::NotFound(_)) => {
-            let details = MarkDetails { details, reason: "manual", replaced_by: &[] };
-            put_mark(bucket, marker.mark(), id, &details, seconds * 1000).await.map_err(Into::into)
-        }
-        Err(e) => Err(e.into()),
+    if bucket.find(&path).await?.is_some() {
+        return Err(format!("{path} already exists. Remove it first with --remove").into());
     }
+    let details = MarkDetails { details, reason: "manual", replaced_by: &[] };
+    Ok(put_mark(bucket, marker.mark(), id, &details, seconds * 1000).await?)
 }
 
 #[cfg(test)]

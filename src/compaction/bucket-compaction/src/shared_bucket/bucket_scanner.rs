@@ -12,7 +12,7 @@ use koios_block::BlockMeta;
 use koios_compact::bucket_plan::BlockState;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
 use koios_model::{BlockId, Clock};
-use koios_node_storage::{StorageError, objects};
+use koios_node_storage::StorageError;
 use koios_objstore::Bucket;
 use koios_store::block_visibility::{TOMBSTONES, deletion_mark_time, has_tombstones};
 use koios_store::write_marks::BlockMark;
@@ -161,7 +161,7 @@ impl BucketScanner {
         if let Some(ms) = self.deletions.get(&id) {
             return Ok(Some(*ms));
         }
-        let Some(mark) = objects::read(&self.bucket, &BlockMark::Deletion.path(id)).await? else {
+        let Some(mark) = self.bucket.find(&BlockMark::Deletion.path(id)).await? else {
             return Ok(None);
         };
         // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.

@@ -16,7 +16,7 @@ use koios_compact::coordination::cleanup::{self, PartialBlockAction};
 use koios_compact::coordination::decision::{self, BlockDecision};
 use koios_compact::coordination::lease;
 use koios_model::BlockId;
-use koios_node_storage::{StorageError, objects};
+use koios_node_storage::StorageError;
 use koios_objstore::block_transfer::{META, delete_block, remove_empty};
 use koios_store::block_import::publish::{list_block_objects, read_decision};
 use koios_store::installations::{BlockOwner, BlockOwners};
@@ -103,7 +103,7 @@ async fn remove_partial_block(
             PartialBlockAction::Keep => return Ok(false),
             PartialBlockAction::Abort => {
                 let abort = BlockDecision::Abort { by: leases.owner.clone() };
-                objects::create(bucket, &decision::key(id), abort.to_json()).await?;
+                bucket.try_create(&decision::key(id), abort.to_json()).await?;
                 // Another process may have been first. The record in the bucket and its current files count.
                 decision = read_decision(bucket, id).await?;
                 lying = list_block_objects(bucket, id).await?;
@@ -251,7 +251,9 @@ mod tests {
             (0, 400),
             &OwnBlocks::none(Labels::default()),
         );
-        objects::write_json(bucket, &format!("_koios/deletion/{}", id(3)), &deletion).await.unwrap();
+        koios_node_storage::objects::write_json(bucket, &format!("_koios/deletion/{}", id(3)), &deletion)
+            .await
+            .unwrap();
         assert_eq!(remove_partial_uploads(&leases, side.path(), -60_000, None).await.unwrap(), 0);
         let gone = async |n| read_tombstones(bucket, id(n)).await.unwrap().len();
         let described = async |n| list_block_objects(bucket, id(n)).await.unwrap().has(META);

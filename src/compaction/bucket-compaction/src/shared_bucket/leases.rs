@@ -86,7 +86,7 @@ impl LeaseManager {
             ttl_ms: self.ttl_ms,
             about: about.to_owned(),
         };
-        if !objects::create(&self.bucket, &lease::key(group, term), serde_json::to_vec(&lease)?).await? {
+        if !self.bucket.try_create(&lease::key(group, term), serde_json::to_vec(&lease)?).await? {
             return Ok(None);
         }
         let held = HeldLease::new(term, self.ttl_ms, begun_ns);

@@ -12,7 +12,7 @@ use koios_compact::CompactError;
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_model::timestamp::rfc3339;
 use koios_model::{BlockId, Clock, ErrorCode, HasErrorCode, Labels, RequestMemory, failpoint};
-use koios_node_storage::{StorageError, objects};
+use koios_node_storage::StorageError;
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::{delete_block, upload_data};
 use koios_store::READ_WINDOWS_BYTES;
@@ -89,7 +89,7 @@ impl GroupWorker<SharedBackend> {
 
 impl SharedBackend {
     async fn tombstone_file(&self, id: BlockId) -> Result<Option<Vec<u8>>, StorageError> {
-        Ok(objects::read(&self.context.bucket, &format!("{id}/{TOMBSTONES}")).await?)
+        Ok(self.context.bucket.find(&format!("{id}/{TOMBSTONES}")).await?.map(Vec::from))
     }
 
     /// Whether no series were deleted in the source blocks since they were opened.

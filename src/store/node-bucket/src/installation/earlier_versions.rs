@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use koios_node_storage::{BlockStorage, StorageError, objects};
+use koios_node_storage::{BlockStorage, StorageError};
 use koios_objstore::installation::FIRST_INSTALLATION;
 use koios_store::installations::{ClusterRecord, newest_of_clusters, stream_labels, without_slot};
 use koios_wal_archive::{archive_object, decisions};
@@ -29,7 +29,7 @@ pub(super) async fn archiving_clusters(storage: &BlockStorage) -> Result<Vec<Clu
         }
         // Each object has the labels, so a damaged one does not hide the cluster.
         for number in archived.numbers.iter().rev() {
-            let object = objects::read(&bucket, &wal.segment_key(*number)).await?;
+            let object = bucket.find(&wal.segment_key(*number)).await?;
             if let Some(Ok((index, _))) = object.as_deref().map(archive_object::decode) {
                 let (labels, nodes, written_ms) = (index.external, vec![wal.node], archived.written_ms);
                 let record = ClusterRecord { cluster, labels, nodes, written_ms, ..Default::default() };

@@ -12,8 +12,8 @@ use koios_block::BlockMeta;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
 use koios_compact::coordination::decision::{self, BlockDecision};
 use koios_model::{BlockId, failpoint};
+use koios_objstore::Bucket;
 use koios_objstore::block_transfer::{self, META};
-use koios_objstore::{Bucket, ObjstoreError};
 
 use crate::error::StoreError;
 
@@ -76,7 +76,7 @@ pub async fn commit_block(
     let text = String::from_utf8_lossy(&meta.to_json()).into_owned();
     let BlockOrigin { group, term, by } = origin.clone();
     let mine = BlockDecision::Commit { meta: text.clone(), plan: String::new(), group, term, by };
-    let is_published = create(bucket, &decision::key(meta.ulid), mine.to_json()).await?
+    let is_published = bucket.try_create(&decision::key(meta.ulid), mine.to_json()).await?
         || matches!(read_decision(bucket, meta.ulid).await?, Some(BlockDecision::Commit { meta, .. }) if meta == text);
     failpoint::crash_point("compaction decided");
     Ok(if is_published { PublishOutcome::Published } else { PublishOutcome::IdTaken })
@@ -106,16 +106,8 @@ pub async fn write_meta(bucket: &Bucket, id: BlockId, json: &[u8]) -> Result<(),
         let detail = "it is incomplete after its upload, and will be deleted as a partial upload".to_owned();
         return Err(StoreError::Upload { id, detail });
     }
-    create(bucket, &format!("{id}/{META}"), json.to_vec()).await?;
+    bucket.try_create(&format!("{id}/{META}"), json.to_vec()).await?;
     Ok(())
-}
-
-/// Writes an object unless it exists. Returns `false` if another writer was first.
-async fn create(bucket: &Bucket, path: &str, bytes: Vec<u8>) -> Result<bool, ObjstoreError> {
-    match bucket.create_if_absent(path, bytes).await {
-        Err(ObjstoreError::Exists(_)) => Ok(false),
-        created => created.map(|()| true),
-    }
 }
 
 /// Lists the current objects of one block.

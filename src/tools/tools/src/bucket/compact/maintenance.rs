@@ -15,7 +15,6 @@ use koios_bucket_compaction::shared_bucket::delete_series;
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_model::timestamp::parse_time;
 use koios_model::{BlockId, Clock, Labels, SystemClock};
-use koios_objstore::ObjstoreError;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 use koios_store::{BlockPool, OwnBlocks};
 
@@ -159,10 +158,7 @@ pub(crate) async fn protect(args: ProtectArgs, clock: &dyn Clock, out: &mut dyn 
             write_line(out, &format!("{id} is no longer protected"))?;
             continue;
         }
-        match bucket.get(&format!("{id}/meta.json")).await {
-            Err(ObjstoreError::NotFound(_)) => return Err(format!("there is no block {id}").into()),
-            found => drop(found?),
-        }
+        bucket.find(&format!("{id}/meta.json")).await?.ok_or_else(|| format!("there is no block {id}"))?;
         let details = MarkDetails { details: &args.details, reason: "manual", replaced_by: &[] };
         put_mark(&bucket, BlockMark::Hold, id, &details, clock.now_ms()).await?;
         write_line(out, &format!("{id} is protected"))?;
