@@ -22,7 +22,8 @@ impl TokenClient<'_> {
             .filter(|path| Path::new(path).exists());
         let Some(path) = file.or_else(|| env("GOOGLE_APPLICATION_CREDENTIALS")).or(of_gcloud) else {
             let fix = "no Google credentials: set GOOGLE_APPLICATION_CREDENTIALS, or give the host a service account";
-            return self.google_by_host(scope).await.map_err(|why| format!("{fix} ({why})").into());
+            let host = metadata_host().unwrap_or_else(metadata_ip);
+            return self.token_of_host(&host, scope).await.map_err(|why| format!("{fix} ({why})").into());
         };
         self.google_by_file(&parse_json(&read_file(&path)?, &path)?, scope).await
     }
@@ -42,11 +43,18 @@ impl TokenClient<'_> {
         Ok((format!("Bearer {}", text_field(&response, "accessToken")?), lifetime))
     }
 
-    /// A token of the service account of the host. An empty `scope` means the scopes of the host.
-    pub async fn google_by_host(&self, scope: &str) -> Result<Token> {
+    /// A token of the service account of the host, with the scopes of the host. The metadata service is asked by its
+    /// name, and then by its address.
+    pub async fn google_by_host(&self) -> Result<Token> {
+        let name = metadata_host().unwrap_or_else(|| "metadata.google.internal".into());
+        if let Ok(token) = self.token_of_host(&name, "").await {
+            return Ok(token);
+        }
+        self.token_of_host(&metadata_ip(), "").await
+    }
+
+    async fn token_of_host(&self, host: &str, scope: &str) -> Result<Token> {
         let client = metadata_client(self.clock);
-        let host = ["GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"].into_iter().find_map(env);
-        let host = host.unwrap_or_else(|| "169.254.169.254".into());
         let api = Api::new(&client, format!("http://{host}/computeMetadata/v1"))
             .header("metadata-flavor", "Google");
         api.get("/instance/service-accounts/default/token", &[("scopes", scope)]).await?.token()
@@ -82,4 +90,12 @@ impl TokenClient<'_> {
         .into()),
     }
     }
+}
+
+fn metadata_host() -> Option<String> {
+    env("GCE_METADATA_HOST").or_else(|| env("GCE_METADATA_ROOT"))
+}
+
+fn metadata_ip() -> String {
+    env("GCE_METADATA_IP").unwrap_or_else(|| "169.254.169.254".into())
 }

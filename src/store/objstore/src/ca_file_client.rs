@@ -103,13 +103,17 @@ mod tests {
             certs::issue(dir.path(), name, certs::authority_params("store", &["127.0.0.1"]), None);
         }
         let url = serve_once(dir.path());
+        let login_url = serve_once(dir.path());
         let mut accepted = Vec::new();
         for name in ["other.pem", "own.pem"] {
             let (answer_timeout, ca_file) = (Duration::from_secs(10), Some(dir.path().join(name)));
             let config = HttpConfig { answer_timeout, ca_file, ..HttpConfig::default() };
             let request = http::Request::get(&url).body(String::new().into()).unwrap();
             accepted.push(plain_client(&config).unwrap().execute(request).await.is_ok());
+            let login = crate::temporary_credentials::login_client(&config, true).unwrap();
+            let request = login.request(reqwest::Method::GET, &login_url).await.unwrap();
+            accepted.push(request.timeout(answer_timeout).send().await.is_ok());
         }
-        assert_eq!(accepted, [false, true]);
+        assert_eq!(accepted, [false, false, true, true]);
     }
 }

@@ -97,7 +97,7 @@ impl Login<GcpCredential> for GoogleLogin {
             TokenClient { http: &self.http, clock: &SystemClock::shared(), timeout: LOGIN_TIMEOUT / 2 };
         let (token, lifetime) = match &self.file {
             Some(file) => tokens.google_by_file(file, PLATFORM_SCOPE).await?,
-            None => tokens.google_by_host("").await?,
+            None => tokens.google_by_host().await?,
         };
         Ok((Arc::new(GcpCredential { bearer: token.trim_start_matches("Bearer ").to_owned() }), lifetime))
     }

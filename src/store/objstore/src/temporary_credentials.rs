@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use koios_config::HttpClientConfig;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use koios_config::{HttpClientConfig, Secret, SecretSource};
 use koios_http_client::credentials::CredentialCache;
 use koios_http_client::{ApiError, HttpClient};
 use koios_model::SystemClock;
+use koios_runtime::Backoff;
 use object_store::CredentialProvider;
 
 use crate::config::HttpConfig;
@@ -40,12 +42,13 @@ impl<T> TemporaryCredentials<T> {
     }
 
     async fn renew(&self) -> Result<(Arc<T>, u64), ApiError> {
-        for attempt in 0..self.retries_max {
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(800));
+        for _ in 0..self.retries_max {
             match self.login.fetch().await {
                 Err(why) if !is_refusal(&why) => {}
                 result => return result,
             }
-            tokio::time::sleep(Duration::from_millis(100 << attempt.min(3))).await;
+            backoff.wait().await;
         }
         self.login.fetch().await
     }
@@ -78,11 +81,20 @@ impl<T: Send + Sync + 'static> CredentialProvider for TemporaryCredentials<T> {
 pub(crate) fn login_client(c: &HttpConfig, is_https_only: bool) -> Result<HttpClient, ObjstoreError> {
     let mut config = HttpClientConfig::default();
     (config.proxy.from_environment, config.tls.insecure_skip_verify) = (true, c.skip_verify);
-    let pem =
-        c.ca_file.as_ref().map(|file| std::fs::read(file).map_err(|e| ObjstoreError::local("read", file, e)));
-    // The client of the store reports a file that is not valid.
-    let authorities =
-        reqwest::Certificate::from_pem_bundle(&pem.transpose()?.unwrap_or_default()).unwrap_or_default();
-    let client = HttpClient::new(config, SystemClock::shared());
-    Ok(client.with_settings(move |b| b.tls_certs_merge(authorities.clone()).https_only(is_https_only)))
+    if let Some(file) = &c.ca_file {
+        let pem = std::fs::read(file).map_err(|e| ObjstoreError::local("read", file, e))?;
+        config.tls.ca = with_system_authorities(&pem);
+    }
+    Ok(HttpClient::new(config, SystemClock::shared()).with_settings(move |b| b.https_only(is_https_only)))
+}
+
+/// One login may ask a provider with a self-signed certificate, and then a public service. `None` for a file without
+/// valid certificates, which the client of the store reports.
+fn with_system_authorities(pem: &[u8]) -> Option<SecretSource> {
+    let own = koios_tls::certificates(pem).ok().filter(|own| !own.is_empty())?;
+    let all = own.into_iter().chain(rustls_native_certs::load_native_certs().certs);
+    let to_pem = |der| {
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(der))
+    };
+    Some(SecretSource::Inline(Secret::new(String::from_iter(all.map(to_pem)))))
 }
