@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, stream};
 use koios_cluster::{KeyRing, Member, Reachability};
 use koios_model::{Clock, NoMemory};
@@ -174,21 +175,23 @@ impl PeerClients {
     }
 
     /// Sends a call once, in the form that `node` understands.
-    async fn send_call(
-        &self,
-        node: &Member,
+    fn send_call<'a>(
+        &'a self,
+        node: &'a Member,
         purpose: ChannelPurpose,
-        call: &pb::CallRequest,
+        call: &'a pb::CallRequest,
         timeout: Duration,
-    ) -> Result<Vec<u8>, Status> {
-        let mut client = self.client(node, purpose).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        if !self.is_old(node) {
-            match client.call(self.sign(call.clone(), timeout)).await {
-                Err(status) if legacy::lacks_method(&status) => self.remember_old(node),
-                response => return Ok(response?.into_inner().body),
+    ) -> BoxFuture<'a, Result<Vec<u8>, Status>> {
+        Box::pin(async move {
+            let mut client = self.client(node, purpose).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            if !self.is_old(node) {
+                match client.call(self.sign(call.clone(), timeout)).await {
+                    Err(status) if legacy::lacks_method(&status) => self.remember_old(node),
+                    response => return Ok(response?.into_inner().body),
+                }
             }
-        }
-        legacy::send(self, client, call, timeout).await
+            legacy::send(self, client, call, timeout).await
+        })
     }
 
     fn is_old(&self, node: &Member) -> bool {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use hickory_resolver::proto::rr::{RData, RecordType};
 use parking_lot::Mutex;
@@ -88,8 +89,8 @@ pub struct AddressBook(Mutex<BTreeMap<Address, KnownHosts>>);
 
 impl AddressBook {
     /// The result for each address, in their order. Other addresses are forgotten.
-    pub async fn resolve(&self, addresses: Vec<Address>) -> Vec<Resolved> {
-        self.resolve_with(&Resolver::of_system(), addresses).await
+    pub fn resolve(&self, addresses: Vec<Address>) -> BoxFuture<'_, Vec<Resolved>> {
+        Box::pin(async move { self.resolve_with(&Resolver::of_system(), addresses).await })
     }
 
     pub(crate) async fn resolve_with(&self, resolver: &Resolver, addresses: Vec<Address>) -> Vec<Resolved> {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures::future::BoxFuture;
 use koios_config::{
     HttpClientConfig, MaskedUrl, MinTlsVersion, OAuth2, ProxyConfig, SecretSource, TlsConfig,
 };
@@ -200,30 +201,38 @@ impl HttpClient {
         Ok(client)
     }
 
-    async fn authorize(&self, mut request: RequestBuilder) -> Result<RequestBuilder, HttpError> {
-        let c = &self.config;
-        if let Some(basic) = &c.basic_auth {
-            let user =
-                basic.username.as_ref().map(|s| read_secret(s, "username")).transpose()?.unwrap_or_default();
-            let password = basic.password.as_ref().map(|s| read_secret(s, "password")).transpose()?;
-            request = request.basic_auth(user, password);
-        }
-        if let Some(auth) = &c.authorization {
-            let credentials = auth.credentials.as_ref().map(|s| read_secret(s, "credentials")).transpose()?;
-            let value = format!("{} {}", auth.kind, credentials.unwrap_or_default());
-            request = request.header(AUTHORIZATION, sensitive(&value)?);
-        }
-        if let Some(oauth) = &c.oauth2 {
-            let token = self.token.get_or(self.fetch_token(oauth)).await?;
-            request = request.header(AUTHORIZATION, sensitive(&token)?);
-        }
-        for header in &c.headers {
-            let name = HeaderName::try_from(&header.name).map_err(|e| HttpError::Config(e.to_string()))?;
-            for value in &header.values {
-                request = request.header(name.clone(), sensitive(&read_secret(value, "header")?)?);
+    fn authorize(&self, mut request: RequestBuilder) -> BoxFuture<'_, Result<RequestBuilder, HttpError>> {
+        Box::pin(async move {
+            let c = &self.config;
+            if let Some(basic) = &c.basic_auth {
+                let user = basic
+                    .username
+                    .as_ref()
+                    .map(|s| read_secret(s, "username"))
+                    .transpose()?
+                    .unwrap_or_default();
+                let password = basic.password.as_ref().map(|s| read_secret(s, "password")).transpose()?;
+                request = request.basic_auth(user, password);
             }
-        }
-        Ok(request)
+            if let Some(auth) = &c.authorization {
+                let credentials =
+                    auth.credentials.as_ref().map(|s| read_secret(s, "credentials")).transpose()?;
+                let value = format!("{} {}", auth.kind, credentials.unwrap_or_default());
+                request = request.header(AUTHORIZATION, sensitive(&value)?);
+            }
+            if let Some(oauth) = &c.oauth2 {
+                let token = self.token.get_or(self.fetch_token(oauth)).await?;
+                request = request.header(AUTHORIZATION, sensitive(&token)?);
+            }
+            for header in &c.headers {
+                let name =
+                    HeaderName::try_from(&header.name).map_err(|e| HttpError::Config(e.to_string()))?;
+                for value in &header.values {
+                    request = request.header(name.clone(), sensitive(&read_secret(value, "header")?)?);
+                }
+            }
+            Ok(request)
+        })
     }
 
     async fn fetch_token(&self, oauth: &OAuth2) -> Result<(String, u64), HttpError> {

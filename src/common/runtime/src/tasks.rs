@@ -20,6 +20,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// Maximum length of the message of a panic that is kept, characters.
 const MESSAGE_CHARS_MAX: usize = 300;
 
+/// Boxed, so that the supervisor and its tasks are compiled once, and not for each loop.
+type Work = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// The state of all loops or actors with one name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskStatus {
@@ -73,7 +76,7 @@ impl Tasks {
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        TaskHandle(self.net.spawn(self.supervisor(name, state, work)).abort_handle())
+        self.start(name, Box::new(move || Box::pin(work(state.clone()))))
     }
 
     /// As `supervise`, on a thread of its own with the same name. So `work` may block, and waits for no other task. It
@@ -91,7 +94,7 @@ impl Tasks {
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let supervisor = self.supervisor(name, state, work);
+        let supervisor = self.supervisor(name, Box::new(move || Box::pin(work(state.clone()))));
         let run = move || {
             let runtime = Builder::new_current_thread().enable_time().build();
             runtime.expect("BUG: a runtime without sockets needs nothing of the system").block_on(supervisor);
@@ -99,21 +102,15 @@ impl Tasks {
         std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
     }
 
-    fn supervisor<S, F, W>(
-        &self,
-        name: &'static str,
-        state: S,
-        work: W,
-    ) -> impl Future<Output = ()> + use<S, F, W>
-    where
-        S: Clone,
-        F: Future<Output = ()> + Send + 'static,
-        W: Fn(S) -> F,
-    {
+    fn start(&self, name: &'static str, work: Box<dyn Fn() -> Work + Send>) -> TaskHandle {
+        TaskHandle(self.net.spawn(self.supervisor(name, work)).abort_handle())
+    }
+
+    fn supervisor(&self, name: &'static str, work: Box<dyn Fn() -> Work + Send>) -> Work {
         let mut instance = self.instance(name);
-        async move {
+        Box::pin(async move {
             loop {
-                let (run, panic) = (work(state.clone()), instance.panic_on_request());
+                let (run, panic) = (work(), instance.panic_on_request());
                 // The set aborts the work when the supervisor is stopped.
                 let mut set = JoinSet::new();
                 set.spawn(async move {
@@ -132,7 +129,7 @@ impl Tasks {
                     _ => return,
                 }
             }
-        }
+        })
     }
 
     /// Counts an instance as running until the result is dropped. For the supervisor of actors.

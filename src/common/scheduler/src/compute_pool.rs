@@ -144,17 +144,20 @@ impl ComputePool {
             drop(cpu_permit);
             let _ = sender.send(done);
         };
-        let owner = Owner { work: self.work, tenant, heavy: HeavyQuery::current() };
-        let job = Box::new(job);
-        self.scheduler.change(|queue, now| {
-            queue.push(queue.ticket(now, rank(self.work, 0), tenant), Waiter::New(owner, job));
-        });
+        self.enqueue(tenant, Box::new(job));
         loop {
             match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut result).await {
                 Ok(done) => return done.map_err(|_| ComputeError::Panicked),
                 Err(_) => self.scheduler.start_if_stalled(),
             }
         }
+    }
+
+    fn enqueue(&self, tenant: Option<TenantId>, job: Job) {
+        let owner = Owner { work: self.work, tenant, heavy: HeavyQuery::current() };
+        self.scheduler.change(|queue, now| {
+            queue.push(queue.ticket(now, rank(self.work, 0), tenant), Waiter::New(owner, job));
+        });
     }
 }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use futures::FutureExt;
 use koios_cluster::{ClusterView, EventLog};
 use koios_frontend::Frontend;
 use koios_model::{Clock, Labels, Reloadable};
@@ -227,8 +228,11 @@ impl ApiState {
         F: Future<Output: Send> + Send + 'static,
     {
         let why = "internal error while running the query. This is a bug; the log has the details";
+        // One type for all routes, so that the task is compiled once.
+        let work = work.map(|output| Box::new(output) as Box<dyn std::any::Any + Send>).boxed();
         let mut task = AbortOnDrop(koios_scheduler::spawn(&self.net, work));
-        (&mut task.0).await.map_err(|_| ApiError::internal(why))
+        let output = (&mut task.0).await.map_err(|_| ApiError::internal(why))?;
+        Ok(*output.downcast::<F::Output>().expect("BUG: a task returns the output of its future"))
     }
 
     /// `on_network` for a future that can fail.

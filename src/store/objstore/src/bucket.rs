@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use koios_model::{BlockId, failpoint};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
@@ -175,37 +176,44 @@ impl Bucket {
 
     /// Paths of all objects under `prefix`, with their sizes in bytes and the times of their last change, in
     /// milliseconds by the store's clock.
-    pub async fn objects(&self, prefix: &str) -> Result<Vec<(String, u64, i64)>, ObjstoreError> {
-        let path = self.locate(prefix).await?;
-        let all: Result<Vec<_>, _> = self.store()?.list(Some(&path)).try_collect().await;
-        let all = all.map_err(|e| ObjstoreError::store("list", &path, e))?;
-        let installation = self.installation();
-        let object = |m: ObjectMeta| {
-            let name = listed_name(installation.as_deref(), m.location.as_ref())?;
-            Some((name.into_owned(), m.size, m.last_modified.timestamp_millis()))
-        };
-        Ok(all.into_iter().filter_map(object).collect())
+    pub fn objects<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(String, u64, i64)>, ObjstoreError>> {
+        Box::pin(async move {
+            let path = self.locate(prefix).await?;
+            let all: Result<Vec<_>, _> = self.store()?.list(Some(&path)).try_collect().await;
+            let all = all.map_err(|e| ObjstoreError::store("list", &path, e))?;
+            let installation = self.installation();
+            let object = |m: ObjectMeta| {
+                let name = listed_name(installation.as_deref(), m.location.as_ref())?;
+                Some((name.into_owned(), m.size, m.last_modified.timestamp_millis()))
+            };
+            Ok(all.into_iter().filter_map(object).collect())
+        })
     }
 
     /// Reads a whole object.
     ///
     /// # Errors
     /// `NotFound`, `TooLarge`, or errors of the store.
-    pub async fn get(&self, path: &str) -> Result<Bytes, ObjstoreError> {
-        let _span = koios_telemetry::child_span!("bucket get", otel.kind = "client", path);
-        let path = self.locate(path).await?;
-        let store = &self.state.opened()?.store;
-        let found = store.get(&path).await.map_err(|e| ObjstoreError::store("get", &path, e))?;
-        let size = found.meta.size;
-        if size > WHOLE_BYTES_MAX {
-            return Err(ObjstoreError::TooLarge {
-                path: path.into(),
-                bytes: size,
-                bytes_max: WHOLE_BYTES_MAX,
-            });
-        }
-        let bytes = found.bytes().await.map_err(|e| ObjstoreError::store("get", &path, e))?;
-        whole(&path, bytes, size)
+    pub fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes, ObjstoreError>> {
+        Box::pin(async move {
+            let _span = koios_telemetry::child_span!("bucket get", otel.kind = "client", path);
+            let path = self.locate(path).await?;
+            let store = &self.state.opened()?.store;
+            let found = store.get(&path).await.map_err(|e| ObjstoreError::store("get", &path, e))?;
+            let size = found.meta.size;
+            if size > WHOLE_BYTES_MAX {
+                return Err(ObjstoreError::TooLarge {
+                    path: path.into(),
+                    bytes: size,
+                    bytes_max: WHOLE_BYTES_MAX,
+                });
+            }
+            let bytes = found.bytes().await.map_err(|e| ObjstoreError::store("get", &path, e))?;
+            whole(&path, bytes, size)
+        })
     }
 
     /// As `get`, but an object that does not exist is `None`.
@@ -242,21 +250,27 @@ impl Bucket {
     ///
     /// # Errors
     /// `Exists` when another writer was first. After any other error it is unknown whether the object was written.
-    pub async fn create_if_absent(&self, path: &str, bytes: Vec<u8>) -> Result<(), ObjstoreError> {
-        self.check_mounted()?;
-        failpoint::crash_point("bucket create");
-        for _ in 0..CREATES {
-            let Err(e) = self.put_if_absent(path, bytes.clone()).await else { return Ok(()) };
-            match self.get(path).await {
-                Ok(there) if there == bytes => return Ok(()),
-                Ok(_) => return Err(ObjstoreError::Exists(path.to_owned())),
-                // S3 answers concurrent writers with a conflict although neither has written.
-                Err(ObjstoreError::NotFound(_)) if matches!(e, ObjstoreError::Exists(_)) => {}
-                Err(_) => return Err(e),
+    pub fn create_if_absent<'a>(
+        &'a self,
+        path: &'a str,
+        bytes: Vec<u8>,
+    ) -> BoxFuture<'a, Result<(), ObjstoreError>> {
+        Box::pin(async move {
+            self.check_mounted()?;
+            failpoint::crash_point("bucket create");
+            for _ in 0..CREATES {
+                let Err(e) = self.put_if_absent(path, bytes.clone()).await else { return Ok(()) };
+                match self.get(path).await {
+                    Ok(there) if there == bytes => return Ok(()),
+                    Ok(_) => return Err(ObjstoreError::Exists(path.to_owned())),
+                    // S3 answers concurrent writers with a conflict although neither has written.
+                    Err(ObjstoreError::NotFound(_)) if matches!(e, ObjstoreError::Exists(_)) => {}
+                    Err(_) => return Err(e),
+                }
             }
-        }
-        let detail = "the object store reports that the object exists, but does not return it".to_owned();
-        Err(ObjstoreError::Store { op: "create", path: path.to_owned(), detail })
+            let detail = "the object store reports that the object exists, but does not return it".to_owned();
+            Err(ObjstoreError::Store { op: "create", path: path.to_owned(), detail })
+        })
     }
 
     /// As `create_if_absent`, but returns `false` if another writer was first.

@@ -10,6 +10,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use futures::future::BoxFuture;
 use koios_model::{BlockId, Labels};
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -189,16 +190,18 @@ impl Bucket {
         self.test_writes().await
     }
 
-    async fn open_store(&self, how: &ConnectOptions) -> Result<(), ObjstoreError> {
-        let Some(config) = &self.state.config else { return Ok(()) };
-        let is_new = how.may_create && self.state.known_id.is_empty();
-        if let Provider::Filesystem(dir) = &config.provider
-            && !is_new
-            && !dir.exists()
-        {
-            return Err(self.missing());
-        }
-        self.identify(prefixed_store(config, is_new).await?, how).await
+    fn open_store<'a>(&'a self, how: &'a ConnectOptions) -> BoxFuture<'a, Result<(), ObjstoreError>> {
+        Box::pin(async move {
+            let Some(config) = &self.state.config else { return Ok(()) };
+            let is_new = how.may_create && self.state.known_id.is_empty();
+            if let Provider::Filesystem(dir) = &config.provider
+                && !is_new
+                && !dir.exists()
+            {
+                return Err(self.missing());
+            }
+            self.identify(prefixed_store(config, is_new).await?, how).await
+        })
     }
 
     /// Reads or creates the identity in an open store, and uses the store if it is the right one.

@@ -144,17 +144,19 @@ impl<'a> Api<'a> {
     }
 
     /// The reply, whatever its status.
-    pub async fn send(&self, mut request: RequestBuilder) -> Result<Reply> {
-        let mut attempt = 0;
-        loop {
-            attempt += 1;
-            let copy = request.try_clone().filter(|_| attempt <= RETRIES);
-            let reply = self.send_once(request).await?;
-            let Some(copy) = copy.filter(|_| reply.is_throttled()) else { return Ok(reply) };
-            let seconds = reply.header("retry-after").parse().unwrap_or(attempt).min(RETRY_AFTER_MAX_S);
-            tokio::time::sleep(Duration::from_secs(seconds)).await;
-            request = copy;
-        }
+    pub fn send(&self, mut request: RequestBuilder) -> BoxFuture<'_, Result<Reply>> {
+        Box::pin(async move {
+            let mut attempt = 0;
+            loop {
+                attempt += 1;
+                let copy = request.try_clone().filter(|_| attempt <= RETRIES);
+                let reply = self.send_once(request).await?;
+                let Some(copy) = copy.filter(|_| reply.is_throttled()) else { return Ok(reply) };
+                let seconds = reply.header("retry-after").parse().unwrap_or(attempt).min(RETRY_AFTER_MAX_S);
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                request = copy;
+            }
+        })
     }
 
     async fn send_once(&self, request: RequestBuilder) -> Result<Reply> {

@@ -3,6 +3,7 @@
 //! A profile that the configuration names comes before the environment. No program is run, so profiles with
 //! `credential_process` or single sign-on are refused.
 
+use futures::future::BoxFuture;
 use koios_model::timestamp::parse_rfc3339;
 use reqwest::Method;
 use serde_json::Value;
@@ -60,10 +61,12 @@ impl Signer {
         region.map_err(|why| format!("no AWS region: set `region` ({why})").into())
     }
 
-    pub(super) async fn find_credentials(&self) -> Result<Expiring> {
-        let own = self.own_credentials().await?;
-        let Some(role) = option(&self.config.role_arn) else { return Ok(own) };
-        self.assume_role(&role, Proof::Credentials(own.0, self.config.external_id.clone())).await
+    pub(super) fn find_credentials(&self) -> BoxFuture<'_, Result<Expiring>> {
+        Box::pin(async move {
+            let own = self.own_credentials().await?;
+            let Some(role) = option(&self.config.role_arn) else { return Ok(own) };
+            self.assume_role(&role, Proof::Credentials(own.0, self.config.external_id.clone())).await
+        })
     }
 
     async fn own_credentials(&self) -> Result<Expiring> {
