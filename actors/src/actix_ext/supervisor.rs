@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use actix::{Actor, ArbiterHandle, AsyncContext, Context};
+use futures::FutureExt;
 use koios_runtime::{Instance, Tasks};
 use tokio::sync::{mpsc, watch};
 
@@ -47,7 +48,8 @@ impl Supervisor {
         let mut ended = launcher.launch(&instance);
         let restarts = Arc::new(AtomicU64::new(0));
         let counter = restarts.clone();
-        tasks.net().spawn(async move {
+        // Boxed, so that the task is compiled once for all actors.
+        tasks.net().spawn(FutureExt::boxed(async move {
             loop {
                 let (is_stopped, panic) = tokio::select! {
                     biased;
@@ -63,7 +65,7 @@ impl Supervisor {
                 instance.wait_before_restart(panic).await;
                 ended = launcher.launch(&instance);
             }
-        });
+        }));
         Self { stop, restarts }
     }
 
@@ -82,18 +84,14 @@ async fn until_stopped(mut stopped: watch::Receiver<bool>) {
     let _ = stopped.wait_for(|is_stopped| *is_stopped).await;
 }
 
-struct Launcher<A: Actor, F> {
+struct Launcher<A: Actor> {
     mailbox: Mailbox<A>,
     arbiter: ArbiterHandle,
-    factory: Arc<F>,
+    factory: Arc<dyn Fn(ExitGuard) -> A + Send + Sync>,
     stopped: watch::Receiver<bool>,
 }
 
-impl<A, F> Launcher<A, F>
-where
-    A: Actor<Context = Context<A>>,
-    F: Fn(ExitGuard) -> A + Send + Sync + 'static,
-{
+impl<A: Actor<Context = Context<A>>> Launcher<A> {
     /// Starts an actor behind the mailbox. The result gets a message when the actor ends.
     fn launch(&self, instance: &Instance) -> mpsc::Receiver<Option<String>> {
         let (on_end, ended) = mpsc::channel(1);
