@@ -71,6 +71,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("node", 11, &[]),
     ("simulator", 11, &[]),
     ("faulty-store", 11, &[]),
+    ("test-members", 11, &[]),
     ("testing", 11, &[]),
     ("cluster-tests", 12, &[]),
 ];
@@ -180,6 +181,7 @@ fn manifests() -> BTreeMap<String, Vec<String>> {
             "cluster-tests",
             "cluster-tests/faulty-store",
             "cluster-tests/simulator",
+            "cluster-tests/test-members",
             "cluster-tests/testing",
         ]
         .map(|d| root.join(d)),

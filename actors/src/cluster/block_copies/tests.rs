@@ -168,7 +168,7 @@ async fn parts_belong_into_their_block() {
 }
 
 fn member(name: &str, zone: &str) -> Arc<Member> {
-    Arc::new(koios_cluster::testing::member(name, zone, 1))
+    Arc::new(koios_test_members::member(name, zone, 1))
 }
 
 /// A placement on the `takers`, of which each node has its number as its name.

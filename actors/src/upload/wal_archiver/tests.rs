@@ -304,7 +304,7 @@ async fn a_node_that_fails_leaves_the_archive_to_its_peers() {
     assert_eq!((world.in_blocks().await, world.objects().await), ((0, 0), 1));
 
     std::fs::remove_file(in_the_way).unwrap();
-    let members = koios_cluster::testing::view_of("c", [koios_cluster::testing::member("b", "z", 1)]);
+    let members = koios_test_members::view_of("c", [koios_test_members::member("b", "z", 1)]);
     let members = Arc::new(members);
     let c = WalRecovery { view: Arc::new(move || members.clone()), ..world.recovery("c").await };
     scan(&world, &c, &mut RecoveryState::new(SILENCE_NS), 2 * SILENCE_NS).await.unwrap();

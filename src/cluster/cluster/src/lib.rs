@@ -15,7 +15,8 @@ pub mod gossip;
 pub mod join;
 pub mod ownership;
 pub mod state_file;
-pub mod testing;
+#[cfg(test)]
+mod testing;
 pub mod view;
 
 pub use error::{ClusterError, JoinProblem, ParseError};

@@ -1,4 +1,4 @@
-//! Members and views for the tests of this crate and of those above it.
+//! Members and views for the tests of this crate. Other crates get them from `koios_test_members`.
 
 use std::sync::Arc;
 

@@ -99,7 +99,7 @@ impl Suspicions {
 
 #[cfg(test)]
 mod tests {
-    use koios_cluster::testing::{member, view_of};
+    use koios_test_members::{member, view_of};
 
     use super::*;
 

@@ -173,7 +173,7 @@ impl NodeReports {
 
 #[cfg(test)]
 mod tests {
-    use koios_cluster::testing::{member, view_of};
+    use koios_test_members::{member, view_of};
 
     use super::*;
 

@@ -206,7 +206,7 @@ async fn reports_reach_twelve_nodes_with_two_calls_a_second_from_each() {
         (Arc::new(peers.with_handlers(&calls)), Member { name: format!("n{n}"), ..member })
     }));
     let _views = Vec::from_iter(nodes.iter().map(|(peers, me)| {
-        let view = koios_cluster::testing::view_of(&me.name, nodes.iter().map(|(_, m)| m.clone()));
+        let view = koios_test_members::view_of(&me.name, nodes.iter().map(|(_, m)| m.clone()));
         let (sender, views) = tokio::sync::watch::channel(Arc::new(view));
         koios_peer_calls::health_calls::start(&koios_runtime::Tasks::current(), peers.clone(), views);
         sender

@@ -150,9 +150,9 @@ impl WalOrigins {
 mod tests {
     use super::*;
     use koios_cluster::gossip::gossip_keys::TimeRange;
-    use koios_cluster::testing::{member, view_of};
     use koios_cluster::view::cluster_view::Liveness;
     use koios_cluster::view::removed_nodes::RemovedNode;
+    use koios_test_members::{member, view_of};
 
     const BORN: u64 = 5_000_000_000;
 

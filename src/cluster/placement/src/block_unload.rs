@@ -116,7 +116,7 @@ impl LeavingBlock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use koios_cluster::testing::member;
+    use koios_test_members::member;
 
     const S: u64 = 1_000_000_000;
 

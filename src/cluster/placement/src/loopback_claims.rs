@@ -131,7 +131,7 @@ impl LoopbackClaims {
 #[cfg(test)]
 mod tests {
     use koios_cluster::ConfigurationRecord;
-    use koios_cluster::testing::{member, view_of};
+    use koios_test_members::{member, view_of};
 
     use super::LoopbackUse::{AsWritten, Never, Undecided, WithAddress};
     use super::*;

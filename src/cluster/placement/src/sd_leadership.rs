@@ -152,7 +152,7 @@ impl SdLeadership {
 mod tests {
     use super::*;
     use koios_cluster::gossip::gossip_keys::NodeState;
-    use koios_cluster::testing::{member, view_of};
+    use koios_test_members::{member, view_of};
     use proptest::prelude::*;
 
     const S: u64 = 1_000_000_000;

@@ -42,7 +42,7 @@ pub fn tenant_shard(
 #[cfg(test)]
 mod tests {
     use koios_cluster::ownership::replica_placement::place_series;
-    use koios_cluster::testing::member;
+    use koios_test_members::member;
 
     use super::*;
 

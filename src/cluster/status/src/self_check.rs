@@ -107,7 +107,7 @@ async fn check(querier: &Querier, now_ms: i64, asks_all: bool) -> Option<Problem
 
 #[cfg(test)]
 mod tests {
-    use koios_cluster::testing::{member, view_of};
+    use koios_test_members::{member, view_of};
 
     use super::*;
 

@@ -7,14 +7,14 @@ use crate::StatusInput;
 
 /// A ready member on a bucket.
 pub fn member(name: &str, bucket: &str) -> Member {
-    let mut member = koios_cluster::testing::member(name, "z", 1);
+    let mut member = koios_test_members::member(name, "z", 1);
     member.record.bucket = bucket.into();
     member
 }
 
 /// A view of `me` over `members`.
 pub fn view(me: &str, members: Vec<Member>) -> ClusterView {
-    koios_cluster::testing::view_of(me, members)
+    koios_test_members::view_of(me, members)
 }
 
 /// An input in which all peers answer, nothing waits and nobody reports a problem.

@@ -13,7 +13,7 @@ use crate::{FragmentRequest, SelectParams};
 
 /// A ready member on a bucket.
 pub fn member(name: &str, bucket: &str) -> Member {
-    let mut member = koios_cluster::testing::member(name, "z", 1);
+    let mut member = koios_test_members::member(name, "z", 1);
     member.record.bucket = bucket.into();
     member
 }

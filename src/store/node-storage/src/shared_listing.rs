@@ -166,7 +166,7 @@ impl SharedListing {
 
 #[cfg(test)]
 mod tests {
-    use koios_cluster::testing::member;
+    use koios_test_members::member;
 
     use super::*;
 

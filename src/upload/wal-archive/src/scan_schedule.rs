@@ -124,9 +124,9 @@ impl ScanSchedule {
 
 #[cfg(test)]
 mod tests {
-    use koios_cluster::testing::{member, view_of};
     use koios_cluster::{Liveness, Member};
     use koios_placement::wal_recovery::SILENCE_NS;
+    use koios_test_members::{member, view_of};
 
     use super::*;
 

@@ -4,7 +4,7 @@ use super::*;
 use koios_cluster::ownership::replica_placement::{
     QuorumUnavailable, place_series, quorum, replication_factor,
 };
-use koios_cluster::testing::member;
+use koios_test_members::member;
 use proptest::prelude::*;
 
 fn ring(zones: &[&str]) -> Vec<Arc<Member>> {

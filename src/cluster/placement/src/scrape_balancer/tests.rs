@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::scrape_handover::{HandoverAction, HandoverTarget, ScrapeHandover};
-use koios_cluster::testing::{member, view_of};
+use koios_test_members::{member, view_of};
 use proptest::prelude::*;
 
 const S: u64 = 1_000_000_000;

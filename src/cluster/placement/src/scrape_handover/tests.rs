@@ -2,8 +2,8 @@
 
 use super::*;
 use koios_cluster::gossip::gossip_keys::NodeState;
-use koios_cluster::testing::{member, view_of};
 use koios_cluster::view::known_targets::{KnownTargets, TargetKeys};
+use koios_test_members::{member, view_of};
 use proptest::prelude::*;
 
 const S: u64 = 1_000_000_000;

@@ -229,7 +229,7 @@ proptest! {
 
 #[test]
 fn who_has_left_or_is_back_needs_no_vote() {
-    use koios_cluster::testing::member;
+    use koios_test_members::member;
     let view_of = |change: &dyn Fn(&mut Member)| {
         let mut m = member("a", "z", 1);
         m.generation = 5;
@@ -272,12 +272,12 @@ fn an_older_version_has_no_vote() {
 fn only_the_first_of_those_that_wait_asks_again() {
     let is_behind = |me: &str, waiting: &[&str]| {
         let members = ["a", "b", "c"].map(|name| {
-            let mut member = koios_cluster::testing::member(name, "z", 1);
+            let mut member = koios_test_members::member(name, "z", 1);
             member.record.departure =
                 if waiting.contains(&name) { Departure::Waits } else { Departure::Stays };
             member
         });
-        is_behind_another(&koios_cluster::testing::view_of(me, members))
+        is_behind_another(&koios_test_members::view_of(me, members))
     };
     assert!(!is_behind("a", &["a", "b"]) && is_behind("b", &["a", "b"]));
     assert!(!is_behind("b", &["b"]));

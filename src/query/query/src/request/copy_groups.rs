@@ -143,7 +143,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use koios_cluster::ownership::replica_placement::place_series;
-    use koios_cluster::testing::member;
+    use koios_test_members::member;
 
     use super::*;
 

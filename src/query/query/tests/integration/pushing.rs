@@ -244,7 +244,7 @@ async fn copies_that_differ_in_any_way_are_read_once_also_without_a_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn five_nodes_read_each_series_once_also_where_the_ring_has_not_put_it() {
-    let node = |name: &str| Arc::new(koios_cluster::testing::member(name, "z", 1));
+    let node = |name: &str| Arc::new(koios_test_members::member(name, "z", 1));
     let ring = ["a", "b", "c", "d", "e"].map(node);
     for odd in [u64::MAX, 40, 2] {
         let head = |at: u64| {

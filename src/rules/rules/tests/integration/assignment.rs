@@ -100,7 +100,7 @@ fn groups_are_shared_with_an_earlier_version_and_taken_over_from_it() {
 
 #[test]
 fn owners_follow_each_change_between_two_assignments() {
-    use koios_cluster::testing::{member, view_of};
+    use koios_test_members::{member, view_of};
 
     const SECOND_NS: u64 = 1_000_000_000;
     let (old, new) = (groups(&[["/a", "old"]], 1), groups(&[["/a", "new"]], 2));

@@ -382,7 +382,7 @@ pub fn want(hours: i64) -> SelectParams {
 
 /// A ready member on the bucket `B`.
 pub fn member(name: &str, zone: &str, rpc: SocketAddr) -> Member {
-    let mut member = koios_cluster::testing::member(name, zone, 1);
+    let mut member = koios_test_members::member(name, zone, 1);
     (member.record.bucket, member.record.rpc) = ("B".into(), rpc);
     member
 }
