@@ -55,7 +55,11 @@ impl<T> TemporaryCredentials<T> {
 }
 
 fn is_refusal(why: &ApiError) -> bool {
-    matches!(why, ApiError::Status { status, .. } if matches!(status.as_u16(), 400..=404))
+    match why {
+        ApiError::At { source, .. } => is_refusal(source),
+        ApiError::Status { status, .. } => matches!(status.as_u16(), 400..=404),
+        _ => false,
+    }
 }
 
 impl<T> std::fmt::Debug for TemporaryCredentials<T> {

@@ -69,8 +69,10 @@ async fn an_external_account_of_gcs_exchanges_its_token() {
     assert!(server.last("/token").body.ends_with("&subject_token_type=jwt&subject_token=of-file"));
     assert_eq!(server.last("PUT").header("authorization"), "Bearer federated");
     std::fs::write(&file, "expired").unwrap();
+    let logins = server.all("/token").len();
     let why = bucket.put("x", "").await.unwrap_err().to_string();
     assert!(why.contains("invalid_grant") && !why.contains("expired"), "{why}");
+    assert_eq!(server.all("/token").len(), logins + 1, "a refused login is not repeated");
 
     let format = json!({"type": "json", "subject_token_field_name": "id"});
     let mut other = account(json!({"url": url("subject"), "headers": {"x-kind": "k"}, "format": format}));
