@@ -61,7 +61,8 @@ impl EscapingScheme {
         Self::CHOICES.iter().find(|(_, v)| *v == self).map_or("allow-utf-8", |(w, _)| w)
     }
 
-    pub(crate) const CHOICES: &[(&str, Self)] = &[
+    /// All schemes with their names.
+    pub const CHOICES: &[(&str, Self)] = &[
         ("allow-utf-8", Self::AllowUtf8),
         ("underscores", Self::Underscores),
         ("dots", Self::Dots),

@@ -5,33 +5,18 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use koios_config::EscapingScheme as Escaping;
+
 /// An exposition format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
-    #[default]
     Text,
     OpenMetrics,
     Protobuf,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Escaping {
-    AllowUtf8,
-    #[default]
-    Underscores,
-    Dots,
-    Values,
-}
-
-const ESCAPINGS: [(&str, Escaping); 4] = [
-    ("allow-utf-8", Escaping::AllowUtf8),
-    ("underscores", Escaping::Underscores),
-    ("dots", Escaping::Dots),
-    ("values", Escaping::Values),
-];
-
 /// A format and its escaping of names.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpositionOptions {
     pub(super) format: Format,
     escaping: Escaping,
@@ -47,8 +32,7 @@ impl ExpositionOptions {
                 "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited"
             }
         };
-        let escaping = ESCAPINGS.iter().find(|(_, e)| *e == self.escaping).map_or("", |(name, _)| name);
-        format!("{media}; escaping={escaping}")
+        format!("{media}; escaping={}", self.escaping.as_str())
     }
 
     /// A name as the client wants it. As in Prometheus, valid legacy names stay as they are in every scheme.
@@ -98,7 +82,7 @@ pub fn negotiate(accept: &str) -> ExpositionOptions {
             _ => continue,
         };
         let escaping =
-            ESCAPINGS.iter().find(|(name, _)| parameter("escaping") == Some(name)).map(|(_, e)| *e);
+            Escaping::CHOICES.iter().find(|(name, _)| parameter("escaping") == Some(name)).map(|(_, e)| *e);
         any_escaping = any_escaping.or(escaping);
         let q = parameter("q").map_or(1.0, |q| q.parse().unwrap_or(0.0));
         if q > best.0 {
@@ -108,7 +92,7 @@ pub fn negotiate(accept: &str) -> ExpositionOptions {
     let (_, format, escaping) = best;
     // Prometheus states its scheme only beside the text formats. Its names must not depend on the format.
     let escaping = escaping.or(any_escaping.filter(|_| format == Format::Protobuf));
-    ExpositionOptions { format, escaping: escaping.unwrap_or_default() }
+    ExpositionOptions { format, escaping: escaping.unwrap_or(Escaping::Underscores) }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use actix_web::{FromRequest, HttpRequest};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use koios_model::duration::parse_duration;
-use koios_model::format::parse_go_float;
+use koios_model::format::{go_quote, parse_go_float};
 use koios_model::timestamp::parse_time;
 use koios_model::{METRIC_NAME, Matcher};
 use koios_promql::is_quick_to_parse;
@@ -107,15 +107,9 @@ impl Params {
     /// # Errors
     /// `bad_data` with Prometheus' message.
     pub fn time(&self, name: &str, default: Option<i64>) -> Result<i64, ApiError> {
-        match (self.first(name), default) {
-            (None, Some(t)) => Ok(t),
-            (text, _) => {
-                let text = text.unwrap_or("");
-                read_time(text).ok_or_else(|| {
-                    invalid(name, &format!("cannot parse {} to a valid timestamp", quoted(text)))
-                })
-            }
-        }
+        let text = self.first(name);
+        let why = || format!("cannot parse {} to a valid timestamp", go_quote(text.unwrap_or("")));
+        text.map_or(default, read_time).ok_or_else(|| invalid(name, &why()))
     }
 
     /// A time in milliseconds that may be left out. Prometheus has a different error message for these.
@@ -123,16 +117,9 @@ impl Params {
     /// # Errors
     /// `bad_data` with Prometheus' message.
     pub fn metadata_time(&self, name: &str, default: i64) -> Result<i64, ApiError> {
-        match self.first(name) {
-            None => Ok(default),
-            Some(text) => read_time(text).ok_or_else(|| {
-                let why = format!(
-                    "invalid time value for '{name}': cannot parse {} to a valid timestamp",
-                    quoted(text)
-                );
-                invalid(name, &why)
-            }),
-        }
+        let Some(text) = self.first(name) else { return Ok(default) };
+        let why = || format!("cannot parse {} to a valid timestamp", go_quote(text));
+        read_time(text).ok_or_else(|| invalid(name, &format!("invalid time value for '{name}': {}", why())))
     }
 
     /// A duration in milliseconds, given as float seconds or as a Prometheus duration.
@@ -143,7 +130,7 @@ impl Params {
         let Some(text) = self.first(name) else { return Ok(None) };
         read_duration(text)
             .map(Some)
-            .ok_or_else(|| invalid(name, &format!("cannot parse {} to a valid duration", quoted(text))))
+            .ok_or_else(|| invalid(name, &format!("cannot parse {} to a valid duration", go_quote(text))))
     }
 
     /// `limit`, a whole number. 0 means no limit.
@@ -156,7 +143,7 @@ impl Params {
             Ok(n) if n >= 0 => Ok(n as usize),
             Ok(_) => Err(invalid("limit", "limit must be non-negative")),
             Err(_) => {
-                Err(invalid("limit", &format!("strconv.Atoi: parsing {}: invalid syntax", quoted(text))))
+                Err(invalid("limit", &format!("strconv.Atoi: parsing {}: invalid syntax", go_quote(text))))
             }
         }
     }
@@ -250,7 +237,7 @@ const MATCH_MATCHES_ALL: &str = "match[] must contain at least one non-empty mat
 
 /// The error `invalid parameter "x": …`.
 pub fn invalid(name: &str, why: &str) -> ApiError {
-    ApiError::bad_data(format!("invalid parameter {}: {why}", quoted(name)))
+    ApiError::bad_data(format!("invalid parameter {}: {why}", go_quote(name)))
 }
 
 /// A boolean in one of the spellings that Go accepts, or Go's error message.
@@ -258,7 +245,7 @@ pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        other => Err(format!("strconv.ParseBool: parsing {}: invalid syntax", quoted(other))),
+        other => Err(format!("strconv.ParseBool: parsing {}: invalid syntax", go_quote(other))),
     }
 }
 
@@ -270,10 +257,6 @@ pub(crate) fn with_non_empty_matcher(selector: &str, present: &str) -> Option<St
     }
     let widened = selector.replacen('{', &format!("{{{present}!=\"\","), 1);
     (!koios_promql::parse_selector(&widened).is_ok_and(|matchers| matchers.len() == 1)).then_some(widened)
-}
-
-fn quoted(text: &str) -> String {
-    koios_model::format::go_quote(text)
 }
 
 fn read_time(text: &str) -> Option<i64> {
@@ -398,7 +381,7 @@ impl BodyKind {
                 let known = "application/x-www-form-urlencoded or multipart/form-data";
                 Err(ApiError::bad_data(format!(
                     "the body has the content type {}; send {known}",
-                    quoted(&kind)
+                    go_quote(&kind)
                 )))
             }
             BodyKind::Other(_) | BodyKind::Ignored => Ok(()),
@@ -449,7 +432,7 @@ fn decode(text: &[u8]) -> Result<String, String> {
             b'%' => {
                 let hex = text.get(at + 1..at + 3).and_then(|h| std::str::from_utf8(h).ok());
                 let byte = hex.and_then(|h| u8::from_str_radix(h, 16).ok());
-                let shown = || quoted(&String::from_utf8_lossy(&text[at..text.len().min(at + 3)]));
+                let shown = || go_quote(&String::from_utf8_lossy(&text[at..text.len().min(at + 3)]));
                 out.push(byte.ok_or_else(|| format!("invalid URL escape {}", shown()))?);
                 at += 2;
             }

@@ -7,7 +7,7 @@ use actix_web::{HttpResponse, HttpResponseBuilder, ResponseError};
 use koios_model::{ErrorCode, HasErrorCode};
 use koios_query::{MissingRange, QueryError};
 
-use super::json::push_string;
+use super::json::{push_list, push_string};
 
 /// Maximum number of warnings, and of infos, in a response.
 pub const NOTES_MAX: usize = 10;
@@ -164,14 +164,8 @@ fn push_notes(body: &mut String, key: &str, one: &str, mut notes: Vec<String>) {
         notes.truncate(NOTES_MAX);
         notes.push(format!("{omitted} more {one} annotations omitted"));
     }
-    body.push_str(&format!(",\"{key}\":["));
-    for (i, note) in notes.iter().enumerate() {
-        if i > 0 {
-            body.push(',');
-        }
-        push_string(body, note);
-    }
-    body.push(']');
+    body.push_str(&format!(",\"{key}\":"));
+    push_list(body, notes.iter().map(String::as_str), push_string);
 }
 
 #[cfg(test)]
