@@ -1,12 +1,13 @@
 //! ActiveQueryTracker: limits how many queries run at the same time.
 //!
-//! Messages: `AdmitQuery` and `ReleaseQuery`. A query gets a slot at once, or when `fair_queue` says that it is
-//! next. A waiting query whose caller is gone is skipped. The actor does not run queries itself. Bound: 512
-//! messages. After a panic it starts with all slots free and ignores releases of slots that the previous actor gave out.
+//! Messages: `AdmitQuery` and `ReleaseQuery`. While nobody waits, a query takes and frees its slot without them, because
+//! they cost more than a small query. Otherwise it gets a slot when `fair_queue` says that it is next. A waiting query
+//! whose caller is gone is skipped. Bound: 512 messages. After a panic the actor starts with all slots free, and
+//! releases of earlier slots are ignored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message};
@@ -16,6 +17,7 @@ use koios_query::{QueryAdmission, QueryError, QueryPermit};
 use koios_runtime::AskError;
 use koios_scheduler::QueryClass;
 use koios_scheduler::fair_queue::FairQueue;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
@@ -28,26 +30,65 @@ static NEXT_SLOT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// The actor; see the module documentation.
 pub struct ActiveQueryTracker {
+    slots: QuerySlots,
+    _exit_guard: ExitGuard,
+}
+
+/// The slots of a tracker, and its mailbox.
+#[derive(Clone)]
+pub struct QuerySlots {
+    table: Arc<Mutex<SlotTable>>,
+    mailbox: Mailbox<ActiveQueryTracker>,
+}
+
+struct SlotTable {
     active: BTreeMap<u64, QueryClass>,
     queue: FairQueue<oneshot::Sender<RunningQuerySlot>>,
-    mailbox: Mailbox<ActiveQueryTracker>,
-    _exit_guard: ExitGuard,
+}
+
+impl SlotTable {
+    fn occupy(&mut self, class: QueryClass) -> u64 {
+        let id = NEXT_SLOT_ID.fetch_add(1, Ordering::Relaxed);
+        self.active.insert(id, class);
+        id
+    }
+
+    fn release(&mut self, id: u64) {
+        if let Some(class) = self.active.remove(&id) {
+            self.queue.release(&class);
+        }
+    }
+}
+
+impl QuerySlots {
+    /// A slot, if one is free and nobody waits.
+    fn try_take(&self, class: QueryClass) -> Option<RunningQuerySlot> {
+        let mut table = self.table.lock();
+        table
+            .queue
+            .try_start(&class)
+            .then(|| RunningQuerySlot { id: table.occupy(class), slots: self.clone() })
+    }
 }
 
 /// The right to run one query. Dropping it frees the slot.
 struct RunningQuerySlot {
     id: u64,
-    mailbox: Mailbox<ActiveQueryTracker>,
+    slots: QuerySlots,
 }
 
 impl Drop for RunningQuerySlot {
     fn drop(&mut self) {
-        if self.mailbox.send(ReleaseQuery(self.id)).is_err() {
-            // The mailbox is full of admissions, but the slot must be released nevertheless.
-            let (mailbox, id) = (self.mailbox.clone(), self.id);
+        let mut table = self.slots.table.lock();
+        table.release(self.id);
+        let has_waiting = table.queue.has_waiting();
+        drop(table);
+        if has_waiting && self.slots.mailbox.send(ReleaseQuery).is_err() {
+            // The mailbox is full of admissions, but the slot must be given out nevertheless.
+            let mailbox = self.slots.mailbox.clone();
             if let Ok(handle) = tokio::runtime::Handle::try_current() {
                 handle.spawn(async move {
-                    let _ = mailbox.ask(ReleaseQuery(id), Duration::from_secs(60)).await;
+                    let _ = mailbox.ask(ReleaseQuery, Duration::from_secs(60)).await;
                 });
             }
         }
@@ -56,25 +97,31 @@ impl Drop for RunningQuerySlot {
 
 impl ActiveQueryTracker {
     /// Starts a tracker with this number of slots.
-    pub fn start(runtime: &NodeRuntime, slots: usize) -> Mailbox<Self> {
+    pub fn start(runtime: &NodeRuntime, count: usize) -> QuerySlots {
+        let all_free = move || SlotTable { active: BTreeMap::new(), queue: FairQueue::new(count) };
         let mailbox = Mailbox::new("active-query-tracker", BOUND);
-        let own = mailbox.clone();
-        runtime.start_actor(&mailbox, "control", move |exit_guard| Self {
-            active: BTreeMap::new(),
-            queue: FairQueue::new(slots),
-            mailbox: own.clone(),
-            _exit_guard: exit_guard,
+        let slots = QuerySlots { table: Arc::new(Mutex::new(all_free())), mailbox };
+        let own = slots.clone();
+        // Slots may be taken before the first actor runs.
+        let is_restart = Arc::new(AtomicBool::new(false));
+        runtime.start_actor(&slots.mailbox, "control", move |exit_guard| {
+            if is_restart.swap(true, Ordering::Relaxed) {
+                *own.table.lock() = all_free();
+            }
+            Self { slots: own.clone(), _exit_guard: exit_guard }
         });
-        mailbox
+        slots
     }
 
-    fn start_queries(&mut self) {
-        self.queue.retain(|reply| !reply.is_closed());
-        while let Some((class, reply)) = self.queue.pop() {
-            let id = NEXT_SLOT_ID.fetch_add(1, Ordering::Relaxed);
-            self.active.insert(id, class);
+    fn start_queries(&self) {
+        self.slots.table.lock().queue.retain(|reply| !reply.is_closed());
+        loop {
+            let mut table = self.slots.table.lock();
+            let Some((class, reply)) = table.queue.pop() else { return };
+            let id = table.occupy(class);
+            drop(table);
             // If the caller is gone, the slot is released when the value that could not be sent is dropped.
-            let _ = reply.send(RunningQuerySlot { id, mailbox: self.mailbox.clone() });
+            let _ = reply.send(RunningQuerySlot { id, slots: self.slots.clone() });
         }
     }
 }
@@ -96,29 +143,27 @@ impl Handler<BoundedMessage<AdmitQuery>> for ActiveQueryTracker {
 
     fn handle(&mut self, m: BoundedMessage<AdmitQuery>, _: &mut Context<Self>) -> Self::Result {
         let (reply, waiting) = oneshot::channel();
-        let has_room = self.queue.push(m.body.0, reply);
+        let has_room = self.slots.table.lock().queue.push(m.body.0, reply);
         self.start_queries();
         actix::MessageResult(has_room.then_some(PendingAdmission(waiting)))
     }
 }
 
+/// Says that a slot has become free.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct ReleaseQuery(u64);
+struct ReleaseQuery;
 
 impl Handler<BoundedMessage<ReleaseQuery>> for ActiveQueryTracker {
     type Result = ();
 
-    fn handle(&mut self, m: BoundedMessage<ReleaseQuery>, _: &mut Context<Self>) {
-        if let Some(class) = self.active.remove(&m.body.0) {
-            self.queue.release(&class);
-            self.start_queries();
-        }
+    fn handle(&mut self, _: BoundedMessage<ReleaseQuery>, _: &mut Context<Self>) {
+        self.start_queries();
     }
 }
 
 /// Implements the admission trait of the query crate with the tracker.
-pub struct TrackerAdmission(pub Mailbox<ActiveQueryTracker>, pub Arc<EngineMetrics>);
+pub struct TrackerAdmission(pub QuerySlots, pub Arc<EngineMetrics>);
 
 #[async_trait]
 impl QueryAdmission for TrackerAdmission {
@@ -131,7 +176,10 @@ impl QueryAdmission for TrackerAdmission {
             )
         };
         let slot = async {
-            match self.0.ask(AdmitQuery(class), timeout).await {
+            if let Some(slot) = self.0.try_take(class) {
+                return Ok(slot);
+            }
+            match self.0.mailbox.ask(AdmitQuery(class), timeout).await {
                 Ok(Some(waiting)) => {
                     waiting.0.await.map_err(|_| overloaded("the query queue is restarting. Try again"))
                 }

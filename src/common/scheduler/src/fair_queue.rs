@@ -68,35 +68,57 @@ impl<T> FairQueue<T> {
         self.waiting.retain(|(_, query)| is_wanted(query));
     }
 
+    /// Whether any query waits.
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Gives a query its slot until `release`, if it may run and no other waits.
+    pub fn try_start(&mut self, class: &QueryClass) -> bool {
+        let may_start = !self.has_waiting() && self.rank(class).is_some();
+        if may_start {
+            self.start(class);
+        }
+        may_start
+    }
+
+    /// The query with the lowest rank is next. `None` if it may not run now.
+    fn rank(&self, class: &QueryClass) -> Option<(usize, u64, usize, u64)> {
+        let [all, tenant, caller] =
+            users(class).map(|user| self.uses.get(&user).copied().unwrap_or_default());
+        let share = self.slots - self.slots / 4;
+        let may_run = all.running < self.slots
+            && class.tenant_max.is_none_or(|most| tenant.running < most.min(share))
+            && class.heavy_max.is_none_or(|most| caller.heavy < most && all.heavy < share);
+        may_run.then_some((tenant.running, tenant.last_start, caller.running, caller.last_start))
+    }
+
     /// The next query that may run. It has its slot until `release`.
     pub fn pop(&mut self) -> Option<(QueryClass, T)> {
-        let of = |user: SlotUser| self.uses.get(&user).copied().unwrap_or_default();
-        if of((None, None)).running >= self.slots {
+        if self.uses.get(&(None, None)).is_some_and(|all| all.running >= self.slots) {
             return None;
         }
-        let (mut previous, share) = (None, self.slots - self.slots / 4);
+        let mut previous = None;
         // Of equal neighbours only the first can be next.
         let firsts = self
             .waiting
             .iter()
             .enumerate()
             .filter(|(_, (class, _))| previous.replace(*class) != Some(*class));
-        let ranks = firsts.filter_map(|(at, (class, _))| {
-            let [all, tenant, caller] = users(class).map(of);
-            let may_run = class.tenant_max.is_none_or(|most| tenant.running < most.min(share))
-                && class.heavy_max.is_none_or(|most| caller.heavy < most && all.heavy < share);
-            may_run.then_some((tenant.running, tenant.last_start, caller.running, caller.last_start, at))
-        });
-        let (.., at) = ranks.min()?;
+        let (_, at) = firsts.filter_map(|(at, (class, _))| Some((self.rank(class)?, at))).min()?;
         let (class, query) = self.waiting.remove(at)?;
+        self.start(&class);
+        Some((class, query))
+    }
+
+    fn start(&mut self, class: &QueryClass) {
         self.starts += 1;
-        for user in users(&class) {
+        for user in users(class) {
             let used = self.uses.entry(user).or_default();
             used.running += 1;
             used.heavy += usize::from(class.heavy_max.is_some());
             used.last_start = self.starts;
         }
-        Some((class, query))
     }
 
     /// Frees the slot of a query.
@@ -116,6 +138,18 @@ impl<T> FairQueue<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_query_starts_at_once_only_with_a_free_slot_and_nobody_before_it() {
+        let mut queue = FairQueue::new(1);
+        let any = QueryClass::default();
+        assert!(queue.try_start(&any));
+        assert!(!queue.try_start(&any));
+        assert!(queue.push(any, 7));
+        queue.release(&any);
+        assert!(!queue.try_start(&any));
+        assert_eq!(queue.pop(), Some((any, 7)));
+    }
 
     fn class(tenant: u64, caller: u64) -> QueryClass {
         QueryClass { tenant, caller, ..QueryClass::default() }

@@ -178,7 +178,7 @@ impl QueryComponents {
         let local = self.local_querier(settings, components);
         let peers = Arc::new(self.peer_clients(settings).with_handlers(&components.cluster.calls));
         health_calls::start(&self.runtime.tasks, peers.clone(), gossip.subscribe());
-        let mailbox = ActiveQueryTracker::start(&self.runtime, settings.query_concurrency);
+        let slots = ActiveQueryTracker::start(&self.runtime, settings.query_concurrency);
         let k = &settings.config.koios;
         let limit = |flag: Option<u64>, configured| flag.filter(|n| *n > 0).unwrap_or(configured);
         let limits = QuerierLimits {
@@ -215,7 +215,7 @@ impl QueryComponents {
             hedger: Arc::new(Hedger::new(self.runtime.clock.clone(), k.query.hedging)),
             endpoints: self.endpoints.clone(),
         };
-        let admission = Arc::new(TrackerAdmission(mailbox, self.metrics.clone()));
+        let admission = Arc::new(TrackerAdmission(slots, self.metrics.clone()));
         let querier = Arc::new(
             Querier::new(coordinator, gossip.subscribe(), admission, clock.clone(), limits)
                 .with_tenancy(settings.tenancy.clone()),

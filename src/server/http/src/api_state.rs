@@ -3,6 +3,7 @@
 //! `NodeApi` is the interface to the node for everything except queries. Queries run on the network runtime,
 //! because the gRPC channels belong to it. A query is canceled when its client disconnects.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -227,11 +228,10 @@ impl ApiState {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let why = "internal error while running the query. This is a bug; the log has the details";
         // One type for all routes, so that the task is compiled once.
         let work = work.map(|output| Box::new(output) as Box<dyn std::any::Any + Send>).boxed();
         let mut task = AbortOnDrop(koios_scheduler::spawn(&self.net, work));
-        let output = (&mut task.0).await.map_err(|_| ApiError::internal(why))?;
+        let output = (&mut task.0).await.map_err(|_| ApiError::internal(PANICKED))?;
         Ok(*output.downcast::<F::Output>().expect("BUG: a task returns the output of its future"))
     }
 
@@ -245,7 +245,24 @@ impl ApiState {
     ) -> Result<T, ApiError> {
         self.on_network(work).await?.map_err(Into::into)
     }
+
+    /// `run_on_network` for a query. Without peers a small one never waits, so it changes its thread only when it does.
+    pub(crate) async fn run_query<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, koios_query::QueryError>> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let mut work = Box::pin(work);
+        if self.querier.view().members.len() == 1 && !koios_scheduler::gives_way() {
+            let _entered = self.net.enter();
+            if let Some(result) = AssertUnwindSafe(&mut work).catch_unwind().now_or_never() {
+                return result.map_err(|_| ApiError::internal(PANICKED))?.map_err(Into::into);
+            }
+        }
+        self.run_on_network(work).await
+    }
 }
+
+const PANICKED: &str = "internal error while running the query. This is a bug; the log has the details";
 
 struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
 

@@ -82,8 +82,9 @@ impl QueryRecord<'_> {
         work: impl Future<Output = Result<T, QueryError>>,
     ) -> Result<T, QueryError> {
         let result = tokio::select! {
+            biased;
             result = work => result,
-            () = self.query.stop.notified() => Err(EvalError::Canceled.into()),
+            () = self.frontend.running.watch(&self.query) => Err(EvalError::Canceled.into()),
         };
         self.error = result.as_ref().err().map(QueryError::to_string);
         result

@@ -1,7 +1,8 @@
 //! The queries that wait or run on this node, in memory and in the file `queries.active`.
 //!
 //! The file is a JSON list as in Prometheus. A thread of its own writes it, so that a disk that hangs delays no query. It
-//! is at most `PAUSE` behind, and is not synced: it is for a process that dies, not for a machine.
+//! has the queries that are older than `PAUSE`, so that a small one wakes no thread, and is at most as much behind. It is not
+//! synced: it is for a process that dies, not for a machine.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -51,6 +52,7 @@ pub(crate) struct RunningQuery {
     pub started_ns: u64,
     pub trace: QueryTrace,
     pub is_waiting: AtomicBool,
+    is_in_file: AtomicBool,
     pub stop: Notify,
 }
 
@@ -105,7 +107,8 @@ impl RunningQueries {
 
     fn file_text(&self) -> String {
         let entry = |q: Arc<RunningQuery>| json!({ "query": shortened(&q.text, 1000), "timestamp_sec": q.started_ms / 1000, "caller": q.caller.name() });
-        Value::from_iter(self.oldest(WRITTEN_MAX).into_iter().map(entry)).to_string()
+        let queries = self.oldest(WRITTEN_MAX).into_iter().filter(|q| q.is_in_file.load(Ordering::Relaxed));
+        Value::from_iter(queries.map(entry)).to_string()
     }
 
     pub fn add(
@@ -126,16 +129,27 @@ impl RunningQueries {
             started_ns: clock.mono_ns(),
             trace: QueryTrace::default(),
             is_waiting: matches!(kind, QueryKind::Instant | QueryKind::Range).into(),
+            is_in_file: false.into(),
             stop: Notify::new(),
         });
         self.queries.lock().insert(query.id, query.clone());
-        self.changed.send_replace(());
         query
+    }
+
+    /// Waits until somebody stops the query, and has it written to the file if it takes long enough.
+    pub async fn watch(&self, query: &RunningQuery) {
+        if tokio::time::timeout(PAUSE, query.stop.notified()).await.is_err() {
+            query.is_in_file.store(true, Ordering::Relaxed);
+            self.changed.send_replace(());
+            query.stop.notified().await;
+        }
     }
 
     pub fn remove(&self, query: &RunningQuery) {
         self.queries.lock().remove(&query.id);
-        self.changed.send_replace(());
+        if query.is_in_file.load(Ordering::Relaxed) {
+            self.changed.send_replace(());
+        }
     }
 
     pub fn stop(&self, id: &str, even_rules: bool) -> StopOutcome {

@@ -92,6 +92,7 @@ impl<T: Send> FanOut<'_, '_, T> {
                 break;
             }
             tokio::select! {
+                biased;
                 next = answers.next() => match next {
                     Some((i, more)) => {
                         waiting.remove(&i);
@@ -100,7 +101,7 @@ impl<T: Send> FanOut<'_, '_, T> {
                     None => break,
                 },
                 () = &mut enough, if !over => over = true,
-                () = &mut long, if !long_over => long_over = true,
+                () = &mut long, if over && !long_over => long_over = true,
             }
         }
         drop(answers);
@@ -149,7 +150,7 @@ impl<T: Send> FanOut<'_, '_, T> {
         others: &(dyn Fn(&Member, &FragmentRequest) -> FragmentRequests + Sync),
     ) -> Vec<FragmentReply<T>> {
         if node.name == self.me {
-            let answer = self.send_patiently(node.clone(), scope.clone()).await;
+            let answer = self.send_patiently(&node, &scope).await;
             return vec![(node, scope, answer)];
         }
         self.hedger.record_sent();
@@ -170,7 +171,7 @@ impl<T: Send> FanOut<'_, '_, T> {
                 return vec![(node, scope, answer)];
             }
             if !others.is_empty() {
-                return self.race(node, scope, first, others).await;
+                return Box::pin(self.race(node, scope, first, others)).await;
             }
         }
         let answer = first.await;
@@ -218,22 +219,22 @@ impl<T: Send> FanOut<'_, '_, T> {
         scope: FragmentRequest,
     ) -> FragmentResult<T> {
         let begun = self.hedger.now_us();
-        let name = node.name.clone();
+        let name = node.name.as_str();
         let span = koios_telemetry::child_span!(
             "fragment",
             peer = name,
             head = scope.own,
             blocks = scope.blocks.len() as i64
         );
-        let answer = self.send_patiently(node, scope).instrument(span).await;
+        let answer = self.send_patiently(&node, &scope).instrument(span).await;
         if answer.is_ok() {
-            self.hedger.record_latency(&name, class, begun);
+            self.hedger.record_latency(name, class, begun);
         }
         answer
     }
 
     /// Repeats a request for a head while its node is overloaded: no other node can answer it.
-    async fn send_patiently(&self, node: Arc<Member>, scope: FragmentRequest) -> FragmentResult<T> {
+    async fn send_patiently(&self, node: &Arc<Member>, scope: &FragmentRequest) -> FragmentResult<T> {
         let mut pause = RETRY_PAUSE;
         loop {
             let answer = (self.send_fragment)(node.clone(), scope.clone()).await;

@@ -67,7 +67,7 @@ pub(super) async fn run(
 ) -> Result<HttpResponse, ApiError> {
     let (frontend, stats) = (state.frontend.clone(), query_stats::stats_param(params));
     caller.wants_stats = stats != StatsParam::No;
-    let answer = state.run_on_network(async move { frontend.query(request, caller).await }).await?;
+    let answer = state.run_query(async move { frontend.query(request, caller).await }).await?;
     let sources =
         if params.first("stats") == Some("all") { query_stats::sources(&answer) } else { String::new() };
     let QueryResponse { mut output, gaps, timings } = answer.response;
