@@ -186,6 +186,7 @@ impl RuleBackend for RuleStorage {
             }
             gap => Ok(RuleAnswer {
                 samples: to_vector(response.output.value)?,
+                samples_used: Some(response.output.stats.samples_queryable),
                 warning: gap.map(|g| g.to_warning()),
             }),
         }

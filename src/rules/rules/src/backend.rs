@@ -53,6 +53,8 @@ pub struct RuleAnswer {
     pub samples: Vec<VectorSample>,
     /// What may be missing in it.
     pub warning: Option<String>,
+    /// Number of samples that the query has worked on, if it is known.
+    pub samples_used: Option<u64>,
 }
 
 /// The storage that a rule group reads and writes.

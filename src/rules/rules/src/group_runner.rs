@@ -24,6 +24,8 @@ const BATCH_NS: u64 = 500_000_000;
 const LIGHT_SECONDS: f64 = 0.05;
 /// Rules that ran together have waited for each other, so up to this many of them share the time that they took.
 const SHARING_RULES_MAX: usize = 4;
+/// A rule with fewer samples is light whatever it took. It was slow for a busy or distant peer, and then batches help most.
+const LIGHT_SAMPLES: u64 = 10_000;
 const LIGHT_RULES_MAX: usize = 16;
 
 /// A group at one evaluation time.
@@ -56,12 +58,15 @@ struct RuleRunner {
     outcome: Option<RuleOutcome>,
     /// Number of the other rules that ran together with its last evaluation.
     ran_beside: usize,
+    has_few_samples: bool,
 }
 
 impl RuleRunner {
     fn is_light(&self) -> bool {
         let seconds_max = LIGHT_SECONDS * SHARING_RULES_MAX.min(1 + self.ran_beside) as f64;
-        self.outcome.as_ref().is_some_and(|o| o.error.is_none() && o.seconds < seconds_max)
+        self.outcome
+            .as_ref()
+            .is_some_and(|o| o.error.is_none() && (self.has_few_samples || o.seconds < seconds_max))
     }
 
     /// Returns the samples and staleness markers to write. A rule that fails has none.
@@ -69,6 +74,8 @@ impl RuleRunner {
         let (started_ms, start_ns) = (e.clock.now_ms(), e.clock.mono_ns());
         let mut answer = e.backend.query(RuleQuery::whole(&self.rule.expr, e.sample_ms())).await;
         let warning = answer.as_mut().ok().and_then(|answer| answer.warning.take());
+        self.has_few_samples =
+            answer.as_ref().is_ok_and(|a| a.samples_used.is_some_and(|n| n < LIGHT_SAMPLES));
         let result = match answer {
             Ok(a) if self.rule.alert => {
                 self.alerting.evaluate(e, &self.rule, a.samples, &mut self.series).await
@@ -146,6 +153,7 @@ impl GroupRunner {
                     series: HashSet::new(),
                     alerting: AlertingState::default(),
                     ran_beside: 0,
+                    has_few_samples: false,
                     outcome: None,
                 },
             });

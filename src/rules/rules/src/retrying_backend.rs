@@ -132,7 +132,7 @@ mod tests {
 
     #[tokio::test]
     async fn alerts_wait_neither_for_the_past_nor_beyond_their_next_evaluation() {
-        let past = Ok(RuleAnswer { samples: Vec::new(), warning: Some("a is dead".to_owned()) });
+        let past = Ok(RuleAnswer { warning: Some("a is dead".to_owned()), ..RuleAnswer::default() });
         let present = Err(RuleFailure::Unavailable("a and b are dead".to_owned()));
         for (kind, answer, next_s, waited_s) in [
             ("alert", &past, 60, 0),

@@ -41,7 +41,7 @@ impl RuleBackend for SeriesStore {
         let plan = QueryPlan::new(&expr, &params).map_err(|e| invalid(&e))?;
         let inputs = plan.inputs_from(self.series.lock().values(), Some(self.until_ms));
         let samples = to_vector(plan.evaluate(inputs, &QueryControl::new()).map_err(|e| invalid(&e))?.value)?;
-        Ok(RuleAnswer { samples, warning: None })
+        Ok(RuleAnswer { samples, ..RuleAnswer::default() })
     }
 
     /// A sample that is not newer than the last one of its series is ignored.
