@@ -16,7 +16,7 @@ use koios_heads::{ExemplarWrite, ExemplarWriteResult, IngestError, ShardAffinity
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, METRIC_NAME, ReplicaSlot};
 use koios_node_storage::HeadShards;
-use koios_query::Leases;
+use koios_query::OldSamples;
 use koios_tsdb::{ExemplarEntry, ExemplarRejectReason, HeadDeletion, WalSyncer};
 
 use super::GetWalSyncer;
@@ -34,30 +34,20 @@ pub struct ShardRouter {
     epochs: Arc<AppendEpochs>,
     series_notice: Arc<ArcSwapOption<String>>,
     storage_error: Arc<ArcSwapOption<String>>,
-    leases: Arc<OnceLock<Arc<Leases>>>,
+    old_samples: Arc<OnceLock<Arc<OldSamples>>>,
     start_timestamps: bool,
 }
 
 impl ShardRouter {
     /// A router over the shards of this node, in the order of their numbers.
     pub fn new(shards: Vec<Mailbox<ShardActor>>) -> Self {
-        let (closed, epochs, series_notice, storage_error, leases) = Default::default();
-        Self { shards, closed, epochs, series_notice, storage_error, leases, start_timestamps: false }
+        let (closed, epochs, series_notice, storage_error, old_samples) = Default::default();
+        Self { shards, closed, epochs, series_notice, storage_error, old_samples, start_timestamps: false }
     }
 
-    /// Has all writes keep the promises of `leases`. Call it once, before a lease is granted.
-    pub fn keep_leases(&self, leases: Arc<Leases>) {
-        let _ = self.leases.set(leases);
-    }
-
-    /// Has the queries of peers see a write that is readable here. Nobody is told of a scrape, so it does not wait.
-    async fn show_to_peers(&self, oldest: i64, may_create_series: bool, affinity: ShardAffinity) {
-        let Some(leases) = self.leases.get() else { return };
-        let number = leases.record_change(may_create_series);
-        if affinity == ShardAffinity::BySeries {
-            leases.until_revoked(number).await;
-            leases.announce(oldest).await;
-        }
+    /// Has pushed samples that are older than gossip says announced to peers. Call it once.
+    pub fn announce_old_samples(&self, old_samples: Arc<OldSamples>) {
+        let _ = self.old_samples.set(old_samples);
     }
 
     /// Sets whether the shards store start timestamps.
@@ -161,7 +151,7 @@ impl ShardWriter for ShardRouter {
 
     async fn append(&self, routed: RoutedWrites) -> Result<WriteResult, IngestError> {
         self.check_open()?;
-        let RoutedWrites { parts, affinity, len, oldest, newest, has_labels, rejected, .. } = routed;
+        let RoutedWrites { parts, affinity, len, oldest, newest, rejected, .. } = routed;
         if matches!(affinity, ShardAffinity::BySource(_)) {
             self.epochs.record_scrape_lag(newest.saturating_sub(oldest));
         }
@@ -173,7 +163,10 @@ impl ShardWriter for ShardRouter {
             },
         );
         let responses = join_all(requests).await;
-        self.show_to_peers(oldest, has_labels, affinity).await;
+        // Nobody is told of a scrape, so it does not wait.
+        if let Some(old_samples) = self.old_samples.get().filter(|_| affinity == ShardAffinity::BySeries) {
+            old_samples.announce(oldest).await;
+        }
         for (shard, positions, response) in responses {
             if let Ok(Err(IngestError::Storage(why))) = &response {
                 self.storage_error.store(Some(Arc::new(why.clone())));

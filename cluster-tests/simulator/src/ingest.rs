@@ -147,7 +147,7 @@ impl Process {
             .collect();
         let waits = results.iter().any(|(_, r)| *r == ReplicaResult::Stored);
         if !waits || self.common.bug == Bug::AckBeforeSync {
-            self.after_revocations(Effect::Send(from, Msg::Pushed { batch, results }));
+            self.out.push(Effect::Send(from, Msg::Pushed { batch, results }));
             self.sync();
         } else {
             self.waiting.push((self.disk.next_lsn, Waiting::Push { to: from, batch, results }));
@@ -195,7 +195,7 @@ impl Process {
         for (_, w) in done {
             match w {
                 Waiting::Push { to, batch, results } if worked => {
-                    self.after_revocations(Effect::Send(to, Msg::Pushed { batch, results }));
+                    self.out.push(Effect::Send(to, Msg::Pushed { batch, results }));
                 }
                 Waiting::Push { to, batch, results } => {
                     let results = results.into_iter().map(|(i, _)| (i, ReplicaResult::Failed)).collect();
@@ -204,7 +204,7 @@ impl Process {
                 Waiting::Scrape { target, key, due, is_up } if worked => {
                     if is_up {
                         let scraped = NodeObservation::Scraped(key, due, value(key.0, due));
-                        self.after_revocations(Effect::Note(scraped));
+                        self.out.push(Effect::Note(scraped));
                     }
                     let steps = self.handover.scrape_stored(target, key.1, due);
                     self.handover_steps(steps);

@@ -13,7 +13,6 @@ mod disk;
 mod faults;
 mod gossip;
 mod ingest;
-mod leases;
 mod net;
 mod node;
 mod oracle;
@@ -66,8 +65,6 @@ pub struct Counts {
     pub recovered: u64,
     /// Number of time ranges that got a second copy.
     pub copied: u64,
-    /// Number of times that a query left out a node because of a lease.
-    pub skipped: u64,
 }
 
 impl Counts {
@@ -81,7 +78,6 @@ impl Counts {
         self.blocks += other.blocks;
         self.recovered += other.recovered;
         self.copied += other.copied;
-        self.skipped += other.skipped;
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The process is a state machine: it gets events with the node's own clock times and returns effects. Real code:
 //! replica placement, quorum, scrape handover, ownership freeze, unloading, WAL recovery, second copies, the query plan and its
-//! rounds, leases, completeness, reachability, the gossiped record, exact deduplication. Models: the head (maps), the WAL
+//! rounds, completeness, reachability, the gossiped record, exact deduplication. Models: the head (maps), the WAL
 //! (`disk`), gossip (each node sends everything it knows to two peers), and the message types. The models follow the
 //! rules of the engine, see `docs/internals/decisions/simulator.md`.
 
@@ -19,7 +19,6 @@ use koios_placement::archived_wals::{ArchiveCoverage, WalOrigins};
 use koios_placement::scrape_handover::HandoverTarget;
 use koios_placement::wal_recovery::RecoveryWatcher;
 use koios_placement::{BlockUnload, ScrapeHandover, WalId};
-use koios_query::leases::{GrantedLeases, HeldLeases};
 use koios_store::CatalogueView;
 
 use super::comparison::ScrapeComparison;
@@ -49,10 +48,6 @@ pub enum Bug {
     NoArchive,
     /// What only one node holds is not copied.
     NoSecondCopies,
-    /// A node never tells its peers that it has a series which it said it lacks.
-    StaleSummary,
-    /// A node revokes its leases, and acknowledges a write without waiting for that.
-    AckBeforeRevocation,
     /// Imported blocks count as having a second copy.
     ImportCountsAsCopied,
     /// A node without a retention of its own uses the default instead of the cluster's.
@@ -182,10 +177,6 @@ pub struct Process {
     pub(super) finishing: BTreeSet<BlockId>,
     // queries
     pub(super) queries: BTreeMap<u64, Query>,
-    pub(super) granted: GrantedLeases,
-    pub(super) held: HeldLeases,
-    /// Effects that wait for the revocations up to a number.
-    pub(super) revoking: Vec<(u64, Effect)>,
 }
 
 /// Converts to nanoseconds, which the production logic uses.
@@ -253,9 +244,6 @@ impl Process {
             deciding: false,
             finishing: BTreeSet::new(),
             queries: BTreeMap::new(),
-            granted: GrantedLeases::new(ns(mono)),
-            held: HeldLeases::default(),
-            revoking: Vec::new(),
             common,
             me,
             generation,
@@ -377,22 +365,10 @@ impl Process {
             Msg::Gossip(entries) => self.gossiped(from, &entries),
             Msg::Push { batch, items, one_zone } => self.push(from, batch, &items, one_zone),
             Msg::Pushed { batch, results } => self.pushed(from, batch, &results),
-            Msg::Ask { query, seq, generations, scope, series } => {
-                self.asked(from, query, seq, generations, &scope, &series)
+            Msg::Ask { query, seq, generation, scope, series } => {
+                self.asked(from, query, seq, generation, &scope, &series)
             }
-            Msg::Answered { query, seq, answer, moved, leases } => {
-                if let Some((node, asked)) = self.queries.get(&query).and_then(|q| q.request(from, seq)) {
-                    self.hold(&node, &leases, &moved, asked);
-                }
-                self.answered(from, query, seq, answer, &moved);
-            }
-            Msg::Revoke { generation, holder, number } => self.revoked(from, generation, holder, number),
-            Msg::Revoked { generation, number } => {
-                if generation == self.generation {
-                    self.granted.confirm(number);
-                    self.release();
-                }
-            }
+            Msg::Answered { query, seq, answer, moved } => self.answered(from, query, seq, answer, &moved),
             Msg::Covered { key, slot, since } => {
                 let steps = self.handover.covered_by_peer(key, slot, since);
                 self.handover_steps(steps);
@@ -440,7 +416,6 @@ impl Process {
             Timer::Tick => self.tick(),
             Timer::Batch(batch) => self.batch_timeout(batch),
             Timer::Query(query, round) => self.query_timeout(query, round),
-            Timer::Leases => self.release(),
             Timer::Scrape(key, slot, epoch, due) => self.scrape(key, slot, epoch, due),
         }
     }

@@ -180,7 +180,6 @@ impl Oracle {
             NodeObservation::Loads(id) => {
                 self.served.entry(id).or_default().insert(node, Ms::MAX);
             }
-            NodeObservation::Skips => self.counts.skipped += 1,
             NodeObservation::SeesDiskLost => self.loss_seen = now,
             NodeObservation::Unloads(id) => {
                 self.counts.unloads += 1;

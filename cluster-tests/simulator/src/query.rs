@@ -7,14 +7,13 @@ use std::time::Duration;
 use koios_chunk::{SeriesChunks, encode_xor};
 use koios_model::{BlockId, ReplicaSlot, SampleColumns, is_stale};
 use koios_query::coordinator::fragment_scheduler::FragmentRequests;
-use koios_query::leases::LeaseTime;
 use koios_query::samples::merge::MergedSeries;
 use koios_query::{
     DataPart, FragmentRequest, FragmentResponse, FragmentScheduler, MissingPart, MissingReason, SelectParams,
 };
 
 use super::node::{Bug, Process};
-use super::types::{BlockData, Done, Effect, Ms, Msg, NodeObservation, Op, ReadAnswer, Tag, Timer};
+use super::types::{BlockData, Done, Effect, Ms, Msg, Op, ReadAnswer, Tag, Timer};
 
 /// Time limit for the response of one node.
 const HOLDER_MS: Ms = 5_000;
@@ -28,22 +27,10 @@ pub struct Query {
     asked: BTreeMap<(usize, u32), (std::sync::Arc<koios_cluster::Member>, Rc<FragmentRequest>)>,
     answers: Vec<Rc<FragmentResponse>>,
     round: u32,
-    begun: LeaseTime,
     /// Blocks that this node reads from the bucket for its own fragment request.
     reading: BTreeMap<u32, (FragmentResponse, Vec<BlockId>)>,
     /// Blocks that samples of this node's head were moved to; kept while blocks are read for the same request.
     moved: Vec<BlockId>,
-}
-
-impl Query {
-    /// The node to which an open request went, and a moment before it was sent.
-    pub(super) fn request(
-        &self,
-        to: usize,
-        seq: u32,
-    ) -> Option<(std::sync::Arc<koios_cluster::Member>, LeaseTime)> {
-        self.asked.get(&(to, seq)).map(|(node, _)| (node.clone(), self.begun))
-    }
 }
 
 impl Process {
@@ -66,11 +53,8 @@ impl Process {
             ..SelectParams::default()
         };
         let ejected = |m: &koios_cluster::Member| self.reach.is_ejected(&m.name, m.generation);
-        let (rounds, mut questions) =
+        let (rounds, questions) =
             FragmentScheduler::new(&self.view, &select, self.catalogue.clone(), &ejected);
-        let planned = questions.len();
-        questions.retain(|(node, scope)| !self.is_excluded(node, scope, &series));
-        self.out.extend((questions.len()..planned).map(|_| Effect::Note(NodeObservation::Skips)));
         let query = Query {
             client,
             rounds: Some(rounds),
@@ -79,7 +63,6 @@ impl Process {
             asked: BTreeMap::new(),
             answers: Vec::new(),
             round: 0,
-            begun: self.lease_time(),
             reading: BTreeMap::new(),
             moved: Vec::new(),
         };
@@ -97,8 +80,8 @@ impl Process {
             let to = to.expect("BUG: a node without a number");
             let (seq, scope) = (round * 10_000 + i as u32, Rc::new(scope));
             q.asked.insert((to, seq), (node.clone(), scope.clone()));
-            let generations = (self.generation, node.generation);
-            sends.push((to, Msg::Ask { query: id, seq, generations, scope, series: series.clone() }));
+            let generation = node.generation;
+            sends.push((to, Msg::Ask { query: id, seq, generation, scope, series: series.clone() }));
         }
         sends.into_iter().for_each(|(to, msg)| self.send(to, msg));
         self.out.push(Effect::Timer(HOLDER_MS, Timer::Query(id, round)));
@@ -111,13 +94,13 @@ impl Process {
         from: usize,
         query: u64,
         seq: u32,
-        (asker, generation): (u64, u64),
+        generation: u64,
         scope: &Rc<FragmentRequest>,
         series: &Rc<Vec<u16>>,
     ) {
         if generation != self.generation || !self.record.state.serves_own_data() {
-            let (moved, leases) = Default::default();
-            self.send(from, Msg::Answered { query, seq, answer: Err("is not ready"), moved, leases });
+            let moved = Vec::new();
+            self.send(from, Msg::Answered { query, seq, answer: Err("is not ready"), moved });
             return;
         }
         let mut answer = FragmentResponse::default();
@@ -147,8 +130,7 @@ impl Process {
             }
         }
         if unread.is_empty() {
-            let leases = self.grant(from, asker, scope, series);
-            self.send(from, Msg::Answered { query, seq, answer: Ok(Rc::new(answer)), moved, leases });
+            self.send(from, Msg::Answered { query, seq, answer: Ok(Rc::new(answer)), moved });
             return;
         }
         for id in &unread {

@@ -83,20 +83,10 @@ pub enum Msg {
     Push { batch: u64, items: Rc<Vec<(u32, SimSample)>>, one_zone: bool },
     /// Results of a `Push`.
     Pushed { batch: u64, results: Vec<(u32, ReplicaResult<SimReject>)> },
-    /// A fragment request of a query. `generations` are those of the sender and of the receiver.
-    Ask { query: u64, seq: u32, generations: (u64, u64), scope: Rc<FragmentRequest>, series: Rc<Vec<u16>> },
-    /// The response to a fragment request. `leases` has series that the sender lacks, with the numbers of the leases.
-    Answered {
-        query: u64,
-        seq: u32,
-        answer: Result<Rc<FragmentResponse>, &'static str>,
-        moved: Vec<BlockId>,
-        leases: Vec<(u16, u64)>,
-    },
-    /// Revokes leases of the process `generation`.
-    Revoke { generation: u64, holder: u64, number: u64 },
-    /// Confirms a `Revoke`.
-    Revoked { generation: u64, number: u64 },
+    /// A fragment request of a query. `generation` is that of the receiver.
+    Ask { query: u64, seq: u32, generation: u64, scope: Rc<FragmentRequest>, series: Rc<Vec<u16>> },
+    /// The response to a fragment request.
+    Answered { query: u64, seq: u32, answer: Result<Rc<FragmentResponse>, &'static str>, moved: Vec<BlockId> },
     /// The sender scrapes this slot since the given time.
     Covered { key: u64, slot: ReplicaSlot, since: Ms },
     /// The sender keeps scraping this slot until it learns that another node does.
@@ -132,8 +122,6 @@ pub enum Timer {
     Batch(u64),
     /// Time limit for the nodes that were asked in a round of a query.
     Query(u64, u32),
-    /// A revoked lease has run out.
-    Leases,
     /// A scrape is due.
     Scrape(u64, ReplicaSlot, u64, Ms),
 }
@@ -240,7 +228,7 @@ pub struct ReadAnswer {
 /// Internal events of a node that the test oracle checks.
 #[derive(Clone, Debug)]
 pub enum NodeObservation {
-    /// A scraped sample is on this node's disk, and no lease hides it.
+    /// A scraped sample is on this node's disk.
     Scraped(Key, Ms, f64),
     /// The head has dropped these samples.
     Forgets(Vec<SimSample>),
@@ -250,8 +238,6 @@ pub enum NodeObservation {
     Loads(BlockId),
     /// The node no longer serves this block.
     Unloads(BlockId),
-    /// A query leaves out a node because of a lease.
-    Skips,
     /// The node sees a peer that came back with another disk.
     SeesDiskLost,
 }

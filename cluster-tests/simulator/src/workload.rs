@@ -101,7 +101,7 @@ impl World {
         self.write(id);
     }
 
-    /// Queries a random node for a series that does not exist yet, so that it gets leases.
+    /// Queries a random node for a series that does not exist yet.
     pub(super) fn new_series(&mut self, series: u16) {
         let node = self.rng.below(self.machines.len() as u64) as usize;
         self.ask_for_recent(node, series);

@@ -224,24 +224,14 @@ fn samples_that_stay_with_one_copy_are_found() {
 }
 
 #[test]
-fn new_series_are_seen_at_once_although_nodes_are_left_out() {
+fn new_series_are_seen_at_once() {
     let (mut all, seeds) = (Counts::default(), 12 * sweep_seeds());
     for seed in 1..=seeds {
         let o = with_new_series(seed, Bug::None);
         assert!(o.violations.is_empty(), "{}", tell(&o));
         all.add(o.counts);
     }
-    assert!(all.skipped > 10 * seeds, "{all:?}");
-}
-
-#[test]
-fn a_stale_summary_is_found() {
-    for bug in [Bug::StaleSummary, Bug::AckBeforeRevocation] {
-        let found = (1..=300).map(|seed| with_new_series(seed, bug)).find(|o| !o.violations.is_empty());
-        let found = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
-        println!("{bug:?}: seed {}: {}", found.seed, found.violations[0]);
-        assert!(found.violations[0].contains("lacks its sample"), "{bug:?}\n{}", tell(&found));
-    }
+    assert!(all.answers > 10 * seeds, "{all:?}");
 }
 
 /// A WAL segment whose response was lost; disks that are lost before peers hear the end of an unreplicated range;

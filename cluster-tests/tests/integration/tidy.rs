@@ -82,9 +82,9 @@ const QUERY_MODULES: &[(&str, &[&str])] = &[
     ("request", &["samples"]),
     ("traits", &["request"]),
     ("stats", &["request"]),
-    ("leases", &["request", "traits"]),
-    ("leaf", &["samples", "request", "traits", "stats", "leases"]),
-    ("coordinator", &["samples", "request", "traits", "stats", "leases", "leaf"]),
+    ("old_samples", &["traits"]),
+    ("leaf", &["samples", "request", "traits", "stats", "old_samples"]),
+    ("coordinator", &["samples", "request", "traits", "stats", "old_samples", "leaf"]),
     ("thanos", &["samples", "request", "coordinator"]),
 ];
 

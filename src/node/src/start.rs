@@ -167,7 +167,7 @@ impl RunningNode {
     fn start_servers(&self, web: Vec<(TcpListener, bool)>, grpc: TcpListener) -> Result<NodeServers, String> {
         let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
         let (querier, peers) = components.queries.open_querier(settings, gossip, components);
-        components.ingest.router.keep_leases(querier.coordinator().leases.clone());
+        components.ingest.router.announce_old_samples(querier.coordinator().old_samples.clone());
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
         let registry = Registry::new();
         koios_traces::start(&components.runtime.tasks, &registry, &self.me.name, VERSION);
@@ -286,7 +286,7 @@ impl RunningNode {
         let (parts, calls) =
             (components.queries.local_querier(settings, components), components.cluster.calls.clone());
         let queries = QueryServer::new(addressee.clone(), parts, caught_up, &calls);
-        queries.register_small_selects(&calls, state.querier.coordinator().leases.clone());
+        queries.register_small_selects(&calls, state.querier.coordinator().old_samples.clone());
         state.frontend.register(&calls, queries.clone());
         state.frontend.keep_usage(&components.runtime.tasks, &calls, self.me.generation.restarted);
         let service = PeerService {

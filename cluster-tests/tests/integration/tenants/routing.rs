@@ -1,4 +1,4 @@
-//! Queries leave out nodes, and still see every sample as soon as it is acknowledged. Tenants are kept to some nodes.
+//! Queries see every sample as soon as it is acknowledged. Tenants are kept to some nodes.
 
 use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::wait::until_equal;
@@ -16,17 +16,6 @@ fn load(n: usize, t: i64) -> Vec<TimeSeries> {
 
 async fn count(node: &Node, tenant: &str, query: &str) -> usize {
     vector(node, tenant, query).await.expect("a result").len()
-}
-
-/// Repeats a query without a result until `node` answers it from leases alone.
-async fn until_nobody_is_asked(node: &Node, tenant: &str, query: &str) {
-    let skipped = async || node.api().metric("koios_query_fragments_skipped_total").await;
-    until_equal(true, async || {
-        let before = skipped().await?;
-        assert_eq!(count(node, tenant, query).await, 0);
-        Ok(skipped().await? - before >= (NODES - 1) as f64)
-    })
-    .await;
 }
 
 /// The points of `load` in a minute that ends at `end_ms`.
@@ -55,7 +44,7 @@ async fn every_node_sees_a_sample_at_once_after_its_acknowledgement() {
     for n in 0..2 * NODES {
         let tenant = if n < NODES { DEFAULT } else { &*format!("new-{n}").leak() };
         let (query, reader) = (format!("load{{n='{n}'}}"), n % NODES);
-        until_nobody_is_asked(&nodes[reader], tenant, &query).await;
+        assert_eq!(count(&nodes[reader], tenant, &query).await, 0);
         write(&nodes[(n + 1) % NODES], tenant, load(n, ms() - 1000)).await;
         for node in nodes.iter().cycle().skip(reader).take(NODES) {
             assert_eq!(count(node, tenant, &query).await, 1, "{tenant} {n} on {}", node.spec.name);
@@ -72,8 +61,8 @@ async fn every_node_sees_a_sample_at_once_after_its_acknowledgement() {
         assert_eq!(points(node, "late", past).await, n + 1, "{}", node.spec.name);
     }
 
-    // A node that cannot be told.
-    until_nobody_is_asked(&nodes[1], "paused", "load").await;
+    // A node that misses the write.
+    assert_eq!(count(&nodes[1], "paused", "load").await, 0);
     nodes[1].signal("-STOP");
     let reply = send(&nodes[0], "paused", Push::v1(load(0, ms() - 1000))).await;
     nodes[1].signal("-CONT");

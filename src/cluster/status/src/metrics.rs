@@ -1,6 +1,6 @@
 //! Metrics of the cluster status and of the requests that queries send to nodes.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{CoverageLevel, HealthLevel, StatusInput};
 use koios_cluster::gossip::gossip_keys::{KEYS_MAX, VALUE_BYTES_MAX};
@@ -37,8 +37,8 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
         ),
         (
             "koios_query_fragments_skipped_total",
-            "Total number of fragments that were not requested because the node had promised that it has no such series.",
-            &stats.skipped,
+            "Always 0: nodes no longer promise that they lack a series.",
+            &AtomicU64::new(0),
         ),
         (
             "koios_query_pushdown_fragments_total",

@@ -12,7 +12,7 @@ use koios_peer_calls::{CallStreams, PeerClients, health_calls, peer_auth};
 use koios_promql::EvalLimits;
 use koios_query::leaf::query_server::REQUESTS_MAX;
 use koios_query::{
-    Coordinator, FragmentLimits, Hedger, Leases, LocalQuerier, Querier, QuerierLimits, ServedStats,
+    Coordinator, FragmentLimits, Hedger, LocalQuerier, OldSamples, Querier, QuerierLimits, ServedStats,
 };
 use koios_remote_api::read::client::ReadResponseLimits;
 use koios_remote_query::remote_reads::{RemoteReads, oldest_own_sample};
@@ -203,12 +203,11 @@ impl QueryComponents {
         let coordinator = Coordinator {
             peers: peers.clone(),
             streams: CallStreams::new(peers.clone(), clock.clone(), net.clone()),
-            leases: Leases::new(
+            old_samples: OldSamples::new(
                 peers.clone(),
                 gossip.subscribe(),
                 local.head.clone(),
                 clock.clone(),
-                net.clone(),
             ),
             local_querier: local,
             stats: Arc::default(),

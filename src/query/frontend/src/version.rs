@@ -103,8 +103,8 @@ impl VersionRequest {
     pub fn answer_peer(&self, coordinator: &Coordinator, cached_steps: usize) -> Result<NodeVersion, String> {
         let version = self.answer(&coordinator.local_querier, cached_steps)?;
         // Otherwise the peer could store a result without a new series under a version that includes it.
-        if !coordinator.leases.are_kept() {
-            return Err("it is revoking leases".to_owned());
+        if coordinator.old_samples.lease_time_left().is_some() {
+            return Err("it has only just started".to_owned());
         }
         Ok(version)
     }

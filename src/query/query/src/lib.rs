@@ -2,7 +2,7 @@
 //!
 //! Data flows one way: HTTP, rules and the adapters to Thanos (`thanos`) call the coordinator (`coordinator`), which asks the
 //! leaves (`leaf`) of all nodes. What they exchange is in `request`; how chunks become samples is in `samples`.
-//! `leases` says which nodes need not be asked. Levels beside and above are reached through `traits`.
+//! `old_samples` corrects the time ranges of heads. Levels beside and above are reached through `traits`.
 //!
 //! PromQL semantics are in the crate `promql`, and block formats in `block`.
 //!
@@ -11,7 +11,7 @@
 
 pub mod coordinator;
 pub mod leaf;
-pub mod leases;
+pub mod old_samples;
 pub mod request;
 pub mod samples;
 pub mod stats;
@@ -33,7 +33,7 @@ pub use koios_store::SeriesShard;
 pub use leaf::head_states::HeadStates;
 pub use leaf::local_querier::LocalQuerier;
 pub use leaf::query_server::QueryServer;
-pub use leases::Leases;
+pub use old_samples::OldSamples;
 pub use request::error::QueryError;
 pub use request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart, MissingReason};
 pub use request::fragment_limits::FragmentLimits;

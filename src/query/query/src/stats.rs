@@ -33,8 +33,6 @@ pub struct CoordinatorStats {
     /// Fragment requests of a later round that the coordinator served itself: as the last resort, or for blocks just
     /// cut.
     pub self_reads: AtomicU64,
-    /// Fragment requests that were not sent, because the node had promised that it has nothing for them.
-    pub skipped: AtomicU64,
     /// Fragments that were requested again in shards, because the node asked for it.
     pub split: AtomicU64,
     /// Parts of queries that other nodes evaluated.

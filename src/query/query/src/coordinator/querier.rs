@@ -167,7 +167,7 @@ impl Querier {
     /// The current view, as a query would use it.
     pub fn view(&self) -> Arc<ClusterView> {
         let view = self.views.borrow().clone();
-        self.coordinator.leases.with_old_samples(view)
+        self.coordinator.old_samples.correct(view)
     }
 
     /// Fetches the data for this querier.

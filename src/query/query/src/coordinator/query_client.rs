@@ -12,7 +12,6 @@ use tonic::{Code, Status};
 
 use crate::coordinator::select::Coordinator;
 use crate::leaf::small_selects::SmallSelect;
-use crate::leases::{Lease, are_used};
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues};
 use crate::request::fragment_limits::{SERIES_BYTES, chunk_memory_bytes, query_limit_text};
 use crate::request::fragment_pb;
@@ -34,22 +33,13 @@ impl Coordinator {
         let request = pb::SmallSelectRequest {
             select: Some(select_request(node, 0, scope, matchers, labels_only)),
             node: view.me.clone(),
-            generation: view.local_member().map_or(0, |me| me.generation),
-            wants_lease: are_used(view),
+            ..Default::default()
         };
-        let (request, asked) = (Protobuf(request), self.leases.now());
+        let request = Protobuf(request);
         let response = self.streams.call::<SmallSelect>(node, &request, scope.timeout).await?;
-        let Some(Protobuf(pb::SmallSelectReply { reply: Some(reply), lease })) = response else {
+        let Some(Protobuf(pb::SmallSelectReply { reply: Some(reply), .. })) = response else {
             return Ok(None);
         };
-        if let Some(pb::Lease { number, matcher, moved }) = lease
-            && let Some(label) = matchers.get(matcher as usize)
-        {
-            let catalogue = self.local_querier.catalogue.load();
-            if moved.iter().all(|id| id.parse().is_ok_and(|id| catalogue.contains_samples_of(id))) {
-                self.leases.hold(node, label, Lease { number, asked });
-            }
-        }
         let mut answer = FragmentResponse::default();
         match add_reply(&mut answer, reply, scope, budget) {
             Err(status) if status.code() == Code::ResourceExhausted => {

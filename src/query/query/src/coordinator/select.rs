@@ -5,11 +5,11 @@
 //! timeout of the query.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use koios_chunk::{InternedList, SeriesChunks};
+use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_cluster::{ClusterView, Member};
 use koios_model::{Matcher, TextSet};
 use koios_promql::SeriesSet;
@@ -17,12 +17,12 @@ use koios_store::endpoints::EndpointSet;
 
 use crate::coordinator::endpoints;
 use crate::coordinator::fan_out::{FanOut, FragmentResult, FragmentTrailer, SendFragment};
-use crate::coordinator::fragment_scheduler::{FragmentRequests, FragmentScheduler};
+use crate::coordinator::fragment_scheduler::FragmentScheduler;
 use crate::coordinator::hedge::Hedger;
 use crate::coordinator::query_client::FetchBudget;
 use crate::leaf::local_querier::LocalQuerier;
 use crate::leaf::small_selects::HeadWork;
-use crate::leases::{Leases, are_used};
+use crate::old_samples::OldSamples;
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
 use crate::request::fragment_limits::text_memory_bytes;
@@ -60,8 +60,8 @@ pub struct Coordinator {
     pub peers: Arc<PeerClients>,
     /// Small calls to all peers.
     pub streams: CallStreams,
-    /// Which peers need not be asked.
-    pub leases: Arc<Leases>,
+    /// Which heads have older samples than gossip says.
+    pub old_samples: Arc<OldSamples>,
     /// This node's own data.
     pub local_querier: LocalQuerier,
     /// Counters for metrics.
@@ -170,7 +170,7 @@ impl Coordinator {
                 .map_err(own_failure);
         }
         // In a small cluster a peer has about as much as this node. In a large one it may have nothing.
-        if (own_work != HeadWork::Large || are_used(view)) && data.reads_only_head(scope) {
+        if (own_work != HeadWork::Large || view.members.len() > FACTOR_MAX) && data.reads_only_head(scope) {
             if let Some(answer) =
                 self.small_select_at(view, node, scope, matchers, labels_only, budget).await?
             {
@@ -286,21 +286,6 @@ impl Coordinator {
         self.peers.reachability().is_ejected(&m.name, m.generation) || self.hedger.should_avoid(&m.name)
     }
 
-    /// The plan, without the nodes that have promised to have nothing.
-    fn first_round(
-        &self,
-        view: &Arc<ClusterView>,
-        select: &SelectParams,
-    ) -> (FragmentScheduler, FragmentRequests) {
-        let (catalogue, avoid) =
-            (self.local_querier.catalogue.load_full(), |m: &Member| self.should_avoid(m));
-        let (rounds, mut questions) = FragmentScheduler::new(view, select, catalogue, &avoid);
-        let planned = questions.len();
-        questions.retain(|(node, scope)| !self.leases.excludes(view, node, scope, &select.matchers));
-        self.stats.skipped.fetch_add((planned - questions.len()) as u64, Ordering::Relaxed);
-        (rounds, questions)
-    }
-
     async fn run_rounds<T: Send>(
         &self,
         view: &Arc<ClusterView>,
@@ -319,7 +304,7 @@ impl Coordinator {
         let left = &self.time_left(select);
         let fan_out =
             FanOut { send_fragment, hedger, me: &view.me, nodes: view.members.len(), is_for_labels, left };
-        let (mut rounds, mut questions) = self.first_round(view, select);
+        let (mut rounds, mut questions) = FragmentScheduler::new(view, select, catalogue(), &avoid);
         let mut payloads = Vec::new();
         while !questions.is_empty() {
             let mut split = Vec::new();

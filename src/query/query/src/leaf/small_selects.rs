@@ -1,4 +1,4 @@
-//! Serves selects that read few series of the head, in one message, and grants a lease if there is none.
+//! Serves selects that read few series of the head, in one message.
 //!
 //! Any other select gets no response here, and neither does one that fails: its coordinator then sends it as a gRPC call of
 //! its own. The smallest ones are read on the thread of the caller, because a change of thread costs more than they do.
@@ -11,12 +11,11 @@ use koios_peer_calls::{CallRefusal, PeerCalls, Protobuf};
 use koios_proto::peer as pb;
 use koios_scheduler::request_queue::RequestKind;
 use koios_store::ExternalLabelMode;
-use koios_tenant::STORED_LABEL;
 use koios_tenant::names::selected_mark;
 
 use crate::leaf::local_querier::LocalQuerier;
 use crate::leaf::query_server::QueryServer;
-use crate::leases::{Holder, Leases, can_be_leased, names_label};
+use crate::old_samples::OldSamples;
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
 use crate::request::fragment_pb;
@@ -87,26 +86,27 @@ impl LocalQuerier {
         Self { pool: Arc::new(ThisThread), ..self.clone() }
     }
 
-    /// The position of a matcher whose label no series of the head has. That of the tenant is preferred, because a lease
-    /// on it holds for most queries.
+    /// The position of a matcher whose label no series of the head has.
     fn lacking_label(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> Option<usize> {
-        let is_lacking =
-            |m: &Matcher| names_label(m) && self.head.matching_at_most(std::slice::from_ref(m)) == 0;
-        let tenant = matchers.iter().position(|m| m.name == STORED_LABEL && is_lacking(m));
-        let any = tenant.or_else(|| matchers.iter().position(is_lacking));
+        let is_lacking = |m: &Matcher| {
+            m.kind == MatchType::Equal
+                && !m.value.is_empty()
+                && self.head.matching_at_most(std::slice::from_ref(m)) == 0
+        };
+        let any = matchers.iter().position(is_lacking);
         any.filter(|_| scope.label_mode == ExternalLabelMode::WithoutClusterLabels)
     }
 }
 
 impl QueryServer {
-    /// Answers small selects, and the calls of `leases`.
-    pub fn register_small_selects(self: &Arc<Self>, calls: &PeerCalls, leases: Arc<Leases>) {
-        leases.register(calls);
+    /// Answers small selects, and the calls of `old_samples`.
+    pub fn register_small_selects(self: &Arc<Self>, calls: &PeerCalls, old_samples: Arc<OldSamples>) {
+        old_samples.register(calls);
         let server = self.clone();
         calls.register::<SmallSelect, _>(move |Protobuf(request)| {
-            let (server, leases) = (server.clone(), leases.clone());
+            let (server, old_samples) = (server.clone(), old_samples.clone());
             async move {
-                server.small_select(request, &leases).await.map(Protobuf).ok_or(CallRefusal::NoAnswer)
+                server.small_select(request, &old_samples).await.map(Protobuf).ok_or(CallRefusal::NoAnswer)
             }
         });
     }
@@ -114,7 +114,7 @@ impl QueryServer {
     async fn small_select(
         &self,
         request: pb::SmallSelectRequest,
-        leases: &Leases,
+        old_samples: &OldSamples,
     ) -> Option<pb::SmallSelectReply> {
         let (data, select) = (&self.local_querier, request.select?);
         let (mut scope, matchers, timeout) = self.decode_request(select.scope, &select.matchers).ok()?;
@@ -128,34 +128,25 @@ impl QueryServer {
             if !answer.series.series.is_empty() || !answer.missing.is_empty() {
                 return None;
             }
-            let holder =
-                (request.wants_lease && can_be_leased(&scope)).then_some((request.node, request.generation));
-            return Some(to_reply(
-                answer,
-                select.takes_list,
-                holder.and_then(|holder| self.lease(leases, &holder, &matchers, at)),
-            ));
+            return Some(to_reply(answer, select.takes_list));
         }
         let querier = match data.head_work(&scope, &matchers) {
             HeadWork::Quick => data.on_this_thread(),
             HeadWork::Small => self.querier_for(selected_mark(&matchers)).into_owned(),
             HeadWork::Large => return None,
         };
-        let permit = self.admit(leases.address_of(&request.node)?, RequestKind::Small, timeout).await.ok()?;
+        let permit =
+            self.admit(old_samples.address_of(&request.node)?, RequestKind::Small, timeout).await.ok()?;
         scope.timeout = permit.time_left();
-        Some(to_reply(querier.select(&scope, matchers, form).await.ok()?, select.takes_list, None))
-    }
-
-    fn lease(&self, leases: &Leases, holder: &Holder, matchers: &[Matcher], at: usize) -> Option<pb::Lease> {
-        let number = leases.promise_lack(holder, &matchers[at])?;
-        // Not earlier: series that the head has dropped by now are in one of these blocks.
-        let moved = (self.local_querier.recently_cut_blocks)(i64::MIN, i64::MAX);
-        Some(pb::Lease { number, matcher: at as u32, moved: moved.iter().map(ToString::to_string).collect() })
+        Some(to_reply(querier.select(&scope, matchers, form).await.ok()?, select.takes_list))
     }
 }
 
-fn to_reply(answer: FragmentResponse, takes_list: bool, lease: Option<pb::Lease>) -> pb::SmallSelectReply {
+fn to_reply(answer: FragmentResponse, takes_list: bool) -> pb::SmallSelectReply {
     let trailer = fragment_pb::trailer_to_pb(&answer.served, &answer.missing, &answer.moved, answer.warnings);
     let series = fragment_pb::reply_to_pb(&answer.series, &answer.series.series, takes_list);
-    pb::SmallSelectReply { reply: Some(pb::SelectReply { trailer: Some(trailer), ..series }), lease }
+    pb::SmallSelectReply {
+        reply: Some(pb::SelectReply { trailer: Some(trailer), ..series }),
+        ..Default::default()
+    }
 }

@@ -316,13 +316,12 @@ impl Cluster {
         let peers = Arc::new(PeerClients::new(self.ring.clone(), self.clock.clone(), reach));
         let (views, net) = (tokio::sync::watch::channel(Arc::default()).1, tokio::runtime::Handle::current());
         Coordinator {
-            streams: CallStreams::new(peers.clone(), self.clock.clone(), net.clone()),
-            leases: koios_query::Leases::new(
+            streams: CallStreams::new(peers.clone(), self.clock.clone(), net),
+            old_samples: koios_query::OldSamples::new(
                 peers.clone(),
                 views,
                 self.nodes[i].head.clone(),
                 self.clock.clone(),
-                net,
             ),
             peers,
             local_querier: self.nodes[i].local_querier.clone(),

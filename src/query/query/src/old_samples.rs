@@ -5,21 +5,27 @@
 //! which corrects its view with it. Limit: a peer that does not answer within `TIMEOUT` learns it by gossip.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use koios_cluster::ClusterView;
-use koios_peer_calls::PeerCalls;
+use koios_model::Clock;
+use koios_peer_calls::{PeerCalls, PeerClients};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
-use super::Leases;
+use crate::traits::HeadReader;
 
 /// `NodeRecord::may_hold_from` is at least this long before the present and before the published time. Milliseconds.
-pub(super) const COVERED_MS: i64 = 30 * 60_000;
+const COVERED_MS: i64 = 30 * 60_000;
 /// How long the sender relies on a notice, nanoseconds. Peers keep it twice as long; by then gossip has told them.
 const NOTICE_NS: u64 = 30_000_000_000;
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// In a cluster of this size, a node of 0.2.0 leaves out a peer that has granted it a lease, for this many nanoseconds.
+const LEASE_NODES_MIN: usize = 4;
+const LEASE_NS: u64 = 2_000_000_000;
 
 koios_peer_calls::peer_call! {
     /// The name of a node, and the time of a sample in its head.
@@ -30,19 +36,46 @@ koios_peer_calls::peer_call! {
 type Notice = (i64, u64);
 
 /// The notices of this node and of its peers.
-#[derive(Default)]
-pub(super) struct OldSamples {
+pub struct OldSamples {
+    peers: Arc<PeerClients>,
+    views: watch::Receiver<Arc<ClusterView>>,
+    head: Arc<dyn HeadReader>,
+    clock: Arc<dyn Clock>,
+    started_ns: u64,
     /// Locked while a notice is on its way.
     sent: tokio::sync::Mutex<Option<Notice>>,
     received: Mutex<BTreeMap<String, Notice>>,
 }
 
-impl Leases {
-    pub(super) fn register_old_samples(self: &Arc<Self>, calls: &PeerCalls) {
-        let leases = self.clone();
+impl OldSamples {
+    /// The notices about `head`. No earlier process of this node may be running.
+    pub fn new(
+        peers: Arc<PeerClients>,
+        views: watch::Receiver<Arc<ClusterView>>,
+        head: Arc<dyn HeadReader>,
+        clock: Arc<dyn Clock>,
+    ) -> Arc<Self> {
+        let (sent, received) = Default::default();
+        Arc::new(Self { started_ns: clock.mono_ns(), peers, views, head, clock, sent, received })
+    }
+
+    /// The address of a node, if this one knows it.
+    pub(crate) fn address_of(&self, name: &str) -> Option<SocketAddr> {
+        self.views.borrow().members.get(name).map(|m| m.record.rpc)
+    }
+
+    /// For how long a peer may still leave out this node, if its last process ran 0.2.0. This version grants no leases.
+    pub fn lease_time_left(&self) -> Option<Duration> {
+        let left_ns = (self.started_ns + LEASE_NS).checked_sub(self.clock.mono_ns())?;
+        (self.views.borrow().members.len() >= LEASE_NODES_MIN).then(|| Duration::from_nanos(left_ns))
+    }
+
+    /// Receives the notices of peers.
+    pub(crate) fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        let notices = self.clone();
         calls.register::<HoldsFrom, _>(move |(name, from)| {
-            let now_ns = leases.clock.mono_ns();
-            let mut received = leases.old_samples.received.lock();
+            let now_ns = notices.clock.mono_ns();
+            let mut received = notices.received.lock();
             received.retain(|_, (_, until_ns)| *until_ns > now_ns);
             let from = received.get(&name).map_or(from, |(earlier, _)| from.min(*earlier));
             received.insert(name, (from, now_ns + 2 * NOTICE_NS));
@@ -52,17 +85,20 @@ impl Leases {
 
     /// Waits until the peers know that this head has the samples of a write, whose lowest timestamp is `oldest`.
     pub async fn announce(&self, oldest: i64) {
+        if let Some(left) = self.lease_time_left() {
+            tokio::time::sleep(left).await;
+        }
         if oldest >= self.clock.now_ms().saturating_sub(COVERED_MS) {
             return;
         }
         // What is older than the head was refused.
         let from = oldest.max(self.head.time_range().0);
-        let mut sent = self.old_samples.sent.lock().await;
+        let mut sent = self.sent.lock().await;
         let now_ns = self.clock.mono_ns();
         if sent.is_some_and(|(told, until_ns)| now_ns < until_ns && from >= told.saturating_sub(COVERED_MS)) {
             return;
         }
-        let view = self.view();
+        let view = self.views.borrow().clone();
         let notice = (view.me.clone(), from);
         let calls =
             Vec::from_iter(view.living_peers().map(|m| self.peers.call::<HoldsFrom>(m, &notice, TIMEOUT)));
@@ -71,8 +107,8 @@ impl Leases {
     }
 
     /// `view` with the notices that gossip has not confirmed yet.
-    pub(crate) fn with_old_samples(&self, mut view: Arc<ClusterView>) -> Arc<ClusterView> {
-        for (name, (from, until_ns)) in self.old_samples.received.lock().iter() {
+    pub(crate) fn correct(&self, mut view: Arc<ClusterView>) -> Arc<ClusterView> {
+        for (name, (from, until_ns)) in self.received.lock().iter() {
             let published = view.members.get(name).and_then(|m| m.record.head.min_time);
             if published.is_some_and(|t| t > *from)
                 && self.clock.mono_ns() < *until_ns
