@@ -111,9 +111,14 @@ impl Regexp {
         &self.0.source
     }
 
+    /// Whether it has more than literal texts and gaps.
+    pub fn needs_automaton(&self) -> bool {
+        self.0.shape.is_none()
+    }
+
     /// Compiles the automaton now if matching needs one, instead of at the first match. That can take a second.
     pub fn compile(&self) {
-        if self.0.shape.is_none() {
+        if self.needs_automaton() {
             self.program();
         }
     }

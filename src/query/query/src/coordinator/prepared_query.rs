@@ -70,6 +70,29 @@ pub(super) struct RunningQuery {
     pub partial: bool,
     pub pending: PendingRequests,
     pub setup: EvaluationSetup,
+    is_simple: bool,
+}
+
+/// The most series and points that are evaluated without the compute pool, and the most bytes of chunks, where each counts
+/// for every step that looks at it.
+const QUICK_SERIES_MAX: u64 = 256;
+const QUICK_POINTS_MAX: u64 = 8192;
+const QUICK_BYTES_MAX: u64 = 128 << 10;
+
+impl RunningQuery {
+    /// Whether this many fetched series are evaluated in about the time of a change of thread. Blocks may wait for a disk.
+    pub fn is_quick(&self, series: u64) -> bool {
+        let QueryParams { start_ms, end_ms, step_ms, lookback_ms, .. } = self.params;
+        let steps_in = |ms: i64| ms.checked_div(step_ms).unwrap_or(0).unsigned_abs() + 1;
+        let steps = steps_in(end_ms.saturating_sub(start_ms));
+        let window_ms = self.plan.selects().iter().map(|s| s.hints.range_ms).fold(lookback_ms, i64::max);
+        let trace = &self.setup.trace;
+        self.is_simple
+            && series <= QUICK_SERIES_MAX
+            && steps.saturating_mul(series + 1) <= QUICK_POINTS_MAX
+            && trace.fetched_bytes().saturating_mul(steps.min(steps_in(window_ms))) <= QUICK_BYTES_MAX
+            && !trace.has_blocks()
+    }
 }
 
 /// What a query takes from the series of a select. `None` if it only counts the series of each metric.
@@ -172,6 +195,7 @@ impl Querier {
             partial: request.partial.unwrap_or(self.limits().partial_response),
             pending: PendingRequests::default(),
             setup: setup.clone(),
+            is_simple: koios_promql::is_quick_to_parse(&request.query) && query.expr.is_simple(),
         };
         let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run)).await;
         let is_late = self.clock.mono_ns() >= run.deadline_ns;

@@ -13,7 +13,7 @@ use koios_cluster::ClusterView;
 use koios_model::{Clock, Labels, Matcher, Reloadable, TextSet};
 use koios_promql::{
     EngineOptions, EvalLimits, PushdownPart, PushdownRows, QueryControl, QueryOutput, QueryParams, QueryPlan,
-    Select, bare_notes, parse,
+    Select, SeriesSet, bare_notes, parse,
 };
 use koios_store::{ExternalLabelMode, SeriesShard};
 use koios_tenant::Tenancy;
@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::pushdown::{FetchedInput, QueryInput};
 use crate::coordinator::select::{Coordinator, SelectResult};
+use crate::leaf::small_selects::ThisThread;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
@@ -311,10 +312,12 @@ impl Querier {
         let control = QueryControl::with_deadline(is_late).with_memory(memory);
         let _stop = CancelQueryOnDrop(control.clone());
         let pool = self.coordinator.local_querier.pool.clone();
+        let is_quick =
+            pushed.is_empty() && run.is_quick(inputs.iter().map(|series| series.len() as u64).sum());
         let helpers = Arc::new(PoolHelpers {
             pool,
             net: Handle::current(),
-            is_allowed: run.setup.is_parallel && !koios_scheduler::gives_way(),
+            is_allowed: !is_quick && run.setup.is_parallel && !koios_scheduler::gives_way(),
         });
         if run.setup.shards > 1
             && pushed.is_empty()
@@ -326,7 +329,10 @@ impl Querier {
         }
         let (plan, inputs) =
             (run.plan.clone(), inputs.into_iter().map(|series| Box::new(series) as _).collect());
-        Ok(self.run_on_pool(move || plan.evaluate_parallel(inputs, pushed, &control, helpers)).await??)
+        let work = move || plan.evaluate_parallel(inputs, pushed, &control, helpers);
+        let output =
+            if is_quick { run_on_pool(&ThisThread, work).await } else { self.run_on_pool(work).await };
+        Ok(output??)
     }
 
     fn select_params(&self, run: &RunningQuery, timeout: Duration) -> Vec<SelectParams> {

@@ -21,7 +21,6 @@ use crate::coordinator::fragment_scheduler::FragmentScheduler;
 use crate::coordinator::hedge::Hedger;
 use crate::coordinator::query_client::FetchBudget;
 use crate::leaf::local_querier::LocalQuerier;
-use crate::leaf::small_selects::HeadWork;
 use crate::old_samples::OldSamples;
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
@@ -77,8 +76,8 @@ struct Fetch<'a> {
     view: &'a ClusterView,
     matchers: &'a [Matcher],
     form: SeriesForm,
-    /// The work for the head of this node.
-    own_work: HeadWork,
+    /// Whether the heads of peers are likely to have few of the series.
+    is_small: bool,
     budget: &'a FetchBudget,
     /// How much time is left.
     left: &'a (dyn Fn() -> Duration + Sync),
@@ -104,7 +103,9 @@ impl Coordinator {
             view,
             matchers: &select.matchers,
             form,
-            own_work: self.local_querier.head_work(&head, &select.matchers),
+            // In a small cluster a peer has about as much as this node. In a large one it may have nothing.
+            is_small: view.members.len() > FACTOR_MAX
+                || (view.members.len() > 1 && self.local_querier.is_small(&head, &select.matchers)),
             budget,
             left,
         };
@@ -157,20 +158,12 @@ impl Coordinator {
         node: &Member,
         scope: &mut FragmentRequest,
     ) -> Result<FragmentResponse, CallError> {
-        let &Fetch { view, matchers, form, own_work, budget, left, .. } = fetch;
+        let &Fetch { view, matchers, form, is_small, budget, left, .. } = fetch;
         let (data, labels_only) = (&self.local_querier, form == SeriesForm::Labels);
         if node.name == view.me {
-            let quick =
-                (own_work == HeadWork::Quick && data.reads_only_head(scope)).then(|| data.on_this_thread());
-            return quick
-                .as_ref()
-                .unwrap_or(data)
-                .select(scope, matchers.to_vec(), form)
-                .await
-                .map_err(own_failure);
+            return data.select(scope, matchers.to_vec(), form).await.map_err(own_failure);
         }
-        // In a small cluster a peer has about as much as this node. In a large one it may have nothing.
-        if (own_work != HeadWork::Large || view.members.len() > FACTOR_MAX) && data.reads_only_head(scope) {
+        if is_small && data.reads_only_head(scope) {
             if let Some(answer) =
                 self.small_select_at(view, node, scope, matchers, labels_only, budget).await?
             {

@@ -22,7 +22,8 @@ use crate::leaf::fragment_reader::{BlockRead, FragmentReader, StopReason, parts_
 use crate::leaf::head_states::HeadStates;
 use crate::request::error::QueryError;
 use crate::request::fragment::{
-    DataPart, FragmentRequest, FragmentResponse, LabelValues, MissingPart, MissingReason, SeriesForm,
+    DataPart, FragmentRequest, FragmentResponse, FragmentShard, LabelValues, MissingPart, MissingReason,
+    SeriesForm,
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, STRING_BYTES, text_memory_bytes};
 use crate::stats::{ServedStats, count};
@@ -111,10 +112,11 @@ impl LocalQuerier {
         if scope.own {
             let (head, reader) = (self.head_states.head_for(&self.head, scope), reader.clone());
             let external = self.head_labels(scope);
+            let pool = self.pool_for_head(scope, &reader.matchers);
             let read = move |stop: &_| {
                 reader.read_head(&*head, &external, &mut answer, stop).map(|size| (answer, size))
             };
-            (answer, size) = run_cancellable(&*self.pool, read).await??;
+            (answer, size) = run_cancellable(pool, read).await??;
         }
         let former = self.former_blocks(scope);
         // Not earlier: what the head has dropped by now is in a block that the catalogue shows by now.

@@ -3,12 +3,14 @@
 //! Any other select gets no response here, and neither does one that fails: its coordinator then sends it as a gRPC call of
 //! its own. The smallest ones are read on the thread of the caller, because a change of thread costs more than they do.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_model::{MatchType, Matcher};
+use koios_model::{MatchType, Matcher, Regexp};
 use koios_peer_calls::{CallRefusal, PeerCalls, Protobuf};
 use koios_proto::peer as pb;
+use koios_scheduler::ComputeError;
 use koios_scheduler::request_queue::RequestKind;
 use koios_store::ExternalLabelMode;
 use koios_tenant::names::selected_mark;
@@ -21,9 +23,11 @@ use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
 use crate::request::fragment_pb;
 use crate::traits::CpuPool;
 
-/// The most series that are read without the compute pool, and the most postings that are intersected for them. Each takes
-/// about a tenth of a millisecond.
+/// The most series that are read without the compute pool, and the most times that a series or a value is looked up to find
+/// them. Each takes about a tenth of a millisecond.
 const QUICK_SERIES_MAX: usize = 256;
+const QUICK_LOOKUPS_MAX: usize = 8192;
+/// As many postings are intersected in that time.
 const QUICK_POSTINGS_MAX: usize = 65_536;
 
 koios_peer_calls::peer_call! {
@@ -31,26 +35,31 @@ koios_peer_calls::peer_call! {
     pub(crate) SmallSelect = Query("small_select", Protobuf<pb::SmallSelectRequest>) -> Protobuf<pb::SmallSelectReply>;
 }
 
-/// How much work a select is for the head.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HeadWork {
-    /// Less than a change of thread.
-    Quick,
-    /// A few milliseconds.
-    Small,
-    /// Possibly more.
-    Large,
-}
-
 /// Runs jobs on the thread of the caller.
-struct ThisThread;
+pub(crate) struct ThisThread;
 
 #[async_trait]
 impl CpuPool for ThisThread {
     async fn run(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), QueryError> {
-        job();
-        Ok(())
+        // A query may have very many small selects.
+        tokio::task::coop::consume_budget().await;
+        catch_unwind(AssertUnwindSafe(job))
+            .map_err(|_| QueryError::Internal(ComputeError::Panicked.to_string()))
     }
+}
+
+/// Whether a head finds series quickly. It applies the equality matchers first, and then spends on each other matcher at most
+/// its postings, or a test of each series that is left. `postings` is `HeadReader::matching_at_most` for one matcher.
+fn is_quick_to_find(matchers: &[Matcher], postings: &dyn Fn(&Matcher) -> usize) -> bool {
+    if matchers.is_empty() || matchers.iter().filter_map(Matcher::regexp).any(Regexp::needs_automaton) {
+        return false;
+    }
+    let left =
+        matchers.iter().filter(|m| m.kind == MatchType::Equal).map(postings).min().unwrap_or(usize::MAX);
+    let values = |m: &Matcher| m.regexp().map_or(1, |r| r.literal_set().map_or(usize::MAX, <[String]>::len));
+    left.saturating_mul(matchers.len()) <= QUICK_LOOKUPS_MAX
+        || (matchers.iter().map(values).fold(0, usize::saturating_add) <= QUICK_LOOKUPS_MAX
+            && matchers.iter().map(postings).fold(0, usize::saturating_add) <= QUICK_POSTINGS_MAX)
 }
 
 impl LocalQuerier {
@@ -61,29 +70,22 @@ impl LocalQuerier {
             && self.catalogue.load().status().former().is_empty()
     }
 
-    /// The work for a request that reads only the head.
-    pub(crate) fn head_work(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> HeadWork {
-        let postings = |m: &Matcher| match m.kind {
-            MatchType::Equal | MatchType::NotEqual => self.head.matching_at_most(std::slice::from_ref(m)),
-            MatchType::Regex | MatchType::NotRegex => usize::MAX,
-        };
-        let is_quick = scope.label_mode == ExternalLabelMode::WithoutClusterLabels
-            && !matchers.is_empty()
-            && matchers.iter().map(postings).fold(0, usize::saturating_add) <= QUICK_POSTINGS_MAX
+    /// Whether the series are found in the head and read in less time than a change of thread takes.
+    fn is_quick(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> bool {
+        scope.label_mode == ExternalLabelMode::WithoutClusterLabels
+            && is_quick_to_find(matchers, &|m| self.head.matching_at_most(std::slice::from_ref(m)))
             && (self.head.matching_at_most(matchers) <= QUICK_SERIES_MAX
-                || self.head.matching(matchers) <= QUICK_SERIES_MAX);
-        if is_quick {
-            HeadWork::Quick
-        } else if self.request_kind(scope, matchers) == RequestKind::Small {
-            HeadWork::Small
-        } else {
-            HeadWork::Large
-        }
+                || self.head.matching(matchers) <= QUICK_SERIES_MAX)
     }
 
-    /// The same data without the compute pool, for `HeadWork::Quick`.
-    pub(crate) fn on_this_thread(&self) -> Self {
-        Self { pool: Arc::new(ThisThread), ..self.clone() }
+    /// Whether a request that reads only the head takes a few milliseconds at most.
+    pub(crate) fn is_small(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> bool {
+        self.request_kind(scope, matchers) == RequestKind::Small || self.is_quick(scope, matchers)
+    }
+
+    /// Where the head is read for a request.
+    pub(super) fn pool_for_head(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> &dyn CpuPool {
+        if self.is_quick(scope, matchers) { &ThisThread } else { &*self.pool }
     }
 
     /// The position of a matcher whose label no series of the head has.
@@ -124,17 +126,16 @@ impl QueryServer {
         let form = if select.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
         if let Some(at) = data.lacking_label(&scope, &matchers) {
             // Without the other matchers, whose patterns would be compiled. A series may have come meanwhile.
-            let answer = data.on_this_thread().select(&scope, vec![matchers[at].clone()], form).await.ok()?;
+            let answer = data.select(&scope, vec![matchers[at].clone()], form).await.ok()?;
             if !answer.series.series.is_empty() || !answer.missing.is_empty() {
                 return None;
             }
             return Some(to_reply(answer, select.takes_list));
         }
-        let querier = match data.head_work(&scope, &matchers) {
-            HeadWork::Quick => data.on_this_thread(),
-            HeadWork::Small => self.querier_for(selected_mark(&matchers)).into_owned(),
-            HeadWork::Large => return None,
-        };
+        if !data.is_small(&scope, &matchers) {
+            return None;
+        }
+        let querier = self.querier_for(selected_mark(&matchers));
         let permit =
             self.admit(old_samples.address_of(&request.node)?, RequestKind::Small, timeout).await.ok()?;
         scope.timeout = permit.time_left();
@@ -148,5 +149,25 @@ fn to_reply(answer: FragmentResponse, takes_list: bool) -> pb::SmallSelectReply 
     pb::SmallSelectReply {
         reply: Some(pb::SelectReply { trailer: Some(trailer), ..series }),
         ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_are_quick_if_they_name_their_values_or_test_few_series() {
+        for (series, pattern, is_quick) in [
+            (10_000, "1[0-9]", true),
+            (10_000, "1.*", false),
+            (100, "1.*", true),
+            (100, "[a-z]+", false),
+            (1_000_000, "1|2", false),
+        ] {
+            let matchers =
+                [Matcher::equal("job", "a"), Matcher::new(MatchType::Regex, "n", pattern).unwrap()];
+            assert_eq!(is_quick_to_find(&matchers, &|_| series), is_quick, "{series} {pattern}");
+        }
     }
 }

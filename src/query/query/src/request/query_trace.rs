@@ -111,6 +111,11 @@ impl QueryTrace {
         self.sources.lock().iter().filter(|((_, kind), _)| *kind != "cache").map(|(_, cost)| cost.bytes).sum()
     }
 
+    /// Whether a block was read.
+    pub(crate) fn has_blocks(&self) -> bool {
+        self.sources.lock().values().any(|cost| !cost.blocks.is_empty())
+    }
+
     /// Whether a source failed. The answer may be complete nevertheless, with the samples of another replica.
     pub fn has_failures(&self) -> bool {
         self.sources.lock().values().any(|cost| cost.error.is_some())
