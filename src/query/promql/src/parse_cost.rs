@@ -1,4 +1,4 @@
-//! Tells before parsing whether that may take long.
+//! Tells before parsing whether that may take long, and the same for an evaluation.
 
 use crate::syntax::ast::{Expr, ExprKind};
 

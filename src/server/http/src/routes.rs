@@ -54,8 +54,6 @@ fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
         .route("/version", web::get().to(api::status::buildinfo::version))
         .route("/federate", web::get().to(api::federate::handle))
         .route("/metrics", web::get().to(lifecycle::metrics))
-        .configure(crate::debug::configure)
-        .configure(pages::configure)
         .service(
             web::scope("/api/v1")
                 .wrap(from_fn(around_api))
@@ -64,6 +62,9 @@ fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
                 .configure(page_api_routes)
                 .configure(api::rules::configure),
         )
+        // After the API, because routes are tried in order and these have patterns.
+        .configure(crate::debug::configure)
+        .configure(pages::configure)
         .default_service(web::to(async || HttpResponse::NotFound().body("404 page not found\n")));
 }
 
