@@ -86,13 +86,21 @@ impl TenantWork {
     where
         F: Future<Output: Send> + Send + 'static,
     {
+        let (done, mut output) = tokio::sync::oneshot::channel();
+        let future = Box::pin(future);
+        self.run_to_end(Box::pin(async move { drop(done.send(future.await)) })).await;
+        output.try_recv().expect("BUG: a future ended without its output")
+    }
+
+    /// Not generic, because it is large and has many callers.
+    async fn run_to_end(self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let mut task =
             Task { future: Some(Box::pin(CURRENT.scope(self.clone(), future))), net: Handle::current() };
         let inline = std::future::poll_fn(|context| {
             if self.gives_way() { Poll::Ready(None) } else { self.count(|| task.poll(context)).map(Some) }
         });
-        if let Some(output) = inline.await {
-            return output;
+        if inline.await.is_some() {
+            return;
         }
         let woken = Arc::new(Woken(Notify::new()));
         loop {
@@ -100,7 +108,7 @@ impl TenantWork {
             // Without a CPU permit, because asynchronous code does not expect to be paused while it holds a lock.
             let poll = move || (with_cpu_permit(None, || task.poll(&mut Context::from_waker(&waker))), task);
             match self.pool.run_unbounded(Some(self.tenant), poll).await {
-                Ok((Poll::Ready(output), _)) => return output,
+                Ok((Poll::Ready(()), _)) => return,
                 Ok((Poll::Pending, pending)) => task = pending,
                 // The panic is logged. The caller sees it as if the future had run on its own task.
                 Err(error) => std::panic::resume_unwind(Box::new(error)),

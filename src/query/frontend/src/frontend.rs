@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use koios_cluster::NodeProblems;
 use koios_model::Clock;
 use koios_model::duration::format_duration;
@@ -146,26 +147,38 @@ impl Frontend {
     ///
     /// # Errors
     /// Those of the querier, `Limit` if the estimate exceeds one, and `Canceled` if somebody stopped it.
-    pub async fn query(&self, request: QueryRequest, caller: Caller) -> Result<FrontendResponse, QueryError> {
-        let kind = if request.step_ms == 0 { QueryKind::Instant } else { QueryKind::Range };
-        self.answer(&self.prepare(request).await?, kind, caller).await
+    pub fn query(
+        &self,
+        request: QueryRequest,
+        caller: Caller,
+    ) -> BoxFuture<'_, Result<FrontendResponse, QueryError>> {
+        Box::pin(async move {
+            let kind = if request.step_ms == 0 { QueryKind::Instant } else { QueryKind::Range };
+            self.answer(&self.prepare(request).await?, kind, caller).await
+        })
     }
 
     /// Answers the query of a rule. It waits for no slot and is neither cached nor limited by an estimate.
     ///
     /// # Errors
     /// Those of the querier, and `Canceled` if somebody stopped it.
-    pub async fn rule_query(
-        &self,
-        query: &PreparedQuery,
-        file: &str,
-        group: &str,
-    ) -> Result<QueryResponse, QueryError> {
-        let tenant = query.request.options.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
-        let caller =
-            Caller { tenant, rule_file: file.to_owned(), rule_group: group.to_owned(), ..Caller::default() };
-        let span = koios_telemetry::requests::begin_trace("rule");
-        Ok(self.answer(query, QueryKind::Rule, caller).instrument(span).await?.response)
+    pub fn rule_query<'a>(
+        &'a self,
+        query: &'a PreparedQuery,
+        file: &'a str,
+        group: &'a str,
+    ) -> BoxFuture<'a, Result<QueryResponse, QueryError>> {
+        Box::pin(async move {
+            let tenant = query.request.options.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
+            let caller = Caller {
+                tenant,
+                rule_file: file.to_owned(),
+                rule_group: group.to_owned(),
+                ..Caller::default()
+            };
+            let span = koios_telemetry::requests::begin_trace("rule");
+            Ok(self.answer(query, QueryKind::Rule, caller).instrument(span).await?.response)
+        })
     }
 
     async fn answer(

@@ -4,6 +4,7 @@
 //! before all heads, because a head answers with the labels of all its times. Names and values are kept as label sets
 //! with one label, so that all three kinds are cached as series without points.
 
+use futures::future::BoxFuture;
 use koios_model::{Labels, Matcher, TextSet};
 use koios_promql::MatrixSeries;
 use koios_query::request::missing_range::join_ranges;
@@ -33,23 +34,31 @@ impl Frontend {
     ///
     /// # Errors
     /// Those of the querier, and `Canceled` if somebody stopped it.
-    pub async fn series(&self, request: MetadataRequest, caller: Caller) -> MetadataResult<Vec<Labels>> {
-        let read = |request| async move { self.querier.series(&request).await };
-        self.metadata(request, None, caller, read, |labels| labels).await
+    pub fn series(
+        &self,
+        request: MetadataRequest,
+        caller: Caller,
+    ) -> BoxFuture<'_, MetadataResult<Vec<Labels>>> {
+        Box::pin(async move {
+            let read = |request| async move { self.querier.series(&request).await };
+            self.metadata(request, None, caller, read, |labels| labels).await
+        })
     }
 
     /// Label names (with an empty `name`) or the values of a label, sorted.
     ///
     /// # Errors
     /// As `series`.
-    pub async fn label_values(
-        &self,
+    pub fn label_values<'a>(
+        &'a self,
         request: MetadataRequest,
-        name: &str,
+        name: &'a str,
         caller: Caller,
-    ) -> MetadataResult<TextSet> {
-        let read = |request| async move { self.querier.label_values(&request, name).await };
-        self.metadata(request, Some(name), caller, read, |labels| labels.value(WORD).to_owned()).await
+    ) -> BoxFuture<'a, MetadataResult<TextSet>> {
+        Box::pin(async move {
+            let read = |request| async move { self.querier.label_values(&request, name).await };
+            self.metadata(request, Some(name), caller, read, |labels| labels.value(WORD).to_owned()).await
+        })
     }
 
     /// `read` answers the request without the cache. `from_cached` converts the form that the cache has.

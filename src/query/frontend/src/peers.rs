@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use koios_cluster::Member;
 use koios_peer_calls::{Binary, Body, CallError, CallKind, CallRefusal, PeerCall, PeerCalls};
@@ -139,40 +140,46 @@ impl Frontend {
     }
 
     /// The queries that wait or run on any node, the oldest first, and warnings.
-    pub async fn running_queries(&self) -> (Value, Vec<String>) {
-        let mut queries = self.own_queries();
-        let add = |more: Vec<Value>| {
-            queries.extend(more);
-            true
-        };
-        let warnings = self.ask_all(&PeerRequest::Running, add).await;
-        let seconds = |query: &Value| query["seconds"].as_f64().unwrap_or(0.0);
-        queries.sort_by(|a, b| seconds(b).total_cmp(&seconds(a)));
-        (json!({ "queries": queries }), warnings)
+    pub fn running_queries(&self) -> BoxFuture<'_, (Value, Vec<String>)> {
+        Box::pin(async move {
+            let mut queries = self.own_queries();
+            let add = |more: Vec<Value>| {
+                queries.extend(more);
+                true
+            };
+            let warnings = self.ask_all(&PeerRequest::Running, add).await;
+            let seconds = |query: &Value| query["seconds"].as_f64().unwrap_or(0.0);
+            queries.sort_by(|a, b| seconds(b).total_cmp(&seconds(a)));
+            (json!({ "queries": queries }), warnings)
+        })
     }
 
     /// Stops a query on the node that coordinates it, which ends its requests to the others. Also returns warnings.
-    pub async fn stop_query(&self, id: String, even_rules: bool) -> (StopOutcome, Vec<String>) {
-        let mut outcome = self.running.stop(&id, even_rules);
-        if outcome != StopOutcome::NotFound {
-            return (outcome, Vec::new());
-        }
-        let add = |answer| {
-            outcome = answer;
-            outcome == StopOutcome::NotFound
-        };
-        let warnings = self.ask_all(&PeerRequest::Stop { id, even_rules }, add).await;
-        (outcome, warnings)
+    pub fn stop_query(&self, id: String, even_rules: bool) -> BoxFuture<'_, (StopOutcome, Vec<String>)> {
+        Box::pin(async move {
+            let mut outcome = self.running.stop(&id, even_rules);
+            if outcome != StopOutcome::NotFound {
+                return (outcome, Vec::new());
+            }
+            let add = |answer| {
+                outcome = answer;
+                outcome == StopOutcome::NotFound
+            };
+            let warnings = self.ask_all(&PeerRequest::Stop { id, even_rules }, add).await;
+            (outcome, warnings)
+        })
     }
 
     /// The `limit` most expensive expressions, panels and rule groups of all nodes, suggested rules, and warnings.
-    pub async fn query_statistics(&self, limit: usize) -> (Value, Vec<String>) {
-        let mut all = self.statistics.lock().top();
-        let add = |more: Statistics| {
-            all.merge(more);
-            true
-        };
-        let warnings = self.ask_all(&PeerRequest::Statistics, add).await;
-        (all.to_json(limit), warnings)
+    pub fn query_statistics(&self, limit: usize) -> BoxFuture<'_, (Value, Vec<String>)> {
+        Box::pin(async move {
+            let mut all = self.statistics.lock().top();
+            let add = |more: Statistics| {
+                all.merge(more);
+                true
+            };
+            let warnings = self.ask_all(&PeerRequest::Statistics, add).await;
+            (all.to_json(limit), warnings)
+        })
     }
 }

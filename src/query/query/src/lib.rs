@@ -4,7 +4,8 @@
 //! leaves (`leaf`) of all nodes. What they exchange is in `request`; how chunks become samples is in `samples`.
 //! `old_samples` corrects the time ranges of heads. Levels beside and above are reached through `traits`.
 //!
-//! PromQL semantics are in the crate `promql`, and block formats in `block`.
+//! PromQL semantics are in the crate `promql`, and block formats in `block`. Entry points return boxed futures, because each
+//! calling crate would compile those of an `async fn` again.
 //!
 //! Invariants: a response is complete or names what is missing and why; the same query over settled data gives the same bits
 //! on every node; a partial response is never presented as complete.

@@ -8,6 +8,7 @@ pub mod local;
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use koios_cluster::ClusterView;
 use koios_model::duration::format_duration;
@@ -116,13 +117,20 @@ impl Frontend {
     ///
     /// # Errors
     /// When the query is invalid.
-    pub async fn query_cost(&self, request: QueryRequest, caller: &Caller) -> Result<Value, QueryError> {
-        let limits = CostLimits::of(&self.settings.limits, &caller.tenant, request.options.tenants.as_ref());
-        let cost = self.estimate(&self.querier.view(), &self.prepare(request).await?, TIMEOUT).await;
-        let mut answer = json!(cost);
-        answer["refusal"] = json!(limits.check(&cost).err());
-        answer["advice"] = json!(cost.advice());
-        Ok(answer)
+    pub fn query_cost<'a>(
+        &'a self,
+        request: QueryRequest,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<Value, QueryError>> {
+        Box::pin(async move {
+            let limits =
+                CostLimits::of(&self.settings.limits, &caller.tenant, request.options.tenants.as_ref());
+            let cost = self.estimate(&self.querier.view(), &self.prepare(request).await?, TIMEOUT).await;
+            let mut answer = json!(cost);
+            answer["refusal"] = json!(limits.check(&cost).err());
+            answer["advice"] = json!(cost.advice());
+            Ok(answer)
+        })
     }
 
     /// More than `QueryCost::work` is likely to be. Takes microseconds: it assumes that peers hold as much as this node.

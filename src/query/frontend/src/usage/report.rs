@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use koios_metric_usage::{LastUse, TenantUses, any_name, tenant_key};
 use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
@@ -64,62 +65,69 @@ impl Frontend {
     ///
     /// # Errors
     /// Those of queries.
-    pub async fn unused_metrics(&self, request: UnusedRequest) -> Result<(Value, Vec<String>), QueryError> {
-        let tenant = tenant_key(request.tenant.as_ref());
-        let mut warnings = self.take_usage_of_all(tenant).await;
-        let (now_ms, limits) = (self.clock.now_ms(), self.querier.limits());
-        let record = self.querier.usage().copy(Some(tenant));
-        let (uses, since_ms) = (record.uses_of(tenant), now_ms.saturating_sub(request.unused_for_ms));
-        let mut selectors = Vec::from_iter(uses.selectors().iter().map(|(text, used)| (text.clone(), *used)));
-        selectors.retain(|(_, used)| used.may_be_since(since_ms));
-        selectors.sort();
-        let texts = Vec::from_iter(selectors.iter().map(|(text, _)| text.clone()));
-        // One that does not parse has no matchers, and so matches everything.
-        let parse =
-            move || texts.iter().map(|text| koios_promql::parse_selector(text).unwrap_or_default()).collect();
-        let replica = &limits.replica_labels;
-        let outside =
-            request.external.iter().map(|(name, _)| name).chain(replica.names.iter().map(String::as_str));
-        let reader = Arc::new(CostReader {
-            now_ms,
-            lookback_ms: limits.lookback_ms,
-            selectors: self.querier.run_on_pool(parse).await?,
-            outside_labels: outside
-                .chain([&*replica.slot_label, BLOCK_LABEL, FEDERATION_LABEL])
-                .map(str::to_owned)
-                .collect(),
-        });
-        let current = MetadataRequest {
-            selectors: Vec::new(),
-            mint: reader.start_ms(),
-            maxt: now_ms,
-            partial: Some(true),
-            options: QueryOptions { tenants: request.tenant.clone(), ..QueryOptions::default() },
-        };
-        let (names, gaps) = self.querier.label_values(&current, METRIC_NAME).await?;
-        warnings.extend(gaps.iter().map(MissingRange::to_warning));
-        let mut names = names.to_vec();
-        names.retain(|name| {
-            let is_used = uses.of_name(name).is_some_and(|used| used.may_be_since(since_ms));
-            !is_used && !request.mentioned.contains(name) && !GENERATED.contains(&name.as_str())
-        });
-        let costs = self.measure(&names, &reader, request.tenant.as_ref(), &mut warnings).await?;
-        let watched_ms = now_ms - record.complete_since(tenant, now_ms);
-        let mut data = json!({
-            "unusedForSeconds": request.unused_for_ms / 1000,
-            "watchedSince": rfc3339(now_ms - watched_ms),
-            "watchedSeconds": watched_ms / 1000,
-            "complete": watched_ms >= request.unused_for_ms && warnings.is_empty(),
-        });
-        let too_short = (watched_ms < request.unused_for_ms).then(|| {
+    pub fn unused_metrics(
+        &self,
+        request: UnusedRequest,
+    ) -> BoxFuture<'_, Result<(Value, Vec<String>), QueryError>> {
+        Box::pin(async move {
+            let tenant = tenant_key(request.tenant.as_ref());
+            let mut warnings = self.take_usage_of_all(tenant).await;
+            let (now_ms, limits) = (self.clock.now_ms(), self.querier.limits());
+            let record = self.querier.usage().copy(Some(tenant));
+            let (uses, since_ms) = (record.uses_of(tenant), now_ms.saturating_sub(request.unused_for_ms));
+            let mut selectors =
+                Vec::from_iter(uses.selectors().iter().map(|(text, used)| (text.clone(), *used)));
+            selectors.retain(|(_, used)| used.may_be_since(since_ms));
+            selectors.sort();
+            let texts = Vec::from_iter(selectors.iter().map(|(text, _)| text.clone()));
+            // One that does not parse has no matchers, and so matches everything.
+            let parse = move || {
+                texts.iter().map(|text| koios_promql::parse_selector(text).unwrap_or_default()).collect()
+            };
+            let replica = &limits.replica_labels;
+            let outside =
+                request.external.iter().map(|(name, _)| name).chain(replica.names.iter().map(String::as_str));
+            let reader = Arc::new(CostReader {
+                now_ms,
+                lookback_ms: limits.lookback_ms,
+                selectors: self.querier.run_on_pool(parse).await?,
+                outside_labels: outside
+                    .chain([&*replica.slot_label, BLOCK_LABEL, FEDERATION_LABEL])
+                    .map(str::to_owned)
+                    .collect(),
+            });
+            let current = MetadataRequest {
+                selectors: Vec::new(),
+                mint: reader.start_ms(),
+                maxt: now_ms,
+                partial: Some(true),
+                options: QueryOptions { tenants: request.tenant.clone(), ..QueryOptions::default() },
+            };
+            let (names, gaps) = self.querier.label_values(&current, METRIC_NAME).await?;
+            warnings.extend(gaps.iter().map(MissingRange::to_warning));
+            let mut names = names.to_vec();
+            names.retain(|name| {
+                let is_used = uses.of_name(name).is_some_and(|used| used.may_be_since(since_ms));
+                !is_used && !request.mentioned.contains(name) && !GENERATED.contains(&name.as_str())
+            });
+            let costs = self.measure(&names, &reader, request.tenant.as_ref(), &mut warnings).await?;
+            let watched_ms = now_ms - record.complete_since(tenant, now_ms);
+            let mut data = json!({
+                "unusedForSeconds": request.unused_for_ms / 1000,
+                "watchedSince": rfc3339(now_ms - watched_ms),
+                "watchedSeconds": watched_ms / 1000,
+                "complete": watched_ms >= request.unused_for_ms && warnings.is_empty(),
+            });
+            let too_short = (watched_ms < request.unused_for_ms).then(|| {
             format!(
                 "uses are known only for the last {}, not for {}. A metric that is read less often is listed as unused",
                 format_duration(watched_ms - watched_ms % if watched_ms < 60_000 { 1000 } else { 60_000 }),
                 format_duration(request.unused_for_ms)
             )
         });
-        add_lists(&mut data, &request, &uses, &selectors, costs);
-        Ok((data, too_short.into_iter().chain(warnings).collect()))
+            add_lists(&mut data, &request, &uses, &selectors, costs);
+            Ok((data, too_short.into_iter().chain(warnings).collect()))
+        })
     }
 
     /// Merges the records of all peers. Returns a warning for each that gave none.

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use koios_cluster::ClusterView;
 use koios_model::TextSet;
 use koios_promql::{QueryParams, QueryPlan};
@@ -105,16 +106,18 @@ impl Coordinator {
     ///
     /// # Errors
     /// Only for exceeded limits and failures of this node; other nodes that fail become missing ranges.
-    pub async fn select(
-        &self,
-        view: &Arc<ClusterView>,
-        select: &SelectParams,
+    pub fn select<'a>(
+        &'a self,
+        view: &'a Arc<ClusterView>,
+        select: &'a SelectParams,
         form: SeriesForm,
-    ) -> Result<SelectResult, QueryError> {
-        match &select.reader.tenants {
-            Some(scope) => Box::pin(self.select_of_tenants(view, select, form, scope)).await,
-            None => self.fetch_series(view, select, form).await,
-        }
+    ) -> BoxFuture<'a, Result<SelectResult, QueryError>> {
+        Box::pin(async move {
+            match &select.reader.tenants {
+                Some(scope) => Box::pin(self.select_of_tenants(view, select, form, scope)).await,
+                None => self.fetch_series(view, select, form).await,
+            }
+        })
     }
 
     async fn select_of_tenants(
@@ -143,28 +146,30 @@ impl Coordinator {
     ///
     /// # Errors
     /// As `select`.
-    pub async fn label_values(
-        &self,
-        view: &Arc<ClusterView>,
-        select: &SelectParams,
-        name: &str,
-    ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
-        let (mut values, mut gaps) = self.fetch_label_values(view, select, name).await?;
-        let Some(scope) = &select.reader.tenants else { return Ok((values, gaps)) };
-        if name == STORED_LABEL {
-            values = TextSet::default();
-        } else if name.is_empty() && !values.is_empty() {
-            values.retain(|value| value != STORED_LABEL);
-            values.extend(scope.shown_label().map(str::to_owned));
-        } else if Some(name) == scope.shown_label() {
-            let (marks, more) = match scope.names() {
-                Some(names) => (names.iter().collect(), Vec::new()),
-                None => self.fetch_label_values(view, select, STORED_LABEL).await?,
-            };
-            values = TextSet::union_of([values, marks, TextSet::from_iter([scope.default_tenant()])]);
-            values.retain(|tenant| scope.contains(Some(tenant)));
-            gaps.extend(more);
-        }
-        Ok((values, gaps))
+    pub fn label_values<'a>(
+        &'a self,
+        view: &'a Arc<ClusterView>,
+        select: &'a SelectParams,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(TextSet, Vec<MissingRange>), QueryError>> {
+        Box::pin(async move {
+            let (mut values, mut gaps) = self.fetch_label_values(view, select, name).await?;
+            let Some(scope) = &select.reader.tenants else { return Ok((values, gaps)) };
+            if name == STORED_LABEL {
+                values = TextSet::default();
+            } else if name.is_empty() && !values.is_empty() {
+                values.retain(|value| value != STORED_LABEL);
+                values.extend(scope.shown_label().map(str::to_owned));
+            } else if Some(name) == scope.shown_label() {
+                let (marks, more) = match scope.names() {
+                    Some(names) => (names.iter().collect(), Vec::new()),
+                    None => self.fetch_label_values(view, select, STORED_LABEL).await?,
+                };
+                values = TextSet::union_of([values, marks, TextSet::from_iter([scope.default_tenant()])]);
+                values.retain(|tenant| scope.contains(Some(tenant)));
+                gaps.extend(more);
+            }
+            Ok((values, gaps))
+        })
     }
 }
