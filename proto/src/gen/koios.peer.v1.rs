@@ -86,33 +86,15 @@ pub struct SelectReply {
 pub struct SmallSelectRequest {
     #[prost(message, optional, tag = "1")]
     pub select: ::core::option::Option<SelectRequest>,
-    /// The asker and its start.
+    /// The asker.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "3")]
-    pub generation: u64,
-    #[prost(bool, tag = "4")]
-    pub wants_lease: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SmallSelectReply {
     /// All series, and the trailer.
     #[prost(message, optional, tag = "1")]
     pub reply: ::core::option::Option<SelectReply>,
-    #[prost(message, optional, tag = "2")]
-    pub lease: ::core::option::Option<Lease>,
-}
-/// No series of the head matches one of the matchers, and the asker is told before one that does is acknowledged.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Lease {
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    /// Position among the matchers of the request.
-    #[prost(uint32, tag = "2")]
-    pub matcher: u32,
-    /// As in the trailer, for all times.
-    #[prost(string, repeated, tag = "3")]
-    pub moved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Series {

@@ -33,11 +33,10 @@ impl Coordinator {
         let request = pb::SmallSelectRequest {
             select: Some(select_request(node, 0, scope, matchers, labels_only)),
             node: view.me.clone(),
-            ..Default::default()
         };
         let request = Protobuf(request);
         let response = self.streams.call::<SmallSelect>(node, &request, scope.timeout).await?;
-        let Some(Protobuf(pb::SmallSelectReply { reply: Some(reply), .. })) = response else {
+        let Some(Protobuf(pb::SmallSelectReply { reply: Some(reply) })) = response else {
             return Ok(None);
         };
         let mut answer = FragmentResponse::default();
