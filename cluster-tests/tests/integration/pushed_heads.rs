@@ -209,7 +209,8 @@ async fn a_late_sample_a_histogram_or_a_dead_node_does_not_fetch_all_copies() {
     expect(samples, all as f64 + 2.0, all + 1).await;
     let _again = specs[1].start();
     until("three ready nodes again", TIMEOUT, || api.all_ready(3)).await;
-    expect(samples, all as f64 + 2.0, all + 1).await;
+    // This node reads its own head, and gets the one copy that lacks the late sample.
+    expect(samples, all as f64 + 2.0, all + 2).await;
     expect("histogram_sum(sum by (n) (written))", 6.0, all + 1).await;
 }
 

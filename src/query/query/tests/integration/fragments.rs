@@ -121,7 +121,7 @@ async fn any_number_of_parts_gives_the_same_bits() {
                 .select(&scope, want(14).matchers, SeriesForm::Chunks)
                 .await
                 .unwrap();
-            series.extend(answer.series);
+            series.extend(answer.series.into_series());
         }
         let scope = whole_scope(&whole);
         let one = whole.nodes[2]
@@ -136,7 +136,7 @@ async fn any_number_of_parts_gives_the_same_bits() {
             });
             list
         };
-        let (parts, one) = (sorted(series), sorted(one));
+        let (parts, one) = (sorted(series), sorted(one.into_series().collect()));
         assert!(parts.iter().zip(&one).all(|(p, o)| p.labels == o.labels && p.chunks == o.chunks));
         assert_eq!(parts.len(), one.len());
     }

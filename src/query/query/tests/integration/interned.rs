@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use koios_chunk::{Chunk, InternedList};
+use koios_chunk::{Chunk, InternedList, Window};
 use koios_model::histogram::Buckets;
 use koios_model::{
     CounterReset, FloatHistogram, Labels, ManualClock, Matcher, ReplicaSlot, SampleColumns, TextSet,
@@ -14,16 +14,19 @@ use koios_promql::{
     EngineOptions, EvalError, HelperTask, HelperThreads, MemorySeries, MemorySet, QueryControl, QueryOutput,
     QueryParams, QueryPlan, Select, SeriesSet, parse,
 };
-use koios_query::coordinator::select::{SelectResult, SelectedSeries};
+use koios_query::coordinator::select::SelectResult;
 use koios_query::request::fragment::SeriesForm;
 use koios_query::samples::replica_labels::ReplicaLabels;
+use koios_query::samples::selected_series::SelectedSeries;
 use koios_query::{
-    Coordinator, FragmentLimits, HeadError, HeadReader, QueryError, SampleReader, SelectParams,
+    Coordinator, FoundSeries, FragmentLimits, HeadError, HeadReader, QueryError, SampleReader, SelectParams,
+    SeriesShard,
 };
-use koios_tenant::{STORED_LABEL, TenantScope};
+use koios_tenant::STORED_LABEL;
 use koios_tsdb::{AppendBatch, HeadValue, HeadView, SampleEntry, SeriesKey, Shard, ShardOptions};
 
-use crate::nodes::Cluster;
+use crate::nodes::model::{Model, restrict};
+use crate::nodes::{Cluster, found};
 
 const ROUNDS: i64 = 40;
 const INTERVAL_MS: i64 = 15_000;
@@ -72,6 +75,15 @@ impl HeadReader for Shards {
         let mut list = InternedList::default();
         self.0.iter().for_each(|view| view.select_into(matchers, mint, maxt, &mut list, add).unwrap());
         Ok(list)
+    }
+
+    fn find(
+        &self,
+        matchers: &[Matcher],
+        window: &Window,
+        replica_labels: &[String],
+    ) -> Result<Box<dyn FoundSeries>, HeadError> {
+        found::find(self, matchers, window, replica_labels)
     }
 
     fn label_names(&self, matchers: &[Matcher], _: i64, _: i64) -> Result<TextSet, HeadError> {
@@ -198,13 +210,13 @@ impl Node {
             },
             ..SelectParams::default()
         };
-        Ok(self.fetch(&params, SeriesForm::Lazy).await?.series)
+        Ok(self.fetch(&params).await?.series)
     }
 
-    async fn fetch(&self, params: &SelectParams, form: SeriesForm) -> Result<SelectResult, QueryError> {
+    async fn fetch(&self, params: &SelectParams) -> Result<SelectResult, QueryError> {
         let mut view = (*self.cluster.view("a")).clone();
         view.members.retain(|name, _| name == "a");
-        self.coordinator.select(&Arc::new(view), params, form).await
+        self.coordinator.select(&Arc::new(view), params, SeriesForm::Chunks).await
     }
 
     /// Adds series of three tenants and of HA pairs. Their labels may end before or after those that results hide.
@@ -231,15 +243,12 @@ impl Node {
         }
     }
 
-    /// The inputs of a plan, and how many of them have interned labels.
-    async fn inputs(&self, plan: &QueryPlan) -> (Vec<Box<dyn SeriesSet>>, usize) {
-        let (mut inputs, mut interned) = (Vec::new(), 0);
+    async fn inputs(&self, plan: &QueryPlan) -> Vec<Box<dyn SeriesSet>> {
+        let mut inputs: Vec<Box<dyn SeriesSet>> = Vec::new();
         for select in plan.selects() {
-            let series = self.select(select, u64::MAX).await.unwrap();
-            interned += usize::from(matches!(series, SelectedSeries::Head(_)));
-            inputs.push(series.into_series_set());
+            inputs.push(Box::new(self.select(select, u64::MAX).await.unwrap()));
         }
-        (inputs, interned)
+        inputs
     }
 
     /// The result from lists with all labels.
@@ -263,7 +272,7 @@ fn plan(query: &str, params: &QueryParams) -> Arc<QueryPlan> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_are_those_of_plain_lists() {
-    let (mut interned, mut listed, mut pushed, control) = (0, 0, 0, QueryControl::new());
+    let (mut pushed, control) = (0, QueryControl::new());
     for seed in 0..4 {
         let node = Node::new(seed, seed == 3).await;
         let options = if seed == 2 { EngineOptions::all() } else { EngineOptions::default() };
@@ -272,14 +281,13 @@ async fn results_are_those_of_plain_lists() {
             QUERIES.iter().flat_map(|query| times.iter().map(move |params| (query, params)))
         {
             let plan = plan(query, &QueryParams { options: options.clone(), ..params.clone() });
-            let (want, (inputs, count)) = (node.plain(&plan), node.inputs(&plan).await);
-            (interned, listed) = (interned + count, listed + inputs.len() - count);
+            let (want, inputs) = (node.plain(&plan), node.inputs(&plan).await);
             let got = plan.evaluate_parallel(inputs, Vec::new(), &control, Arc::new(Helper));
             assert_eq!(shown(got), want, "{query}, seed {seed}");
 
-            let (mut inputs, mut parts) = (node.inputs(&plan).await.0, Vec::new());
+            let (mut inputs, mut parts) = (node.inputs(&plan).await, Vec::new());
             for what in plan.pushdown_parts() {
-                let set = node.inputs(&plan).await.0.swap_remove(what.input);
+                let set = node.inputs(&plan).await.swap_remove(what.input);
                 let rows = plan.evaluate_part(&what, set, &control).unwrap().map(|rows| vec![rows]);
                 if let Some(rows) = rows {
                     inputs[what.input] = Box::<MemorySet>::default();
@@ -289,22 +297,20 @@ async fn results_are_those_of_plain_lists() {
             pushed += parts.len();
             let got = match plan.evaluate_parallel(inputs, parts, &control, Arc::new(Helper)) {
                 // As the querier does, because the text of the error may name series.
-                Err(koios_promql::EvalError::Source(_)) => {
-                    plan.evaluate(node.inputs(&plan).await.0, &control)
-                }
+                Err(koios_promql::EvalError::Source(_)) => plan.evaluate(node.inputs(&plan).await, &control),
                 got => got,
             };
             assert_eq!(shown(got), want, "{query} with pushdown, seed {seed}");
         }
     }
-    assert!(interned > 230 && listed == 0 && pushed > 150, "{interned} {listed} {pushed}");
+    assert!(pushed > 150, "{pushed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn selected_series_outlive_their_labels_in_the_head() {
     let mut node = Node::new(7, false).await;
     let plan = plan("topk(5, b)", &QueryParams::range(0, END_MS, 60_000));
-    let (inputs, interned) = node.inputs(&plan).await;
+    let inputs = node.inputs(&plan).await;
     for shard in &mut node.shards {
         shard.truncate(END_MS).unwrap();
         let series = |n: u32| {
@@ -318,7 +324,7 @@ async fn selected_series_outlive_their_labels_in_the_head() {
             "the numbers of pairs were used again"
         );
     }
-    assert_eq!((shown(plan.evaluate(inputs, &QueryControl::new())), interned), (node.plain(&plan), 1));
+    assert_eq!(shown(plan.evaluate(inputs, &QueryControl::new())), node.plain(&plan));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -346,7 +352,7 @@ async fn limits_deletions_and_label_values_hold() {
         .iter_mut()
         .for_each(|shard| assert!(shard.delete(&[of_ns.to_vec()], 0, END_MS).unwrap().series > 0));
     node.samples.retain(|labels, _| labels.value("ns") != "n1");
-    assert_eq!(shown(plan.evaluate(node.inputs(&plan).await.0, &QueryControl::new())), node.plain(&plan));
+    assert_eq!(shown(plan.evaluate(node.inputs(&plan).await, &QueryControl::new())), node.plain(&plan));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -360,36 +366,45 @@ async fn tenants_and_replicas_give_what_lists_give() {
         "count by (replica) (up)",
         "topk(3, b)",
     ];
-    let tenants = [None, Some("default"), Some("t1")];
+    let tenants = [None, Some("default"), Some("t1"), Some("default|t2"), Some("*")];
+    let shard = |by| Some(SeriesShard { index: 1, count: 2, by, labels: vec!["ns".into(), "pod".into()] });
+    let ways: [(&[&str], bool, Option<SeriesShard>); 7] = [
+        (&[], false, None),
+        (&["replica"], false, None),
+        (&["zone", "replica", "Zone"], false, None),
+        (&["absent"], false, None),
+        (&["replica"], true, None),
+        (&["replica"], false, shard(true)),
+        (&["replica"], true, shard(false)),
+    ];
     let (mut choices, control) = (0, QueryControl::new());
     for (query, tenant) in queries.into_iter().flat_map(|query| tenants.map(|tenant| (query, tenant))) {
-        for names in [&[][..], &["replica"], &["zone", "replica", "Zone"], &["absent"]] {
+        for (names, keep_replicas, shard) in ways.clone() {
             let plan = plan(query, &QueryParams::range(0, END_MS, 47_000));
             let (select, names) = (&plan.selects()[0], names.iter().map(|name| (*name).to_owned()).collect());
             let mut matchers = select.matchers.clone();
             let reader = SampleReader {
-                tenants: tenant
-                    .map(|name| Arc::new(TenantScope::new(name, "default").restrict(&mut matchers))),
+                tenants: tenant.map(|tenants| restrict(tenants, &mut matchers)),
+                keep_replicas,
+                shard,
                 replica_labels: ReplicaLabels { names, is_named: true, ..ReplicaLabels::default() },
                 counted_by: select.counted_by().map(<[String]>::to_vec),
                 ..SampleReader::default()
             };
             let (mint, maxt) = (select.min_time_ms, select.max_time_ms);
             let params = SelectParams { mint, maxt, matchers, reader, ..SelectParams::default() };
-            let got = node.fetch(&params, SeriesForm::Lazy).await.unwrap();
-            let want = node.fetch(&params, SeriesForm::Chunks).await.unwrap();
-            assert!(matches!(
-                (&got.series, &want.series),
-                (SelectedSeries::Head(_), SelectedSeries::List(_))
-            ));
-            choices += usize::from(want.content.needs_choice);
-            let result = |found: SelectResult| {
-                (
-                    found.content.needs_choice,
-                    shown(plan.evaluate(vec![found.series.into_series_set()], &control)),
-                )
-            };
-            assert_eq!(result(got), result(want), "{query} with {:?}", params.reader);
+            let stored =
+                node.coordinator.local_querier.head.select(&select.matchers, mint, maxt, &mut |_| true);
+            let want = Model::new(stored.unwrap().into_series(), &params);
+            let got = node.fetch(&params).await.unwrap();
+            choices += usize::from(want.content().needs_choice);
+            let result = |set: Box<dyn SeriesSet>| shown(plan.evaluate(vec![set], &control));
+            assert_eq!(
+                (got.content, result(Box::new(got.series))),
+                (want.content(), result(Box::new(want.samples(&params)))),
+                "{query} with {:?}",
+                params.reader
+            );
         }
     }
     assert!(choices >= 30, "{choices}");

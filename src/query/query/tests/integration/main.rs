@@ -3,6 +3,7 @@
 mod ejection;
 mod fragments;
 mod interned;
+mod mixed_clusters;
 mod nodes;
 mod pushing;
 mod raw;

@@ -10,7 +10,9 @@ use koios_cluster::ownership::replica_placement::series_key_of_hash;
 use koios_model::{FloatHistogram, ReplicaSlot, SampleColumns};
 use koios_promql::{HelperTask, HelperThreads, QueryControl, QueryOutput, QueryParams, QueryPlan, parse};
 use koios_query::request::fragment::SeriesForm;
-use koios_query::{Coordinator, FetchedInput, FragmentLimits, QueryInput, QueryTrace, SelectParams};
+use koios_query::{
+    Coordinator, FetchedInput, FragmentLimits, QueryError, QueryInput, QueryTrace, SelectParams,
+};
 use nodes::{Cluster, HOUR, Head, made, want};
 
 const EXPRESSIONS: [&str; 16] = [
@@ -43,14 +45,18 @@ impl HelperThreads for Alone {
     fn spawn(&self, _: HelperTask) {}
 }
 
-fn select_want(plan: &QueryPlan, input: usize) -> SelectParams {
+/// A select of a plan, with the limits, tenants and replicas of `base`.
+fn select_want(plan: &QueryPlan, input: usize, params: &QueryParams, base: &SelectParams) -> SelectParams {
     let s = &plan.selects()[input];
-    SelectParams { mint: s.min_time_ms, maxt: s.max_time_ms, matchers: s.matchers.clone(), ..want(1) }
+    let mut reader = base.reader.clone().for_select(plan, s, params.lookback_ms, base.max_resolution_ms);
+    let mut matchers = s.matchers.clone();
+    reader.tenants = reader.tenants.map(|scope| Arc::new(scope.restrict(&mut matchers)));
+    SelectParams { mint: s.min_time_ms, maxt: s.max_time_ms, matchers, reader, ..base.clone() }
 }
 
 /// How the inputs of a query are fetched.
 #[derive(Clone, Copy, PartialEq)]
-enum Way {
+pub enum Way {
     AllCopies,
     /// By pushdown if possible, however small they are.
     Pushdown,
@@ -66,37 +72,38 @@ async fn answer(
     params: &QueryParams,
     way: Way,
 ) -> (String, usize, usize) {
-    traced(c, a, query, params, way, &QueryTrace::default()).await
+    answer_with(c, a, query, params, way, &want(1)).await
 }
 
-async fn traced(
+/// As `answer`, with selects like `base`.
+pub async fn answer_with(
     c: &Cluster,
     a: &Coordinator,
     query: &str,
     params: &QueryParams,
     way: Way,
-    trace: &QueryTrace,
+    base: &SelectParams,
 ) -> (String, usize, usize) {
     let plan = Arc::new(QueryPlan::new(&parse(query).unwrap(), params).unwrap());
     let (view, parts) = (c.view("a"), plan.pushdown_parts());
     let (mut pushed, mut inputs, mut count) = (Vec::new(), Vec::<Box<dyn koios_promql::SeriesSet>>::new(), 0);
     for select in plan.selects() {
-        let want = SelectParams { trace: trace.clone(), ..select_want(&plan, select.id) };
+        let want = select_want(&plan, select.id, params, base);
         let input =
             QueryInput { query, params, select, part: parts.iter().find(|part| part.input == select.id) };
         let fetched = match way {
             Way::AllCopies => None,
-            Way::Pushdown => a.push_down(&view, input, &want, 600).await,
+            Way::Pushdown => a.push_down(&view, input, &want, 600).await.unwrap(),
             Way::BySize => Some(a.fetch_input(&view, input, &want).await.unwrap()),
         };
         count += usize::from(fetched.is_some());
         inputs.push(match fetched {
-            Some(FetchedInput::Rows(part, rows)) => {
+            Some(FetchedInput::Rows(part, rows, _)) => {
                 pushed.push((part, rows));
                 Box::<koios_promql::MemorySet>::default()
             }
-            Some(FetchedInput::Series(selected)) => selected.series.into_series_set(),
-            None => a.select(&view, &want, SeriesForm::Chunks).await.unwrap().series.into_series_set(),
+            Some(FetchedInput::Series(selected)) => Box::new(selected.series),
+            None => Box::new(a.select(&view, &want, SeriesForm::Chunks).await.unwrap().series),
         });
     }
     let output = plan.evaluate_parallel(inputs, pushed, &QueryControl::new(), Arc::new(Alone));
@@ -132,8 +139,9 @@ async fn rows_and_chunks_give_the_same_bits() {
             (pushed, possible) = (pushed + rows.1, possible + rows.2);
         }
     }
-    assert!(pushed * 3 > possible * 2, "{pushed} of {possible} parts");
-    assert_eq!(a.stats.pushed.load(Ordering::Relaxed), pushed as u64);
+    assert_eq!(pushed, possible);
+    let as_rows = a.stats.pushed.load(Ordering::Relaxed) as usize;
+    assert!(as_rows * 3 > possible * 2 && as_rows <= possible, "{as_rows} of {possible} parts");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -296,15 +304,109 @@ async fn the_size_of_the_whole_query_decides_and_only_what_differs_travels() {
             &[("b pushdown", 1), ("c pushdown", 1)],
         ),
         ([(300, all_equal); 3], "m", &[("a head", 300)]),
-        ([(300, all_equal), (300, all_equal), (300, 7)], "sum(m)", &[("a pushdown", 2), ("c head", 1)]),
+        ([(300, all_equal), (300, all_equal), (300, 7)], "sum(m)", &[("a head", 300), ("c head", 1)]),
         ([(11_000, all_equal); 3], "sum(m)", &[("a pushdown", 1), ("b pushdown", 1), ("c pushdown", 1)]),
     ] {
         let heads = heads.map(|(series, short)| head(series, short)).into();
         let c = Cluster::start(0, 0, FragmentLimits::default(), heads).await;
-        let (a, params, trace) = (c.coordinator(0), QueryParams::instant(150_000), QueryTrace::default());
-        let (got, ..) = traced(&c, &a, query, &params, Way::BySize, &trace).await;
+        let (a, params, base) = (c.coordinator(0), QueryParams::instant(150_000), nodes::want(1));
+        let (got, ..) = answer_with(&c, &a, query, &params, Way::BySize, &base).await;
         assert!(got == answer(&c, &a, query, &params, Way::AllCopies).await.0, "{query}");
-        assert_eq!(sent(&trace), Vec::from_iter(want.iter().map(|(source, n)| ((*source).to_owned(), *n))));
-        assert!(!trace.has_failures());
+        assert_eq!(
+            sent(&base.trace),
+            Vec::from_iter(want.iter().map(|(source, n)| ((*source).to_owned(), *n)))
+        );
+        assert!(!base.trace.has_failures());
     }
+}
+
+/// Three nodes with these series in their heads, and no blocks.
+async fn only_heads(heads: [Vec<SeriesChunks>; 3]) -> Cluster {
+    let heads = heads.map(|series| Head { series, ..Head::default() });
+    let mut c = Cluster::start(0, 0, FragmentLimits::default(), heads.into()).await;
+    c.wait_for_all_heads();
+    c
+}
+
+/// Whether the only select of a query at the end of the first hour is read by pushdown.
+async fn is_pushed(
+    c: &Cluster,
+    a: &Coordinator,
+    query: &str,
+    base: &SelectParams,
+) -> Result<bool, QueryError> {
+    let params = &QueryParams::instant(HOUR - 1);
+    let plan = QueryPlan::new(&parse(query).unwrap(), params).unwrap();
+    let (parts, select) = (plan.pushdown_parts(), select_want(&plan, 0, params, base));
+    let input = QueryInput { query, params, select: &plan.selects()[0], part: parts.first() };
+    Ok(a.push_down(&c.view("a"), input, &select, 600).await?.is_some())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn limits_hold_for_the_sum_of_all_holders_and_count_one_copy() {
+    let two_thirds = |node: usize| Vec::from_iter((0..60).filter(|n| n % 3 != node).map(|n| made(n, 0)));
+    let c = only_heads([0, 1, 2].map(two_thirds)).await;
+    let a = c.coordinator(0);
+    let bytes: u64 = (0..60).flat_map(|n| made(n, 0).chunks).map(|chunk| chunk.data.len() as u64).sum();
+    let limited = |series_max, bytes_max| SelectParams { series_max, bytes_max, ..want(1) };
+    for query in ["sum(rate(m[1h]))", "m[1h]"] {
+        assert!(is_pushed(&c, &a, query, &limited(60, bytes)).await.unwrap(), "{query}");
+        for (select, setting) in [
+            (limited(59, bytes), "koios.query.max_series"),
+            (limited(5, bytes), "koios.query.max_series"),
+            (limited(60, bytes - 1), "koios.query.max_bytes"),
+        ] {
+            let refused = is_pushed(&c, &a, query, &select).await;
+            assert!(
+                matches!(&refused, Err(QueryError::Limit(text)) if text.contains(setting)),
+                "{query}: {refused:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn slots_with_equal_times_send_no_chunks() {
+    let (query, params) = ("sum(sum_over_time(m[1h]))", QueryParams::instant(HOUR - 1));
+    // Of three targets, the first `swapped` have their lower slot on the other node.
+    for (swapped, with_gap) in [(0, 0), (1, 0), (0, 2), (1, 2)] {
+        let scraped = |node: usize| {
+            Vec::from_iter((0..30).map(|n: usize| {
+                let slot = node ^ usize::from(n % 3 < swapped);
+                let mut chunks = made(n + 50 * slot, 0).chunks;
+                if slot == 0 && n < with_gap {
+                    chunks.remove(1);
+                }
+                SeriesChunks { slot: ReplicaSlot(slot as u8), chunks, ..made(n, 0) }
+            }))
+        };
+        let c = only_heads([Vec::new(), scraped(0), scraped(1)]).await;
+        let (a, base) = (c.coordinator(0), want(1));
+        let (got, pushed, _) = answer_with(&c, &a, query, &params, Way::Pushdown, &base).await;
+        assert_eq!((got, pushed), (answer(&c, &a, query, &params, Way::AllCopies).await.0, 1));
+        let sources = sent(&base.trace);
+        let as_chunks = sources.iter().filter(|(source, _)| !source.ends_with("pushdown"));
+        assert_eq!(as_chunks.map(|source| source.1).sum::<u64>(), with_gap as u64, "{sources:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_fallback_is_counted_and_named() {
+    let c = only_heads([0, 1, 2].map(|n| vec![made(n, 0)])).await;
+    let check = async |select: SelectParams, reason: &str, text: &str| {
+        let a = c.coordinator(0);
+        assert!(!is_pushed(&c, &a, "sum(m)", &select).await.unwrap(), "{reason}");
+        assert_eq!(Vec::from_iter(a.stats.fallbacks().filter(|(_, n)| *n > 0)), [(reason, 1)]);
+        let named = select.trace.fallbacks();
+        assert!(named.len() == 1 && named[0].contains(text), "{named:?}");
+    };
+    let (a, select) = (c.coordinator(0), want(1));
+    assert!(is_pushed(&c, &a, "sum(m)", &select).await.unwrap());
+    assert!(select.trace.fallbacks().is_empty() && a.stats.fallbacks().all(|(_, n)| n == 0));
+
+    check(SelectParams { exclude_local: true, ..want(1) }, "request", "leaves out this node").await;
+    c.nodes[2].pool.full.store(true, Ordering::SeqCst);
+    check(want(1), "node", "c: the pool is full").await;
+    c.nodes[0].local_querier.catalogue.store(Arc::default());
+    check(want(1), "missing_data", "data may be missing").await;
 }

@@ -1,5 +1,5 @@
 //! Series that are merged by the symbols of their blocks are those that merging by labels gives: with slots, other
-//! producers, external and replica labels, downsampled blocks, deletions, tenants and a head.
+//! producers, external and replica labels, downsampled blocks, deletions, tenants, shards and a head.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,37 +7,32 @@ use std::sync::Arc;
 
 use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, Interval, Tombstones};
-use koios_chunk::replicas::{FIVE_MINUTES, ReadOptions};
+use koios_chunk::replicas::{FIVE_MINUTES, ReadOptions, window_end, window_start};
 use koios_chunk::{Chunk, SeriesChunks, XorEncoder, encode_xor};
-use koios_model::{BlockId, Labels, MatchType, Matcher, ReplicaSlot, SampleColumns};
+use koios_model::{BlockId, Labels, MatchType, Matcher, ReplicaSlot, RequestMemory, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig};
-use koios_query::coordinator::select::{SelectResult, SelectedSeries};
+use koios_promql::SeriesSet;
+use koios_query::coordinator::select::SelectResult;
 use koios_query::request::fragment::SeriesForm;
+use koios_query::samples::selected_series::SelectedSeries;
 use koios_query::{Coordinator, FragmentLimits, QueryError, ReplicaLabels, SampleReader, SelectParams};
-use koios_store::{BlockPool, CatalogueView, PREFER_RAW};
-use koios_tenant::TenantScope;
+use koios_store::{BlockPool, CatalogueView, ExternalLabelMode, PREFER_RAW, SeriesShard};
+use koios_tenant::STORED_LABEL;
 
-use crate::nodes::{Cluster, HOUR, Head, bits, want};
+use crate::nodes::model::{Model, restrict};
+use crate::nodes::{Cluster, HOUR, Head, Random, bits, want};
 
 const HOURS: i64 = 3;
-
-struct Random(u64);
+/// The external label of the node. Some blocks of other producers have it too.
+const EXTERNAL: (&str, &str) = ("dc", "1");
 
 impl Random {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 += 1;
-        xxhash_rust::xxh3::xxh3_64(&self.0.to_le_bytes()) as usize % end
-    }
-
-    fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
-        all[self.below(all.len())]
-    }
-
     /// Few enough that blocks share many. Some are prefixes of others, so that an added label changes their order.
     fn label_sets(&mut self) -> BTreeSet<Labels> {
         let one = |_| {
             Labels::from_pairs([
                 ("Zone", self.one_of(&["", "", "z"])),
+                (STORED_LABEL, self.one_of(&["", "", "", "", "t1", "t2"])),
                 ("__name__", self.one_of(&["m", "up"])),
                 ("a", self.one_of(&["", "x", "x\0", "é"])),
                 ("dc", self.one_of(&["", "", "", "own"])),
@@ -92,14 +87,29 @@ impl Random {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         let resolution_ms = self.one_of(&[PREFER_RAW, FIVE_MINUTES]);
         let is_counter = self.below(2) == 0;
+        let mut matchers = vec![Matcher::new(MatchType::Regex, name, pattern).unwrap()];
+        let tenants =
+            self.one_of(&[None, None, None, Some("default"), Some("t1"), Some("default|t2"), Some("*")]);
+        let shard = SeriesShard { index: 1, count: 2, by: self.below(2) == 0, labels: vec!["a".into()] };
         let reader = SampleReader {
             options: ReadOptions { is_counter, resolution_ms, range: (mint, maxt), ..ReadOptions::default() },
             replica_labels: ReplicaLabels { names, is_named: self.below(2) == 0, ..ReplicaLabels::default() },
-            tenants: (self.below(5) == 0).then(|| Arc::new(TenantScope::new("t", "t"))),
+            tenants: tenants.map(|tenants| restrict(tenants, &mut matchers)),
+            keep_replicas: self.below(5) == 0,
+            shard: (self.below(5) == 0).then_some(shard),
             ..SampleReader::default()
         };
-        let matchers = vec![Matcher::new(MatchType::Regex, name, pattern).unwrap()];
-        SelectParams { mint, maxt, matchers, max_resolution_ms: resolution_ms, reader, ..want(HOURS) }
+        let label_mode =
+            if self.below(4) == 0 { ExternalLabelMode::All } else { ExternalLabelMode::default() };
+        SelectParams {
+            mint,
+            maxt,
+            matchers,
+            label_mode,
+            max_resolution_ms: resolution_ms,
+            reader,
+            ..want(HOURS)
+        }
     }
 }
 
@@ -124,79 +134,118 @@ impl Node {
         let bucket = Bucket::open(&BucketConfig::directory(root), BlockId::from_parts(9, 9)).await.unwrap();
         let mut coordinator = cluster.coordinator(0);
         let data = &mut coordinator.local_querier;
-        data.block_pool = Arc::new(BlockPool::new(bucket, dir.path().join("cache"), Labels::empty()));
+        data.block_pool =
+            Arc::new(BlockPool::new(bucket, dir.path().join("cache"), Labels::from_pairs([EXTERNAL])));
         data.catalogue.store(Arc::new(CatalogueView::new(metas, BTreeMap::new())));
         Self { cluster, coordinator, dir }
     }
 
-    async fn select(&self, select: &SelectParams, form: SeriesForm) -> Result<SelectResult, QueryError> {
+    async fn select(&self, select: &SelectParams) -> Result<SelectResult, QueryError> {
         let mut view = (*self.cluster.view("a")).clone();
         view.members.retain(|name, _| name == "a");
-        self.coordinator.select(&Arc::new(view), select, form).await
+        self.coordinator.select(&Arc::new(view), select, SeriesForm::Chunks).await
+    }
+
+    /// The series of the head and of all blocks but the `damaged` one in a range, with their external labels.
+    fn stored(&self, select: &SelectParams, (mint, maxt): (i64, i64), damaged: Option<BlockId>) -> Model {
+        let shows_all = select.label_mode == ExternalLabelMode::All;
+        let mut all = self.cluster.nodes[0].head.series.clone();
+        all.retain(|s| s.chunks.iter().any(|chunk| chunk.overlaps(mint, maxt)));
+        if shows_all {
+            all.iter_mut().for_each(|s| s.labels = s.labels.with(EXTERNAL.0, EXTERNAL.1));
+        }
+        let catalogue = self.coordinator.local_querier.catalogue.load();
+        let cover = catalogue.covering_block_ranges(mint, maxt, select.max_resolution_ms);
+        for (id, ranges) in cover.into_iter().filter(|(id, _)| Some(*id) != damaged) {
+            let block = Block::open(&self.dir.path().join(format!("bucket/{id}"))).unwrap();
+            let (slot, mut external) = (block.slot(), block.meta().external_labels());
+            external.retain(|name, value| {
+                slot.is_foreign() && (shows_all || (name.as_str(), value.as_str()) != EXTERNAL)
+            });
+            for number in block.index().all_series().unwrap() {
+                let mut entry = block.index().series(number).unwrap();
+                entry
+                    .chunks
+                    .retain(|c| ranges.iter().any(|range| c.min_time <= range.1 && range.0 <= c.max_time));
+                let chunks = block.read_chunks(number, &entry.chunks).unwrap();
+                let labels =
+                    external.iter().fold(entry.labels, |labels, (name, value)| labels.with(name, value));
+                all.push(SeriesChunks { labels, slot, chunks });
+            }
+        }
+        Model::new(all.into_iter().filter(|s| !s.chunks.is_empty()), select)
+    }
+
+    /// What a select should find. Chunks that are coarser than it wants count only where their windows lack finer samples.
+    fn model(&self, select: &SelectParams) -> Model {
+        let (mint, maxt) = (select.mint, select.maxt);
+        let mut model = self.stored(select, (mint, maxt), None);
+        let level = model.content().resolution_ms;
+        if level <= select.max_resolution_ms {
+            return model;
+        }
+        let edges = [(window_start(mint, level), mint - 1), (maxt + 1, window_end(maxt, level))];
+        for edge in edges.into_iter().filter(|edge| edge.0 <= edge.1) {
+            for (labels, more) in self.stored(select, edge, None).0 {
+                model.0.entry(labels).and_modify(|replicas| replicas.append(more));
+            }
+        }
+        model.0.retain(|_, replicas| {
+            replicas.sort();
+            replicas.keep_finest(select.max_resolution_ms, (mint, maxt)).unwrap();
+            replicas.chunks().next().is_some()
+        });
+        model
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn series_are_those_of_lists() {
-    let (mut by_symbols, mut with_choice) = (0, 0);
+    let (mut with_choice, memory) = (0, RequestMemory::unlimited());
     for seed in 0..12 {
         let random = &mut Random(seed << 32);
         let node = Node::new(random, seed % 2 == 0, seed % 3 != 0).await;
         for round in 0..25 {
             let (select, case) = (random.select(), format!("seed {seed}, round {round}"));
-            let listed = node.select(&select, SeriesForm::Chunks).await.unwrap();
-            let lazy = node.select(&select, SeriesForm::Lazy).await.unwrap();
-            assert!(listed.gaps.is_empty() && lazy.gaps.is_empty(), "{case}");
-            // A single block keeps series without samples in the range, and has tests of its own.
-            if matches!(lazy.series, SelectedSeries::Lazy(_)) {
-                continue;
-            }
-            assert_eq!(format!("{:?}", lazy.content), format!("{:?}", listed.content), "{case}");
-            if matches!(lazy.series, SelectedSeries::Symbols(_)) {
-                (by_symbols, with_choice) =
-                    (by_symbols + 1, with_choice + usize::from(lazy.content.needs_choice));
-            }
-            let (listed, lazy) = (listed.series.into_series_set(), lazy.series.into_series_set());
-            assert_eq!(bits(&*lazy, &select), bits(&*listed, &select), "{case}");
+            let (found, model) = (node.select(&select).await.unwrap(), node.model(&select));
+            assert!(found.gaps.is_empty(), "{case}");
+            assert_eq!(found.content, model.content(), "{case}");
+            with_choice += usize::from(found.content.needs_choice);
+            let right = bits(&model.samples(&select), &select);
+            assert_eq!(bits(&found.series, &select), right, "{case}");
             let names = ["dc".to_owned(), "a".to_owned(), "absent".to_owned()];
-            let (mut some, mut all) = (lazy.reader(Some(&names)), listed.reader(None));
-            for at in (0..lazy.len()).rev() {
-                assert_eq!(
-                    some.labels(at).unwrap().keep(&names),
-                    all.labels(at).unwrap().keep(&names),
-                    "{case}"
-                );
+            let mut some = found.series.reader(Some(&names));
+            for (at, labels) in model.0.keys().enumerate().rev() {
+                assert_eq!(some.labels(at).unwrap().keep(&names), labels.keep(&names), "{case}");
             }
-            let again = node.select(&select, SeriesForm::Lazy).await.unwrap().series.into_list().unwrap();
-            assert_eq!(bits(&again, &select), bits(&*listed, &select), "{case}, as a list");
+            // Now from the index cache.
+            let again = node.select(&select).await.unwrap().series.into_list(&memory.request()).unwrap();
+            assert_eq!(bits(&SelectedSeries::from(again), &select), right, "{case}, as a list");
         }
     }
-    assert!(by_symbols > 120 && with_choice > 40, "{by_symbols} {with_choice}");
+    assert!(with_choice > 40, "{with_choice}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn limits_and_damage_are_those_of_lists() {
+async fn limits_refuse_and_a_damaged_block_is_missing_as_a_whole() {
     let all = SelectParams { max_resolution_ms: FIVE_MINUTES, ..want(HOURS) };
-    let outcome = async |node: &Node, select: &SelectParams, form| match node.select(select, form).await {
-        Ok(found) => Ok((found.gaps.len(), bits(&*found.series.into_series_set(), select))),
-        Err(e) => Err(e.to_string()),
-    };
     let node = Node::new(&mut Random(1), true, true).await;
-    for select in [
-        SelectParams { series_max: 40, ..all.clone() },
-        SelectParams { bytes_max: 2000, ..all.clone() },
-        SelectParams { samples_max: 400, ..all.clone() },
+    for (select, said) in [
+        (SelectParams { series_max: 40, ..all.clone() }, "40 series"),
+        (SelectParams { bytes_max: 2000, ..all.clone() }, "2000 bytes"),
+        (SelectParams { samples_max: 400, ..all.clone() }, "400 samples"),
     ] {
-        let refused = outcome(&node, &select, SeriesForm::Lazy).await.unwrap_err();
-        assert_eq!(Err(refused), outcome(&node, &select, SeriesForm::Chunks).await);
+        let refused = node.select(&select).await.unwrap_err();
+        assert!(matches!(&refused, QueryError::Limit(text) if text.contains(said)), "{refused}");
     }
 
-    let node = Node::new(&mut Random(2), true, true).await;
-    let path = node.dir.path().join(format!("bucket/{}/chunks/000001", BlockId::from_parts(1, 0)));
+    let (node, damaged) = (Node::new(&mut Random(2), true, true).await, BlockId::from_parts(1, 0));
+    let path = node.dir.path().join(format!("bucket/{damaged}/chunks/000001"));
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[100..].fill(1);
     std::fs::write(&path, bytes).unwrap();
-    let partial = outcome(&node, &all, SeriesForm::Lazy).await.unwrap();
-    assert!(partial.0 == 1 && !partial.1.is_empty(), "{partial:?}");
-    assert_eq!(Ok(partial), outcome(&node, &all, SeriesForm::Chunks).await);
+    let partial = node.select(&all).await.unwrap();
+    assert!(partial.gaps.len() == 1 && !partial.series.is_empty(), "{:?}", partial.gaps);
+    let others = node.stored(&all, (all.mint, all.maxt), Some(damaged));
+    assert_eq!(bits(&partial.series, &all), bits(&others.samples(&all), &all));
 }

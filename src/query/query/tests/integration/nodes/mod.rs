@@ -2,6 +2,9 @@
 
 #![allow(dead_code)] // each module uses another part
 
+pub mod found;
+pub mod model;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter};
-use koios_chunk::{Chunk, InternedList, SeriesChunks, encode_xor};
+use koios_chunk::{Chunk, InternedList, SeriesChunks, Window, encode_xor};
 use koios_cluster::{ClusterView, KeyRing, Member, Reachability, TimeRange};
 use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
@@ -23,7 +26,7 @@ use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::Peer;
 use koios_query::QueryServer;
 use koios_query::request::fragment::SeriesForm;
-use koios_query::traits::{CpuPool, HeadError, HeadReader};
+use koios_query::traits::{CpuPool, FoundSeries, HeadError, HeadReader};
 use koios_query::{
     Coordinator, FragmentLimits, Hedger, LocalQuerier, MissingRange, QueryError, SelectParams,
 };
@@ -36,6 +39,22 @@ use tonic::{Request, Response, Status};
 pub const OWN_LABEL: (&str, &str) = ("region", "north");
 /// Length of a block, ms.
 pub const HOUR: i64 = 3_600_000;
+/// The nodes of the largest cluster.
+pub const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+
+/// Random choices from a seed.
+pub struct Random(pub u64);
+
+impl Random {
+    pub fn below(&mut self, end: usize) -> usize {
+        self.0 += 1;
+        xxhash_rust::xxh3::xxh3_64(&self.0.to_le_bytes()) as usize % end
+    }
+
+    pub fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.below(all.len())]
+    }
+}
 
 /// Runs jobs late.
 #[derive(Default)]
@@ -55,7 +74,7 @@ impl CpuPool for Pool {
     }
 }
 
-/// A head with series of one slot. Bent to be endless, it reads on until nobody wants anything.
+/// A head with a list of series. Bent to be endless, it reads on until nobody wants anything.
 #[derive(Default)]
 pub struct Head {
     pub series: Vec<SeriesChunks>,
@@ -88,13 +107,22 @@ impl HeadReader for Head {
         Ok(self.series.iter().filter(wanted).take_while(|s| add(&s.chunks)).cloned().collect())
     }
 
+    fn find(
+        &self,
+        matchers: &[Matcher],
+        window: &Window,
+        replica_labels: &[String],
+    ) -> Result<Box<dyn FoundSeries>, HeadError> {
+        found::find(self, matchers, window, replica_labels)
+    }
+
     fn label_names(
         &self,
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
     ) -> Result<koios_model::TextSet, HeadError> {
-        let matching = self.series(matchers, mint, maxt, &|_| true)?;
+        let matching = Vec::from_iter(self.select(matchers, mint, maxt, &mut |_| true)?.into_series());
         Ok(matching.iter().flat_map(|s| s.labels.iter().map(|(n, _)| n.to_owned())).collect())
     }
 
@@ -175,6 +203,7 @@ impl Peer for Old {
 pub struct TestNode {
     pub name: &'static str,
     pub addr: SocketAddr,
+    bucket: &'static str,
     pub pool: Arc<Pool>,
     pub head: Arc<Head>,
     pub local_querier: LocalQuerier,
@@ -188,6 +217,8 @@ pub struct Cluster {
     pub unreplicated: Vec<(&'static str, i64, i64)>,
     /// What all heads say of their oldest sample.
     pub heads_from: Option<i64>,
+    /// The node that does not serve blocks yet.
+    pub warming: Option<&'static str>,
     ring: Arc<KeyRing>,
     clock: Arc<dyn Clock>,
     _dir: tempfile::TempDir,
@@ -209,15 +240,27 @@ pub fn made(n: usize, hour: i64) -> SeriesChunks {
 
 fn write_block(dir: &Path, hour: i64, slot: u8, series: usize) -> BlockId {
     let id = BlockId::from_parts(hour as u64 + 1, u128::from(slot));
-    let mut w = BlockWriter::create(dir, id).unwrap();
-    let mut all: Vec<SeriesChunks> = (0..series).map(|n| made(n, hour)).collect();
-    all.sort_by(|a, b| a.labels.cmp(&b.labels));
-    all.iter().for_each(|s| w.add_series(&s.labels, &s.chunks).unwrap());
     let thanos =
         ThanosMeta { labels: [("replica".to_owned(), slot.to_string())].into(), ..ThanosMeta::default() };
+    write_series(dir, id, hour, thanos, (0..series).map(|n| made(n, hour)).collect());
+    id
+}
+
+/// Writes a block of one hour.
+pub fn write_series(bucket: &Path, id: BlockId, hour: i64, thanos: ThanosMeta, mut all: Vec<SeriesChunks>) {
+    std::fs::create_dir_all(bucket).unwrap();
+    let mut w = BlockWriter::create(bucket, id).unwrap();
+    all.sort_by(|a, b| a.labels.cmp(&b.labels));
+    all.iter().for_each(|s| w.add_series(&s.labels, &s.chunks).unwrap());
     let extras = BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() };
     w.finish(hour * HOUR, (hour + 1) * HOUR, extras).unwrap();
-    id
+}
+
+fn catalogue_of(bucket: &Path) -> Arc<CatalogueView> {
+    let names = std::fs::read_dir(bucket).unwrap().map(|entry| entry.unwrap().file_name());
+    let ids = names.filter_map(|name| name.to_str()?.parse::<BlockId>().ok());
+    let metas = ids.map(|id| (id, Arc::new(BlockMeta::read(&bucket.join(id.to_string())).unwrap())));
+    Arc::new(CatalogueView::new(metas.collect(), BTreeMap::new()))
 }
 
 impl Cluster {
@@ -231,7 +274,7 @@ impl Cluster {
         hours: i64,
         series: usize,
         limits: FragmentLimits,
-        mut heads: Vec<Head>,
+        heads: Vec<Head>,
         old: &[&str],
     ) -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -239,15 +282,22 @@ impl Cluster {
         std::fs::create_dir_all(&root).unwrap();
         let mut blocks = Vec::new();
         (0..hours).for_each(|h| blocks.extend([0, 1].map(|slot| write_block(&root, h, slot, series))));
-        let metas: BTreeMap<BlockId, Arc<BlockMeta>> = blocks
-            .iter()
-            .map(|id| (*id, Arc::new(BlockMeta::read(&root.join(id.to_string())).unwrap())))
-            .collect();
-        let catalogue = Arc::new(CatalogueView::new(metas, BTreeMap::new()));
+        Self { blocks, ..Self::over(dir, limits, heads, old).await }
+    }
+
+    /// Nodes over the blocks in `dir`. The bucket of each is the folder with its name, or else the shared `bucket`.
+    pub async fn over(
+        dir: tempfile::TempDir,
+        limits: FragmentLimits,
+        mut heads: Vec<Head>,
+        old: &[&str],
+    ) -> Self {
         let (ring, clock) = (Arc::new(KeyRing::new("test", &[])), SystemClock::shared());
         let mut nodes = Vec::new();
         heads.resize_with(heads.len().max(3), Head::default);
-        for (name, head) in ["a", "b", "c", "d", "e"].into_iter().zip(heads) {
+        for (name, head) in NAMES.into_iter().zip(heads) {
+            let folder = if dir.path().join(name).exists() { name } else { "bucket" };
+            let root = dir.path().join(folder);
             let bucket =
                 Bucket::open(&BucketConfig::directory(root.clone()), BlockId::from_parts(9, 9)).await;
             let cache = dir.path().join(format!("cache-{name}"));
@@ -256,7 +306,7 @@ impl Cluster {
                 head_states: Arc::default(),
                 head: head.clone(),
                 block_pool: Arc::new(BlockPool::new(bucket.unwrap(), cache, Labels::from_pairs([OWN_LABEL]))),
-                catalogue: Arc::new(arc_swap::ArcSwap::from(catalogue.clone())),
+                catalogue: Arc::new(arc_swap::ArcSwap::from(catalogue_of(&root))),
                 pool: pool.clone(),
                 recently_cut_blocks: Arc::new(|_, _| Vec::new()),
                 limits: Arc::new(limits.clone()),
@@ -287,9 +337,15 @@ impl Cluster {
             } else {
                 tokio::spawn(server.add_service(service.into_server()).serve_with_incoming(incoming));
             }
-            nodes.push(TestNode { name, addr, pool, head, local_querier });
+            nodes.push(TestNode { name, addr, bucket: folder, pool, head, local_querier });
         }
-        Self { nodes, blocks, unreplicated: Vec::new(), heads_from: None, ring, clock, _dir: dir }
+        let (blocks, unreplicated) = (Vec::new(), Vec::new());
+        Self { nodes, blocks, unreplicated, heads_from: None, warming: None, ring, clock, _dir: dir }
+    }
+
+    /// No head is left out for being late, so results do not depend on the load of the machine.
+    pub fn wait_for_all_heads(&mut self) {
+        self.unreplicated = self.nodes.iter().map(|node| (node.name, 0, 100 * HOUR)).collect();
     }
 
     /// What `me` sees.
@@ -299,6 +355,8 @@ impl Cluster {
             let alone = self.unreplicated.iter().filter(|s| s.0 == n.name);
             m.record.head.unreplicated = alone.map(|&(_, from, until)| TimeRange { from, until }).collect();
             m.record.head.min_time = self.heads_from;
+            m.record.bucket = n.bucket.into();
+            m.record.warming = self.warming == Some(n.name);
             (n.name.to_owned(), Arc::new(m))
         });
         Arc::new(ClusterView {
@@ -345,7 +403,7 @@ impl Cluster {
     ) -> (Vec<Found>, Vec<MissingRange>) {
         let view = self.view(self.nodes[i].name);
         let selected = coordinator.select(&view, select, SeriesForm::Chunks).await.expect("an answer");
-        (bits(&*selected.series.into_series_set(), select), selected.gaps)
+        (bits(&selected.series, select), selected.gaps)
     }
 }
 
