@@ -4,24 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::request::fragment::{MissingPart, MissingReason};
-
-/// Why all copies of a select are fetched instead of a pushdown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fallback {
-    #[error("data may be missing")]
-    MissingData,
-    #[error("some blocks are coarser than the requested resolution")]
-    Resolution,
-    #[error("endpoints beside the cluster take part")]
-    Endpoints,
-    #[error("the request asks for external labels, or leaves out this node")]
-    Request,
-    #[error("nodes did not answer in time")]
-    Node,
-}
-
-/// The names of `Fallback` in metrics, in its order.
-const FALLBACKS: [&str; 5] = ["missing_data", "resolution", "endpoints", "request", "node"];
+use crate::request::pushdown::FALLBACKS;
 
 /// Counters of a node as coordinator.
 #[derive(Debug, Default)]

@@ -12,14 +12,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use koios_block::{BlockError, PostingsCache};
 use koios_model::Matcher;
-use quick_cache::{Weighter, sync::Cache};
+use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 
 use crate::prefetch::Prefetched;
 
 /// Default size of the cache, in bytes.
 pub const INDEX_CACHE_BYTES: u64 = 128 << 20;
 /// An entry may take at most this fraction (1/n) of the cache, so that there is space for others.
-const SHARE: u64 = 8;
+const SHARE: u64 = 4;
+/// An entry must fit into a shard, of which there would be four for each core.
+const SHARDS: usize = 2;
 /// Approximate overhead of an entry in bytes: its place in the table and in the queue.
 const OVERHEAD: usize = 96;
 
@@ -82,8 +84,14 @@ impl IndexCache {
     /// An empty cache of at most `bytes_max` bytes; 0 disables it.
     pub fn new(bytes_max: u64) -> Arc<Self> {
         let likely_items = usize::try_from(bytes_max / 4096).unwrap_or(usize::MAX).clamp(16, 1 << 16);
+        let options = OptionsBuilder::new()
+            .shards(SHARDS)
+            .estimated_items_capacity(likely_items)
+            .weight_capacity(bytes_max)
+            .build();
+        let options = options.expect("BUG: options of the index cache are missing");
         Arc::new(Self {
-            entries: Cache::with_weighter(likely_items, bytes_max, EntryWeighter),
+            entries: Cache::with_options(options, EntryWeighter, Default::default(), Default::default()),
             bytes_max,
             openings: AtomicU64::new(0),
             walked: CacheHitStats::default(),
@@ -135,9 +143,12 @@ impl BlockIndexCache {
         key: &str,
         decode: impl FnOnce() -> Result<(T, usize), E>,
     ) -> Result<Arc<T>, E> {
-        if let Some(CacheEntry::Decoded(known, _)) = self.get(key)
-            && let Some(known) = self.all.postings.count(known.downcast().ok())
-        {
+        let known = if let Some(CacheEntry::Decoded(known, _)) = self.get(key) {
+            known.downcast().ok()
+        } else {
+            None
+        };
+        if let Some(known) = self.all.postings.count(known) {
             return Ok(known);
         }
         let (decoded, bytes) = decode()?;

@@ -106,12 +106,19 @@ impl FragmentReader {
             Some(matchers) if self.form == SeriesForm::Chunks && scope.shard == FragmentShard::WHOLE => {
                 head.select(&matchers, scope.mint, scope.maxt, &mut add)
             }
-            Some(matchers) => head
-                .find(&matchers, &Window { mint: scope.mint, maxt: scope.maxt, newest_at: None }, &[])
-                .and_then(|found| {
-                    found.read(&|at| scope.shard.contains(found.keys()[at]), self.form == SeriesForm::Chunks)
-                })
-                .inspect(|list| _ = list.series.iter().all(|series| add(list.chunks_of(series)))),
+            Some(matchers) => {
+                let found = head.find(
+                    &matchers,
+                    &Window { mint: scope.mint, maxt: scope.maxt, newest_at: None },
+                    &[],
+                );
+                let count = found.as_ref().map_or(0, |found| found.keys().len() as u64);
+                self.go_on(&FragmentSize::default(), SERIES_BYTES * count, stop)?;
+                let has_chunks = self.form == SeriesForm::Chunks;
+                let read = found
+                    .and_then(|found| found.read(&|at| scope.shard.contains(found.keys()[at]), has_chunks));
+                read.inspect(|list| _ = list.series.iter().all(|series| add(list.chunks_of(series))))
+            }
         };
         stopped?;
         match read {

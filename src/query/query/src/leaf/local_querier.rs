@@ -168,11 +168,14 @@ impl LocalQuerier {
         Ok(blocks)
     }
 
-    /// Adds the time range to each missing block.
+    /// Adds the time range to each missing block. What was fetched of a damaged one is checked again by the next query.
     fn add_ranges(&self, missing: &mut [MissingPart]) {
         for m in missing {
             if let DataPart::Block(id) = m.part {
                 m.range = self.catalogue.load().blocks().get(&id).map(|b| (b.min_time, b.max_time - 1));
+                if m.reason == MissingReason::Corrupt {
+                    self.block_pool.recheck(id);
+                }
             }
         }
     }

@@ -8,7 +8,24 @@ use koios_store::{BlockRanges, CatalogueView};
 
 use crate::request::fragment::FragmentRequest;
 use crate::samples::sample_reader::SampleReader;
-use crate::stats::Fallback;
+
+/// Why all copies of a select are fetched instead of a pushdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Fallback {
+    #[error("data may be missing")]
+    MissingData,
+    #[error("some blocks are coarser than the requested resolution")]
+    Resolution,
+    #[error("endpoints beside the cluster take part")]
+    Endpoints,
+    #[error("the request asks for external labels, or leaves out this node")]
+    Request,
+    #[error("nodes did not answer in time")]
+    Node,
+}
+
+/// The names of `Fallback` in metrics, in its order.
+pub(crate) const FALLBACKS: [&str; 5] = ["missing_data", "resolution", "endpoints", "request", "node"];
 
 /// The part of a query that a node should evaluate.
 #[derive(Clone, Debug)]

@@ -187,14 +187,18 @@ impl FoundSeries {
                         (indexed.hash, SeriesCopy { slot: indexed.slot, times: 0, samples: 0 });
                     if detail.times {
                         let is_up = health.binary_search(&indexed.id).is_ok();
+                        // The choice among replicas also looks at the samples of these chunks outside the window.
+                        let is_replica = self.hashes[at] != hash;
                         let decoded = || {
                             chunks.clear();
                             state
                                 .read(window.mint, window.maxt, reader.sees, settings.0, &mut chunks)
                                 .ok()?;
-                            window.times_of_chunks(hash, is_up, &chunks, &mut samples).ok()
+                            let compared = if is_replica { &Window::ALL } else { window };
+                            compared.times_of_chunks(hash, is_up, &chunks, &mut samples).ok()
                         };
-                        let regular = state.regular_times(hash, window, reader.sees).filter(|_| !is_up);
+                        let regular =
+                            state.regular_times(hash, window, reader.sees).filter(|_| !is_up && !is_replica);
                         copy.times = regular.or_else(decoded).unwrap_or(0);
                     }
                     if detail.samples && indexed.slot == ReplicaSlot::PUSHED {

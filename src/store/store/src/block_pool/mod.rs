@@ -210,6 +210,13 @@ impl BlockPool {
         self.tombstone_tokens.lock().renew(id);
     }
 
+    /// Forgets which fetched parts of a block have passed their checks, so that damaged ones are fetched again.
+    pub fn recheck(&self, id: BlockId) {
+        if self.get_if_open(id).is_some_and(|block| block.sparse().is_some()) {
+            self.close_for_reload(id);
+        }
+    }
+
     /// A number that changes when the tombstones of a block were read again; `None` if they never were.
     pub fn tombstone_token(&self, id: BlockId) -> Option<u64> {
         self.tombstone_tokens.lock().get(id)

@@ -11,9 +11,8 @@ use koios_store::{BlockRanges, CatalogueView};
 use crate::coordinator::completeness::{AbsentNode, missing_ranges};
 use crate::coordinator::fragment_plan::{self, NodeFragment};
 use crate::request::fragment::FragmentRequest;
-use crate::request::pushdown::PushdownRequest;
+use crate::request::pushdown::{Fallback, PushdownRequest};
 use crate::request::select_params::SelectParams;
-use crate::stats::Fallback;
 
 /// Nodes that read blocks although they have nothing else to read, at most. Each makes a pass over all matching series.
 const BLOCK_READERS_MAX: usize = 16;

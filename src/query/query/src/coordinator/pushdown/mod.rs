@@ -25,11 +25,11 @@ use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, SeriesForm};
-use crate::request::pushdown::PushdownRequest;
+use crate::request::pushdown::{Fallback, PushdownRequest};
 use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
 use crate::samples::selected_series::SeriesContent;
-use crate::stats::{Fallback, count};
+use crate::stats::count;
 use crate::traits::run_on_pool;
 use heads::ReadCopies;
 use holders::{HolderInput, Holders};
@@ -45,9 +45,9 @@ const SMALL_SERIES_MAX: u64 = 1000;
 const QUICK_SERIES_MAX: usize = 20_000;
 /// Attempts before all copies are fetched.
 const ATTEMPTS_MAX: usize = 3;
-/// Approximate size of a sample in a chunk, and of the smallest chunk that is fetched for a series, bytes.
+/// Approximate size of a sample in a chunk, and of the labels and the chunk that are fetched for a series at least, bytes.
 const SAMPLE_BYTES: i64 = 2;
-const CHUNK_BYTES: i64 = 200;
+const CHUNK_BYTES: i64 = 400;
 /// Typical scrape interval, milliseconds.
 const INTERVAL_MS: i64 = 15_000;
 /// Rows may be this many times as large as their chunks, because they save the coordinator the evaluation.
