@@ -6,7 +6,7 @@ use std::process::Command;
 
 use koios_block::{Block, BlockMetaExtras, BlockWriter, Interval, Tombstones, list_blocks, remove_leftovers};
 use koios_chunk::encode_floats;
-use koios_model::{BlockId, Labels, Matcher, ReplicaSlot, SampleColumns};
+use koios_model::{BlockId, Labels, Matcher, ReplicaSlot};
 
 fn write(dir: &Path, series: i64) -> Block {
     let id = BlockId::from_parts(1, 1);

@@ -147,7 +147,7 @@ async fn only_as_deep_as_the_question() {
     let disk = vec![Matcher::equal("__name__", "disk")];
     for depth in [PrefetchDepth::Labels, PrefetchDepth::Series] {
         let block = prepared(&block_pool, &request(&disk, depth), (0, DAY_MS)).await.unwrap();
-        assert_eq!(block.block().series_labels(&disk).unwrap().len(), SERIES as usize);
+        assert_eq!(series_labels(block.block(), &disk).len(), SERIES as usize);
     }
     assert_eq!(bytes(BlockPart::Chunks), 0);
     let why = block.select(&disk, 0, DAY_MS).unwrap_err().to_string();
@@ -174,7 +174,7 @@ async fn values_are_fetched_where_they_are_read() {
         let wanted = request(&matchers, PrefetchDepth::Values(label.to_owned()));
         let block = prepared(&block_pool, &wanted, (0, DAY_MS)).await.unwrap();
         let mut values =
-            Vec::from_iter(local.series_labels(&matchers).unwrap().iter().map(|l| l.value(label).to_owned()));
+            Vec::from_iter(series_labels(&local, &matchers).iter().map(|l| l.value(label).to_owned()));
         values.retain(|value| !value.is_empty());
         values.sort();
         values.dedup();
@@ -273,4 +273,10 @@ async fn a_store_that_is_away_is_no_damage() {
     assert!(block_pool.damaged().is_empty());
     b.faulty.set(Vec::new());
     prepared(&block_pool, &net, (0, DAY_MS)).await.unwrap();
+}
+
+/// The labels of the matching series, from the index alone.
+fn series_labels(block: &koios_block::Block, matchers: &[Matcher]) -> Vec<koios_model::Labels> {
+    let index = block.index();
+    index.select(matchers).unwrap().into_iter().map(|number| index.series(number).unwrap().labels).collect()
 }

@@ -122,7 +122,7 @@ fn parts_of_a_question_are_all_of_it() {
         assert_eq!(parts.len() as u32, made);
         for n in 0..200u32 {
             let labels = koios_model::Labels::from_pairs([("n", n.to_string())]);
-            assert_eq!(parts.iter().filter(|(_, s)| s.shard.contains(&labels)).count(), 1);
+            assert_eq!(parts.iter().filter(|(_, s)| s.shard.contains(labels.hash64())).count(), 1);
         }
         assert!(parts.iter().all(|(_, s)| !s.may_split && s.own));
     }
