@@ -173,8 +173,12 @@ async fn each_series_counts_once_while_a_node_restarts() {
 #[tokio::test]
 async fn a_late_sample_a_histogram_or_a_dead_node_does_not_fetch_all_copies() {
     let dir = scratch();
-    let first = NodeSpec::new("n0", dir.path());
-    let specs = [NodeSpec::new("n1", dir.path()).join(&first), NodeSpec::new("n2", dir.path()).join(&first)];
+    // The first scrapes of a cluster would take several intervals to have two copies.
+    let config = dir.path().join("koios.yml");
+    std::fs::write(&config, "scrape_configs: []").expect("configuration");
+    let spec = |name| NodeSpec::new(name, dir.path()).config(&config);
+    let first = spec("n0");
+    let specs = [spec("n1").join(&first), spec("n2").join(&first)];
     let mut nodes = [first.start(), specs[0].start(), specs[1].start()];
     let api = nodes[0].api();
     for node in &nodes {

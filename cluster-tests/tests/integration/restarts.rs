@@ -94,10 +94,16 @@ async fn a_removed_block_is_no_gap() {
         block.map(|b| b.path()).ok_or_else(|| "none".to_owned())
     })
     .await;
-    std::fs::remove_dir_all(&block).expect("the block is removed");
     let name = block.file_name().unwrap().to_string_lossy().into_owned();
     // The time of an instant selector, but a scrape that exceeds its 200 ms does not hide the series.
     let query = "count(last_over_time(probe_value[5m]))";
+    // A block that vanishes before it is open is missing until the next listing.
+    until("the block is open", TIMEOUT, || async {
+        let (_, answer) = api.get("/api/v1/query", &[("query", query), ("stats", "all")]).await?;
+        if answer.contains(&name) { Ok(()) } else { Err(answer) }
+    })
+    .await;
+    std::fs::remove_dir_all(&block).expect("the block is removed");
     until("the node noticed", TIMEOUT, || async {
         let whole = api.number(query, now()).await;
         assert_eq!(whole, Ok(20.0), "{}", node.log());
