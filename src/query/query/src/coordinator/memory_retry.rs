@@ -9,12 +9,12 @@ use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
 use crate::request::missing_range::MissingRange;
 
+/// What `Querier::execute` returns.
+type Executed = Result<(QueryOutput, Vec<MissingRange>, u64), QueryError>;
+
 impl Querier {
     /// Like `execute`. If there is no memory for the query, waits for other queries and tries again.
-    pub(super) fn execute_with_memory<'a>(
-        &'a self,
-        run: &'a RunningQuery,
-    ) -> BoxFuture<'a, Result<(QueryOutput, Vec<MissingRange>, u64), QueryError>> {
+    pub(super) fn execute_with_memory<'a>(&'a self, run: &'a RunningQuery) -> BoxFuture<'a, Executed> {
         Box::pin(async move {
             let (mut waiter, memory) = (MemoryWaiter::default(), &*self.coordinator.local_querier.memory);
             loop {
