@@ -51,8 +51,8 @@ impl std::fmt::Debug for Bucket {
     }
 }
 
-/// What the store has answered.
-type Response = Result<Vec<(String, u64, i64)>, ObjstoreError>;
+/// What `Bucket::objects` returns.
+type ObjectList = Result<Vec<(String, u64, i64)>, ObjstoreError>;
 
 impl Bucket {
     pub(crate) fn new(local_root: Option<PathBuf>, state: Arc<BucketState>) -> Self {
@@ -179,7 +179,7 @@ impl Bucket {
 
     /// Paths of all objects under `prefix`, with their sizes in bytes and the times of their last change, in
     /// milliseconds by the store's clock.
-    pub fn objects<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Response> {
+    pub fn objects<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, ObjectList> {
         Box::pin(async move {
             let path = self.locate(prefix).await?;
             let all: Result<Vec<_>, _> = self.store()?.list(Some(&path)).try_collect().await;
