@@ -37,6 +37,25 @@ pub(super) struct ReadCopies {
     pub series: Vec<InternedList>,
 }
 
+/// Step 4 for each holder, with the sent copies that it evaluates. Fails if a copy would go to none.
+fn read_steps(
+    mut orders: Vec<Option<ReadOrder>>,
+    as_rows: bool,
+    sent: &[InternedList],
+    choice: &CopyChoice,
+) -> Result<Vec<Option<CopyStep>>, Setback> {
+    let mut left: usize = sent.iter().map(|list| list.series.len()).sum();
+    for (at, order) in orders.iter_mut().enumerate() {
+        let Some(order) = order else { continue };
+        for list in sent {
+            order.additions.append(list.filtered(|series| choice.evaluator_of(series.hash) == Some(at)));
+        }
+        left -= order.additions.series.len();
+    }
+    let step = |order: Option<ReadOrder>| Some(CopyStep::Read(Box::new(ReadOrder { as_rows, ..order? })));
+    if left == 0 { Ok(orders.into_iter().map(step).collect()) } else { Err(Setback::unexpected()) }
+}
+
 impl Attempt<'_> {
     /// Reads each series once. `series` is an estimate of their number.
     pub(super) async fn read(&self, series: usize, wants_rows: bool) -> Result<ReadCopies, Setback> {
@@ -49,15 +68,8 @@ impl Attempt<'_> {
             wants_rows && orders.iter().enumerate().any(|(at, order)| order.is_some() && !self.is_own(at));
         let additions = if as_rows { std::mem::take(&mut sent) } else { Vec::new() };
         let is_quick = additions.is_empty();
-        let step = move |(at, order): (usize, Option<ReadOrder>)| {
-            let mut order = ReadOrder { as_rows, ..order? };
-            for list in &additions {
-                order.additions.append(list.filtered(|series| choice.evaluator_of(series.hash) == Some(at)));
-            }
-            Some(CopyStep::Read(Box::new(order)))
-        };
         let steps =
-            self.compute(is_quick, move || orders.into_iter().enumerate().map(step).collect()).await?;
+            self.compute(is_quick, move || read_steps(orders, as_rows, &additions, &choice)).await??;
         let answers = self.round(links, steps, true).await?;
         for ((node, _), _) in self.holders.nodes.iter().zip(&answers).filter(|(_, answer)| answer.is_none()) {
             self.select.trace.add(
@@ -184,5 +196,23 @@ impl Attempt<'_> {
             self.select.trace.add(&node.name, kind, SourceCost { blocks, ..cost });
         }
         Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_model::ReplicaSlot;
+
+    use super::*;
+
+    #[test]
+    fn a_sent_copy_without_an_evaluator_ends_the_attempt() {
+        let choice = CopyChoice { evaluators: vec![(1, 0), (2, 1)], ..CopyChoice::default() };
+        let is_accepted = |hash| {
+            let mut sent = InternedList::default();
+            sent.push(&Default::default(), Default::default(), hash, ReplicaSlot(0), 0);
+            read_steps(vec![Some(ReadOrder::default()), None], true, &[sent], &choice).is_ok()
+        };
+        assert_eq!([1, 2, 3].map(is_accepted), [true, false, false]);
     }
 }
