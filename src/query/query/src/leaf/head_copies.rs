@@ -106,6 +106,9 @@ impl LocalQuerier {
             (Some(held), CopyStep::Read(mut order)) => {
                 let mut shared = Vec::new();
                 if let Some(share) = order.blocks.take() {
+                    if share.ranges.len() != request.scope.blocks.len() {
+                        return Err(declined("the time ranges do not fit to the blocks"));
+                    }
                     let blocks = request.scope.blocks.iter().copied().zip(share.ranges.clone()).collect();
                     let (groups, grouping) = (order.groups.clone(), held.grouping.clone());
                     let choose = move |read: &mut BlockRead| {
