@@ -70,6 +70,10 @@ impl LocalQuerier {
             let work = self.prepare(request, held, step).await?;
             let job = move |stop: &CancelFlag| {
                 let (answer, held) = work(stop)?;
+                if let CopyAnswer::Series(list) = &answer {
+                    // Encoding copies all chunks, also those in mapped files.
+                    held.reader.memory.add(list.chunk_bytes()).map_err(declined)?;
+                }
                 if querier.own_blocks(&held.request, &held.reader)? != held.blocks {
                     return Err(declined("a block appeared"));
                 }
