@@ -43,6 +43,18 @@ impl From<QueryError> for StopReason {
     }
 }
 
+/// For a caller that still waits and has not allowed a split.
+impl From<StopReason> for QueryError {
+    fn from(reason: StopReason) -> Self {
+        match reason {
+            StopReason::LimitExceeded(e) => e,
+            StopReason::Split(_) | StopReason::Cancelled => {
+                Self::Internal("stopped although somebody waits".into())
+            }
+        }
+    }
+}
+
 enum FragmentReadError {
     Damage(BlockError),
     Halt(StopReason),

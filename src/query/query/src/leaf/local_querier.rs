@@ -86,12 +86,11 @@ impl LocalQuerier {
         let read = self.read_fragment(Arc::new(self.reader(scope.clone(), matchers, form))).await;
         left.0 = None;
         read.or_else(|halt| match halt {
-            StopReason::LimitExceeded(e) => Err(e),
             StopReason::Split(split) => {
                 count(&self.served.split);
                 Ok(FragmentResponse { split, ..FragmentResponse::default() })
             }
-            StopReason::Cancelled => Err(QueryError::Internal("stopped although somebody waits".into())),
+            other => Err(other.into()),
         })
     }
 
@@ -227,11 +226,7 @@ impl LocalQuerier {
         let depth = if name.is_empty() { PrefetchDepth::Labels } else { PrefetchDepth::Values(name.clone()) };
         let whole = FragmentRequest { may_split: false, ..scope.clone() };
         let reader = self.reader(whole, matchers.clone(), SeriesForm::Labels);
-        // Only chunks count for limits.
-        let blocks = self
-            .prefetch(&reader, blocks, depth, FragmentSize::default(), until, missing)
-            .await
-            .unwrap_or_default();
+        let blocks = self.prefetch(&reader, blocks, depth, FragmentSize::default(), until, missing).await?;
         if !blocks.is_empty() {
             let memory = self.memory.request();
             response = run_cancellable(&*self.pool, move |_| {
