@@ -173,7 +173,7 @@ impl LocalQuerier {
             if let DataPart::Block(id) = m.part {
                 m.range = self.catalogue.load().blocks().get(&id).map(|b| (b.min_time, b.max_time - 1));
                 if m.reason == MissingReason::Corrupt {
-                    self.block_pool.recheck(id);
+                    self.pool_of(id).recheck(id);
                 }
             }
         }
