@@ -15,7 +15,6 @@ use koios_cluster::ownership::replica_placement::{
 };
 use koios_cluster::{Member, ReplicaPlacement};
 use koios_model::Clock;
-use koios_model::labels::hash_labels;
 use koios_placement::QuorumWrite;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite, WriteOutcome};
 use koios_remote_api::fingerprint::FingerprintTable;
@@ -105,7 +104,7 @@ impl WriteRing {
         if self.replica_labels.is_empty() {
             return series.hash64();
         }
-        hash_labels(series.labels().iter().filter(|(name, _)| self.replica_labels.iter().all(|n| n != name)))
+        koios_chunk::key_of(series.labels().iter(), &self.replica_labels)
     }
 
     fn rank(&self, series: &PushSeries) -> Owners {
