@@ -7,6 +7,7 @@ use koios_model::{Labels, MatchType, Matcher};
 
 use crate::limits::{Limit, Resource};
 use crate::names::{BLOCK_LABEL, FEDERATION_LABEL, STORED_LABEL, renamed, split_name, with_label};
+use crate::selectors::Selectors;
 
 /// The tenants of a request, with their limits. Its `Debug` form is part of the keys of cached results.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,13 +22,35 @@ pub struct TenantScope {
     wanted: Vec<Matcher>,
     /// The lowest limits of these tenants.
     pub(crate) limits: BTreeMap<Resource, Limit>,
+    /// `None` if all series of these tenants are visible.
+    pub(crate) selectors: Option<Selectors>,
+    /// For a sender whose series may name their tenant in a label: those that it may write.
+    pub(crate) writable: Option<Box<Self>>,
 }
 
 impl TenantScope {
     /// One tenant without limits, in a cluster whose default tenant is `default`.
     pub fn new(tenant: &str, default: &str) -> Self {
         let (default, names) = (default.to_owned(), Some([tenant.to_owned()].into()));
-        Self { default, names, shown: None, wanted: Vec::new(), limits: BTreeMap::new() }
+        Self {
+            default,
+            names,
+            shown: None,
+            wanted: Vec::new(),
+            limits: BTreeMap::new(),
+            selectors: None,
+            writable: None,
+        }
+    }
+
+    /// False in a cluster without tenants, where a request has a scope only for its `selectors`.
+    pub fn has_tenants(&self) -> bool {
+        !self.default.is_empty()
+    }
+
+    /// The selectors of a request that sees only some series. The querier applies them, and `restrict` does not.
+    pub fn selectors(&self) -> Option<&Selectors> {
+        self.selectors.as_ref()
     }
 
     /// The scope that a peer has sent as its text, `default_tenant` and `shown_label`. It has no limits.
@@ -158,7 +181,7 @@ impl TenantScope {
 }
 
 /// The matcher for series with one of these marks.
-fn any_of(marks: &[&str]) -> Matcher {
+pub(crate) fn any_of(marks: &[&str]) -> Matcher {
     // No valid name.
     let nothing = || Matcher::equal(STORED_LABEL, "/");
     match marks {

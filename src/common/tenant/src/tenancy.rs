@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use koios_model::{Clock, Reloadable};
+use koios_model::{Clock, Matcher, Reloadable};
 use parking_lot::Mutex;
 
 use crate::limits::{LimitTable, TenantRetention};
 use crate::names::{self, BLOCK_LABEL, FEDERATION_LABEL};
-use crate::scope::TenantScope;
+use crate::scope::{TenantScope, any_of};
+use crate::selectors::Selectors;
 use crate::usage::UsageTable;
 
 /// Most tenants in a header.
@@ -29,6 +30,19 @@ pub struct TenantGrant<'a> {
     pub is_trusted: bool,
     /// Whether it has the role for what concerns the whole cluster.
     pub is_operator: bool,
+    /// Whether the request pushes samples.
+    pub is_write: bool,
+    /// The entries that give it the role, if any of them has selectors.
+    pub entries: Vec<EntryGrant<'a>>,
+}
+
+/// The series that one entry of the access policy shows.
+#[derive(Clone, Debug)]
+pub struct EntryGrant<'a> {
+    /// `None` for any tenant, and empty for the default one.
+    pub tenants: Option<&'a [String]>,
+    /// `None` for all series of these tenants.
+    pub selectors: Option<&'a [Vec<Matcher>]>,
 }
 
 /// The tenants of one request.
@@ -58,6 +72,8 @@ pub struct Tenancy {
     pub default_tenant: String,
     /// Headers that name tenants, beside those of Thanos and Mimir. In lower case.
     pub headers: Vec<String>,
+    /// The label in which a pushed series may name its tenant.
+    pub split_label: Option<String>,
     /// As the files were last read.
     pub limits: Reloadable<Arc<LimitTable>>,
     /// Locked once or twice for each request.
@@ -110,7 +126,24 @@ impl Tenancy {
         let names = named.unwrap_or_else(|| [grant.first.unwrap_or(&self.default_tenant).to_owned()].into());
         self.check(grant, &names)?;
         let shown = (names.len() > 1).then_some(FEDERATION_LABEL);
-        Ok(TenantAccess { scope: self.scope_of(Some(names), shown), is_operator })
+        let mut scope = self.scope_of(Some(names), shown);
+        if grant.is_write && self.split_label.is_some() {
+            let mut writable = TenantScope::new("", &self.default_tenant);
+            writable.names = (!grant.is_trusted).then(|| self.allowed(grant).map(str::to_owned).collect());
+            scope.writable = Some(writable.into());
+        }
+        Ok(grant.access(scope, is_operator))
+    }
+
+    /// `split_label`, if it applies to the series of a request. It does not for those of rules and imports.
+    pub fn split_label_for(&self, sender: &TenantScope) -> Option<&str> {
+        self.split_label.as_deref().filter(|_| sender.writable.is_some())
+    }
+
+    /// The tenant that a value of that label names. `None` if it is invalid, or the sender may not write for it.
+    pub fn of_label(&self, sender: &TenantScope, tenant: &str) -> Option<TenantScope> {
+        let is_allowed = names::check(tenant).is_ok() && sender.writable.as_ref()?.contains(Some(tenant));
+        is_allowed.then(|| self.scope(Some(tenant)))
     }
 
     /// The tenants of a request to Thanos' APIs. As from Thanos Receive, series have `tenant_id`. Without a header they
@@ -133,7 +166,7 @@ impl Tenancy {
         let own = || self.allowed(grant).map(str::to_owned).collect();
         let names = named.or_else(|| (!(is_operator && grant.is_trusted)).then(own));
         names.iter().try_for_each(|names| self.check(grant, names))?;
-        Ok(TenantAccess { scope: self.scope_of(names, Some(BLOCK_LABEL)), is_operator })
+        Ok(grant.access(self.scope_of(names, Some(BLOCK_LABEL)), is_operator))
     }
 
     /// The tenants that a grant names.
@@ -175,6 +208,47 @@ impl Tenancy {
 }
 
 impl TenantGrant<'_> {
+    fn access(&self, mut scope: TenantScope, is_operator: bool) -> TenantAccess {
+        scope.selectors = self.selectors(&scope);
+        TenantAccess { is_operator: is_operator && scope.selectors.is_none(), scope }
+    }
+
+    /// The selectors of each entry hold only for the tenants of that entry. `None` if no series of the scope is hidden.
+    fn selectors(&self, scope: &TenantScope) -> Option<Selectors> {
+        if self.entries.is_empty() {
+            return None;
+        }
+        let (default, everything) = ([scope.default.clone()], [Vec::new()]);
+        let (mut all, mut open) = (Vec::new(), BTreeSet::new());
+        let has_all =
+            |tenants: &BTreeSet<&str>| scope.names().is_some_and(|names| names.len() == tenants.len());
+        for entry in &self.entries {
+            let mut of_tenants = None;
+            if let Some(named) = entry.tenants {
+                let named = if named.is_empty() { &default } else { named }.iter().map(String::as_str);
+                let mut own = BTreeSet::from_iter(named.filter(|name| scope.contains(Some(name))));
+                if own.is_empty() {
+                    continue;
+                }
+                open.extend(own.iter().copied().filter(|_| entry.selectors.is_none()));
+                if !has_all(&own) {
+                    own.extend(own.contains(&*scope.default).then_some(""));
+                    of_tenants = Some(any_of(&Vec::from_iter(own)));
+                }
+            }
+            let selectors = entry.selectors.unwrap_or(&everything).iter();
+            all.extend(selectors.map(|selector| [selector, of_tenants.as_slice()].concat()));
+        }
+        (!has_all(&open) && !all.iter().any(Vec::is_empty)).then(|| Selectors::new(all))
+    }
+
+    /// The access in a cluster without tenants. `None` if it is not restricted by selectors.
+    pub fn access_without_tenants(&self) -> Option<TenantAccess> {
+        let mut access = self.access(TenantScope::new("", ""), false);
+        access.scope.names = None;
+        access.scope.selectors.is_some().then_some(access)
+    }
+
     /// The access at a node without tenants whose peers have them: the default tenant only.
     ///
     /// # Errors
@@ -185,7 +259,7 @@ impl TenantGrant<'_> {
             let why = "the cluster has tenants, and this node serves only the default one. Start it with --tenants.enabled";
             return Err(TenantError::Unavailable(why.to_owned()));
         }
-        Ok(TenantAccess { scope: TenantScope::new(default, default), is_operator: self.is_operator })
+        Ok(self.access(TenantScope::new(default, default), self.is_operator))
     }
 
     /// Checks a request to a node without tenants.
@@ -207,6 +281,7 @@ mod tests {
         let tenancy = Tenancy {
             default_tenant: "d".into(),
             headers: vec!["team".into()],
+            split_label: None,
             limits: Reloadable::default(),
             usage: UsageTable::new(1).into(),
             clock: koios_model::SystemClock::shared(),

@@ -45,7 +45,8 @@ impl MetricUsage {
                 }
             }
         };
-        match tenants.map(|scope| (scope.names(), scope.default_tenant())) {
+        match tenants.filter(|scope| scope.has_tenants()).map(|scope| (scope.names(), scope.default_tenant()))
+        {
             None => note_for(""),
             Some((None, _)) => note_for(ALL_TENANTS),
             Some((Some(names), default)) => {

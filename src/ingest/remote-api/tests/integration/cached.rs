@@ -80,6 +80,7 @@ fn send(receiver: &Receiver, is_v2: bool, body: &[u8], tenant: Option<(&str, u8)
         let tenancy = Tenancy {
             default_tenant: "d".into(),
             headers: Vec::new(),
+            split_label: None,
             limits,
             usage,
             clock: ManualClock::at(0),

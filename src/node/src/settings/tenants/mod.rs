@@ -61,6 +61,7 @@ impl TenantArgs {
             default_tenant: self.default_tenant.clone(),
             headers: self.tenant_headers.iter().chain(more_headers).map(header).collect::<Result<_, _>>()?,
             limits: self.limit_files().table(&config.tenant_limits).map_err(|e| e.to_string())?.into(),
+            split_label: None,
             usage: UsageTable::new(self.tenants_max).into(),
             clock: SystemClock::shared(),
         })))

@@ -192,13 +192,14 @@ impl Frontend {
         let cover: Vec<BlockId> =
             catalogue.covering_block_ranges(mint, maxt, resolution_ms).into_keys().collect();
         let plan = plan_fragments(view, &catalogue, &cover, &|m| coordinator.should_avoid(m), (mint, maxt));
-        let mut stored = select.matchers.clone();
-        if let Some(scope) = self.querier.tenants_or_default(query.request.options.tenants.as_ref()) {
-            scope.restrict(&mut stored);
-        }
-        let matchers: Vec<String> = stored.iter().map(Matcher::to_string).collect();
+        let asked = SelectParams { mint, maxt, matchers: select.matchers.clone(), ..SelectParams::default() };
+        let stored = self.querier.restricted(asked.clone(), query.request.options.tenants.as_ref());
+        let selects = stored.by_selector().unwrap_or_else(|| vec![stored]);
         let mut calls = Vec::new();
-        for part in plan.fragments {
+        for (part, stored) in
+            plan.fragments.iter().flat_map(|part| selects.iter().map(move |one| (part, one)))
+        {
+            let matchers: Vec<String> = stored.matchers.iter().map(Matcher::to_string).collect();
             let request = CostRequest {
                 selector: format!("{{{}}}", matchers.join(",")),
                 range: (mint, maxt),
@@ -216,10 +217,8 @@ impl Frontend {
             });
         }
         let parts = join_all(calls).await;
-        let outside =
-            SelectParams { mint, maxt, matchers: select.matchers.clone(), ..SelectParams::default() };
         let is_complete = parts.iter().all(|part| part.as_ref().is_some_and(|part| part.is_complete));
-        (NodeCost::total(parts.into_iter().flatten()), is_complete && !coordinator.needs_endpoints(&outside))
+        (NodeCost::total(parts.into_iter().flatten()), is_complete && !coordinator.needs_endpoints(&asked))
     }
 
     fn cheaper_way(&self, select: &Select, query: &PreparedQuery) -> String {

@@ -326,10 +326,16 @@ pub(crate) async fn select_series(
                 s.labels = with_label(&s.labels, STORED_LABEL, s.labels.value(BLOCK_LABEL));
             }
         }
+        // Not every server applies all matchers.
+        series.retain(|s| select.selectors.as_ref().is_none_or(|visible| visible.matches(&s.labels)));
         answers
             .push(FragmentResponse { series: series.into_iter().collect(), ..FragmentResponse::default() });
     }
     gaps.extend(missing_ranges(&absent, &answering, select, catalogue));
+    // The messages of endpoints may quote any labels.
+    for gap in gaps.iter_mut().filter(|_| select.selectors.is_some()) {
+        "has not answered in full".clone_into(&mut gap.reason);
+    }
     (answers, gaps)
 }
 

@@ -26,5 +26,6 @@ pub mod query_client;
 pub mod remote_read;
 mod returning_nodes;
 pub mod select;
+mod selectors;
 mod tenants;
 pub mod unread_bucket;

@@ -20,6 +20,7 @@ use crate::coordinator::fan_out::{FanOut, FragmentResult, FragmentTrailer, SendF
 use crate::coordinator::fragment_scheduler::FragmentScheduler;
 use crate::coordinator::hedge::Hedger;
 use crate::coordinator::query_client::FetchBudget;
+use crate::coordinator::selectors::fetch_each;
 use crate::leaf::local_querier::LocalQuerier;
 use crate::old_samples::OldSamples;
 use crate::request::error::QueryError;
@@ -96,8 +97,31 @@ impl Coordinator {
         select: &SelectParams,
         form: SeriesForm,
     ) -> Result<SelectResult, QueryError> {
-        let left = &self.time_left(select);
+        self.check_selectors(select)?;
         let budget = &FetchBudget::new(select.bytes_max, self.local_querier.memory.request());
+        let (lists, gaps) = match select.by_selector() {
+            None => self.fetch_lists(view, select, form, budget).await?,
+            Some(parts) => {
+                let requests =
+                    Vec::from_iter(parts.iter().map(|part| self.fetch_lists(view, part, form, budget)));
+                let (lists, gaps) = fetch_each(requests).await?;
+                (lists.into_iter().flatten().collect(), gaps)
+            }
+        };
+        let merged = self.merge(lists, select, false).await?;
+        select.check_size(merged.series.len() as u64, 0)?;
+        Ok(SelectResult { gaps, ..merged })
+    }
+
+    /// What each source has for the matchers of a select.
+    async fn fetch_lists(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        form: SeriesForm,
+        budget: &FetchBudget,
+    ) -> Result<(Vec<InternedList>, Vec<MissingRange>), QueryError> {
+        let left = &self.time_left(select);
         let head = select.fragment(true, Vec::new(), false);
         let fetch = &Fetch {
             view,
@@ -145,10 +169,7 @@ impl Coordinator {
         }
         answers.extend(beside);
         gaps.extend(missing);
-        let merged =
-            self.merge(answers.into_iter().map(|answer| answer.series).collect(), select, false).await?;
-        select.check_size(merged.series.len() as u64, 0)?;
-        Ok(SelectResult { gaps, ..merged })
+        Ok((answers.into_iter().map(|answer| answer.series).collect(), gaps))
     }
 
     /// The series of one fragment, in the cheapest way that is likely to work.
@@ -230,6 +251,19 @@ impl Coordinator {
         select: &SelectParams,
         name: &str,
     ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
+        self.check_selectors(select)?;
+        let Some(parts) = select.by_selector() else { return self.fetch_values(view, select, name).await };
+        let requests = Vec::from_iter(parts.iter().map(|part| self.fetch_values(view, part, name)));
+        fetch_each(requests).await.map(|(values, gaps)| (TextSet::union_of(values), gaps))
+    }
+
+    /// The same for the matchers of a select.
+    async fn fetch_values(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        name: &str,
+    ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
         let (left, ring_hash) = (&self.time_left(select), view.ring_hash());
         let send_fragment =
             |node: Arc<Member>, mut scope: FragmentRequest| -> BoxFuture<'_, FragmentResult<LabelValues>> {
@@ -252,7 +286,12 @@ impl Coordinator {
             };
         let catalogue = self.local_querier.catalogue.load_full();
         let own = &self.local_querier.block_pool.own_labels();
-        let outside = endpoints::label_values(&self.endpoints, own, select, name, &catalogue);
+        let outside = async {
+            if select.selectors.is_some() {
+                return Box::pin(self.visible_values_of_endpoints(select, name)).await;
+            }
+            endpoints::label_values(&self.endpoints, own, select, name, &catalogue).await
+        };
         let (inside, (beside, missing)) =
             tokio::join!(self.run_rounds(view, select, &send_fragment, true), outside);
         let (answers, mut gaps) = inside?;

@@ -1,4 +1,4 @@
-//! Restricts selects to the tenants of their request, and applies the limits of these.
+//! Restricts selects to the tenants and the selectors of their request, and applies the limits of the tenants.
 //!
 //! Every select of the querier passes `restricted`. One that names no tenant gets the default tenant, never all data.
 
@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use koios_cluster::ClusterView;
 use koios_model::TextSet;
 use koios_promql::{QueryParams, QueryPlan};
-use koios_tenant::{DEFAULT_TENANT, Resource, STORED_LABEL, Tenancy, TenantScope};
+use koios_tenant::{DEFAULT_TENANT, Resource, STORED_LABEL, Selectors, Tenancy, TenantScope};
 
 use crate::coordinator::querier::Querier;
 use crate::coordinator::select::{Coordinator, SelectResult};
@@ -88,16 +88,21 @@ impl Querier {
 
     /// The tenants of a request that names these. `None` if no node has tenants.
     pub fn tenants_or_default(&self, named: Option<&TenantScope>) -> Option<TenantScope> {
-        named.cloned().or_else(|| match self.tenancy() {
+        named.filter(|scope| scope.has_tenants()).cloned().or_else(|| match self.tenancy() {
             Some(tenancy) => Some(tenancy.scope(None)),
             None => self.view().has_tenants().then(|| TenantScope::new(DEFAULT_TENANT, DEFAULT_TENANT)),
         })
     }
 
-    pub(crate) fn restricted(&self, mut select: SelectParams, named: Option<&TenantScope>) -> SelectParams {
+    /// The select with only those series that a request with this scope may see.
+    pub fn restricted(&self, mut select: SelectParams, named: Option<&TenantScope>) -> SelectParams {
         select.reader.tenants =
             self.tenants_or_default(named).map(|scope| Arc::new(scope.restrict(&mut select.matchers)));
-        select
+        select.selectors = named.and_then(TenantScope::selectors).map(|all| all.for_select(&select.matchers));
+        match select.selectors.clone().as_ref().map(Selectors::all) {
+            Some([only]) => select.with_selector(only),
+            _ => select,
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use koios_chunk::Window;
+use koios_model::Matcher;
 use koios_promql::{QueryPlan, Select, parse};
 use koios_store::{BlockRanges, PrefetchDepth};
 
@@ -97,8 +98,8 @@ impl LocalQuerier {
         step: CopyStep,
     ) -> Result<StepWork, StopReason> {
         Ok(match (held, step) {
-            (None, CopyStep::Find { grouping, has_replicas }) => {
-                self.prepare_find(request, grouping, has_replicas).await?
+            (None, CopyStep::Find { grouping, has_replicas, selector }) => {
+                self.prepare_find(request, grouping, has_replicas, selector).await?
             }
             (None, _) | (_, CopyStep::Find { .. }) => return Err(declined("the steps are out of order")),
             (Some(mut held), CopyStep::List(groups, has_times)) => {
@@ -134,6 +135,7 @@ impl LocalQuerier {
         request: &Arc<PushdownRequest>,
         grouping: Grouping,
         has_replicas: bool,
+        selector: Vec<Matcher>,
     ) -> Result<StepWork, StopReason> {
         count(&self.served.fragments);
         let (scope, mut params) = (&request.scope, request.params.clone());
@@ -148,6 +150,7 @@ impl LocalQuerier {
         let mut matchers = select.matchers.clone();
         let tenants =
             request.reader.tenants.as_ref().map(|tenants| Arc::new(tenants.restrict(&mut matchers)));
+        matchers.extend(selector);
         let sample_reader = SampleReader { tenants, ..request.reader.clone() }.for_select(
             &plan,
             select,

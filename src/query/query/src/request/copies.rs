@@ -5,7 +5,7 @@
 //! together. A **group** is some series that are compared together: those of a target, or pushed ones (`copy_groups`).
 
 use koios_chunk::{InternedList, SeriesCopy};
-use koios_model::{BlockId, ReplicaSlot};
+use koios_model::{BlockId, Matcher, ReplicaSlot};
 use koios_promql::PushdownRows;
 
 use crate::request::copy_groups::Grouping;
@@ -29,6 +29,8 @@ pub(crate) enum CopyStep {
         grouping: Grouping,
         /// Whether an instant selector may depend on more than the newest sample, because a replica is chosen.
         has_replicas: bool,
+        /// Matchers beside those of the query, for a client with access by label.
+        selector: Vec<Matcher>,
     },
     /// List the copies of these groups, and whether with the digests of their times.
     List(CopyBits, bool),

@@ -3,6 +3,7 @@
 use koios_chunk::SeriesCopy;
 use koios_model::{BlockId, ReplicaSlot};
 use koios_promql::{PushdownRows, WireReader, WireWriter};
+use koios_proto::peer as pb;
 use tonic::codegen::Bytes;
 
 use crate::request::copies::{
@@ -11,6 +12,7 @@ use crate::request::copies::{
 };
 use crate::request::copy_groups::{Grouping, RingNode};
 use crate::request::fragment::FragmentShard;
+use crate::request::fragment_pb::{matchers_from_pb, matchers_to_pb};
 use crate::request::series_wire::{read_series, write_series};
 use crate::samples::selected_series::SeriesContent;
 
@@ -30,12 +32,18 @@ impl CopyStep {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut w = WireWriter::default();
         match self {
-            Self::Find { grouping, has_replicas } => {
-                w.0.extend([8, u8::from(*has_replicas), grouping.bits()]);
+            Self::Find { grouping, has_replicas, selector } => {
+                // Versions without `selector` have other numbers, so they refuse the step.
+                w.0.extend([9, u8::from(*has_replicas), grouping.bits()]);
                 w.list(grouping.ring(), |w, node| {
                     w.bytes(node.name.as_bytes());
                     w.number(node.zone.into());
                     w.number(node.weight.into());
+                });
+                w.list(&matchers_to_pb(selector), |w, m| {
+                    w.number(m.kind as u64);
+                    w.bytes(m.name.as_bytes());
+                    w.bytes(m.value.as_bytes());
                 });
             }
             Self::List(bits, _) | Self::Send(bits) => {
@@ -58,12 +66,15 @@ impl CopyStep {
         let whole = Bytes::from(message);
         let r = &mut WireReader::new(&whole);
         Some(match r.number::<u8>()? {
-            8 => {
+            9 => {
                 let has_replicas = read_flag(r)?;
                 let node = |r: &mut WireReader<'_>| {
                     Some(RingNode { name: r.text()?, zone: r.number()?, weight: r.number()? })
                 };
-                Self::Find { has_replicas, grouping: Grouping::new(r.number()?, r.list(node)?)? }
+                let grouping = Grouping::new(r.number()?, r.list(node)?)?;
+                let matchers =
+                    r.list(|r| Some(pb::Matcher { kind: r.number()?, name: r.text()?, value: r.text()? }))?;
+                Self::Find { has_replicas, grouping, selector: matchers_from_pb(&matchers).ok()? }
             }
             kind @ (1 | 2) => Self::List(read_bits(r)?, kind == 2),
             3 => Self::Send(read_bits(r)?),
@@ -211,8 +222,14 @@ mod tests {
             CopyStep::Read(Box::new(ReadOrder { as_rows: blocks.is_some(), blocks, ..order }))
         });
         let ring = ["a", "b", "c"].map(|name| RingNode { name: name.into(), zone: 1, weight: 300 });
-        let finds = [Grouping::new(GROUP_BITS_MAX, Vec::new()), Grouping::new(2, ring.into())]
-            .map(|grouping| CopyStep::Find { grouping: grouping.unwrap(), has_replicas: true });
+        let finds =
+            [Grouping::new(GROUP_BITS_MAX, Vec::new()), Grouping::new(2, ring.into())].map(|grouping| {
+                CopyStep::Find {
+                    grouping: grouping.unwrap(),
+                    has_replicas: true,
+                    selector: vec![koios_model::Matcher::equal("a", "b")],
+                }
+            });
         let others = [CopyStep::List(bits(), true), CopyStep::List(bits(), false), CopyStep::Send(bits())];
         for step in finds.into_iter().chain(others).chain(reads) {
             let message = step.encode();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use koios_model::Matcher;
 use koios_promql::SelectHints;
 use koios_store::ExternalLabelMode;
+use koios_tenant::Selectors;
 
 use crate::request::fragment::FragmentShard;
 use crate::request::pending_requests::PendingRequests;
@@ -23,6 +24,8 @@ pub struct SelectParams {
     pub maxt: i64,
     /// Label matchers.
     pub matchers: Vec<Matcher>,
+    /// For a client with access by label: series must also match one of these. If there is exactly one, `matchers` has it too.
+    pub selectors: Option<Selectors>,
     /// Which of the matching series the nodes read. It does not apply to endpoints.
     pub shard: FragmentShard,
     /// Maximum number of series.
@@ -60,6 +63,7 @@ impl Default for SelectParams {
             mint: i64::MIN,
             maxt: i64::MAX,
             matchers: Vec::new(),
+            selectors: None,
             shard: FragmentShard::WHOLE,
             series_max: u64::MAX,
             bytes_max: u64::MAX,

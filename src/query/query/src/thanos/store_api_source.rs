@@ -181,6 +181,11 @@ impl ClusterSource for StoreApiSource {
         let is_visible = |tenant: Option<&str>| scope.as_ref().is_none_or(|scope| scope.contains(tenant));
         let catalogue = self.querier.coordinator().local_querier.catalogue.load_full();
         let mut streams: BTreeMap<Labels, (i64, i64)> = BTreeMap::new();
+        // With access by label, the labels of another producer are shown only if all its series are.
+        let selectors = self.tenants.as_ref().and_then(TenantScope::selectors);
+        let shown = |labels: Labels| {
+            if selectors.is_none_or(|all| all.matches_all_with(&labels)) { labels } else { Labels::empty() }
+        };
         let mut add = |labels: Labels, (mint, maxt): (i64, i64)| {
             let range = streams.entry(labels).or_insert((mint, maxt));
             *range = (range.0.min(mint), range.1.max(maxt));
@@ -200,7 +205,7 @@ impl ClusterSource for StoreApiSource {
                     Some(own_range.map_or((mint, maxt), |range| (range.0.min(mint), range.1.max(maxt))));
                 slots.insert(meta.slot());
             } else {
-                add(Labels::from_pairs(meta.external_labels()), (mint, maxt));
+                add(shown(Labels::from_pairs(meta.external_labels())), (mint, maxt));
             }
         }
         // All slots get one range: Thanos' distributed mode asks only for times that all replicas have. Without a slot
@@ -217,7 +222,7 @@ impl ClusterSource for StoreApiSource {
             let info = endpoint.info.iter().filter(|i| i.has_store);
             for (set, i) in info.flat_map(|i| i.label_sets.iter().map(move |set| (set, i))) {
                 match set.get(BLOCK_LABEL) {
-                    tenant if is_visible(tenant) => add(set.clone(), (i.mint, i.maxt)),
+                    tenant if is_visible(tenant) => add(shown(set.clone()), (i.mint, i.maxt)),
                     // Its series may still name the tenant.
                     None => add(Labels::empty(), (i.mint, i.maxt)),
                     Some(_) => {}

@@ -95,6 +95,7 @@ pub fn grant(principal: &Principal, rule: Rule) -> TenantGrant<'_> {
         has_default: principal.rights.is_empty() || of_cluster().next().is_some(),
         is_trusted: allowing().any(|right| right.is_trusted),
         is_operator: of_cluster().any(|right| right.is_trusted || is_admin),
+        ..TenantGrant::default()
     }
 }
 

@@ -109,8 +109,11 @@ impl Attempt<'_> {
         let has_replicas = !self.select.reader.replica_labels.of_own_series().is_empty()
             || blocks.any(|meta| meta.is_foreign() || meta.resolution() > 0);
         // At time 0 all dead nodes count. What they were given has not moved.
-        let find =
-            CopyStep::Find { grouping: Grouping::for_ring(bits, &write_ring(self.view, 0)), has_replicas };
+        let find = CopyStep::Find {
+            grouping: Grouping::for_ring(bits, &write_ring(self.view, 0)),
+            has_replicas,
+            selector: self.select.selectors.as_ref().map(|only| only.all().concat()).unwrap_or_default(),
+        };
         let summary =
             |answer| if let Some(CopyAnswer::Groups(summary)) = answer { Some(summary) } else { None };
         let answers = self.round(links, vec![Some(find); holders.nodes.len()], false).await?;

@@ -128,7 +128,11 @@ impl Coordinator {
         let Some(holders) = self.holders(view, &input.request(select), select, &mut Vec::new()) else {
             return fetch(select).await.map(FetchedInput::Series);
         };
-        let mut series = self.matching_here(select).await * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
+        let mut here = 0;
+        for part in select.by_selector().as_deref().unwrap_or(std::slice::from_ref(select)) {
+            here += self.matching_here(part).await;
+        }
+        let mut series = here * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
         let series_min = SERIES_MIN.max(SERIES_PER_HOLDER_MIN * holders.others);
         let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
         let small = SelectParams {
@@ -209,6 +213,33 @@ impl Coordinator {
         select: &SelectParams,
         series: usize,
     ) -> Result<Option<FetchedInput>, QueryError> {
+        let Some(parts) = select.disjoint() else {
+            let why = "the selectors of these credentials overlap in too many ways, or name a replica label";
+            self.record_fallback(select, Fallback::Request, why.to_owned());
+            return Ok(None);
+        };
+        let reads = Vec::from_iter(parts.iter().map(|part| self.read_once(view, input, part, series)));
+        let mut all = ReadCopies::default();
+        for read in futures::future::join_all(reads).await {
+            let Some(read) = read else { return Ok(None) };
+            all.rows.extend(read.rows);
+            all.series.extend(read.series);
+        }
+        // The series of one selector could be evaluated elsewhere, and those of another could not.
+        if !all.rows.is_empty() && !all.series.is_empty() {
+            return Ok(None);
+        }
+        self.to_input(all, input.request(select).what, select).await.map(Some)
+    }
+
+    /// `push_down` for a select whose matchers say everything.
+    async fn read_once(
+        &self,
+        view: &Arc<ClusterView>,
+        input: QueryInput<'_>,
+        select: &SelectParams,
+        series: usize,
+    ) -> Option<ReadCopies> {
         let mut failure = Some(Fallback::Node.to_string());
         let (mut request, mut wants_rows, mut silent) =
             (input.request(select), input.wants_rows(), Vec::new());
@@ -238,7 +269,7 @@ impl Coordinator {
                     if wants_rows {
                         count(&self.stats.pushed);
                     }
-                    return self.to_input(read, request.what, select).await.map(Some);
+                    return Some(read);
                 }
                 Ok(Err(Setback::Silent(nodes, why))) => {
                     count(&self.stats.unanswered);
@@ -256,7 +287,7 @@ impl Coordinator {
         }
         count(&self.stats.push_declined);
         failure.into_iter().for_each(|why| self.record_fallback(select, Fallback::Node, why));
-        Ok(None)
+        None
     }
 
     fn has_same_blocks(&self, holders: &Holders, select: &SelectParams) -> bool {
