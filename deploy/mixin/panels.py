@@ -1,6 +1,8 @@
 """The source of the Grafana dashboards. `deploy/generate` writes their JSON."""
 
-DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
+# The format of Grafana 7.5, which names a data source by a string. Later versions convert it when they load a dashboard.
+SCHEMA_VERSION = 27
+DATASOURCE = "${datasource}"
 VARIABLES = ["cluster", "namespace", "job", "instance"]
 
 
@@ -70,7 +72,7 @@ PANELS = {
         stat("Damaged blocks", "short", highest("koios_bucket_blocks_damaged")),
         graph("Health", "short", by("state", value("koios_cluster_health")), "Nodes that report each state. See /cluster."),
         graph("Versions", "short", by("version", value("koios_build_info"))),
-        graph("Safe to stop", "bool_yes_no", per_node(value("koios_safe_to_stop"))),
+        graph("Safe to stop", "short", per_node(value("koios_safe_to_stop")), "1 means yes."),
         graph("Samples stored", "cps", per_node(value("instance:koios_samples_appended:rate5m")), COPIES),
         graph("Queries", "reqps", by("code", value("instance_code:koios_queries:rate5m"))),
         graph("Traffic between nodes", "Bps", by("direction", rate("koios_peer_bytes_total"))),
@@ -152,12 +154,12 @@ def dashboard(name):
         width, height = (6, 4) if panel["type"] == "stat" else (8, 8)
         panels.append(panel | {"id": number, "gridPos": {"x": x, "y": y, "w": width, "h": height}})
         x, y = (x + width, y) if x + width < 24 else (0, y + height)
-    datasource = {"type": "datasource", "name": "datasource", "query": "prometheus"}
+    datasource = {"type": "datasource", "name": "datasource", "query": "prometheus", "refresh": 1}
     return {
         "uid": f"koios-{name}",
         "title": f"Koios / {name.capitalize()}",
         "tags": ["koios"],
-        "schemaVersion": 39,
+        "schemaVersion": SCHEMA_VERSION,
         "time": {"from": "now-3h", "to": "now"},
         "refresh": "1m",
         "graphTooltip": 1,

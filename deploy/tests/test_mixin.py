@@ -44,6 +44,14 @@ class Mixin(unittest.TestCase):
             self.assertEqual(rule["annotations"]["runbook"], f"docs/operate/runbooks/{name}.md")
             self.assertIn(f"({name}.md) | {rule['labels']['severity']} |", (runbooks / "README.md").read_text())
 
+    def test_data_sources_are_named_as_grafana_7_expects(self) -> None:
+        for file in MIXIN.glob("dashboards/*.json"):
+            dashboard = json.loads(file.read_text())
+            for user in dashboard["panels"] + dashboard["templating"]["list"][1:]:
+                self.assertEqual(user["datasource"], "${datasource}")
+            # Later versions convert these names only in a dashboard below this version.
+            self.assertLess(dashboard["schemaVersion"], 33)
+
     def test_generated_files_are_current(self):
         run(DEPLOY / "generate", "--check")
 
