@@ -15,7 +15,6 @@ mod tests {
     use std::time::Duration;
 
     use actix::{Actor, Context, Handler, Message};
-    use koios_model::{ErrorCode, HasErrorCode};
 
     use super::*;
     use crate::actix_ext::{BoundedMessage, Mailbox};
@@ -45,9 +44,9 @@ mod tests {
         let mailbox: Mailbox<Deaf> = Mailbox::new("deaf", 2);
         mailbox.set_address(Some(plain.clone()));
         let late = mailbox.ask(Ask, Duration::from_millis(20)).await.unwrap_err();
-        assert_eq!((late, late.code()), (AskError::TimedOut { actor: "deaf" }, ErrorCode::Timeout));
-        assert_eq!(from_mailbox("deaf", MailboxError::Closed).code(), ErrorCode::Unavailable);
-        assert_eq!(from_mailbox("deaf", MailboxError::Timeout).code(), ErrorCode::Timeout);
+        assert_eq!(late, AskError::TimedOut { actor: "deaf" });
+        assert_eq!(from_mailbox("deaf", MailboxError::Closed), AskError::Down { actor: "deaf" });
+        assert_eq!(from_mailbox("deaf", MailboxError::Timeout), late);
         let waiting =
             tokio::time::timeout(Duration::from_millis(50), mailbox.ask(Ask, Duration::from_secs(60))).await;
         assert!(waiting.is_err(), "without timeout of its own a caller would wait on");

@@ -68,7 +68,7 @@ async fn recovery_of_an_archived_wal() {
     });
     let recover = async |node: &Node| {
         let (recovery, mut state) =
-            (testing::wal_recovery(node.storage.blocks.clone()), RecoveryState::new(0));
+            (testing::wal_recovery(node.storage.blocks.clone()), RecoveryState::default());
         // The second scan finishes what an earlier process has committed.
         for _ in 0..2 {
             recovery.scan_archives(&mut state).await?;

@@ -19,7 +19,7 @@ pub fn start(recovery: WalRecovery, tasks: &Tasks) {
     recovery.storage.net.clone().spawn(async move {
         recovery.storage.bucket.wait_for_access(BucketAccess::Readable).await;
         recovery.storage.bucket.wait_for_installation().await;
-        let state = Arc::new(Mutex::new(RecoveryState::new(recovery.silence_ns)));
+        let state = Arc::new(Mutex::new(RecoveryState::default()));
         tasks.supervise("wal-recovery", (Arc::new(recovery), state), |(this, state)| run(this, state));
     });
 }
@@ -34,7 +34,7 @@ async fn run(recovery: Arc<WalRecovery>, state: Arc<Mutex<RecoveryState>>) {
             let outcome = match recovery.storage.net.spawn(work).await {
                 Ok(outcome) => outcome,
                 Err(panic) => {
-                    *state.lock().await = RecoveryState::new(recovery.silence_ns);
+                    *state.lock().await = RecoveryState::default();
                     Err(panic.into())
                 }
             };

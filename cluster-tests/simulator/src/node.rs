@@ -239,7 +239,7 @@ impl Process {
             origins: WalOrigins::default(),
             shipping: false,
             shipped_at: mono,
-            watch: RecoveryWatcher::new(ns(SILENCE_MS)),
+            watch: RecoveryWatcher::default(),
             recovering: None,
             deciding: false,
             finishing: BTreeSet::new(),
@@ -448,7 +448,13 @@ impl Process {
             self.ownership_view = ownership_view;
         }
         let steps = if std::mem::take(&mut self.owning_changed) {
-            self.handover.update(ns(self.mono), &self.ownership_view, 2, &self.targets)
+            self.handover.update_with_assignments(
+                ns(self.mono),
+                &self.ownership_view,
+                2,
+                &self.targets,
+                &Default::default(),
+            )
         } else {
             self.handover.wait(ns(self.mono))
         };

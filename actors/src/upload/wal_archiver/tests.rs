@@ -138,7 +138,7 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
     let settled = BTreeMap::from([("a".to_owned(), world.clock.now_ms() - SKEW_MS)]);
 
     let (b, c) = (world.recovery("b").await, world.recovery("c").await);
-    let (mut of_b, mut of_c) = (RecoveryState::new(SILENCE_NS), RecoveryState::new(SILENCE_NS));
+    let (mut of_b, mut of_c) = (RecoveryState::default(), RecoveryState::default());
     b.scan_archives(&mut of_b).await.unwrap();
     world.clock.advance_ms(SILENCE_NS / 1_000_000 - 1);
     b.scan_archives(&mut of_b).await.unwrap();
@@ -267,7 +267,7 @@ async fn an_archive_that_cannot_be_read_is_kept_and_recovered_when_it_can() {
         }
         let objects = world.objects().await;
         let (b, c) = (world.recovery("b").await, world.recovery("c").await);
-        let (mut of_b, mut of_c) = (RecoveryState::new(SILENCE_NS), RecoveryState::new(SILENCE_NS));
+        let (mut of_b, mut of_c) = (RecoveryState::default(), RecoveryState::default());
         for (node, state) in [(&b, &mut of_b), (&c, &mut of_c)] {
             scan(&world, node, state, SILENCE_NS).await.unwrap();
             assert_eq!((world.in_blocks().await, world.objects().await), ((1, 10), objects), "{cause}");
@@ -294,7 +294,7 @@ async fn a_node_that_fails_leaves_the_archive_to_its_peers() {
     let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());
     world.append(10);
     world.ship(&archiver, &mut state).await;
-    let (b, mut of_b) = (world.recovery("b").await, RecoveryState::new(SILENCE_NS));
+    let (b, mut of_b) = (world.recovery("b").await, RecoveryState::default());
     let in_the_way = world.dir.path().join("adopting");
     std::fs::write(&in_the_way, "").unwrap();
     assert!(!scan(&world, &b, &mut of_b, SILENCE_NS).await.unwrap_err().is_bad_data());
@@ -307,7 +307,7 @@ async fn a_node_that_fails_leaves_the_archive_to_its_peers() {
     let members = koios_test_members::view_of("c", [koios_test_members::member("b", "z", 1)]);
     let members = Arc::new(members);
     let c = WalRecovery { view: Arc::new(move || members.clone()), ..world.recovery("c").await };
-    scan(&world, &c, &mut RecoveryState::new(SILENCE_NS), 2 * SILENCE_NS).await.unwrap();
+    scan(&world, &c, &mut RecoveryState::default(), 2 * SILENCE_NS).await.unwrap();
     assert_eq!((world.in_blocks().await, world.objects().await), ((1, 10), 0), "although b is alive");
     b.scan_archives(&mut of_b).await.unwrap();
     assert_eq!(problem(&b), "");
@@ -321,7 +321,7 @@ async fn the_wal_of_a_lost_disk_stays_known_as_recovered() {
     world.ship(&archiver, &mut state).await;
     let settled = BTreeMap::from([("a".to_owned(), world.clock.now_ms() - SKEW_MS)]);
     for name in ["a", "a", "b"] {
-        let (node, mut state) = (world.recovery(name).await, RecoveryState::new(SILENCE_NS));
+        let (node, mut state) = (world.recovery(name).await, RecoveryState::default());
         for _ in 0..2 {
             scan(&world, &node, &mut state, 0).await.unwrap();
         }

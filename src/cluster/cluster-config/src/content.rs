@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use koios_cluster::KeyRing;
 use koios_cluster::gossip::sealed;
 use koios_config::{Config, expand_globs};
+use koios_model::format::{hex, unhex};
 use koios_peer_calls::Json;
 use koios_rules::RuleText;
 use serde::{Deserialize, Serialize};
@@ -300,17 +301,6 @@ fn read(path: &Path) -> Result<Option<CopiedFile>, String> {
     let (Ok(bytes), Some(name)) = (fs::read(path), path.file_name()) else { return Ok(None) };
     let dir = path.parent().unwrap_or(Path::new("")).to_owned();
     Ok(Some(CopiedFile { dir, name: name.to_string_lossy().into_owned(), bytes }))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    bytes.iter().flat_map(|b| [b >> 4, b & 15]).map(|d| char::from(DIGITS[usize::from(d)])).collect()
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |b: u8| char::from(b).to_digit(16).map(|d| d as u8);
-    let pairs = text.as_bytes().chunks(2);
-    pairs.map(|p| Some(digit(p[0])? << 4 | digit(*p.get(1)?)?)).collect()
 }
 
 /// Bytes in JSON: as text if they are UTF-8, otherwise in hexadecimal.

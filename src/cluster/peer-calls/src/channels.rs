@@ -6,12 +6,9 @@
 //! not the length of a response. Limits: 1 s to connect, messages of 16 MiB, 4,096 peers.
 
 use std::collections::HashMap;
-use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::cancelled_calls::may_cancel;
@@ -19,11 +16,10 @@ use crate::peer_connector::{ByteStream, Dialer, PeerConnector};
 use koios_model::Clock;
 use koios_proto::peer::peer_client::PeerClient;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::protocol::MESSAGE_BYTES_MAX;
+use crate::tagged_stream::{StreamTag, TaggedStream};
 
 const CONNECT: Duration = Duration::from_secs(1);
 const PING_AFTER: Duration = Duration::from_secs(2);
@@ -128,56 +124,25 @@ impl PeerChannels {
             .keep_alive_timeout(PING_TIMEOUT);
         let clock = self.clock.clone();
         let track = move |stream| -> Box<dyn ByteStream> {
-            Box::new(TrackedStream { stream, clock: clock.clone(), heard_ns: heard_ns.clone() })
+            Box::new(TaggedStream {
+                stream,
+                tag: LastHeard { clock: clock.clone(), heard_ns: heard_ns.clone() },
+            })
         };
         Dialer { address, timeout: CONNECT, wrap: Arc::new(track) }.channel(&endpoint, self.connector.clone())
     }
 }
 
-/// A connection that records when bytes came.
-struct TrackedStream {
-    stream: TcpStream,
+/// Records when bytes came on a connection.
+struct LastHeard {
     clock: Arc<dyn Clock>,
     heard_ns: Arc<AtomicU64>,
 }
 
-impl AsyncRead for TrackedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if buf.filled().len() > before {
+impl StreamTag for LastHeard {
+    fn count(&self, received: usize, _sent: usize) {
+        if received > 0 {
             self.heard_ns.store(self.clock.mono_ns(), Ordering::Relaxed);
         }
-        read
-    }
-}
-
-impl AsyncWrite for TrackedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -47,6 +47,7 @@ pub mod protocol;
 mod registry;
 mod reports;
 mod server;
+pub mod tagged_stream;
 
 pub use call::{Binary, Body, CallKind, CallRefusal, Json, PeerCall, Protobuf, WithData};
 pub use call_batches::CallStreams;

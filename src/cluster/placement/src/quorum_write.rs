@@ -49,11 +49,6 @@ pub struct WriteOutcome<R> {
 }
 
 impl<R> WriteOutcome<R> {
-    /// Whether every series is stored.
-    pub fn is_stored(&self) -> bool {
-        self.refused.is_empty() && self.unavailable.is_empty()
-    }
-
     /// Whether the sender should retry the same batch (5xx). Refusals lead to a 4xx only if this is false.
     pub fn is_retryable(&self) -> bool {
         !self.unavailable.is_empty()

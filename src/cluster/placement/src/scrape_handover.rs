@@ -146,17 +146,6 @@ pub struct ScrapeHandover {
 }
 
 impl ScrapeHandover {
-    /// Like `update_with_assignments`, without reassigned slots.
-    pub fn update(
-        &mut self,
-        now_ns: u64,
-        view: &ClusterView,
-        replicas: u8,
-        targets: &[HandoverTarget],
-    ) -> Vec<HandoverAction> {
-        self.update_with_assignments(now_ns, view, replicas, targets, &SlotAssignments::default())
-    }
-
     /// Takes a new view (the one that decides ownership), new targets or new slot assignments. Call it at every change,
     /// also before this node is ready, so that it knows the previous owners.
     pub fn update_with_assignments(
@@ -265,11 +254,6 @@ impl ScrapeHandover {
         if let Some(l) = own.filter(|l| l.tell.len() < TOLD_MAX) {
             l.tell.insert(by.to_owned());
         }
-    }
-
-    /// All running loops, including those that are being handed over.
-    pub fn running(&self) -> impl Iterator<Item = (u64, ReplicaSlot)> + '_ {
-        self.loops.keys().copied()
     }
 
     /// Whether any loop is being handed over.

@@ -215,33 +215,15 @@ struct WatchedWal {
 }
 
 /// Watches the archived WALs of other nodes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RecoveryWatcher {
-    silence_ns: u64,
     logs: BTreeMap<WalId, WatchedWal>,
 }
 
 impl RecoveryWatcher {
-    /// `silence_ns` is the time without a sign of life after which a WAL is recovered; `SILENCE_NS` in production.
-    pub fn new(silence_ns: u64) -> Self {
-        Self { silence_ns, logs: BTreeMap::new() }
-    }
-
     /// Takes the state of a WAL in the bucket at monotonic time `now_ns`. `alive` says whether gossip still hears the
-    /// process that writes the WAL (or, once decided, the one that recovers it). `rank` is the rank of this node among
-    /// the candidates, starting at 0.
-    pub fn update(
-        &mut self,
-        now_ns: u64,
-        log: &WalId,
-        seen: ArchivedWalState,
-        alive: bool,
-        rank: u64,
-    ) -> Option<RecoveryAction> {
-        self.update_with_wait(now_ns, log, seen, alive, self.silence_ns + rank * RANK_NS)
-    }
-
-    /// Like `update`, for a WAL that is recovered after `wait_ns` without a sign of life.
+    /// process that writes the WAL (or, once decided, the one that recovers it). It is recovered after `wait_ns` without a
+    /// sign of life.
     pub fn update_with_wait(
         &mut self,
         now_ns: u64,

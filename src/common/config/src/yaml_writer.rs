@@ -154,24 +154,9 @@ fn write_text(out: &mut String, text: &str, plain: bool) {
     if plain && (is_word(text) || is_token || text == Secret::MASK) {
         return out.push_str(text);
     }
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '\t' => out.push_str("\\t"),
-            '\r' => out.push_str("\\r"),
-            // The first two are line breaks in YAML 1.1, and its readers refuse the others.
-            c if matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
-                || c.is_control() =>
-            {
-                out.push_str(&format!("\\U{:08x}", c as u32));
-            }
-            c => out.push(c),
-        }
-    }
-    out.push('"');
+    // The first two are line breaks in YAML 1.1, and its readers refuse the others.
+    let is_escaped = |c: char| "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c) || c.is_control();
+    koios_model::format::push_quoted(out, text, |c| is_escaped(c).then(|| format!("\\U{:08x}", c as u32)));
 }
 
 #[cfg(test)]

@@ -6,8 +6,7 @@
 
 mod fast_float;
 
-use std::fmt::Write as _;
-
+pub use crate::escapes::{escape_label_value, go_character, go_unescape, hex, push_quoted, unhex};
 pub use fast_float::{FLOAT_ROOM, put_json_float};
 
 /// Buffer size: the longest shortest-decimal representation, with some reserve.
@@ -210,30 +209,14 @@ fn parse_hex_float(hex: &str) -> Option<f64> {
 /// A double-quoted Go string literal (`strconv.Quote`).
 pub fn go_quote(s: &str) -> String {
     let mut out = String::with_capacity(s.len() + 2);
-    out.push('"');
-    for c in s.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\x07' => out.push_str("\\a"),
-            '\x08' => out.push_str("\\b"),
-            '\x0c' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '\x0b' => out.push_str("\\v"),
-            c if (c as u32) < 0x20 || c as u32 == 0x7f => {
-                let _ = write!(out, "\\x{:02x}", c as u32);
-            }
-            c if c.is_control()
-                || matches!(c, '\u{feff}' | '\u{2028}' | '\u{2029}' | '\u{a0}' | '\u{ad}') =>
-            {
-                let _ = write!(out, "\\u{:04x}", c as u32);
-            }
-            c => out.push(c),
+    push_quoted(&mut out, s, |c| match c {
+        '\x07'..='\x0c' => Some(format!("\\{}", char::from(b"abtnvf"[c as usize - 7]))),
+        '\0'..='\x1f' | '\x7f' => Some(format!("\\x{:02x}", c as u32)),
+        '\u{80}'..='\u{a0}' | '\u{ad}' | '\u{2028}' | '\u{2029}' | '\u{feff}' => {
+            Some(format!("\\u{:04x}", c as u32))
         }
-    }
-    out.push('"');
+        _ => None,
+    });
     out
 }
 
@@ -261,28 +244,13 @@ pub fn counted(number: impl std::fmt::Display, noun: &str) -> String {
 
 /// Appends a JSON string literal. `<`, `>`, `&` and the line separators are escaped as Go's encoder does.
 pub fn push_json_string(out: &mut String, text: &str) {
-    out.push('"');
     if text.bytes().fold(true, |is_plain, byte| is_plain & PLAIN_IN_JSON[usize::from(byte)]) {
+        out.push('"');
         out.push_str(text);
         return out.push('"');
     }
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                let _ = write!(out, "\\u{:04x}", c as u32);
-            }
-            c if (c as u32) < 0x20 => {
-                let _ = write!(out, "\\u{:04x}", c as u32);
-            }
-            c => out.push(c),
-        }
-    }
-    out.push('"');
+    let is_escaped = |c| matches!(c, '\0'..='\x1f' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}');
+    push_quoted(out, text, |c| is_escaped(c).then(|| format!("\\u{:04x}", c as u32)));
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ pub mod clock;
 pub mod cooperative;
 pub mod duration;
 pub mod error_code;
+mod escapes;
 pub mod exemplar;
 pub mod failpoint;
 pub mod format;

@@ -20,6 +20,9 @@ pub enum MatchType {
 }
 
 impl MatchType {
+    /// By their numbers, which are the same in remote read, in the StoreAPI and between nodes.
+    pub const ALL: [Self; 4] = [Self::Equal, Self::NotEqual, Self::Regex, Self::NotRegex];
+
     /// The operator as PromQL writes it.
     pub fn as_str(self) -> &'static str {
         match self {

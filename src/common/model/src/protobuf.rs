@@ -69,6 +69,7 @@ impl<'a> FieldValue<'a> {
 }
 
 /// Reverses the zigzag encoding of `sint32` and `sint64`.
+#[inline]
 pub fn unzigzag(v: u64) -> i64 {
     (v >> 1) as i64 ^ -((v & 1) as i64)
 }

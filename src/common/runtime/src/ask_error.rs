@@ -1,7 +1,5 @@
 //! Why an actor did not respond, with an error code of this project.
 
-use koios_model::{ErrorCode, HasErrorCode};
-
 /// A request to an actor that got no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
@@ -25,13 +23,4 @@ pub enum AskError {
         /// Actor name.
         actor: &'static str,
     },
-}
-
-impl HasErrorCode for AskError {
-    fn code(&self) -> ErrorCode {
-        match self {
-            AskError::Overloaded { .. } | AskError::Down { .. } => ErrorCode::Unavailable,
-            AskError::TimedOut { .. } => ErrorCode::Timeout,
-        }
-    }
 }

@@ -14,7 +14,7 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use koios_model::cooperative::with_cpu_permit;
-use koios_model::{Clock, ErrorCode, HasErrorCode, SystemClock};
+use koios_model::{Clock, SystemClock};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -40,15 +40,6 @@ pub enum ComputeError {
     /// The job panicked; the panic is in the log.
     #[error("internal error. This is a bug; the log has the details")]
     Panicked,
-}
-
-impl HasErrorCode for ComputeError {
-    fn code(&self) -> ErrorCode {
-        match self {
-            ComputeError::Full(_) => ErrorCode::Unavailable,
-            ComputeError::Panicked => ErrorCode::Internal,
-        }
-    }
 }
 
 /// The processors, for one kind of work. Clones share them.

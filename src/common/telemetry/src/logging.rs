@@ -5,7 +5,7 @@
 //! node, so it becomes `peer`, and any other key that is taken gets a number, as in `level_2`.
 
 use std::borrow::Cow;
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::io::Write as _;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -68,24 +68,9 @@ pub enum LogFormat {
     Json,
 }
 
-impl FromStr for LogFormat {
-    type Err = LogError;
-
-    fn from_str(s: &str) -> Result<Self, LogError> {
-        match s {
-            "logfmt" => Ok(Self::Logfmt),
-            "json" => Ok(Self::Json),
-            _ => Err(LogError::Format(s.to_owned())),
-        }
-    }
-}
-
 /// Why logging cannot be started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    /// Unknown format.
-    #[error("unknown log format {0:?}; use logfmt or json")]
-    Format(String),
     /// Unknown level.
     #[error("unknown log level {0:?}; use debug, info, warn or error")]
     Level(String),
@@ -328,21 +313,7 @@ impl Line {
 
 /// Writes a JSON string. Logfmt parsers accept the same escapes.
 fn quote(out: &mut String, text: &str) {
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            c if (c as u32) < 0x20 || (0x7f..0xa0).contains(&(c as u32)) => {
-                let _ = write!(out, "\\u{:04x}", c as u32);
-            }
-            c => out.push(c),
-        }
-    }
-    out.push('"');
+    koios_model::format::push_quoted(out, text, |c| c.is_control().then(|| format!("\\u{:04x}", c as u32)));
 }
 
 #[cfg(test)]
@@ -444,8 +415,6 @@ mod tests {
         assert_eq!(logged(LogFormat::Logfmt, "error", events), "");
         assert_eq!(logged(LogFormat::Logfmt, "debug", events).lines().count(), 3);
         assert!(filter("loud").is_err());
-        assert_eq!("json".parse(), Ok(LogFormat::Json));
-        assert!("xml".parse::<LogFormat>().is_err());
         let long = "x".repeat(1 << 20);
         assert!(logged(LogFormat::Logfmt, "info", || tracing::info!("{long}")).len() < VALUE_MAX + 200);
     }

@@ -10,14 +10,7 @@ fn add_float(cell: &AtomicU64, by: f64) {
 
 /// A value that only goes up.
 #[derive(Clone, Debug, Default)]
-pub struct Counter(Arc<CounterCells>);
-
-/// Integers are kept apart from floats, because they need no compare-and-swap loop.
-#[derive(Debug, Default)]
-struct CounterCells {
-    whole: AtomicU64,
-    float: AtomicU64,
-}
+pub struct Counter(Arc<AtomicU64>);
 
 impl Counter {
     /// Adds one.
@@ -29,19 +22,12 @@ impl Counter {
     /// Adds a whole number.
     #[inline]
     pub fn inc_by(&self, by: u64) {
-        self.0.whole.fetch_add(by, Ordering::Relaxed);
-    }
-
-    /// Adds a number; a negative one is ignored.
-    pub fn add(&self, by: f64) {
-        if by > 0.0 {
-            add_float(&self.0.float, by);
-        }
+        self.0.fetch_add(by, Ordering::Relaxed);
     }
 
     /// The value so far.
     pub fn get(&self) -> f64 {
-        self.0.whole.load(Ordering::Relaxed) as f64 + f64::from_bits(self.0.float.load(Ordering::Relaxed))
+        self.0.load(Ordering::Relaxed) as f64
     }
 }
 
@@ -137,9 +123,8 @@ mod tests {
         let c = Counter::default();
         let other = c.clone();
         c.inc();
-        other.add(0.5);
-        other.add(-3.0);
-        assert_eq!(c.get(), 1.5);
+        other.inc_by(2);
+        assert_eq!(c.get(), 3.0);
         let g = Gauge::default();
         g.set(3.0);
         g.dec();
@@ -164,12 +149,11 @@ mod tests {
                 s.spawn(|| {
                     for _ in 0..10_000 {
                         c.inc();
-                        c.add(0.5);
                         g.inc();
                     }
                 });
             }
         });
-        assert_eq!((c.get(), g.get()), (60_000.0, 40_000.0));
+        assert_eq!((c.get(), g.get()), (40_000.0, 40_000.0));
     }
 }

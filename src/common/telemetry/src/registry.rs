@@ -162,7 +162,7 @@ mod tests {
         r.counter("b_total", "Second.").inc_by(3);
         r.counter("b_total", "Second.").inc();
         let v = r.counter_vec("a_total", "First \\ with\nescapes.", &["job"]);
-        v.with(&["z"]).add(0.5);
+        v.with(&["z"]).inc_by(5);
         v.with(&["q\"\\\n"]).inc();
         r.gauge("g", "Gauge.").set(-1e-7);
         r.histogram_vec("h_seconds", "Histogram.", &["x"], &[0.5, 1.0]).with(&["1"]).observe(0.7);
@@ -173,7 +173,7 @@ mod tests {
                 e.gauge("c_items", "Items.", &[("queue", name)], *value);
             }
         });
-        let want = "# HELP a_total First \\\\ with\\nescapes.\n# TYPE a_total counter\na_total{job=\"q\\\"\\\\\\n\"} 1\na_total{job=\"z\"} 0.5\n\
+        let want = "# HELP a_total First \\\\ with\\nescapes.\n# TYPE a_total counter\na_total{job=\"q\\\"\\\\\\n\"} 1\na_total{job=\"z\"} 5\n\
                     # HELP b_total Second.\n# TYPE b_total counter\nb_total 4\n\
                     # HELP c_items Items.\n# TYPE c_items gauge\nc_items{queue=\"x\"} 1\nc_items{queue=\"y\"} 2\n\
                     # HELP g Gauge.\n# TYPE g gauge\ng -1e-07\n\

@@ -90,7 +90,7 @@ impl MetricWriter {
         for (label, text) in labels.iter().copied().chain(bound) {
             out.push(lead);
             let _ = write!(out, "{label}=\"");
-            escape(out, text, true);
+            out.push_str(&koios_model::format::escape_label_value(text));
             out.push('"');
             lead = ',';
         }
@@ -119,22 +119,11 @@ impl MetricWriter {
         let mut out = String::new();
         for (name, block) in &self.blocks {
             let _ = write!(out, "# HELP {name} ");
-            escape(&mut out, &block.help, false);
+            out.push_str(&block.help.replace('\\', "\\\\").replace('\n', "\\n"));
             let _ = writeln!(out, "\n# TYPE {name} {}", block.kind);
             out.push_str(&block.lines);
         }
         out
-    }
-}
-
-fn escape(out: &mut String, text: &str, quotes: bool) {
-    for c in text.chars() {
-        match c {
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '"' if quotes => out.push_str("\\\""),
-            c => out.push(c),
-        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Errors of compaction. They name the block that caused them.
 
 use koios_block::BlockError;
-use koios_model::{BlockId, ErrorCode, HasErrorCode};
+use koios_model::BlockId;
 
 /// Errors of the compact crate.
 #[derive(Debug, thiserror::Error)]
@@ -36,16 +36,6 @@ impl CompactError {
         match self {
             Self::Source { id, .. } => Some(*id),
             _ => None,
-        }
-    }
-}
-
-impl HasErrorCode for CompactError {
-    fn code(&self) -> ErrorCode {
-        match self {
-            Self::Source { source, .. } | Self::Output(source) => source.code(),
-            Self::Unlike(_) => ErrorCode::Internal,
-            Self::Stopped => ErrorCode::Unavailable,
         }
     }
 }

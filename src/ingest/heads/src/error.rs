@@ -1,6 +1,5 @@
 //! Errors of the write path.
 
-use koios_model::{ErrorCode, HasErrorCode};
 use koios_runtime::AskError;
 use koios_tsdb::TsdbError;
 
@@ -26,16 +25,5 @@ pub enum IngestError {
 impl From<TsdbError> for IngestError {
     fn from(e: TsdbError) -> Self {
         IngestError::Storage(e.to_string())
-    }
-}
-
-impl HasErrorCode for IngestError {
-    fn code(&self) -> ErrorCode {
-        match self {
-            IngestError::Ask(e) => e.code(),
-            IngestError::Storage(_) | IngestError::SlowAppend(_) | IngestError::Draining => {
-                ErrorCode::Unavailable
-            }
-        }
     }
 }

@@ -35,7 +35,7 @@ use tonic_health::server::HealthReporter;
 
 use crate::servers::open_files;
 use koios_security::NodeSecurity;
-use koios_security::counted_stream::{CountedStream, PeerBytes};
+use koios_security::counted_stream::{CountedStream, PeerBytes, counted};
 use koios_security::grpc::{AuthorizedService, GrpcConnection};
 use koios_security::open_connections::OpenConnections;
 use koios_security::tagged_stream::TaggedStream;
@@ -196,7 +196,7 @@ async fn accept<F: Future<Output = ()> + Send>(
             let mut first = [0];
             let peeked = tokio::time::timeout(timeout, stream.peek(&mut first)).await;
             if matches!(peeked, Ok(Ok(n)) if n > 0) && stream.set_nodelay(true).is_ok() {
-                pass_on(CountedStream::new(stream, guard, bytes), first[0]).await;
+                pass_on(counted(stream, guard, bytes), first[0]).await;
             }
         });
     }

@@ -30,11 +30,9 @@ pub struct ByteCounter {
     guard: ConnectionGuard,
 }
 
-impl CountedStream {
-    /// Adds the bytes of `stream` to those of all connections.
-    pub fn new(stream: TcpStream, guard: ConnectionGuard, bytes: Arc<PeerBytes>) -> Self {
-        Self { stream, tag: ByteCounter { bytes, guard } }
-    }
+/// Adds the bytes of `stream` to those of all connections.
+pub fn counted(stream: TcpStream, guard: ConnectionGuard, bytes: Arc<PeerBytes>) -> CountedStream {
+    TaggedStream { stream, tag: ByteCounter { bytes, guard } }
 }
 
 impl StreamTag for ByteCounter {

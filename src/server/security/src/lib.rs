@@ -15,7 +15,6 @@ pub mod own_scrape;
 mod peers;
 mod refusals;
 mod status;
-pub mod tagged_stream;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -34,6 +33,7 @@ use args::SecurityArgs;
 use certificates::NodeCertificates;
 pub use error::SecurityError;
 use excluded_nodes::ExcludedNodes;
+pub use koios_peer_calls::tagged_stream;
 pub use peers::PeerSecurity;
 use refusals::RefusalLog;
 

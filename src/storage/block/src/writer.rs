@@ -79,11 +79,6 @@ impl BlockWriter {
         Ok(())
     }
 
-    /// Number of series so far.
-    pub fn series(&self) -> u64 {
-        self.draft.written.stats.num_series
-    }
-
     /// Completes the block for the range `[min_time, max_time)` and renames it to its final name.
     ///
     /// # Errors

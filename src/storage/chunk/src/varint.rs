@@ -4,6 +4,8 @@
 //! Chunks, blocks and the write-ahead log share them. Invariant: a reader consumes at most ten bytes and refuses
 //! values that do not fit in 64 bits.
 
+pub use koios_model::protobuf::unzigzag;
+
 /// Maximum size of a value, bytes.
 pub const MAX_LEN: usize = 10;
 
@@ -34,12 +36,6 @@ pub fn put_varint(out: &mut Vec<u8>, v: i64) {
 #[inline]
 pub fn zigzag(v: i64) -> u64 {
     ((v << 1) ^ (v >> 63)) as u64
-}
-
-/// Reverses `zigzag`.
-#[inline]
-pub fn unzigzag(u: u64) -> i64 {
-    (u >> 1) as i64 ^ -((u & 1) as i64)
 }
 
 /// Reads an unsigned value from the start of `input` and moves past it. `None` when the input ends early or the

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use koios_block::BlockError;
 use koios_chunk::ChunkError;
+use koios_model::NoMemory;
 use koios_model::atomic_file::AtomicWriteError;
-use koios_model::{ErrorCode, HasErrorCode, NoMemory};
 
 /// Why a shard could not do an operation.
 #[derive(Debug, thiserror::Error)]
@@ -74,20 +74,5 @@ impl TsdbError {
     pub(crate) fn is_disk_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Self::Unavailable { source, .. } | Self::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
-    }
-}
-
-impl HasErrorCode for TsdbError {
-    fn code(&self) -> ErrorCode {
-        match self {
-            Self::Unavailable { .. } | Self::Poisoned(_) | Self::Overtaken | Self::NoMemory(_) => {
-                ErrorCode::Unavailable
-            }
-            Self::Io { .. } if self.is_disk_full() => ErrorCode::Unavailable,
-            Self::Io { .. } => ErrorCode::Internal,
-            Self::Options(_) | Self::BatchTooLarge(_) | Self::Foreign(_) => ErrorCode::BadData,
-            Self::Block(e) => e.code(),
-            Self::Chunk(e) => e.code(),
-        }
     }
 }

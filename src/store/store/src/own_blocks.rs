@@ -48,12 +48,7 @@ impl OwnBlocks {
 
     /// The blocks of a cluster that has these external labels today.
     pub fn of_cluster(labels: impl Into<Reloadable<Labels>>, cluster: ClusterIdentity) -> Self {
-        Self {
-            labels: labels.into(),
-            cluster: Some(cluster),
-            naming: SlotNaming::default(),
-            owners: Reloadable::default(),
-        }
+        Self { labels: labels.into(), cluster: Some(cluster), ..Self::none(Labels::empty()) }
     }
 
     /// The same for a node that writes blocks with this slot label.

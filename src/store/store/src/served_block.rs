@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use koios_block::{Block, BlockError};
-use koios_chunk::SeriesChunks;
 use koios_model::{BlockId, Labels, Matcher};
 use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 
@@ -87,28 +86,6 @@ impl ServedBlock {
 
     fn visible_labels(&self) -> Labels {
         self.external_labels(ExternalLabelMode::WithoutClusterLabels)
-    }
-
-    /// Series and their chunks that overlap `[mint, maxt]`, in label order.
-    ///
-    /// # Errors
-    /// When the block is damaged.
-    pub fn select(
-        &self,
-        matchers: &[Matcher],
-        mint: i64,
-        maxt: i64,
-    ) -> Result<Vec<SeriesChunks>, BlockError> {
-        let external = &self.visible_labels();
-        let Some(inner) = match_external_labels(external, matchers) else { return Ok(Vec::new()) };
-        let mut series = self.block.select(&inner, mint, maxt)?;
-        if !external.is_empty() {
-            for s in &mut series {
-                s.labels = override_external_labels(external, std::mem::take(&mut s.labels));
-            }
-            series.sort_by(|a, b| a.labels.cmp(&b.labels));
-        }
-        Ok(series)
     }
 
     /// Label names of matching series, including external labels.

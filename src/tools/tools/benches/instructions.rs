@@ -175,7 +175,8 @@ fn select(dir: &Path) {
     let (shard, matchers) = (head(dir, 0..0), matchers());
     counted(&mut || {
         let mut found = InternedList::default();
-        shard.view().select_into(&matchers, START, time(TICKS), &mut found, &mut |_| true).expect("a select");
+        let state = koios_tsdb::HeadState::of(shard.view());
+        state.select_into(&matchers, (START, time(TICKS)), &mut found, &mut |_| true).expect("a select");
         assert_eq!(found.series.len(), TARGET);
     });
 }

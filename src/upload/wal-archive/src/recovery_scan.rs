@@ -36,6 +36,7 @@ const PAUSE_FACTOR: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// State between checks.
+#[derive(Default)]
 pub struct RecoveryState {
     watch: RecoveryWatcher,
     origins: WalOrigins,
@@ -59,23 +60,6 @@ pub struct RecoveryState {
 }
 
 impl RecoveryState {
-    /// The state before the first scan.
-    pub fn new(silence_ns: u64) -> Self {
-        Self {
-            watch: RecoveryWatcher::new(silence_ns),
-            origins: WalOrigins::default(),
-            schedule: ScanSchedule::default(),
-            has_recoveries: false,
-            decisions: BTreeMap::new(),
-            unfinished: BTreeSet::new(),
-            done: BTreeMap::new(),
-            archived: BTreeSet::new(),
-            unknown: BTreeMap::new(),
-            incomplete: BTreeMap::new(),
-            failed: BTreeMap::new(),
-        }
-    }
-
     /// The problem for `/cluster`.
     fn notice(&self) -> Option<BucketNotice> {
         if let Some((log, (why, _))) = self.failed.first_key_value() {

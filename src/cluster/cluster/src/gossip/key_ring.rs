@@ -16,6 +16,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use aws_lc_rs::aead::{CHACHA20_POLY1305, LessSafeKey, UnboundKey};
 use aws_lc_rs::hmac;
+use koios_model::format::{hex, unhex};
 
 use crate::error::ClusterError;
 use crate::join::cluster_id::Membership;
@@ -166,7 +167,7 @@ impl KeyRing {
 
     /// Whether `proof` was made over `parts` with any accepted key. Constant time per key.
     pub fn verify_proof(&self, parts: &[&[u8]], proof: &str) -> bool {
-        let Some(tag) = unhex(proof) else { return false };
+        let Some(tag) = Some(proof).filter(|proof| proof.len() <= 256).and_then(unhex) else { return false };
         let message = join(parts);
         self.keys.load().iter().any(|k| hmac::verify(&k.mac, &message, &tag).is_ok())
     }
@@ -234,17 +235,6 @@ fn join(parts: &[&[u8]]) -> Vec<u8> {
         out.extend_from_slice(p);
     }
     out
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
-}
-
-pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
-    if text.len() > 256 || !text.len().is_multiple_of(2) || !text.is_ascii() {
-        return None;
-    }
-    (0..text.len() / 2).map(|i| u8::from_str_radix(&text[2 * i..2 * i + 2], 16).ok()).collect()
 }
 
 #[cfg(test)]

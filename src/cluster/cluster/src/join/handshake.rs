@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_model::format::hex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,7 +20,7 @@ use tokio::sync::Semaphore;
 
 use crate::error::JoinProblem;
 use crate::gossip::dual_stack::canonical;
-use crate::gossip::key_ring::{KeyRing, hex};
+use crate::gossip::key_ring::KeyRing;
 use crate::join::cluster_id::Membership;
 use crate::join::own_addresses::is_private;
 use crate::join::received_calls::{Callers, ReceivedCall};

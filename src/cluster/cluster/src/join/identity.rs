@@ -11,9 +11,9 @@ use std::path::Path;
 
 use koios_model::Clock;
 use koios_model::atomic_file::AtomicFile;
+use koios_model::format::hex;
 
 use crate::error::ClusterError;
-use crate::gossip::key_ring::hex;
 
 /// Maximum length of the name of a node, zone or cluster.
 pub const NAME_CHARS_MAX: usize = 63;

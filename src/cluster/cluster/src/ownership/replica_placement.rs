@@ -11,7 +11,6 @@
 use std::sync::Arc;
 
 use koios_model::format::counted;
-use koios_model::{ErrorCode, HasErrorCode};
 use xxhash_rust::xxh64::xxh64;
 
 use crate::ownership::preferred_nodes;
@@ -118,12 +117,6 @@ pub struct QuorumUnavailable {
     pub quorum: usize,
     /// Number of zones required.
     pub zones_needed: usize,
-}
-
-impl HasErrorCode for QuorumUnavailable {
-    fn code(&self) -> ErrorCode {
-        ErrorCode::Unavailable
-    }
 }
 
 /// Places the series with hash `key` on `ring`. `usable` says which nodes accept writes now (ready, reachable, disk not
@@ -236,7 +229,6 @@ mod tests {
         assert!(place_series(&ring, 1, &|m| m.record.zone != "a").is_ok());
         let why = place_series(&ring, 1, &|m| m.record.zone == "c").unwrap_err();
         assert_eq!((why.usable, why.zones, why.quorum, why.zones_needed), (2, 1, 2, 2));
-        assert_eq!(why.code(), ErrorCode::Unavailable);
         let two_zones = nodes(&["a", "a", "b"]);
         assert!(place_series(&two_zones, 1, &|m| m.record.zone == "a").is_ok(), "one of two zones goes on");
         let one_zone = nodes(&["a", "a", "a"]);

@@ -26,6 +26,13 @@ fn outcome(code: usize) -> ReplicaResult<&'static str> {
     [ReplicaResult::Stored, ReplicaResult::Refused("conflict"), ReplicaResult::Failed][code].clone()
 }
 
+impl WriteOutcome {
+    /// Whether every series is stored.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.refused.is_empty() && self.unavailable.is_empty()
+    }
+}
+
 /// All answers of all replicas of one series, in every order, for rings of one to three nodes.
 #[test]
 fn every_outcome_of_one_series() {

@@ -37,6 +37,24 @@ fn moving() -> u64 {
     (0..).find(|k| slot_owners(&view("a", &["a", "b"]), *k, 1)[0].name == "b").unwrap()
 }
 
+impl ScrapeHandover {
+    /// Like `update_with_assignments`, without reassigned slots.
+    pub(crate) fn update(
+        &mut self,
+        now_ns: u64,
+        view: &ClusterView,
+        replicas: u8,
+        targets: &[HandoverTarget],
+    ) -> Vec<HandoverAction> {
+        self.update_with_assignments(now_ns, view, replicas, targets, &SlotAssignments::default())
+    }
+
+    /// All running loops, including those that are being handed over.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (u64, ReplicaSlot)> + '_ {
+        self.loops.keys().copied()
+    }
+}
+
 #[test]
 fn the_old_owner_goes_on_until_it_is_told() {
     let (key, slot) = (moving(), ReplicaSlot(0));

@@ -13,6 +13,20 @@ fn decision(verdict: RecoveryVerdict, by: &str, generation: u64) -> RecoveryDeci
     RecoveryDecision { verdict, by: by.into(), generation, cluster: None }
 }
 
+impl RecoveryWatcher {
+    /// With the wait of a node that has this rank among the candidates.
+    pub(crate) fn update(
+        &mut self,
+        now_ns: u64,
+        log: &WalId,
+        seen: ArchivedWalState,
+        alive: bool,
+        rank: u64,
+    ) -> Option<RecoveryAction> {
+        self.update_with_wait(now_ns, log, seen, alive, SILENCE_NS + rank * RANK_NS)
+    }
+}
+
 #[test]
 fn keys_sort_by_number_and_decisions_read_back() {
     assert_eq!(log().segment_key(3), "_koios/wal/a/00000000000000000007/00000003");
@@ -30,9 +44,9 @@ fn keys_sort_by_number_and_decisions_read_back() {
 
 #[test]
 fn only_silence_is_recovered() {
-    let mut w = RecoveryWatcher::new(SILENCE_NS);
+    let mut w = RecoveryWatcher::default();
     let mut seen = ArchivedWalState { last_segment: Some(2), ..ArchivedWalState::default() };
-    assert_eq!(w.update(0, &log(), seen.clone(), false, 0), None);
+    assert_eq!(w.update_with_wait(0, &log(), seen.clone(), false, 0), None);
     assert_eq!(w.update(599 * S, &log(), seen.clone(), false, 0), None);
     assert_eq!(w.update(600 * S, &log(), seen.clone(), false, 1), None, "the next in rank waits longer");
     assert_eq!(
@@ -143,9 +157,9 @@ fn act(m: &mut Model, who: usize, term: usize) {
     let wants = if who == NODE {
         matches!(resume_action(&log(), 99, &seen), ResumeAction::Resume { .. })
     } else {
-        let mut w = RecoveryWatcher::new(0);
-        w.update(0, &log(), seen.clone(), false, 0);
-        matches!(w.update(0, &log(), seen.clone(), false, 0), Some(RecoveryAction::Recover { .. }))
+        let mut w = RecoveryWatcher::default();
+        w.update_with_wait(0, &log(), seen.clone(), false, 0);
+        matches!(w.update_with_wait(0, &log(), seen.clone(), false, 0), Some(RecoveryAction::Recover { .. }))
     };
     assert!(!wants || seen.next_term() == term as u64);
     // Create-if-absent.

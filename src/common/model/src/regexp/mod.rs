@@ -132,11 +132,6 @@ impl Regexp {
         }
     }
 
-    /// Whether the empty string matches. That is the value of a missing label.
-    pub fn matches_empty(&self) -> bool {
-        self.is_match("")
-    }
-
     /// Expands `template` (`$1`, `${1}`, `${name}`, `$$`) with the groups of a match of `value`. `None` when
     /// `value` does not match.
     pub fn expand(&self, value: &str, template: &str) -> Option<String> {

@@ -58,11 +58,6 @@ impl MatcherBudget {
         self.0 += matcher.memory_bytes();
         if before > BYTES_MAX { Err(TooManyMatchers) } else { Ok(()) }
     }
-
-    /// What was counted, bytes.
-    pub fn bytes(self) -> usize {
-        self.0
-    }
 }
 
 pub(super) fn too_large(pattern: &str) -> BadRegexp {

@@ -21,7 +21,7 @@ fn anchored_dot_all_ascii() {
     assert!(!r.is_match("xa.c") && !r.is_match("abcd"));
     assert!(re("\\d+").is_match("42") && !re("\\d+").is_match("٤٢"));
     assert!(re("[\\w]+").is_match("a_1"));
-    assert!(re("").matches_empty());
+    assert!(re("").is_match(""));
 }
 
 #[test]
@@ -114,7 +114,7 @@ proptest::proptest! {
             proptest::prop_assert!(set.is_none_or(|has| has == r.is_match(&value)));
             r.expand(&value, "$1${a}");
             let program = automaton(&r.0.parsed).expect("a small program");
-            proptest::prop_assert_eq!(r.matches_empty(), program.is_match(""));
+            proptest::prop_assert_eq!(r.is_match(""), program.is_match(""));
         }
     }
 }
@@ -143,7 +143,7 @@ fn the_estimate_is_near_the_memory_of_the_program_and_compiles_nothing() {
     let pods = Vec::from_iter((0..2000).map(|n| format!("checkout-{n:x}-{}", n * 7919))).join("|");
     for pattern in ["\\pL{80}1", ".{1,200}x", "[a-z0-9]{900}", &pods] {
         let regexp = re(pattern);
-        assert!(!regexp.matches_empty() && regexp.0.program.get().is_none());
+        assert!(!regexp.is_match("") && regexp.0.program.get().is_none());
         let (estimate, real) = (regexp.memory_bytes(), regexp.program().unwrap().memory_usage());
         assert!(real < 3 * estimate && estimate < 4 * real, "{:.20}: {estimate} for {real}", pattern);
     }

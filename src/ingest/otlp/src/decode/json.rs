@@ -92,7 +92,7 @@ fn put_scalar(field: &Field, text: &str, out: &mut Vec<u8>) -> Option<()> {
         Kind::Text | Kind::Bytes | Kind::Id(_) => {
             let bytes = match field.kind {
                 Kind::Text => std::borrow::Cow::Borrowed(text.as_bytes()),
-                Kind::Id(length) if text.len() == 2 * length => from_hex(text)?.into(),
+                Kind::Id(length) if text.len() == 2 * length => koios_model::format::unhex(text)?.into(),
                 _ => from_base64(text)?.into(),
             };
             encode_key(field.number as u32, WireType::LengthDelimited, out);
@@ -125,16 +125,6 @@ fn put_scalar(field: &Field, text: &str, out: &mut Vec<u8>) -> Option<()> {
 fn integer<T: TryFrom<i128>>(text: &str) -> Option<T> {
     let whole = || text.parse::<f64>().ok().filter(|v| v.fract() == 0.0).map(|v| v as i128);
     T::try_from(text.parse::<i128>().ok().or_else(whole)?).ok()
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    text.as_bytes()
-        .as_chunks::<2>()
-        .0
-        .iter()
-        .map(|[a, b]| Some((digit(*a)? * 16 + digit(*b)?) as u8))
-        .collect()
 }
 
 /// Both alphabets, with and without padding.

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -155,9 +154,7 @@ pub(super) fn exemplar(sent: &otlp::Exemplar, t: i64) -> Option<Exemplar> {
     let mut ids = Pairs::new();
     for (name, id, length) in [("trace_id", &sent.trace_id, 16), ("span_id", &sent.span_id, 8)] {
         if id.len() == length && id.iter().any(|byte| *byte != 0) {
-            let mut hex = String::new();
-            id.iter().try_for_each(|byte| write!(hex, "{byte:02x}")).ok()?;
-            ids.insert(name.into(), hex.into());
+            ids.insert(name.into(), koios_model::format::hex(id).into());
         }
     }
     let named = sent.filtered_attributes.iter().filter(|a| !a.key.is_empty());

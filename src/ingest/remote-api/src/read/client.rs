@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use bytes::{Buf, Bytes, BytesMut};
 use koios_block::crc32c;
 use koios_chunk::{Chunk, Encoding, SeriesChunks, encode};
-use koios_model::{Labels, MatchType, ReplicaSlot, SampleColumns};
+use koios_model::{Labels, ReplicaSlot, SampleColumns};
 use koios_proto::prometheus::ReadHints;
 use prost::Message;
 
@@ -73,13 +73,7 @@ pub fn encode_request(query: &ReadQuery, wanted: ResponseType) -> Vec<u8> {
     put_int(&mut inner, 2, query.maxt as u64);
     for m in &query.matchers {
         part.clear();
-        let kind = match m.kind {
-            MatchType::Equal => 0,
-            MatchType::NotEqual => 1,
-            MatchType::Regex => 2,
-            MatchType::NotRegex => 3,
-        };
-        put_int(&mut part, 1, kind);
+        put_int(&mut part, 1, m.kind as u64);
         put_bytes(&mut part, 2, m.name.as_bytes());
         put_bytes(&mut part, 3, m.value.as_bytes());
         put_bytes(&mut inner, 3, &part);

@@ -149,13 +149,8 @@ fn query(index: usize, message: &[u8], budget: &mut MatcherBudget) -> Result<Rea
                 }
                 let (kind, name, value) = raw_matcher(value.bytes()?)?;
                 let wrong = |why: String| ReadError::Matcher { query: index, name: name.to_owned(), why };
-                let kind = match kind {
-                    0 => MatchType::Equal,
-                    1 => MatchType::NotEqual,
-                    2 => MatchType::Regex,
-                    3 => MatchType::NotRegex,
-                    other => return Err(wrong(format!("type {other} is unknown; known are 0 to 3"))),
-                };
+                let unknown = || wrong(format!("type {kind} is unknown; known are 0 to 3"));
+                let kind = *MatchType::ALL.get(kind as usize).ok_or_else(unknown)?;
                 let matcher = Matcher::new(kind, name, value).map_err(|e| wrong(e.to_string()))?;
                 budget.add(&matcher).map_err(|e| wrong(e.to_string()))?;
                 q.matchers.push(matcher);

@@ -103,13 +103,6 @@ pub(crate) fn go_max(a: f64, b: f64) -> f64 {
 
 /// Go's `math.Min`: NaN if either is NaN, and -0 is less than +0.
 pub(crate) fn go_min(a: f64, b: f64) -> f64 {
-    if a == f64::NEG_INFINITY || b == f64::NEG_INFINITY {
-        f64::NEG_INFINITY
-    } else if a.is_nan() || b.is_nan() {
-        f64::NAN
-    } else if a == 0.0 && b == 0.0 {
-        if a.is_sign_negative() { a } else { b }
-    } else {
-        a.min(b)
-    }
+    let least = -go_max(-a, -b);
+    if least.is_nan() { f64::NAN } else { least }
 }

@@ -88,25 +88,11 @@ pub(crate) fn unquote(text: &str) -> Result<String, String> {
     if quote == '`' {
         return Ok(body.to_owned());
     }
-    let mut out: Vec<u8> = Vec::with_capacity(body.len());
-    let mut chars = body.chars();
-    while let Some(c) = chars.next() {
-        if c != '\\' {
-            out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-            continue;
-        }
-        let kind = chars.next().ok_or_else(invalid)?;
-        match escape(kind, quote, &mut chars).ok_or_else(|| {
-            if kind.is_ascii_digit() || matches!(kind, 'x' | 'u' | 'U') {
-                invalid()
-            } else {
-                format!("unknown escape sequence U+{:04X} '{kind}'", kind as u32)
-            }
-        })? {
-            Escaped::Byte(b) => out.push(b),
-            Escaped::Char(c) => out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
-        }
-    }
+    let out =
+        koios_model::format::go_unescape(body, quote).map_err(|escape| match escape.chars().nth(1) {
+            None | Some('0'..='9' | 'x' | 'u' | 'U') => invalid(),
+            Some(kind) => format!("unknown escape sequence U+{:04X} '{kind}'", kind as u32),
+        })?;
     Ok(String::from_utf8(out).unwrap_or_else(|e| with_stray_bytes(e.as_bytes())))
 }
 
@@ -141,38 +127,6 @@ pub(crate) fn quote(text: &str) -> String {
     }
     let one = |c: char| stray_byte(c).map_or_else(|| c.to_string(), |b| format!("\\x{b:02x}"));
     quoted.chars().map(one).collect()
-}
-
-enum Escaped {
-    Byte(u8),
-    Char(char),
-}
-
-fn escape(kind: char, quote: char, chars: &mut std::str::Chars<'_>) -> Option<Escaped> {
-    let simple = match kind {
-        'a' => 7,
-        'b' => 8,
-        'f' => 12,
-        'n' => b'\n',
-        'r' => b'\r',
-        't' => b'\t',
-        'v' => 11,
-        '\\' => b'\\',
-        c if c == quote => quote as u8,
-        'x' => return u8::try_from(digits(chars, 2, 16)?).ok().map(Escaped::Byte),
-        'u' => return char::from_u32(digits(chars, 4, 16)?).map(Escaped::Char),
-        'U' => return char::from_u32(digits(chars, 8, 16)?).map(Escaped::Char),
-        '0'..='7' => {
-            let low = digits(chars, 2, 8)?;
-            return u8::try_from(kind.to_digit(8)? * 64 + low).ok().map(Escaped::Byte);
-        }
-        _ => return None,
-    };
-    Some(Escaped::Byte(simple))
-}
-
-fn digits(chars: &mut std::str::Chars<'_>, n: usize, radix: u32) -> Option<u32> {
-    (0..n).try_fold(0u32, |acc, _| acc.checked_mul(radix)?.checked_add(chars.next()?.to_digit(radix)?))
 }
 
 #[cfg(test)]

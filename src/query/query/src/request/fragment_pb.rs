@@ -87,16 +87,8 @@ pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
 
 /// Encodes matchers.
 pub(crate) fn matchers_to_pb(matchers: &[Matcher]) -> Vec<pb::Matcher> {
-    let kind = |k| match k {
-        MatchType::Equal => pb::MatchKind::Equal,
-        MatchType::NotEqual => pb::MatchKind::NotEqual,
-        MatchType::Regex => pb::MatchKind::Regex,
-        MatchType::NotRegex => pb::MatchKind::NotRegex,
-    };
-    matchers
-        .iter()
-        .map(|m| pb::Matcher { kind: kind(m.kind).into(), name: m.name.clone(), value: m.value.clone() })
-        .collect()
+    let one = |m: &Matcher| pb::Matcher { kind: m.kind as i32, name: m.name.clone(), value: m.value.clone() };
+    matchers.iter().map(one).collect()
 }
 
 /// Decodes matchers from a peer.
@@ -108,12 +100,7 @@ pub(crate) fn matchers_from_pb(matchers: &[pb::Matcher]) -> Result<Vec<Matcher>,
         return Err(format!("{} matchers in one request, at most {MATCHERS_MAX}", matchers.len()));
     }
     let one = |m: &pb::Matcher| {
-        let kind = match m.kind() {
-            pb::MatchKind::Equal => MatchType::Equal,
-            pb::MatchKind::NotEqual => MatchType::NotEqual,
-            pb::MatchKind::Regex => MatchType::Regex,
-            pb::MatchKind::NotRegex => MatchType::NotRegex,
-        };
+        let kind = MatchType::ALL[m.kind() as usize];
         Matcher::new(kind, m.name.as_str(), m.value.as_str()).map_err(|e| e.to_string())
     };
     matchers.iter().map(one).collect()

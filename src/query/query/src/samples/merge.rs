@@ -1,8 +1,8 @@
 //! Series with all their labels, copies and replicas, for the ways out that do not evaluate them.
 
 use koios_chunk::replicas::{ReadOptions, Replica, Replicas};
-use koios_chunk::{Chunk, ChunkError, SeriesChunks};
-use koios_model::{Labels, ReplicaSlot, SampleColumns, cooperative};
+use koios_chunk::{ChunkError, SeriesChunks};
+use koios_model::{Labels, SampleColumns, cooperative};
 
 use crate::samples::sample_reader::SampleReader;
 
@@ -21,12 +21,7 @@ impl MergedSeries {
         Self { labels, replicas: Replicas::default() }
     }
 
-    /// Adds the chunks that one node has for one slot.
-    pub fn add(&mut self, slot: ReplicaSlot, chunks: Vec<Chunk>) {
-        self.replicas.add(slot.into(), chunks);
-    }
-
-    /// Call it after the last `add`.
+    /// Call it after the last copy was added.
     pub fn sort_chunks(&mut self) {
         self.replicas.sort();
     }

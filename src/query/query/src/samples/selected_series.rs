@@ -41,7 +41,7 @@ pub struct SeriesContent {
     pub resolution_ms: i64,
     /// Whether another producer wrote some of the series.
     pub has_other_producers: bool,
-    /// See `Replicas::needs_choice`.
+    /// Whether a replica has to be followed, so that the samples depend on where the query begins.
     pub needs_choice: bool,
 }
 

@@ -73,7 +73,8 @@ impl HeadReader for Shards {
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<InternedList, HeadError> {
         let mut list = InternedList::default();
-        self.0.iter().for_each(|view| view.select_into(matchers, mint, maxt, &mut list, add).unwrap());
+        let states = self.0.iter().cloned().map(koios_tsdb::HeadState::of);
+        states.for_each(|state| state.select_into(matchers, (mint, maxt), &mut list, add).unwrap());
         Ok(list)
     }
 

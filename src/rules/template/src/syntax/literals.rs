@@ -1,5 +1,6 @@
 //! Values of Go's number, character and string literals. Complex numbers are not supported.
 
+use koios_model::format::{go_character, go_unescape};
 use koios_model::format::{go_quote, parse_go_float};
 
 use super::Constant;
@@ -29,43 +30,17 @@ pub(super) fn number(written: &str) -> Result<Constant, String> {
 }
 
 pub(super) fn character(written: &str) -> Result<Constant, String> {
-    match first_character(&written[1..], '\'').ok_or("invalid syntax")? {
+    match go_character(&written[1..], '\'').ok_or("invalid syntax")? {
         (c, "'") => Ok(Constant::Int(u32::from(c).into())),
         _ => Err(format!("malformed character constant: {written}")),
     }
 }
 
 pub(super) fn unquote(written: &str) -> Result<String, String> {
-    let mut rest = &written[1..written.len() - 1];
+    let rest = &written[1..written.len() - 1];
     if written.starts_with('`') {
         return Ok(rest.replace('\r', ""));
     }
-    let mut bytes = Vec::new();
-    while !rest.is_empty() {
-        let (c, after) = first_character(rest, '"').ok_or("invalid syntax")?;
-        match rest.as_bytes() {
-            [b'\\', b'x' | b'0'..=b'3', ..] => bytes.push(c as u8),
-            _ => bytes.extend(c.encode_utf8(&mut [0; 4]).bytes()),
-        }
-        rest = after;
-    }
+    let bytes = go_unescape(rest, '"').map_err(|_| "invalid syntax")?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-fn first_character(text: &str, quote: char) -> Option<(char, &str)> {
-    let mut chars = text.chars();
-    let first = chars.next().filter(|c| *c != quote)?;
-    if first != '\\' {
-        return Some((first, chars.as_str()));
-    }
-    let (digits, radix) = match chars.next()? {
-        'x' => (2..4, 16),
-        'u' => (2..6, 16),
-        'U' => (2..10, 16),
-        '0'..='3' => (1..4, 8),
-        c if c == quote => return Some((c, chars.as_str())),
-        c => return Some((b"\x07\x08\x0c\n\r\t\x0b\\"["abfnrtv\\".find(c)?].into(), chars.as_str())),
-    };
-    let code = u32::from_str_radix(text.get(digits.clone())?, radix).ok()?;
-    Some((char::from_u32(code)?, &text[digits.end..]))
 }

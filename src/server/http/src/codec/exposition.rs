@@ -131,18 +131,7 @@ pub(super) fn cumulative_buckets(h: &FloatHistogram) -> impl Iterator<Item = (f6
 
 /// A text in quotes. Only `\`, `"` and line breaks are escaped.
 fn quoted(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + 2);
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '\\' => out.push_str("\\\\"),
-            '"' => out.push_str("\\\""),
-            '\n' => out.push_str("\\n"),
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-    out
+    format!("\"{}\"", koios_model::format::escape_label_value(text))
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub struct ClientConnection {
     pub(super) certificate: Option<Certificate>,
 }
 
-impl StreamTag for Rc<ClientConnection> {}
+impl StreamTag for ClientConnection {}
 
 /// Unencrypted HTTP/1.
 pub type ClientStream = TaggedStream<Rc<ClientConnection>>;

@@ -37,7 +37,7 @@ pub struct Link {
     is_closed: AtomicBool,
 }
 
-impl StreamTag for Arc<Link> {
+impl StreamTag for Link {
     fn is_closed(&self) -> bool {
         self.is_closed.load(Relaxed)
     }

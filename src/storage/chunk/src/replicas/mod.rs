@@ -178,20 +178,6 @@ impl Replicas {
         self.parts().flat_map(|(_, chunks)| chunks)
     }
 
-    /// Whether a replica has to be followed, so that the samples depend on where the query begins.
-    pub fn needs_choice(&self) -> bool {
-        let Parts::Several(all) = &self.0 else { return false };
-        all.windows(2).any(|pair| !exact::is_one_observer(pair[0].0, pair[1].0))
-    }
-
-    /// The coarsest resolution of the chunks, milliseconds between samples; 0 if all are raw.
-    ///
-    /// # Errors
-    /// When a chunk is damaged.
-    pub fn resolution(&self) -> Result<i64, ChunkError> {
-        downsampled::coarsest(self.chunks())
-    }
-
     /// The chunks with samples in `[mint, maxt]`, if there is nothing to merge: they are raw, of one slot, and do not
     /// overlap. They may have samples outside the range.
     pub fn only_run(&self, mint: i64, maxt: i64) -> Option<impl Iterator<Item = &Chunk>> {

@@ -239,7 +239,7 @@ fn a_coarser_copy_counts_only_where_the_raw_one_lacks_samples() {
         let mut copies =
             series([(0, ReplicaSlot(0), raw(samples, 4)), (0, ReplicaSlot(1), vec![coarse.clone()])]);
         copies.keep_finest(resolution, range).unwrap();
-        copies.resolution().unwrap()
+        super::downsampled::coarsest(copies.chunks()).unwrap()
     };
     let with_hole = [&all[..6], &all[7..]].concat();
     assert_eq!(left(&all, 1, ALL_TIME), 0);

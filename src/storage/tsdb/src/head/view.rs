@@ -72,7 +72,8 @@ impl HeadState {
         Self { reader: Arc::new(view.isolation.read()), view }
     }
 
-    /// `HeadView::select_into` for this state.
+    /// Like `HeadView::select`, but adds the series to `out` with interned labels. `add` is called with the chunks of each
+    /// series. After it has returned false, no further series are added, and the result is incomplete.
     ///
     /// # Errors
     /// Like `HeadView::select`.
@@ -129,25 +130,9 @@ impl HeadView {
     /// `TsdbError::Chunk` when a chunk of the head does not decode.
     pub fn select(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<SeriesChunks>, TsdbError> {
         let mut list = InternedList::default();
-        self.select_into(matchers, mint, maxt, &mut list, &mut |_| true)?;
-        Ok(list.into_series().collect())
-    }
-
-    /// Like `select`, but adds the series to `out` with interned labels. `add` is called with the chunks of each series.
-    /// After it has returned false, no further series are added, and the result is incomplete.
-    ///
-    /// # Errors
-    /// Like `select`.
-    pub fn select_into(
-        &self,
-        matchers: &[Matcher],
-        mint: i64,
-        maxt: i64,
-        out: &mut InternedList,
-        add: &mut dyn FnMut(&[Chunk]) -> bool,
-    ) -> Result<(), TsdbError> {
         let reader = self.isolation.read();
-        self.select_visible(reader.sees, matchers, (mint, maxt), out, add)
+        self.select_visible(reader.sees, matchers, (mint, maxt), &mut list, &mut |_| true)?;
+        Ok(list.into_series().collect())
     }
 
     fn select_visible(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use common::{FaultyDisk, batch, everything, far_clock, new_entry, open, options};
-use koios_model::{ErrorCode, HasErrorCode, Matcher};
+use koios_model::Matcher;
 use koios_tsdb::{Lsn, SampleEntry, SeriesKey, Shard, TsdbError};
 
 fn open_faulty(dir: &std::path::Path, disk: &FaultyDisk) -> Shard {
@@ -30,10 +30,7 @@ fn a_full_disk_changes_nothing_and_heals() {
         match shard.append(&next) {
             Ok(_) => assert!(room > 100, "room {room}"),
             Err(e) => {
-                assert!(
-                    matches!(e, TsdbError::Unavailable { .. }) && e.code() == ErrorCode::Unavailable,
-                    "{e}"
-                );
+                assert!(matches!(e, TsdbError::Unavailable { .. }), "{e}");
                 assert_eq!((everything(&shard.view()), shard.lsn()), before, "room {room}");
                 assert_eq!(shard.view().stats().series, 3);
                 disk.free();
@@ -196,7 +193,7 @@ fn a_checkpoint_on_a_full_disk_changes_nothing() {
     for room in [10, 200] {
         let job = shard.begin_checkpoint().unwrap();
         disk.fill_after(room);
-        assert_eq!(job.run().unwrap_err().code(), ErrorCode::Unavailable, "room {room}");
+        assert!(job.run().unwrap_err().is_disk_full(), "room {room}");
         disk.free();
     }
     let job = shard.begin_checkpoint().unwrap();

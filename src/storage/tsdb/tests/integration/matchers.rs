@@ -116,7 +116,7 @@ fn a_select_ends_with_the_series_that_was_refused() {
             seen.extend_from_slice(chunks);
             seen.len() < count * all[0].chunks.len()
         };
-        shard.view().select_into(&[], 0, i64::MAX, &mut list, &mut add).unwrap();
+        koios_tsdb::HeadState::of(shard.view()).select_into(&[], (0, i64::MAX), &mut list, &mut add).unwrap();
         assert_eq!(list.chunks, seen);
         assert_eq!(Vec::from_iter(list.into_series()), all[..count]);
     }

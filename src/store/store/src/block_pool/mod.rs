@@ -371,11 +371,8 @@ mod tests {
         let own = Labels::from_pairs([("cluster", "eu1")]);
         let block_pool = BlockPool::new(bucket, dir.path().join("cache"), own);
         let block = block_pool.get(id(1)).await.unwrap();
-        let found =
-            block.select(&[Matcher::equal("__name__", "m"), Matcher::equal("region", "r")], 0, 9999).unwrap();
-        assert_eq!(found[0].labels.to_string(), "m{region=\"r\", x=\"1\"}");
-        assert_eq!(found[0].slot.0, 1);
-        assert!(block.select(&[Matcher::equal("region", "other")], 0, 9999).unwrap().is_empty());
+        assert_eq!(block.visible_labels(), Labels::from_pairs([("region", "r")]));
+        assert_eq!(block.block().slot().0, 1);
         let mode = ExternalLabelMode::WithoutClusterLabels;
         assert_eq!(block.label_values("region", &[], mode).unwrap(), ["r"]);
         assert!(block.label_names(&[], (0, 9999), mode).unwrap().contains(&"region".to_owned()));
@@ -427,11 +424,12 @@ mod tests {
         std::fs::write(&path, bytes).unwrap();
         let block_pool = BlockPool::new(bucket, dir.path().join("cache"), Labels::empty());
         let damaged = block_pool.get(id(2)).await.unwrap();
-        let why = damaged.select(&[Matcher::equal("__name__", "m")], 0, 9999).unwrap_err().to_string();
+        let why =
+            damaged.block().select(&[Matcher::equal("__name__", "m")], 0, 9999).unwrap_err().to_string();
         assert!(why.contains("chunks/000001 is damaged at byte 8: checksum"), "{why}");
-        assert_eq!(block_pool.get(id(1)).await.unwrap().select(&[], 0, 9999).unwrap().len(), 1);
+        assert_eq!(block_pool.get(id(1)).await.unwrap().block().select(&[], 0, 9999).unwrap().len(), 1);
         assert!(
-            damaged.select(&[Matcher::equal("__name__", "other")], 0, 9999).unwrap().is_empty(),
+            damaged.block().select(&[Matcher::equal("__name__", "other")], 0, 9999).unwrap().is_empty(),
             "not read, not met"
         );
     }

@@ -212,12 +212,7 @@ pub fn visited_clusters(metadata: &MetadataMap) -> Vec<String> {
 pub fn matchers_from_pb(matchers: &[pb::LabelMatcher]) -> Result<Vec<Matcher>, Status> {
     let mut budget = koios_model::MatcherBudget::default();
     let one = |m: &pb::LabelMatcher| {
-        let kind = match m.r#type() {
-            pb::label_matcher::Type::Eq => MatchType::Equal,
-            pb::label_matcher::Type::Neq => MatchType::NotEqual,
-            pb::label_matcher::Type::Re => MatchType::Regex,
-            pb::label_matcher::Type::Nre => MatchType::NotRegex,
-        };
+        let kind = MatchType::ALL[m.r#type() as usize];
         let wrong = |e| Status::invalid_argument(format!("matcher on {:?}: {e}", m.name));
         let matcher = Matcher::new(kind, &m.name, &m.value).map_err(wrong)?;
         budget.add(&matcher).map(|()| matcher).map_err(|e| Status::invalid_argument(e.to_string()))
@@ -227,14 +222,10 @@ pub fn matchers_from_pb(matchers: &[pb::LabelMatcher]) -> Result<Vec<Matcher>, S
 
 /// Converts matchers to protobuf.
 pub fn matchers_to_pb(matchers: &[Matcher]) -> Vec<pb::LabelMatcher> {
-    let one = |m: &Matcher| {
-        let kind = match m.kind {
-            MatchType::Equal => pb::label_matcher::Type::Eq,
-            MatchType::NotEqual => pb::label_matcher::Type::Neq,
-            MatchType::Regex => pb::label_matcher::Type::Re,
-            MatchType::NotRegex => pb::label_matcher::Type::Nre,
-        };
-        pb::LabelMatcher { r#type: kind.into(), name: m.name.to_string(), value: m.value.to_string() }
+    let one = |m: &Matcher| pb::LabelMatcher {
+        r#type: m.kind as i32,
+        name: m.name.clone(),
+        value: m.value.clone(),
     };
     matchers.iter().map(one).collect()
 }

@@ -60,7 +60,7 @@ impl Reader {
     /// Number of samples that a query reads from a block.
     async fn read(&self, n: u64) -> Result<usize, StoreError> {
         let block = whole(&self.block_pool, n).await?;
-        let found = block.select(&[], 0, i64::MAX)?;
+        let found = block.block().select(&[], 0, i64::MAX)?;
         Ok(found.iter().flat_map(|s| &s.chunks).map(|c| c.sample_count().unwrap()).sum())
     }
 }
@@ -313,7 +313,7 @@ async fn fetched_blocks_make_room_for_others() {
     let there = |n: u64| cache.join(id(n).to_string()).exists();
     assert_eq!([1, 2, 3, 4].map(there), [true, true, false, true]);
     assert!(block_pool.get_if_open(id(3)).is_none() && block_pool.cached_bytes() <= 3 * one + 100);
-    assert_eq!(held.select(&[], 0, i64::MAX).unwrap().len(), 1);
+    assert_eq!(held.block().select(&[], 0, i64::MAX).unwrap().len(), 1);
     drop(held);
     block_pool.retain(|block| block != id(2));
     assert!(!there(2), "what the bucket lost goes here too");

@@ -41,7 +41,7 @@ fn pool(b: &Bench, free: &Arc<AtomicU64>) -> BlockPool {
 /// Reads all blocks at the same time and returns the number of series of each.
 async fn read_all(pool: &BlockPool) -> Vec<usize> {
     let blocks = futures::future::try_join_all((1..=BLOCKS).map(|n| whole(pool, n))).await.unwrap();
-    blocks.iter().map(|b| b.select(&[], 0, i64::MAX).unwrap().len()).collect()
+    blocks.iter().map(|b| b.block().select(&[], 0, i64::MAX).unwrap().len()).collect()
 }
 
 #[tokio::test]
@@ -101,6 +101,6 @@ async fn a_query_that_gives_up_leaves_its_work_to_the_next() {
         assert!(tries < 50, "it begins anew each time");
     }
     let before = b.faulty.request_count();
-    assert_eq!(block.select(&[], 0, i64::MAX).unwrap().len(), SERIES);
+    assert_eq!(block.block().select(&[], 0, i64::MAX).unwrap().len(), SERIES);
     assert_eq!(b.faulty.request_count(), before);
 }

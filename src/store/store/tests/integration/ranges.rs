@@ -105,7 +105,7 @@ async fn little_more_is_fetched_than_is_needed_and_nothing_twice() {
         let block = prepared(&block_pool, &wanted, range).await.unwrap();
         let want = local.select(&matchers, range.0, range.1).unwrap();
         assert!(!want.is_empty());
-        assert_eq!(block.select(&matchers, range.0, range.1).unwrap(), want, "{matchers:?}");
+        assert_eq!(block.block().select(&matchers, range.0, range.1).unwrap(), want, "{matchers:?}");
         let (fetched, touched) = block_pool.fetch_stats().bytes();
         let needed = needed_bytes(&local, &matchers, range);
         assert_eq!(touched, needed, "{matchers:?}: the counters say what was needed");
@@ -126,7 +126,7 @@ async fn little_more_is_fetched_than_is_needed_and_nothing_twice() {
         prepared(&block_pool, &wanted, range).await.unwrap();
         let again = b.pool(&cache);
         let block = prepared(&again, &wanted, range).await.unwrap();
-        assert_eq!(block.select(&matchers, range.0, range.1).unwrap(), want);
+        assert_eq!(block.block().select(&matchers, range.0, range.1).unwrap(), want);
         assert_eq!(b.faulty.request_count(), requests, "{matchers:?}: nothing is fetched twice");
     }
 }
@@ -150,7 +150,7 @@ async fn only_as_deep_as_the_question() {
         assert_eq!(series_labels(block.block(), &disk).len(), SERIES as usize);
     }
     assert_eq!(bytes(BlockPart::Chunks), 0);
-    let why = block.select(&disk, 0, DAY_MS).unwrap_err().to_string();
+    let why = block.block().select(&disk, 0, DAY_MS).unwrap_err().to_string();
     assert!(why.contains(" of chunks/00000") && why.ends_with("is not here"), "{why}");
     let only = Some(local.index().select(&disk).unwrap().into_iter().step_by(4).collect());
     let some = PrefetchRequest { only, ..request(&disk, PrefetchDepth::Chunks) };
@@ -193,7 +193,7 @@ async fn many_who_ask_at_once_share_what_comes() {
     prepared(&one, &wanted, (0, DAY_MS)).await.unwrap();
     let requests = (0..8).map(|_| prepared(&many, &wanted, (0, DAY_MS)));
     for done in futures::future::join_all(requests).await {
-        assert_eq!(done.unwrap().select(&[], 0, DAY_MS).unwrap().len() as i64, 3 * SERIES);
+        assert_eq!(done.unwrap().block().select(&[], 0, DAY_MS).unwrap().len() as i64, 3 * SERIES);
     }
     assert_eq!(many.fetch_stats().bytes().0, one.fetch_stats().bytes().0);
 }
@@ -215,7 +215,10 @@ async fn a_range_that_moves_costs_only_its_new_chunks() {
     assert_eq!(checked(), 2 * SERIES as u64);
     pool.prefetch(&block, &wanted, (HOUR_MS, 4 * HOUR_MS)).await.unwrap();
     assert_eq!(checked(), 3 * SERIES as u64);
-    assert_eq!(block.select(&disk, 0, 4 * HOUR_MS).unwrap(), local.select(&disk, 0, 4 * HOUR_MS).unwrap());
+    assert_eq!(
+        block.block().select(&disk, 0, 4 * HOUR_MS).unwrap(),
+        local.select(&disk, 0, 4 * HOUR_MS).unwrap()
+    );
 }
 
 #[tokio::test]
@@ -254,7 +257,7 @@ async fn what_rots_on_disk_is_not_served() {
         bytes[at] ^= 4;
         std::fs::write(dir.join(file), bytes).unwrap();
         let block = prepared(&b.pool("cache"), &wanted, (0, DAY_MS)).await.unwrap();
-        assert_eq!(block.select(&[], 0, DAY_MS).unwrap(), want, "{file} at {at}");
+        assert_eq!(block.block().select(&[], 0, DAY_MS).unwrap(), want, "{file} at {at}");
     }
 }
 

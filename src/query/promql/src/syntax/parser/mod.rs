@@ -8,7 +8,7 @@ mod duration;
 mod primary;
 mod selector;
 
-use koios_model::{ErrorCode, HasErrorCode, Matcher, MatcherBudget};
+use koios_model::{Matcher, MatcherBudget};
 
 use super::ast::{BinaryOp, Expr, ExprKind, Height, Span};
 use super::lexer::lex;
@@ -35,12 +35,6 @@ pub struct ParseError {
 impl From<ParseError> for String {
     fn from(error: ParseError) -> Self {
         error.to_string()
-    }
-}
-
-impl HasErrorCode for ParseError {
-    fn code(&self) -> ErrorCode {
-        ErrorCode::BadData
     }
 }
 

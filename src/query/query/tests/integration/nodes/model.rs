@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use koios_chunk::SeriesChunks;
-use koios_chunk::replicas::{Replica, Replicas};
+use koios_chunk::replicas::{Replica, Replicas, resolution};
 use koios_model::{Labels, Matcher, SampleColumns};
 use koios_promql::{MemorySeries, MemorySet};
 use koios_query::SelectParams;
@@ -50,9 +50,13 @@ impl Model {
     pub fn content(&self) -> SeriesContent {
         let all = || self.0.values();
         SeriesContent {
-            resolution_ms: all().map(|series| series.resolution().unwrap()).max().unwrap_or(0),
+            resolution_ms: all()
+                .flat_map(Replicas::chunks)
+                .map(|chunk| resolution(chunk).unwrap())
+                .max()
+                .unwrap_or(0),
             has_other_producers: all().any(|series| series.parts().any(|part| part.0.slot.is_foreign())),
-            needs_choice: all().any(Replicas::needs_choice),
+            needs_choice: all().any(|series| series.observers().count() > 1),
         }
     }
 

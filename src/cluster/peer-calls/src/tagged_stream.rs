@@ -4,7 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use koios_peer_calls::peer_connector::ByteStream;
+use crate::peer_connector::ByteStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
@@ -20,6 +20,16 @@ pub trait StreamTag: Unpin {
 
     /// Called after each read and write, with its number of bytes.
     fn count(&self, _received: usize, _sent: usize) {}
+}
+
+impl<P: std::ops::Deref<Target: StreamTag> + Unpin> StreamTag for P {
+    fn is_closed(&self) -> bool {
+        (**self).is_closed()
+    }
+
+    fn count(&self, received: usize, sent: usize) {
+        (**self).count(received, sent);
+    }
 }
 
 /// A stream that fails once its tag says that the connection is closed.
