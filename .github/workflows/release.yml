@@ -25,10 +25,10 @@ jobs:
           rustup toolchain install 1.95 --profile minimal
       - name: Compile
         run: |
-          cargo +1.95 build --release --locked
-          target/release/koios --version | grep -F "koios ${GITHUB_REF_NAME#v} "
+          cargo +1.95 build --profile=dist --locked
+          target/dist/koios --version | grep -F "koios ${GITHUB_REF_NAME#v} "
       - name: Make the packages
-        run: sudo env PATH="$PATH" KOIOS_BIN=target/release/koios deploy/build ${{ matrix.kinds }}
+        run: sudo env PATH="$PATH" KOIOS_BIN=target/dist/koios deploy/build ${{ matrix.kinds }}
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.arch }}
