@@ -26,7 +26,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("compact", 2, &[]),
     ("promql", 2, &[]),
     ("scrape", 2, &["http-client"]),
-    ("auth", 2, &["http-client"]),
+    ("auth", 2, &["http-client", "promql"]),
     ("dns", 2, &[]),
     ("discovery", 2, &["http-client", "dns"]),
     ("kubernetes", 2, &["http-client", "scrape"]),

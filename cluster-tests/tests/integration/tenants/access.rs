@@ -36,7 +36,7 @@ async fn fill(nodes: &[Node]) {
 }
 
 /// A value for a segment of a route.
-fn example(segment: &str) -> &str {
+pub(super) fn example(segment: &str) -> &str {
     match segment {
         "{namespace}" => "team%2Frules",
         "{group}" => "g",
@@ -47,7 +47,12 @@ fn example(segment: &str) -> &str {
 }
 
 /// Calls a gRPC method. Returns its status and the bytes of its response as text.
-async fn call(node: &Node, method: &str, message: &[u8], header: (&str, &str)) -> (String, String) {
+pub(super) async fn call(
+    node: &Node,
+    method: &str,
+    message: &[u8],
+    header: (&str, &str),
+) -> (String, String) {
     let client = reqwest::Client::builder().no_proxy().http2_prior_knowledge().build().expect("a client");
     let request = client
         .post(format!("http://127.0.0.1:{}{method}", node.spec.ports[1]))

@@ -5,6 +5,7 @@ mod isolation;
 mod limits;
 mod random_requests;
 mod routing;
+mod selectors;
 mod storage;
 
 use std::path::Path;

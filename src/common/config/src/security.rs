@@ -61,6 +61,8 @@ pub struct Grant {
     pub tenants: Vec<String>,
     /// Whether it may name any tenant in a header.
     pub trust_tenant_header: bool,
+    /// It reads only series that match one of these. Empty for all series.
+    pub selectors: Vec<String>,
 }
 
 /// An entry of `principals`.
@@ -182,11 +184,24 @@ fn access(s: &mut Section<'_>) -> AccessConfig {
 }
 
 fn grant(s: &mut Section<'_>) -> Grant {
-    Grant {
+    let grant = Grant {
         roles: s.texts("roles").iter().filter_map(|role| one_of(s.ctx, "roles", role, &Role::ALL)).collect(),
         tenants: s.strings("tenants"),
         trust_tenant_header: s.flag("trust_tenant_header"),
+        selectors: s.strings("selectors"),
+    };
+    let refuse = |cause: &str, fix: &str| s.ctx.error(1332, s.key_span("selectors"), cause, fix);
+    if s.has("selectors") && grant.selectors.is_empty() {
+        refuse(
+            "`selectors` is empty",
+            "write e.g. ['{team=\"shop\"}'], or remove the field to show all series",
+        );
+    } else if s.has("selectors") && grant.roles.iter().any(|role| *role != Role::Read) {
+        let fix =
+            "give other roles in a further entry with the same credential, where they hold for all series";
+        refuse("`selectors` restricts only the role `read`", fix);
     }
+    grant
 }
 
 fn required(s: &mut Section<'_>, name: &'static str, fix: &str) -> String {

@@ -12,6 +12,7 @@ mod policy;
 mod principal;
 mod rate_limit;
 pub mod routes;
+mod selectors;
 #[cfg(test)]
 mod tests;
 pub mod web_file;

@@ -12,6 +12,7 @@ use crate::authenticator::Refusal;
 use crate::file_value::FileValue;
 use crate::oidc::{Oidc, claim_values};
 use crate::principal::Principal;
+use crate::selectors::ParsedSelectors;
 
 /// Tokens are checked fast, so short ones could be guessed.
 const TOKEN_CHARS_MIN: usize = 16;
@@ -31,6 +32,7 @@ pub struct AccessPolicy {
     /// Positions in `config.principals`, with the digests of their tokens.
     tokens: Vec<(usize, FileValue<Digest, String>)>,
     oidc: Option<Arc<Oidc>>,
+    selectors: ParsedSelectors,
 }
 
 impl AccessPolicy {
@@ -41,7 +43,7 @@ impl AccessPolicy {
             Some((at, FileValue::new(move |files| token_digest(files.secret(&source)?.trim()))))
         });
         let oidc = config.oidc.clone().map(|c| Arc::new(Oidc::new(c, clock.clone())));
-        Self { tokens: tokens.collect(), oidc, config }
+        Self { tokens: tokens.collect(), oidc, selectors: ParsedSelectors::new(&config), config }
     }
 
     /// Keeps the keys that `earlier` has fetched, if the identity provider is the same.
@@ -58,24 +60,27 @@ impl AccessPolicy {
         self.oidc.iter().for_each(|oidc| oidc.keys.refresh_if_old());
     }
 
-    /// Reads changed files again. Returns why some cannot be used.
+    /// Reads changed files again. Returns why some of them, or some selectors, cannot be used.
     pub fn check_files(&self) -> Vec<String> {
         let tokens = self.tokens.iter().filter_map(|(at, token)| {
             let why = token.current().err()?;
             Some(format!("token of principal {:?}: {why}", self.config.principals[*at].name))
         });
-        tokens.chain(self.oidc.iter().filter_map(|oidc| oidc.keys.problem())).collect()
+        tokens
+            .chain(self.oidc.iter().filter_map(|oidc| oidc.keys.problem()))
+            .chain(self.selectors.problems())
+            .collect()
     }
 
     pub(crate) fn anonymous(&self) -> Principal {
-        Principal::with_grants("", &[&self.config.anonymous])
+        Principal::with_grants("", &[&self.config.anonymous], &self.selectors)
     }
 
     /// A client that no entry names gets what everybody gets.
     fn combine<'a>(&self, name: &str, entries: impl Iterator<Item = &'a PrincipalConfig>) -> Principal {
         let (names, grants): (Vec<_>, Vec<_>) = entries.map(|entry| (&entry.name, &entry.grant)).unzip();
         match names.first() {
-            Some(name) => Principal::with_grants(name, &grants),
+            Some(name) => Principal::with_grants(name, &grants, &self.selectors),
             None => Principal { name: name.to_owned(), ..self.anonymous() },
         }
     }

@@ -2,6 +2,9 @@
 
 use koios_config::Grant;
 pub use koios_config::Role;
+use koios_model::Matcher;
+
+use crate::selectors::ParsedSelectors;
 
 /// A set of roles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub struct Right {
     pub tenants: Vec<String>,
     /// Whether they hold for any tenant that a header names.
     pub is_trusted: bool,
+    /// They hold only for series that match one of these. `None` for all series.
+    pub selectors: Option<Vec<Vec<Matcher>>>,
 }
 
 /// The sender of a request. Every HTTP and gRPC request that reaches a handler has an `Arc` of it in its extensions.
@@ -54,18 +59,21 @@ impl Principal {
     /// A client of a node without an access policy.
     pub fn unrestricted(name: impl Into<String>) -> Self {
         let roles = [Role::Admin, Role::Cluster].into_iter().collect();
-        let rights = vec![Right { roles, tenants: Vec::new(), is_trusted: true }];
+        let rights = vec![Right { roles, is_trusted: true, ..Right::default() }];
         Self { name: name.into(), rights, is_node: false }
     }
 
     /// A principal with what each of `grants` allows.
-    pub(crate) fn with_grants(name: &str, grants: &[&Grant]) -> Self {
+    pub(crate) fn with_grants(name: &str, grants: &[&Grant], selectors: &ParsedSelectors) -> Self {
         let right = |grant: &&Grant| Right {
             roles: grant.roles.iter().copied().collect(),
             tenants: grant.tenants.clone(),
             is_trusted: grant.trust_tenant_header,
+            selectors: selectors.of(grant),
         };
-        let rights = grants.iter().filter(|grant| !grant.roles.is_empty()).map(right).collect();
+        let rights = grants.iter().filter(|grant| !grant.roles.is_empty()).map(right);
+        // An entry whose selectors are all invalid admits nobody.
+        let rights = rights.filter(|right| !right.selectors.as_ref().is_some_and(Vec::is_empty)).collect();
         Self { name: name.to_owned(), rights, is_node: false }
     }
 
@@ -73,7 +81,13 @@ impl Principal {
     pub(crate) fn add_claimed_tenants(&mut self, claimed: &[String]) {
         if self.rights.iter().all(|right| !right.tenants.is_empty()) {
             let common = self.rights.iter().map(|right| right.roles.0).reduce(|a, b| a & b);
-            self.rights.extend(common.map(|bits| Right { roles: Roles(bits), ..Right::default() }));
+            let selectors =
+                self.rights.iter().filter_map(|right| right.selectors.clone()).reduce(|a, b| [a, b].concat());
+            self.rights.extend(common.map(|bits| Right {
+                roles: Roles(bits),
+                selectors,
+                ..Right::default()
+            }));
         }
         for right in self.rights.iter_mut().filter(|right| right.tenants.is_empty()) {
             right.tenants = claimed.to_vec();

@@ -239,7 +239,7 @@ fn claimed_tenants_get_no_role_that_an_entry_gives_for_another_tenant() {
     let right = |role, tenants: &[&str]| Right {
         roles: [role].into_iter().collect(),
         tenants: tenants.iter().map(|name| (*name).to_owned()).collect(),
-        is_trusted: false,
+        ..Right::default()
     };
     for others in [&[][..], &["billing"]] {
         let mut who = Principal {
@@ -249,5 +249,36 @@ fn claimed_tenants_get_no_role_that_an_entry_gives_for_another_tenant() {
         who.add_claimed_tenants(&["search".to_owned()]);
         assert_eq!(who.rights.last(), Some(&right(Role::Read, &["search"])));
         assert_eq!(who.rights[0], right(Role::Admin, &["shop"]));
+    }
+}
+
+#[test]
+fn no_mistake_and_no_claimed_tenant_lifts_the_selectors() {
+    let access = |fields: &str| format!("{{principals: [{{name: a, user: a, tenants: [t], {fields}}}]}}");
+    for fields in ["selectors: []", "selectors: null", "roles: [read, admin], selectors: [up]"] {
+        let text = format!("koios: {{security: {{access: {}}}}}", access(fields));
+        assert!(
+            koios_config::parse(&text, "k.yml").unwrap_err().to_string().contains("`selectors`"),
+            "{fields}"
+        );
+    }
+    let invalid =
+        ["", "{}", "{a=}", "sum(up)", "{a!='b'} or up", "{__tenant_id__!='a'}"].map(|text| (text, None));
+    for (text, matcher) in
+        [("up", Some(r#"__name__="up""#)), (" {A!='b'}", Some(r#"A!="b""#))].into_iter().chain(invalid)
+    {
+        let policy = policy(&access(&format!("roles: [read], selectors: [\"{text}\"]")), ManualClock::at(0));
+        assert_eq!(policy.check_files().is_empty(), matcher.is_some(), "{text}");
+        let mut who = policy.of_user("a");
+        who.add_claimed_tenants(&["claimed".to_owned()]);
+        assert_eq!(who.rights.len(), matcher.map_or(0, |_| 2));
+        for right in who.rights {
+            let texts = right
+                .selectors
+                .unwrap()
+                .into_iter()
+                .map(|all| String::from_iter(all.iter().map(ToString::to_string)));
+            assert_eq!(Vec::from_iter(texts), matcher.as_slice(), "{text}");
+        }
     }
 }

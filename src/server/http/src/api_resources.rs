@@ -10,16 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use koios_model::{Clock, METRIC_NAME, MatchType, Matcher};
 use koios_peer_calls::api_calls::{Exemplars, Metadata, Targets, Tsdb, TsdbRequest};
 use koios_peer_calls::{Body, CallError, PeerCall, PeerCalls};
 use koios_proto::thanos::RulesRequest;
-use koios_query::Querier;
 use koios_query::coordinator::endpoint_resources::{
     ResourceQuery, change_label_sets, put_external_labels, without_external_matchers,
 };
+use koios_query::{MetadataRequest, MissingRange, Querier, QueryOptions};
 use koios_store::storeapi::WithWarnings;
 use koios_store::storeapi::api_resources::{ApiResource, ApiResourceRequest};
-use koios_tenant::{TenantAccess, TenantScope};
+use koios_tenant::{Selectors, TenantAccess, TenantScope};
 use serde_json::{Map, Value, json};
 
 use crate::api::scrape::{targets, unscraped};
@@ -27,6 +28,7 @@ use crate::api::{metadata, query_exemplars};
 use crate::api_state::NodeApi;
 use crate::codec::params::Params;
 use crate::rule_api::GroupDetail;
+use crate::tenants::restricted::{VisibleMetrics, retain_targets};
 use crate::tenants::visible;
 use koios_query::thanos::rule_groups::{add_external_labels, each, merged_groups, pick_groups};
 
@@ -34,6 +36,8 @@ use koios_query::thanos::rule_groups::{add_external_labels, each, merged_groups,
 const TOP: i32 = 10;
 /// Timeout for a report. `koios_peer_calls::health_calls` detects a silent peer earlier.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// For clients with selectors, the series of this time stand for those in the heads. Milliseconds.
+const RECENT_MS: i64 = 7_200_000;
 
 /// Collects data from all nodes and external endpoints.
 #[derive(Clone)]
@@ -50,6 +54,8 @@ pub struct ClusterApiResources {
     pub access: Option<TenantAccess>,
     /// Whether the client is outside the cluster: it sees all external labels, as the StoreAPI announces them.
     pub is_external: bool,
+    /// The clock of the node.
+    pub clock: Arc<dyn Clock>,
 }
 
 impl ClusterApiResources {
@@ -60,6 +66,34 @@ impl ClusterApiResources {
 
     fn tenants(&self) -> Option<&TenantScope> {
         self.access.as_ref().map(|access| &access.scope)
+    }
+
+    fn selectors(&self) -> Option<&Selectors> {
+        self.tenants()?.selectors()
+    }
+
+    /// The request for all recent series that the client sees.
+    pub(crate) fn recent_series(&self) -> MetadataRequest {
+        let maxt = self.clock.now_ms();
+        MetadataRequest {
+            selectors: vec![Vec::from_iter(Matcher::new(MatchType::NotEqual, METRIC_NAME, ""))],
+            mint: maxt - RECENT_MS,
+            maxt,
+            partial: Some(true),
+            options: QueryOptions {
+                tenants: self.tenants().cloned(),
+                skips_remote_read: true,
+                ..QueryOptions::default()
+            },
+        }
+    }
+
+    /// The names of these series. A warning says if some may be missing.
+    pub(crate) async fn visible_metrics(&self, warnings: &mut Vec<String>) -> VisibleMetrics {
+        let found = self.querier.label_values(&self.recent_series(), METRIC_NAME).await;
+        let (names, gaps) = found.inspect_err(|e| warnings.push(e.to_string())).unwrap_or_default();
+        warnings.extend(gaps.iter().map(MissingRange::to_warning));
+        VisibleMetrics(names.iter().map(str::to_owned).collect())
     }
 
     /// Reports of all nodes with the node names, this node first. If a node does not report, a warning names
@@ -143,7 +177,11 @@ impl ClusterApiResources {
             .into_iter()
             .flat_map(shown)
             .map(|report| self.with_visible_labels(resource.resource(), report));
-        let found = own.chain(outside.found).collect();
+        let mut found = Vec::from_iter(own.chain(outside.found));
+        if self.selectors().is_some() && resource.resource() == ApiResource::Metadata {
+            let metrics = self.visible_metrics(&mut warnings).await;
+            found.iter_mut().for_each(|report| metrics.retain_families(report));
+        }
         warnings.extend(outside.warnings);
         WithWarnings { found, warnings }
     }
@@ -159,9 +197,19 @@ impl ClusterApiResources {
         detail: GroupDetail,
     ) -> Result<WithWarnings<Value>, String> {
         let (rules, request) = (self.node.rules(), ApiResourceRequest::Rules(resource.clone()));
+        // Its alerts may be what makes a rule visible.
+        let detail = self.selectors().map_or(detail, |_| GroupDetail::Alerts);
         let (mut own, mut outside) = join(rules.groups(detail), self.endpoint_resources(&request, via)).await;
         if let Some(scope) = self.tenants() {
             visible::retain_groups(scope, &mut own.groups);
+        }
+        if let Some(selectors) = self.selectors().cloned() {
+            let (metrics, mut groups) = (self.visible_metrics(&mut own.warnings).await, own.groups);
+            let work = move || {
+                metrics.retain_rules(&selectors, &mut groups);
+                groups
+            };
+            own.groups = crate::tenants::compute(work).await.map_err(|e| e.message)?;
         }
         if self.is_external {
             add_external_labels(&mut own.groups, &own.external_labels);
@@ -195,6 +243,7 @@ impl ClusterApiResources {
     ) -> WithWarnings<(String, Value)> {
         let nodes = self.reports::<Targets, _>(&(), Body::into_value);
         let ((mut found, mut warnings), outside) = join(nodes, self.endpoint_resources(resource, via)).await;
+        let of_nodes = warnings.len();
         let of_jobs = found.iter().filter_map(|(_, report)| report["warnings"].as_array()).flatten();
         warnings.extend(of_jobs.filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>());
         let (known, unscraped) = unscraped::report(self, &found).await;
@@ -204,6 +253,10 @@ impl ClusterApiResources {
         }
         found.extend(outside.found.into_iter().map(|v| (String::new(), v)));
         warnings.extend(unscraped.into_iter().chain(outside.warnings));
+        if let Some(selectors) = self.selectors() {
+            found.iter_mut().for_each(|(_, report)| retain_targets(selectors, report));
+            warnings.truncate(of_nodes);
+        }
         WithWarnings { found, warnings }
     }
 

@@ -213,6 +213,7 @@ impl ApiState {
             calls: self.calls.clone(),
             me: self.node_info.node.clone(),
             is_external: false,
+            clock: self.clock.clone(),
             access: self
                 .querier
                 .tenants_or_default(None)

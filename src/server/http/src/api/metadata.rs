@@ -54,10 +54,12 @@ pub(crate) fn request(
     tenants: Option<&TenantScope>,
 ) -> MetadataRequest {
     // The marks of the tenants; `None` for the default tenant.
-    let marks = tenants.map(|scope| {
+    let marks = tenants.filter(|scope| scope.has_tenants()).map(|scope| {
         let names = scope.names().into_iter().flatten();
         names.map(|name| (name != scope.default_tenant()).then(|| name.to_owned())).collect()
     });
+    // Hidden families must not count against the limit.
+    let limit = tenants.and_then(TenantScope::selectors).map_or(limit, |_| FAMILIES_MAX);
     MetadataRequest { metric: metric.map(str::to_owned), limit, per_metric, tenants: marks }
 }
 

@@ -29,7 +29,10 @@ impl FromRequest for RequestCaller {
         let settings = state.frontend.settings();
         let claimed =
             || settings.tenant_headers.iter().map(|name| header(name)).find(|tenant| !tenant.is_empty());
-        let tenant = crate::tenants::scope(request).map(|scope| scope.to_string()).or_else(claimed);
+        let tenant = crate::tenants::scope(request)
+            .filter(|scope| scope.has_tenants())
+            .map(|scope| scope.to_string())
+            .or_else(claimed);
         ready(Ok(Self(Caller {
             tenant: tenant.unwrap_or_else(|| settings.default_tenant.clone()),
             client: request

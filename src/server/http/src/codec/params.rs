@@ -63,6 +63,11 @@ impl Params {
         self.access().map(|access| &access.scope)
     }
 
+    /// Of a client that sees only some series.
+    pub(crate) fn visible(&self) -> Option<&koios_tenant::Selectors> {
+        self.tenants()?.selectors()
+    }
+
     /// Reads only the URL, for requests whose body is not a form.
     ///
     /// # Errors

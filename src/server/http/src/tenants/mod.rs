@@ -1,8 +1,10 @@
 //! Finds the tenants of each request, and refuses the routes that do not keep tenants apart to all but operators.
 //!
-//! A route that is not listed here is for operators, so a new one shows a tenant nothing.
+//! A route that is not listed here is for operators, so a new one shows a tenant nothing. `restricted` has such a list for
+//! clients with selectors.
 
 pub(crate) mod pace;
+pub(crate) mod restricted;
 mod shares;
 pub(crate) mod visible;
 
@@ -17,11 +19,12 @@ use koios_auth::routes::Rule;
 use koios_auth::{Principal, Role};
 use koios_model::ErrorCode;
 use koios_scheduler::TenantWork;
-use koios_tenant::{TenantAccess, TenantError, TenantGrant, TenantScope};
+use koios_tenant::{EntryGrant, TenantAccess, TenantError, TenantGrant, TenantScope};
 
 use crate::api_state::ApiState;
 use crate::codec::response::ApiError;
 use pace::ConnectionPace;
+pub use restricted::ONLY_UNRESTRICTED;
 pub use shares::RequestShares;
 pub(crate) use shares::{REMOTE_READS_MAX, RequestShare};
 
@@ -89,13 +92,19 @@ pub fn grant(principal: &Principal, rule: Rule) -> TenantGrant<'_> {
     let of_cluster = || allowing().filter(|right| right.tenants.is_empty());
     let mut all_of_cluster = principal.rights.iter().filter(|right| right.tenants.is_empty());
     let is_admin = all_of_cluster.any(|right| right.roles.has(Role::Admin) || right.roles.has(Role::Cluster));
+    let has_selectors = allowing().any(|right| right.selectors.is_some());
+    let entries = allowing().filter(|_| has_selectors).map(|right| EntryGrant {
+        tenants: (!right.is_trusted).then_some(&right.tenants),
+        selectors: right.selectors.as_deref(),
+    });
     TenantGrant {
         first: principal.rights.iter().find_map(|right| right.tenants.first()).map(String::as_str),
         tenants: allowing().flat_map(|right| &right.tenants).map(String::as_str).collect(),
         has_default: principal.rights.is_empty() || of_cluster().next().is_some(),
         is_trusted: allowing().any(|right| right.is_trusted),
-        is_operator: of_cluster().any(|right| right.is_trusted || is_admin),
-        ..TenantGrant::default()
+        is_operator: of_cluster().any(|right| right.selectors.is_none() && (right.is_trusted || is_admin)),
+        is_write: rule.only_writes(),
+        entries: entries.collect(),
     }
 }
 
@@ -112,7 +121,7 @@ pub(crate) async fn compute<T: Send + 'static>(
     koios_scheduler::compute(job).await.map_err(|_| ApiError::internal(why))
 }
 
-/// The tenants of a request; `None` if the cluster has none.
+/// The tenants of a request; `None` if the cluster has none and the client has no selectors.
 pub(crate) fn access(request: &HttpRequest) -> Option<TenantAccess> {
     request.extensions().get().cloned()
 }
@@ -153,6 +162,10 @@ fn admit(request: &ServiceRequest) -> Result<Option<TenantWork>, ApiError> {
     set_pace(Some(state.shares.work_without_tenant()));
     let access = find_tenants(state, request, &route, grant)?;
     let scope = access.as_ref().map(|access| &access.scope);
+    if scope.is_some_and(|scope| scope.selectors().is_some()) && !PARSERS.contains(&&*route) {
+        restricted::check_route(state, &route)?;
+    }
+    let scope = scope.filter(|scope| scope.has_tenants());
     let is_write = WRITES.contains(&&*route);
     // Operators must be able to look at a node that is flooded.
     let is_data = route != "/metrics" && is_for_tenants(&route);
@@ -180,12 +193,12 @@ fn find_tenants(
     let tenancy = state.querier.tenancy();
     if tenancy.is_none() {
         grant.check_without_tenants()?;
-        if !state.querier.view().has_tenants() {
-            return Ok(None);
-        }
     }
     if WITHOUT_DATA.contains(&route) || crate::pages::has_no_data(route) {
         return Ok(None);
+    }
+    if tenancy.is_none() && !state.querier.view().has_tenants() {
+        return Ok(grant.access_without_tenants());
     }
     if grant.is_operator && !is_for_tenants(route) {
         grant.first = None;

@@ -1,7 +1,6 @@
 //! What tenants see of the reports of nodes. These are filtered where the request arrives, because peers of older versions
 //! report everything.
 
-use koios_model::Labels;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_tenant::TenantScope;
 use serde_json::{Value, json};
@@ -23,9 +22,9 @@ pub(crate) fn entries<'a>(
 /// The visible parts of a node's report of metadata or exemplars, each in the form of a report.
 pub(crate) fn report(scope: &TenantScope, resource: &ApiResourceRequest, mut report: Value) -> Vec<Value> {
     let series = |series: &mut Value| {
-        let stored =
-            series["seriesLabels"].as_object()?.iter().filter_map(|(name, v)| Some((name, v.as_str()?)));
-        let visible = scope.visible_labels(&Labels::from_pairs(stored), false)?;
+        let stored = super::restricted::labels_of(series.get("seriesLabels")?);
+        let is_selected = scope.selectors().is_none_or(|selectors| selectors.matches(&stored));
+        let visible = scope.visible_labels(&stored, false).filter(|_| is_selected)?;
         series["seriesLabels"] = Value::from_iter(&visible);
         Some(series.take())
     };

@@ -3,11 +3,20 @@
 use koios_auth::Principal;
 use koios_auth::routes::Rule;
 use koios_cluster::ClusterView;
-use koios_http::tenants::{ONLY_OPERATORS, grant};
+use koios_http::tenants::{ONLY_OPERATORS, ONLY_UNRESTRICTED, grant};
 use koios_tenant::{Tenancy, TenantAccess, TenantError};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+/// The methods that apply selectors. All others are refused to a client that has some.
+const WITH_SELECTORS: [&str; 6] = [
+    "/thanos.Query/Query",
+    "/thanos.Query/QueryRange",
+    "/thanos.Store/LabelNames",
+    "/thanos.Store/LabelValues",
+    "/thanos.Store/Series",
+    "/thanos.info.Info/Info",
+];
 /// Health and reflection show no data. Only nodes may call peers, and their requests are restricted already. A
 /// router names the tenant in its message, so `koios_http::router_writes` checks it.
 const WITHOUT_TENANTS: [&str; 3] = ["/grpc.", "/koios.peer.", "/thanos.WriteableStore/"];
@@ -15,7 +24,7 @@ const WITHOUT_TENANTS: [&str; 3] = ["/grpc.", "/koios.peer.", "/thanos.Writeable
 const FOR_TENANTS: [&str; 4] =
     ["/thanos.Store/", "/thanos.info.Info/", "/thanos.Query/", koios_otlp::GRPC_METHOD];
 
-/// The tenants of a call; `None` if it has none.
+/// The tenants of a call; `None` if it has neither tenants nor selectors.
 ///
 /// # Errors
 /// Why it is refused.
@@ -31,15 +40,19 @@ pub fn access(
         |name: &str| metadata.get_all(name).iter().map(|v| v.to_str().unwrap_or("?").to_owned()).collect();
     let grant = grant(principal, Rule::of_grpc(path));
     let found = match tenancy {
-        _ if is_in(&WITHOUT_TENANTS) => Ok(None),
+        _ if is_in(&WITHOUT_TENANTS) && (grant.entries.is_empty() || path.starts_with("/grpc.")) => Ok(None),
         // The samples of a sender without a header are those of one tenant, as over HTTP.
         Some(tenancy) if path == koios_otlp::GRPC_METHOD => tenancy.of_http(&grant, &headers).map(Some),
         Some(tenancy) => tenancy.of_grpc(&grant, &headers).map(Some),
         None => grant
             .check_without_tenants()
-            .and_then(|()| view.has_tenants().then(|| grant.default_access(&headers)).transpose()),
+            .and_then(|()| view.has_tenants().then(|| grant.default_access(&headers)).transpose())
+            .map(|access| access.or_else(|| grant.access_without_tenants())),
     };
     match found {
+        Ok(Some(access)) if access.scope.selectors().is_some() && !WITH_SELECTORS.contains(&path) => {
+            Err(Status::permission_denied(ONLY_UNRESTRICTED))
+        }
         Ok(Some(access)) if !access.is_operator && !is_in(&FOR_TENANTS) => {
             Err(Status::permission_denied(ONLY_OPERATORS))
         }

@@ -145,6 +145,9 @@ fn rule(
     warnings: &mut Vec<String>,
 ) -> Result<BacktestRule, ApiError> {
     let expr = params.first("query").or(loaded["query"].as_str());
+    if expr == Some("") {
+        return Err(invalid("rule", "these credentials may not see its query. Give a query too"));
+    }
     let mut labels: BTreeMap<String, String> = match params.first("labels") {
         Some(_) => params.label_set()?,
         None => serde_json::from_value(loaded["labels"].clone()).unwrap_or_default(),

@@ -27,7 +27,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 
 /// `data` of the response, and the warnings.
 pub(crate) async fn fetch(state: &ApiState, params: &Params) -> Result<(Value, Vec<String>), ApiError> {
-    let resources = state.api_resources();
+    let resources = state.api_resources().for_request(params);
     let resource = ApiResourceRequest::Targets(TargetsRequest::default());
     let reported = state.on_network(async move { resources.all_targets(&resource, &[]).await }).await?;
     let wanted = params.first("state").unwrap_or("any").to_ascii_lowercase();

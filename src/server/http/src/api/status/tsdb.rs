@@ -1,9 +1,10 @@
 //! `/api/v1/status/tsdb`: statistics of this node's head. A node with an empty head shows those of its endpoints
-//! together, as a Thanos Querier does.
+//! together, as a Thanos Querier does. A client with selectors gets those of the recent series that it sees.
 
 use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
+use koios_model::{Labels, METRIC_NAME};
 use koios_proto::thanos::TsdbStatisticsRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use serde_json::{Value, json};
@@ -27,6 +28,17 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
             _ => return Err(invalid("limit", &format!("limit must be a number from 1 to {ENTRIES_MAX}"))),
         },
     };
+    if params.visible().is_some() {
+        let resources = state.api_resources().for_request(&params);
+        let work = async move {
+            let request = resources.recent_series();
+            let (series, gaps) = resources.querier.series(&request).await?;
+            let count = move || (of_series(&series, (request.mint, request.maxt), limit), gaps);
+            resources.querier.run_on_pool(count).await
+        };
+        let (data, gaps) = state.run_on_network(work).await?;
+        return Ok(success(&data.to_string(), ResponseNotes::default().with_missing_ranges(&gaps)));
+    }
     let own = state.node.tsdb_status(limit);
     let is_empty =
         || serde_json::from_str::<Value>(&own).is_ok_and(|head| head["headStats"]["numSeries"] == 0);
@@ -43,6 +55,40 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     Ok(success(&add_up(&heads, limit).to_string(), ResponseNotes::of(reported.warnings)))
 }
 
+/// The entries with the highest totals.
+fn highest<T: Into<Value>>(totals: impl IntoIterator<Item = (T, u64)>, limit: usize) -> Value {
+    let mut totals = Vec::from_iter(totals);
+    totals.sort_by_key(|(_, total)| std::cmp::Reverse(*total));
+    totals
+        .into_iter()
+        .take(limit)
+        .map(|(name, value)| json!({ "name": name.into(), "value": value }))
+        .collect()
+}
+
+/// The statistics of a head that has these series. Their chunks are not read.
+fn of_series(series: &[Labels], (mint, maxt): (i64, i64), limit: usize) -> Value {
+    let mut pairs: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+    series.iter().flatten().for_each(|pair| *pairs.entry(pair).or_default() += 1);
+    let (mut values, mut bytes) = (BTreeMap::new(), BTreeMap::new());
+    for (&(name, value), count) in &pairs {
+        *values.entry(name).or_insert(0) += 1;
+        *bytes.entry(name).or_insert(0) += count * (name.len() + value.len()) as u64;
+    }
+    let metrics =
+        pairs.iter().filter(|(pair, _)| pair.0 == METRIC_NAME).map(|(pair, count)| (pair.1, *count));
+    let named = pairs.iter().map(|((name, value), count)| (format!("{name}={value}"), *count));
+    json!({
+        "headStats": {
+            "numSeries": series.len(), "numLabelPairs": pairs.len(), "chunkCount": 0, "minTime": mint, "maxTime": maxt,
+        },
+        "seriesCountByMetricName": highest(metrics, limit),
+        "labelValueCountByLabelName": highest(values, limit),
+        "memoryInBytesByLabelName": highest(bytes, limit),
+        "seriesCountByLabelValuePair": highest(named, limit),
+    })
+}
+
 /// The statistics of several heads as those of one. The values of a label may be the same in all, so the most count.
 fn add_up(heads: &[&Value], limit: usize) -> Value {
     let stat = |name: &'static str| heads.iter().filter_map(move |head| head["headStats"][name].as_i64());
@@ -52,9 +98,7 @@ fn add_up(heads: &[&Value], limit: usize) -> Value {
             let total = totals.entry(entry["name"].as_str().unwrap_or_default()).or_default();
             *total = add(*total, entry["value"].as_u64().unwrap_or(0));
         }
-        let mut totals = Vec::from_iter(totals);
-        totals.sort_by_key(|(_, total)| std::cmp::Reverse(*total));
-        totals.into_iter().take(limit).map(|(name, value)| json!({ "name": name, "value": value })).collect()
+        highest(totals, limit)
     };
     let sum = |name| stat(name).fold(0, i64::saturating_add);
     json!({
