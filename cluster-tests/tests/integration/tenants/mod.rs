@@ -6,6 +6,7 @@ mod limits;
 mod random_requests;
 mod routing;
 mod selectors;
+mod split;
 mod storage;
 
 use std::path::Path;

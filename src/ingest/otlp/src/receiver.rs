@@ -100,6 +100,11 @@ impl Destination<'_> {
         self.tenant.and_then(|tenant| tenant.scope.mark())
     }
 
+    /// The sender, if its series may name other tenants.
+    pub fn splitting(&self) -> Option<&TenantWrite> {
+        self.tenant.filter(|tenant| tenant.split_label().is_some())
+    }
+
     /// Returns the rejected samples.
     pub async fn store(&self, request: &mut Translated) -> Result<Vec<(u32, PushRejectReason)>, OtlpError> {
         let OtlpSetup { writes, account, .. } = self.setup;

@@ -155,12 +155,25 @@ impl Receiver {
     ///
     /// # Errors
     /// When there is no result for each sample.
-    pub async fn store<'t>(
+    pub async fn store(
         &self,
         batch: &Arc<PushBatch>,
-        tenant: Option<&'t TenantWrite>,
+        tenant: Option<&TenantWrite>,
         account: &SampleAccount,
-    ) -> Result<(PushOutcome, Vec<&'t Limit>), PushError> {
+    ) -> Result<(PushOutcome, Vec<Limit>), PushError> {
+        match tenant.zip(tenant.and_then(TenantWrite::split_label)) {
+            Some((sender, label)) => self.store_split(batch, sender, label, account).await,
+            None => self.store_whole(batch, tenant, account).await,
+        }
+    }
+
+    /// `store` for one tenant.
+    pub(crate) async fn store_whole(
+        &self,
+        batch: &Arc<PushBatch>,
+        tenant: Option<&TenantWrite>,
+        account: &SampleAccount,
+    ) -> Result<(PushOutcome, Vec<Limit>), PushError> {
         let (outcome, limits) = match tenant {
             _ if batch.is_empty() => return Ok(Default::default()),
             Some(tenant) => tenant.push_admitted(&*self.backend, batch).await?,
@@ -171,7 +184,7 @@ impl Receiver {
         account.count(received.into(), stored.into(), 0);
         account.count_dropped(RELABELLED, outcome.relabelled.into(), None, String::new);
         outcome.count_rejected(batch, account);
-        Ok((outcome, limits))
+        Ok((outcome, limits.into_iter().cloned().collect()))
     }
 
     /// Starts a request, of a tenant if the node has tenants.

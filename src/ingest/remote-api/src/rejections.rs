@@ -45,11 +45,15 @@ pub enum PushRejectReason {
     NoMemory = 11,
     /// The metric has as many series as it may.
     MetricSeriesLimit = 12,
+    /// A label names a tenant that is invalid, or for which the sender may not write.
+    TenantDenied = 13,
+    /// A label names a tenant that cannot take its part of the request.
+    TenantLimit = 14,
 }
 
 impl PushRejectReason {
     /// All reasons, by number.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::OutOfOrder,
         Self::Duplicate,
         Self::TooOld,
@@ -63,6 +67,8 @@ impl PushRejectReason {
         Self::TenantSeriesLimit,
         Self::NoMemory,
         Self::MetricSeriesLimit,
+        Self::TenantDenied,
+        Self::TenantLimit,
     ];
 
     /// Value of the `reason` label of metrics, also used between nodes.
@@ -81,6 +87,8 @@ impl PushRejectReason {
             Self::TenantSeriesLimit => "tenant_series_limit",
             Self::NoMemory => "no_memory",
             Self::MetricSeriesLimit => "metric_series_limit",
+            Self::TenantDenied => "tenant_denied",
+            Self::TenantLimit => "tenant_limit",
         }
     }
 
@@ -105,6 +113,8 @@ impl PushRejectReason {
             Self::TenantSeriesLimit => "limit of series of the tenant reached",
             Self::NoMemory => "no memory for more series of this source, see /cluster",
             Self::MetricSeriesLimit => "limit of series of the metric reached",
+            Self::TenantDenied => "tenant in the label is invalid or not allowed for these credentials",
+            Self::TenantLimit => "tenant in the label is over ingestion_burst_size or --tenants.max",
         }
     }
 }

@@ -83,6 +83,8 @@ impl From<PushRejectReason> for DropReason {
             R::SeriesLimit | R::TenantSeriesLimit | R::MetricSeriesLimit | R::NoMemory => {
                 "remove the label that creates the series, or raise the limit"
             }
+            R::TenantDenied => "correct the label, or add the tenant to the sender in koios.security.access",
+            R::TenantLimit => "send smaller requests, or raise the limit",
             _ => "correct the series at their source",
         };
         Self::rejected(reason.as_str(), reason.text(), advice)

@@ -3,6 +3,8 @@
 //! A request that is too large or too fast is refused as a whole. Series with too many or too long labels are refused one
 //! by one. The nodes that store the series limit their number.
 
+mod split;
+
 use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -93,9 +95,16 @@ impl TenantWrite {
                 (Resource::RequestSamples, samples),
             ]
         });
-        let mut sizes = of_request.into_iter().flatten().chain([(Resource::SampleBurst, samples)]);
+        // The samples of a request that is split count for the tenants that get them.
+        let is_split = self.split_label().is_some();
+        let mut sizes =
+            of_request.into_iter().flatten().chain((!is_split).then_some((Resource::SampleBurst, samples)));
         let (limit, error) = match sizes.find_map(|(resource, n)| self.exceeded(resource, || n)) {
             Some(limit) => (limit, PushError::TooLarge(format!("send smaller requests: {limit}"))),
+            None if is_split => {
+                usage.bytes += bytes.unwrap_or(0) as u64;
+                return Ok(());
+            }
             None => match (
                 usage.admit(&self.scope, (samples as u64, bytes.unwrap_or(0) as u64), now_ns),
                 self.scope.limit(Resource::SampleRate),

@@ -84,11 +84,7 @@ pub(crate) const FLAGS: &[FlagGroup] = &[
         "receive.tenant-certificate-field=",
         Refused("a certificate gets its tenants from `certificate_name` in `koios.security.access`"),
     ),
-    (
-        &[Receive],
-        "receive.split-tenant-label-name=",
-        Refused("a request belongs to one tenant. Keep a router of Thanos in front, which splits it"),
-    ),
+    (&[Receive], "receive.split-tenant-label-name=", Own),
     (
         &[Receive],
         "receive.limits-config=",

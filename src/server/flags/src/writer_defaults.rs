@@ -107,7 +107,8 @@ impl ArgumentReader<'_> {
         if self.has_switch("tenants.enabled") {
             return;
         }
-        if rings_name_tenants || self.is_any_given("tenants.limits-file tenants.header") {
+        let splits = self.text("receive.split-tenant-label-name").is_some_and(|label| !label.is_empty());
+        if rings_name_tenants || splits || self.is_any_given("tenants.limits-file tenants.header") {
             self.add_switch("tenants.enabled");
             self.notes.push(TENANTS.to_owned());
             return;

@@ -9,15 +9,15 @@ mod history;
 mod majority_locks;
 mod totals;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use koios_cluster::ClusterView;
 use koios_cluster::ownership::state_ring::StateRing;
 use koios_model::Clock;
 use koios_peer_calls::{PeerCalls, PeerClients};
-use koios_remote_api::read::series_reader::{SeriesLookup, SeriesReader};
-use koios_remote_api::{DropReason, PushRejectReason};
+use koios_remote_api::read::series_reader::{SeriesLookup, SeriesReader, StoredChunks};
+use koios_remote_api::{DropReason, PushError, PushRejectReason};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -158,7 +158,7 @@ impl DeltaTotals {
                 .map(|(deltas, copies)| Series::new(deltas, copies, &locks.ring)),
         );
         let work = async {
-            self.read_storage(to.mark(), request, &mut all).await?;
+            self.read_storage(to, request, &mut all).await?;
             all.iter_mut().try_for_each(|series| series.add(request, budget))?;
             let numbers = request.finish();
             Ok::<_, OtlpError>((to.store(request).await?, numbers))
@@ -167,15 +167,39 @@ impl DeltaTotals {
             Ok((mut rejected, numbers)) => (stored_totals(all, &numbers, &mut rejected), Ok(rejected)),
             // Some samples may be stored.
             Err(error @ OtlpError::Unavailable { .. }) => (vec![None; keys.len()], Err(error)),
+            Err(error) if to.splitting().is_some() => (vec![None; keys.len()], Err(error)),
             Err(error) => (Vec::new(), Err(error)),
         };
         locks.release(&totals).await;
         result
     }
 
+    /// Reads each series from the tenant that gets it.
+    async fn read_series(
+        &self,
+        to: &Destination<'_>,
+        lookup: SeriesLookup<'_>,
+    ) -> Result<StoredChunks, PushError> {
+        let Some(sender) = to.splitting() else { return self.storage.read(lookup).await };
+        let mut all = StoredChunks { series: vec![None; lookup.series.len()], is_complete: true };
+        let mut by_mark = BTreeMap::<_, Vec<_>>::new();
+        for (at, labels) in lookup.series.into_iter().enumerate() {
+            if let Some((mark, labels)) = sender.destination(labels) {
+                by_mark.entry(mark).or_default().push((at, labels));
+            }
+        }
+        for (mark, own) in by_mark {
+            let (positions, series): (Vec<_>, _) = own.into_iter().unzip();
+            let found = self.storage.read(SeriesLookup { mark: mark.as_deref(), series, ..lookup }).await?;
+            all.is_complete &= found.is_complete;
+            positions.into_iter().zip(found.series).for_each(|(at, chunks)| all.series[at] = chunks);
+        }
+        Ok(all)
+    }
+
     async fn read_storage(
         &self,
-        mark: Option<&str>,
+        to: &Destination<'_>,
         request: &Translated,
         all: &mut [Series<'_>],
     ) -> Result<(), OtlpError> {
@@ -190,7 +214,9 @@ impl DeltaTotals {
                 part.iter().map(|series| request.labels(series.deltas[0].sample)).collect(),
                 (from, now_ms + AHEAD_MAX_MS),
             );
-            let stored = self.storage.read(SeriesLookup { mark, series, times, has_chunks: true }).await?;
+            let stored = self
+                .read_series(to, SeriesLookup { mark: to.mark(), series, times, has_chunks: true })
+                .await?;
             let mut new = Vec::new();
             for (series, chunks) in part.iter_mut().zip(stored.series) {
                 let (first, is_complete) = (&series.deltas[0], stored.is_complete && series.is_exclusive);
@@ -209,7 +235,9 @@ impl DeltaTotals {
                 (from - SERIES_AGE_MAX_MS, from),
             );
             // Old data that cannot be read must not hold up new samples.
-            let earlier = self.storage.read(SeriesLookup { mark, series, times, has_chunks: false }).await;
+            let earlier = self
+                .read_series(to, SeriesLookup { mark: to.mark(), series, times, has_chunks: false })
+                .await;
             for (at, series) in new.into_iter().enumerate() {
                 series.history.is_certain =
                     earlier.as_ref().is_ok_and(|found| found.is_complete && found.series[at].is_none());

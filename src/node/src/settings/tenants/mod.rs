@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use koios_cluster_config::LimitFiles;
 use koios_config::Config;
-use koios_model::SystemClock;
+use koios_model::{METRIC_NAME, SystemClock};
 use koios_tenant::{BLOCK_LABEL, DEFAULT_TENANT, Tenancy, UsageTable, names};
 
 #[derive(Clone, Debug, clap::Args)]
@@ -29,6 +29,9 @@ pub struct TenantArgs {
         default_value = "Ask the operator to raise it in the file of --tenants.limits-file"
     )]
     tenant_limits_help: String,
+    /// Label in which a pushed series may name its tenant. The label is not stored.
+    #[arg(long = "receive.split-tenant-label-name", value_name = "LABEL")]
+    split_label: Option<String>,
     /// Most tenants from which this node takes samples.
     #[arg(long = "tenants.max", default_value = "10000", value_name = "N")]
     tenants_max: usize,
@@ -43,6 +46,12 @@ impl TenantArgs {
     /// # Errors
     /// The flag, the cause and the fix.
     pub fn read(&self, config: &Config, more_headers: &[String]) -> Result<Option<Arc<Tenancy>>, String> {
+        let split_label = self.split_label.clone().filter(|label| !label.is_empty());
+        if split_label.as_ref().is_some_and(|label| !self.tenants_enabled || label == METRIC_NAME) {
+            return Err(format!(
+                "--receive.split-tenant-label-name needs --tenants.enabled, and another label than {METRIC_NAME}"
+            ));
+        }
         if !self.tenants_enabled {
             return Ok(None);
         }
@@ -61,7 +70,7 @@ impl TenantArgs {
             default_tenant: self.default_tenant.clone(),
             headers: self.tenant_headers.iter().chain(more_headers).map(header).collect::<Result<_, _>>()?,
             limits: self.limit_files().table(&config.tenant_limits).map_err(|e| e.to_string())?.into(),
-            split_label: None,
+            split_label,
             usage: UsageTable::new(self.tenants_max).into(),
             clock: SystemClock::shared(),
         })))
