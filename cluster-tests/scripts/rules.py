@@ -78,11 +78,11 @@ def program(variable: str, default: str) -> str:
     return os.path.abspath(name) if os.sep in name else name
 
 
-def start_nodes(stack: contextlib.ExitStack, config: Path, count: int) -> list[Server]:
+def start_nodes(stack: contextlib.ExitStack, config: Path, count: int, *more: str) -> list[Server]:
     seed = free_address()
     nodes = []
     for n in range(count):
-        flags = [f"--node.name=n{n}", f"--grpc.listen-address={free_address()}"]
+        flags = [f"--node.name=n{n}", f"--grpc.listen-address={free_address()}", *more]
         flags += [f"--cluster.listen-address={free_address() if n else seed}", *([f"--join={seed}"] if n else [])]
         nodes.append(Server(stack, config, [program("KOIOS", "target/release/koios"), *flags]))
     return nodes
