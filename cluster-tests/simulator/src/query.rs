@@ -242,7 +242,7 @@ impl Process {
             let labels = &self.common.labels[s];
             let mut merged = MergedSeries::new(labels.clone());
             for part in found.iter().filter(|p| p.labels == *labels) {
-                merged.add(part.slot, part.chunks.clone());
+                merged.replicas.add(part.slot.into(), part.chunks.clone());
             }
             merged.sort_chunks();
             let mut out = SampleColumns::default();
