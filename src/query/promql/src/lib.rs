@@ -20,7 +20,7 @@ pub mod promqltest;
 pub mod syntax;
 
 pub use api::*;
-pub use engine::{bare_notes, summarizes_steps};
+pub use engine::{Partitioning, QueryInputs, bare_notes, summarizes_steps};
 pub use parse_cost::is_quick_to_parse;
 pub use plan::{QueryPlan, StepWindows};
 pub use syntax::ast::Expr;

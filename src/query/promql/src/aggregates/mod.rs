@@ -27,7 +27,7 @@ pub(crate) use topk::value_order;
 
 impl AggregateNode {
     /// Whether a label tells the groups apart.
-    fn groups_by(&self, name: &str) -> bool {
+    pub(crate) fn groups_by(&self, name: &str) -> bool {
         let is_named = self.grouping.iter().any(|label| label == name);
         if self.without { name != METRIC_NAME && !is_named } else { is_named }
     }
@@ -107,15 +107,11 @@ impl Ctx<'_> {
 
     fn fold_rows(&self, a: &AggregateNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         let mut charge = self.budget.charge();
-        let groups = match self.precomputed(&a.expr).filter(|given| given.partial) {
-            Some(given) => self.merge_partial_rows(a, given, tl, &mut charge)?,
-            None => self.fold_groups(a, tl, &mut charge)?,
-        };
-        for (labels, drop_name, (_, fold)) in groups.list {
+        for (labels, drop_name, (series, fold)) in self.fold_groups(a, tl, &mut charge)?.list {
             self.count_work(labels.heap_bytes() + tl.n)?;
             let col = fold.finish(&self.notes, a.expr.span);
             if !col.is_empty() {
-                sink(Row::new(labels, drop_name, col))?;
+                sink(Row { labels, drop_name, col, series })?;
             }
         }
         Ok(())
@@ -123,6 +119,9 @@ impl Ctx<'_> {
 
     /// Adds all rows to the accumulators of their groups, which are returned in the order of their first series.
     fn fold_groups(&self, a: &AggregateNode, tl: &Timeline, charge: &mut MemoryCharge) -> Res<FoldedGroups> {
+        if let Some(given) = self.precomputed(&a.expr).filter(|given| given.partial) {
+            return self.merge_partial_rows(a, given, tl, charge);
+        }
         let mut groups = FoldedGroups::new();
         let (sorts, mut held) = (!a.expr.invariant && a.sorts_rows(), Vec::new());
         let is_subquery = |n: &PlanNode| matches!(n.as_matrix(), Some(MatrixArg::Subquery(_)));

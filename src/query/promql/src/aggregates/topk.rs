@@ -155,6 +155,9 @@ impl Ctx<'_> {
         let mut rows: Vec<(u32, Candidate)> = Vec::new();
         let (is_top, series_order) = (a.op == AggOp::Topk, self.order_of(&a.expr));
         let mut charge = self.budget.charge();
+        // Groups are in the order of their first rows. So a partition sends these too, even without values.
+        let is_partial = self.partition_part.is_some_and(|part| std::ptr::eq(part, &a.expr));
+        let mut order = Vec::new();
         self.rows(&a.expr, tl, &mut |row| {
             self.count_row_work(&row)?;
             self.count_work(RANK_WORK * tl.n)?;
@@ -164,6 +167,9 @@ impl Ctx<'_> {
             let ranking = Ranking { is_top, series: row.series.and(series_order) };
             let n = ranking.series.and(row.series).unwrap_or(rows.len() as u32);
             let g = groups.find_group(&row, a, || TopkGroup::new(ranking, &self.budget));
+            if is_partial && tl.n == 1 && g == order.len() {
+                order.push(n);
+            }
             if groups.list[g].2.add(n, row.col, counts)? {
                 charge.add_bytes(row.labels.heap_bytes() as u64)?;
                 rows.push((n, (row.labels, row.drop_name, row.series)));
@@ -171,8 +177,7 @@ impl Ctx<'_> {
             Ok(())
         })?;
         // Most rows are among the best only at a few steps.
-        let mut picked: HashMap<u32, Vec<(u32, f64)>> = HashMap::new();
-        let mut order = Vec::new();
+        let mut picked: HashMap<u32, Vec<(u32, f64)>> = order.iter().map(|n| (*n, Vec::new())).collect();
         for (_, _, group) in &mut groups.list {
             for (step, k) in counts.iter().enumerate() {
                 self.count_work(RANK_WORK * (1 + group.few.len() + 2 * k))?;

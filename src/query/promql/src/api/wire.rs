@@ -56,7 +56,8 @@ impl WireWriter {
         self.bytes(&[]);
     }
 
-    pub(crate) fn histogram(&mut self, h: &FloatHistogram) {
+    /// A histogram with its hint.
+    pub fn histogram(&mut self, h: &FloatHistogram) {
         self.number(h.reset_hint as u64);
         self.number(u64::from(h.schema as u32));
         self.floats(&[h.zero_threshold, h.zero_count, h.count, h.sum]);

@@ -17,7 +17,7 @@ pub(crate) fn go_labels(labels: &Labels) -> String {
 
 /// Whether elements are matched by a label.
 #[inline]
-pub(super) fn is_matched(name: &str, m: &VectorMatching) -> bool {
+pub(crate) fn is_matched(name: &str, m: &VectorMatching) -> bool {
     let is_named = m.labels.iter().any(|label| label == name);
     if m.on { is_named } else { name != METRIC_NAME && !is_named }
 }

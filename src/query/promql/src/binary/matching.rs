@@ -54,6 +54,8 @@ struct MatchOutput {
     index: HashMap<Labels, usize>,
     /// Match group of each result row, to distinguish the two errors about duplicates.
     makers: Vec<usize>,
+    /// `Row::series` of the present row of the "many" side.
+    series: Option<u32>,
 }
 
 impl Ctx<'_> {
@@ -121,6 +123,8 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
             // The error about duplicates names the first rows.
             one = OneSide::new(ctx, m, ctx.in_order(one_node, one.rows, |row| row.series)?)?;
         }
+        // Another partition may have elements on the "many" side at any step.
+        let is_active = fill_many.is_some() || fill_one.is_some() || ctx.partition_part.is_some();
         let tracks = fill_many.is_some() || m.card == MatchCardinality::OneToOne;
         Ok(Self {
             ctx,
@@ -132,7 +136,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
             fill_one,
             is_streamed: false,
             many_count: 0,
-            active: vec![fill_many.is_some() || fill_one.is_some(); if one.has_overlap { tl.n } else { 0 }],
+            active: vec![is_active; if one.has_overlap { tl.n } else { 0 }],
             matched: tracks.then(|| vec![false; one.groups.len() * tl.n]),
             one,
             out: MatchOutput::new(ctx),
@@ -152,6 +156,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         self.ctx.count_work(STEP_WORK * (self.steps + row.labels.heap_bytes()))?;
         let is_first = *self.one.groups[g].first_many.get_or_insert(self.many_count) == self.many_count;
         self.many_count += 1;
+        self.out.series = row.series;
         if let Some(matched) = &mut self.matched {
             matched.resize(self.one.groups.len() * self.steps, false);
         }
@@ -164,7 +169,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         if !self.is_streamed {
             return Ok(());
         }
-        self.out.pass_on(self.ctx, &mut |result| sink(Row { series: row.series, ..result }))
+        self.out.pass_on(self.ctx, sink)
     }
 
     /// Adds the results of `fill` for the "many" side, reports the first error, and passes on the results that are left.
@@ -255,7 +260,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         }
         let labels = self.result_labels(&row.labels, &other.labels);
         if self.is_streamed {
-            return sink(Row::new(labels, false, row.col));
+            return sink(Row { labels, drop_name: false, ..row });
         }
         let target = self.out.row(labels, false, 0, g)?;
         if self.out.rows[target].col.len() < self.steps {
@@ -333,7 +338,13 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
 
 impl MatchOutput {
     fn new(ctx: &Ctx<'_>) -> Self {
-        Self { charge: ctx.budget.charge(), rows: Vec::new(), index: HashMap::new(), makers: Vec::new() }
+        Self {
+            charge: ctx.budget.charge(),
+            rows: Vec::new(),
+            index: HashMap::new(),
+            makers: Vec::new(),
+            series: None,
+        }
     }
 
     /// Passes on all results so far, and forgets them.
@@ -353,7 +364,7 @@ impl MatchOutput {
                 self.charge.add(steps as u64)?;
                 self.charge.add_bytes(labels.heap_bytes() as u64)?;
                 self.makers.push(group);
-                self.rows.push(Row::new(labels, drop_name, Column::absent(steps)));
+                self.rows.push(Row { labels, drop_name, col: Column::absent(steps), series: self.series });
                 *v.insert(self.rows.len() - 1)
             }
         })

@@ -12,7 +12,7 @@ use crate::engine::{CellRef, CellValue, Column, Ctx, Res, Row, RowSink, Timeline
 use crate::plan::{BinaryNode, PlanNode};
 use crate::syntax::ast::{BinaryOp, Span, ValueType};
 
-pub(crate) use labels::go_labels;
+pub(crate) use labels::{go_labels, is_matched};
 pub(crate) use operators::scalar_op;
 
 /// Work units for an operator on two elements.

@@ -202,13 +202,13 @@ impl Annotations {
             .or_insert(f);
     }
 
-    /// Returns warnings and infos, sorted.
-    pub fn finish(self) -> (Vec<String>, Vec<String>) {
-        let mut infos = self.infos.into_inner();
-        for ((metric, location), f) in self.forced.into_inner() {
+    /// Takes the warnings and infos, sorted.
+    pub fn finish(&self) -> (Vec<String>, Vec<String>) {
+        let mut infos = self.infos.take();
+        for ((metric, location), f) in self.forced.take() {
             infos.insert(forced_text(&metric, &location, &f));
         }
-        (self.warnings.into_inner().into_iter().collect(), infos.into_iter().collect())
+        (self.warnings.take().into_iter().collect(), infos.into_iter().collect())
     }
 }
 

@@ -295,8 +295,8 @@ pub(crate) struct Row {
     /// Whether the metric name and its metadata labels must be removed at the end.
     pub drop_name: bool,
     pub col: Column,
-    /// The number of the series that a selector made the row from, in the order of its input. It holds as long as only
-    /// operators that make one row from one series follow.
+    /// The number of the series that a selector made the row from, in the order of its input. A row that is made from
+    /// several has that of the first: see `PlanNode::leading_nodes`.
     pub series: Option<u32>,
 }
 

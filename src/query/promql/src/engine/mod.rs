@@ -11,6 +11,7 @@ mod column;
 mod interpolate;
 mod label_index;
 mod parallel;
+mod partitions;
 mod pushdown;
 mod result;
 mod rows;
@@ -39,7 +40,8 @@ pub(crate) use cancellation::sorted;
 pub(crate) use column::{CellRef, CellValue, Column, Row};
 pub(crate) use interpolate::{interpolate, interpolate_hist};
 pub(crate) use label_index::LabelIndex;
-pub(crate) use pushdown::{PrecomputedRows, evaluate_part, pushdown_parts, to_precomputed};
+pub use partitions::{Partitioning, QueryInputs};
+pub(crate) use pushdown::{PrecomputedRows, evaluate_part, pushdown_parts};
 pub(crate) use rows::{METADATA_LABELS, drop_metadata, same_labelset};
 pub(crate) use scalar::{go_max, go_min};
 pub(crate) use sorted_input::SeriesOrder;
@@ -70,6 +72,8 @@ pub(crate) struct Ctx<'a> {
     pub shared: Option<Arc<SharedEvaluation>>,
     /// Rows of parts that were evaluated by pushdown.
     pub given: Vec<PrecomputedRows>,
+    /// The part that is evaluated, if the inputs are only one partition of all series.
+    pub partition_part: Option<&'a PlanNode>,
 }
 
 /// Collected rows with their memory reservation.
@@ -128,6 +132,7 @@ impl<'a> Ctx<'a> {
             reads_all_labels: false,
             shared: None,
             given: Vec::new(),
+            partition_part: None,
         }
     }
 

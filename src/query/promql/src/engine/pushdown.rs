@@ -32,13 +32,15 @@ pub(crate) struct PrecomputedRows {
     pub is_reduced: bool,
     /// Each with its encoded sums, if it is a partial result.
     pub rows: Vec<(Row, Vec<u8>)>,
+    /// `PushdownRow::key` of each.
+    pub keys: Vec<Labels>,
     /// Annotations and statistics, without rows.
     effects: Vec<PushdownRows>,
 }
 
 /// What uses the result of a node.
 #[derive(Clone, Copy)]
-enum Consumer<'p> {
+pub(super) enum Consumer<'p> {
     /// Something that needs more than its rows.
     Function,
     /// Something that needs its rows in their order.
@@ -47,6 +49,12 @@ enum Consumer<'p> {
     Lookup,
     /// An aggregation that can be computed from partial results.
     Partial(&'p AggregateNode),
+}
+
+impl Consumer<'_> {
+    pub(super) fn of_operand(b: &BinaryNode, operand: &PlanNode) -> Self {
+        if looked_up(b).is_some_and(|node| std::ptr::eq(node, operand)) { Self::Lookup } else { Self::Rows }
+    }
 }
 
 /// A part of a plan that can be pushed down.
@@ -103,10 +111,7 @@ impl Ctx<'_> {
                 self.find_spots(e, if is_in_function { consumer } else { Consumer::Rows }, spots);
             }
             PlanNodeKind::Binary(b) => {
-                for e in [&b.lhs, &b.rhs] {
-                    let is_looked_up = looked_up(b).is_some_and(|operand| std::ptr::eq(operand, e));
-                    self.find_spots(e, if is_looked_up { Consumer::Lookup } else { Consumer::Rows }, spots);
-                }
+                node.children().for_each(|e| self.find_spots(e, Consumer::of_operand(b, e), spots));
             }
             PlanNodeKind::Aggregate(a) if self.has_unordered_join(node, a) => {
                 a.expr.unwrap_parens().children().for_each(|e| self.find_spots(e, Consumer::Lookup, spots));
@@ -123,7 +128,7 @@ impl Ctx<'_> {
     }
 
     /// Whether the argument of an aggregation is a join that needs neither the order nor all labels of its operands.
-    fn has_unordered_join(&self, node: &PlanNode, a: &AggregateNode) -> bool {
+    pub(super) fn has_unordered_join(&self, node: &PlanNode, a: &AggregateNode) -> bool {
         let PlanNodeKind::Binary(b) = &a.expr.unwrap_parens().kind else { return false };
         // The result of a range query is sorted by labels.
         let hides_order = a.grouping.is_empty() || (self.is_range() && is_operand_of(&self.plan.root, node));
@@ -176,7 +181,7 @@ fn looked_up(b: &BinaryNode) -> Option<&PlanNode> {
 }
 
 /// Whether an aggregation can be computed from partial results.
-fn is_divisible(a: &AggregateNode) -> bool {
+pub(super) fn is_divisible(a: &AggregateNode) -> bool {
     match a.op {
         AggOp::Count | AggOp::Group | AggOp::Min | AggOp::Max | AggOp::Sum | AggOp::Avg => true,
         _ => is_ranking(a) && !a.param.as_ref().is_some_and(selects),
@@ -202,45 +207,47 @@ pub(crate) fn evaluate_part(
     let mut sets: SeriesSets = (0..plan.selects.len()).map(|_| Box::<MemorySet>::default() as _).collect();
     sets[what.input] = set;
     let reads_all_labels = matches!(spot.consumer, Consumer::Rows);
-    Ctx { reads_all_labels, ..Ctx::for_sets(plan, sets, control)? }.part_rows(&spot)
+    let ctx = Ctx { reads_all_labels, ..Ctx::for_sets(plan, sets, control)? };
+    let input = &ctx.inputs[what.input];
+    let mut reader = input.set.reader(None);
+    ctx.part_rows(spot.node, spot.consumer, &ctx.timeline(), &mut |row| {
+        // The operators of a part remove no other labels than the name and those that go with it.
+        if reads_all_labels && row.labels.get(METRIC_NAME).is_some() {
+            return Ok(row.labels.clone());
+        }
+        reader.labels(input.position(row.series.expect("BUG: a row of a part without its series") as usize))
+    })
 }
 
 impl Ctx<'_> {
-    fn part_rows(self, spot: &PushdownCandidate<'_>) -> Res<Option<PushdownRows>> {
-        let rows = self.rows_with_keys(spot)?;
-        let (samples_read, samples_queryable) = (self.samples_read.get(), self.samples_queryable.get());
-        let (warnings, infos) = self.notes.finish();
-        Ok(rows.map(|rows| PushdownRows { rows, warnings, infos, samples_read, samples_queryable }))
-    }
-
-    /// The rows of a part. `None` when the part cannot be pushed down for these series.
-    fn rows_with_keys(&self, spot: &PushdownCandidate<'_>) -> Res<Option<Vec<PushdownRow>>> {
-        let (tl, input) = (self.timeline(), &self.inputs[spot.what.input]);
-        let (mut rows, mut charge, mut reader) = (Vec::new(), self.budget.charge(), input.set.reader(None));
+    /// The rows of a part, with the annotations and statistics since the last one. `None` when the part cannot be pushed
+    /// down for these series. `key_of` returns the labels of the first series behind a row.
+    pub(super) fn part_rows(
+        &self,
+        node: &PlanNode,
+        consumer: Consumer<'_>,
+        tl: &Timeline,
+        key_of: &mut dyn FnMut(&Row) -> Res<Labels>,
+    ) -> Res<Option<PushdownRows>> {
+        let (mut rows, mut charge) = (Vec::new(), self.budget.charge());
         let mut send = |row: Row, encoded: Vec<u8>| {
-            let key = match spot.consumer {
-                Consumer::Lookup => row.labels.clone(),
-                // The operators of a part remove no other labels than the name and those that go with it.
-                Consumer::Rows if row.labels.get(METRIC_NAME).is_some() => row.labels.clone(),
-                _ => {
-                    let number = row.series.expect("BUG: a row of a part without its series");
-                    reader.labels(input.position(number as usize))?
-                }
-            };
+            let key = if matches!(consumer, Consumer::Lookup) { row.labels.clone() } else { key_of(&row)? };
             charge.add(row.col.sample_count())?;
             charge.add_bytes((key.heap_bytes() + row.labels.heap_bytes() + encoded.len()) as u64)?;
             rows.push(pushed(key, row, encoded));
             Ok(())
         };
         let mut is_divisible = true;
-        match spot.consumer {
+        match consumer {
             Consumer::Partial(a) if is_ranking(a) => {
-                self.aggregate_rows(a, &tl, &mut |row| send(row, Vec::new()))?
+                self.aggregate_rows(a, tl, &mut |row| send(row, Vec::new()))?
             }
-            Consumer::Partial(a) => is_divisible = self.partial_rows(a, &tl, &mut send)?,
-            _ => self.raw_rows(spot.node, &tl, &mut |row| send(row, Vec::new()))?,
+            Consumer::Partial(a) => is_divisible = self.partial_rows(a, tl, &mut send)?,
+            _ => self.raw_rows(node, tl, &mut |row| send(row, Vec::new()))?,
         }
-        Ok(is_divisible.then_some(rows))
+        let (samples_read, samples_queryable) = (self.samples_read.take(), self.samples_queryable.take());
+        let (warnings, infos) = self.notes.finish();
+        Ok(is_divisible.then_some(PushdownRows { rows, warnings, infos, samples_read, samples_queryable }))
     }
 }
 
@@ -275,24 +282,35 @@ fn received(row: PushdownRow, steps: usize, is_partial: bool) -> Option<(Row, Ve
     Some((Row::new(row.labels, row.drop_name, col), if is_partial { row.encoded } else { Vec::new() }))
 }
 
-/// Merges the rows of all nodes in the order of their series.
-pub(crate) fn to_precomputed(
+/// The rows that all nodes have sent for a part.
+pub(super) fn to_precomputed(
     plan: &QueryPlan,
     what: &PushdownPart,
-    mut parts: Vec<PushdownRows>,
+    parts: Vec<PushdownRows>,
 ) -> Res<PrecomputedRows> {
     let spot =
         find(plan, what).ok_or_else(|| EvalError::exec("rows for a part that the plan does not have"))?;
     let p = &plan.params;
-    let steps = Timeline::new(p.start_ms, p.end_ms, p.step_ms).n;
+    merge_parts(spot.node, spot.consumer, Timeline::new(p.start_ms, p.end_ms, p.step_ms).n, parts)
+}
+
+/// Merges the rows of a part in the order of their series.
+pub(super) fn merge_parts(
+    node: &PlanNode,
+    consumer: Consumer<'_>,
+    steps: usize,
+    mut parts: Vec<PushdownRows>,
+) -> Res<PrecomputedRows> {
+    let partial = matches!(consumer, Consumer::Partial(_));
     let mut all: Vec<PushdownRow> =
         parts.iter_mut().flat_map(|part| std::mem::take(&mut part.rows)).collect();
-    let is_reduced = matches!(spot.consumer, Consumer::Lookup);
+    let is_reduced = matches!(consumer, Consumer::Lookup);
     if !is_reduced {
         all.sort_by(|a, b| a.key.cmp(&b.key));
     }
-    let rows: Option<Vec<_>> = all.into_iter().map(|row| received(row, steps, what.partial)).collect();
+    let keys = all.iter().map(|row| row.key.clone()).collect();
+    let rows: Option<Vec<_>> = all.into_iter().map(|row| received(row, steps, partial)).collect();
     let rows = rows.ok_or_else(|| EvalError::unreadable("the rows of a node are malformed"))?;
-    let node = std::ptr::from_ref(spot.node).addr();
-    Ok(PrecomputedRows { node, partial: what.partial, is_reduced, rows, effects: parts })
+    let node = std::ptr::from_ref(node).addr();
+    Ok(PrecomputedRows { node, partial, is_reduced, rows, keys, effects: parts })
 }

@@ -58,7 +58,9 @@ impl<'c> Ctx<'c> {
         let input = node
             .series_select()
             .filter(|select| select.labels.is_some())
-            .map(|select| &self.inputs[select.input]);
+            .map(|select| &self.inputs[select.input])
+            // Otherwise the rows were pushed down.
+            .filter(|input| !input.set.is_empty());
         let mut source = input.map(|input| (input, input.set.reader(None)));
         move |row| {
             if let (Some((input, reader)), Some(number)) = (&mut source, row.series) {

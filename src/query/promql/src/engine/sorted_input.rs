@@ -59,15 +59,14 @@ impl SeriesOrder<'_> {
 }
 
 impl Ctx<'_> {
-    /// The order of the rows of `node`, if they may come in another one. Rows without `Row::series` were pushed down,
-    /// and are in order.
+    /// The order of the rows of `node`, if they may come in another one. Rows that were pushed down are in order.
     pub fn order_of(&self, node: &PlanNode) -> Option<SeriesOrder<'_>> {
         let input = node
             .series_select()
             .map(|select| select.input)
             .filter(|at| self.plan.selects[*at].is_unordered)?;
         let SortedSeriesSet { set, order } = &self.inputs[input];
-        order.is_none().then_some(SeriesOrder(&**set))
+        (order.is_none() && !set.is_empty()).then_some(SeriesOrder(&**set))
     }
 
     /// Puts things that stand for rows of `node` in the order of these rows. `series` returns their `Row::series`.

@@ -269,7 +269,10 @@ impl Ctx<'_> {
             self.count_row_work(&row)?;
             let _charge = self.budget.reserve(row.col.sample_count())?;
             let samples = SeriesSamples::from_row(self, &row, &inner)?;
-            f(&RangeSeries { labels: &row.labels, drop_name: row.drop_name, samples, number: None }, &frame)
+            f(
+                &RangeSeries { labels: &row.labels, drop_name: row.drop_name, samples, number: row.series },
+                &frame,
+            )
         })
     }
 

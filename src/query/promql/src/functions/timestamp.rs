@@ -23,7 +23,7 @@ impl Ctx<'_> {
         let mut rows = Vec::new();
         let unique = self.stays_unique(arg);
         let frame = self.lookback_windows(select);
-        self.each_series(select, |_, labels, columns| {
+        self.each_series(select, |number, labels, columns| {
             let mut col = Column::absent(tl.n);
             self.each_instant(&frame, tl, columns, |i, at| {
                 let t = if start { columns.start(at) } else { columns.times[at] };
@@ -32,7 +32,7 @@ impl Ctx<'_> {
             if col.is_empty() {
                 return Ok(());
             }
-            let row = self.unnamed(Row::new(labels, false, col));
+            let row = self.unnamed(Row { labels, drop_name: false, col, series: Some(number) });
             if unique {
                 return sink(row);
             }

@@ -7,6 +7,7 @@ mod build;
 mod division;
 mod duration;
 mod grouped_join;
+mod locality;
 mod node;
 mod series_order;
 
@@ -116,20 +117,17 @@ impl QueryPlan {
         control: &QueryControl,
         helpers: Arc<dyn HelperThreads>,
     ) -> Result<QueryOutput, EvalError> {
-        self.with_stack(|| {
-            let given = pushed.into_iter().map(|(what, rows)| engine::to_precomputed(self, &what, rows));
-            let given: Vec<_> = given.collect::<Result<_, _>>()?;
-            let is_reduced = given.iter().any(|rows| rows.is_reduced);
-            let ctx = Ctx { given, ..Ctx::for_sets(self, inputs, control)? };
-            match ctx.with_helpers(self.clone(), helpers).output() {
-                Err(EvalError::Execution(text)) if is_reduced => Err(EvalError::Source(text)),
-                output => output,
-            }
-        })
+        self.evaluate_partitions(
+            engine::QueryInputs { series: inputs, pushed },
+            &[],
+            Vec::new(),
+            control,
+            helpers,
+        )
     }
 
     /// Runs work that recurses over the plan.
-    fn with_stack<T: Send>(
+    pub(crate) fn with_stack<T: Send>(
         &self,
         work: impl FnOnce() -> Result<T, EvalError> + Send,
     ) -> Result<T, EvalError> {

@@ -4,6 +4,8 @@
 //! The queries are those of the conformance scripts and some others, over two hours of generated data. Queries that
 //! use the range itself (`start()`, `end()`, `step()`, `range()`) are left out, because their results differ.
 
+mod partitions;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
