@@ -29,7 +29,7 @@ pub fn write_block_at(
     range: (i64, i64),
     series: impl IntoIterator<Item = (Labels, SampleColumns)>,
 ) {
-    write(dir, range, ("test", &[("replica", "0")]), series);
+    write_block_of(dir, range, ("test", &[("replica", "0")]), series);
 }
 
 /// As `write_block`, but the producer is a Prometheus with these external labels.
@@ -38,10 +38,11 @@ pub fn write_foreign_block(
     external: &[(&str, &str)],
     series: impl IntoIterator<Item = (Labels, SampleColumns)>,
 ) {
-    write(dir, FIRST_RANGE, ("sidecar", external), series);
+    write_block_of(dir, FIRST_RANGE, ("sidecar", external), series);
 }
 
-fn write(
+/// Writes a block with this source and these external labels. Its id depends on its start alone.
+pub fn write_block_of(
     dir: &Path,
     (start, end): (i64, i64),
     (source, external): (&str, &[(&str, &str)]),

@@ -16,6 +16,11 @@ pub mod peer {
     include!("gen/koios.peer.v1.rs");
 }
 
+/// Cluster to cluster.
+pub mod site {
+    include!("gen/koios.site.v1.rs");
+}
+
 /// Remote write 1.0, and remote read.
 pub mod prometheus {
     include!("gen/prometheus.rs");

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use prost::Message;
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "koios/peer.proto",
+    "koios/site.proto",
     "prometheus/remote.proto",
     "prometheus/read.proto",
     "prometheus/write_v2.proto",

@@ -219,6 +219,9 @@ pub struct EvaluateRequest {
     pub keep_replicas: bool,
     #[prost(message, optional, tag = "24")]
     pub shard: ::core::option::Option<SeriesShard>,
+    /// For another cluster: which series it wants, and how it shows them (`site_share.rs`).
+    #[prost(bytes = "vec", tag = "25")]
+    pub share: ::prost::alloc::vec::Vec<u8>,
 }
 /// The series whose hash, by or without the labels, is `index` modulo `count`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

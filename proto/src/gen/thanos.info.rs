@@ -21,6 +21,9 @@ pub struct InfoResponse {
     pub query: ::core::option::Option<QueryApiInfo>,
     #[prost(message, optional, tag = "9")]
     pub status: ::core::option::Option<StatusInfo>,
+    /// Only between Koios clusters: `SiteInfo` as JSON.
+    #[prost(bytes = "vec", tag = "1000")]
+    pub koios_site: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoreInfo {

@@ -311,7 +311,12 @@ impl RunningNode {
                 facts: Arc::new(ClusterResourceSource(state.api_resources())),
                 sidecar: components.queries.endpoints.local_sidecar(),
             },
-            querier: state.querier.clone(),
+            frontend: state.frontend.clone(),
+            site: koios_status::sites::describe(
+                state.querier.clone(),
+                state.clock.clone(),
+                state.pages.external_url.clone(),
+            ),
             writes: koios_http::router_writes::RouterWrites::new(state),
             shares: state.shares.clone(),
             otlp: koios_otlp::MetricsService(state.otlp.clone()),

@@ -14,7 +14,6 @@ use koios_model::{Exemplar, Labels, Matcher, ReplicaSlot};
 use koios_peer_calls::{CallError, PeerCalls, PeerClients, WithData};
 use koios_query::request::fragment::{FragmentShard, SeriesForm};
 use koios_query::request::missing_range::Remedy;
-use koios_query::request::query_options::ADDRESS_LABEL;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
 use koios_remote_write_queue::messages::{LogReply, LogRequest};
 use koios_remote_write_queue::queue::{NoReply, SelectError, StoredSelect, StoredSeries};
@@ -150,12 +149,7 @@ impl Cluster for NodeCluster {
             shard: FragmentShard { index: select.shard, count: select.shards },
             series_max: select.series_max,
             bytes_max: SELECT_BYTES_MAX,
-            // No endpoint has this address.
-            outside: EndpointOptions {
-                stores: [vec![Matcher::equal(ADDRESS_LABEL, "")]].into(),
-                via: Vec::new(),
-                skips_remote_read: true,
-            },
+            outside: EndpointOptions { skips_all: true, ..EndpointOptions::default() },
             ..SelectParams::default()
         };
         let view = self.querier.view();

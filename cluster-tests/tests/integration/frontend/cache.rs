@@ -115,7 +115,12 @@ async fn data_of_other_producers_is_cached_for_one_range_or_not_at_all() {
     assert_eq!(Panel(panel.0, panel.1 + MINUTE, panel.2, MINUTE).evaluated(&store).await, 60);
 
     let endpoint = format!("--endpoint=127.0.0.1:{}", store.spec.ports[1]);
-    let outer = started(&spec("o", dir.path(), "").arg("--cluster.name=outer").arg(endpoint)).await;
+    let outer = started(
+        &spec("o", dir.path(), "koios: {query: {push_down: false}}")
+            .arg("--cluster.name=outer")
+            .arg(endpoint),
+    )
+    .await;
     let api = outer.api();
     until("the endpoint answers", TIMEOUT, || api.number("m", panel.2 as f64 / 1000.0)).await;
     assert_eq!([panel.evaluated(&outer).await, panel.evaluated(&outer).await], [61, 61]);

@@ -5,6 +5,8 @@ mod cache_tiers;
 mod limits_and_logs;
 mod random_changes;
 mod running;
+mod sites;
+mod sites_spread;
 
 use std::path::Path;
 use std::time::Duration;

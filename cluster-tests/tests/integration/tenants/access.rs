@@ -86,7 +86,7 @@ async fn check_grpc_methods(node: &Node, all: &pb::SeriesRequest) {
                 !body.contains("violet") && body.contains("ochre") != message.is_empty(),
                 "{method}: {status} {body}"
             );
-            let is_served = ["Store/", "Query/", "Info/", "MetricsService/"]
+            let is_served = ["Store/", "Query/", "Info/", "Site/", "MetricsService/"]
                 .iter()
                 .any(|service| method.contains(service));
             assert_eq!(!["7", "16"].contains(&&*status), is_served, "{method}: {status}");

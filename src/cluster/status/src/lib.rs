@@ -19,6 +19,7 @@ pub mod safe_to_stop;
 pub mod sample_accounts;
 pub mod second_copies;
 pub mod self_check;
+pub mod sites;
 mod storage_check;
 #[cfg(test)]
 mod testing;

@@ -7,7 +7,6 @@ use std::time::Duration;
 use koios_config::RelabelRule;
 use koios_model::{Labels, MatchType, Matcher};
 use koios_query::request::fragment::SeriesForm;
-use koios_query::request::query_options::ADDRESS_LABEL;
 use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
 use koios_remote_api::PushError;
 use koios_remote_api::read::series_reader::{SeriesLookup, SeriesReader, StoredChunks};
@@ -73,12 +72,7 @@ impl SeriesReader for ClusterSeries {
             matchers,
             bytes_max: SELECT_BYTES_MAX,
             timeout: TIMEOUT,
-            // No endpoint has this address.
-            outside: EndpointOptions {
-                stores: [vec![Matcher::equal(ADDRESS_LABEL, "")]].into(),
-                via: Vec::new(),
-                skips_remote_read: true,
-            },
+            outside: EndpointOptions { skips_all: true, ..EndpointOptions::default() },
             ..SelectParams::default()
         };
         let (view, form) =

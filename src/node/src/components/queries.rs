@@ -20,8 +20,8 @@ use koios_scheduler::Work;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_sidecar::{Sidecar, SidecarSetup};
 use koios_status::self_check;
-use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
+use koios_store::endpoints::{EndpointSet, NO_CLUSTER};
 use koios_store::storeapi::PeerAccess;
 
 use super::runtime::NodeRuntime;
@@ -51,8 +51,10 @@ impl QueryComponents {
     pub fn open(settings: &Settings, runtime: Arc<NodeRuntime>, connector: Arc<dyn PeerConnector>) -> Self {
         let (ring, files) = (settings.ring.clone(), settings.args.store_sd_files.clone());
         let cluster =
-            Arc::new(move || ring.membership().cluster().map_or("none".to_owned(), |id| id.to_string()));
+            Arc::new(move || ring.membership().cluster().map_or(NO_CLUSTER.to_owned(), |id| id.to_string()));
         let endpoints = EndpointSet::new(cluster, settings.endpoints.clone(), files, runtime.clock.clone())
+            // With an object store the rules select blocks, and may need their ids.
+            .with_selector(settings.own_bucket.then(|| settings.selector.clone()))
             .with_default_tls(crate::settings::storage::endpoint_tls(&settings.args));
         let (ring, now) = (settings.ring.clone(), runtime.clock.clone());
         endpoints.set_peer_access(PeerAccess {

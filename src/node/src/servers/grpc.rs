@@ -13,17 +13,17 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use koios_actors::actix_ext::NodeRuntime;
+use koios_frontend::{Frontend, SiteService};
 use koios_http::Readiness;
 use koios_peer_calls::cancelled_calls::accept_cancelled;
 use koios_peer_calls::{CoalescingStream, PeerService};
 use koios_proto::DESCRIPTORS;
 use koios_proto::peer::peer_server::PeerServer;
-use koios_query::Querier;
 use koios_query::thanos::thanos_query::QueryService;
 use koios_runtime::next_tick;
 use koios_store::storeapi::ApiSources;
 use koios_store::storeapi::api_resources::ApiResourceService;
-use koios_store::storeapi::info::InfoService;
+use koios_store::storeapi::info::{DescribeSite, InfoService};
 use koios_store::storeapi::server::StoreService;
 use koios_store::storeapi::snappy::SnappyService;
 use tokio::sync::mpsc;
@@ -69,7 +69,9 @@ pub struct GrpcServices {
     /// Data of the cluster for other clients, and of the sidecar of this node.
     pub sources: ApiSources,
     /// Evaluates queries of other clients.
-    pub querier: Arc<Querier>,
+    pub frontend: Arc<Frontend>,
+    /// Describes the cluster to other Koios clusters.
+    pub site: DescribeSite,
     /// Takes the samples of a router of Thanos Receive.
     pub writes: koios_http::router_writes::RouterWrites,
     /// The shares of tenants, which hold for HTTP and gRPC together.
@@ -116,13 +118,14 @@ pub fn start(
         .add_service(services.peer)
         .add_service(services.otlp)
         .add_service(SnappyService(StoreService::new(services.sources.clone()).into_server()))
-        .add_service(SnappyService(InfoService::new(services.sources).into_server()))
+        .add_service(SnappyService(InfoService::new(services.sources, services.site).into_server()))
         .add_service(SnappyService(resources.rules()))
         .add_service(SnappyService(resources.targets()))
         .add_service(SnappyService(resources.metadata()))
         .add_service(SnappyService(resources.exemplars()))
         .add_service(SnappyService(resources.status()))
-        .add_service(SnappyService(QueryService::new(services.querier).into_server()))
+        .add_service(SnappyService(QueryService::new(services.frontend.querier().clone()).into_server()))
+        .add_service(SiteService::server(services.frontend))
         .add_service(SnappyService(services.writes))
         .add_service(SnappyService(health))
         .add_service(SnappyService(reflection))

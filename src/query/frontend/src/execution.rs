@@ -127,6 +127,7 @@ impl<'a> Execution<'a> {
     /// Waits for a slot for this share of the query's work, and decides how many processors it gets.
     pub async fn admit(&mut self, share: f64) -> Result<(), QueryError> {
         let Frontend { querier, clock, settings, recent, .. } = self.frontend;
+        self.permit = None;
         let worth_estimate = HEAVY_WORK.min(settings.split_samples as f64);
         let work = if self.frontend.work_at_most(&self.setup.view, self.query) * share >= worth_estimate {
             self.estimate().await.work * share

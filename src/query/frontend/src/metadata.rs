@@ -5,7 +5,7 @@
 //! with one label, so that all three kinds are cached as series without points.
 
 use futures::future::BoxFuture;
-use koios_model::{Labels, Matcher, TextSet};
+use koios_model::{Labels, TextSet};
 use koios_promql::MatrixSeries;
 use koios_query::request::missing_range::join_ranges;
 use koios_query::{MetadataRequest, MissingRange, QueryError};
@@ -146,8 +146,14 @@ impl Frontend {
         let (from, until) = middle.range;
         let whole = async || {
             // Endpoints are asked whatever the selectors are.
-            let selectors: [&[Matcher]; 1] = [&[]];
-            let version = self.version(&self.querier.view(), middle, &selectors, PEER_TIMEOUT).await;
+            let (view, all) = (
+                self.querier.view(),
+                koios_query::SelectParams { mint: from, maxt: until, ..Default::default() },
+            );
+            if self.querier.coordinator().needs_endpoints(&view, &all) {
+                return None;
+            }
+            let version = self.version(&view, middle, &[], PEER_TIMEOUT).await;
             version.ok().filter(|version| version.head_from > until)
         };
         let version = whole().await?;

@@ -2,11 +2,13 @@
 //!
 //! The version of the data is read before and after the evaluation, and a step is stored only if both agree. An answer
 //! for which a source failed is not stored, even if it is complete: another replica may have other values.
+//!
+//! Sites send their versions with their rows. So cached steps are first taken on trial, and checked afterwards.
 
 use std::ops::Range;
 
-use koios_model::Matcher;
 use koios_promql::{EvalError, MatrixSeries, QueryOutput, QueryParams, QueryValue, summarizes_steps};
+use koios_query::coordinator::sites::sources::SiteSources;
 use koios_query::request::missing_range::join_ranges;
 use koios_query::{PreparedQuery, QueryError, QueryResponse, SourceCost};
 use xxhash_rust::xxh3::xxh3_64;
@@ -20,14 +22,17 @@ use crate::steps::{join, memory_bytes};
 use crate::version::{DataVersion, VersionRequest};
 
 /// More windows than this count as one from the first to the last.
-const WINDOWS_MAX: usize = 16;
+pub(crate) const WINDOWS_MAX: usize = 16;
 /// Larger results are joined on the compute pool, bytes.
 const SMALL_BYTES: u64 = 1 << 20;
+
+const NO_VERSION: &str = "a sidecar or another endpoint may have data for it, and has given no version";
 
 /// How a query is cached.
 struct CachePlan {
     request: VersionRequest,
     version: DataVersion,
+    sites: SiteSources,
     /// Steps by which parts overlap, so that subqueries are also evaluated between two parts.
     margin: usize,
     /// Hash of the text, on which the positions in annotations depend.
@@ -46,7 +51,7 @@ fn hull(ranges: impl Iterator<Item = (i64, i64)>) -> Option<(i64, i64)> {
 
 impl Execution<'_> {
     pub async fn answer_with_cache(&mut self, normalized: &str) -> Result<QueryResponse, QueryError> {
-        let plan = match self.cache_plan(normalized).await {
+        let mut plan = match self.cache_plan(normalized).await {
             Ok(plan) => plan,
             Err(why) => {
                 self.work.cache.bypassed = Some(why);
@@ -54,6 +59,20 @@ impl Execution<'_> {
                 return self.evaluate_whole().await;
             }
         };
+        if plan.version.lacks_sites {
+            self.setup.version_request = serde_json::to_vec(&plan.request).unwrap_or_default();
+        }
+        // After the first attempt all versions are known.
+        loop {
+            if let Some(response) = self.answer_with_plan(&mut plan).await? {
+                return Ok(response);
+            }
+            self.work.cache.cached_steps = 0;
+        }
+    }
+
+    /// `None` if the versions of sites have turned out not to allow what was done.
+    async fn answer_with_plan(&mut self, plan: &mut CachePlan) -> Result<Option<QueryResponse>, QueryError> {
         let (frontend, key, count) = (self.frontend, plan.request.key, self.steps.count());
         let wants_stats = self.running.caller.wants_stats;
         let question =
@@ -64,13 +83,13 @@ impl Execution<'_> {
             && let Some((response, _)) =
                 self.join_parts(Some(cached), Vec::new(), Annotations::default()).await?
         {
-            return Ok(response);
+            return Ok(self.confirm(plan, Some(cached)).await.then_some(response));
         }
         let cached = cached.filter(|cached| cached.count < count);
         let length = |steps: usize| steps as f64 * self.steps.step as f64 + plan.window_ms() as f64;
         let share = length(count - cached.as_ref().map_or(0, |cached| cached.count)) / length(count);
         self.admit(share).await?;
-        let (response, notes) = match self.answer_in_parts(&plan, cached.as_ref()).await? {
+        let (response, notes) = match self.answer_in_parts(plan, cached.as_ref()).await? {
             Some(joined) => joined,
             None => {
                 let (response, mut notes) = (self.evaluate_whole().await?, Annotations::default());
@@ -78,8 +97,40 @@ impl Execution<'_> {
                 (response, notes)
             }
         };
-        self.store(&plan, &response, notes, cached.map_or(0, |cached| cached.extent.unsaved_steps)).await;
-        Ok(response)
+        if !self.confirm(plan, cached.as_ref()).await {
+            return Ok(None);
+        }
+        self.store(plan, &response, notes, cached.map_or(0, |cached| cached.extent.unsaved_steps)).await;
+        Ok(Some(response))
+    }
+
+    /// Adds the versions of sites. Returns whether the parts and the cached steps of the answer could be joined.
+    async fn confirm(&self, plan: &mut CachePlan, cached: Option<&CachedSteps>) -> bool {
+        if !plan.version.lacks_sites {
+            return true;
+        }
+        self.add_sites(&mut plan.version, &plan.sites).await;
+        let Some(taken) = cached.filter(|_| self.work.cache.cached_steps > 0) else {
+            return self.work.cache.parts <= 1 || !plan.version.steps.is_empty();
+        };
+        let question = ExtentQuestion {
+            steps: self.steps,
+            version: &plan.version,
+            text: plan.text,
+            wants_stats: self.running.caller.wants_stats,
+        };
+        question.check(taken.extent.clone()).is_some_and(|valid| {
+            taken.is_cached.iter().zip(valid.is_cached).all(|(is_taken, is_valid)| is_valid || !is_taken)
+        })
+    }
+
+    async fn add_sites(&self, version: &mut DataVersion, sites: &SiteSources) {
+        for (cluster, versions) in
+            self.frontend.querier.site_versions(sites, &self.setup, self.optional_timeout()).await
+        {
+            version.add_site(cluster, &versions);
+        }
+        version.lacks_sites = false;
     }
 
     async fn cache_plan(&self, normalized: &str) -> Result<CachePlan, String> {
@@ -111,12 +162,19 @@ impl Execution<'_> {
         let key = CacheKey::of(&self.running.caller.tenant, &format!("{aligned:?} {options:?} {normalized}"));
         let text = xxh3_64(request.query.as_bytes());
         let request = VersionRequest { key, steps, windows, range, resolution_ms: *resolution_ms };
-        Ok(CachePlan { version: self.version(&request).await?, request, margin, text })
+        let (version, sites) = self.version(&request).await?;
+        Ok(CachePlan { version, sites, request, margin, text })
     }
 
-    async fn version(&self, request: &VersionRequest) -> Result<DataVersion, String> {
-        let selectors: Vec<&[Matcher]> = self.query.plan.selects().iter().map(|s| &s.matchers[..]).collect();
-        self.frontend.version(&self.setup.view, request, &selectors, self.optional_timeout()).await
+    async fn version(&self, request: &VersionRequest) -> Result<(DataVersion, SiteSources), String> {
+        let sites = self
+            .frontend
+            .querier
+            .site_sources(&self.setup.view, self.query, request.range)
+            .ok_or(NO_VERSION)?;
+        let version =
+            self.frontend.version(&self.setup.view, request, &sites.tokens, self.optional_timeout()).await?;
+        Ok((DataVersion { lacks_sites: !sites.tokens.is_empty(), ..version }, sites))
     }
 
     /// The runs of steps to evaluate. A query that is over a limit on what it reads is not split to get below it.
@@ -228,10 +286,15 @@ impl Execution<'_> {
             self.work.cache.bypassed = Some("the result is too large for --query.cache-size".to_owned());
             return;
         }
+        if self.running.trace.has_endpoints() || (plan.version.whole == 0 && plan.version.steps.is_empty()) {
+            self.work.cache.bypassed = Some(NO_VERSION.to_owned());
+            return;
+        }
         if !response.gaps.is_empty() || self.running.trace.has_failures() {
             return;
         }
-        let Ok(after) = self.version(&plan.request).await else { return };
+        let Ok((mut after, sites)) = self.version(&plan.request).await else { return };
+        self.add_sites(&mut after, &sites).await;
         let agreed = |(before, after): (&u64, &u64)| if before == after { *before } else { 0 };
         let mut versions: Vec<u64> = plan.version.steps.iter().zip(&after.steps).map(agreed).collect();
         if self.depends_on_range(&notes) {

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use koios_cluster::{ClusterView, Member};
-use koios_model::Matcher;
+
 use koios_query::coordinator::completeness::missing_ranges;
 use koios_query::coordinator::fragment_plan::plan_fragments;
-use koios_query::{Coordinator, LocalQuerier, SelectParams};
+use koios_query::{Coordinator, LocalQuerier};
 use koios_store::{BucketIssue, PREFER_RAW};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -55,7 +55,7 @@ pub(crate) struct NodeVersion {
     cached_steps: usize,
 }
 
-/// Versions of the data of the whole cluster. They are never 0.
+/// Versions of the data of the whole cluster. They are odd, or 0 where a site has none.
 #[derive(Debug)]
 pub(crate) struct DataVersion {
     /// For each step. Empty if a step may depend on the range of the query.
@@ -65,6 +65,28 @@ pub(crate) struct DataVersion {
     pub head_from: i64,
     /// The peer that has a result for most of the steps.
     pub holder: Option<Arc<Member>>,
+    /// Whether the versions of sites are still to come. Until then, cached steps are taken on trial.
+    pub lacks_sites: bool,
+}
+
+impl DataVersion {
+    /// Adds `SiteReply::versions` of a cluster. Where that has no data, its version is 1 and changes nothing.
+    pub fn add_site(&mut self, cluster: &str, versions: &[u64]) {
+        let factor = xxh3_64(cluster.as_bytes()) | 1;
+        let add = |sum: &mut u64, version: u64| {
+            *sum = if *sum == 0 || version == 0 {
+                0
+            } else {
+                sum.wrapping_add((version & !1).wrapping_mul(factor))
+            };
+        };
+        let (whole, steps) = versions.split_last().unwrap_or((&0, &[]));
+        if steps.len() != self.steps.len() {
+            self.steps.clear();
+        }
+        add(&mut self.whole, *whole);
+        self.steps.iter_mut().zip(steps).for_each(|(sum, version)| add(sum, *version));
+    }
 }
 
 fn mix(token: u64, seed: u64) -> u64 {
@@ -182,38 +204,28 @@ impl VersionRequest {
             whole,
             head_from: nodes.iter().map(|(_, version)| version.head_from).min().unwrap_or(i64::MAX),
             holder: holders.max_by_key(|(_, version)| version.cached_steps).map(|(node, _)| (*node).clone()),
+            lacks_sites: false,
         }
     }
 }
 
 impl Frontend {
-    /// The version of the data that these selectors would read with this view, or why there is none.
+    /// The version of the cluster's data with this view and with some further tokens, or why there is none.
     pub(crate) async fn version(
         &self,
         view: &ClusterView,
         request: &VersionRequest,
-        selectors: &[&[Matcher]],
+        tokens: &[(i64, i64, u64)],
         timeout: Duration,
     ) -> Result<DataVersion, String> {
         let (coordinator, (mint, maxt)) = (self.querier.coordinator(), request.range);
-        let select = |matchers: &[Matcher]| SelectParams {
-            mint,
-            maxt,
-            matchers: matchers.to_vec(),
-            ..SelectParams::default()
-        };
-        if selectors.iter().any(|m| coordinator.needs_endpoints(&select(m))) {
-            return Err(
-                "a sidecar or another endpoint may have data for it, and these have no versions".to_owned()
-            );
-        }
         let me = view.local_member().ok_or("this node has not joined the cluster")?;
         let plan =
             plan_fragments(view, &coordinator.local_querier.catalogue.load(), &[], &|_| false, request.range);
         if !missing_ranges(&plan.absent, mint, maxt).is_empty() {
             return Err("the answer may be incomplete".to_owned());
         }
-        let own =
+        let mut own =
             request.answer(&coordinator.local_querier, 0).map_err(|why| format!("{}: {why}", me.name))?;
         let (call, peers) =
             (&PeerRequest::Version(request.clone()), view.peers().filter(|m| m.serves_own_data()));
@@ -228,6 +240,7 @@ impl Frontend {
                 return Err(format!("{} has older samples than it has published", node.name));
             }
         }
+        own.own.extend(request.sums(tokens));
         nodes.push((me, own));
         Ok(request.join(&me.name, &nodes))
     }

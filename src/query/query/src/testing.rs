@@ -33,6 +33,7 @@ pub fn view(me: &str, members: Vec<Member>) -> ClusterView {
 pub fn pushdown_request() -> PushdownRequest {
     PushdownRequest {
         reader: Default::default(),
+        taken: Default::default(),
         scope: FragmentRequest { own: true, ..scope() },
         query: "sum(x)".into(),
         params: QueryParams { lookback_ms: 7, ..QueryParams::range(1, 9, 2) },

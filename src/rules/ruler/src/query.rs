@@ -7,6 +7,7 @@ use koios_frontend::Frontend;
 use koios_model::{ErrorCode, HasErrorCode, Labels};
 use koios_promql::{SampleValue, VectorSample};
 use koios_query::request::missing_range::{MissingRange, Remedy};
+use koios_query::samples::site_share::has_labels;
 use koios_query::{QueryError, QueryOptions, QueryRequest};
 use koios_remote_api::tenant_write::TenantWrite;
 use koios_remote_api::{
@@ -166,30 +167,45 @@ impl RuleBackend for RuleStorage {
         let evaluation = async move {
             let prepared = frontend.querier().prepare(request).await?;
             let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
-            Ok((frontend.rule_query(&prepared, &file, &group).await?, read_ms))
+            let response = frontend.rule_query(&prepared, &file, &group).await?;
+            let affected = Vec::from_iter(
+                response.gaps.iter().map(|gap| frontend.querier().affected_series(&prepared, gap)),
+            );
+            Ok((response, read_ms, affected))
         };
         let evaluated = match work {
             Some(work) => work.run(evaluation).await,
             None => evaluation.await,
         };
-        let (response, read_ms) = evaluated.map_err(to_failure)?;
+        let (response, read_ms, affected) = evaluated.map_err(to_failure)?;
         // The cluster has the present itself, whatever a server with its history may have of it.
         let is_past =
             |gap: &MissingRange| gap.remedy == Remedy::CheckHistory || gap.is_brief && query.has_alerts;
         let until = |gap: &MissingRange| if is_past(gap) { i64::MIN } else { gap.until };
-        let newest_gap = response.gaps.into_iter().max_by_key(until);
-        match newest_gap {
-            Some(gap)
-                if !query.partial.evaluates(until(&gap), read_ms.unwrap_or(i64::MAX).min(query.t_ms)) =>
-            {
-                Err(to_failure(QueryError::Incomplete(vec![gap])))
+        let (newest_ms, mut unknown) = (read_ms.unwrap_or(i64::MAX).min(query.t_ms), Vec::new());
+        let mut gaps = Vec::from_iter(response.gaps.into_iter().zip(affected));
+        gaps.sort_by_key(|(gap, _)| until(gap));
+        let warning = gaps.last().map(|(gap, _)| gap.to_warning());
+        for (gap, affected) in gaps.into_iter().rev() {
+            match affected {
+                // A lost site costs only its own series.
+                Some(sets) if !PartialStrategy::default().evaluates(until(&gap), newest_ms) => {
+                    unknown.extend(sets)
+                }
+                _ if query.partial.evaluates(until(&gap), newest_ms) => {}
+                _ => return Err(to_failure(QueryError::Incomplete(vec![gap]))),
             }
-            gap => Ok(RuleAnswer {
-                samples: to_vector(response.output.value)?,
-                samples_used: Some(response.output.stats.samples_queryable),
-                warning: gap.map(|g| g.to_warning()),
-            }),
         }
+        let mut samples = to_vector(response.output.value)?;
+        samples.retain(|s| {
+            query.partial == PartialStrategy::Warn || !unknown.iter().any(|set| has_labels(&s.labels, set))
+        });
+        Ok(RuleAnswer {
+            samples,
+            samples_used: Some(response.output.stats.samples_queryable),
+            warning,
+            unknown,
+        })
     }
 
     fn abandon_write(&self, samples: &[VectorSample]) {

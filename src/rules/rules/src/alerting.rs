@@ -13,7 +13,7 @@ use koios_promql::VectorSample;
 use crate::alert_restore::{self, StoredAlert};
 use crate::alert_state::{Alert, AlertResult, AlertSet};
 use crate::alert_templates;
-use crate::backend::{RuleFailure, RuleQuery};
+use crate::backend::{RuleAnswer, RuleFailure, RuleQuery};
 use crate::group_runner::Evaluation;
 use crate::rule::Rule;
 
@@ -67,10 +67,10 @@ impl AlertingState {
         &mut self,
         e: Evaluation<'_>,
         rule: &Arc<Rule>,
-        result: Vec<VectorSample>,
+        answer: RuleAnswer,
         series: &mut HashSet<Labels>,
     ) -> Result<Vec<VectorSample>, RuleFailure> {
-        let result = to_alerts(e, rule, result).await?;
+        let mut result = to_alerts(e, rule, answer.samples).await?;
         let restores = self.evaluated_at != Some(e.previous().t_ms);
         if restores {
             let start_ns = e.clock.mono_ns();
@@ -78,6 +78,7 @@ impl AlertingState {
             self.restore_ns = e.clock.mono_ns() - start_ns;
             series.extend(self.alerts.samples(0).into_iter().map(|s| s.labels));
         }
+        self.keep_unknown(e, rule, &answer.unknown, &mut result);
         for (labels, stored) in self.interrupted.extract_if(.., |labels, _| result.contains_key(labels)) {
             self.alerts.0.insert(labels, stored.to_alert(e, rule));
         }
@@ -95,6 +96,33 @@ impl AlertingState {
         };
         checked.inspect_err(|_| self.alerts.0.clear())?;
         Ok(self.alerts.samples(e.sample_ms()))
+    }
+
+    /// Adds the firing alerts of lost sites to a result. Where the rule sets the label of the site, any alert may be one.
+    fn keep_unknown(
+        &self,
+        e: Evaluation<'_>,
+        rule: &Arc<Rule>,
+        unknown: &[Labels],
+        result: &mut AlertResult,
+    ) {
+        let is_unknown = |labels: &Labels| {
+            let may_have = |(name, value)| labels.get(name) == Some(value) || rule.labels.contains_key(name);
+            unknown.iter().any(|set| set.iter().all(may_have))
+        };
+        let active = self
+            .alerts
+            .active()
+            .filter(|(labels, _)| is_unknown(labels))
+            .map(|(labels, alert)| (labels, alert.clone()));
+        let stored = self
+            .interrupted
+            .iter()
+            .filter(|(labels, _)| is_unknown(labels))
+            .map(|(labels, stored)| (labels, stored.to_alert(e, rule)));
+        for (labels, alert) in active.chain(stored).filter(|(_, alert)| alert.fired_at.is_some()) {
+            result.entry(labels.clone()).or_insert(alert.content);
+        }
     }
 
     /// The rule lacks data. Finds the alerts that were firing when it was last evaluated, here or on another node.

@@ -55,6 +55,8 @@ pub struct RuleAnswer {
     pub warning: Option<String>,
     /// Number of samples that the query has worked on, if it is known.
     pub samples_used: Option<u64>,
+    /// Series with all labels of one of these sets are those of a lost site. Their alerts go on firing.
+    pub unknown: Vec<Labels>,
 }
 
 /// The storage that a rule group reads and writes.

@@ -77,9 +77,7 @@ impl RuleRunner {
         self.has_few_samples =
             answer.as_ref().is_ok_and(|a| a.samples_used.is_some_and(|n| n < LIGHT_SAMPLES));
         let result = match answer {
-            Ok(a) if self.rule.alert => {
-                self.alerting.evaluate(e, &self.rule, a.samples, &mut self.series).await
-            }
+            Ok(a) if self.rule.alert => self.alerting.evaluate(e, &self.rule, a, &mut self.series).await,
             Ok(a) => recording::evaluate(e, &self.rule, a.samples).await,
             Err(why) => Err(why),
         };

@@ -167,6 +167,7 @@ pub const GRPC_METHODS: &[(&str, Rule)] = &[
     ("/thanos.Exemplars/Exemplars", READ),
     ("/thanos.Status/TSDBStatistics", READ),
     ("/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", WRITE),
+    ("/koios.site.v1.Site/Evaluate", READ),
     ("/koios.peer.v1.Peer/Select", Rule::Nodes),
     ("/koios.peer.v1.Peer/EvaluateHeads", Rule::Nodes),
     ("/koios.peer.v1.Peer/Labels", Rule::Nodes),

@@ -154,11 +154,7 @@ pub const FLAGS: &[FlagGroup] = &[
          query.max-concurrent-select=",
         NoEffect("requests to endpoints have fixed settings"),
     ),
-    (
-        &[Query],
-        "selector.relabel-config= selector.relabel-config-file=",
-        NoEffect("all endpoints are queried, whatever their external labels"),
-    ),
+    (&[Query], "selector.relabel-config= selector.relabel-config-file=", Own),
     (&[Query], "exemplar= metadata= rule= target=", NoEffect("only the addresses of --endpoint are asked")),
     (
         &[Query],

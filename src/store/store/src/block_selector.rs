@@ -96,6 +96,11 @@ impl BlockSelector {
         })
     }
 
+    /// Whether the rules keep a producer with these labels.
+    pub fn keeps(&self, labels: &Labels) -> bool {
+        self.rules.is_empty() || koios_config::relabel::process(labels, &self.rules).is_some()
+    }
+
     /// Whether queries read the block.
     pub fn selects(&self, meta: &BlockMeta, now_ms: i64) -> bool {
         meta.is_from_koios() || self.matches(meta, now_ms)
@@ -106,7 +111,7 @@ impl BlockSelector {
         let is_kept = || {
             let mut labels = meta.external_labels();
             labels.insert("__block_id".to_owned(), meta.ulid.to_string());
-            koios_config::relabel::process(&Labels::from_pairs(labels), &self.rules).is_some()
+            self.keeps(&Labels::from_pairs(labels))
         };
         let is_in_time =
             meta.max_time >= self.min_time.at(now_ms) && meta.min_time <= self.max_time.at(now_ms);

@@ -137,7 +137,7 @@ pub fn tenant_of(meta: &BlockMeta) -> Option<&str> {
 }
 
 /// External labels of a block without the replica slot.
-pub(crate) fn labels_without_slot(meta: &BlockMeta) -> Labels {
+pub fn labels_without_slot(meta: &BlockMeta) -> Labels {
     let (labels, slot) = (meta.external_labels(), meta.slot() != ReplicaSlot::FOREIGN);
     Labels::from_pairs(labels.iter().filter(|(n, _)| !(slot && *n == meta.slot_label())))
 }

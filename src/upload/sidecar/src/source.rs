@@ -324,6 +324,7 @@ impl SidecarSource for PrometheusSource {
             return Err(Status::unavailable(state.unavailable.unwrap_or_default()));
         };
         Ok(EndpointInfo {
+            site: None,
             kind: "sidecar".to_owned(),
             label_sets: self.uploaded.history(&external).label_sets(),
             mint: self.oldest(&state),

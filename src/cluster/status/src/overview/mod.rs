@@ -76,6 +76,8 @@ pub struct Overview {
     pub compaction: Compaction,
     /// The newest events that match the filter.
     pub history: EventList,
+    /// Other Koios clusters that queries include. `new` leaves it empty.
+    pub sites: Vec<crate::sites::SiteStatus>,
 }
 
 impl Overview {
@@ -100,6 +102,7 @@ impl Overview {
             holdings,
             compaction: history.read(|events| Compaction::new(input.view, reports, events, only)),
             history: history.read(|events| filter.list(events)),
+            sites: Vec::new(),
         }
     }
 }

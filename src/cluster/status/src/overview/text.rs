@@ -287,6 +287,29 @@ impl Overview {
             )
     }
 
+    /// The sites, each with its page below it.
+    pub fn sites_text(&self, now_ms: i64) -> String {
+        let age = |time: i64| format!("-{}", rough(now_ms.saturating_sub(time).max(0)));
+        let mut rows =
+            Vec::from_iter(self.sites.first().map(|_| titles("site|health|round trip|data|received")));
+        for site in &self.sites {
+            let range = format!(
+                "{} to {}",
+                site.from.map_or(UNKNOWN.to_owned(), age),
+                site.until.map_or("now".to_owned(), age)
+            );
+            let (time, size) =
+                (format!("{:.0}ms", site.round_trip_ms), bytes(Some(site.received_bytes as f64)));
+            rows.push(vec![site.name.escape_debug().to_string(), site.health.clone(), time, range, size]);
+            rows.push(vec![
+                format!("  {}  {}", site.node, site.url.as_deref().unwrap_or_default())
+                    .escape_debug()
+                    .to_string(),
+            ]);
+        }
+        section("sites", table(&rows))
+    }
+
     /// Who compacts what, and the last results.
     pub fn compaction_text(&self) -> String {
         let compaction = &self.compaction;

@@ -9,6 +9,9 @@ use crate::splitting::drop_short_runs;
 use crate::steps::{Steps, memory_bytes};
 use crate::version::DataVersion;
 
+/// The last steps of a result often change by late samples, which would cost a second round trip to the sites. Milliseconds.
+const UNSETTLED_MS: i64 = 90_000;
+
 /// The result of a query for one range.
 #[derive(Debug)]
 pub(crate) struct Extent {
@@ -101,7 +104,8 @@ pub(crate) struct CachedSteps {
 impl ExtentQuestion<'_> {
     /// `None` if no step can be taken.
     pub fn check(&self, extent: Arc<Extent>) -> Option<CachedSteps> {
-        let is_same = extent.steps == self.steps && extent.whole_version == self.version.whole;
+        let is_valid = |old: u64, new: u64| old != 0 && (old == new || self.version.lacks_sites);
+        let is_same = extent.steps == self.steps && is_valid(extent.whole_version, self.version.whole);
         let has_notes = !extent.notes.warnings.is_empty() || !extent.notes.infos.is_empty();
         if (has_notes && extent.text != self.text)
             || (self.wants_stats && !(is_same && extent.stats.is_some()))
@@ -110,9 +114,11 @@ impl ExtentQuestion<'_> {
         }
         let mut is_cached = vec![is_same; self.steps.count()];
         if !is_same {
-            let new = self.steps.within((extent.steps.start, extent.steps.end));
+            let end =
+                extent.steps.end.saturating_sub(if self.version.lacks_sites { UNSETTLED_MS } else { 0 });
+            let new = self.steps.within((extent.steps.start, end));
             for (new, old) in new.zip(extent.steps.within((self.steps.start, self.steps.end))) {
-                is_cached[new] = extent.versions.get(old)? == self.version.steps.get(new)?;
+                is_cached[new] = is_valid(*extent.versions.get(old)?, *self.version.steps.get(new)?);
             }
             drop_short_runs(&mut is_cached);
         }

@@ -218,7 +218,10 @@ impl Frontend {
         }
         let parts = join_all(calls).await;
         let is_complete = parts.iter().all(|part| part.as_ref().is_some_and(|part| part.is_complete));
-        (NodeCost::total(parts.into_iter().flatten()), is_complete && !coordinator.needs_endpoints(&asked))
+        (
+            NodeCost::total(parts.into_iter().flatten()),
+            is_complete && !coordinator.needs_endpoints(view, &asked),
+        )
     }
 
     fn cheaper_way(&self, select: &Select, query: &PreparedQuery) -> String {

@@ -58,9 +58,12 @@ impl ResourceQuery<'_> {
                 _ => {}
             }
         }
-        let calls = requests.iter().map(|(e, request)| {
-            endpoints.while_responding(e, e.client.api_resource(request.clone(), &via, TIMEOUT))
-        });
+        let (via, mut calls) = (&via, Vec::new());
+        for (endpoint, request) in &requests {
+            calls.push(endpoints.call(endpoint, move |client| async move {
+                client.api_resource(request.clone(), via, TIMEOUT).await
+            }));
+        }
         let mut answers = Vec::new();
         for (answer, (endpoint, _)) in join_all(calls).await.into_iter().zip(&requests) {
             match answer {

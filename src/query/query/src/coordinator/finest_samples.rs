@@ -24,11 +24,11 @@ impl Coordinator {
         select: &SelectParams,
         form: SeriesForm,
     ) -> Result<SelectResult, QueryError> {
-        let SelectResult { series, content, gaps } = self.fetch_range(view, select, form).await?;
+        let fetched = self.fetch_range(view, select, form).await?;
         let (level, asked, range) =
-            (content.resolution_ms, select.max_resolution_ms, (select.mint, select.maxt));
+            (fetched.content.resolution_ms, select.max_resolution_ms, (select.mint, select.maxt));
         if level <= asked {
-            return Ok(SelectResult { series, content, gaps });
+            return Ok(fetched);
         }
         let before = (window_start(range.0, level), range.0.saturating_sub(1));
         let after = (range.1.saturating_add(1), window_end(range.1, level));
@@ -44,10 +44,10 @@ impl Coordinator {
         }
         let memory = self.local_querier.memory.request();
         let work = move || {
-            let mut list = series.into_list(&memory)?;
+            let mut list = fetched.series.into_list(&memory)?;
             keep_finest(&mut list, &edges, asked, range);
             let series = SelectedSeries::from(list);
-            Ok(SelectResult { content: series.content(), series, gaps })
+            Ok(SelectResult { content: series.content(), series, ..fetched })
         };
         run_on_pool(&*self.local_querier.pool, work).await?
     }

@@ -52,7 +52,10 @@ impl SelectParams {
 
     fn block_ranges(&self, catalogue: &CatalogueView) -> BlockRanges {
         let mut cover = catalogue.covering_block_ranges(self.mint, self.maxt, self.max_resolution_ms);
-        cover.retain(|id, _| !catalogue.is_of_other_tenant(*id, &self.matchers));
+        cover.retain(|id, _| {
+            !catalogue.is_of_other_tenant(*id, &self.matchers)
+                && !self.outside.taken.has_block(&catalogue.blocks()[id])
+        });
         cover
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Owns the life of a query (`querier`) and of each of its selects (`select`): which node is asked for what
 //! (`fragment_plan`, `fragment_scheduler`), sending the requests (`fan_out`, `hedge`, `query_client`),
-//! endpoints beside the cluster (`endpoints`), parts that other nodes evaluate (`pushdown`), and
+//! endpoints beside the cluster (`endpoints`), parts that other nodes and clusters evaluate (`pushdown`, `sites`), and
 //! whether the response is complete (`completeness`, `unread_bucket`). Reads local data through `leaf` alone.
 
 pub mod completeness;
@@ -16,6 +16,7 @@ pub mod fragment_plan;
 pub mod fragment_scheduler;
 mod group_shards;
 pub mod hedge;
+mod inputs;
 mod memory_retry;
 mod outdated_ranges;
 mod partly_shared_labels;
@@ -27,5 +28,6 @@ pub mod remote_read;
 mod returning_nodes;
 pub mod select;
 mod selectors;
+pub mod sites;
 mod tenants;
 pub mod unread_bucket;

@@ -54,6 +54,8 @@ pub struct EvaluationSetup {
     pub shards: usize,
     /// For a query that gives way to others.
     pub heavy: Option<Arc<HeavyQuery>>,
+    /// `SiteRequest::version`: sites then send the version of their data with their rows.
+    pub version_request: Vec<u8>,
 }
 
 /// One evaluation of a query.
@@ -80,6 +82,11 @@ const QUICK_POINTS_MAX: u64 = 8192;
 const QUICK_BYTES_MAX: u64 = 128 << 10;
 
 impl RunningQuery {
+    /// Whether no other node can be asked.
+    pub fn is_alone(&self) -> bool {
+        self.view.members.values().all(|m| m.name == self.view.me || !m.can_answer())
+    }
+
     /// Whether this many fetched series are evaluated in about the time of a change of thread. Blocks may wait for a disk.
     pub fn is_quick(&self, series: u64) -> bool {
         let QueryParams { start_ms, end_ms, step_ms, lookback_ms, .. } = self.params;
@@ -155,20 +162,48 @@ impl Querier {
 
     /// The usual setup, with the current view.
     pub fn setup(&self, trace: QueryTrace) -> EvaluationSetup {
-        EvaluationSetup { view: self.view(), trace, is_parallel: true, shards: 1, heavy: None }
+        EvaluationSetup {
+            view: self.view(),
+            trace,
+            is_parallel: true,
+            shards: 1,
+            heavy: None,
+            version_request: Vec::new(),
+        }
     }
 
-    /// Fetches and evaluates the steps from `start_ms` to `end_ms`, without waiting for a permit.
+    /// Fetches and evaluates the steps in an inclusive `range`, without waiting for a permit.
     ///
     /// # Errors
     /// As `query`.
     pub async fn evaluate(
         &self,
         query: &PreparedQuery,
-        (start_ms, end_ms): (i64, i64),
+        range: (i64, i64),
         setup: &EvaluationSetup,
     ) -> Result<QueryResponse, QueryError> {
-        let (request, begun_ns) = (&query.request, self.clock.mono_ns());
+        let begun_ns = self.clock.mono_ns();
+        let run = self.begin(query, range, setup).await?;
+        let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run)).await;
+        let is_late = self.clock.mono_ns() >= run.deadline_ns;
+        let (output, gaps, fetched_ns) =
+            executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;
+        let timings = QueryTimings {
+            queue_ns: 0,
+            fetch_ns: fetched_ns.saturating_sub(begun_ns),
+            eval_ns: self.clock.mono_ns().saturating_sub(fetched_ns),
+        };
+        Ok(QueryResponse { output, gaps, timings })
+    }
+
+    /// Plans some steps of a query, and pins the nodes that are asked.
+    pub(super) async fn begin(
+        &self,
+        query: &PreparedQuery,
+        (start_ms, end_ms): (i64, i64),
+        setup: &EvaluationSetup,
+    ) -> Result<RunningQuery, QueryError> {
+        let request = &query.request;
         let params = QueryParams { start_ms, end_ms, ..query.params.clone() };
         let plan = if params == query.params {
             query.plan.clone()
@@ -182,7 +217,7 @@ impl Querier {
         if let Some(me) = setup.view.local_member().filter(|_| plan.selects().len() > 1) {
             id = format!("{:x}/{id}", xxhash_rust::xxh64::xxh64(me.name.as_bytes(), me.generation));
         }
-        let run = RunningQuery {
+        Ok(RunningQuery {
             view,
             exclude_local,
             resolution_ms: query.resolution_ms,
@@ -196,16 +231,6 @@ impl Querier {
             pending: PendingRequests::default(),
             setup: setup.clone(),
             is_simple: koios_promql::is_quick_to_parse(&request.query) && query.expr.is_simple(),
-        };
-        let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run)).await;
-        let is_late = self.clock.mono_ns() >= run.deadline_ns;
-        let (output, gaps, fetched_ns) =
-            executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;
-        let timings = QueryTimings {
-            queue_ns: 0,
-            fetch_ns: fetched_ns.saturating_sub(begun_ns),
-            eval_ns: self.clock.mono_ns().saturating_sub(fetched_ns),
-        };
-        Ok(QueryResponse { output, gaps, timings })
+        })
     }
 }

@@ -8,21 +8,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::future::BoxFuture;
 use koios_cluster::ClusterView;
 use koios_model::{Clock, Labels, Matcher, Reloadable, TextSet};
 use koios_promql::{
-    EngineOptions, EvalLimits, PushdownPart, PushdownRows, QueryControl, QueryOutput, QueryParams, QueryPlan,
-    Select, SeriesSet, bare_notes, parse,
+    EngineOptions, EvalLimits, QueryControl, QueryOutput, QueryParams, QueryPlan, Select, SeriesSet,
+    bare_notes, parse,
 };
 use koios_store::{ExternalLabelMode, SeriesShard};
 use koios_tenant::Tenancy;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use crate::coordinator::inputs::FetchedInputs;
 use crate::coordinator::prepared_query::RunningQuery;
-use crate::coordinator::pushdown::{FetchedInput, QueryInput};
 use crate::coordinator::select::{Coordinator, SelectResult};
+use crate::coordinator::sites::Partitions;
 use crate::leaf::small_selects::ThisThread;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
@@ -32,14 +33,14 @@ use crate::request::query_trace::QueryTrace;
 use crate::request::select_params::SelectParams;
 use crate::samples::replica_labels::ReplicaLabels;
 use crate::samples::sample_reader::{SampleReader, lookback_of, resolution_of, resolution_warning};
-use crate::samples::selected_series::SelectedSeries;
+
 use crate::stats::count;
 use crate::traits::{PoolHelpers, QueryAdmission, run_on_pool};
 use koios_scheduler::QueryClass;
 use koios_scheduler::memory_queue::MemoryQueue;
 
-/// Selects of one query that are fetched at the same time.
-const SELECTS_IN_FLIGHT: usize = 4;
+/// The result of a query, what is missing, and the time when everything was fetched.
+type Executed = Result<(QueryOutput, Vec<MissingRange>, u64), QueryError>;
 
 /// Limits and defaults for all queries of a node.
 #[derive(Clone, Debug)]
@@ -203,7 +204,7 @@ impl Querier {
         request.options.resolution.millis(self.limits.auto_downsampling, request.step_ms)
     }
 
-    fn replica_labels(&self, options: &QueryOptions) -> ReplicaLabels {
+    pub(super) fn replica_labels(&self, options: &QueryOptions) -> ReplicaLabels {
         let configured = self.limits.replica_labels.clone();
         match &options.replica_labels {
             Some(names) => ReplicaLabels { names: names.as_slice().into(), is_named: true, ..configured },
@@ -238,39 +239,36 @@ impl Querier {
         &*self.admission
     }
 
-    /// Fetches and evaluates. Returns the result, what is missing, and the time when everything was fetched.
-    pub(super) async fn execute(
-        &self,
-        run: &RunningQuery,
-        push_down: bool,
-    ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
+    /// Fetches and evaluates, again if there was no memory.
+    pub(super) fn execute_with_memory<'a>(&'a self, run: &'a RunningQuery) -> BoxFuture<'a, Executed> {
+        Box::pin(self.with_memory(run, |push_down| self.execute(run, push_down)))
+    }
+
+    async fn execute(&self, run: &RunningQuery, push_down: bool) -> Executed {
         let timeout = Duration::from_nanos(run.deadline_ns.saturating_sub(self.clock.mono_ns()));
-        let wants = self.select_params(run, timeout);
-        let is_alone = run.view.members.values().all(|m| m.name == run.view.me || !m.can_answer());
-        let parts = (push_down && !is_alone).then(|| run.plan.pushdown_parts());
-        let fetches = run.plan.selects().iter().zip(&wants);
-        let fetches: Vec<_> =
-            fetches.map(|(s, params)| self.fetch(run, s, params, parts.as_deref())).collect();
-        let work = stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect::<Vec<_>>();
+        let work = async {
+            let restricted = |select| self.restricted(select, run.options.tenants.as_ref());
+            let mut wants = Vec::from_iter(self.unrestricted_selects(run).into_iter().map(restricted));
+            let mut sites = Partitions::default();
+            if push_down && !self.coordinator.endpoints.is_empty() {
+                sites = Box::pin(self.evaluate_at_sites(run, &mut wants)).await?.unwrap_or_default();
+            }
+            let parts = (push_down && !run.is_alone()).then(|| run.plan.pushdown_parts());
+            let is_needed = |id: usize| sites.rows.is_empty() || sites.partitioning.is_outside[id];
+            let inputs = self.fetch_inputs(run, &wants, &is_needed, parts).await?;
+            Ok::<_, QueryError>((inputs, sites, wants))
+        };
         // Not dropped before the error is made: it names the running requests.
         let mut work = std::pin::pin!(work);
         let worked = tokio::time::timeout(timeout, &mut work).await;
-        let fetched = worked.map_err(|_| QueryError::timeout(&run.pending))??;
+        let (mut inputs, mut sites, wants) = worked.map_err(|_| QueryError::timeout(&run.pending))??;
 
-        let (mut inputs, mut gaps, mut pushed) = (Vec::with_capacity(fetched.len()), Vec::new(), Vec::new());
-        let (mut thanos, mut warnings) = (run.options.named, Vec::new());
+        inputs.selects.iter_mut().zip(sites.selects.drain(..)).for_each(|(sum, more)| sum.add(more));
+        let (mut thanos, mut warnings, mut gaps) = (run.options.named, Vec::new(), Vec::new());
         let is_explicit = matches!(run.options.resolution, MaxResolution::Fixed(_));
-        for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(fetched) {
-            let selected = match selected {
-                FetchedInput::Series(selected) => selected,
-                FetchedInput::Rows(part, rows, content) => {
-                    pushed.push((part, rows));
-                    SelectResult { content, ..SelectResult::default() }
-                }
-            };
-            let SelectResult { series, content, gaps: more } =
-                self.without_outdated(selected, select, run.params.lookback_ms).await?;
-            gaps.extend(more);
+        for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(&mut inputs.selects) {
+            let SelectResult { content, gaps: more, .. } = selected;
+            gaps.append(more);
             if content.needs_choice {
                 params.trace.record_replica_choice();
             }
@@ -278,7 +276,6 @@ impl Querier {
             if content.resolution_ms > params.max_resolution_ms {
                 warnings.extend(resolution_warning(select, content.resolution_ms, is_explicit));
             }
-            inputs.push(series);
         }
         gaps.dedup();
         if !gaps.is_empty() {
@@ -289,7 +286,7 @@ impl Querier {
             return Err(QueryError::Incomplete(gaps));
         }
         let fetched_ns = self.clock.mono_ns();
-        let mut output = self.evaluate_inputs(run, inputs, pushed).await?;
+        let mut output = self.evaluate_inputs(run, inputs, sites).await?;
         if thanos {
             output.warnings = bare_notes(&output.warnings);
             output.infos = bare_notes(&output.infos);
@@ -300,42 +297,57 @@ impl Querier {
         Ok((output, gaps, fetched_ns))
     }
 
-    async fn evaluate_inputs(
+    /// What stops an evaluation, and the threads that may help it.
+    pub(super) fn evaluation_tools(
         &self,
         run: &RunningQuery,
-        mut inputs: Vec<SelectedSeries>,
-        pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
-    ) -> Result<QueryOutput, QueryError> {
+        wants_help: bool,
+    ) -> (QueryControl, Arc<PoolHelpers>) {
         let (clock, deadline_ns) = (self.clock.clone(), run.deadline_ns);
         let memory = Arc::new(self.coordinator.local_querier.memory.request());
         let is_late = move || clock.mono_ns() > deadline_ns;
-        let control = QueryControl::with_deadline(is_late).with_memory(memory);
-        let _stop = CancelQueryOnDrop(control.clone());
-        let pool = self.coordinator.local_querier.pool.clone();
-        let is_quick =
-            pushed.is_empty() && run.is_quick(inputs.iter().map(|series| series.len() as u64).sum());
-        let helpers = Arc::new(PoolHelpers {
-            pool,
+        let helpers = PoolHelpers {
+            pool: self.coordinator.local_querier.pool.clone(),
             net: Handle::current(),
-            is_allowed: !is_quick && run.setup.is_parallel && !koios_scheduler::gives_way(),
-        });
+            is_allowed: wants_help && run.setup.is_parallel && !koios_scheduler::gives_way(),
+        };
+        (QueryControl::with_deadline(is_late).with_memory(memory), Arc::new(helpers))
+    }
+
+    async fn evaluate_inputs(
+        &self,
+        run: &RunningQuery,
+        mut inputs: FetchedInputs,
+        sites: Partitions,
+    ) -> Result<QueryOutput, QueryError> {
+        let has_rows = !inputs.pushed.is_empty() || !sites.rows.is_empty();
+        let is_quick =
+            !has_rows && run.is_quick(inputs.selects.iter().map(|select| select.series.len() as u64).sum());
+        let (control, helpers) = self.evaluation_tools(run, !is_quick);
+        let _stop = CancelQueryOnDrop(control.clone());
         if run.setup.shards > 1
-            && pushed.is_empty()
-            && inputs.len() == 1
+            && !has_rows
+            && inputs.selects.len() == 1
             && let Some((by, labels)) = run.plan.shard_labels()
         {
             let shard = SeriesShard { index: 0, count: run.setup.shards as u64, by, labels };
-            return self.evaluate_shards(run, Arc::new(inputs.remove(0)), shard, control, helpers).await;
+            return self
+                .evaluate_shards(run, Arc::new(inputs.selects.remove(0).series), shard, control, helpers)
+                .await;
         }
-        let (plan, inputs) =
-            (run.plan.clone(), inputs.into_iter().map(|series| Box::new(series) as _).collect());
-        let work = move || plan.evaluate_parallel(inputs, pushed, &control, helpers);
+        let series = inputs.selects.into_iter().map(|select| Box::new(select.series) as _).collect();
+        let (plan, inputs) = (run.plan.clone(), koios_promql::QueryInputs { series, pushed: inputs.pushed });
+        let work = move || {
+            plan.evaluate_partitions(inputs, &sites.partitioning.names, sites.rows, &control, helpers)
+        };
         let output =
             if is_quick { run_on_pool(&ThisThread, work).await } else { self.run_on_pool(work).await };
         Ok(output??)
     }
 
-    fn select_params(&self, run: &RunningQuery, timeout: Duration) -> Vec<SelectParams> {
+    /// The selects of a query. They still have to pass `restricted`.
+    pub(super) fn unrestricted_selects(&self, run: &RunningQuery) -> Vec<SelectParams> {
+        let timeout = Duration::from_nanos(run.deadline_ns.saturating_sub(self.clock.mono_ns()));
         let selects = run.plan.selects();
         let replica_labels = self.replica_labels(&run.options);
         let label_mode =
@@ -361,31 +373,7 @@ impl Querier {
                 ..self.select_within_limits(run.id.clone(), s.matchers.clone(), s.min_time_ms, s.max_time_ms)
             }
         };
-        selects
-            .iter()
-            .map(select)
-            .map(|select| self.restricted(select, run.options.tenants.as_ref()))
-            .collect()
-    }
-
-    /// Fetches one select of the query.
-    async fn fetch(
-        &self,
-        run: &RunningQuery,
-        select: &Select,
-        params: &SelectParams,
-        parts: Option<&[PushdownPart]>,
-    ) -> Result<FetchedInput, QueryError> {
-        let Some(parts) = parts else {
-            return self
-                .coordinator
-                .select(&run.view, params, SeriesForm::Chunks)
-                .await
-                .map(FetchedInput::Series);
-        };
-        let part = parts.iter().find(|part| part.input == select.id);
-        let input = QueryInput { query: &run.query, params: &run.params, select, part };
-        Box::pin(self.coordinator.fetch_input(&run.view, input, params)).await
+        selects.iter().map(select).collect()
     }
 
     /// Label sets of matching series, sorted.
@@ -506,7 +494,7 @@ impl Querier {
 }
 
 /// Cancels a query when its caller goes away.
-struct CancelQueryOnDrop(QueryControl);
+pub(super) struct CancelQueryOnDrop(pub QueryControl);
 
 impl Drop for CancelQueryOnDrop {
     fn drop(&mut self) {

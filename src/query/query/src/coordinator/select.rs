@@ -52,6 +52,26 @@ pub struct SelectResult {
     pub content: SeriesContent,
     /// What may be missing.
     pub gaps: Vec<MissingRange>,
+    /// Number of further series that were evaluated elsewhere, and the size of their chunks in bytes.
+    pub evaluated: (u64, u64),
+}
+
+impl SelectResult {
+    /// Takes the series for an evaluation, and counts them as evaluated.
+    pub(crate) fn take_series(&mut self) -> SelectedSeries {
+        self.add(Self { evaluated: self.series.size(), ..Self::default() });
+        std::mem::take(&mut self.series)
+    }
+
+    /// Adds what is known of further series that were evaluated elsewhere.
+    pub(crate) fn add(&mut self, other: Self) {
+        self.content = self.content.and(other.content);
+        self.evaluated = (
+            self.evaluated.0.saturating_add(other.evaluated.0),
+            self.evaluated.1.saturating_add(other.evaluated.1),
+        );
+        self.gaps.extend(other.gaps);
+    }
 }
 
 /// Fetches data from all nodes.
@@ -85,11 +105,6 @@ struct Fetch<'a> {
 }
 
 impl Coordinator {
-    /// Whether a select concerns any endpoint beside the cluster.
-    pub fn needs_endpoints(&self, select: &SelectParams) -> bool {
-        endpoints::has_matching_endpoint(&self.endpoints, &self.local_querier.block_pool.own_labels(), select)
-    }
-
     /// The series as the nodes and endpoints send them.
     pub(super) async fn fetch_range(
         &self,
@@ -153,19 +168,12 @@ impl Coordinator {
                 Ok((answer, account))
             })
         };
-        let catalogue = self.local_querier.catalogue.load_full();
-        let own = self.local_querier.block_pool.own_labels();
-        let begun = self.hedger.now_us();
-        let outside = endpoints::select_series(&self.endpoints, &own, select, form, budget, &catalogue);
+        let outside = self.endpoint_series(view, select, form, budget);
         let (inside, (beside, missing)) =
             tokio::join!(self.run_rounds(view, select, &send_fragment, false), outside);
         let (mut answers, mut gaps) = inside?;
         if let Some(e) = budget.no_memory() {
             return Err(e.into());
-        }
-        for answer in &beside {
-            let cost = SourceCost::of_response(answer, self.micros_since(begun));
-            select.trace.add(&view.me, "endpoints", cost);
         }
         answers.extend(beside);
         gaps.extend(missing);
@@ -209,7 +217,7 @@ impl Coordinator {
             let mut all = InternedList::default();
             lists.into_iter().for_each(|list| all.append(list));
             let series = SelectedSeries::new(all, &reader, has_keys);
-            SelectResult { content: series.content(), series, gaps: Vec::new() }
+            SelectResult { content: series.content(), series, ..SelectResult::default() }
         };
         if size <= QUICK_CHUNKS_MAX { Ok(work()) } else { run_on_pool(pool, work).await }
     }
@@ -284,13 +292,11 @@ impl Coordinator {
                     Ok((values, FragmentTrailer { missing, moved, split: 0 }))
                 })
             };
-        let catalogue = self.local_querier.catalogue.load_full();
-        let own = &self.local_querier.block_pool.own_labels();
         let outside = async {
             if select.selectors.is_some() {
-                return Box::pin(self.visible_values_of_endpoints(select, name)).await;
+                return Box::pin(self.visible_values_of_endpoints(view, select, name)).await;
             }
-            endpoints::label_values(&self.endpoints, own, select, name, &catalogue).await
+            self.endpoint_values(view, select, name).await
         };
         let (inside, (beside, missing)) =
             tokio::join!(self.run_rounds(view, select, &send_fragment, true), outside);

@@ -10,7 +10,6 @@ use koios_model::{METRIC_NAME, MatchType, Matcher};
 use koios_store::ExternalLabelMode;
 use koios_tenant::Selectors;
 
-use crate::coordinator::endpoints::select_series;
 use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::Coordinator;
 use crate::request::error::QueryError;
@@ -22,6 +21,15 @@ use crate::request::select_params::SelectParams;
 const SELECTORS_IN_FLIGHT: usize = 4;
 
 impl SelectParams {
+    /// Restricts it to those of the selectors that it needs.
+    pub(super) fn with_selectors(mut self, selectors: Option<&Selectors>) -> Self {
+        self.selectors = selectors.map(|all| all.for_select(&self.matchers));
+        match self.selectors.clone().as_ref().map(Selectors::all) {
+            Some([only]) => self.with_selector(only),
+            _ => self,
+        }
+    }
+
     /// Restricts it to one selector.
     pub(super) fn with_selector(mut self, selector: &[Matcher]) -> Self {
         self.matchers.retain(|m| !selector.contains(m));
@@ -54,6 +62,7 @@ impl Coordinator {
     /// Label names or values, taken from series: some endpoints ignore the matchers of a request for labels.
     pub(super) async fn visible_values_of_endpoints(
         &self,
+        view: &koios_cluster::ClusterView,
         select: &SelectParams,
         name: &str,
     ) -> (Vec<String>, Vec<MissingRange>) {
@@ -61,10 +70,8 @@ impl Coordinator {
         select.outside.skips_remote_read = true;
         // Prometheus and Thanos refuse a select that has only negative matchers, or only some for external labels.
         select.matchers.extend(Matcher::new(MatchType::NotEqual, METRIC_NAME, ""));
-        let (own, catalogue) = (data.block_pool.own_labels(), data.catalogue.load_full());
         let budget = FetchBudget::new(select.bytes_max, data.memory.request());
-        let (answers, gaps) =
-            select_series(&self.endpoints, &own, &select, SeriesForm::Labels, &budget, &catalogue).await;
+        let (answers, gaps) = self.endpoint_series(view, &select, SeriesForm::Labels, &budget).await;
         let mut texts = BTreeSet::new();
         for list in answers.iter().map(|answer| &answer.series) {
             let pairs = list.series.iter().map(|series| list.pairs_of(series));
@@ -78,8 +85,10 @@ impl Coordinator {
 
     /// Refuses a select in which an external label of the cluster would satisfy a selector in place of the stored label.
     pub(super) fn check_selectors(&self, select: &SelectParams) -> Result<(), QueryError> {
-        let Some(selectors) =
-            select.selectors.as_ref().filter(|_| select.label_mode == ExternalLabelMode::All)
+        let Some(selectors) = select
+            .selectors
+            .as_ref()
+            .filter(|_| select.label_mode == ExternalLabelMode::All && select.reader.share.is_none())
         else {
             return Ok(());
         };

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use koios_cluster::ClusterView;
 use koios_model::TextSet;
 use koios_promql::{QueryParams, QueryPlan};
-use koios_tenant::{DEFAULT_TENANT, Resource, STORED_LABEL, Selectors, Tenancy, TenantScope};
+use koios_tenant::{DEFAULT_TENANT, Resource, STORED_LABEL, Tenancy, TenantScope};
 
 use crate::coordinator::querier::Querier;
 use crate::coordinator::select::{Coordinator, SelectResult};
@@ -98,11 +98,7 @@ impl Querier {
     pub fn restricted(&self, mut select: SelectParams, named: Option<&TenantScope>) -> SelectParams {
         select.reader.tenants =
             self.tenants_or_default(named).map(|scope| Arc::new(scope.restrict(&mut select.matchers)));
-        select.selectors = named.and_then(TenantScope::selectors).map(|all| all.for_select(&select.matchers));
-        match select.selectors.clone().as_ref().map(Selectors::all) {
-            Some([only]) => select.with_selector(only),
-            _ => select,
-        }
+        select.with_selectors(named.and_then(TenantScope::selectors))
     }
 }
 

@@ -4,7 +4,7 @@ use hashbrown::HashMap;
 use koios_chunk::{CopyDetail, InternedList};
 use koios_promql::SeriesSet;
 
-use crate::leaf::fragment_reader::{BlockRead, StopReason};
+use crate::leaf::fragment_reader::{BlockRead, StopReason, add_external_labels};
 use crate::leaf::head_copies::{HeldCopies, check_whole, declined};
 use crate::request::copies::{CopyAnswer, CopyBits, HolderRows, ReadOrder};
 use crate::request::fragment::FragmentResponse;
@@ -23,8 +23,9 @@ impl HeldCopies {
     ) -> Result<InternedList, StopReason> {
         let mut is_chosen = Vec::from_iter((0..self.groups.len()).map(|at| self.is_in(groups, at)));
         self.listed.iter().for_each(|(at, entry)| is_chosen[*at as usize] |= listed.has(*entry as usize));
-        let (series, mut size) =
+        let (mut series, mut size) =
             (self.found.read(&|at| is_chosen[at], true).map_err(declined)?, FragmentSize::default());
+        add_external_labels(&mut series, &self.reader.external);
         series.series.iter().for_each(|one| size.add(series.chunks_of(one)));
         self.reader.go_on(&size, SERIES_BYTES * size.series + chunk_memory_bytes(&series.chunks), stop)?;
         blocks.extend(self.blocks_by_position().map(|(first, read)| {

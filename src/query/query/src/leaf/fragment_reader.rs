@@ -91,6 +91,8 @@ pub(crate) struct FragmentReader {
     pub form: SeriesForm,
     /// The hashes of series from blocks leave these out.
     pub replica_labels: ReplicaLabels,
+    /// And the names of these: the cluster's external labels in a pushdown for another cluster, which the head does not store.
+    pub external: Labels,
     /// Memory that the response takes.
     pub memory: Arc<MemoryUse>,
 }
@@ -143,6 +145,12 @@ impl FragmentReader {
         Ok(size)
     }
 
+    /// The labels that the key of a series leaves out.
+    pub fn names_beside_key(&self, slot: koios_model::ReplicaSlot) -> Vec<String> {
+        let external = self.external.iter().map(|(name, _)| name.to_owned());
+        self.replica_labels.of_slot(slot).iter().cloned().chain(external).collect()
+    }
+
     /// Takes memory, and checks whether reading goes on at this size.
     #[inline]
     pub fn go_on(&self, size: &FragmentSize, bytes: u64, stop: &CancelFlag) -> Result<(), StopReason> {
@@ -185,7 +193,7 @@ impl FragmentReader {
         let start = |t: i64| t.saturating_sub(t.rem_euclid(TABLE_RANGE_MS));
         let last = start(read.range.1).saturating_add(TABLE_RANGE_MS - 1).min(block.meta().max_time);
         let days = (start(read.range.0).max(block.meta().min_time), last);
-        let (names, shard) = (self.replica_labels.of_slot(block.slot()), self.scope.shard);
+        let (names, shard) = (&self.names_beside_key(block.slot()), self.scope.shard);
         read.block.index_cache().decoded(
             &format!("series {matchers:?} {external} {names:?} {days:?} {shard:?}"),
             || {
@@ -279,11 +287,18 @@ impl FragmentReader {
     }
 }
 
-/// Adds external labels, which replace stored ones of the same name.
-fn with_external_labels(mut list: InternedList, external: &Labels) -> InternedList {
+/// Adds external labels, which replace stored ones of the same name. Hashes stay as they are.
+pub(super) fn add_external_labels(list: &mut InternedList, external: &Labels) {
     if !external.is_empty() {
         let names = Vec::from_iter(external.iter().map(|(name, _)| name.to_owned()));
-        edit_labels(&mut list, &names, &mut |_, _| Some((external.clone(), 0)));
+        edit_labels(list, &names, &mut |_, _| Some((external.clone(), 0)));
+    }
+}
+
+/// The same with the hashes of the new labels.
+fn with_external_labels(mut list: InternedList, external: &Labels) -> InternedList {
+    add_external_labels(&mut list, external);
+    if !external.is_empty() {
         for at in 0..list.series.len() {
             cooperative::yield_now();
             let (table, pairs) = list.pairs_of(&list.series[at]);

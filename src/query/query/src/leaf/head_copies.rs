@@ -9,6 +9,7 @@ use std::sync::Arc;
 use koios_chunk::Window;
 use koios_model::Matcher;
 use koios_promql::{QueryPlan, Select, parse};
+use koios_store::served_block::match_external_labels;
 use koios_store::{BlockRanges, PrefetchDepth};
 
 use crate::leaf::fragment_reader::{BlockRead, FragmentReader, StopReason};
@@ -20,6 +21,7 @@ use crate::request::fragment::{FragmentRequest, MissingPart, SeriesForm};
 use crate::request::fragment_limits::FragmentSize;
 use crate::request::pushdown::PushdownRequest;
 use crate::samples::sample_reader::SampleReader;
+use crate::samples::site_share::no_series;
 use crate::stats::count;
 use crate::traits::{CancelFlag, FoundSeries, run_cancellable};
 
@@ -148,10 +150,11 @@ impl LocalQuerier {
             .filter(is_meant)
             .ok_or_else(|| declined("no such select"))?;
         let mut matchers = select.matchers.clone();
+        let share = request.reader.share.as_ref().map(|share| Arc::new(share.restrict(&mut matchers)));
         let tenants =
             request.reader.tenants.as_ref().map(|tenants| Arc::new(tenants.restrict(&mut matchers)));
         matchers.extend(selector);
-        let sample_reader = SampleReader { tenants, ..request.reader.clone() }.for_select(
+        let sample_reader = SampleReader { tenants, share, ..request.reader.clone() }.for_select(
             &plan,
             select,
             params.lookback_ms,
@@ -162,8 +165,11 @@ impl LocalQuerier {
             matchers,
             SeriesForm::Chunks,
         );
-        let reader =
-            Arc::new(FragmentReader { replica_labels: request.reader.replica_labels.clone(), ..reader });
+        let reader = Arc::new(FragmentReader {
+            replica_labels: request.reader.replica_labels.clone(),
+            external: self.head_labels(scope),
+            ..reader
+        });
         let newest_at = (select.hints.range_ms == 0 && !has_replicas)
             .then(|| scope.mint.saturating_add(params.lookback_ms - 1));
         let window = Window { mint: scope.mint, maxt: scope.maxt, newest_at };
@@ -171,8 +177,10 @@ impl LocalQuerier {
         let in_blocks = self.fetch_chosen(&reader, blocks.clone(), |_| ()).await?;
         let (head, request) = (self.head_states.head_for(&self.head, scope), request.clone());
         Ok(Box::new(move |_| {
+            let stored = match_external_labels(&reader.external, &reader.matchers)
+                .unwrap_or_else(|| vec![no_series()]);
             let found = head
-                .find(&reader.matchers, &window, reader.replica_labels.of_own_series())
+                .find(&stored, &window, &reader.names_beside_key(Default::default()))
                 .map_err(declined)?;
             reader.memory.add(FOUND_BYTES * found.keys().len() as u64).map_err(declined)?;
             let (groups, listed) = Default::default();

@@ -101,7 +101,15 @@ impl LocalQuerier {
         form: SeriesForm,
     ) -> FragmentReader {
         let (limits, memory) = (self.limits.clone(), Arc::new(self.memory.request()));
-        FragmentReader { scope, matchers, limits, form, replica_labels: Default::default(), memory }
+        FragmentReader {
+            scope,
+            matchers,
+            limits,
+            form,
+            replica_labels: Default::default(),
+            external: Labels::empty(),
+            memory,
+        }
     }
 
     async fn read_fragment(&self, reader: Arc<FragmentReader>) -> Result<FragmentResponse, StopReason> {
@@ -267,7 +275,7 @@ impl LocalQuerier {
     }
 
     /// External labels that series of the head get in the response.
-    fn head_labels(&self, scope: &FragmentRequest) -> Labels {
+    pub(super) fn head_labels(&self, scope: &FragmentRequest) -> Labels {
         match scope.label_mode {
             ExternalLabelMode::WithoutClusterLabels => Labels::empty(),
             ExternalLabelMode::All => self.block_pool.own_labels(),

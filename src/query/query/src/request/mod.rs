@@ -19,3 +19,4 @@ pub mod query_trace;
 pub mod select_params;
 pub(crate) mod series_wire;
 pub mod status;
+pub mod taken_shares;

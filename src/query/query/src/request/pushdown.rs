@@ -7,6 +7,7 @@ use koios_promql::{PushdownPart, QueryParams};
 use koios_store::{BlockRanges, CatalogueView};
 
 use crate::request::fragment::FragmentRequest;
+use crate::request::taken_shares::TakenShares;
 use crate::samples::sample_reader::SampleReader;
 
 /// Why all copies of a select are fetched instead of a pushdown.
@@ -42,6 +43,8 @@ pub struct PushdownRequest {
     pub heads: Arc<[String]>,
     /// Tenants, replicas and shard. The node that evaluates takes the rest from the query.
     pub reader: SampleReader,
+    /// What sites evaluate. It does not travel: a peer is told its blocks.
+    pub taken: TakenShares,
 }
 
 impl PushdownRequest {
@@ -57,6 +60,7 @@ impl PushdownRequest {
         blocks.retain(|id, _| {
             !catalogue.blocks()[id].copied_head().is_some_and(is_asked)
                 && !catalogue.is_of_other_tenant(*id, matchers)
+                && !self.taken.has_block(&catalogue.blocks()[id])
         });
         // What is read of such a block depends on what all nodes have beyond the range: see `finest_samples`.
         if blocks.keys().any(|id| catalogue.blocks()[id].resolution() > scope.max_resolution_ms) {

@@ -12,6 +12,7 @@ use koios_tenant::TenantScope;
 use crate::request::pushdown::PushdownRequest;
 use crate::samples::replica_labels::ReplicaLabels;
 use crate::samples::sample_reader::SampleReader;
+use crate::samples::site_share::SiteShare;
 
 /// Maximum length of a query from a peer, bytes.
 const QUERY_BYTES_MAX: usize = 1 << 20;
@@ -45,6 +46,7 @@ pub(crate) fn request_to_pb(part: &PushdownRequest, scope: pb::Scope) -> pb::Eva
         slot_label: replicas.slot_label.to_string(),
         keep_replicas: part.reader.keep_replicas,
         shard: part.reader.shard.clone().map(shard),
+        share: part.reader.share.as_deref().map(SiteShare::encode).unwrap_or_default(),
     }
 }
 
@@ -78,10 +80,12 @@ pub(crate) fn request_from_pb(
     let heads = r.heads.into();
     let tenants = || TenantScope::from_peer(&r.tenants, &r.default_tenant, &r.tenant_label).into();
     let (names, slot_label) = (r.replica_labels.into(), r.slot_label.into());
+    let share = (!r.share.is_empty()).then(|| SiteShare::decode(&r.share).ok_or("its share is malformed"));
     let reader = SampleReader {
         tenants: (!r.default_tenant.is_empty()).then(tenants),
         replica_labels: ReplicaLabels { names, is_named: r.replica_labels_named, slot_label },
         keep_replicas: r.keep_replicas,
+        share: share.transpose()?.map(Into::into),
         shard: r.shard.map(|pb::SeriesShard { index, count, by, labels }| SeriesShard {
             index,
             count,
@@ -90,7 +94,7 @@ pub(crate) fn request_from_pb(
         }),
         ..SampleReader::default()
     };
-    Ok(PushdownRequest { scope, reader, query: r.query, params, what, heads })
+    Ok(PushdownRequest { scope, reader, query: r.query, params, what, heads, taken: Default::default() })
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use koios_tenant::TenantScope;
 
 use koios_store::SeriesShard;
 
+use crate::request::taken_shares::TakenShares;
+
 /// The label by which `QueryOptions::stores` selects nodes: their gRPC address.
 pub const ADDRESS_LABEL: &str = "__address__";
 
@@ -24,6 +26,12 @@ pub struct EndpointOptions {
     /// Leaves out the servers of `remote_read:`. Requests for samples from other servers set it: remote read cannot
     /// say where a request has been, so two servers that read each other would pass it back and forth.
     pub skips_remote_read: bool,
+    /// Leaves out all endpoints.
+    pub skips_all: bool,
+    /// What sites evaluate.
+    pub taken: TakenShares,
+    /// Sites that have failed in this query and are not asked again: the identity of each, and its error.
+    pub lost: Vec<(String, String)>,
 }
 
 /// The coarsest resolution that a query may read.
@@ -81,6 +89,7 @@ impl QueryOptions {
             stores: self.stores.as_slice().into(),
             via: self.via.clone(),
             skips_remote_read: self.skips_remote_read,
+            ..EndpointOptions::default()
         }
     }
 

@@ -59,6 +59,7 @@ pub struct QueryTrace {
     sources: Arc<Mutex<QuerySources>>,
     has_replica_choice: Arc<AtomicBool>,
     fallbacks: Arc<Mutex<BTreeSet<String>>>,
+    site_versions: Arc<Mutex<BTreeMap<String, Vec<u64>>>>,
 }
 
 impl QueryTrace {
@@ -99,6 +100,30 @@ impl QueryTrace {
     /// Why all copies were fetched instead of a pushdown.
     pub fn fallbacks(&self) -> Vec<String> {
         self.fallbacks.lock().iter().cloned().collect()
+    }
+
+    /// Records `SiteReply::versions` of a cluster. Those that differ from an earlier reply become 0.
+    pub(crate) fn record_site_versions(&self, cluster: &str, versions: &[u64]) {
+        let mut all = self.site_versions.lock();
+        let known = all.entry(cluster.to_owned()).or_insert_with(|| versions.to_vec());
+        if known.len() != versions.len() {
+            known.clear();
+        }
+        known
+            .iter_mut()
+            .zip(versions)
+            .filter(|(known, new)| **known != **new)
+            .for_each(|(known, _)| *known = 0);
+    }
+
+    /// The versions that a cluster has sent with all its replies.
+    pub(crate) fn site_versions(&self, cluster: &str) -> Option<Vec<u64>> {
+        self.site_versions.lock().get(cluster).cloned()
+    }
+
+    /// Whether an endpoint has sent chunks. They come without a version.
+    pub fn has_endpoints(&self) -> bool {
+        self.sources.lock().keys().any(|(_, kind)| *kind == "endpoints")
     }
 
     /// All sources so far.

@@ -9,3 +9,4 @@ pub mod merge;
 pub mod replica_labels;
 pub mod sample_reader;
 pub mod selected_series;
+pub mod site_share;

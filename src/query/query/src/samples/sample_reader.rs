@@ -14,6 +14,7 @@ use koios_store::{PREFER_RAW, SeriesShard};
 use koios_tenant::TenantScope;
 
 use crate::samples::replica_labels::{ReplicaLabels, remove_labels};
+use crate::samples::site_share::SiteShare;
 
 /// Functions that read the increase of a counter.
 const COUNTER: [&str; 6] = ["increase", "rate", "irate", "resets", "xincrease", "xrate"];
@@ -49,6 +50,8 @@ pub struct SampleReader {
     pub counted_by: Option<Vec<String>>,
     /// The tenants to which the select was restricted.
     pub tenants: Option<Arc<TenantScope>>,
+    /// If the select is evaluated for another cluster.
+    pub share: Option<Arc<SiteShare>>,
 }
 
 impl SampleReader {
@@ -66,6 +69,7 @@ impl SampleReader {
     pub(crate) fn label_names(&self, slot: ReplicaSlot) -> Vec<String> {
         let mut names =
             self.tenants.as_ref().map_or(Vec::new(), |scope| scope.label_names(slot.is_foreign()));
+        names.extend(self.share.iter().flat_map(|share| share.label_names()));
         if self.keep_replicas {
             names.push(self.replica_labels.slot_label.to_string());
         } else if !self.plain {
@@ -78,6 +82,9 @@ impl SampleReader {
     pub fn shown_labels(&self, mut labels: Labels, slot: ReplicaSlot) -> Option<(Labels, u32)> {
         if let Some(scope) = &self.tenants {
             labels = scope.visible_labels(&labels, slot.is_foreign())?;
+        }
+        if let Some(share) = &self.share {
+            labels = share.shown(&labels)?;
         }
         if self.keep_replicas {
             return Some((self.replica_labels.with_slot(labels, slot), 0));
@@ -94,6 +101,7 @@ impl SampleReader {
             scope.is_unusual(stored, slot.is_foreign()) || scope.shown_label().is_some_and(is_removed)
         };
         self.tenants.as_deref().is_some_and(by_tenant)
+            || self.share.iter().flat_map(|share| &share.tenants).any(by_tenant)
             || (self.keep_replicas && stored.get(&self.replica_labels.slot_label).is_some())
     }
 }

@@ -45,6 +45,18 @@ pub struct SeriesContent {
     pub needs_choice: bool,
 }
 
+impl SeriesContent {
+    /// What these series and further ones are made of.
+    #[must_use]
+    pub(crate) fn and(self, other: Self) -> Self {
+        Self {
+            resolution_ms: self.resolution_ms.max(other.resolution_ms),
+            has_other_producers: self.has_other_producers || other.has_other_producers,
+            needs_choice: self.needs_choice || other.needs_choice,
+        }
+    }
+}
+
 impl SelectedSeries {
     /// Gives stored series the labels that `reader` shows, and sorts them as far as it needs that. `has_keys`: their hashes
     /// leave out the replica labels.
@@ -89,6 +101,11 @@ impl SelectedSeries {
             needs_choice: (has_other_producers || !self.replicas.is_empty())
                 && self.order.iter().any(differs),
         }
+    }
+
+    /// Their number, and the size of their chunks in bytes.
+    pub(crate) fn size(&self) -> (u64, u64) {
+        (self.len() as u64, self.list.chunk_bytes())
     }
 
     /// Each series with all its labels.

@@ -86,7 +86,7 @@ pub fn read_query_response(body: &[u8], t_ms: i64) -> Result<RuleAnswer, RuleFai
         _ => return Err(RuleFailure::Invalid("rule result is not a vector or scalar".to_owned())),
     };
     let warning = envelope.warnings.into_iter().flatten().find(|text| !text.starts_with("PromQL "));
-    Ok(RuleAnswer { samples, warning: warning.as_deref().map(short), samples_used: None })
+    Ok(RuleAnswer { samples, warning: warning.as_deref().map(short), ..RuleAnswer::default() })
 }
 
 #[cfg(test)]

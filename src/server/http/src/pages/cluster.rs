@@ -225,6 +225,7 @@ fn text(s: &ClusterPage, overview: &Overview) -> String {
         ));
     }
     out.push_str(&overview.load_text(s.rows.iter().map(|row| row.name.as_str())));
+    out.push_str(&overview.sites_text(s.now));
     out.push_str(&overview.holdings_text(s.now));
     out.push_str(&overview.compaction_text());
     if let Some((from, further)) = s.configuration.split_first() {

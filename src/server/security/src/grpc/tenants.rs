@@ -21,8 +21,8 @@ const WITH_SELECTORS: [&str; 6] = [
 /// router names the tenant in its message, so `koios_http::router_writes` checks it.
 const WITHOUT_TENANTS: [&str; 3] = ["/grpc.", "/koios.peer.", "/thanos.WriteableStore/"];
 /// Services that keep tenants apart.
-const FOR_TENANTS: [&str; 4] =
-    ["/thanos.Store/", "/thanos.info.Info/", "/thanos.Query/", koios_otlp::GRPC_METHOD];
+const FOR_TENANTS: [&str; 5] =
+    ["/thanos.Store/", "/thanos.info.Info/", "/thanos.Query/", "/koios.site.", koios_otlp::GRPC_METHOD];
 
 /// The tenants of a call; `None` if it has neither tenants nor selectors.
 ///

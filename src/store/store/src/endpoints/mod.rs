@@ -9,8 +9,10 @@
 //! loop.
 
 mod error;
+pub mod failover;
 pub mod remote_source;
 pub mod sidecars;
+pub mod site;
 pub mod spec;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,9 +27,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
+use crate::BlockSelector;
 pub use crate::endpoints::error::EndpointError;
 use crate::endpoints::remote_source::RemoteSource;
 use crate::endpoints::sidecars::{ClusterPeer, SidecarRegistry};
+use crate::endpoints::site::SiteInfo;
 use crate::endpoints::spec::{EndpointSpec, EndpointTls, read_targets};
 use crate::own_blocks::ClusterIdentity;
 use crate::storeapi::client::{EndpointClient, EndpointInfo};
@@ -39,6 +43,8 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const LOOKUP_INTERVAL_MS: i64 = 30_000;
 /// How long an endpoint that does not answer is reported as missing, milliseconds.
 pub const REMEMBER_MISSING_MS: i64 = 300_000;
+/// `EndpointSet::cluster` before the cluster is formed.
+pub const NO_CLUSTER: &str = "none";
 /// Maximum number of endpoints.
 const ENDPOINTS_MAX: usize = 4096;
 const CHECKS_IN_FLIGHT: usize = 64;
@@ -60,15 +66,30 @@ pub struct Endpoint {
     pub checked_ms: i64,
     /// When it last answered, wall-clock milliseconds.
     pub well_ms: Option<i64>,
+    /// Duration of the last check that it answered.
+    pub round_trip: Duration,
 }
 
 impl Endpoint {
+    /// Its last description as a site, if it is one.
+    pub fn site(&self) -> Option<&SiteInfo> {
+        self.info.as_ref()?.site.as_deref()
+    }
+
+    /// Short name for tables: the external labels of a site, or else the address.
+    pub fn short_name(&self) -> String {
+        self.site().and_then(SiteInfo::name).unwrap_or_else(|| self.client.address().to_owned())
+    }
+
     /// Name for messages to users.
     pub fn display_name(&self) -> String {
         match &self.sidecar {
             Some(node) => format!("the Prometheus of sidecar {node}"),
             None if self.client.remote_source().is_some() => format!("remote_read {}", self.client.address()),
-            None => format!("endpoint {}", self.client.address()),
+            None => match self.site().and_then(SiteInfo::name) {
+                Some(name) => format!("site {name} (endpoint {})", self.client.address()),
+                None => format!("endpoint {}", self.client.address()),
+            },
         }
     }
 }
@@ -93,6 +114,7 @@ pub struct EndpointSet {
     pub cluster: ClusterIdentity,
     fixed: Vec<EndpointSpec>,
     files: Vec<PathBuf>,
+    selector: Option<BlockSelector>,
     default_tls: Option<EndpointTls>,
     names: Mutex<ResolvedNames>,
     address_book: AddressBook,
@@ -117,6 +139,7 @@ impl EndpointSet {
             fixed,
             files,
             default_tls: None,
+            selector: None,
             names: Mutex::default(),
             address_book: AddressBook::default(),
             sidecars: SidecarRegistry::default(),
@@ -131,6 +154,17 @@ impl EndpointSet {
     #[must_use]
     pub fn with_default_tls(self, default_tls: Option<EndpointTls>) -> Self {
         Self { default_tls, ..self }
+    }
+
+    /// The same set, of which only the producers are read whose external labels the rules of `selector` keep.
+    #[must_use]
+    pub fn with_selector(self, selector: Option<BlockSelector>) -> Self {
+        Self { selector, ..self }
+    }
+
+    /// Whether the producer with these external labels is read.
+    pub fn selects(&self, labels: &koios_model::Labels) -> bool {
+        labels.is_empty() || self.selector.as_ref().is_none_or(|selector| selector.keeps(labels))
     }
 
     /// Sets this node's own sidecar.
@@ -184,25 +218,6 @@ impl EndpointSet {
         self.view.borrow().clone()
     }
 
-    /// Runs a call to an endpoint until it ends or the endpoint fails a check. Otherwise an endpoint that hangs would
-    /// take all the time of the queries that were sent to it before the check.
-    ///
-    /// # Errors
-    /// That of the call or of the check.
-    pub async fn while_responding<T>(
-        &self,
-        endpoint: &Endpoint,
-        call: impl Future<Output = Result<T, tonic::Status>>,
-    ) -> Result<T, tonic::Status> {
-        let error = |view: &EndpointMap| view.get(endpoint.client.address())?.error.clone();
-        let mut views = self.view.subscribe();
-        let failed = async { views.wait_for(|v| error(v).is_some()).await.ok().and_then(|v| error(&v)) };
-        tokio::select! {
-            result = call => result,
-            Some(why) = failed => Err(tonic::Status::unavailable(why)),
-        }
-    }
-
     /// Resolves names if that is due, asks every endpoint for its description, and publishes the new view.
     pub async fn refresh(&self) {
         let _guard = self.change_lock.lock().await;
@@ -224,12 +239,19 @@ impl EndpointSet {
                 Some((address, Arc::new(checked)))
             }
         });
-        let next: EndpointMap = stream::iter(checks)
+        let mut next: EndpointMap = stream::iter(checks)
             .buffer_unordered(CHECKS_IN_FLIGHT)
             .filter_map(std::future::ready)
             .collect()
             .await;
-        self.view.send_replace(Arc::new(next));
+        self.view.send_modify(|view| {
+            // Calls that have gone on at another node meanwhile must not be ended again.
+            let has_moved = |(address, now): &(&String, &Arc<Endpoint>)| {
+                last.get(*address).is_some_and(|last| last.client.node() != now.client.node())
+            };
+            next.extend(view.iter().filter(has_moved).map(|(address, now)| (address.clone(), now.clone())));
+            *view = Arc::new(next);
+        });
     }
 
     async fn resolve_names(&self) {
@@ -271,7 +293,7 @@ impl EndpointSet {
         origin: &EndpointOrigin,
         last: Option<Arc<Endpoint>>,
     ) -> Option<Endpoint> {
-        let client = match &last {
+        let mut client = match &last {
             Some(last) => last.client.clone(),
             None => match self.client(address, origin) {
                 Ok(client) => client,
@@ -281,7 +303,15 @@ impl EndpointSet {
                 }
             },
         };
-        let response = client.info(CHECK_INTERVAL).await;
+        let begun_ns = self.clock.mono_ns();
+        let mut response = client.info(CHECK_INTERVAL).await;
+        let mut round_trip = Duration::from_nanos(self.clock.mono_ns().saturating_sub(begun_ns));
+        if let Some(last) = last.as_ref().filter(|_| response.is_err()) {
+            round_trip = last.round_trip;
+            if let Some((other, info)) = last.other_node().await {
+                (client, response) = (other, Ok(info));
+            }
+        }
         let now = self.clock.now_ms();
         let (info, error, well_ms) = match response {
             Ok(info) => (Some(info), None, Some(now)),
@@ -295,13 +325,13 @@ impl EndpointSet {
             EndpointOrigin::Configured(spec) => (None, spec.strict),
             EndpointOrigin::Sidecar(node) => (Some(node.name.clone()), true),
         };
-        Some(Endpoint { client, sidecar, strict, info, error, checked_ms: now, well_ms })
+        Some(Endpoint { client, sidecar, strict, info, error, checked_ms: now, well_ms, round_trip })
     }
 
     fn client(&self, address: &str, origin: &EndpointOrigin) -> Result<EndpointClient, EndpointError> {
         match origin {
             EndpointOrigin::Configured(spec) => {
-                EndpointClient::new(address, tls(spec.tls.as_ref().or(self.default_tls.as_ref()))?)
+                EndpointClient::new(address, tls(address, spec.tls.as_ref().or(self.default_tls.as_ref()))?)
             }
             EndpointOrigin::Sidecar(node) => self.sidecars.client(node),
         }
@@ -315,7 +345,7 @@ enum EndpointOrigin {
     Sidecar(ClusterPeer),
 }
 
-fn tls(tls: Option<&EndpointTls>) -> Result<Option<ClientTlsConfig>, EndpointError> {
+fn tls(address: &str, tls: Option<&EndpointTls>) -> Result<Option<ClientTlsConfig>, EndpointError> {
     let Some(tls) = tls else { return Ok(None) };
     let read = |file: &PathBuf| std::fs::read(file).map_err(|e| EndpointError::unusable(file.display(), e));
     let mut config = ClientTlsConfig::new();
@@ -326,8 +356,7 @@ fn tls(tls: Option<&EndpointTls>) -> Result<Option<ClientTlsConfig>, EndpointErr
     if let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) {
         config = config.identity(Identity::from_pem(read(cert)?, read(key)?));
     }
-    if let Some(name) = &tls.server_name {
-        config = config.domain_name(name);
-    }
-    Ok(Some(config))
+    // The other nodes of a site must show a certificate for the same name.
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    Ok(Some(config.domain_name(tls.server_name.as_deref().unwrap_or(host))))
 }

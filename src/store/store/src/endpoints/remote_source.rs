@@ -48,6 +48,7 @@ impl Endpoint {
             slot_label: None,
             offers: Vec::new(),
             continuous_since: None,
+            site: None,
         };
         let client = EndpointClient::remote_read(source);
         Self {
@@ -58,6 +59,7 @@ impl Endpoint {
             error: None,
             checked_ms: 0,
             well_ms: None,
+            round_trip: Default::default(),
         }
     }
 }

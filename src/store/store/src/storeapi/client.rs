@@ -6,28 +6,34 @@
 //! asked. Responses are checked, not trusted. Bounds: the caller's timeout and limits for series and bytes; `CONNECT_TIMEOUT`
 //! to connect.
 
+mod resources;
+
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use koios_chunk::{Aggregate, Chunk, SeriesChunks};
 use koios_model::{Labels, MatchType, Matcher, ReplicaSlot};
+use koios_proto::prost::Message;
+use koios_proto::site::site_client::SiteClient;
+use koios_proto::site::{SiteReply, SiteRequest};
 use koios_proto::thanos as pb;
 use koios_proto::thanos::info::info_client::InfoClient;
 use koios_proto::thanos::info::{InfoRequest, InfoResponse};
 use koios_proto::thanos::store_client::StoreClient;
-use serde_json::Value;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 
 use crate::endpoints::EndpointError;
 use crate::endpoints::remote_source::RemoteSource;
+use crate::endpoints::site::SiteInfo;
 use crate::served_block::REPLICA_LABEL;
-use crate::storeapi::api_resources::{ApiResource, ApiResourceRequest};
+use crate::storeapi::api_resources::ApiResource;
 use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, labels_from_pb};
 use crate::storeapi::{
     PeerAccess, RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest,
-    SidecarSource, VIA_HEADER, WithWarnings, api_resources_pb, matchers_to_pb,
+    SidecarSource, VIA_HEADER, WithWarnings, matchers_to_pb,
 };
 use koios_peer_calls::cancelled_calls::may_cancel;
 use koios_peer_calls::peer_connector::Dialer;
@@ -37,8 +43,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Requested maximum number of series per response message.
 const BATCH: i64 = 64;
-/// Maximum number of messages in a response with API resources.
-const RESOURCE_MESSAGES_MAX: usize = 100_000;
 const ONLY_SERIES: &str = "remote read has only series";
 /// Metadata key that marks a Koios endpoint.
 pub const KOIOS_HEADER: &str = "x-koios";
@@ -63,6 +67,8 @@ pub struct EndpointInfo {
     /// Since when it has collected samples without a restart, wall-clock milliseconds. Only sidecars of Koios nodes
     /// know it.
     pub continuous_since: Option<i64>,
+    /// If it is a Koios cluster that evaluates parts of queries.
+    pub site: Option<Arc<SiteInfo>>,
 }
 
 impl EndpointInfo {
@@ -88,6 +94,7 @@ impl EndpointInfo {
             slot_label,
             offers: ApiResource::ALL.into_iter().zip(offered).filter(|(_, is)| *is).map(|(o, _)| o).collect(),
             continuous_since,
+            site: serde_json::from_slice(&info.koios_site).ok().map(Arc::new),
         }
     }
 
@@ -160,6 +167,10 @@ pub struct EndpointClient {
     transport: EndpointTransport,
     /// Signs requests to peers.
     signer: Option<RequestSigner>,
+    /// The address that is connected to: `address`, or another node of that site.
+    node: String,
+    tls: Option<Arc<ClientTlsConfig>>,
+    received_bytes: Arc<AtomicU64>,
 }
 
 impl std::fmt::Debug for EndpointClient {
@@ -184,14 +195,29 @@ impl EndpointClient {
     pub fn new(address: &str, tls: Option<ClientTlsConfig>) -> Result<Self, EndpointError> {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let mut endpoint = endpoint(scheme, address)?.connect_timeout(CONNECT_TIMEOUT);
-        if let Some(tls) = tls {
+        if let Some(tls) = tls.clone() {
             endpoint = endpoint.tls_config(tls).map_err(|e| EndpointError::unusable(address, e))?;
         }
         Ok(Self {
-            address: address.to_owned(),
-            transport: EndpointTransport::Grpc(endpoint.connect_lazy()),
-            signer: None,
+            tls: tls.map(Arc::new),
+            ..Self::over(address, EndpointTransport::Grpc(endpoint.connect_lazy()))
         })
+    }
+
+    fn over(address: &str, transport: EndpointTransport) -> Self {
+        let (signer, tls, received_bytes) = Default::default();
+        Self { address: address.to_owned(), node: address.to_owned(), transport, signer, tls, received_bytes }
+    }
+
+    /// A client for the same endpoint that connects to another of its nodes. `None` if that is no address.
+    pub(crate) fn to_node(&self, node: &str) -> Option<Self> {
+        let Self { node, transport, .. } = Self::new(node, self.tls.as_deref().cloned()).ok()?;
+        Some(Self { node, transport, ..self.clone() })
+    }
+
+    /// The address that it connects to.
+    pub fn node(&self) -> &str {
+        &self.node
     }
 
     /// A client for the sidecar of the peer at `address`.
@@ -206,20 +232,16 @@ impl EndpointClient {
         let (signer, connector) = access.map(|access| (access.signer, access.connector)).unzip();
         let transport =
             EndpointTransport::SidecarOfPeer(dialer.channel(&endpoint("http", address)?, connector));
-        Ok(Self { address: address.to_owned(), transport, signer })
+        Ok(Self { signer, ..Self::over(address, transport) })
     }
 
     /// A client for this node's own sidecar; `address` is the address of this node.
     pub fn local_sidecar(address: &str, source: Arc<dyn SidecarSource>) -> Self {
-        Self { address: address.to_owned(), transport: EndpointTransport::LocalSidecar(source), signer: None }
+        Self::over(address, EndpointTransport::LocalSidecar(source))
     }
 
     pub(crate) fn remote_read(source: Arc<dyn RemoteSource>) -> Self {
-        Self {
-            address: source.name().to_owned(),
-            transport: EndpointTransport::RemoteRead(source),
-            signer: None,
-        }
+        Self::over(source.name(), EndpointTransport::RemoteRead(source.clone()))
     }
 
     /// The server, if it is asked by remote read.
@@ -314,7 +336,7 @@ impl EndpointClient {
             let mut stream = client.series(self.sign(call, &request.via, limits.timeout)).await?.into_inner();
             let mut fetched = WithWarnings { found: Vec::new(), warnings: Vec::new() };
             while let Some(response) = stream.message().await? {
-                self.merge_response(response, info, &mut fetched, limits)?;
+                self.merge_response(self.counted(response), info, &mut fetched, limits)?;
             }
             fetched.found.iter_mut().for_each(|s| sort_dedup_chunks(&mut s.chunks));
             Ok(fetched)
@@ -379,119 +401,44 @@ impl EndpointClient {
         if name.is_empty() {
             let call = pb::LabelNamesRequest { start, end, matchers, ..Default::default() };
             let response = client.label_names(self.sign(call, &request.via, timeout));
-            let response = with_timeout(timeout, response).await?.into_inner();
+            let response = self.counted(with_timeout(timeout, response).await?.into_inner());
             return Ok(WithWarnings { found: response.names, warnings: response.warnings });
         }
         let label = name.to_owned();
         let call = pb::LabelValuesRequest { label, start, end, matchers, ..Default::default() };
         let response = client.label_values(self.sign(call, &request.via, timeout));
-        let response = with_timeout(timeout, response).await?.into_inner();
+        let response = self.counted(with_timeout(timeout, response).await?.into_inner());
         Ok(WithWarnings { found: response.values, warnings: response.warnings })
     }
 
-    /// Requests an API resource, in the JSON format that `ApiResourceRequest` documents.
+    /// Asks a site to evaluate parts of a query, or for the version of its data.
     ///
     /// # Errors
-    /// When the endpoint does not answer in time, or sends more than `RESOURCE_MESSAGES_MAX` messages.
-    pub async fn api_resource(
+    /// When it does not answer in time, or with more than `bytes_max`.
+    pub async fn evaluate(
         &self,
-        request: ApiResourceRequest,
+        request: SiteRequest,
         via: &[String],
         timeout: Duration,
-    ) -> Result<WithWarnings<Value>, Status> {
-        let channel = match &self.transport {
-            EndpointTransport::Grpc(channel) | EndpointTransport::SidecarOfPeer(channel) => channel.clone(),
-            EndpointTransport::LocalSidecar(source) => {
-                return with_timeout(timeout, source.fetch(request, via.to_vec())).await;
-            }
-            EndpointTransport::RemoteRead(_) => return Err(Status::unimplemented(ONLY_SERIES)),
+        bytes_max: usize,
+    ) -> Result<SiteReply, Status> {
+        let EndpointTransport::Grpc(channel) = &self.transport else {
+            return Err(Status::unimplemented("it is no site"));
         };
-        with_timeout(timeout, self.fetch_resource(channel, request, via, timeout)).await
+        let mut client = SiteClient::new(channel.clone()).max_decoding_message_size(bytes_max);
+        let reply = with_timeout(timeout, client.evaluate(self.sign(request, via, timeout))).await?;
+        Ok(self.counted(reply.into_inner()))
     }
 
-    async fn fetch_resource(
-        &self,
-        channel: Channel,
-        request: ApiResourceRequest,
-        via: &[String],
-        timeout: Duration,
-    ) -> Result<WithWarnings<Value>, Status> {
-        use pb::exemplars_response::Result as Exemplars;
-        use pb::metric_metadata_response::Result as Metadata;
-        use pb::rules_response::Result as Rules;
-        use pb::targets_response::Result as Targets;
-        use pb::tsdb_statistics_response::Result as Statistics;
-        match request {
-            ApiResourceRequest::Rules(r) => {
-                let mut client = pb::rules_client::RulesClient::new(channel);
-                let stream = client.rules(self.sign(r, via, timeout)).await?.into_inner();
-                let fetched = collect_stream(stream, |m| match m.result? {
-                    Rules::Group(g) => Some(Ok(api_resources_pb::group_json(&g))),
-                    Rules::Warning(w) => Some(Err(w)),
-                });
-                let fetched = fetched.await?;
-                Ok(WithWarnings { found: vec![Value::Array(fetched.found)], warnings: fetched.warnings })
-            }
-            ApiResourceRequest::Targets(r) => {
-                let mut client = pb::targets_client::TargetsClient::new(channel);
-                let stream = client.targets(self.sign(r, via, timeout)).await?.into_inner();
-                collect_stream(stream, |m| match m.result? {
-                    Targets::Targets(t) => Some(Ok(api_resources_pb::targets_json(&t))),
-                    Targets::Warning(w) => Some(Err(w)),
-                })
-                .await
-            }
-            ApiResourceRequest::Metadata(r) => {
-                let mut client = pb::metadata_client::MetadataClient::new(channel);
-                let stream = client.metric_metadata(self.sign(r, via, timeout)).await?.into_inner();
-                collect_stream(stream, |m| match m.result? {
-                    Metadata::Metadata(t) => Some(Ok(api_resources_pb::metadata_json(&t))),
-                    Metadata::Warning(w) => Some(Err(w)),
-                })
-                .await
-            }
-            ApiResourceRequest::Exemplars(r) => {
-                let mut client = pb::exemplars_client::ExemplarsClient::new(channel);
-                let stream = client.exemplars(self.sign(r, via, timeout)).await?.into_inner();
-                let fetched = collect_stream(stream, |m| match m.result? {
-                    Exemplars::Data(d) => Some(Ok(api_resources_pb::exemplars_json(&d))),
-                    Exemplars::Warning(w) => Some(Err(w)),
-                });
-                let fetched = fetched.await?;
-                Ok(WithWarnings { found: vec![Value::Array(fetched.found)], warnings: fetched.warnings })
-            }
-            ApiResourceRequest::Status(r) => {
-                let mut client = pb::status_client::StatusClient::new(channel);
-                let stream = client.tsdb_statistics(self.sign(r, via, timeout)).await?.into_inner();
-                collect_stream(stream, |m| match m.result? {
-                    Statistics::Statistics(s) => Some(Ok(api_resources_pb::statistics_json(&s))),
-                    Statistics::Warning(w) => Some(Err(w)),
-                })
-                .await
-            }
-        }
+    fn counted<M: Message>(&self, message: M) -> M {
+        self.received_bytes.fetch_add(message.encoded_len() as u64, Ordering::Relaxed);
+        message
     }
-}
 
-/// Collects all messages of a response stream, with data and warnings separated.
-async fn collect_stream<M>(
-    mut stream: Streaming<M>,
-    read: impl Fn(M) -> Option<Result<Value, String>>,
-) -> Result<WithWarnings<Value>, Status> {
-    let mut fetched = WithWarnings { found: Vec::new(), warnings: Vec::new() };
-    while let Some(message) = stream.message().await? {
-        match read(message) {
-            Some(Ok(value)) => fetched.found.push(value),
-            Some(Err(warning)) => fetched.warnings.push(warning),
-            None => {}
-        }
-        if fetched.found.len() + fetched.warnings.len() > RESOURCE_MESSAGES_MAX {
-            return Err(Status::resource_exhausted(format!(
-                "the answer has more than {RESOURCE_MESSAGES_MAX} parts"
-            )));
-        }
+    /// Size of the series, rows and labels that it has sent so far.
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes.load(Ordering::Relaxed)
     }
-    Ok(fetched)
 }
 
 /// Reads series from this node's own sidecar.
@@ -543,6 +490,7 @@ mod tests {
             slot_label: None,
             offers: Vec::new(),
             continuous_since: None,
+            site: None,
         }
     }
 

@@ -4,9 +4,11 @@ use koios_model::Labels;
 use koios_proto::thanos as pb;
 use koios_proto::thanos::info as ipb;
 use koios_proto::thanos::info::info_server::{Info, InfoServer};
+use koios_tenant::TenantAccess;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
+use crate::endpoints::site::SiteInfo;
 use crate::storeapi::api_resources::ApiResource;
 use crate::storeapi::client::{EndpointInfo, KOIOS_HEADER};
 use crate::storeapi::series_frames::labels_to_pb;
@@ -16,15 +18,19 @@ use crate::storeapi::{ApiSource, ApiSources, SIDECAR_HEADER, SINCE_HEADER, SLOTS
 /// whatever their matchers are.
 const STREAMS_MAX: usize = 10_000;
 
+/// Describes this cluster as a site, to a client with this access. `None` if it is a plain store to that client.
+pub type DescribeSite = Box<dyn Fn(Option<&TenantAccess>) -> Option<SiteInfo> + Send + Sync>;
+
 /// Serves the description of this endpoint.
 pub struct InfoService {
     sources: ApiSources,
+    site: DescribeSite,
 }
 
 impl InfoService {
     /// A service for these sources.
-    pub fn new(sources: ApiSources) -> Self {
-        Self { sources }
+    pub fn new(sources: ApiSources, site: DescribeSite) -> Self {
+        Self { sources, site }
     }
 
     /// The service for a gRPC server.
@@ -117,11 +123,14 @@ impl Info for InfoService {
         if streams.iter().any(|s| s.labels.is_empty()) {
             streams.clear();
         }
+        let site = request.metadata().get(SLOTS_HEADER).and_then(|_| (self.site)(request.extensions().get()));
+        let site = site.filter(|site| site.producers.len() <= STREAMS_MAX);
         let info = ipb::InfoResponse {
             label_sets: streams.iter().map(|s| label_set(&s.labels)).collect(),
             component_type: "query".to_owned(),
             store: Some(store),
             query: Some(ipb::QueryApiInfo {}),
+            koios_site: site.and_then(|site| serde_json::to_vec(&site).ok()).unwrap_or_default(),
             ..ipb::InfoResponse::default()
         };
         let range = (0, i64::MAX);

@@ -8,7 +8,7 @@ use koios_store::block_selector::{BlockSelector, SelectorError};
 /// Flags that select blocks.
 #[derive(Args, Clone, Debug, Default)]
 pub struct SelectorArgs {
-    /// File with relabel rules (keep, drop, hashmod) that select blocks by external labels and __block_id.
+    /// File with relabel rules (keep, drop, hashmod) that select blocks by external labels and __block_id. On a node without an object store they select endpoints.
     #[arg(long = "selector.relabel-config-file", value_name = "FILE")]
     pub selector_file: Option<PathBuf>,
     /// The same as YAML text instead of a file.

@@ -5,6 +5,7 @@
 //! elsewhere; of other selects the chunks of one copy are fetched. A holder that is silent is left out of the next
 //! attempt. After any other failure all copies are fetched, as for a small select.
 
+mod beside_endpoints;
 mod copy_choice;
 mod group_choice;
 mod head_client;
@@ -19,6 +20,7 @@ use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_cluster::{ClusterView, Member};
 use koios_promql::{PushdownPart, PushdownRows, QueryParams, Select, SeriesSet};
 use koios_store::ExternalLabelMode;
+use koios_store::served_block::match_external_labels;
 use koios_tenant::Resource;
 
 use crate::coordinator::query_client::FetchBudget;
@@ -28,7 +30,7 @@ use crate::request::fragment::{FragmentRequest, SeriesForm};
 use crate::request::pushdown::{Fallback, PushdownRequest};
 use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
-use crate::samples::selected_series::SeriesContent;
+
 use crate::stats::count;
 use crate::traits::run_on_pool;
 use heads::ReadCopies;
@@ -71,8 +73,8 @@ pub struct QueryInput<'a> {
 pub enum FetchedInput {
     /// Its series.
     Series(SelectResult),
-    /// The rows of the part that reads it, and what their series were made of.
-    Rows(PushdownPart, Vec<PushdownRows>, SeriesContent),
+    /// The rows of the part that reads it, and what is known of their series.
+    Rows(PushdownPart, Vec<PushdownRows>, SelectResult),
 }
 
 impl QueryInput<'_> {
@@ -98,6 +100,7 @@ impl QueryInput<'_> {
                 .unwrap_or(PushdownPart { input: self.select.id, ..PushdownPart::default() }),
             reader: select.reader.clone(),
             heads: Arc::default(),
+            taken: select.outside.taken.clone(),
         }
     }
 }
@@ -163,14 +166,20 @@ impl Coordinator {
 
     /// About how many series of this node's head match.
     async fn matching_here(&self, select: &SelectParams) -> usize {
-        let head = &self.local_querier.head;
-        match head.matching_at_most(&select.matchers) {
+        let external = if select.label_mode == ExternalLabelMode::All {
+            self.local_querier.block_pool.own_labels()
+        } else {
+            Default::default()
+        };
+        let (head, Some(matchers)) =
+            (self.local_querier.head.clone(), match_external_labels(&external, &select.matchers))
+        else {
+            return 0;
+        };
+        match head.matching_at_most(&matchers) {
             0 => 0,
-            1..=QUICK_SERIES_MAX => head.matching(&select.matchers),
-            _ => {
-                let (head, matchers) = (head.clone(), select.matchers.clone());
-                run_on_pool(&*self.local_querier.pool, move || head.matching(&matchers)).await.unwrap_or(0)
-            }
+            1..=QUICK_SERIES_MAX => head.matching(&matchers),
+            _ => run_on_pool(&*self.local_querier.pool, move || head.matching(&matchers)).await.unwrap_or(0),
         }
     }
 
@@ -186,9 +195,9 @@ impl Coordinator {
             |m: &&Arc<Member>| m.can_answer() && self.peers.reachability().is_ejected(&m.name, m.generation);
         silent.extend(view.members.values().filter(is_ejected).cloned());
         let input = HolderInput { view, select, request, silent, avoid: &|m| self.should_avoid(m) };
-        let planned = if select.exclude_local || select.label_mode == ExternalLabelMode::All {
+        let planned = if select.exclude_local || !self.has_distinct_keys(select) {
             Err(Fallback::Request)
-        } else if self.needs_endpoints(select) {
+        } else if self.needs_endpoints(view, select) {
             Err(Fallback::Endpoints)
         } else {
             Holders::plan(&input, self.local_querier.catalogue.load_full())
@@ -196,7 +205,22 @@ impl Coordinator {
         planned.map_err(|reason| self.record_fallback(select, reason, reason.to_string())).ok()?
     }
 
-    fn record_fallback(&self, select: &SelectParams, reason: Fallback, why: String) {
+    /// Keys leave out the external labels of the cluster. So series that show these must all have the same values.
+    fn has_distinct_keys(&self, select: &SelectParams) -> bool {
+        let reader = &select.reader;
+        select.label_mode != ExternalLabelMode::All
+            || reader.share.as_ref().is_some_and(|share| {
+                let removed = if reader.keep_replicas { &[] } else { reader.replica_labels.of_own_series() };
+                self.local_querier
+                    .block_pool
+                    .own_labels()
+                    .without(removed)
+                    .iter()
+                    .all(|(name, _)| share.labels.get(name).is_some())
+            })
+    }
+
+    pub(super) fn record_fallback(&self, select: &SelectParams, reason: Fallback, why: String) {
         count(&self.stats.fallbacks[reason as usize]);
         select.trace.record_fallback(why);
     }
@@ -310,14 +334,16 @@ impl Coordinator {
                 .check_size(merged.series.len() as u64, bytes)
                 .map(|()| FetchedInput::Series(merged));
         }
-        let all = || read.rows.iter();
-        select.check_size(all().map(|rows| rows.series).sum(), all().map(|rows| rows.bytes).sum())?;
-        let content = SeriesContent {
-            resolution_ms: all().map(|rows| rows.content.resolution_ms).max().unwrap_or(0),
-            has_other_producers: all().any(|rows| rows.content.has_other_producers),
-            needs_choice: all().any(|rows| rows.content.needs_choice),
-        };
-        Ok(FetchedInput::Rows(part, read.rows.into_iter().map(|rows| rows.rows).collect(), content))
+        let mut all = SelectResult::default();
+        for rows in &read.rows {
+            all.add(SelectResult {
+                content: rows.content,
+                evaluated: (rows.series, rows.bytes),
+                ..SelectResult::default()
+            });
+        }
+        select.check_size(all.evaluated.0, all.evaluated.1)?;
+        Ok(FetchedInput::Rows(part, read.rows.into_iter().map(|rows| rows.rows).collect(), all))
     }
 }
 

@@ -67,7 +67,11 @@ pub async fn with_overview(
     let state = state.clone();
     crate::tenants::compute(move || {
         koios_status::with_status_input(&state.querier, state.clock.now_ms(), |status| {
-            render(status, &Overview::new(status, &reports, &state.node_reports.history, &request))
+            let sites = koios_status::sites::SiteStatus::all(&state.querier.coordinator().endpoints);
+            render(
+                status,
+                &Overview { sites, ..Overview::new(status, &reports, &state.node_reports.history, &request) },
+            )
         })
     })
     .await

@@ -1,0 +1,87 @@
+//! Fetches the selects of a query, some at a time, as series or as the rows of a pushdown.
+
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
+use koios_promql::{PushdownPart, PushdownRows, QueryInputs, Select};
+
+use crate::coordinator::prepared_query::RunningQuery;
+use crate::coordinator::pushdown::{FetchedInput, QueryInput};
+use crate::coordinator::querier::Querier;
+use crate::coordinator::select::SelectResult;
+use crate::request::error::QueryError;
+use crate::request::fragment::SeriesForm;
+use crate::request::select_params::SelectParams;
+
+/// Selects of one query that are fetched at the same time.
+const SELECTS_IN_FLIGHT: usize = 4;
+
+/// What was fetched for a query.
+#[derive(Default)]
+pub(super) struct FetchedInputs {
+    /// For each select.
+    pub selects: Vec<SelectResult>,
+    pub pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
+}
+
+impl FetchedInputs {
+    /// Takes the series and rows for the engine.
+    pub fn take(&mut self) -> QueryInputs {
+        let series = self.selects.iter_mut().map(|select| Box::new(select.take_series()) as _).collect();
+        QueryInputs { series, pushed: std::mem::take(&mut self.pushed) }
+    }
+}
+
+impl Querier {
+    /// Fetches the selects that are needed; the others stay empty. Without `parts` there is no pushdown.
+    pub(super) fn fetch_inputs<'a>(
+        &'a self,
+        run: &'a RunningQuery,
+        wants: &'a [SelectParams],
+        is_needed: &'a (dyn Fn(usize) -> bool + Sync),
+        parts: Option<Vec<PushdownPart>>,
+    ) -> BoxFuture<'a, Result<FetchedInputs, QueryError>> {
+        Box::pin(async move {
+            let (selects, parts) = (run.plan.selects(), parts.filter(|_| !run.is_alone()));
+            let needed = Vec::from_iter(selects.iter().filter(|select| is_needed(select.id)));
+            let fetches =
+                Vec::from_iter(needed.iter().map(|s| self.fetch(run, s, &wants[s.id], parts.as_deref())));
+            let fetched: Vec<_> = stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect().await?;
+            let mut all = FetchedInputs::default();
+            all.selects.resize_with(selects.len(), SelectResult::default);
+            for (select, input) in needed.into_iter().zip(fetched) {
+                all.selects[select.id] = match input {
+                    FetchedInput::Series(selected) => {
+                        self.without_outdated(selected, select, run.params.lookback_ms).await?
+                    }
+                    FetchedInput::Rows(part, rows, selected) => {
+                        all.pushed.push((part, rows));
+                        selected
+                    }
+                };
+            }
+            Ok(all)
+        })
+    }
+
+    async fn fetch(
+        &self,
+        run: &RunningQuery,
+        select: &Select,
+        params: &SelectParams,
+        parts: Option<&[PushdownPart]>,
+    ) -> Result<FetchedInput, QueryError> {
+        let Some(parts) = parts else {
+            return self
+                .coordinator
+                .select(&run.view, params, SeriesForm::Chunks)
+                .await
+                .map(FetchedInput::Series);
+        };
+        let part = parts.iter().find(|part| part.input == select.id);
+        let input = QueryInput { query: &run.query, params: &run.params, select, part };
+        if let Some(fetched) = Box::pin(self.fetch_beside_endpoints(run, input, params)).await? {
+            return Ok(fetched);
+        }
+        Box::pin(self.coordinator.fetch_input(&run.view, input, params)).await
+    }
+}

@@ -1,0 +1,116 @@
+//! Describes this cluster to those that have it as a site.
+
+use std::collections::BTreeMap;
+
+use koios_block::meta::REPLICA_LABEL;
+use koios_cluster::Member;
+use koios_model::Labels;
+use koios_store::endpoints::NO_CLUSTER;
+use koios_store::endpoints::site::{Producer, SiteInfo};
+use koios_store::own_blocks::{labels_without_slot, tenant_of};
+use koios_tenant::{BLOCK_LABEL, TenantScope};
+
+use crate::coordinator::querier::Querier;
+
+/// Clusters that have each other as endpoints would otherwise name a producer for ever after it is gone.
+const HOPS_MAX: u8 = 8;
+/// A head is named for at least this long ago, because samples may arrive before the next description. Milliseconds.
+const LATE_MS: i64 = 3_600_000;
+
+impl Querier {
+    /// The data that these tenants have here. The fields for operators are empty. `None` before the cluster is formed,
+    /// and without pushdown.
+    pub fn describe_site(&self, tenants: Option<&TenantScope>) -> Option<SiteInfo> {
+        let (view, data, scope) =
+            (self.view(), &self.coordinator.local_querier, self.tenants_or_default(tenants));
+        let (own, catalogue) = (data.block_pool.own_blocks(), data.catalogue.load());
+        let (cluster, bucket) = (
+            Some((self.coordinator.endpoints.cluster)())
+                .filter(|id| id != NO_CLUSTER && self.limits().push_down)?,
+            view.local_member()?.record.bucket.clone(),
+        );
+        let is_visible = |tenant: Option<&str>| scope.as_ref().is_none_or(|scope| scope.contains(tenant));
+        let mut all = BTreeMap::new();
+        let mut add = |labels: Labels, place: &str, writer: &str, hops: u8, (mint, maxt): (i64, i64)| {
+            let key = (labels.without(&[BLOCK_LABEL]), place.to_owned(), writer.to_owned());
+            let known = all.entry(key).or_insert((hops, mint, maxt));
+            if hops == known.0 {
+                *known = (hops, mint.min(known.1), maxt.max(known.2));
+            }
+            *known = if hops < known.0 { (hops, mint, maxt) } else { *known };
+        };
+        // What a node publishes includes its blocks if it is alone on its bucket.
+        let knows_blocks = catalogue.was_read() && catalogue.status().former_min_time().is_none();
+        let head = data.head.time_range().0.min(self.clock.now_ms() - LATE_MS);
+        let oldest = |m: &Member| {
+            if m.name == view.me && knows_blocks {
+                m.record.may_hold_from().map(|_| head)
+            } else {
+                m.record.head.min_time
+            }
+        };
+        if let Some(mint) =
+            view.members.values().filter_map(|m| oldest(m)).min().or((!knows_blocks).then_some(0))
+        {
+            add(own.labels(), &cluster, &cluster, 0, (if knows_blocks { mint } else { i64::MIN }, i64::MAX));
+        }
+        for meta in catalogue.active_blocks() {
+            let range = (meta.min_time, meta.max_time.saturating_sub(1));
+            if own.contains(meta) {
+                add(own.labels(), &bucket, &cluster, 0, range);
+            } else if is_visible(tenant_of(meta)) {
+                add(labels_without_slot(meta), &bucket, meta.cluster().unwrap_or_default(), 0, range);
+            }
+        }
+        let endpoints = &self.coordinator.endpoints;
+        for (address, endpoint) in endpoints.view().iter().filter(|(_, e)| endpoints.must_report_missing(e)) {
+            let place = &format!("{cluster} {address}");
+            match (&endpoint.info, endpoint.site()) {
+                (_, Some(site)) if is_visible(None) => {
+                    for p in
+                        site.producers.iter().filter(|p| p.hops < HOPS_MAX && endpoints.selects(&p.labels))
+                    {
+                        add(p.labels.clone(), &p.place, &p.writer, p.hops + 1, (p.mint, p.maxt));
+                    }
+                }
+                (Some(info), _) if !info.label_sets.is_empty() => {
+                    for set in info
+                        .label_sets
+                        .iter()
+                        .filter(|set| set.get(BLOCK_LABEL).is_none_or(|t| is_visible(Some(t))))
+                    {
+                        let slot = info.slot_label.map(|_| REPLICA_LABEL);
+                        let labels = if is_visible(set.get(BLOCK_LABEL)) {
+                            set.without(slot.as_slice())
+                        } else {
+                            Labels::empty()
+                        };
+                        add(labels, place, "", 1, (info.mint, info.maxt));
+                    }
+                }
+                (info, _) => add(
+                    Labels::empty(),
+                    place,
+                    "",
+                    1,
+                    info.as_ref().map_or((i64::MIN, i64::MAX), |i| (i.mint, i.maxt)),
+                ),
+            }
+        }
+        let producer = |((labels, place, writer), (hops, mint, maxt))| Producer {
+            labels,
+            place,
+            writer,
+            hops,
+            mint,
+            maxt,
+        };
+        Some(SiteInfo {
+            cluster,
+            labels: own.labels(),
+            bucket,
+            producers: all.into_iter().map(producer).collect(),
+            ..SiteInfo::default()
+        })
+    }
+}

@@ -1,0 +1,126 @@
+//! Which sites a query depends on: for the versions of cached results, and for rules while a site is lost.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use koios_cluster::ClusterView;
+use koios_model::Labels;
+use koios_store::endpoints::Endpoint;
+use koios_store::endpoints::site::Producer;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::client::cluster_of;
+use crate::coordinator::endpoints::EndpointRequests;
+use crate::coordinator::prepared_query::{EvaluationSetup, PreparedQuery};
+use crate::coordinator::querier::Querier;
+use crate::request::missing_range::MissingRange;
+use crate::request::select_params::SelectParams;
+
+/// The sites that a query reads.
+#[derive(Clone, Debug, Default)]
+pub struct SiteSources {
+    /// By their identity.
+    sites: BTreeMap<String, Arc<Endpoint>>,
+    /// Start, end and token of what each is asked for. They change when a site names other data.
+    pub tokens: Vec<(i64, i64, u64)>,
+}
+
+impl Querier {
+    /// The endpoints of all these selects.
+    pub(super) fn endpoints_of(&self, view: &ClusterView, selects: &[SelectParams]) -> EndpointRequests {
+        let mut all = EndpointRequests::default();
+        for select in selects {
+            for part in select.by_selector().as_deref().unwrap_or(std::slice::from_ref(select)) {
+                let found = self.coordinator.matching_endpoints(view, part, false);
+                all.requests.extend(found.requests);
+                all.absent.extend(found.absent);
+            }
+        }
+        all
+    }
+
+    /// The selects of a query, as far as they decide which endpoints it asks.
+    fn selects_in(&self, query: &PreparedQuery, (mint, maxt): (i64, i64)) -> Vec<SelectParams> {
+        let options = &query.request.options;
+        let select = |select: &koios_promql::Select| {
+            let mut select =
+                SelectParams { mint, maxt, matchers: select.matchers.clone(), ..SelectParams::default() };
+            select.reader.replica_labels = self.replica_labels(options);
+            self.restricted(select, options.tenants.as_ref())
+        };
+        query.plan.selects().iter().map(select).collect()
+    }
+
+    /// The sites of a query that reads these times. `None` if it needs an endpoint that is away or has no versions.
+    pub fn site_sources(
+        &self,
+        view: &ClusterView,
+        query: &PreparedQuery,
+        range: (i64, i64),
+    ) -> Option<SiteSources> {
+        let (found, mut all) =
+            (self.endpoints_of(view, &self.selects_in(query, range)), SiteSources::default());
+        let mut ranges = BTreeMap::new();
+        for one in &found.requests {
+            let site = one.endpoint.site().filter(|_| one.producers.iter().all(|p| p.hops == 0))?;
+            all.sites.insert(site.cluster.clone(), one.endpoint.clone());
+            // Heads and blocks count together, because the border between them moves.
+            for p in
+                site.producers.iter().filter(|p| one.producers.iter().any(|asked| asked.labels == p.labels))
+            {
+                let token = xxh3_64_with_seed(
+                    site.cluster.as_bytes(),
+                    p.labels.hash64() ^ one.home.hash64().rotate_left(1),
+                );
+                let range = ranges.entry(token).or_insert((p.mint, p.maxt));
+                *range = (range.0.min(p.mint), range.1.max(p.maxt));
+            }
+        }
+        all.tokens = ranges.into_iter().map(|(token, (from, until))| (from, until, token)).collect();
+        found.absent.is_empty().then_some(all)
+    }
+
+    /// For each site its identity and `SiteReply::versions`. Only those are asked that have not sent them with rows.
+    pub fn site_versions<'a>(
+        &'a self,
+        sources: &'a SiteSources,
+        setup: &'a EvaluationSetup,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Vec<(&'a str, Vec<u64>)>> {
+        let versions = move |(cluster, site): (&'a String, &'a Arc<Endpoint>)| async move {
+            if setup.trace.site_versions(cluster).is_none() {
+                // After an error there is no version.
+                let _ = self.call_site(site, None, setup, &[], timeout + site.round_trip).await;
+            }
+            (cluster.as_str(), setup.trace.site_versions(cluster).unwrap_or_default())
+        };
+        Box::pin(join_all(sources.sites.iter().map(versions)))
+    }
+
+    /// If only the series of a result that have one of some label sets depend on a missing range: these sets. That holds if
+    /// a site has the data, and the query keeps the series of sites apart.
+    pub fn affected_series(&self, query: &PreparedQuery, gap: &MissingRange) -> Option<Vec<Labels>> {
+        let endpoints = self.coordinator.endpoints.view();
+        let site = endpoints.values().find(|e| e.site().is_some() && gap.holders == [e.display_name()])?;
+        let mut selects = self.selects_in(query, (gap.from, gap.until));
+        selects.iter_mut().for_each(|select| select.outside.lost = vec![(cluster_of(site), String::new())]);
+        let (own, replicas) = (
+            self.coordinator.local_querier.block_pool.own_labels(),
+            self.replica_labels(&query.request.options),
+        );
+        let kept = |Producer { labels, .. }: &Producer| {
+            let kept = labels
+                .without(&replicas.names)
+                .filtered(|name| own.get(name) != labels.get(name) && query.plan.keeps_apart(name));
+            (!kept.is_empty()).then_some(kept)
+        };
+        let absent = self.endpoints_of(&self.view(), &selects).absent;
+        let lost = absent
+            .iter()
+            .filter(|one| cluster_of(&one.endpoint) == cluster_of(site))
+            .flat_map(|one| &one.producers);
+        lost.map(kept).collect::<Option<Vec<_>>>().filter(|sets| !sets.is_empty())
+    }
+}

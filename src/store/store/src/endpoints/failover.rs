@@ -1,0 +1,103 @@
+//! Calls to an endpoint that end when it stops responding, and go on at another node if it is a site.
+//!
+//! A site names its nodes in its description. One of them is taken only if it describes the same cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tonic::{Code, Status};
+
+use super::{Endpoint, EndpointMap, EndpointSet};
+use crate::storeapi::client::{EndpointClient, EndpointInfo};
+
+/// Time for another node to connect and describe itself.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Most nodes that a site names, and that are tried.
+pub const SITE_NODES_MAX: usize = 8;
+
+impl Endpoint {
+    /// The node of the same site that answers first.
+    pub(super) async fn other_node(&self) -> Option<(EndpointClient, EndpointInfo)> {
+        let site = self.site()?;
+        let nodes = site.nodes.iter().take(SITE_NODES_MAX).map(String::as_str).chain([self.client.address()]);
+        let mut probes = FuturesUnordered::new();
+        for client in Vec::from_iter(
+            nodes.filter(|node| *node != self.client.node()).filter_map(|node| self.client.to_node(node)),
+        ) {
+            probes.push(async move { (client.info(PROBE_TIMEOUT).await, client) });
+        }
+        while let Some((info, client)) = probes.next().await {
+            if let Some(info) =
+                info.ok().filter(|info| info.site.as_ref().is_some_and(|s| s.cluster == site.cluster))
+            {
+                return Some((client, info));
+            }
+        }
+        None
+    }
+}
+
+impl EndpointSet {
+    /// Makes a call that only reads. If the node of a site fails, it is made once more at another one.
+    ///
+    /// # Errors
+    /// That of the call, or of a check that the endpoint has failed meanwhile.
+    pub async fn call<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        endpoint: &Endpoint,
+        call: impl Fn(EndpointClient) -> F,
+    ) -> Result<T, Status> {
+        match self.while_responding(&endpoint.client, call(endpoint.client.clone())).await {
+            // A connection that breaks has any of these.
+            Err(e)
+                if matches!(
+                    e.code(),
+                    Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
+                ) =>
+            {
+                let client = self.replace_client(&endpoint.client).await.ok_or(e)?;
+                self.while_responding(&client, call(client.clone())).await
+            }
+            other => other,
+        }
+    }
+
+    async fn replace_client(&self, failed: &EndpointClient) -> Option<EndpointClient> {
+        let now = self.view().get(failed.address()).filter(|now| now.error.is_none())?.clone();
+        if now.client.node() != failed.node() {
+            return Some(now.client.clone());
+        }
+        let (client, _) = now.other_node().await?;
+        self.view.send_modify(|view| {
+            // Another call may have been quicker.
+            if let Some(now) =
+                Arc::make_mut(view).get_mut(failed.address()).filter(|now| now.client.node() == failed.node())
+            {
+                Arc::make_mut(now).client = client;
+            }
+        });
+        Some(self.view().get(failed.address())?.client.clone())
+    }
+
+    /// Otherwise an endpoint that hangs would take all the time of the queries that were sent to it before its check.
+    async fn while_responding<T>(
+        &self,
+        client: &EndpointClient,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let error = |view: &EndpointMap| {
+            let now = view.get(client.address())?;
+            now.error.clone().or_else(|| {
+                (now.client.node() != client.node()).then(|| format!("{} is away", client.node()))
+            })
+        };
+        let mut views = self.view.subscribe();
+        let failed = async { views.wait_for(|v| error(v).is_some()).await.ok().and_then(|v| error(&v)) };
+        tokio::select! {
+            result = call => result,
+            Some(why) = failed => Err(Status::unavailable(why)),
+        }
+    }
+}
