@@ -14,6 +14,7 @@ const KINDS: Record<string, string> = {
   bucket: "Head and the node's own blocks",
   pushdown: "Computed where the data is",
   endpoints: "External stores",
+  site: "Computed at the site",
   cache: "Result cache",
 };
 
@@ -70,12 +71,14 @@ export function Origin({ answer }: { answer: QueryAnswer }) {
   // Behind a load balancer, an older node may have answered, which does not say it.
   if (!answer.stats?.sources) return null;
   const { timings, samples, sources, missing = [], cache } = answer.stats;
-  const nodes = new Set(sources.filter((source) => !source.error).map((source) => source.node)).size;
+  const sites = new Set(sources.filter((source) => source.kind === "site").map((source) => source.node));
+  const nodes = new Set(sources.filter(({ error, node }) => !error && !sites.has(node)).map(({ node }) => node)).size;
   const summary = [
     plural(answer.series.length, "series"),
     formatSeconds(timings.execTotalTime),
     `${plural(samples.samplesRead, "sample")} read`,
     plural(nodes, "node"),
+    ...(sites.size ? [plural(sites.size, "site")] : []),
   ];
   return (
     <Disclosure

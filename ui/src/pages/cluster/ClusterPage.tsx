@@ -15,6 +15,7 @@ import { Actors, NodeSummary } from "./NodeDetails";
 import { NodeTable } from "./NodeTable";
 import type { Overview } from "./overview";
 import { Message } from "./parts";
+import { SitesCard } from "./SitesCard";
 import { Tiles, Verdict } from "./Summary";
 
 /** Parameters of the page that the API takes unchanged. */
@@ -118,6 +119,7 @@ function LiveCluster({ search }: { search: URLSearchParams }) {
                   <Verdict of={overview} />
                   <Tiles of={overview} />
                   <NodeTable of={overview} />
+                  <SitesCard sites={overview.sites} />
                 </>
               )}
               <Holdings of={overview} />

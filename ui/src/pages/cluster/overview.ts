@@ -117,6 +117,8 @@ export type Overview = {
     marks: { count: number; event: ClusterEvent }[];
     selected: Explanation;
   };
+  /** Earlier versions do not send it. */
+  sites?: Site[];
   compaction: { groups: Group[]; omittedGroups: number; results: ClusterEvent[] };
   history: { events: ClusterEvent[]; total: number };
 };
@@ -170,3 +172,16 @@ export function zones(nodes: ClusterNode[]): [string, ClusterNode[]][] {
 
 export const sum = (nodes: ClusterNode[], name: Graphed | Counted) =>
   nodes.reduce((total, node) => total + (node.load[name] ?? 0), 0);
+
+export type Site = {
+  name: string;
+  endpoint: string;
+  node: string;
+  health: "healthy" | "reachable" | "degraded" | "broken" | "unreachable";
+  error: string | null;
+  roundTripMs: number;
+  from: number | null;
+  until: number | null;
+  receivedBytes: number;
+  url: string | null;
+};
