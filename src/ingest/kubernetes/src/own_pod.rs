@@ -20,6 +20,16 @@ pub enum LookupError {
     /// Asking again does not help.
     #[error("{0}")]
     Refused(String),
+    /// The object or the service account does not exist, or the account may not read the object.
+    #[error("{url}: {code} {reason}. Check that the object exists and that the service account may get it")]
+    Status {
+        /// The address of the object.
+        url: String,
+        /// 401, 403 or 404.
+        code: u16,
+        /// The name of that status.
+        reason: &'static str,
+    },
     /// The server may answer later.
     #[error("{0}")]
     Unavailable(String),
@@ -55,14 +65,13 @@ async fn get(path: &str) -> Result<Value, LookupError> {
         Ok(body) => return serde_json::from_slice(&body).map_err(|e| unavailable(e.to_string())),
         Err(error) => error,
     };
-    let status = match error.status {
-        Some(401) => "401 Unauthorized",
-        Some(403) => "403 Forbidden",
-        Some(404) => "404 Not Found",
+    let (code, reason) = match error.status {
+        Some(401) => (401, "Unauthorized"),
+        Some(403) => (403, "Forbidden"),
+        Some(404) => (404, "Not Found"),
         _ => return Err(unavailable(error.message)),
     };
-    let fix = "Check that the object exists and that the service account may get it";
-    Err(LookupError::Refused(format!("{url}: {status}. {fix}")))
+    Err(LookupError::Status { url, code, reason })
 }
 
 /// The zone label of a Kubernetes node, if it has one.

@@ -33,6 +33,10 @@ pub struct SafeToStopArgs {
     /// for at most 5m. If no other pod stays, the command ends at once.
     #[arg(long)]
     statefulset: bool,
+    /// With --statefulset: the role that allows reading the StatefulSet is deleted together with it, so status 403
+    /// means that all pods are being removed.
+    #[arg(long, env = "KOIOS_MANAGED_ROLE")]
+    managed_role: bool,
 }
 
 /// Prints the last response, and the first if the command waits. Returns whether the node may stop.
@@ -60,8 +64,14 @@ async fn ask(args: &SafeToStopArgs, client: &ClientArgs) -> ToolResult<(bool, St
                     return Ok((true, "yes: the StatefulSet keeps no other pod to wait for".to_owned()));
                 }
                 Ok(next) => restart = args.restart && next == AfterStop::Recreated,
-                // Also when the account was deleted together with the StatefulSet. Then no pod should wait.
-                Err(LookupError::Refused(why)) => return Err(format!("--statefulset: {why}").into()),
+                // An uninstallation deletes the StatefulSet, the role and the service account before the pods stop.
+                Err(LookupError::Status { code, .. }) if code != 403 || args.managed_role => {
+                    let why = "the StatefulSet or the access of this pod to it has been deleted";
+                    return Ok((true, format!("yes: {why} (status {code})")));
+                }
+                Err(why @ (LookupError::Refused(_) | LookupError::Status { .. })) => {
+                    return Err(format!("--statefulset: {why}").into());
+                }
                 Err(LookupError::Unavailable(why)) => {
                     let problem = format!("koios: --statefulset: {why}");
                     if last_problem.replace(problem.clone()).is_none_or(|last| last != problem) {
