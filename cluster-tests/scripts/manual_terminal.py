@@ -11,7 +11,7 @@ from manual_page import is_printed_as
 # Only a failure takes this long, seconds.
 TIMEOUT = 180
 COMPONENTS = "sidecar|store|query|query-frontend|receive|rule|compact"
-SERVER = re.compile(rf"(\S*/)?(koios|prometheus|thanos)(?P<component> ({COMPONENTS}))?(\s+--(?!version)|$)")
+SERVER = re.compile(rf"(\S*/)?(koios|prometheus|thanos)(?P<component> ({COMPONENTS}))?(\s+--(?!version|config\.check)|$)")
 # Commands that change nothing, so that they can be repeated until the cluster has the printed state.
 READS = re.compile(r"curl (?!.*(-X|/admin/))|(\S*/)?koios (query|cluster (status|explain)|bucket (ls|inspect)) ?|amtool |grep |ls ")
 QUERY = re.compile(r"(\S*/)?koios query \w+(?=\s)(?!.*(\s-o | \| ))", re.S)

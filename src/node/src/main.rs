@@ -5,6 +5,7 @@
 
 mod banner;
 mod components;
+mod config_check;
 mod identity;
 mod kubernetes_pod;
 mod metrics;
@@ -48,7 +49,8 @@ fn main() -> ExitCode {
     let program = koios_tools::Program { version: version::VERSION, definition: &definition, doctor_setup };
     match cli.command {
         Some(command) => koios_tools::run(command, &program),
-        None => start::run(cli.run),
+        None if cli.run.config_check => config_check::run(cli.run),
+        None => start::run(&cli.run),
     }
 }
 

@@ -56,12 +56,8 @@ use crate::version::{REVISION, VERSION};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a node until it stops.
-pub fn run(args: RunArgs) -> ExitCode {
-    // Only here are the wrong lines shown: who starts the node can read the file.
-    let file = args.config_file.clone();
-    let with_lines =
-        |why| crate::settings::read_config(file.as_deref()).err().map_or(why, |e| format!("{e:#}"));
-    let outcome = Settings::read(args).map_err(with_lines).and_then(|settings| {
+pub fn run(args: &RunArgs) -> ExitCode {
+    let outcome = Settings::read_at_start(args).and_then(|settings| {
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(cores.max(2))

@@ -105,10 +105,30 @@ impl Config {
 /// # Errors
 /// All mistakes in the file and in included files, or the reason why a file cannot be read.
 pub fn load(path: impl AsRef<Path>) -> Result<Config, ConfigErrors> {
-    let path = path.as_ref();
-    let mut config = parse(&read_text(path)?, &path.to_string_lossy())?;
+    load_with_overlays(path.as_ref(), &[])
+}
+
+/// Like `load`, with files that are merged into it in their order. Their relative paths start at its directory too.
+///
+/// # Errors
+/// As for `load`.
+pub fn load_with_overlays(path: &Path, overlays: &[PathBuf]) -> Result<Config, ConfigErrors> {
+    let mut config = parse_files(path, overlays)?;
     include(&mut config)?;
     Ok(config)
+}
+
+/// Like `load_with_overlays`, but included files are not opened.
+///
+/// # Errors
+/// As for `load`.
+pub fn parse_files(path: &Path, overlays: &[PathBuf]) -> Result<Config, ConfigErrors> {
+    let text = read_text(path)?;
+    let texts = overlays.iter().map(|file| read_text(file)).collect::<Result<Vec<_>, _>>()?;
+    let mut ctx = Ctx::new(&path.to_string_lossy(), &text);
+    ctx.overlays
+        .extend(overlays.iter().zip(&texts).map(|(file, text)| Ctx::new(&file.to_string_lossy(), text)));
+    read_file(ctx, &|name| std::env::var(name).ok())
 }
 
 /// Reads the text of the file `file_name`. Relative paths are resolved against its directory. Included files
@@ -129,12 +149,15 @@ pub fn parse_with_env(
     file_name: &str,
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Config, ConfigErrors> {
-    let ctx = Ctx::new(file_name, text);
+    read_file(Ctx::new(file_name, text), env)
+}
+
+fn read_file(ctx: Ctx<'_>, env: &dyn Fn(&str) -> Option<String>) -> Result<Config, ConfigErrors> {
     let mut root = ctx.parse();
     let renamed_keys = old_keys::rename(&mut root);
     let mut config = Section::open(&ctx, &root, "").read(|s| read(s, env));
+    config.file = (!ctx.file.is_empty()).then(|| PathBuf::from(&*ctx.file));
     let marks = ctx.finish()?;
-    config.file = (!file_name.is_empty()).then(|| PathBuf::from(file_name));
     config.renamed_keys = renamed_keys;
     if config.file.is_some() {
         config.own_settings =

@@ -45,7 +45,7 @@ pub use alerting::{AlertingConfig, AlertmanagerConfig};
 pub use cloud_logins::{AzureAd, AzureCloud, AzureMethod, GoogleIam};
 pub use cluster_part::{ClusterPart, SharedJob};
 pub use compaction::CompactSection;
-pub use config_file::{Config, load, parse, parse_with_env};
+pub use config_file::{Config, load, load_with_overlays, parse, parse_files, parse_with_env};
 pub use error::{ConfigError, ConfigErrors, GeneratedJobError, RelatedLocation, SourceLocation};
 pub use file_digest::digest_files;
 pub use glob::expand_globs;

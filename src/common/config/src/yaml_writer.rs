@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn a_file_keeps_its_types() {
         let text = "a: -1\nb: \"-1\"\n\"null\": 1e3\nn: \"a \\U00002028 b\"\n";
-        assert_eq!(map_text(parse(text).unwrap().entries()), text);
+        assert_eq!(map_text(parse(text, 0).unwrap().entries()), text);
     }
 
     #[test]

@@ -51,6 +51,12 @@ pub struct RunArgs {
     /// configuration of the cluster. If the cluster has none, only its nodes are scraped.
     #[arg(long = "config.file", env = "KOIOS_CONFIG_FILE", value_name = "FILE")]
     pub config_file: Option<PathBuf>,
+    /// A file that is merged into the configuration file: it extends lists and replaces single values. Repeatable.
+    #[arg(long = "config.overlay-file", value_name = "FILE", requires = "config_file")]
+    pub config_overlays: Vec<PathBuf>,
+    /// Check the flags and the files that they name, and exit. It uses neither the network nor the data directory.
+    #[arg(long = "config.check")]
+    pub config_check: bool,
     /// Reload the configuration when its file, a rule file or a file of scrape jobs changes.
     #[arg(long = "config.auto-reload")]
     pub auto_reload: bool,

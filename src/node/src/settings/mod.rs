@@ -167,6 +167,11 @@ impl Settings {
         })
     }
 
+    /// Like `read`, but an error shows the wrong lines. Only for who starts the program, and so can read the files.
+    pub fn read_at_start(args: &RunArgs) -> Result<Self, String> {
+        Self::read(args.clone()).map_err(|why| read_config(args).err().map_or(why, |e| format!("{e:#}")))
+    }
+
     /// The level of the log at the start and after a reload.
     pub fn log_level(&self) -> &str {
         self.args.log_level.as_deref().or(self.config.koios.node.log_level).unwrap_or("info")
@@ -254,14 +259,15 @@ impl Settings {
 
 /// Reads the given configuration file, or koios.yml or prometheus.yml in the working directory, or uses the
 /// defaults.
-pub fn read_config(named: Option<&Path>) -> Result<Config, ConfigErrors> {
+fn read_config(args: &RunArgs) -> Result<Config, ConfigErrors> {
     let found = || ["koios.yml", "prometheus.yml"].iter().map(Path::new).find(|p| p.exists());
-    named.or_else(found).map_or_else(|| Ok(Config::default()), koios_config::load)
+    let load = |file| koios_config::load_with_overlays(file, &args.config_overlays);
+    args.config_file.as_deref().or_else(found).map_or_else(|| Ok(Config::default()), load)
 }
 
 /// The configuration of the file or of the cluster, with what flags override.
 fn select_config(args: &RunArgs) -> Result<(Config, SelectedConfiguration), String> {
-    let mut config = read_config(args.config_file.as_deref()).map_err(|e| e.to_string())?;
+    let mut config = read_config(args).map_err(|e| e.to_string())?;
     let found = NodeConfiguration::select(&mut config, &args.storage_path);
     args.overrides.apply(&mut config).map_err(|e| e.to_string())?;
     args.sending.agent.then(|| agent::apply(&mut config)).transpose()?;
@@ -276,7 +282,7 @@ fn auto_reload(args: &RunArgs, config: &Config) -> Option<AutoReload> {
     let is_on =
         args.auto_reload || args.enable_feature.iter().any(|name| name.trim() == features::AUTO_RELOAD);
     let interval = Duration::from_millis(args.auto_reload_interval_ms.max(1000).unsigned_abs());
-    is_on.then(|| AutoReload::new(config, &args.rules.rule_files, interval))
+    is_on.then(|| AutoReload::new(config, &args.config_overlays, &args.rules.rule_files, interval))
 }
 
 fn wal_sync(storage: &koios_config::StorageSection) -> SyncMode {

@@ -115,7 +115,8 @@ impl FrontendArgs {
         self.org_id_headers.iter().chain([&self.frontend_tenant_header]).cloned().collect()
     }
 
-    fn cache(&self) -> Result<CacheConfig, String> {
+    /// The settings of the result cache.
+    pub fn cache(&self) -> Result<CacheConfig, String> {
         let (source, yaml) = match &self.response_cache_file {
             Some(file) => {
                 let text = koios_model::read_text(file).map_err(String::from);

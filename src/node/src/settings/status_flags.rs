@@ -28,6 +28,7 @@ const PUBLIC_FLAGS: &str =
     "alert.relabel-config alertmanagers.url label tenants.limits-help web.external-url web.page-title";
 /// The beginnings of the names of flags that are not listed at all.
 const UNLISTED: &str = "alert.query- endpoint-group endpoint.sd-config eval-interval grpc-client- index-cache-size labels. \
+    config.check config.overlay-file \
     max-time min-time no-query. query-frontend. query-range. query.cache- query.default-evaluation-interval query.limit \
     query.tenant-label-name rule-file selector. shipper. store. zone.kubernetes-node compact. config.auto-reload deduplication. \
     delete-delay downsampling. label query.config query.http-method query.sd-files receive. reloader. remote-write. \

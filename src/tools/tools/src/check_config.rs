@@ -60,7 +60,7 @@ pub fn web(files: &[PathBuf]) -> ExitCode {
 }
 
 /// What the files that a configuration names contain, and what is wrong with them.
-fn named_files(config: &Config) -> (Vec<String>, Vec<String>) {
+pub fn named_files(config: &Config) -> (Vec<String>, Vec<String>) {
     let (mut found, mut faults) = (Vec::new(), Vec::new());
     for path in expand_globs(&config.rule_files) {
         match koios_rules::read_rule_file(&path) {

@@ -35,6 +35,7 @@ mod tsdb;
 mod unsupported_config;
 
 pub use bucket::selector::SelectorArgs;
+pub use check_config::named_files;
 pub use cli::Command;
 pub use commands::{Program, run};
 pub use unsupported_config::unsupported_settings;

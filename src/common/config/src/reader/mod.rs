@@ -2,6 +2,7 @@
 
 pub mod document;
 pub mod old_keys;
+mod overlay;
 pub mod section_reader;
 pub mod suggest;
 pub mod yaml;

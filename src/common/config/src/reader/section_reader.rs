@@ -12,7 +12,7 @@ use std::sync::Arc;
 use koios_model::duration::{BadDuration, parse_duration};
 use koios_model::size::{BadSize, parse_size};
 
-use super::suggest;
+use super::{overlay, suggest};
 use crate::cluster_part::Marks;
 use crate::error::{ConfigError, ConfigErrors, ERRORS_MAX, RelatedLocation, SourceLocation};
 use crate::reader::yaml::{self, YamlEntry, YamlError, YamlKind, YamlNode, YamlSpan};
@@ -27,6 +27,8 @@ pub(crate) struct Ctx<'a> {
     pub(crate) dir: PathBuf,
     text: &'a str,
     lines: Vec<&'a str>,
+    /// The files that are merged into this one. Only their names and texts are used.
+    pub(crate) overlays: Vec<Ctx<'a>>,
     /// Found at the first error.
     secret_words: OnceCell<Vec<String>>,
     errors: RefCell<Vec<ConfigError>>,
@@ -44,12 +46,21 @@ impl<'a> Ctx<'a> {
         Self { file: file.into(), dir, text, lines: text.lines().collect(), ..Self::default() }
     }
 
-    /// The tree of the file. Invalid YAML is reported, and counts as an empty file.
+    /// The tree of the file with its overlays. Invalid YAML is reported, and counts as an empty file.
     pub(crate) fn parse(&self) -> YamlNode {
-        yaml::parse(self.text).unwrap_or_else(|error| {
-            self.report(*error);
-            YamlNode::null(YamlSpan::START)
-        })
+        let mut root = YamlNode::null(YamlSpan::START);
+        for (number, file) in (0..).zip(self.files()) {
+            if let Err(error) =
+                yaml::parse(file.text, number).and_then(|tree| overlay::apply(&mut root, tree))
+            {
+                self.report(*error);
+            }
+        }
+        root
+    }
+
+    fn files(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.overlays)
     }
 
     /// Reports an error.
@@ -84,26 +95,30 @@ impl<'a> Ctx<'a> {
     }
 
     fn hide(&self, message: &str) -> String {
-        secret_text::hide(self.secret_words.get_or_init(|| secret_text::secret_words(self.text)), message)
+        let words = || self.files().flat_map(|file| secret_text::secret_words(file.text)).collect();
+        secret_text::hide(self.secret_words.get_or_init(words), message)
     }
 
     fn location(&self, span: YamlSpan) -> SourceLocation {
-        let text = self.lines.get((span.line as usize).wrapping_sub(1)).copied().unwrap_or("");
-        let YamlSpan { line, column, len } = span;
-        SourceLocation { file: self.file.clone(), line, column, len, text: self.hide(text) }
+        let YamlSpan { file, line, column, len } = span;
+        let source = self.files().nth(file as usize).unwrap_or(self);
+        let text = source.lines.get((line as usize).wrapping_sub(1)).copied().unwrap_or("");
+        SourceLocation { file: source.file.clone(), line, column, len, text: self.hide(text) }
     }
 
     /// Returns the positions of secrets and paths, or all errors in file order. In the source lines of the errors,
     /// stars replace the characters of secrets one by one, so the carets stay in the right place.
     pub(crate) fn finish(self) -> Result<Marks, ConfigErrors> {
+        let names = Vec::from_iter(self.files().map(|file| file.file.clone()));
+        let number = |at: &SourceLocation| names.iter().position(|name| *name == at.file).unwrap_or(0) as u32;
         let mut errors = self.errors.into_inner();
         let secrets = self.secrets.into_inner();
-        errors.sort_by_key(|e| (e.location.line, e.location.column));
+        errors.sort_by_key(|e| (number(&e.location), e.location.line, e.location.column));
         let hidden = [secrets.as_slice(), &self.urls.into_inner()].concat();
         for error in &mut errors {
-            star_out(&mut error.location, &hidden);
+            star_out(number(&error.location), &mut error.location, &hidden);
             if let Some(related) = &mut error.related {
-                star_out(&mut related.location, &hidden);
+                star_out(number(&related.location), &mut related.location, &hidden);
             }
         }
         let marks = Marks { secrets, paths: self.paths.into_inner() };
@@ -149,8 +164,8 @@ impl<'a> Ctx<'a> {
     }
 }
 
-fn star_out(location: &mut SourceLocation, secrets: &[YamlSpan]) {
-    for secret in secrets.iter().filter(|s| s.line == location.line && location.line > 0) {
+fn star_out(file: u32, location: &mut SourceLocation, secrets: &[YamlSpan]) {
+    for secret in secrets.iter().filter(|s| (s.file, s.line) == (file, location.line) && location.line > 0) {
         let from = secret.column as usize - 1;
         let stars = from..from + secret.len as usize;
         location.text = location

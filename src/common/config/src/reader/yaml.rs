@@ -19,6 +19,8 @@ const KEYS_MAX: usize = 10_000;
 /// A position in the file: line and column from 1, length in characters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct YamlSpan {
+    /// 0 for the file itself, or the number of an overlay.
+    pub(crate) file: u32,
     pub(crate) line: u32,
     pub(crate) column: u32,
     pub(crate) len: u32,
@@ -26,7 +28,7 @@ pub(crate) struct YamlSpan {
 
 impl YamlSpan {
     /// The first character of a file.
-    pub(crate) const START: Self = Self { line: 1, column: 1, len: 1 };
+    pub(crate) const START: Self = Self { file: 0, line: 1, column: 1, len: 1 };
 }
 
 /// One YAML value.
@@ -133,17 +135,17 @@ impl YamlNode {
 }
 
 /// Parses one document. An empty text results in a null node.
-pub(crate) fn parse(text: &str) -> Result<YamlNode, Box<YamlError>> {
+pub(crate) fn parse(text: &str, file: u32) -> Result<YamlNode, Box<YamlError>> {
     let mut builder = Builder::default();
     for step in Parser::new_from_str(text) {
-        let (event, span) = step.map_err(|e| syntax(&e.info(), *e.marker(), text))?;
-        builder.event(event, location(&span))?;
+        let (event, span) = step.map_err(|e| syntax(&e.info(), *e.marker(), text, file))?;
+        builder.event(event, location(&span, file))?;
     }
     Ok(builder.root.unwrap_or_else(|| YamlNode::null(YamlSpan::START)))
 }
 
-fn syntax(info: &str, mark: Marker, text: &str) -> Box<YamlError> {
-    let span = YamlSpan { line: mark.line() as u32, column: mark.col() as u32 + 1, len: 1 };
+fn syntax(info: &str, mark: Marker, text: &str, file: u32) -> Box<YamlError> {
+    let span = YamlSpan { file, line: mark.line() as u32, column: mark.col() as u32 + 1, len: 1 };
     let line = text.lines().nth(mark.line().saturating_sub(1)).unwrap_or("");
     let lead = line.chars().take_while(|c| c.is_whitespace()).collect::<String>();
     let fix = if info.contains("anchor") {
@@ -174,10 +176,15 @@ fn syntax(info: &str, mark: Marker, text: &str) -> Box<YamlError> {
     YamlError::new(1001, span, format!("not valid YAML: {info}"), fix)
 }
 
-fn location(span: &RawSpan) -> YamlSpan {
+fn location(span: &RawSpan, file: u32) -> YamlSpan {
     let is_one_line = span.end.line() == span.start.line();
     let len = if is_one_line { span.end.col().saturating_sub(span.start.col()) } else { 1 };
-    YamlSpan { line: span.start.line() as u32, column: span.start.col() as u32 + 1, len: len.max(1) as u32 }
+    YamlSpan {
+        file,
+        line: span.start.line() as u32,
+        column: span.start.col() as u32 + 1,
+        len: len.max(1) as u32,
+    }
 }
 
 /// A list or mapping whose end has not been read yet.

@@ -5,5 +5,6 @@ mod cluster_part;
 mod corpus;
 mod meaning;
 mod old_keys;
+mod overlays;
 mod providers;
 mod relabel;
