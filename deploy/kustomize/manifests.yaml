@@ -216,8 +216,8 @@ spec:
         app.kubernetes.io/name: koios
     spec:
       serviceAccountName: koios
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 3600
+      enableServiceLinks: false
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -248,6 +248,22 @@ spec:
       - name: koios
         image: koios:0.3.0
         imagePullPolicy: IfNotPresent
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - name: data
+          mountPath: /var/lib/koios
+        - name: config
+          mountPath: /etc/koios/config
+          readOnly: true
+        - name: cluster
+          mountPath: /etc/koios/cluster
+          readOnly: true
         args:
         - --config.file=/etc/koios/config/koios.yml
         - --storage.path=/var/lib/koios/data
@@ -260,6 +276,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.name
+        - name: KOIOS_MANAGED_ROLE
+          value: 'true'
         - name: POD_NAMESPACE
           valueFrom:
             fieldRef:
@@ -307,22 +325,6 @@ spec:
           requests:
             cpu: 250m
             memory: 1Gi
-        securityContext:
-          allowPrivilegeEscalation: false
-          capabilities:
-            drop:
-            - ALL
-          readOnlyRootFilesystem: true
-        terminationMessagePolicy: FallbackToLogsOnError
-        volumeMounts:
-        - name: data
-          mountPath: /var/lib/koios
-        - name: config
-          mountPath: /etc/koios/config
-          readOnly: true
-        - name: cluster
-          mountPath: /etc/koios/cluster
-          readOnly: true
       volumes:
       - name: config
         configMap:

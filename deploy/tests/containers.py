@@ -1,9 +1,12 @@
-"""Runs programs as a container runtime does: as another user, in a read-only root with volumes."""
+"""Runs programs as another user in a read-only root with volumes: by chroot, or as containers of runc."""
 
 import json
+import secrets
 import shutil
+import subprocess
+from pathlib import Path
 
-from support import built, run, scratch
+from support import Process, built, run, scratch
 
 
 def read_only_root(source, volumes):
@@ -37,3 +40,39 @@ class Image:
         self.config = json.loads((archive / manifest["Config"]).read_text())["config"]
         self.env = dict(line.split("=", 1) for line in self.config["Env"])
         [self.tag] = manifest["RepoTags"]
+
+
+class Container(Process):
+    """One run of the image in runc: as process 1, without capabilities, and with a limit on its memory in bytes."""
+
+    def __init__(self, image: Image, args: list[str], env: dict[str, str], user: dict[str, int], network: str,
+                 volumes: list[tuple[str, Path, str]], memory: int | None) -> None:
+        self.id, bundle = f"koios-test-{secrets.token_hex(6)}", scratch()
+        mounts = [("/proc", "proc", "proc", []), ("/dev", "tmpfs", "tmpfs", []), ("/sys", "sysfs", "sysfs", ["ro"])]
+        mounts += [("/sys/fs/cgroup", "cgroup", "cgroup", ["ro"])]
+        mounts += [(inside, "bind", str(outside), ["bind", mode]) for inside, outside, mode in volumes]
+        (bundle / "config.json").write_text(json.dumps({
+            "ociVersion": "1.0.2",
+            "root": {"path": str(image.root), "readonly": True},
+            "process": {
+                "args": image.config["Entrypoint"] + args, "cwd": image.config["WorkingDir"], "user": user,
+                "env": [f"{name}={value}" for name, value in (image.env | env).items()],
+                "capabilities": {}, "noNewPrivileges": True,
+            },
+            "mounts": [dict(zip(["destination", "type", "source", "options"], mount)) for mount in mounts],
+            "linux": {
+                "namespaces": [{"type": "pid"}, {"type": "mount"}, {"type": "network", "path": f"/run/netns/{network}"}],
+                "resources": {"memory": {"limit": memory}},
+            },
+        }))
+        super().__init__("runc", "run", "--bundle", bundle, self.id)
+
+    def execute(self, *command: str) -> subprocess.CompletedProcess:
+        return subprocess.run(["runc", "exec", self.id, *command], stdin=subprocess.DEVNULL, capture_output=True, text=True)
+
+    def stop(self, signal: str) -> None:
+        """Waits until runc has removed the container and its control groups."""
+        # runc knows a container only some time after its start.
+        while self.poll() is None and subprocess.run(["runc", "kill", self.id, signal], capture_output=True).returncode:
+            pass
+        self.wait()

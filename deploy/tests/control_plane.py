@@ -1,4 +1,4 @@
-"""A real Kubernetes control plane: etcd, the API server with RBAC, and the controllers that a StatefulSet needs."""
+"""A real Kubernetes control plane: etcd, the API server with RBAC, and the controllers that the chart needs."""
 
 import json
 import os
@@ -18,7 +18,7 @@ class ControlPlane:
         run("ip", "link", "add", "br0", "address", "02:00:00:00:00:01", "up", "type", "bridge")
         run("ip", "addr", "add", f"{HOST}/24", "dev", "br0")
         home, self.token = scratch(), secrets.token_hex()
-        self.ca = home / "ca.crt"
+        self.ca, self.certificate = home / "ca.crt", (home / "api.crt", home / "api.key")
         new = "openssl req -x509 -newkey rsa:2048 -nodes".split()
         run(*new, "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt", cwd=home)
         run(*new, "-subj", "/CN=api", "-keyout", "api.key", "-out", "api.crt", "-CA", "ca.crt", "-CAkey", "ca.key",
@@ -42,7 +42,7 @@ class ControlPlane:
         until("the API server", lambda: self.call("GET", "/apis/rbac.authorization.k8s.io/v1/clusterroles/view"))
         self.controllers = Process(
             "kube-controller-manager", "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0",
-            "--controllers=statefulset,disruption,garbagecollector,endpoint,endpointslice", cwd=home)
+            "--controllers=statefulset,job,serviceaccount,disruption,garbagecollector,endpoint,endpointslice", cwd=home)
 
     def call(self, method, path, body=None):
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"

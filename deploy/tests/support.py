@@ -1,5 +1,6 @@
 """Commands, waiting and the HTTP API, for tests that `run` has put into their own namespaces."""
 
+import base64
 import json
 import os
 import struct
@@ -34,6 +35,20 @@ def scratch():
     path = Path(tempfile.mkdtemp())
     path.chmod(0o755)
     return path
+
+
+def directory_with(files: dict[str, str | bytes]) -> Path:
+    directory = scratch()
+    for name, content in files.items():
+        (directory / name).write_bytes(content.encode() if isinstance(content, str) else content)
+    return directory
+
+
+def files_of(item: dict) -> dict[str, bytes]:
+    """The files of a ConfigMap or a Secret."""
+    decode = base64.b64decode if item["kind"] == "Secret" else str.encode
+    files = {name: decode(text) for name, text in item.get("data", {}).items()}
+    return files | {name: base64.b64decode(text) for name, text in item.get("binaryData", {}).items()}
 
 
 def built(pattern):

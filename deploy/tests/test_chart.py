@@ -1,5 +1,6 @@
 """The Helm chart and the plain manifests on a real API server, and the life of a release with real nodes."""
 
+import http.client
 import http.server
 import json
 import os
@@ -10,14 +11,15 @@ import unittest
 import yaml
 
 from control_plane import HOST, ControlPlane
-from kubelet import NAMESPACE, Kubelet, directory_with
-from support import DEPLOY, KOIOS, api, built, push, query, run, until
+from kubelet import NAMESPACE, Kubelet
+from support import DEPLOY, KOIOS, api, built, directory_with, files_of, push, query, run, scratch, until
 
 CHART = built("*.tgz")
 SERIES = [f"pushed_{n}" for n in range(20)]
 TARGETS = 6
 # A node leaves out a scrape when it is a whole interval late, and a busy machine stalls nodes for seconds.
 INTERVAL_MS = 5000
+MEMORY_MIB = 384
 
 
 def setUpModule():
@@ -26,16 +28,22 @@ def setUpModule():
     labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
     plane.call("POST", "/api/v1/namespaces", {"metadata": {"name": "monitoring", "labels": labels}})
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    plane.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {
-        "metadata": {"name": "servicemonitors.monitoring.coreos.com"},
-        "spec": {
-            "group": "monitoring.coreos.com",
-            "scope": "Namespaced",
-            "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
-            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
-        },
-    })
-    until("the new kind", lambda: plane.call("GET", "/apis/monitoring.coreos.com/v1"))
+    for group, kind in [("monitoring.coreos.com", "ServiceMonitor"), ("gateway.networking.k8s.io", "HTTPRoute")]:
+        plane.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {
+            "metadata": {"name": f"{kind.lower()}s.{group}", "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+            "spec": {
+                "group": group,
+                "scope": "Namespaced",
+                "names": {"kind": kind, "plural": f"{kind.lower()}s"},
+                "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+            },
+        })
+        until("the new kind", lambda: plane.call("GET", f"/apis/{group}/v1"))
+
+
+def rendered(example: str, *flags: str) -> dict[tuple[str, str], dict]:
+    text = run("helm", "template", "koios", CHART, "-f", DEPLOY / f"helm/koios/ci/{example}-values.yaml", *flags)
+    return {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(text) if item}
 
 
 class Manifests(unittest.TestCase):
@@ -43,26 +51,43 @@ class Manifests(unittest.TestCase):
         run("kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f-", input=text)
         objects = {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(text) if item}
         [pod] = [item["spec"]["template"]["spec"] for (kind, _), item in objects.items() if kind == "StatefulSet"]
-        files = directory_with(objects["ConfigMap", pod["volumes"][0]["configMap"]["name"]]["data"])
+        files = directory_with(files_of(objects["ConfigMap", pod["volumes"][0]["configMap"]["name"]]))
         run(KOIOS, "check", "config", files / "koios.yml")
         usage = run(KOIOS, "--help")
         for arg in pod["containers"][0]["args"]:
             self.assertIn(arg.split("=")[0], usage)
 
-    def test_six_sets_of_values(self):
+    def test_the_examples_of_values(self):
         files = sorted(DEPLOY.glob("helm/koios/ci/*-values.yaml"))
-        self.assertEqual(len(files), 6)
+        self.assertEqual(len(files), 8)
         for values in files:
             with self.subTest(values.name):
                 run("helm", "lint", "--strict", CHART, "-f", values)
                 self.validate(run("helm", "template", "trial", CHART, "-f", values))
 
-    def test_a_configuration_file_as_windows_saves_it(self):
-        text = "\ufeff# own\r\nscrape_configs:\r\n- job_name: koios\r\n  sample_limit: 5000000\r\n"
-        file = directory_with({"prometheus.yml": text}) / "prometheus.yml"
-        manifests = run("helm", "template", "trial", CHART, f"--set-file=config={file}")
-        self.assertIn("sample_limit: 5000000", manifests)
-        self.validate(manifests)
+    def test_the_values_of_a_release_that_lacks_the_newer_sections(self) -> None:
+        newer = "alertmanagers configCheck grafana ingress httpRoute sites objectStore.googleKey objectStore.envSecret"
+        self.assertIn(("Job", "koios-check"), rendered("default", *(f"--set={key}=null" for key in newer.split())))
+
+    def test_an_ingress_and_the_data_source_lead_to_the_service(self) -> None:
+        objects = rendered("s3", "--set=service.port=80,grafana.namespace=grafana,prometheusSpec.scrapeInterval=1m30s")
+        [path] = objects["Ingress", "koios"]["spec"]["rules"][0]["http"]["paths"]
+        self.assertEqual(path["backend"]["service"], {"name": "koios", "port": {"number": 80}})
+        [container] = objects["StatefulSet", "koios"]["spec"]["template"]["spec"]["containers"]
+        self.assertIn("--web.external-url=https://metrics.example.org", container["args"])
+        [file] = objects["ConfigMap", "koios-monitoring-datasource"]["data"].values()
+        [source] = yaml.safe_load(file)["datasources"]
+        self.assertEqual((source["url"], source["jsonData"]["timeInterval"]), ("http://koios.monitoring.svc:80", "90s"))
+
+    def test_a_route_removes_the_path_of_the_external_url(self) -> None:
+        [rule] = rendered("gcs", "--set=externalUrl=https://example.org/metrics/")["HTTPRoute", "koios"]["spec"]["rules"]
+        self.assertEqual(rule["matches"][0]["path"]["value"], "/metrics")
+        self.assertEqual(rule["filters"][0]["urlRewrite"]["path"]["replacePrefixMatch"], "/")
+
+    def test_values_that_helm_may_have_changed_are_named(self) -> None:
+        values = "config: {scrape_configs: [{job_name: a, honor_labels: true, params: {a: [NO, 'NO', 1.10]}, sample_limit: 1}]}"
+        notes = run("helm", "install", "--dry-run=client", "trial", CHART, "-f-", input=values)
+        self.assertEqual(notes.split("as text:")[1].split(), [f".config.scrape_configs.0.params.a.{n}" for n in (0, 2)])
 
     def test_remote_write_as_the_operator_has_it(self):
         def key(name):
@@ -75,7 +100,7 @@ class Manifests(unittest.TestCase):
             "queueConfig": {"capacity": 5000000, "retryOnRateLimit": True, "maxRetries": 3, "minShards": 0},
             "writeRelabelConfigs": [{"action": "Replace", "sourceLabels": ["a"], "targetLabel": "b", "replacement": ""}],
         }
-        spec = {"remoteWrite": [entry], "secrets": ["login", "etcd"], "sampleLimit": 7, "additionalScrapeConfigs": "- job_name: own"}
+        spec = {"remoteWrite": [entry], "secrets": ["login", "etcd"], "sampleLimit": 7, "additionalScrapeConfigs": [{"job_name": "own"}]}
         text = run("helm", "template", "trial", CHART, "-f-", input=json.dumps({"prometheusSpec": spec}))
         objects = {item["kind"]: item for item in yaml.safe_load_all(text) if item}
         config, secret = yaml.safe_load(objects["ConfigMap"]["data"]["koios.yml"]), "/etc/prometheus/secrets/login"
@@ -98,7 +123,7 @@ class Manifests(unittest.TestCase):
         extra = {"apiGroups": [""], "resources": ["nodes/proxy"], "verbs": ["get"]}
         for values, is_allowed in [
             ({}, False), ({"config": config}, True), ({"config": config, "rbac": {"nodeProxy": False}}, False),
-            ({"rbac": {"nodeProxy": True}}, True), ({"rbac": {"extraRules": [extra]}}, True),
+            ({"config": json.dumps(config)}, True), ({"rbac": {"nodeProxy": True}}, True), ({"rbac": {"extraRules": [extra]}}, True),
         ]:
             text = run("helm", "template", "trial", CHART, "-f-", input=json.dumps(values))
             [role] = [item for item in yaml.safe_load_all(text) if item and item["kind"] == "ClusterRole"]
@@ -121,24 +146,33 @@ class Target(http.server.BaseHTTPRequestHandler):
 class Release(unittest.TestCase):
     def setUp(self):
         self.kubelet, self.acknowledged, self.done = Kubelet(plane), [], threading.Event()
+        self.addCleanup(self.kubelet.close)
         target = http.server.ThreadingHTTPServer((HOST, 9100), Target)
         for work in (target.serve_forever, self.write):
             threading.Thread(target=work, daemon=True).start()
         groups = [{"targets": [f"{HOST}:9100"], "labels": {"n": str(n)}} for n in range(TARGETS)]
+        jobs = [{"job_name": "probe", "scrape_interval": f"{INTERVAL_MS}ms", "static_configs": groups}]
+        config = "global: {scrape_interval: 5s, external_labels: {country: NO}}\nrule_files: [/team/*.yml]\n"
         self.values = {
             "minReadySeconds": 0,
-            "config": {
-                "global": {"scrape_interval": "5s"},
-                "scrape_configs": [{"job_name": "probe", "scrape_interval": f"{INTERVAL_MS}ms", "static_configs": groups}],
-            },
+            "config": config + yaml.safe_dump({"scrape_configs": jobs}),
+            "resources": {kind: {"memory": f"{MEMORY_MIB}Mi"} for kind in ("requests", "limits")},
+            "sites": {"tlsSecret": "sites", "serve": True},
+            "extraArgs": ["--config.auto-reload", "--config.auto-reload-interval=1s"],
+            "extraVolumes": [{"name": "team", "configMap": {"name": "team"}}],
+            "extraVolumeMounts": [{"name": "team", "mountPath": "/team"}],
         }
+        plane.call("POST", f"{NAMESPACE}/configmaps", {"metadata": {"name": "team"}, "data": {"a.yml": "groups: []"}})
+        home = scratch()
+        run(KOIOS, "certs", "init", cwd=home)
+        for name in ("sites", "global"):
+            run(KOIOS, "certs", "issue", name, f"--host={name}.test", cwd=home)
+            run("kubectl", "create", "secret", "generic", name, f"--from-file=koios-ca/nodes/{name}", cwd=home)
         self.has_bucket = "KOIOS_TEST_SHARED_BUCKET" in os.environ
         if self.has_bucket:
-            self.values |= {
-                "objectStore": {"config": {"type": "FILESYSTEM", "config": {"directory": "/bucket"}}},
-                "extraVolumes": [{"name": "bucket", "persistentVolumeClaim": {"claimName": "bucket"}}],
-                "extraVolumeMounts": [{"name": "bucket", "mountPath": "/bucket"}],
-            }
+            self.values["objectStore"] = {"config": {"type": "FILESYSTEM", "config": {"directory": "/bucket"}}}
+            self.values["extraVolumes"].append({"name": "bucket", "persistentVolumeClaim": {"claimName": "bucket"}})
+            self.values["extraVolumeMounts"].append({"name": "bucket", "mountPath": "/bucket"})
 
     def write(self):
         while not self.done.wait(0.5):
@@ -147,7 +181,7 @@ class Release(unittest.TestCase):
                 if pods:
                     push(pods[now % len(pods)].http, SERIES, now)
                     self.acknowledged.append(now)
-            except (OSError, AssertionError) as error:
+            except (OSError, AssertionError, http.client.HTTPException) as error:
                 print("a write was refused:", error)
 
     def deploy(self, replicas, **changes):
@@ -185,8 +219,64 @@ class Release(unittest.TestCase):
             self.assertEqual((pod.hook.returncode, pod.process.returncode), (0, 0), pod.hook)
             self.assertEqual("the remaining nodes have all data" in pod.process.log.read_text(), with_copies, pod.name)
 
+    def objects(self, kinds: str) -> set[str]:
+        return set(run("kubectl", "get", kinds, "-oname", "-lapp.kubernetes.io/instance=koios").split())
+
+    def a_wrong_configuration_reaches_no_running_pod(self) -> None:
+        wrong = json.dumps(self.values | {"config": {"global": {"scrape_intervall": "5s"}}})
+        path = "/apis/apps/v1/namespaces/monitoring/statefulsets/koios"
+        before = plane.call("GET", path)["spec"], self.objects("configmaps,secrets")
+        with self.assertRaisesRegex(AssertionError, "did you mean `scrape_interval`"):
+            run("helm", "upgrade", "koios", CHART, "-f-", input=wrong)
+        self.assertEqual((plane.call("GET", path)["spec"], self.objects("configmaps,secrets")), before)
+
+        # Without the check the rollout stops at its first pod, and the others can still restart.
+        run("helm", "upgrade", "--no-hooks", "koios", CHART, "-f-", input=wrong)
+        until("a pod that cannot start", lambda: self.kubelet.pod("koios-2").restarts, seconds=600)
+        pod = self.kubelet.pod("koios-0")
+        pod.process.stop("KILL")
+        until("the restarted container", lambda: pod.restarts == 1 and pod.is_ready)
+        self.assertIn("job_name: probe", api(pod.http, "status/config")["yaml"])
+        self.deploy(3)
+
+    def nodes_follow_a_config_map(self) -> None:
+        rules = "groups: [{name: team, interval: 2s, rules: [{record: of_team, expr: '1'}]}]"
+        plane.call("PATCH", f"{NAMESPACE}/configmaps/team", {"data": {"a.yml": rules}})
+        until("the result of the new rule", lambda: query(self.kubelet.serving()[0].http, "of_team"))
+
+    def a_node_keeps_within_its_memory_limit(self) -> None:
+        pod = self.kubelet.pod("koios-1")
+        [available] = until("the metric", lambda: query(pod.http, "max(koios_request_memory_available_bytes)"))
+        self.assertLess(float(available["value"][1]), MEMORY_MIB << 20)
+        # Ten labels of 60 kB for each of thousands of series.
+        expr = 'label_join({job="koios"}, "a", "' + "x" * 1000 + '"' + ', "job"' * 60 + ")"
+        for label in "bcdefghij":
+            expr = f'label_join({expr}, "{label}", "", "a")'
+        with self.assertRaisesRegex(AssertionError, "memory"):
+            query(pod.http, expr)
+        self.assertEqual((pod.restarts, pod.process.poll()), (0, None))
+
+    def another_site_queries_with_mutual_tls(self) -> None:
+        run("kubectl", "create", "secret", "generic", "bucket", "--from-literal=PLACE=/var/lib/koios/shared")
+        values = {
+            "replicas": 1, "scrape": {"self": False, "annotatedPods": False}, "mixin": {"rules": False}, "persistence": {"enabled": False},
+            "sites": {"tlsSecret": "global", "endpoints": [{"address": "koios-sites:10901", "serverName": "sites.test"}]},
+            "objectStore": {"config": "{type: FILESYSTEM, config: {directory: $(PLACE)}}", "envSecret": "bucket"},
+            "alertmanagers": [f"http://{HOST}:9093"],
+        }
+        run("helm", "install", "global", CHART, "-f-", input=json.dumps(values))
+        [pod] = until("the pod of the other site", lambda: self.kubelet.serving("global"))
+        until("the series of the first site", lambda: len(query(pod.http, 'probe{country="NO"}')) == TARGETS)
+        until("the Alertmanager", lambda: api(pod.http, "alertmanagers")["activeAlertmanagers"])
+        run("helm", "uninstall", "global")
+
     def life_of_a_release(self):
-        node = self.deploy(3)
+        self.deploy(3)
+        self.a_wrong_configuration_reaches_no_running_pod()
+        self.nodes_follow_a_config_map()
+        self.a_node_keeps_within_its_memory_limit()
+        self.another_site_queries_with_mutual_tls()
+        node = self.kubelet.serving()[0].http
         until("all targets", lambda: len(query(node, 'up{job=~"koios|probe"} == 1')) == 3 + TARGETS)
         since_ms, first = int(time.time() * 1000), self.kubelet.serving()
         self.assertEqual(sorted(member["zone"] for member in api(node, "cluster")["nodes"]), ["a", "b", "c"])
@@ -218,9 +308,13 @@ class Release(unittest.TestCase):
         print(f"{len(self.acknowledged) * len(SERIES)} acknowledged samples and all scrapes are there", flush=True)
 
         self.done.set()
+        last = self.kubelet.serving()
+        self.assertEqual(len(self.objects("configmaps")), 1, "files that no pod has are removed")
         run("helm", "uninstall", "koios")
         until("no pod waits for another", lambda: not plane.call("GET", f"{NAMESPACE}/pods")["items"])
         self.assertEqual(len(plane.call("GET", f"{NAMESPACE}/persistentvolumeclaims")["items"]), 5)
+        self.assertEqual({(pod.hook.returncode, pod.hook.stderr, pod.process.returncode) for pod in last}, {(0, "", 0)})
+        self.assertEqual(self.objects("configmaps,secrets,jobs"), set())
 
     def test_upgrade_and_scaling_lose_nothing(self):
         try:

@@ -7,12 +7,23 @@ image:
 imagePullSecrets: []
 fullnameOverride: ""
 
-# The content of prometheus.yml. A change restarts the pods, one at a time.
+# The content of prometheus.yml, as a mapping or as text (`config: |`, --set-file). Text reaches the pods unchanged.
+# A change restarts the pods, one at a time.
 config:
   global:
     scrape_interval: 30s
 # Rule files by name, e.g. {my-rules.yml: {groups: [...]}}, or as text.
 ruleFiles: {}
+# URLs, in addition to `alerting` of `config`. dns+http://alertmanager-operated:9093 means all pods of that headless Service.
+alertmanagers: []
+
+# A Job that checks the new flags and files with the new image, before Helm changes anything.
+configCheck:
+  enabled: true
+  podAnnotations: {}     # in addition to those of the nodes
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {cpu: 1, memory: 512Mi}
 
 # Jobs that the chart adds to `config`.
 scrape:
@@ -35,6 +46,12 @@ mixin:
   rules: true            # alerts and recording rules for Koios itself
   dashboards: false      # a ConfigMap with the label grafana_dashboard, for the sidecar of Grafana
 
+grafana:
+  namespace: ""          # of the ConfigMaps with dashboards and data source; default: that of the release
+  # A ConfigMap with the label grafana_datasource. Further keys are those of Grafana, e.g. name, isDefault and jsonData.
+  datasource:
+    enabled: false
+
 persistence:
   enabled: true
   size: 50Gi
@@ -46,6 +63,11 @@ objectStore:
   config: {}
   existingSecret: ""
   key: objstore.yml
+  # Credentials, unless the service account has a workload identity.
+  envSecret: ""          # a Secret whose keys become variables, e.g. AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+  googleKey:             # a Secret with the JSON key of a Google service account
+    secret: ""
+    key: key.json
 
 cluster:
   name: ""               # default: "default"
@@ -70,7 +92,37 @@ service:
   type: ClusterIP
   port: 9090
   annotations: {}
-externalUrl: ""          # for links in alerts; a proxy must remove its path from requests
+externalUrl: ""          # for links in alerts; a proxy must remove its path from requests. Default: the host of the Ingress
+
+# Koios has no login by default, so all who reach these routes can read and write.
+ingress:
+  enabled: false
+  className: ""
+  hosts: []              # e.g. [metrics.example.org]
+  tlsSecret: ""
+  paths: [/]             # e.g. only [/api/v1/write]
+  pathType: Prefix
+  annotations: {}
+# A route of the Gateway API. If externalUrl has a path, the route expects it before `paths`, and removes it.
+httpRoute:
+  enabled: false
+  parentRefs: []         # e.g. [{name: public, namespace: gateways}]
+  hostnames: []
+  paths: [/]
+  filters: []
+  timeouts: {}           # e.g. {request: 130s}
+  annotations: {}
+
+# Queries between clusters, with mutual TLS.
+sites:
+  tlsSecret: ""          # a Secret with tls.crt, tls.key and ca.crt
+  serve: false           # a Service for other sites; every client of gRPC then needs a certificate of that CA
+  service:
+    type: LoadBalancer
+    port: 10901
+    annotations: {}
+    loadBalancerSourceRanges: []
+  endpoints: []          # the sites to query, e.g. [{address: "eu.example.org:10901"}]; also serverName and strict
 
 # For another Prometheus that watches Koios.
 serviceMonitor:

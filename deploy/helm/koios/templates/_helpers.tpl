@@ -20,9 +20,18 @@ labels:
 {{- .Values.serviceAccount.name | default (ternary (include "koios.name" .) "default" .Values.serviceAccount.create) -}}
 {{- end }}
 
-{{/* A file that the values give as a mapping, or as text (--set-file). */}}
-{{- define "koios.file" -}}
-{{- if kindIs "string" . }}{{ trimPrefix "\ufeff" . }}{{ else }}{{ toYaml . }}{{ end -}}
+{{/* `externalUrl`, or else the first host of an Ingress that has all paths. A Gateway does not tell its scheme. */}}
+{{- define "koios.externalUrl" -}}
+{{- $ingress := .Values.ingress | default dict }}
+{{- $host := $ingress.hosts | default (list "*") | first }}
+{{- if .Values.externalUrl }}{{ .Values.externalUrl }}
+{{- else if and $ingress.enabled (not (contains "*" $host)) (has "/" ($ingress.paths | default (list "/"))) -}}
+http{{ if $ingress.tlsSecret }}s{{ end }}://{{ $host }}
+{{- end }}
+{{- end }}
+
+{{- define "koios.serviceUrl" -}}
+{{ .Values.probeHttpGet.scheme | default "http" | lower }}://{{ include "koios.name" . }}.{{ .Release.Namespace }}.svc:{{ .Values.service.port }}
 {{- end }}
 
 {{/* The namespaces of operator objects as a JSON list; empty for all. */}}

@@ -38,22 +38,3 @@
     - {source_labels: [__meta_kubernetes_pod_node_name], target_label: node}
 {{- end }}
 {{- end }}
-
-{{/* `config` with `prometheusSpec`, and with the jobs and rule files of the chart. A job of the user replaces one with the same name. */}}
-{{- define "koios.config" -}}
-{{- $config := include "koios.file" (.Values.config | default dict) | fromYaml }}
-{{- with $config.Error }}{{ fail (printf "config is not valid YAML: %s" .) }}{{ end }}
-{{- include "koios.addPrometheusSpec" (list . $config) }}
-{{- $jobs := $config.scrape_configs | default list }}
-{{- $names := list }}
-{{- range $jobs }}{{ $names = append $names .job_name }}{{ end }}
-{{- range include "koios.jobs" . | fromYamlArray }}
-{{- if not (has .job_name $names) }}{{ $jobs = append $jobs . }}{{ end }}
-{{- end }}
-{{- $files := $config.rule_files | default list }}
-{{- if .Values.mixin.rules }}{{ $files = append $files "koios-*.rules.yml" }}{{ end }}
-{{- range $name, $_ := .Values.ruleFiles }}{{ $files = append $files $name }}{{ end }}
-{{- $_ := set $config "scrape_configs" $jobs }}
-{{- $_ := set $config "rule_files" (uniq $files) }}
-{{- toYaml $config }}
-{{- end }}

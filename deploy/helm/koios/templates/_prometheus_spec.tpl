@@ -66,10 +66,7 @@ A value of the operator in the spelling of a configuration file, as the field "v
 {{- end }}
 {{- with $spec.externalLabels }}{{ $_ := set $global "external_labels" (merge (deepCopy .) ($global.external_labels | default dict)) }}{{ end }}
 {{- $jobs := $spec.additionalScrapeConfigs }}
-{{- if kindIs "string" $jobs }}
-  {{- $jobs = include "koios.file" $jobs | fromYamlArray }}
-  {{- range $jobs }}{{ if kindIs "string" . }}{{ fail (print "additionalScrapeConfigs is no list of jobs: " .) }}{{ end }}{{ end }}
-{{- end }}
+{{- if kindIs "string" $jobs }}{{ $jobs = list }}{{ end }}
 {{- $alerting := $config.alerting | default dict }}
 {{- $remotes := include "koios.remotes" (index . 0) | fromJson }}
 {{- range list (list $config "scrape_configs" $jobs) (list $config "remote_write" $remotes.remote_write) (list $config "remote_read" $remotes.remote_read) (list $alerting "alertmanagers" $spec.additionalAlertManagerConfigs) (list $alerting "alert_relabel_configs" $spec.additionalAlertRelabelConfigs) }}

@@ -36,7 +36,7 @@ subjects:
 - {apiGroups: [""], resources: [nodes/metrics], verbs: [get]}
 - {nonResourceURLs: [/metrics, /metrics/*], verbs: [get]}
 {{- $proxy := toString .Values.rbac.nodeProxy }}
-{{- if or (eq $proxy "true") (and (eq $proxy "auto") (contains "/api/v1/nodes/" (include "koios.config" .))) }}
+{{- if or (eq $proxy "true") (and (eq $proxy "auto") (contains "/api/v1/nodes/" (print (include "koios.searchableText" .) (include "koios.config" .)))) }}
 - {apiGroups: [""], resources: [nodes/proxy], verbs: [get]}
 {{- end }}
 {{- end }}

@@ -9,14 +9,3 @@ data:
   {{- /* An upgrade keeps the secret: pods with a new one could not join the others. */}}
   secret: {{ lookup "v1" "Secret" .Release.Namespace $name | dig "data" "secret" (randAlphaNum 48 | b64enc) }}
 {{- end }}
-{{- with .Values.objectStore.config }}
-{{- if $.Values.objectStore.existingSecret }}{{ fail "objectStore: set config or existingSecret, not both" }}{{ end }}
----
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ include "koios.name" $ }}-objstore
-  {{- include "koios.metadata" $ | nindent 2 }}
-data:
-  {{ $.Values.objectStore.key }}: {{ include "koios.file" . | b64enc }}
-{{- end }}
