@@ -1,12 +1,12 @@
 //! Reloads the configuration when its files change: `--config.auto-reload`, as in Prometheus.
 //!
-//! The files are the configuration file, and those that its `rule_files` and `scrape_config_files` and the flags name.
+//! The files are the configuration file, its overlays, and those that its `rule_files` and `scrape_config_files` and the flags name.
 //! They are compared by content. A reload that fails is repeated at each check, because its cause may be in another file.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use koios_config::{Config, digest_files, expand_globs};
+use koios_config::{Config, digest_files, expand_globs, parse_files};
 use koios_runtime::Tasks;
 
 use super::ConfigLoaderHandle;
@@ -18,7 +18,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(250);
 #[derive(Clone)]
 pub struct AutoReload {
     interval: Duration,
-    file: Option<PathBuf>,
+    /// The configuration file and its overlays.
+    own: Vec<PathBuf>,
     of_flags: Vec<PathBuf>,
     /// The patterns in the configuration file, and the digest of the file in which they were found.
     of_file: (u64, Vec<PathBuf>),
@@ -31,11 +32,10 @@ fn patterns(config: &Config) -> Vec<PathBuf> {
 
 impl AutoReload {
     /// Notes the files of `config`, which has just been read. `of_flags` are further patterns. Blocks.
-    pub fn new(config: &Config, of_flags: &[PathBuf], interval: Duration) -> Self {
-        let (file, of_flags) = (config.file.clone(), of_flags.to_vec());
-        let of_file =
-            (digest_files(file.as_slice()), if file.is_some() { patterns(config) } else { Vec::new() });
-        let mut files = Self { interval, file, of_flags, of_file, loaded: 0 };
+    pub fn new(config: &Config, overlays: &[PathBuf], of_flags: &[PathBuf], interval: Duration) -> Self {
+        let (own, of_flags) = ([config.file.as_slice(), overlays].concat(), of_flags.to_vec());
+        let of_file = (digest_files(&own), if own.is_empty() { Vec::new() } else { patterns(config) });
+        let mut files = Self { interval, own, of_flags, of_file, loaded: 0 };
         files.loaded = files.digest();
         files
     }
@@ -51,13 +51,10 @@ impl AutoReload {
 
     /// The digest of all files as they are now.
     fn digest(&mut self) -> u64 {
-        let own = digest_files(self.file.as_slice());
+        let own = digest_files(&self.own);
         if own != self.of_file.0 {
-            let parse = |file: &PathBuf| {
-                koios_config::parse(&koios_model::read_text(file).ok()?, &file.to_string_lossy()).ok()
-            };
-            self.of_file =
-                (own, self.file.as_ref().and_then(parse).as_ref().map(patterns).unwrap_or_default());
+            let config = self.own.split_first().and_then(|(file, overlays)| parse_files(file, overlays).ok());
+            self.of_file = (own, config.as_ref().map(patterns).unwrap_or_default());
         }
         own ^ digest_files(&expand_globs(&[&self.of_file.1[..], &self.of_flags[..]].concat()))
     }

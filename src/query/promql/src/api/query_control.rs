@@ -64,6 +64,9 @@ impl std::fmt::Debug for QueryControl {
 
 /// Bytes that are counted for one sample in memory.
 const SAMPLE_BYTES: u64 = 16;
+/// Bytes by which a query may grow again without asking the process. Rows count twice while they pass from one
+/// operator to the next, so an earlier maximum does not prove that the process has that much memory.
+const REUSED_BYTES_MAX: u64 = 4 << 20;
 
 /// Counts the memory of a query and enforces its limits.
 #[derive(Debug)]
@@ -72,7 +75,7 @@ pub struct QueryMemory {
     /// Bytes of everything except samples, mostly long label values.
     bytes: AtomicU64,
     peak: AtomicU64,
-    /// Maximum number of bytes so far, with those of samples.
+    /// Maximum number of bytes so far, with those of samples. It follows a query that shrinks.
     bytes_peak: AtomicU64,
     samples_max: u64,
     bytes_max: u64,
@@ -173,6 +176,8 @@ impl MemoryCharge {
         let before = self.budget.bytes_peak.fetch_max(all, Ordering::Relaxed);
         if all > before {
             shared.add(all - before)?;
+        } else if before - all > REUSED_BYTES_MAX {
+            self.budget.bytes_peak.store(all + REUSED_BYTES_MAX, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -230,6 +235,22 @@ mod tests {
         }
         let error = budget.reserve(1_000_000).unwrap_err();
         assert!(matches!(error, EvalError::NoMemory(_)) && error.code() == ErrorCode::Unavailable);
+    }
+
+    #[test]
+    fn a_query_that_grows_again_notices_that_memory_is_gone() {
+        let left = Arc::new(AtomicU64::new(200 << 20));
+        let measured = left.clone();
+        let free = koios_model::request_memory::RequestMemory::new(
+            Box::new(move || measured.load(Ordering::Relaxed)),
+            koios_model::ManualClock::at(0),
+        );
+        let control = QueryControl::new().with_memory(Arc::new(free.request()));
+        let budget = QueryMemory::new(&EvalLimits::default(), &control);
+        budget.charge().add_bytes(100 << 20).unwrap();
+        left.store(0, Ordering::Relaxed);
+        let mut charge = budget.charge();
+        assert!(matches!((0..16).try_for_each(|_| charge.add_bytes(1 << 20)), Err(EvalError::NoMemory(_))));
     }
 
     #[test]
