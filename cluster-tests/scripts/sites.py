@@ -84,6 +84,9 @@ def measure(is_koios: bool, args: argparse.Namespace, seconds: range) -> tuple[d
             top.start_koios(1, {"scrape_configs": []}, *endpoints, *["--tenants.enabled"] * args.tenants)
         else:
             top.start_thanos("query", "--query.mode=distributed", "--query.promql-engine=thanos", *endpoints)
+        if args.tenants:
+            servers.OPENER.addheaders.append(("X-Scope-OrgID", "shop"))
+            top.callback(servers.OPENER.addheaders.pop)
         wait_for(top, "count(pod_3_total)", args.sites * args.series // 50, time=seconds[-1])
 
         def is_idle() -> bool:
@@ -120,7 +123,6 @@ def main() -> None:
     args = parser.parse_args()
     if args.tenants:
         remote_write.HEADERS["X-Scope-OrgID"] = "shop"
-        servers.OPENER.addheaders.append(("X-Scope-OrgID", "shop"))
     end = int(time.time())
     with System() as unused:
         table = Comparison(dict.fromkeys(["Koios", "Thanos"][: 1 + bool(servers.THANOS)], unused))
