@@ -58,10 +58,10 @@ fn tick(ctx: &mut Context<LocalCompactor>, after: Duration) {
         let work = me.blocks.storage.net.spawn(async move { blocks.run_round().await });
         let done = work.into_actor(me).map(|joined, me, ctx| {
             match joined {
-                Ok(Ok(_)) => {}
-                Ok(Err(why)) => {
-                    tracing::warn!(err = %why, "compaction failed, will retry. The blocks are unchanged")
-                }
+                Ok(round) => koios_telemetry::log_state!(
+                    round.err(),
+                    "compaction failed, will retry. The blocks are unchanged"
+                ),
                 Err(e) => tracing::error!(err = %e, "internal error during compaction"),
             }
             tick(ctx, me.blocks.round_interval());

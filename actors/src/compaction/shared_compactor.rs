@@ -119,9 +119,7 @@ impl Handler<RoundFinished> for SharedCompactor {
         match joined {
             Ok((scheduler, outcome)) => {
                 self.scheduler = Some(scheduler);
-                if let Err(why) = outcome {
-                    tracing::warn!(err = %why, "compaction round failed, will retry");
-                }
+                koios_telemetry::log_state!(outcome.err(), "compaction round failed, will retry");
             }
             Err(e) => tracing::error!(err = %e, "internal error in a compaction round"),
         }

@@ -98,25 +98,19 @@ impl ShardActor {
             let job = match shard.begin_repair() {
                 Ok(job) => job,
                 Err(e) => {
-                    tracing::warn!(shard = number, err = %e, "cannot repair the WAL yet, will retry");
+                    me.log_repair(Some(e.to_string()));
                     return me.repair_wal(ctx);
                 }
             };
             let (reply, done) = oneshot::channel();
             let work = move || drop(reply.send(job.run().map_err(|e| e.to_string())));
             if let Err(e) = std::thread::Builder::new().name(format!("wal-repair-{number}")).spawn(work) {
-                tracing::warn!(
-                    shard = number,
-                    err = %e,
-                    "cannot start a thread to repair the WAL, will retry"
-                );
+                me.log_repair(Some(format!("cannot start a thread: {e}")));
             }
             ctx.spawn(done.into_actor(me).map(move |rewritten, me, ctx| {
                 match rewritten.unwrap_or_else(|_| Err("the thread ended".to_owned())) {
                     Ok(report) => me.finish_repair(report.series),
-                    Err(why) => {
-                        tracing::warn!(shard = number, err = why, "could not repair the WAL, will retry")
-                    }
+                    Err(why) => me.log_repair(Some(why)),
                 }
                 me.repair_wal(ctx);
             }));
@@ -136,6 +130,10 @@ impl ShardActor {
         });
     }
 
+    fn log_repair(&self, error: Option<String>) {
+        koios_telemetry::log_state!(error, "could not repair the WAL, will retry", shard = self.number);
+    }
+
     fn finish_repair(&mut self, series: u64) {
         let Ok((shard, committer)) = &mut self.shard else { return };
         // The WAL of the old sync thread stays closed.
@@ -143,15 +141,14 @@ impl ShardActor {
             Ok(new) => {
                 *committer = new;
                 shard.end_repair();
+                self.log_repair(None);
                 tracing::info!(
                     shard = self.number,
                     series,
                     "WAL repaired after a failed sync; accepting writes again"
                 );
             }
-            Err(e) => {
-                tracing::warn!(shard = self.number, err = %e, "cannot start the thread that syncs the WAL")
-            }
+            Err(e) => self.log_repair(Some(format!("cannot start the thread that syncs the WAL: {e}"))),
         }
     }
 

@@ -245,9 +245,7 @@ impl Handler<LoadFinished> for BlockLoader {
 
     fn handle(&mut self, LoadFinished { id, result }: LoadFinished, ctx: &mut Context<Self>) {
         self.warmup.record_result(self.setup.storage.clock.mono_ns(), id, result.is_ok());
-        if let Err(why) = result {
-            tracing::warn!(block = %id, err = %why, "could not preload a block, will retry");
-        }
+        koios_telemetry::log_state!(result.err(), "could not preload a block, will retry", block = id);
         self.load(ctx);
     }
 }

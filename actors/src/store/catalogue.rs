@@ -296,9 +296,10 @@ impl Handler<RefreshDue> for CatalogueActor {
             return;
         };
         ctx.spawn(read.into_actor(self).map(|joined, me, ctx| {
-            if let Err(why) = me.finish_read(joined) {
-                tracing::warn!(err = %why, "cannot read the bucket; using the last known list of blocks");
-            }
+            koios_telemetry::log_state!(
+                me.finish_read(joined).err(),
+                "cannot read the bucket; using the last known list of blocks"
+            );
             ctx.notify_later(RefreshDue, REFRESH_INTERVAL);
         }));
     }

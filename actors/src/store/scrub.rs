@@ -247,8 +247,13 @@ impl Scrub {
             };
             let is_safe = self.setup.storage.block_ledger.lock().had_second_copy(meta.ulid)
                 && self.holders.iter().all(|(name, _)| reports.get(name).is_some_and(is_sound));
-            if is_safe && let Err(why) = local.set_aside(meta.ulid).await {
-                tracing::warn!(block = %meta.ulid, err = %why, "cannot set the damaged block aside, will retry");
+            if is_safe {
+                let moved = local.set_aside(meta.ulid).await;
+                koios_telemetry::log_state!(
+                    moved.err(),
+                    "cannot set the damaged block aside, will retry",
+                    block = meta.ulid
+                );
             }
         }
     }

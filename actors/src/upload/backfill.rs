@@ -33,9 +33,10 @@ pub async fn start(tasks: &Tasks, importer: BlockImporter, sidecar_dir: Option<&
         loop {
             let result = backfill.lock().await.import_new().await;
             checked.notify_one();
-            if let Err(why) = &result {
-                tracing::warn!(err = %why, "cannot import a block from the storage directory, will retry");
-            }
+            koios_telemetry::log_state!(
+                result.as_ref().err(),
+                "cannot import a block from the storage directory, will retry"
+            );
             tokio::time::sleep(if result.is_ok() { CHECK_INTERVAL } else { RETRY }).await;
         }
     });

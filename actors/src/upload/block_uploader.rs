@@ -94,6 +94,12 @@ fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
         let setup = me.setup.clone();
         let work = me.setup.storage.net.spawn(async move { setup.cut_complete_ranges().await });
         let done = work.into_actor(me).map(|joined, me, ctx| {
+            if let Ok(cut) = &joined {
+                koios_telemetry::log_state!(
+                    cut.as_ref().err(),
+                    "could not write the head to a block, will retry. No samples are lost"
+                );
+            }
             match joined {
                 Ok(Ok(report)) if !report.blocks.is_empty() => {
                     tracing::info!(
@@ -103,12 +109,8 @@ fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
                     );
                 }
                 Ok(Ok(_)) => {}
-                Ok(Err(why)) => {
+                Ok(Err(_)) => {
                     me.setup.failures.fetch_add(1, Ordering::Relaxed);
-                    tracing::warn!(
-                        err = %why,
-                        "could not write the head to a block, will retry. No samples are lost"
-                    );
                 }
                 Err(e) => tracing::error!(err = %e, "internal error while writing the head to a block"),
             }

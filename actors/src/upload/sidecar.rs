@@ -53,13 +53,11 @@ async fn run_reloader(mut reloader: Reloader, problems: Arc<NodeProblems>) {
         let result = reloader.run_round().await.map_err(|e| e.to_string());
         let pause = reloader.pause(result.is_err());
         match result {
-            Err(why) if failure.as_ref() != Some(&why) => {
-                tracing::warn!(err = why, "cannot reload the Prometheus, will retry");
-                failure = Some(why);
-            }
+            Err(why) => failure = Some(why),
             Ok(true) => failure = None,
-            _ => {}
+            Ok(false) => {}
         }
+        koios_telemetry::log_state!(failure.as_ref(), "cannot reload the Prometheus, will retry");
         let problem = |why: &String| Problem {
             is_failing: false,
             cause: format!("the Prometheus of this sidecar has not loaded its newest files: {why}"),

@@ -59,9 +59,9 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
             me.setup.storage.net.spawn(async move { setup.archive_if_due(&mut *state.lock().await).await });
         ctx.spawn(work.into_actor(me).map(|joined, me, ctx| {
             let outcome = joined.unwrap_or_else(|e| Err(e.into()));
-            if let Err(why) = outcome {
-                me.setup.stats.failures.fetch_add(1, Relaxed);
-                tracing::warn!(err = %why, "WAL archive failed, will retry");
+            me.setup.stats.failures.fetch_add(outcome.is_err().into(), Relaxed);
+            if !matches!(outcome, Ok(false)) {
+                koios_telemetry::log_state!(outcome.err(), "WAL archive failed, will retry");
             }
             schedule_archive(me, ctx);
         }));

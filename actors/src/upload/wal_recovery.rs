@@ -38,10 +38,11 @@ async fn run(recovery: Arc<WalRecovery>, state: Arc<Mutex<RecoveryState>>) {
                     Err(panic.into())
                 }
             };
-            if let Err(why) = outcome {
-                recovery.stats.failures.fetch_add(1, Relaxed);
-                tracing::warn!(err = %why, "could not check or recover archived WALs, will retry. Nothing is deleted");
-            }
+            recovery.stats.failures.fetch_add(outcome.is_err().into(), Relaxed);
+            koios_telemetry::log_state!(
+                outcome.err(),
+                "could not check or recover archived WALs, will retry. Nothing is deleted"
+            );
         }
         next_tick((recovery.view)().paced(CHECK_INTERVAL)).await;
     }

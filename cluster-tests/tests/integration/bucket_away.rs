@@ -73,6 +73,10 @@ async fn the_bucket_is_away_for_a_while() {
         })
         .await;
         assert_eq!(api.number("count_over_time(fresh[1m])", now() + 1.0).await, Ok(sent.len() as f64));
+        let lines =
+            |start: &str| node.log().matches(&format!("msg=\"{start}cannot read the bucket;")).count();
+        koios_cluster_tests::wait::until_equal(true, async || Ok(lines("") == lines("resolved: "))).await;
+        assert!(lines("") <= 1, "{}", node.log());
     }
 }
 

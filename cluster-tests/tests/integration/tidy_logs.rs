@@ -34,8 +34,9 @@ fn fault(arguments: &str) -> Option<&'static str> {
 fn log_lines_are_plain() {
     let (mut broken, mut calls) = (Vec::new(), 0);
     for (path, text) in product_sources() {
-        for (at, name) in
-            ["debug!(", "info!(", "warn!(", "error!("].into_iter().flat_map(|name| text.match_indices(name))
+        for (at, name) in ["debug!(", "info!(", "warn!(", "error!(", "log_state!("]
+            .into_iter()
+            .flat_map(|name| text.match_indices(name))
         {
             let (rest, mut depth) = (&text[at + name.len()..], 1);
             let end = rest.find(|c| {

@@ -110,12 +110,13 @@ impl BlockComparison {
         if copies == BlockCopies::Expected {
             self.rest_until = self.now() + self.now().saturating_sub(begun) * REST_SHARE;
         }
-        match &done {
-            Ok(true) => return self.set(meta, BlockCopies::Compared),
-            Ok(false) => {}
-            Err(why) => {
-                tracing::warn!(block = %meta.ulid, err = %why, "block has no second copy yet, will retry")
-            }
+        koios_telemetry::log_state!(
+            done.as_ref().err(),
+            "block has no second copy yet, will retry",
+            block = meta.ulid
+        );
+        if matches!(done, Ok(true)) {
+            return self.set(meta, BlockCopies::Compared);
         }
         let now = self.now();
         let (next, pauses) = self.failed.entry(meta.ulid).or_insert((begun, RETRY));

@@ -34,30 +34,24 @@ pub(super) async fn run(setup: SecondCopiesSetup) {
     // Of a file that cannot be read, nothing is known: the whole head is compared.
     let unknown = if path.exists() { i64::MIN } else { saved_ms - SAVE_INTERVAL_MS };
     let ledger = Arc::new(Mutex::new(ScrapeLedger::new(state_file::read(&path).unwrap_or(unknown))));
-    let (mut is_failing, mut is_unsaved) = (false, false);
     loop {
         let peers = setup.gossip.view().living_peers().count();
         next_tick(ROUND * peers.div_ceil(CALLS_PER_ROUND).max(1) as u32).await;
         let compared = round(&setup, &ledger).await;
-        warn_once(&mut is_failing, compared, "cannot compare the scrapes with those of other nodes");
+        koios_telemetry::log_state!(compared.err(), "cannot compare the scrapes with those of other nodes");
         let (now, until) = (storage.clock.now_ms(), ledger.lock().compared_until());
         if peers > 0 && now - saved_ms >= SAVE_INTERVAL_MS {
             let path = path.clone();
             // With an older time, the next process only compares more.
             let save = storage.pool.run(move || replace_file(&path, &until.to_string()));
-            let saved = async { Ok(save.await??) }.await;
-            warn_once(&mut is_unsaved, saved, "cannot save up to which time the scrapes are compared");
+            let saved: Result<(), CopyError> = async { Ok(save.await??) }.await;
+            koios_telemetry::log_state!(saved.err(), "cannot save up to which time the scrapes are compared");
             saved_ms = now;
         }
     }
 }
 
 /// Logs the first of several failures in a row.
-fn warn_once(is_failing: &mut bool, result: Result<(), CopyError>, what: &str) {
-    if let (false, Err(why)) = (std::mem::replace(is_failing, result.is_err()), result) {
-        tracing::warn!(err = %why, "{what}");
-    }
-}
 
 async fn round(setup: &SecondCopiesSetup, ledger: &Arc<Mutex<ScrapeLedger>>) -> Result<(), CopyError> {
     let (storage, view) = (&setup.placement.storage, setup.gossip.view());

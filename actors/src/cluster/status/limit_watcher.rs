@@ -176,7 +176,7 @@ impl LimitWatcher {
             None if was_full => {
                 self.router.set_series_notice(None);
                 self.problems.set("series", None);
-                tracing::info!("new series are accepted again");
+                log_series_limit(None);
             }
             _ => {}
         }
@@ -187,11 +187,15 @@ impl LimitWatcher {
             "remove the label that creates the series, or raise koios.storage.max_head_series. Series that \
                       have ended leave the head within minutes"
                 .to_owned();
-        tracing::warn!("{cause}: {advice}");
+        log_series_limit(Some(format!("{cause}: {advice}")));
         self.router.set_series_notice(Some(cause.clone()));
         let cause = format!("{} refuses samples: {cause}", self.gossip.view().me);
         self.problems.set("series", Some(Problem { is_failing: true, cause, advice }));
     }
+}
+
+fn log_series_limit(why: Option<String>) {
+    koios_telemetry::log_state!(why, "new series are refused");
 }
 
 /// The limit, and which metric and which target have the most series.

@@ -303,14 +303,9 @@ impl DiscoveredJob {
             job.invalid_targets += set.errors.len();
             job.target_limit = config.limits.targets;
         }
-        for (labels, e) in &set.errors {
-            tracing::warn!(
-                job = config.job_name,
-                target = %labels,
-                err = %e,
-                "invalid target, skipped"
-            );
-        }
+        let invalid =
+            set.errors.first().map(|(labels, e)| format!("{labels}: {e} (1 of {})", set.errors.len()));
+        koios_telemetry::log_state!(invalid, "invalid target, skipped", job = name);
         let keys = set.active.iter().map(|t| t.key).collect();
         let is_sent = self.mailbox.send(SetJobTargets { config: config.clone(), set: Arc::new(set) }).is_ok();
         if is_sent {

@@ -283,9 +283,7 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
                 let _ = l.mailbox.send(Reconfigure { job: runtime.clone(), target: l.target.clone() });
             }
         }
-        if let Some(why) = &set.limit_error {
-            tracing::error!(job = self.name, err = why, "cannot scrape any target of this job");
-        }
+        koios_telemetry::log_state!(level: ERROR, set.limit_error.as_ref(), "cannot scrape any target of this job", job = self.name);
         self.job = Some((config, runtime, set));
         self.reconcile();
     }

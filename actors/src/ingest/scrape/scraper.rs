@@ -206,11 +206,11 @@ impl Scraper {
         if report.up && !refused.keys().any(|why| why.refuses_series()) {
             self.usual_bytes = report.body_size.max(0) as u64;
         }
+        let rejected = refused.keys().find(|why| !why.refuses_series());
+        koios_telemetry::log_state!(rejected, "samples rejected", url = self.target.url);
         for (why, samples) in refused {
             self.setup.target_registry.metrics.record_rejected(why, samples);
-            if !why.refuses_series() {
-                tracing::warn!(url = %self.target.url, samples, reason = %why, "samples rejected");
-            } else {
+            if why.refuses_series() {
                 // A target is not down because one of its metrics has too many series.
                 report.up &= why != RejectReason::SeriesLimit;
                 let notice = self.setup.router.series_notice().filter(|_| why == RejectReason::SeriesLimit);

@@ -171,3 +171,23 @@ async fn more_labels_than_fit_into_a_message_reach_the_peer_and_the_api() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_api_server_that_is_away_is_logged_when_it_goes_and_when_it_is_back() {
+    let (dir, server) = (scratch(), ApiServer::start().await);
+    let jobs = ["pod", "node", "service"].map(
+        |role| json!({ "job_name": role, "kubernetes_sd_configs": [server.entry(json!({ "role": role }))] }),
+    );
+    let node = NodeSpec::new("n", dir.path())
+        .config(&write_config(dir.path(), &json!({ "scrape_configs": jobs })))
+        .start();
+    node.ready().await;
+    for status in [502, 503] {
+        server.state.lock().proxy_status = Some(status);
+        server.state.lock().cuts += 1;
+        until_equal(true, async || targets_mention(&node.api(), &format!("status {status}")).await).await;
+    }
+    server.state.lock().proxy_status = None;
+    until_equal(true, async || Ok(node.log().contains("resolved: cannot read from the Kubernetes"))).await;
+    assert_eq!(node.log().lines().filter(|line| line.contains("cannot read")).count(), 2, "{}", node.log());
+}

@@ -53,7 +53,7 @@ async fn failing_sources_keep_their_targets_and_are_reported_once() {
     let requests = http.requests.lock().len();
     until_equal(true, async || Ok(http.requests.lock().len() > requests + 1)).await;
     assert_eq!(active_targets(&api).await.unwrap().len(), 3);
-    for cause in ["from the file", "from `http_sd_configs`", "scrapeconfigs: status 404"] {
+    for cause in ["from the file", "from `http_sd_configs`", "status 404"] {
         assert_eq!(node.log().matches(cause).count(), 1, "{cause}");
     }
 

@@ -185,7 +185,10 @@ impl CopyPlacement {
             let parts = Vec::from_iter(needy.iter().filter(|s| s.needs(m)).map(|s| s.part));
             let Some(from) = parts.iter().map(|(_, times)| times.0).min() else { continue };
             let parts = (!is_whole || parts.len() < needy.len()).then_some(parts);
-            match self.send(dir, meta, parts, m).await {
+            let sent = self.send(dir, meta, parts, m).await;
+            let error = sent.as_ref().err().map(|why| format!("{}: {why}", meta.ulid));
+            koios_telemetry::log_state!(error, "block not copied to this node", node = m.name);
+            match sent {
                 Ok(()) => {
                     needy.iter_mut().filter(|s| s.needs(m)).for_each(|s| s.add(m));
                     placed.holders.insert(m.name.clone());
@@ -193,7 +196,6 @@ impl CopyPlacement {
                 }
                 Err(why) => {
                     self.setup.stats.failed.fetch_add(1, Ordering::Relaxed);
-                    tracing::warn!(block = %meta.ulid, node = m.name, err = why.to_string(), "block not copied to this node");
                     placed.faults.push(format!("{} did not accept it: {why}", m.name));
                 }
             }

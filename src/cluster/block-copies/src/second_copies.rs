@@ -180,8 +180,11 @@ impl SecondCopies {
             Some(range) => self.compare_doubt(range, me, &to).await,
             None => self.step(&due, me, &to).await,
         };
-        done.unwrap_or_else(|why| {
-            tracing::warn!(err = why.to_string(), "data of this node has no second copy yet, will retry");
+        koios_telemetry::log_state!(
+            done.as_ref().err(),
+            "data of this node has no second copy yet, will retry"
+        );
+        done.unwrap_or_else(|_| {
             self.start_pass();
             RETRY
         })

@@ -84,12 +84,12 @@ impl ConfigLoaderSetup {
         if self.configuration.is_decided() {
             return;
         }
-        match self.node.scrape_own_nodes().await {
-            Ok(()) => self.configuration.state.lock().is_decided = true,
-            Err(error) => {
-                tracing::warn!(err = %error, "cannot start scraping the nodes of the cluster, will retry")
-            }
-        }
+        let started = self.node.scrape_own_nodes().await;
+        self.configuration.state.lock().is_decided |= started.is_ok();
+        koios_telemetry::log_state!(
+            started.err(),
+            "cannot start scraping the nodes of the cluster, will retry"
+        );
     }
 
     /// Reads the files again, applies them, and records the result.

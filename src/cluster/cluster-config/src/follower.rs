@@ -97,8 +97,11 @@ impl ConfigFollower {
             return;
         }
         let configuration = self.setup.configuration.clone();
-        if let Ok(Err(why)) = tokio::task::spawn_blocking(move || configuration.make_offer()).await {
-            tracing::warn!(err = %why, "cannot offer the configuration of this node to other nodes");
+        if let Ok(offered) = tokio::task::spawn_blocking(move || configuration.make_offer()).await {
+            koios_telemetry::log_state!(
+                offered.err(),
+                "cannot offer the configuration of this node to other nodes"
+            );
         }
     }
 

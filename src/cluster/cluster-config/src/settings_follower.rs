@@ -43,7 +43,6 @@ struct Progress {
     /// What `/cluster` shows if nothing changes for a while.
     difference: Option<Problem>,
     is_known: bool,
-    is_unsaved: bool,
 }
 
 /// Follows the settings of the cluster.
@@ -121,10 +120,10 @@ impl SettingsFollower {
         );
 
         let mut settings = configuration.settings.lock();
-        let saved = settings.save();
-        if let (Err(why), false) = (&saved, std::mem::replace(&mut progress.is_unsaved, saved.is_err())) {
-            tracing::warn!(err = %why, "cannot save the settings of the cluster, will retry");
-        }
+        koios_telemetry::log_state!(
+            settings.save().err(),
+            "cannot save the settings of the cluster, will retry"
+        );
         if *settings.states() != progress.published {
             progress.published = settings.states().clone();
             reports.publish(Some(&progress.published));

@@ -103,10 +103,11 @@ impl NodeRemoval {
             new = removed_nodes::due(&view, &own, now, self.after_ms);
         }
         let is_back = own.iter().any(|r| removed_nodes::is_alive(&view, r));
-        if (is_back || !new.is_empty())
-            && let Err(e) = self.take_over(&view, new)
-        {
-            tracing::warn!(err = e.to_string(), "could not record that a node is gone for good, will retry");
+        if is_back || !new.is_empty() {
+            koios_telemetry::log_state!(
+                self.take_over(&view, new).err(),
+                "could not record that a node is gone for good, will retry"
+            );
         }
     }
 

@@ -170,10 +170,11 @@ impl StatePublisher {
             // While ownership is frozen, no other node takes over targets.
             let frozen = if self.freeze.is_frozen() { (FREEZE_NS / 1_000_000) as i64 } else { 0 };
             let linger = (self.setup.linger_ms)() + frozen;
-            if tracker.update_peers(self.setup.clock.now_ms(), others, linger)
-                && let Err(e) = tracker.save()
-            {
-                tracing::warn!(err = %e, "could not save which time ranges have only one copy");
+            if tracker.update_peers(self.setup.clock.now_ms(), others, linger) {
+                koios_telemetry::log_state!(
+                    tracker.save().err(),
+                    "could not save which time ranges have only one copy"
+                );
             }
         }
         if let Some(t) = min_time {

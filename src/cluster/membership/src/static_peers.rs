@@ -47,24 +47,16 @@ impl StaticPeers {
     }
 
     async fn follow(&self, peer: &str) {
-        let (mut known, mut fault) = (None, None);
+        let mut known = None;
         let mut ticker = tokio::time::interval(self.interval);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticker.tick().await;
-            match self.find_record(peer, known.take()).await {
-                Ok((address, peer_record)) => {
-                    known = Some(address);
-                    if fault.take().is_some() {
-                        tracing::info!(peer, node = peer_record.name, "static peer responds");
-                    }
-                    self.gossip.add_peer_record(peer_record);
-                }
-                Err(why) if fault.as_ref() == Some(&why) => {}
-                Err(why) => {
-                    tracing::warn!(peer, err = why, "static peer does not respond");
-                    fault = Some(why);
-                }
+            let found = self.find_record(peer, known.take()).await;
+            koios_telemetry::log_state!(found.as_ref().err(), "static peer does not respond", peer = peer);
+            if let Ok((address, peer_record)) = found {
+                known = Some(address);
+                self.gossip.add_peer_record(peer_record);
             }
         }
     }

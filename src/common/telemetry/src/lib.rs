@@ -9,6 +9,7 @@
 //! than its limit, and all others are counted in one series whose label values are `other`; the text format is
 //! sorted, so equal values give equal bytes.
 
+mod lasting_states;
 mod logging;
 mod metrics;
 mod old_names;
@@ -20,6 +21,7 @@ mod render;
 pub mod requests;
 mod summary;
 
+pub use lasting_states::{LastingStates, StateChange};
 pub use logging::{LogError, LogFormat, SpanLayer, init_logging, log_level, set_log_level};
 pub use metrics::{Counter, DURATION_BUCKETS, Gauge, Histogram};
 pub use panics::{install_panic_hook, panic_count, take_panic_message};

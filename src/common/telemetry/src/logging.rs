@@ -102,6 +102,8 @@ impl LevelLayer {
         match target.starts_with("koios") {
             // The span of a library would hide that of the request from `requests::is_traced`.
             false if metadata.is_span() => false,
+            // It reports each repeated request as information.
+            false if target.starts_with("object_store") && level == Level::INFO => Level::DEBUG <= self.get(),
             false if QUIET.iter().any(|name| target.starts_with(name)) => {
                 level <= self.get().min(Level::WARN)
             }
@@ -412,6 +414,11 @@ mod tests {
 
     #[test]
     fn levels_and_formats() {
+        let retry = || tracing::info!(target: "object_store::client::retry", "backing off");
+        assert_eq!(
+            ["info", "debug"].map(|level| logged(LogFormat::Logfmt, level, retry).lines().count()),
+            [0, 1]
+        );
         assert_eq!(logged(LogFormat::Logfmt, "error", events), "");
         assert_eq!(logged(LogFormat::Logfmt, "debug", events).lines().count(), 3);
         assert!(filter("loud").is_err());

@@ -74,16 +74,14 @@ impl Deletions {
         for entry in unfinished {
             result = result.and(self.apply(&entry, no_cut).await);
         }
-        let problem = result.as_ref().err().map(|why| {
-            tracing::warn!(err = why.to_string(), "could not finish a deletion of series, will retry");
-            Problem {
-                is_failing: false,
-                cause: format!(
-                    "{} has not finished a deletion of series ({why})",
-                    self.setup.gossip.view().me
-                ),
-                advice: "remove that cause. The node goes on trying".to_owned(),
-            }
+        koios_telemetry::log_state!(
+            result.as_ref().err(),
+            "could not finish a deletion of series, will retry"
+        );
+        let problem = result.as_ref().err().map(|why| Problem {
+            is_failing: false,
+            cause: format!("{} has not finished a deletion of series ({why})", self.setup.gossip.view().me),
+            advice: "remove that cause. The node goes on trying".to_owned(),
         });
         self.setup.problems.set("unfinished deletion", problem);
         result

@@ -22,9 +22,8 @@ impl SharedLog {
     }
 
     pub fn learn(&self, deletions: Vec<KnownDeletion>) {
-        if let Err(e) = self.lock().learn(deletions, self.clock.now_ms()) {
-            tracing::warn!(err = %e, "could not save which series the other nodes deleted");
-        }
+        let saved = self.lock().learn(deletions, self.clock.now_ms());
+        koios_telemetry::log_state!(saved.err(), "could not save which series the other nodes deleted");
     }
 }
 

@@ -176,23 +176,23 @@ impl QueueStatus {
     }
 
     pub(crate) fn set_retrying(&self, trouble: Option<Trouble>, now_ns: u64) {
-        self.set_lasting(&self.retrying, trouble, now_ns);
+        self.set_lasting("send", &self.retrying, trouble, now_ns);
     }
 
     pub(crate) fn set_unreadable(&self, trouble: Option<Trouble>, now_ns: u64) {
-        self.set_lasting(&self.unreadable, trouble, now_ns);
+        self.set_lasting("read", &self.unreadable, trouble, now_ns);
     }
 
     /// A trouble is logged when it is first shown, because a single failed request is normal.
-    fn set_lasting(&self, cell: &TroubleSince, trouble: Option<Trouble>, now_ns: u64) {
+    fn set_lasting(&self, step: &str, cell: &TroubleSince, trouble: Option<Trouble>, now_ns: u64) {
         let mut cell = cell.lock();
         *cell = trouble.map(|trouble| match cell.take() {
-            Some((_, since_ns)) if since_ns > 0 && now_ns >= since_ns + SHOWN_AFTER_NS => {
-                self.log(&trouble);
-                (trouble, 0)
-            }
+            Some((_, since_ns)) if since_ns > 0 && now_ns >= since_ns + SHOWN_AFTER_NS => (trouble, 0),
             earlier => (trouble, earlier.map_or(now_ns.max(1), |(_, since_ns)| since_ns)),
         });
+        let shown = cell.as_ref().filter(|(_, since_ns)| *since_ns == 0);
+        let error = shown.map(|(Trouble { cause, advice }, _)| format!("{cause}. To fix it: {advice}"));
+        koios_telemetry::log_state!(error, "remote write fails", queue = self.name, step = step);
     }
 
     pub(crate) fn set_refused(&self, trouble: Trouble, now_ns: u64) {

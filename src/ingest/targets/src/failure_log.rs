@@ -44,16 +44,16 @@ impl FailureLog {
 async fn write_lines(path: PathBuf, receiver: Arc<Mutex<mpsc::Receiver<String>>>) {
     let mut receiver = receiver.lock().await;
     let mut lines = Vec::<String>::new();
-    let mut was_written = true;
     loop {
         let file = path.clone();
         let text = std::mem::take(&mut lines).concat();
         let append = move || File::options().create(true).append(true).open(file)?.write_all(text.as_bytes());
         let Ok(written) = tokio::task::spawn_blocking(append).await else { return };
-        if was_written && let Err(e) = &written {
-            tracing::warn!(file = %path.display(), err = %e, "cannot write scrape_failure_log_file");
-        }
-        was_written = written.is_ok();
+        koios_telemetry::log_state!(
+            written.err(),
+            "cannot write scrape_failure_log_file",
+            file = path.display()
+        );
         if receiver.recv_many(&mut lines, WAITING_MAX).await == 0 {
             return;
         }

@@ -88,13 +88,11 @@ impl TargetKnowledge {
     /// Sets the targets that this node knows now.
     pub fn set_own(&self, keys: TargetKeys) {
         let digest = (keys.len() <= TARGETS_MAX).then(|| keys.digest());
-        if digest.is_none() {
-            tracing::warn!(
-                targets = keys.len(),
-                most = TARGETS_MAX,
-                "too many targets to publish a list; peers assume that this node knows all their targets"
-            );
-        }
+        let excess = digest.is_none().then(|| format!("{} are more than {TARGETS_MAX}", keys.len()));
+        koios_telemetry::log_state!(
+            excess,
+            "too many targets to publish a list; peers assume that this node knows all their targets"
+        );
         self.learner.lock().set_own(keys);
         self.gossip.update_record(|r| r.targets = digest);
     }

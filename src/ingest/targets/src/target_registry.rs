@@ -33,17 +33,26 @@ pub struct TargetRegistry {
     pub metrics: ScrapeMetrics,
 }
 
+/// What fails and why. An API server that is away is one state, however many jobs use it, and so is each missing right.
+fn state_of(warning: &str) -> (&str, &str) {
+    let (subject, cause) = warning.split_once(": ").unwrap_or((warning, ""));
+    match cause.split_once(": ").filter(|(what, _)| what.starts_with("cannot read /api")) {
+        Some((collection, why)) if why.starts_with("status 403") => (collection, why),
+        Some(_) => ("cannot read from the Kubernetes API server; jobs keep their last targets", cause),
+        None => (subject, cause),
+    }
+}
+
 impl TargetRegistry {
     /// Sets the targets of a job.
     pub fn set_job(&self, targets: JobTargets) {
         self.jobs.lock().insert(targets.config.job_name.clone(), targets);
     }
 
-    /// Replaces the warnings of discovery and logs the new ones.
+    /// Replaces the warnings of discovery and logs those that begin or end.
     pub fn set_warnings(&self, warnings: BTreeSet<String>) {
-        let mut shown = self.warnings.lock();
-        warnings.difference(&shown).for_each(|warning| tracing::warn!("{warning}"));
-        *shown = warnings;
+        koios_telemetry::log_states!(warnings.iter().map(|warning| state_of(warning)));
+        *self.warnings.lock() = warnings;
     }
 
     /// Writes the metrics of scraping.

@@ -140,18 +140,24 @@ impl ServerSet {
     async fn urls(&self, now_ns: u64) -> Vec<String> {
         let mut known = self.known.lock().await;
         if now_ns >= known.due_ns {
-            match self.read_files() {
-                Ok(addresses) => known.of_files = addresses,
-                Err(why) => {
-                    tracing::warn!(err = why, "cannot read a file of query APIs; keeping the last list")
-                }
-            }
             let fixed = self.config.targets.static_configs.iter().flat_map(|group| &group.targets);
+let (read, entry) = (self.read_files(), fixed.clone().next().unwrap_or(&self.config.targets.job_name));
+            koios_telemetry::log_state!(
+                read.as_ref().err(),
+                "cannot read a file of query APIs; keeping the last list",
+                entry = entry
+            );
+            if let Ok(addresses) = read {
+                known.of_files = addresses;
+            }
             let addresses = Vec::from_iter(fixed.chain(&known.of_files).map(|text| Address::parse(text)));
             let resolved = self.book.resolve(addresses).await;
-            for why in resolved.iter().filter_map(|one| one.problem.as_ref()) {
-                tracing::warn!(err = %why, "DNS lookup of a query API failed; keeping the last addresses");
-            }
+            let problem = resolved.iter().find_map(|one| one.problem.as_ref());
+            koios_telemetry::log_state!(
+                problem,
+                "DNS lookup of a query API failed; keeping the last addresses",
+                entry = entry
+            );
             let scheme = if self.config.targets.scheme == Scheme::Https { "https" } else { "http" };
             let path = format!("{}/api/v1/query", self.config.path_prefix.trim_end_matches('/'));
             let url = |address| format!("{scheme}://{address}/{}", path.trim_start_matches('/'));

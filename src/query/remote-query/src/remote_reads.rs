@@ -93,18 +93,15 @@ struct Failures {
 impl Failures {
     fn record(&self, name: &str, failure: Option<String>) {
         let mut all = self.by_name.lock();
-        match failure {
-            Some(why) => {
-                if all.insert(name.to_owned(), why.clone()).is_none() {
-                    tracing::warn!(
-                        remote = name,
-                        err = why,
-                        "remote read fails; query results carry a warning"
-                    );
-                }
-            }
-            None if all.remove(name).is_some() => tracing::info!(remote = name, "remote read works again"),
-            None => return,
+        koios_telemetry::log_state!(
+            failure.as_ref(),
+            "remote read fails; query results carry a warning",
+            remote = name
+        );
+        if let Some(why) = failure {
+            all.insert(name.to_owned(), why);
+        } else if all.remove(name).is_none() {
+            return;
         }
         let advice = "start that server again, or check the network to it and its entry in `remote_read`";
         let problem =

@@ -145,13 +145,16 @@ impl AlertSender {
     fn count_dropped(&self, count: usize, err: &str) {
         if count > 0 {
             self.metrics.dropped.inc_by(count as u64);
-            tracing::warn!(alertmanager = self.url, count, err, "alerts dropped");
+            self.log_drops(Some(err));
         }
+    }
+
+    fn log_drops(&self, why: Option<&str>) {
+        koios_telemetry::log_state!(why, "alerts dropped", alertmanager = self.url);
     }
 
     pub async fn run(self: Arc<Self>, client: Arc<AlertClient>, batch_size: usize, clock: Arc<dyn Clock>) {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-        let mut is_retrying = false;
         loop {
             // Read before the queue, so that no alert from before the close is missed.
             let was_closed = self.closed.is_cancelled();
@@ -169,11 +172,14 @@ impl AlertSender {
                 continue;
             }
             let (start_ns, count) = (clock.mono_ns(), batch.len());
-            let Err(error) = self.send(&client, &batch, &*clock).await else {
+            let sent = self.send(&client, &batch, &*clock).await;
+            let temporary = sent.as_ref().err().filter(|error| matches!(error, SendError::Temporary(_)));
+            koios_telemetry::log_state!(temporary, "cannot send alerts; retrying", alertmanager = self.url);
+            let Err(error) = sent else {
                 self.metrics.record_latency((clock.mono_ns() - start_ns) as f64 / 1e9);
                 self.metrics.sent.inc_by(count as u64);
                 backoff.reset();
-                is_retrying = false;
+                self.log_drops(None);
                 continue;
             };
             self.metrics.errors.inc_by(count as u64);
@@ -183,9 +189,6 @@ impl AlertSender {
                     return self.count_dropped(count + self.queue.lock().len(), &err);
                 }
                 SendError::Temporary(err) => {
-                    if !std::mem::replace(&mut is_retrying, true) {
-                        tracing::warn!(alertmanager = self.url, count, err, "cannot send alerts; retrying");
-                    }
                     let dropped = self.queue.lock().put_back(batch, clock.now_ms());
                     self.count_dropped(dropped, &err);
                     self.closed.run_until_cancelled(backoff.wait()).await;

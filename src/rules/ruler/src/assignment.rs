@@ -53,10 +53,13 @@ impl NodeRules {
         });
         for (peer, response) in futures::future::join_all(Vec::from_iter(calls)).await {
             let Ok(mut report) = response else { continue };
-            if let Some(stored) = report.stored.take().filter(|_| self.accepts_changes)
-                && let Err(error) = self.stored.merge(stored, false).await
-            {
-                tracing::warn!(node = peer.name, err = %error, "cannot take the stored rules of a peer");
+            if let Some(stored) = report.stored.take().filter(|_| self.accepts_changes) {
+                let merged = self.stored.merge(stored, false).await;
+                koios_telemetry::log_state!(
+                    merged.err(),
+                    "cannot take the stored rules of a peer",
+                    node = peer.name
+                );
             }
             cluster.record_answer(peer, report, self.clock.mono_ns());
         }

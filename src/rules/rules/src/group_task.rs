@@ -126,9 +126,15 @@ impl GroupTask {
             self.runner.notify(t_ms, |rule, alerts| host.notify(&group, rule, alerts));
         }
         let failed = self.runner.errors().count();
-        // Only when more rules fail than before: the API and the metrics show lasting errors.
-        for (rule, why) in self.runner.errors().filter(|_| failed > failed_before) {
-            tracing::warn!(file = group.file, group = group.name, rule = rule.name, err = %why, "rule evaluation failed");
+        for rule in group.rules.iter().filter(|_| failed + failed_before > 0) {
+            let error = self.runner.errors().find(|(other, _)| other.name == rule.name).map(|(_, why)| why);
+            koios_telemetry::log_state!(
+                error,
+                "rule evaluation failed",
+                file = group.file,
+                group = group.name,
+                rule = rule.name
+            );
         }
         self.status.send_modify(|s| {
             s.rules = self.runner.status();

@@ -69,14 +69,13 @@ impl SpanQueue {
         let mut is_failing = false;
         loop {
             tokio::time::sleep(if is_failing { RETRY_PAUSE } else { until_tick(INTERVAL) }).await;
-            match self.send_all().await {
-                Ok(0) => {}
-                Ok(_) => is_failing = false,
-                Err(_) if is_failing => {}
-                Err(err) => {
-                    tracing::warn!(%err, "cannot send traces. Check `endpoint`, `client_type` and `insecure` of `tracing`");
-                    is_failing = true;
-                }
+            let sent = self.send_all().await;
+            if !matches!(sent, Ok(0)) {
+                is_failing = sent.is_err();
+                koios_telemetry::log_state!(
+                    sent.err(),
+                    "cannot send traces. Check `endpoint`, `client_type` and `insecure` of `tracing`"
+                );
             }
         }
     }

@@ -195,14 +195,12 @@ impl FormerBuckets {
     /// Runs until nothing is left.
     pub async fn run(&mut self) {
         while !self.sources.is_empty() {
-            let pause = match self.round().await {
-                Ok(true) => Duration::ZERO,
-                Ok(false) => PAUSE,
-                Err(why) => {
-                    tracing::warn!(err = %why, "could not copy a block from the former bucket, will retry");
-                    PAUSE
-                }
-            };
+            let round = self.round().await;
+            koios_telemetry::log_state!(
+                round.as_ref().err(),
+                "could not copy a block from the former bucket, will retry"
+            );
+            let pause = if matches!(round, Ok(true)) { Duration::ZERO } else { PAUSE };
             tokio::time::sleep(pause).await;
         }
         self.storage.view().status().set(BucketIssue::Moving, None);

@@ -91,19 +91,16 @@ impl BucketMirror {
     }
 
     async fn run(self: Arc<Self>) {
-        let mut was_failing = false;
         loop {
             let result = self.sync(SYNC_TIMEOUT).await;
-            if let Some(why) =
-                result.as_ref().err().filter(|_| !was_failing && self.bucket.check_writable().is_ok())
-            {
-                tracing::warn!(
-                    object = self.key,
-                    err = %why,
-                    "cannot synchronize with the bucket, will retry"
+            // A bucket that is not open has its own line.
+            if self.bucket.check_writable().is_ok() {
+                koios_telemetry::log_state!(
+                    result.err(),
+                    "cannot synchronize with the bucket, will retry",
+                    object = self.key
                 );
             }
-            was_failing = result.is_err();
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }

@@ -219,10 +219,10 @@ impl MetaCache {
             put_bytes(&mut bytes, &entry.meta.to_json());
         }
         let write = move || cache_file::write(&file, bytes).map_err(|e| e.source);
-        match tokio::task::spawn_blocking(write).await {
-            Ok(Ok(())) => (self.unsaved, self.saved_ns, self.from_file) = (0, now_ns, true),
-            Ok(Err(e)) => tracing::warn!(err = %e, "could not save the list of known blocks to disk"),
-            Err(e) => tracing::error!(err = %e, "could not save the list of known blocks to disk"),
+        let saved = tokio::task::spawn_blocking(write).await.unwrap_or_else(|panic| Err(panic.into()));
+        koios_telemetry::log_state!(saved.as_ref().err(), "could not save the list of known blocks to disk");
+        if saved.is_ok() {
+            (self.unsaved, self.saved_ns, self.from_file) = (0, now_ns, true);
         }
     }
 }

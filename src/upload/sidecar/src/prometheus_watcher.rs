@@ -187,24 +187,16 @@ impl PrometheusWatcher {
             Ok(state) => *known = state,
             Err(why) => known.unavailable = Some(why),
         }
-        if known.unavailable != before.unavailable {
-            match &known.unavailable {
-                Some(why) => tracing::warn!(
-                    err = why,
-                    "cannot reach the Prometheus (--prometheus.url). Query results carry a warning"
-                ),
-                None => tracing::info!("connected to the Prometheus (--prometheus.url)"),
-            }
-        }
+        koios_telemetry::log_state!(
+            known.unavailable.as_ref(),
+            "cannot reach the Prometheus (--prometheus.url). Query results carry a warning"
+        );
         if known.external != before.external {
             let labels = known.external.as_ref().map(Labels::to_string);
             tracing::info!(labels, "external labels of the Prometheus");
         }
-        if let Some(why) = known.no_upload.as_ref().filter(|_| known.no_upload != before.no_upload)
-            && self.args.prometheus_data_dir.is_some()
-        {
-            tracing::error!(err = why, "Prometheus blocks are not uploaded");
-        }
+        let no_upload = known.no_upload.as_ref().filter(|_| self.args.prometheus_data_dir.is_some());
+        koios_telemetry::log_state!(level: ERROR, no_upload, "Prometheus blocks are not uploaded");
     }
 }
 

@@ -132,9 +132,7 @@ impl Shipper {
             let result = self.upload_new(&external, &mut round).await;
             round.failure = round.failure.or(result.err());
         }
-        if let Some(why) = round.failure.as_ref().filter(|_| round.failure != self.failure) {
-            tracing::warn!(err = why, "upload of Prometheus blocks failed, will retry");
-        }
+        koios_telemetry::log_state!(round.failure.as_ref(), "upload of Prometheus blocks failed, will retry");
         if round.uploaded > 0 {
             tracing::info!(blocks = round.uploaded, "uploaded blocks of the Prometheus");
         }

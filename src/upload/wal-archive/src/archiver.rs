@@ -88,20 +88,24 @@ impl WalArchiverSetup {
         }
     }
 
-    /// Uploads if that is due, or deletes an archive that is not needed.
-    pub async fn archive_if_due(&self, state: &mut ArchiverState) -> Result<(), StorageError> {
+    /// Uploads if that is due, or deletes an archive that is not needed. Returns `false` if nothing was due.
+    pub async fn archive_if_due(&self, state: &mut ArchiverState) -> Result<bool, StorageError> {
         if !(self.ready)() {
-            return Ok(());
+            return Ok(false);
         }
         self.ledger(state);
         if !self.is_enabled() {
             *self.stats.current_ns.lock() = None;
-            return self.remove_archive(state).await;
+            return self.remove_archive(state).await.map(|()| true);
         }
         let now = self.storage.clock.mono_ns();
         self.stats.current_ns.lock().get_or_insert(now);
         let syncers = self.storage.shards.wal_syncers(TIMEOUT).await?;
-        if self.is_due(state, &syncers, now) { self.archive(state, &syncers).await } else { Ok(()) }
+        if self.is_due(state, &syncers, now) {
+            self.archive(state, &syncers).await.map(|()| true)
+        } else {
+            Ok(false)
+        }
     }
 
     /// Deletes the archive if the head is in the bucket, otherwise uploads the rest of the WAL.

@@ -220,9 +220,7 @@ impl GossipTask {
             let is_due = round.is_multiple_of(BOOK_ROUNDS) || self.book.has_unsaved_peer();
             if is_due && round.is_multiple_of(NEWS_ROUNDS) {
                 self.book.prune(self.options.clock.now_ms());
-                if let Err(e) = self.book.save() {
-                    tracing::warn!(err = %e, "could not save the list of known peers");
-                }
+                koios_telemetry::log_state!(self.book.save().err(), "could not save the list of known peers");
             }
         }
     }
@@ -330,17 +328,16 @@ impl GossipTask {
                 self.options.dead_grace
             };
             self.keep_peers();
-            match spawn(&self.options, &id, grace, &record, &self.stats).await {
-                Ok(handle) => {
-                    tracing::warn!(generation, "gossip restarted");
-                    (self.handle, self.id) = (handle, id);
-                    (self.introductions, self.own_version) = (INTRODUCTIONS, 0);
-                    self.started_ns = self.options.clock.mono_ns();
-                    self.health.generation.store(generation, Ordering::Relaxed);
-                    self.health.silent.store(false, Ordering::Relaxed);
-                    return;
-                }
-                Err(e) => tracing::error!(err = %e, "gossip does not start, will retry"),
+            let spawned = spawn(&self.options, &id, grace, &record, &self.stats).await;
+            koios_telemetry::log_state!(level: ERROR, spawned.as_ref().err(), "gossip does not start, will retry");
+            if let Ok(handle) = spawned {
+                tracing::warn!(generation, "gossip restarted");
+                (self.handle, self.id) = (handle, id);
+                (self.introductions, self.own_version) = (INTRODUCTIONS, 0);
+                self.started_ns = self.options.clock.mono_ns();
+                self.health.generation.store(generation, Ordering::Relaxed);
+                self.health.silent.store(false, Ordering::Relaxed);
+                return;
             }
             self.health.silent.store(true, Ordering::Relaxed);
             tokio::time::sleep(RESTART_PAUSE).await;

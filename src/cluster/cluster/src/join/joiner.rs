@@ -180,17 +180,12 @@ impl Joiner {
     }
 
     fn found(&self) -> bool {
-        match ClusterId::found(self.clock.now_ms(), &self.seeds.names) {
-            Ok(id) => {
-                tracing::info!(cluster = %id, "no seed has a cluster; creating one");
-                self.membership.set(Membership::Alone(id));
-                true
-            }
-            Err(e) => {
-                tracing::error!(err = %e, "cannot create a cluster, will retry");
-                false
-            }
-        }
+        let founded = ClusterId::found(self.clock.now_ms(), &self.seeds.names);
+        koios_telemetry::log_state!(level: ERROR, founded.as_ref().err(), "cannot create a cluster, will retry");
+        let Ok(id) = founded else { return false };
+        tracing::info!(cluster = %id, "no seed has a cluster; creating one");
+        self.membership.set(Membership::Alone(id));
+        true
     }
 
     /// Exchanges gossip with the seeds that belong to this node's cluster. Returns whether there are any.

@@ -7,7 +7,7 @@
 //!
 //! Limits: `CALLS_MAX` calls to unknown nodes per round, and results of `PEERS_MAX` peers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -40,8 +40,6 @@ struct PeerCheckState {
     next_peer: usize,
     /// The address that `unreached` refers to.
     tried: Option<SocketAddr>,
-    /// Causes of the notices that were logged.
-    logged: BTreeSet<String>,
 }
 
 impl Joiner {
@@ -155,11 +153,7 @@ impl Joiner {
         let mut notices: Vec<Notice> =
             state.apart.values().map(|(whom, _)| self.separate_cluster_notice(whom)).collect();
         notices.extend(unreachable_notice(state, self.gossip.advertised()));
-        let causes: BTreeSet<String> = notices.iter().map(|n| n.cause.clone()).collect();
-        for notice in notices.iter().filter(|n| !state.logged.contains(&n.cause)) {
-            tracing::warn!("{}: {}", notice.cause, notice.advice);
-        }
-        state.logged = causes;
+        koios_telemetry::log_states!(notices.iter().map(|notice| (&*notice.cause, &*notice.advice)));
         notices
     }
 

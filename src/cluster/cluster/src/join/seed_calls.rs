@@ -1,6 +1,6 @@
 //! Calls the seeds of a node and logs problems with them.
 //!
-//! A problem is logged when it changes, and again every 10 s. All addresses of all seeds are called at the
+//! A problem is logged when it changes. All addresses of all seeds are called at the
 //! same time.
 
 use std::collections::HashMap;
@@ -11,9 +11,6 @@ use crate::join::founding::{SeedNode, SeedResult};
 use crate::join::handshake::{Caller, HandshakeResponse};
 use crate::join::received_calls::Callers;
 use crate::{ClusterId, JoinProblem, KeyRing, Membership, join};
-
-/// A problem that persists is logged again after this many rounds.
-const LOG_AGAIN_ROUNDS: u32 = 33;
 
 /// Maximum number of addresses for which the last logged problem is stored.
 const LOGGED_MAX: usize = 1_000;
@@ -28,7 +25,6 @@ pub struct SeedCaller {
     callers: Arc<Callers>,
     hostname: String,
     logged: HashMap<String, String>,
-    rounds: u32,
 }
 
 /// Responses of the seeds.
@@ -49,7 +45,7 @@ impl SeedCaller {
     pub fn new(names: Vec<String>, caller: Caller, ring: Arc<KeyRing>, callers: Arc<Callers>) -> Self {
         let hostname = join::identity::hostname();
         let caller = Caller { by_seed: true, ..caller };
-        Self { names, caller, ring, callers, hostname, logged: HashMap::new(), rounds: 0 }
+        Self { names, caller, ring, callers, hostname, logged: HashMap::new() }
     }
 
     /// Whether all seeds are IP addresses, so that DNS cannot add more.
@@ -79,7 +75,6 @@ impl SeedCaller {
                 }
             }
         }
-        self.rounds += 1;
         round
     }
 
@@ -99,7 +94,7 @@ impl SeedCaller {
             }
             Err(problem) => {
                 let (key, text) = (format!("{seed} {at}"), problem.to_string());
-                if self.logged.get(&key) != Some(&text) || self.rounds.is_multiple_of(LOG_AGAIN_ROUNDS) {
+                if self.logged.get(&key) != Some(&text) {
                     tracing::warn!(seed, problem = text, "cannot join through this seed, will retry");
                     self.logged.insert(key, text);
                 }

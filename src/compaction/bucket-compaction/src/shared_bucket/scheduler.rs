@@ -482,6 +482,8 @@ async fn run_group(mut work: GroupWorker<SharedBackend>, run: &Run, setup: &Shar
     let outcome = work.run(&on_step).await;
     // Before a failure is told, because the last event of a group says how its run has ended.
     stats.activity.tell_result(run, setup.worker.clock.now_ms(), &work.did);
+    let failure = if let Err(WorkStopped::Failed(why)) = &outcome { Some(why) } else { None };
+    koios_telemetry::log_state!(failure, "compaction of a group failed, will retry", group = about);
     match outcome {
         Ok(()) | Err(WorkStopped::Stopped) => {}
         Err(WorkStopped::LeaseLost) => {
@@ -490,7 +492,6 @@ async fn run_group(mut work: GroupWorker<SharedBackend>, run: &Run, setup: &Shar
         Err(WorkStopped::Failed(why)) => {
             stats.failures.fetch_add(1, Ordering::Relaxed);
             stats.activity.tell_failure(run, setup.worker.clock.now_ms(), why.to_string());
-            tracing::warn!(group = about, err = %why, "compaction of a group failed, will retry");
         }
     }
     // Without the new marks, the estimates of other nodes would have steps that are done.

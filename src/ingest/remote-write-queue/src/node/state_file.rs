@@ -74,9 +74,7 @@ impl StateFile {
 
     pub fn write(&mut self, state: &StoredState) {
         let error = self.replace(state).err().map(|error| error.to_string());
-        if let (Some(err), None) = (&error, &self.error) {
-            tracing::error!(err, "cannot save the progress of remote write");
-        }
+        koios_telemetry::log_state!(level: ERROR, error.as_ref(), "cannot save the progress of remote write");
         self.error = error;
     }
 

@@ -257,9 +257,11 @@ impl PolledSources {
         // Not on the threads that serve the network. The order is kept, because there is one request at a
         // time.
         self.setup.tasks.net().spawn_blocking(move || {
-            if let Err(err) = replace_file(&path, &text) {
-                tracing::warn!(path = %path.display(), %err, "could not save the target list to disk");
-            }
+            koios_telemetry::log_state!(
+                replace_file(&path, &text).err(),
+                "could not save the target list to disk",
+                path = path.display()
+            );
         });
     }
 

@@ -80,10 +80,12 @@ impl LastFailure {
     /// Logs the first of the failures in a row.
     fn record<T>(&self, what: &str, result: &CallResult<T>, now_ns: u64) {
         let failure = result.as_ref().err().map(|e| (format!("{what} cannot be used: {e}"), now_ns));
-        let had_failed = std::mem::replace(&mut *self.0.lock(), failure).is_some();
-        if let (Err(e), false) = (result, had_failed) {
-            tracing::warn!(err = %e, "{what} cannot be used, and queries go on without it; {FIX}");
-        }
+        *self.0.lock() = failure;
+        koios_telemetry::log_state!(
+            result.as_ref().err(),
+            format_args!("{what} cannot be used, and queries go on without it; {FIX}"),
+            cache = what
+        );
     }
 
     fn cause(&self) -> Option<String> {

@@ -46,7 +46,7 @@ impl Frontend {
     }
 
     async fn save_usage(self: Arc<Self>, path: PathBuf) {
-        let (mut saved, mut was_failing) = (None, false);
+        let mut saved = None;
         loop {
             let (revision, mut pauses) = (self.querier.usage().revision(), 1);
             if saved != Some(revision) {
@@ -59,10 +59,11 @@ impl Frontend {
                     tokio::time::sleep(SAVE_PAUSE).await;
                     continue;
                 };
-                if let Some(error) = written.as_ref().err().filter(|_| !was_failing) {
-                    tracing::warn!(err = %error, "cannot save which metrics are read, will retry");
-                }
-                (saved, was_failing) = (written.is_ok().then_some(revision), written.is_err());
+                koios_telemetry::log_state!(
+                    written.as_ref().err(),
+                    "cannot save which metrics are read, will retry"
+                );
+                saved = written.is_ok().then_some(revision);
                 pauses += (bytes / BYTES_PER_PAUSE) as u32;
             }
             tokio::time::sleep(SAVE_PAUSE * pauses).await;

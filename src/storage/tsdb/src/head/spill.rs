@@ -36,8 +36,6 @@ pub(crate) struct ChunkSpill {
     dir: PathBuf,
     on: bool,
     current: Option<SpillFile>,
-    /// The last attempt failed. The failure is logged once.
-    failing: bool,
 }
 
 impl SpillFile {
@@ -61,7 +59,7 @@ impl SpillFile {
 impl ChunkSpill {
     /// Creates the files in `dir`. Does nothing when `on` is false.
     pub(crate) fn new(dir: &Path, on: bool) -> Self {
-        Self { dir: dir.to_owned(), on, current: None, failing: false }
+        Self { dir: dir.to_owned(), on, current: None }
     }
 
     /// Whether spilling is on, so that calling `write` makes sense.
@@ -72,9 +70,11 @@ impl ChunkSpill {
     /// Writes bytes and returns their position in a mapping. `None` when the disk refuses the write.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Option<MappedRange> {
         let written = self.try_write(bytes);
-        if let (false, Err(e)) = (std::mem::replace(&mut self.failing, written.is_err()), &written) {
-            tracing::warn!(dir = %self.dir.display(), err = %e, "cannot write full chunks to disk; keeping them in memory");
-        }
+        koios_telemetry::log_state!(
+            written.as_ref().err(),
+            "cannot write full chunks to disk; keeping them in memory",
+            dir = self.dir.display()
+        );
         written.ok()
     }
 
@@ -126,9 +126,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let away = dir.path().join("away");
         let mut spill = ChunkSpill::new(&away, true);
-        assert!(spill.write(b"x").is_none() && spill.failing);
+        assert!(spill.write(b"x").is_none());
         fs::create_dir(&away).unwrap();
         assert_eq!(bytes(&spill.write(b"x").unwrap(), 1), b"x");
-        assert!(!spill.failing);
     }
 }

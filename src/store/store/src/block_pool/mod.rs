@@ -246,11 +246,14 @@ impl BlockPool {
     pub async fn sync_tombstones(&self, view: &CatalogueView) {
         let fresh = |(id, ms): &(BlockId, i64)| self.deletions.lock().get(id) != Some(ms);
         for (id, changed_ms) in view.tombstone_times().filter(fresh).collect::<Vec<_>>() {
-            match self.reload_tombstones(id).await {
-                Ok(()) => drop(self.deletions.lock().insert(id, changed_ms)),
-                Err(e) => {
-                    tracing::warn!(block = %id, err = %e, "cannot read the tombstones of the block, will retry")
-                }
+            let read = self.reload_tombstones(id).await;
+            koios_telemetry::log_state!(
+                read.as_ref().err(),
+                "cannot read the tombstones of the block, will retry",
+                block = id
+            );
+            if read.is_ok() {
+                self.deletions.lock().insert(id, changed_ms);
             }
         }
     }

@@ -278,7 +278,7 @@ impl EndpointSet {
             behind.insert(spec, found.addresses);
         }
         let mut names = self.names.lock();
-        problems.difference(&names.problems).for_each(|problem| tracing::warn!("{problem}"));
+        koios_telemetry::log_states!(problems.iter().map(|text| text.split_once(": ").unwrap_or((text, ""))));
         *names = ResolvedNames { looked_up_ms: Some(now), of_files, behind, problems };
     }
 
@@ -295,13 +295,15 @@ impl EndpointSet {
     ) -> Option<Endpoint> {
         let mut client = match &last {
             Some(last) => last.client.clone(),
-            None => match self.client(address, origin) {
-                Ok(client) => client,
-                Err(e) => {
-                    tracing::warn!(endpoint = address, err = %e, "invalid endpoint, skipped");
-                    return None;
-                }
-            },
+            None => {
+                let client = self.client(address, origin);
+                koios_telemetry::log_state!(
+                    client.as_ref().err(),
+                    "invalid endpoint, skipped",
+                    endpoint = address
+                );
+                client.ok()?
+            }
         };
         let begun_ns = self.clock.mono_ns();
         let mut response = client.info(CHECK_INTERVAL).await;

@@ -71,7 +71,10 @@ impl ApiServer {
             // A watch ends only by a panic.
             shared.watch.try_join_next();
             if shared.watch.is_empty() && shared.takeover.is_due(rank, now_ns) {
-                shared.collection.state.lock().health = WatchHealth::Starting;
+                // The failure of the leader stands until this node knows better.
+                if shared.collection.error().is_none() {
+                    shared.collection.state.lock().health = WatchHealth::Starting;
+                }
                 shared.watch.spawn_on(
                     Collection::clone(&shared.collection).watch(self.client.clone()),
                     setup.tasks.net(),

@@ -45,9 +45,12 @@ impl SavedObjects {
         let all = store.changes(StoreCursor::default(), &mut room);
         self.write = Some(net.spawn_blocking(move || {
             let text = serde_json::to_string(&all).map_err(|e| e.to_string());
-            if let Err(err) = text.and_then(|text| replace_file(&path, &text).map_err(|e| e.to_string())) {
-                tracing::warn!(err, "could not save Kubernetes objects to disk");
-            }
+            let saved = text.and_then(|text| replace_file(&path, &text).map_err(|e| e.to_string()));
+            koios_telemetry::log_state!(
+                saved.err(),
+                "could not save Kubernetes objects to disk",
+                path = path.display()
+            );
         }));
     }
 }
