@@ -55,7 +55,7 @@ koios:
     replicas: 2                # number of nodes that scrape each target
   storage:
     objstore_config_file: bucket.yml   # Thanos' object storage configuration; without it, blocks are kept on the local disk
-    wal_archive: auto          # auto | always | never: upload the WAL to the bucket. auto: if the store has conditional writes
+    wal_archive: auto          # auto | always | never: upload the WAL to the bucket
     wal_archive_interval: 15s  # how often. If the only node with a copy is lost, at most twice this much data is lost
   store:
     disk_cache_size: 20GiB     # disk space for blocks that were fetched from the bucket

@@ -139,7 +139,7 @@ fn log_unused_settings(settings: &Settings) {
         crate::settings::storage::unused_retention(&settings.args, &settings.config, settings.own_bucket);
     settings.args.ignored_flags.iter().chain(&retention).for_each(|note| tracing::info!("{note}"));
     settings.bucket.ignored.iter().for_each(
-        |name| tracing::info!(option = %name, "this option of the object store configuration is not supported and is ignored"),
+        |name| tracing::info!(option = %name, "this option of the object store configuration has no meaning for Koios and is ignored"),
     );
 }
 
@@ -343,6 +343,7 @@ impl RunningNode {
         components.blocks.open_former_buckets(settings, self.opened.former(), gossip).await;
         components.blocks.open_catalogue(settings);
         self.opened.follow(&components.runtime.tasks, gossip, &components.blocks.storage.catalogue);
+        components.check_bucket(settings);
         tenants::start(settings, components, gossip, &api.peers, &api.registry);
         components.blocks.open_store(&components.cluster, gossip, &api.peers);
         Ok(DrainContext {
@@ -470,11 +471,6 @@ impl RunningNode {
             ),
             JoinResult::Rejoining => warnings.push("no seed responded; only local data is served".to_owned()),
             JoinResult::Met => {}
-        }
-        if !self.components.blocks.storage.bucket.is_conditional() {
-            let unsafe_store = "the object store does not support conditional writes, so the WAL of a dead node cannot be \
-                     recovered from it";
-            warnings.push(unsafe_store.to_owned());
         }
         Banner {
             version: VERSION,

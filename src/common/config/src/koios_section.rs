@@ -70,7 +70,7 @@ pub enum WalSync {
 /// Whether the WAL is uploaded to the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WalArchiveMode {
-    /// If the bucket is not a directory of this node and supports conditional writes, which a recovery needs.
+    /// If the bucket is not a directory of this node.
     #[default]
     Auto,
     /// Always, unless the bucket is a directory of this node.

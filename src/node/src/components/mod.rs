@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use koios_cluster::{EventLog, Gossip};
 use koios_model::Clock;
+use koios_node_bucket::operation_check::OperationCheck;
 use koios_notifier::Notifier;
 use koios_objstore::Bucket;
 use tokio::runtime::Handle;
@@ -92,6 +93,22 @@ impl NodeComponents {
             queries: QueryComponents::open(settings, runtime.clone(), security.peers.clone()),
             otlp: settings.args.otlp.apply(&settings.config.otlp).into(),
             runtime,
+        }
+    }
+
+    /// Starts to test the operations of the bucket, if this node writes to it.
+    pub fn check_bucket(&self, settings: &Settings) {
+        let (compact, storage) = (&settings.config.koios.compact, &self.blocks.storage);
+        let compacts = compact.enabled && settings.roles.has("compact");
+        let has_compactor = compact.only_node.is_some() || settings.args.overrides.compacts_all_blocks;
+        if compacts || settings.stores_samples() {
+            let check = OperationCheck {
+                bucket: storage.bucket.clone(),
+                node: storage.node.clone(),
+                compaction_needs_conditions: compacts && !has_compactor,
+                problems: self.queries.problems.clone(),
+            };
+            check.start(&self.runtime.tasks);
         }
     }
 }

@@ -42,6 +42,16 @@ pub struct FileRegion<'a> {
     pub bytes: u64,
 }
 
+impl FileRegion<'_> {
+    /// Maps it read-only. The file must have these bytes, and nobody may change it.
+    ///
+    /// # Errors
+    /// `BlockError::Io` when it cannot be mapped.
+    pub fn map(&self) -> Result<Bytes, BlockError> {
+        FileBytes::map_region(self).map(|f| f.bytes)
+    }
+}
+
 /// The bytes of a mapped file or of memory. Only the pages of a file can be released.
 #[derive(Clone, Debug)]
 pub(crate) struct FileBytes {

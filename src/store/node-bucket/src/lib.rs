@@ -9,6 +9,7 @@ pub mod former_readers;
 pub mod installation;
 pub mod known_buckets;
 pub mod node_bucket;
+pub mod operation_check;
 
 pub use installation::Installation;
 pub use installation::own_record::InstallationSetup;

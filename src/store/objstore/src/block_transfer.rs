@@ -1,22 +1,22 @@
 //! Transfers blocks between a directory and the bucket.
 //!
 //! A block exists in the bucket when its `meta.json` does. So an upload writes that file last, and a download reads it
-//! first. Files are streamed in parts of 8 MiB. An interrupted upload is simply repeated: the same files under the same
+//! first. Files are streamed in parts. An interrupted upload is simply repeated: the same files under the same
 //! id.
 
-use std::io::SeekFrom;
 use std::ops::Range;
 use std::path::{Path as FsPath, PathBuf};
+use std::sync::Arc;
 
 use futures::StreamExt;
 use koios_model::{BlockId, failpoint};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
-use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 use crate::bucket::Bucket;
 use crate::error::ObjstoreError;
-use crate::multipart::{self, PART_BYTES};
+use crate::multipart::{self, read_part};
 
 /// The file whose existence makes a block exist.
 pub const META: &str = "meta.json";
@@ -132,25 +132,14 @@ pub async fn upload_range(
     range: Range<u64>,
     object: &str,
 ) -> Result<u64, ObjstoreError> {
-    let local = |e| ObjstoreError::local("read", FsPath::new(object), e);
-    let mut source = tokio::fs::File::from_std(source);
-    source.seek(SeekFrom::Start(range.start)).await.map_err(local)?;
-    let size = range.end - range.start;
-    let mut source = source.take(size);
-    let short = || local(std::io::ErrorKind::UnexpectedEof.into());
-    if size <= PART_BYTES {
-        let mut bytes = Vec::with_capacity(size as usize);
-        source.read_to_end(&mut bytes).await.map_err(local)?;
-        if bytes.len() as u64 != size {
-            return Err(short());
-        }
-        bucket.put(object, bytes).await?;
-        return Ok(size);
+    let (source, size, step) = (Arc::new(source), range.end - range.start, bucket.part_bytes());
+    if size <= step {
+        bucket.put(object, read_part(source, range, object).await?).await?;
+    } else {
+        let part = |start: u64| read_part(source.clone(), start..range.end.min(start + step), object);
+        let parts = range.clone().step_by(step as usize).map(part).collect();
+        multipart::upload(bucket, parts, &Path::from(object)).await?;
     }
-    let path = Path::from(object);
-    let failed = |e| ObjstoreError::store("upload", &path, e);
-    let upload = bucket.store()?.put_multipart(&path).await.map_err(failed)?;
-    multipart::upload(upload, source, size, &path).await?;
     Ok(size)
 }
 

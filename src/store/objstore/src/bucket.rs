@@ -285,11 +285,11 @@ impl Bucket {
         let path = self.locate(path).await?;
         let (open, bytes) = (self.state.opened()?, PutPayload::from(bytes));
         let failed = |e| ObjstoreError::store("create", &path, e);
-        if !open.refuses_conditions.load(Ordering::Acquire) {
+        if !open.lacks_conditions.load(Ordering::Acquire) {
             match open.store.put_opts(&path, bytes.clone(), PutMode::Create.into()).await {
                 // Once the test has passed, callers rely on the condition.
                 Err(e) if is_condition_refused(&e) && self.state.conditional() != Some(true) => {
-                    open.refuses_conditions.store(true, Ordering::Release);
+                    open.lacks_conditions.store(true, Ordering::Release);
                 }
                 done => return done.map(drop).map_err(failed),
             }
@@ -306,7 +306,10 @@ impl Bucket {
         let path = self.locate(path).await?;
         failpoint::crash_point("bucket removal");
         let store = &self.state.opened()?.store;
-        match store.delete(&path).await.map_err(|e| ObjstoreError::store("delete", &path, e)) {
+        let deleted = store.delete(&path).await;
+        let is_denied = matches!(deleted, Err(object_store::Error::PermissionDenied { .. }));
+        match deleted.map_err(|e| ObjstoreError::store("delete", &path, e)) {
+            Err(e) if is_denied => Err(self.state.denied_delete.lock().insert(e).clone()),
             Err(ObjstoreError::NotFound(_)) => Ok(()),
             other => other,
         }

@@ -48,7 +48,7 @@ pub struct ConnectOptions {
 
 /// State that all clones of a bucket share.
 pub(crate) struct BucketState {
-    config: Option<BucketConfig>,
+    pub config: Option<BucketConfig>,
     /// Name of the store for users.
     pub name: Arc<str>,
     /// Identity that the bucket must have; may be empty.
@@ -63,6 +63,8 @@ pub(crate) struct BucketState {
     pub known_blocks: Mutex<Vec<BlockId>>,
     /// The directory in which the identity was found.
     pub directory: OnceLock<DirectoryId>,
+    /// The last deletion for which the store has denied the right.
+    pub denied_delete: Mutex<Option<ObjstoreError>>,
 }
 
 /// The store of an open bucket.
@@ -72,8 +74,8 @@ pub(crate) struct OpenBucket {
     /// Whether the identity is in the bucket. A bucket that was never written has none.
     identified: AtomicBool,
     conditional: OnceLock<bool>,
-    /// Whether the store has answered that it does not implement conditions.
-    pub refuses_conditions: AtomicBool,
+    /// Whether the store refuses or ignores conditions.
+    pub lacks_conditions: AtomicBool,
 }
 
 impl OpenBucket {
@@ -83,7 +85,7 @@ impl OpenBucket {
             id,
             identified: identified.into(),
             conditional: OnceLock::new(),
-            refuses_conditions: false.into(),
+            lacks_conditions: false.into(),
         }
     }
 
@@ -105,6 +107,7 @@ impl BucketState {
             is_elsewhere: AtomicBool::new(false),
             known_blocks: Mutex::default(),
             directory: OnceLock::new(),
+            denied_delete: Mutex::default(),
         })
     }
 
@@ -150,16 +153,16 @@ impl Bucket {
         Self::new(local_root, BucketState::new(Some(config), known_id))
     }
 
-    /// Opens the store for `test_rights`, without reading or creating an identity. Failed requests are not repeated.
+    /// Opens the store for `test_operations`, without reading or creating an identity. Failed requests are repeated only twice.
     ///
     /// # Errors
     /// What is wrong with the settings or the directory.
     pub async fn open_for_test(mut config: BucketConfig) -> Result<Self, ObjstoreError> {
         match &mut config.provider {
             Provider::Filesystem(_) => {}
-            Provider::S3(c) => c.http.retries_max = 0,
-            Provider::Gcs(c) => c.http.retries_max = 0,
-            Provider::Azure(c) => c.http.retries_max = 0,
+            Provider::S3(c) => c.http.retries_max = 2,
+            Provider::Gcs(c) => c.http.retries_max = 2,
+            Provider::Azure(c) => c.http.retries_max = 2,
         }
         let store = prefixed_store(&config, false).await?;
         let bucket = Self::closed(config, "");
@@ -268,7 +271,7 @@ impl Bucket {
             }
             // If the store ignores the condition, this only writes the same content again.
             let conditional = match create().await {
-                Err(ObjstoreError::Exists(_)) if open.refuses_conditions.load(Ordering::Acquire) => {
+                Err(ObjstoreError::Exists(_)) if open.lacks_conditions.load(Ordering::Acquire) => {
                     // Nothing was written, so the permission is not tested yet.
                     self.put(&identity_path(), self.get(&identity_path()).await?).await?;
                     false
@@ -278,10 +281,7 @@ impl Bucket {
                 Err(e) => return Err(e),
             };
             if !conditional {
-                tracing::warn!(
-                    "the object store does not support conditional writes. Only one node can compact \
-                     (koios.compact.only_node), and WALs of dead nodes cannot be recovered"
-                );
+                open.lacks_conditions.store(true, Ordering::Release);
             }
             let _ = open.conditional.set(conditional);
         }

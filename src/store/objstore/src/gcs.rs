@@ -3,6 +3,7 @@
 //! Credentials come from the configuration, else from the environment or the file of application default credentials,
 //! else from the machine. The key of a service account goes to `object_store`, which signs with it and needs no login.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -17,8 +18,8 @@ use serde_json::Value;
 use crate::config::environment::GOOGLE_ACCOUNT;
 use crate::config::{GcsConfig, config_error};
 use crate::error::ObjstoreError;
-use crate::listing_filter::FilteringConnector;
-use crate::open_store::{StorePair, refused, retry, store_pair};
+use crate::open_store::{StorePair, retry, store_pair};
+use crate::store_client::StoreConnector;
 use crate::temporary_credentials::{LOGIN_TIMEOUT, Login, TemporaryCredentials, login_client};
 
 const DEFAULT_CREDENTIALS: &str = ".config/gcloud/application_default_credentials.json";
@@ -31,7 +32,7 @@ pub(crate) fn open(c: &GcsConfig) -> Result<StorePair, ObjstoreError> {
     let mut builder = with_credentials(c)?
         .with_bucket_name(&c.bucket)
         .with_skip_signature(c.no_auth)
-        .with_http_connector(FilteringConnector(c.http.clone()))
+        .with_http_connector(StoreConnector::new(&c.http))
         .with_retry(retry(&c.http));
     // The configuration has no key for another address.
     let base_url = c.environment.get("GOOGLE_BASE_URL");
@@ -53,10 +54,11 @@ fn with_credentials(c: &GcsConfig) -> Result<GoogleCloudStorageBuilder, Objstore
     }
     let (json, builder) = if !c.service_account.is_empty() {
         (c.service_account.clone(), builder.with_service_account_key(&c.service_account))
-    } else if let Some((key, value)) = c.environment.options(&GOOGLE_ACCOUNT).last() {
-        return Ok(builder.with_config(key.parse().map_err(refused)?, value));
+    } else if let Some(key) = key_of_variables(c)? {
+        (key.clone(), builder.with_service_account_key(key))
     } else if let Some(file) = c.environment.file("GOOGLE_APPLICATION_CREDENTIALS", DEFAULT_CREDENTIALS) {
-        let json = std::fs::read_to_string(&file).map_err(|e| ObjstoreError::local("read", &file, e))?;
+        let json = std::fs::read_to_string(&file)
+            .map_err(|e| unreadable("GOOGLE_APPLICATION_CREDENTIALS", &file, &e))?;
         (json, builder.with_application_credentials(file.to_string_lossy()))
     } else {
         return with_login(c, None);
@@ -75,6 +77,29 @@ fn with_credentials(c: &GcsConfig) -> Result<GoogleCloudStorageBuilder, Objstore
         return Ok(builder);
     }
     with_login(c, Some(file))
+}
+
+/// Google's libraries do not read these variables, so other programs use them for the name or address of an account.
+/// One counts only if it leads to a key.
+fn key_of_variables(c: &GcsConfig) -> Result<Option<String>, ObjstoreError> {
+    let has_other_key = c.environment.get("GOOGLE_APPLICATION_CREDENTIALS").is_some();
+    for name in GOOGLE_ACCOUNT.into_iter().rev() {
+        let Some(value) = c.environment.get(name) else { continue };
+        let text = if name.ends_with("_KEY") { Ok(value.to_owned()) } else { std::fs::read_to_string(value) };
+        let is_meant = name.ends_with("_PATH") || value.ends_with(".json");
+        match text {
+            Ok(key) if key.trim_start().starts_with('{') => return Ok(Some(key)),
+            // Without its key the node would act as the machine.
+            Err(e) if is_meant && !has_other_key => return Err(unreadable(name, Path::new(value), &e)),
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+fn unreadable(variable: &str, file: &Path, e: &std::io::Error) -> ObjstoreError {
+    let cause = format!("cannot read the key {}: {e}", file.display());
+    config_error("", &cause, &format!("mount that file, or correct the variable {variable}"))
 }
 
 fn with_login(c: &GcsConfig, file: Option<Value>) -> Result<GoogleCloudStorageBuilder, ObjstoreError> {

@@ -9,7 +9,6 @@
 
 pub mod block_transfer;
 pub mod bucket;
-mod ca_file_client;
 pub mod coalesce_ranges;
 pub mod config;
 pub mod connect;
@@ -21,11 +20,13 @@ pub mod installation;
 mod listing_filter;
 mod multipart;
 mod open_store;
+pub mod operations;
 mod read_race;
-pub mod rights;
 mod s3;
 mod small_request;
+mod store_client;
 mod temporary_credentials;
+mod tls_client;
 
 pub use bucket::Bucket;
 pub use config::{BucketConfig, Provider};

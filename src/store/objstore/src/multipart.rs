@@ -1,18 +1,60 @@
 //! Uploads in parts that leave nothing behind when they fail or are cancelled.
 //!
 //! A store keeps and bills the parts of an upload until it is completed or aborted, and no listing of objects shows
-//! them. Bound: `PARTS_IN_FLIGHT` parts and the one that is being read are in memory.
+//! them. Bound: `BYTES_IN_FLIGHT` are in memory; parts above `PART_BYTES` are mapped.
 
-use object_store::MultipartUpload;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use koios_block::FileRegion;
 use object_store::path::Path;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use object_store::{MultipartUpload, ObjectStoreExt};
 use tokio::task::JoinSet;
 
+use crate::bucket::Bucket;
+use crate::config::Provider;
 use crate::error::ObjstoreError;
 
-/// Size of all parts but the last, in bytes.
-pub(crate) const PART_BYTES: u64 = 8 << 20;
-const PARTS_IN_FLIGHT: usize = 4;
+/// Default size of all parts but the last, in bytes.
+const PART_BYTES: u64 = 8 << 20;
+/// Stores refuse smaller parts.
+const PART_BYTES_MIN: u64 = 5 << 20;
+const BYTES_IN_FLIGHT: u64 = 32 << 20;
+
+impl Bucket {
+    /// Larger objects are uploaded in parts of this size.
+    pub(crate) fn part_bytes(&self) -> u64 {
+        let configured = match self.state.config.as_ref().map(|config| &config.provider) {
+            Some(Provider::S3(c)) => c.part_bytes,
+            Some(Provider::Gcs(c)) => c.part_bytes,
+            _ => 0,
+        };
+        if configured == 0 { PART_BYTES } else { configured.max(PART_BYTES_MIN) }
+    }
+}
+
+/// A range of the file for `object`. The file must not change any more.
+pub(crate) async fn read_part(
+    file: Arc<File>,
+    range: Range<u64>,
+    object: &str,
+) -> Result<Bytes, ObjstoreError> {
+    let read = tokio::task::spawn_blocking(move || {
+        let (offset, bytes) = (range.start, range.end - range.start);
+        if bytes <= PART_BYTES {
+            let mut part = vec![0; bytes as usize];
+            file.read_exact_at(&mut part, offset).map(|()| part.into())
+        } else if file.metadata()?.len() < range.end {
+            Err(std::io::ErrorKind::UnexpectedEof.into())
+        } else {
+            FileRegion { file: &file, offset, bytes }.map().map_err(std::io::Error::other)
+        }
+    });
+    read.await.unwrap_or_else(|e| Err(e.into())).map_err(|e| ObjstoreError::local("read", object.as_ref(), e))
+}
 
 /// Aborts the upload in the background if the task that sends it is cancelled.
 struct AbortOnDrop(Option<Box<dyn MultipartUpload>>);
@@ -26,23 +68,27 @@ impl Drop for AbortOnDrop {
 }
 
 async fn abort(mut upload: Box<dyn MultipartUpload>) {
-    if let Err(e) = upload.abort().await {
-        tracing::warn!(err = %e, "could not abort a failed upload. Its parts may stay in the bucket");
-    }
+    let aborted = upload.abort().await;
+    koios_telemetry::log_state!(
+        aborted.err(),
+        "could not abort a failed upload. Its parts may stay in the bucket"
+    );
 }
 
-/// Sends `size` bytes of `source` and completes the upload of `path`.
+/// Uploads `parts` as the object `path`.
 ///
 /// # Errors
-/// Those of the source or the store. The upload is then aborted.
+/// Those of a part or the store. The upload is then aborted.
 pub(crate) async fn upload(
-    upload: Box<dyn MultipartUpload>,
-    source: impl AsyncRead + Unpin,
-    size: u64,
+    bucket: &Bucket,
+    parts: Vec<impl Future<Output = Result<Bytes, ObjstoreError>>>,
     path: &Path,
 ) -> Result<(), ObjstoreError> {
+    let upload =
+        bucket.store()?.put_multipart(path).await.map_err(|e| ObjstoreError::store("upload", path, e))?;
     let mut guard = AbortOnDrop(None);
-    let sent = send_parts(guard.0.insert(upload), source, size, path).await;
+    let at_once = (BYTES_IN_FLIGHT / bucket.part_bytes()) as usize;
+    let sent = send_parts(guard.0.insert(upload), parts, at_once, path).await;
     if let Some(upload) = guard.0.take().filter(|_| sent.is_err()) {
         abort(upload).await;
     }
@@ -51,19 +97,16 @@ pub(crate) async fn upload(
 
 async fn send_parts(
     upload: &mut impl MultipartUpload,
-    mut source: impl AsyncRead + Unpin,
-    mut left: u64,
+    parts: Vec<impl Future<Output = Result<Bytes, ObjstoreError>>>,
+    at_once: usize,
     path: &Path,
 ) -> Result<(), ObjstoreError> {
     let failed = |e| ObjstoreError::store("upload", path, e);
-    let mut parts = JoinSet::new();
-    while left > 0 {
-        let mut part = vec![0; left.min(PART_BYTES) as usize];
-        let read = source.read_exact(&mut part).await;
-        left -= read.map_err(|e| ObjstoreError::local("read", path.as_ref().as_ref(), e))? as u64;
-        parts.spawn(upload.put_part(part.into()));
-        while (left == 0 || parts.len() >= PARTS_IN_FLIGHT)
-            && let Some(done) = parts.join_next().await
+    let mut sending = JoinSet::new();
+    for (left, part) in (0..parts.len()).rev().zip(parts) {
+        sending.spawn(upload.put_part(part.await?.into()));
+        while (left == 0 || sending.len() >= at_once)
+            && let Some(done) = sending.join_next().await
         {
             done.map_err(|e| failed(e.into()))?.map_err(failed)?;
         }

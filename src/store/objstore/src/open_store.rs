@@ -15,7 +15,7 @@ use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, Retry
 
 use crate::config::{AzureConfig, HttpConfig, Provider};
 use crate::error::ObjstoreError;
-use crate::listing_filter::FilteringConnector;
+use crate::store_client::StoreConnector;
 
 /// One store with two clients.
 #[derive(Clone)]
@@ -32,7 +32,6 @@ impl StorePair {
     }
 }
 
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Time limit for a whole request: a part of an upload, or the read of one range.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -81,7 +80,7 @@ fn azure(c: &AzureConfig) -> Result<StorePair, ObjstoreError> {
         .with_account(&c.account)
         .with_container_name(&c.container)
         .with_endpoint(c.endpoint.clone())
-        .with_http_connector(FilteringConnector(c.http.clone()))
+        .with_http_connector(StoreConnector::new(&c.http))
         .with_retry(retry(&c.http));
     if !c.key.is_empty() {
         b = b.with_access_key(&c.key);
@@ -95,18 +94,18 @@ fn azure(c: &AzureConfig) -> Result<StorePair, ObjstoreError> {
 
 /// A client for requests that are not about objects.
 pub(crate) fn plain_client(c: &HttpConfig) -> Result<HttpClient, ObjstoreError> {
-    crate::ca_file_client::connect(c, &client(c)?).map_err(refused)
+    crate::tls_client::connect(c, &client(c)?).map_err(refused)
 }
 
 pub(crate) fn client(c: &HttpConfig) -> Result<ClientOptions, ObjstoreError> {
     let mut options = ClientOptions::new()
         .with_allow_http(c.insecure)
-        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_connect_timeout(c.connect_timeout)
         .with_timeout(REQUEST_TIMEOUT.max(c.answer_timeout))
         .with_read_timeout(c.answer_timeout)
         .with_pool_idle_timeout(c.idle_timeout)
         .with_pool_max_idle_per_host(c.idle_per_host)
-        .with_allow_invalid_certificates(c.skip_verify);
+        .with_allow_invalid_certificates(c.tls.insecure_skip_verify);
     if let Some(file) = &c.ca_file {
         let pem = std::fs::read(file).map_err(|e| ObjstoreError::local("read", file, e))?;
         for authority in Certificate::from_pem_bundle(&pem).map_err(refused)? {

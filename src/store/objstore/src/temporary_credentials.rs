@@ -83,13 +83,19 @@ impl<T: Send + Sync + 'static> CredentialProvider for TemporaryCredentials<T> {
 
 /// A client for token services, with the TLS settings of the bucket.
 pub(crate) fn login_client(c: &HttpConfig, is_https_only: bool) -> Result<HttpClient, ObjstoreError> {
+    Ok(HttpClient::new(trusting_config(c)?, SystemClock::shared())
+        .with_settings(move |b| b.https_only(is_https_only)))
+}
+
+/// Settings that trust the servers that the bucket trusts.
+pub(crate) fn trusting_config(c: &HttpConfig) -> Result<HttpClientConfig, ObjstoreError> {
     let mut config = HttpClientConfig::default();
-    (config.proxy.from_environment, config.tls.insecure_skip_verify) = (true, c.skip_verify);
+    (config.proxy.from_environment, config.tls.insecure_skip_verify) = (true, c.tls.insecure_skip_verify);
     if let Some(file) = &c.ca_file {
         let pem = std::fs::read(file).map_err(|e| ObjstoreError::local("read", file, e))?;
         config.tls.ca = with_system_authorities(&pem);
     }
-    Ok(HttpClient::new(config, SystemClock::shared()).with_settings(move |b| b.https_only(is_https_only)))
+    Ok(config)
 }
 
 /// One login may ask a provider with a self-signed certificate, and then a public service. `None` for a file without

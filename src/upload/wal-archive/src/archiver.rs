@@ -81,10 +81,8 @@ impl WalArchiverSetup {
     fn is_enabled(&self) -> bool {
         match self.mode {
             _ if self.storage.heads.stats().is_some_and(|s| s.min_time > s.max_time) => false,
-            WalArchiveMode::Always => true,
+            WalArchiveMode::Auto | WalArchiveMode::Always => true,
             WalArchiveMode::Never => false,
-            // No node could recover the archive.
-            WalArchiveMode::Auto => self.storage.bucket.is_conditional(),
         }
     }
 

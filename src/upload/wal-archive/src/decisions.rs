@@ -19,6 +19,9 @@ pub const WAL_FOLDER: &str = "_koios/wal";
 pub const DECISION_FOLDER: &str = "_koios/decision/wal";
 /// How often creating an object is attempted when the result is unknown.
 const TRIES: usize = 3;
+/// Without conditional writes, a node that has also found no decision overwrites this one. It does so within about this
+/// time, and the last writer wins. Two winners of a recovery only double its blocks.
+const OVERWRITE_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Content of the commit record of a WAL: all recovered blocks. The fields of the first one are at the top
 /// level of the JSON object.
@@ -113,9 +116,13 @@ pub async fn create_decision(
     let key = log.decision_key(term);
     let body = serde_json::to_vec(mine).expect("BUG: a decision cannot be serialized as JSON");
     for _ in 0..TRIES {
-        let created = match bucket.create_if_absent(&key, body.clone()).await {
-            Ok(()) => CreateResult::Won,
-            Err(_) => read_json(bucket, &key).await?.map_or(CreateResult::Absent, CreateResult::Holds),
+        let written = bucket.create_if_absent(&key, body.clone()).await;
+        if !bucket.is_conditional() {
+            tokio::time::sleep(OVERWRITE_WAIT).await;
+        }
+        let created = match written {
+            Ok(()) if bucket.is_conditional() => CreateResult::Won,
+            _ => read_json(bucket, &key).await?.map_or(CreateResult::Absent, CreateResult::Holds),
         };
         match decide_outcome(mine, &created) {
             DecisionOutcome::Won => return Ok(true),

@@ -187,8 +187,7 @@ impl WalRecovery {
             return outcome;
         }
         state.schedule.has_acted = true;
-        // Without conditional writes, two nodes could recover the same WAL.
-        if self.storage.bucket.check_writable().is_err() || !self.storage.bucket.is_conditional() {
+        if self.storage.bucket.check_writable().is_err() {
             return outcome;
         }
         let is_guest = is_only_reading(&(self.view)());
@@ -207,7 +206,7 @@ impl WalRecovery {
         self.storage.view().status().set(BucketIssue::Recovery, state.notice());
         let mut coverage = ArchiveCoverage::default();
         let open = state.unknown.iter().filter(|(log, _)| !state.done.contains_key(*log));
-        for (log, until) in open.filter(|_| self.storage.bucket.is_conditional()) {
+        for (log, until) in open {
             if let Some(incomplete) = state.incomplete.get(log) {
                 coverage.unreadable.insert(log.clone(), incomplete.missing);
             } else {

@@ -61,7 +61,8 @@ impl Signer {
         region.map_err(|why| format!("no AWS region: set `region` ({why})").into())
     }
 
-    pub(super) fn find_credentials(&self) -> BoxFuture<'_, Result<Expiring>> {
+    /// New credentials from the first place of the AWS tools that has any, with their lifetime in seconds.
+    pub fn find_credentials(&self) -> BoxFuture<'_, Result<Expiring>> {
         Box::pin(async move {
             let own = self.own_credentials().await?;
             let Some(role) = option(&self.config.role_arn) else { return Ok(own) };

@@ -17,7 +17,7 @@ const AWS_ROLE: [&str; 9] = [
     "AWS_METADATA_ENDPOINT",
     "AWS_IMDSV1_FALLBACK",
 ];
-/// A service account of Google. `object_store` has options with these names.
+/// A service account of Google. Later ones come first.
 pub(crate) const GOOGLE_ACCOUNT: [&str; 4] = [
     "SERVICE_ACCOUNT",
     "GOOGLE_SERVICE_ACCOUNT",
@@ -57,10 +57,5 @@ impl StoreEnvironment {
     pub fn file(&self, name: &str, in_home: &str) -> Option<PathBuf> {
         let default = || Some(Path::new(self.get("HOME")?).join(in_home)).filter(|file| file.exists());
         self.get(name).map(PathBuf::from).or_else(default)
-    }
-
-    /// Those of `names` that are set, as options of `object_store`.
-    pub fn options(&self, names: &[&str]) -> impl Iterator<Item = (String, &str)> {
-        names.iter().filter_map(|name| Some((name.to_ascii_lowercase(), self.get(name)?)))
     }
 }

@@ -16,6 +16,8 @@ pub struct GcsConfig {
     pub service_account: String,
     /// Whether the bucket is public and needs no credentials.
     pub no_auth: bool,
+    /// Size of the parts of an upload; 0 for the default.
+    pub part_bytes: u64,
     /// Settings for HTTP requests.
     pub http: HttpConfig,
     pub(crate) environment: StoreEnvironment,
@@ -35,7 +37,7 @@ struct Raw {
     use_grpc: Option<bool>,
     grpc_conn_pool_size: Option<u32>,
     http_config: RawHttp,
-    chunk_size_bytes: Option<u64>,
+    chunk_size_bytes: u64,
     no_auth: bool,
     max_retries: Option<usize>,
 }
@@ -48,16 +50,13 @@ pub(super) fn read(
     let raw: Raw = section("GCS", config)?;
     record_ignored(
         ignored,
-        &[
-            ("use_grpc", raw.use_grpc.is_some()),
-            ("grpc_conn_pool_size", raw.grpc_conn_pool_size.is_some()),
-            ("chunk_size_bytes", raw.chunk_size_bytes.is_some()),
-        ],
+        &[("use_grpc", raw.use_grpc.is_some()), ("grpc_conn_pool_size", raw.grpc_conn_pool_size.is_some())],
     );
     Ok(GcsConfig {
         bucket: required("GCS", "bucket", raw.bucket)?,
         service_account: raw.service_account,
         no_auth: raw.no_auth,
+        part_bytes: raw.chunk_size_bytes,
         environment: StoreEnvironment::read(env),
         http: http::read(raw.http_config, false, raw.max_retries, ignored)?,
     })

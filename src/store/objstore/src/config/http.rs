@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use koios_config::{SecretSource, TlsConfig};
 use koios_model::duration::parse_duration;
 use serde::Deserialize;
 use serde_json::Value;
@@ -19,6 +20,10 @@ const NO_LIMIT: Duration = Duration::from_secs(10 * 365 * 86_400);
 pub struct HttpConfig {
     /// Whether to use HTTP without TLS.
     pub insecure: bool,
+    /// Time to connect, with the TLS handshake.
+    pub connect_timeout: Duration,
+    /// Maximum number of requests at a time.
+    pub connections_max: Option<usize>,
     /// Maximum time to wait for the next bytes of a response.
     pub answer_timeout: Duration,
     /// The same for reads, which are repeated before that.
@@ -31,8 +36,8 @@ pub struct HttpConfig {
     pub retries_max: usize,
     /// Additional certificate authorities, PEM.
     pub ca_file: Option<PathBuf>,
-    /// Whether to accept any certificate.
-    pub skip_verify: bool,
+    /// The other TLS settings.
+    pub tls: TlsConfig,
 }
 
 #[derive(Deserialize, Default)]
@@ -79,30 +84,38 @@ pub(super) fn read(
         }
     };
     let tls = raw.tls_config;
-    if !tls.cert_file.is_empty() || !tls.key_file.is_empty() || !tls.server_name.is_empty() {
-        let cause = "client certificates and server_name are not supported for object stores";
-        let fix = "use access keys; for a private CA set `ca_file`";
+    if tls.cert_file.is_empty() != tls.key_file.is_empty() {
+        let (cause, fix) = ("one of cert_file and key_file is missing", "give both, or neither");
         return Err(config_error(" in http_config.tls_config", cause, fix));
     }
     record_ignored(
         ignored,
         &[
-            ("http_config.tls_handshake_timeout", raw.tls_handshake_timeout.is_some()),
             ("http_config.expect_continue_timeout", raw.expect_continue_timeout.is_some()),
-            ("http_config.max_idle_conns", raw.max_idle_conns.is_some()),
-            ("http_config.max_conns_per_host", raw.max_conns_per_host.is_some()),
             ("http_config.disable_compression", raw.disable_compression.is_some()),
         ],
     );
     let header_timeout = |default| duration("response_header_timeout", &raw.response_header_timeout, default);
+    let limit = |n: Option<u32>| n.filter(|n| *n > 0).map(|n| n as usize);
+    let file = |path: String| (!path.is_empty()).then(|| SecretSource::File(path.into()));
     Ok(HttpConfig {
         insecure,
+        connect_timeout: duration("tls_handshake_timeout", &raw.tls_handshake_timeout, 10)?,
+        connections_max: limit(raw.max_conns_per_host),
         answer_timeout: header_timeout(120)?,
         silence_max: header_timeout(SILENCE_MAX.as_secs())?,
         idle_timeout: duration("idle_conn_timeout", &raw.idle_conn_timeout, 90)?,
-        idle_per_host: raw.max_idle_conns_per_host.filter(|n| *n > 0).unwrap_or(100) as usize,
+        idle_per_host: limit(raw.max_idle_conns_per_host)
+            .unwrap_or(100)
+            .min(limit(raw.max_idle_conns).unwrap_or(usize::MAX)),
         retries_max: retries.filter(|n| *n > 0).unwrap_or(10).min(100),
         ca_file: (!tls.ca_file.is_empty()).then(|| tls.ca_file.into()),
-        skip_verify: raw.insecure_skip_verify || tls.insecure_skip_verify,
+        tls: TlsConfig {
+            cert: file(tls.cert_file),
+            key: file(tls.key_file),
+            server_name: Some(tls.server_name).filter(|name| !name.is_empty()),
+            insecure_skip_verify: raw.insecure_skip_verify || tls.insecure_skip_verify,
+            ..TlsConfig::default()
+        },
     })
 }

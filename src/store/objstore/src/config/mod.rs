@@ -1,8 +1,8 @@
 //! Thanos' YAML configuration of object stores: `type`, `config`, `prefix`.
 //!
 //! Owns strict parsing, after `$(NAME)` was replaced by environment variables, with one file per provider. Options that
-//! Thanos knows and Koios does not need (tracing, part sizes) are accepted and listed in `ignored`. Unsupported options
-//! that would change the meaning are an error. Invariant: an accepted configuration can be opened.
+//! Thanos knows and Koios does not need are accepted and listed in `ignored`.
+//! Invariant: an accepted configuration can be opened.
 
 mod azure;
 pub(crate) mod environment;
@@ -10,6 +10,7 @@ pub mod flags;
 mod gcs;
 mod http;
 mod s3;
+mod texts;
 
 use std::path::{Path, PathBuf};
 
@@ -162,12 +163,13 @@ impl BucketConfig {
     }
 
     fn read(yaml: &str, base: &Path, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, ObjstoreError> {
-        let raw: Raw = serde_saphyr::from_str(yaml).map_err(|e| {
+        let mut raw: Raw = serde_saphyr::from_str(yaml).map_err(|e| {
             let place =
                 e.location().map(|l| format!(" line {} column {}", l.line(), l.column())).unwrap_or_default();
             let fix = "write `type: FILESYSTEM` and `config: {directory: /path}`";
             config_error(&place, &e.without_snippet().to_string(), fix)
         })?;
+        raw.config.iter_mut().for_each(|config| texts::restore(yaml, config));
         let mut ignored = Vec::new();
         let provider = match raw.kind.to_ascii_uppercase().as_str() {
             "FILESYSTEM" => {
@@ -290,12 +292,12 @@ mod tests {
         let ok = parse("type: FILESYSTEM\nconfig:\n  directory: b\n").unwrap();
         assert_eq!(ok, BucketConfig::directory("/x/b"));
         let s3 = parse(
-            "type: S3\nconfig: {bucket: b, endpoint: 'h:9000', access_key: a, secret_key: $(KEY), insecure: true, trace: {enable: true}}\nprefix: /p/\nhedging_config: {enabled: true}",
+            "type: S3\nconfig: {bucket: b, endpoint: 'h:9000', access_key: a, secret_key: $(KEY), insecure: true, disable_dualstack: false}\nprefix: /p/\nhedging_config: {enabled: true}",
         )
         .unwrap();
         let Provider::S3(c) = &s3.provider else { panic!("{s3:?}") };
         assert_eq!((c.secret_key.as_str(), c.http.insecure), ("from-env", true));
-        assert_eq!((s3.prefix.as_str(), s3.ignored.as_slice()), ("p", &["trace".to_owned()][..]));
+        assert_eq!((s3.prefix.as_str(), s3.ignored.as_slice()), ("p", &["disable_dualstack".to_owned()][..]));
         assert_eq!(s3.hedging, Some(HedgingConfig { up_to: 3, quantile: 0.9 }));
         let gcs =
             parse("type: GCS\nprefix:\nconfig: {bucket: b, no_auth: true, http_config: {tls_config: }}")
@@ -316,7 +318,7 @@ mod tests {
             ("type: SWIFT\nconfig: {}\n", "not supported"),
             ("type: S3\n", "no bucket"),
             ("type: S3\nconfig: {bucket: b, endpoint: e, access_keys: x}\n", "access_keys"),
-            ("type: S3\nconfig: {bucket: b, endpoint: e, signature_version2: true}\n", "signature_version2"),
+            ("type: S3\nconfig: {bucket: b, endpoint: e, put_user_metadata: {a b: c}}\n", "header"),
             ("type: S3\nconfig: {bucket: b, endpoint: e, secret_key: $(NONE)}\n", "NONE"),
             ("type: S3\nconfig: {bucket: b, endpoint: 'http://e'}\n", "scheme"),
             ("type: GCS\nconfig: {}\n", "no bucket"),

@@ -1,11 +1,25 @@
 //! Configuration of S3 and compatible stores.
 
+use std::collections::BTreeMap;
+
+use ::http::{HeaderMap, HeaderName, HeaderValue};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Deserialize;
 
 use crate::config::environment::StoreEnvironment;
 use crate::config::http::RawHttp;
 use crate::config::{HttpConfig, config_error, http, record_ignored, required, section};
 use crate::error::ObjstoreError;
+
+/// Starts of the names in `put_user_metadata` that are headers as they stand.
+const HEADERS: [&str; 6] = [
+    "x-amz-meta-",
+    "x-amz-acl",
+    "x-amz-grant-",
+    "x-amz-storage-class",
+    "x-amz-server-side-encryption",
+    "x-amz-checksum-",
+];
 
 /// Location, credentials and encryption.
 #[derive(Clone, PartialEq)]
@@ -28,6 +42,18 @@ pub struct S3Config {
     pub encryption: Encryption,
     /// Whether uploads carry `Content-MD5`.
     pub content_md5: bool,
+    /// Further headers of the requests that create an object.
+    pub object_headers: HeaderMap,
+    /// Whether requests have Signature Version 2 instead of 4.
+    pub signature_v2: bool,
+    /// Whether the store has only the first version of ListObjects.
+    pub lists_v1: bool,
+    /// Whether the profiles in `~/.aws/config` count.
+    pub sdk_auth: bool,
+    /// Whether each request is logged at the level `debug`.
+    pub logs_requests: bool,
+    /// Size of the parts of an upload; 0 for the default, `u64::MAX` without multipart uploads.
+    pub part_bytes: u64,
     /// URL at which a web identity is exchanged for credentials; empty for that of Amazon.
     pub sts_endpoint: String,
     /// Settings for HTTP requests.
@@ -67,14 +93,14 @@ struct Raw {
     session_token: String,
     insecure: bool,
     signature_version2: bool,
-    put_user_metadata: serde_json::Map<String, serde_json::Value>,
+    put_user_metadata: BTreeMap<String, String>,
     http_config: RawHttp,
     trace: Option<serde_json::Value>,
     list_objects_version: String,
     bucket_lookup_type: String,
     send_content_md5: Option<bool>,
-    disable_multipart: Option<bool>,
-    part_size: Option<u64>,
+    disable_multipart: bool,
+    part_size: u64,
     sse_config: RawEncryption,
     sts_endpoint: String,
     max_retries: Option<usize>,
@@ -86,7 +112,7 @@ struct RawEncryption {
     #[serde(rename = "type")]
     kind: String,
     kms_key_id: String,
-    kms_encryption_context: serde_json::Map<String, serde_json::Value>,
+    kms_encryption_context: BTreeMap<String, String>,
     encryption_key: String,
 }
 
@@ -96,15 +122,8 @@ pub(super) fn read(
     ignored: &mut Vec<String>,
 ) -> Result<S3Config, ObjstoreError> {
     let raw: Raw = section("S3", config)?;
-    let unsupported = |name: &str, fix| Err(invalid(&format!("{name} is not supported"), fix));
-    if raw.signature_version2 {
-        return unsupported("signature_version2", "use a store with signature version 4");
-    } else if !raw.put_user_metadata.is_empty() {
-        return unsupported("put_user_metadata", "leave it out");
-    } else if raw.list_objects_version == "v1" {
-        return unsupported("list_objects_version: v1", "use an object store that supports ListObjectsV2");
-    } else if !raw.sse_config.kms_encryption_context.is_empty() {
-        return unsupported("kms_encryption_context", "leave it out");
+    if !["", "v1", "v2"].contains(&&*raw.list_objects_version) {
+        return Err(invalid("unknown list_objects_version", "use v1 or v2"));
     } else if raw.endpoint.contains("://") {
         let fix = "write host or host:port, and `insecure: true` for plain HTTP";
         return Err(invalid("the endpoint has a scheme", fix));
@@ -112,15 +131,8 @@ pub(super) fn read(
         let fix = "give both, or neither to take them from the environment";
         return Err(invalid("one of access_key and secret_key is missing", fix));
     }
-    record_ignored(
-        ignored,
-        &[
-            ("disable_dualstack", raw.disable_dualstack.is_some()),
-            ("trace", raw.trace.is_some()),
-            ("disable_multipart", raw.disable_multipart.is_some()),
-            ("part_size", raw.part_size.is_some()),
-        ],
-    );
+    record_ignored(ignored, &[("disable_dualstack", raw.disable_dualstack == Some(false))]);
+    let object_headers = object_headers(&raw)?;
     // As in the AWS SDK, credentials then come from the environment, whatever the file says.
     let keys = if raw.aws_sdk_auth { Default::default() } else { (raw.access_key, raw.secret_key) };
     Ok(S3Config {
@@ -133,10 +145,33 @@ pub(super) fn read(
         virtual_hosted: lookup(&raw.bucket_lookup_type)?,
         encryption: encryption(raw.sse_config)?,
         content_md5: raw.send_content_md5.unwrap_or(true),
+        object_headers,
+        signature_v2: raw.signature_version2,
+        lists_v1: raw.list_objects_version == "v1",
+        sdk_auth: raw.aws_sdk_auth,
+        logs_requests: raw.trace.is_some_and(|trace| trace["enable"] == true),
+        part_bytes: if raw.disable_multipart { u64::MAX } else { raw.part_size },
         sts_endpoint: raw.sts_endpoint,
         environment: StoreEnvironment::read(env),
         http: http::read(raw.http_config, raw.insecure, raw.max_retries, ignored)?,
     })
+}
+
+fn object_headers(raw: &Raw) -> Result<HeaderMap, ObjstoreError> {
+    let context = &raw.sse_config.kms_encryption_context;
+    let context = (raw.sse_config.kind == "SSE-KMS" && !context.is_empty()).then(|| {
+        let json = serde_json::json!(context).to_string();
+        ("x-amz-server-side-encryption-context".to_owned(), BASE64_STANDARD.encode(json))
+    });
+    let header = |(key, value): (String, String)| {
+        let is_header = HEADERS.iter().any(|start| key.to_ascii_lowercase().starts_with(start));
+        let name = HeaderName::try_from(if is_header { key.clone() } else { format!("x-amz-meta-{key}") });
+        name.ok().zip(HeaderValue::from_str(value.trim()).ok()).ok_or_else(|| {
+            let cause = format!("{key:?} in put_user_metadata cannot be sent as a header");
+            invalid(&cause, "use letters, digits and dashes in the name, and one line as the value")
+        })
+    };
+    raw.put_user_metadata.clone().into_iter().chain(context).map(header).collect()
 }
 
 fn invalid(cause: &str, fix: &str) -> ObjstoreError {

@@ -1,10 +1,11 @@
 //! Finds the credentials for S3, in Thanos' order: the configuration, the environment, the shared credentials file, a
-//! role (web identity, container, machine).
+//! role (web identity, container, machine), none.
 //!
 //! Invariant: key, secret and session token come from one place, because a token is valid only with its own key.
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use koios_config::SigV4;
@@ -15,16 +16,23 @@ use object_store::aws::{AwsCredential, AwsCredentialProvider};
 use object_store::{CredentialProvider, StaticCredentialProvider};
 use parking_lot::Mutex;
 
-use super::location::assumed_region;
+use super::location::{assumed_region, is_public};
+use super::signature::RequestSigner;
 use crate::config::S3Config;
 use crate::error::ObjstoreError;
 use crate::temporary_credentials::{Login, TemporaryCredentials, login_client};
 
-/// The source of credentials. Sends no request.
+/// How long to wait for the role of the machine if the store also answers without one.
+const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The source of credentials; `None` if there is none and the store needs none.
 ///
 /// # Errors
 /// The CA file cannot be read.
-pub(super) fn provider(c: &S3Config) -> Result<AwsCredentialProvider, ObjstoreError> {
+pub(super) async fn provider(
+    unsigned: &RequestSigner,
+) -> Result<Option<AwsCredentialProvider>, ObjstoreError> {
+    let c = &unsigned.config;
     let env = &c.environment;
     let keys = if c.access_key.is_empty() {
         credential(
@@ -36,17 +44,28 @@ pub(super) fn provider(c: &S3Config) -> Result<AwsCredentialProvider, ObjstoreEr
         credential(Some(&c.access_key), Some(&c.secret_key), Some(&c.session_token))
     };
     if let Some(keys) = keys {
-        return Ok(Arc::new(StaticCredentialProvider::new(keys)));
+        return Ok(Some(Arc::new(StaticCredentialProvider::new(keys))));
     }
     if let Some(file) = CredentialsFile::open(c) {
-        return Ok(Arc::new(file));
+        return Ok(Some(Arc::new(file)));
     }
     let (config, bucket) =
         (SigV4 { region: Some(assumed_region(c).to_owned()), ..SigV4::default() }, c.clone());
     let signer = Signer::new(&config, SystemClock::shared())
         .with_client(login_client(&c.http, true)?)
         .with_environment(move |name| role_variable(&bucket, name).map(str::to_owned));
-    Ok(Arc::new(TemporaryCredentials::<AwsCredential>::new(signer, c.http.retries_max)))
+    let login = RoleLogin { signer, reads_profiles: c.sdk_auth };
+    let roles =
+        ["AWS_ROLE_ARN", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"];
+    let names_role = c.sdk_auth || roles.iter().any(|name| env.get(name).is_some());
+    if !names_role
+        && is_public(unsigned).await
+        && !matches!(tokio::time::timeout(ROLE_TIMEOUT, login.fetch()).await, Ok(Ok(_)))
+    {
+        tracing::info!("no credentials for the bucket were found, so requests are not signed");
+        return Ok(None);
+    }
+    Ok(Some(Arc::new(TemporaryCredentials::<AwsCredential>::new(login, c.http.retries_max))))
 }
 
 /// A variable of the AWS tools. For a bucket, some have other names or defaults.
@@ -65,10 +84,19 @@ fn role_variable<'a>(c: &'a S3Config, name: &str) -> Option<&'a str> {
     }
 }
 
+struct RoleLogin {
+    signer: Signer,
+    reads_profiles: bool,
+}
+
 #[async_trait]
-impl Login<AwsCredential> for Signer {
+impl Login<AwsCredential> for RoleLogin {
     async fn fetch(&self) -> Result<(Arc<AwsCredential>, u64), ApiError> {
-        let (Credentials { key_id, secret, session_token }, lifetime) = self.role_credentials().await?;
+        let (Credentials { key_id, secret, session_token }, lifetime) = if self.reads_profiles {
+            self.signer.find_credentials().await?
+        } else {
+            self.signer.role_credentials().await?
+        };
         Ok((Arc::new(AwsCredential { key_id, secret_key: secret, token: session_token }), lifetime))
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! A signature is valid for one region. If neither the configuration nor the endpoint names it, the store is asked.
 
-use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::HttpRequestBody;
 
+use super::signature::RequestSigner;
 use crate::config::S3Config;
 use crate::error::ObjstoreError;
 use crate::listing_filter::element_text;
@@ -62,11 +62,12 @@ pub(super) fn endpoint(c: &S3Config, region: &str) -> (String, bool) {
 ///
 /// # Errors
 /// When the store must be asked and is not available. A guess would stay wrong until the next start.
-pub(super) async fn region(c: &S3Config, keys: &AwsCredentialProvider) -> Result<String, ObjstoreError> {
+pub(super) async fn region(signer: &RequestSigner) -> Result<String, ObjstoreError> {
+    let c = &signer.config;
     if let Some(region) = stated_region(c) {
         return Ok(region.to_owned());
     }
-    let named = request_region(c, keys).await.map_err(|e| ObjstoreError::Store {
+    let named = request_region(signer).await.map_err(|e| ObjstoreError::Store {
         op: "get the region of",
         path: format!("bucket {} at {}", c.bucket, c.endpoint),
         detail: e.to_string(),
@@ -74,16 +75,27 @@ pub(super) async fn region(c: &S3Config, keys: &AwsCredentialProvider) -> Result
     Ok(named.unwrap_or_else(|| assumed_region(c).to_owned()))
 }
 
-/// Sends GetBucketLocation. Most refusals name the region too.
-async fn request_region(c: &S3Config, keys: &AwsCredentialProvider) -> Result<Option<String>, RequestError> {
-    let url = match endpoint(c, assumed_region(c)) {
-        (url, true) => format!("{url}/?location="),
-        (url, false) => format!("{url}/{}?location=", c.bucket),
+/// Whether a store other than Amazon lists the bucket without a signature.
+pub(super) async fn is_public(unsigned: &RequestSigner) -> bool {
+    amazon_service(&unsigned.config).is_none()
+        && ask(unsigned, "max-keys=1").await.is_ok_and(|response| response.status().is_success())
+}
+
+/// Sends a GET for the bucket itself.
+async fn ask(signer: &RequestSigner, query: &str) -> Result<http::Response<String>, RequestError> {
+    let c = &signer.config;
+    let url = match endpoint(c, &signer.region) {
+        (url, true) => format!("{url}/?{query}"),
+        (url, false) => format!("{url}/{}?{query}", c.bucket),
     };
     let mut request = http::Request::get(url::Url::parse(&url)?.as_str()).body(HttpRequestBody::empty())?;
-    let keys = keys.get_credential().await?;
-    AwsAuthorizer::new(&keys, "s3", assumed_region(c)).try_authorize(&mut request, None)?;
-    let response = small_request::send(&plain_client(&c.http)?, request, c.http.silence_max).await?;
+    signer.sign(&mut request).await?;
+    small_request::send(&plain_client(&c.http)?, request, c.http.silence_max).await
+}
+
+/// Sends GetBucketLocation. Most refusals name the region too.
+async fn request_region(signer: &RequestSigner) -> Result<Option<String>, RequestError> {
+    let response = ask(signer, "location=").await?;
     if small_request::is_temporary(response.status()) {
         return Err(format!("status {}", response.status()).into());
     }

@@ -2,8 +2,10 @@
 //! what `object_store` lacks in its `requests`.
 
 mod credentials;
+mod listing;
 mod location;
 pub(crate) mod requests;
+mod signature;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,12 +16,14 @@ use object_store::aws::AmazonS3Builder;
 use crate::config::{Encryption, S3Config, config_error};
 use crate::error::ObjstoreError;
 use crate::open_store::{StorePair, refused, retry, store_pair};
+use crate::store_client::StoreConnector;
 use requests::S3Connector;
+use signature::RequestSigner;
 
 /// Length of a key for SSE-C (AES-256), in bytes.
 const CUSTOMER_KEY_BYTES: usize = 32;
 
-/// Opens the store. Sends a request only if the region is not known.
+/// Opens the store. Sends a request only if the region or the credentials are not known.
 ///
 /// # Errors
 /// What is wrong with the settings, or why the store did not name the region.
@@ -31,16 +35,24 @@ pub(crate) async fn open(c: &S3Config) -> Result<StorePair, ObjstoreError> {
         Encryption::Kms(key) => builder.with_sse_kms_encryption(key),
         Encryption::Customer(file) => builder.with_ssec_encryption(customer_key(Path::new(file))?),
     };
-    let credentials = credentials::provider(c)?;
-    let region = location::region(c, &credentials).await?;
-    let (endpoint, virtual_hosted) = location::endpoint(c, &region);
-    let connector = S3Connector { http: c.http.clone(), credentials, region, content_md5: c.content_md5 };
+    let mut signer = RequestSigner {
+        config: c.clone(),
+        credentials: None,
+        region: location::assumed_region(c).to_owned(),
+    };
+    signer.credentials = credentials::provider(&signer).await?;
+    signer.region = location::region(&signer).await?;
+    let (endpoint, virtual_hosted) = location::endpoint(c, &signer.region);
     let builder = builder
         .with_endpoint(endpoint)
         .with_virtual_hosted_style_request(virtual_hosted)
-        .with_region(&connector.region)
-        .with_credentials(connector.credentials.clone())
-        .with_http_connector(connector);
+        // Koios deletes one object at a time, and not every store has DeleteObjects.
+        .with_disable_bulk_delete(true)
+        // The connector signs. Without keys, the builder would prepare a login of its own.
+        .with_skip_signature(true)
+        .with_access_key_id("")
+        .with_secret_access_key("")
+        .with_http_connector(S3Connector { outer: StoreConnector::new(&c.http), signer });
     store_pair(&c.http, |options| Ok(Arc::new(builder.clone().with_client_options(options).build()?)))
 }
 

@@ -78,7 +78,11 @@ async fn an_external_account_of_gcs_exchanges_its_token() {
     let mut other = account(json!({"url": url("subject"), "headers": {"x-kind": "k"}, "format": format}));
     other["service_account_impersonation_url"] = url("account").into();
     std::fs::write(&file, other.to_string()).unwrap();
-    let env = [("GOOGLE_APPLICATION_CREDENTIALS", file.path().to_str().unwrap())];
+    let env = [
+        ("GOOGLE_APPLICATION_CREDENTIALS", file.path().to_str().unwrap()),
+        ("SERVICE_ACCOUNT", "monitoring"),
+        ("GOOGLE_SERVICE_ACCOUNT", "koios@example.org"),
+    ];
     server.open("type: GCS\nconfig: {bucket: b}", &env).await.unwrap();
     assert!(server.last("/token").body.ends_with("subject_token=of-url"));
     assert_eq!(server.last("/account").header("authorization"), "Bearer federated");

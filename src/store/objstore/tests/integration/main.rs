@@ -2,6 +2,7 @@
 
 mod credentials;
 mod gcs;
+mod other_stores;
 mod requests;
 mod server;
 mod store_faults;

@@ -11,7 +11,7 @@ use koios_cluster::{JoinProblem, join};
 use koios_config::{AlertmanagerConfig, MaskedUrl};
 use koios_dns::{Address, AddressBook};
 use koios_model::{BlockId, LabelsBuilder, SystemClock};
-use koios_objstore::rights::MissingRight;
+use koios_objstore::operations::{BucketTraits, MissingOperation};
 use koios_objstore::{Bucket, BucketConfig, Provider};
 use koios_scrape::target::ADDRESS;
 use koios_targets::sources::discover_once::discover_once;
@@ -100,53 +100,36 @@ pub(super) async fn open_bucket(bucket: Option<Bucket>) -> Vec<Finding> {
     let (clock, location) = (SystemClock::shared(), bucket.location());
     let before = clock.now_ms();
     let unique = BlockId::from_parts(before.unsigned_abs(), RandomState::new().hash_one(before).into());
-    let test = async { (bucket.test_rights(unique).await, clock.now_ms()) };
-    let Ok((rights, after)) = timeout(TIMEOUT, test).await else {
+    let test = async { (bucket.test_operations(&unique.to_string()).await, clock.now_ms()) };
+    let Ok((tested, after)) = timeout(TIMEOUT, test).await else {
         return vec![Finding::failure(
             "bucket",
             format!("{location} does not answer within {} s", TIMEOUT.as_secs()),
             CHECK_BUCKET,
         )];
     };
-    let mut findings = Vec::new();
-    match rights {
-        Err(missing) => findings.push(Finding::failure(
-            "bucket",
-            format!("{location}: {missing}"),
-            fix_of(&missing, &bucket),
-        )),
-        Ok(traits) => {
-            findings.push(Finding::ok("bucket", format!("{location} allows list, write, read and delete")));
-            if !traits.is_conditional {
-                let fix = "use a store that has them, or name one node in koios.compact.only_node";
-                findings.push(Finding::warning(
-                    "bucket",
-                    format!("{location} has no conditional writes"),
-                    fix,
-                ));
-            }
-            // Stores round their times down to seconds. A directory has the clock of this machine.
-            let lead = traits
-                .written_ms
-                .filter(|_| bucket.local_root().is_none())
-                .map(|ms| clock_lead(before - 1000, ms, after));
-            findings.extend(lead.map(|ms| of_clock(ms, "the object store")));
-        }
-    }
-    findings
-}
-
-fn fix_of(missing: &MissingRight, bucket: &Bucket) -> String {
-    let permission = match missing.right {
-        _ if bucket.local_root().is_some() => {
-            return "mount the directory, and let the user of the node write to it".to_owned();
-        }
-        "list" => return format!("{CHECK_BUCKET}, and allow listing (s3:ListBucket in S3)"),
-        "write" => "s3:PutObject",
-        "read" => "s3:GetObject",
-        _ => "s3:DeleteObject",
+    let traits =
+        tested.unwrap_or_else(|list| BucketTraits { missing: vec![list], ..BucketTraits::default() });
+    let failure = |missing: &MissingOperation| {
+        let of_directory = |_| "mount the directory, and let the user of the node write to it";
+        let fix = bucket.local_root().map_or(missing.operation.fix, of_directory);
+        Finding::failure("bucket", format!("{location}: {missing}"), fix)
     };
-    format!("allow the credentials to {} objects ({permission} in S3)", missing.right)
+    let mut findings = Vec::from_iter(traits.missing.iter().map(failure));
+    if findings.is_empty() {
+        let multipart = if traits.uses_multipart { ", multipart upload" } else { "" };
+        let conditional = if traits.lacks_conditions { "" } else { ", conditional write" };
+        let allowed = format!("list, write, read, ranged read{multipart}{conditional} and delete");
+        findings.push(Finding::ok("bucket", format!("{location} allows {allowed}")));
+    }
+    if traits.lacks_conditions {
+        let fix = "use a store that has them, or name one node in koios.compact.only_node";
+        findings.push(Finding::warning("bucket", format!("{location} has no conditional writes"), fix));
+    }
+    // Stores round their times down to seconds. A directory has the clock of this machine.
+    let written_ms = traits.written_ms.filter(|_| bucket.local_root().is_none());
+    findings.extend(written_ms.map(|ms| of_clock(clock_lead(before - 1000, ms, after), "the object store")));
+    findings
 }
 
 pub(super) async fn alertmanagers(sets: &[Arc<AlertmanagerConfig>], has_rules: bool) -> Vec<Finding> {
