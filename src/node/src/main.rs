@@ -10,6 +10,7 @@ mod identity;
 mod kubernetes_pod;
 mod metrics;
 mod node_api;
+mod router;
 mod servers;
 mod settings;
 mod shutdown;
@@ -67,5 +68,6 @@ fn parse(args: Vec<std::ffi::OsString>, definition: &clap::Command) -> Result<cl
     }
     cli.run.ignored_flags = [line.notes, koios_flags::unused_flags(definition, &matches)].concat();
     cli.run.replaces_thanos = line.is_of_thanos;
+    cli.run.router = line.router;
     Ok(cli)
 }

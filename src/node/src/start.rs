@@ -82,14 +82,13 @@ pub fn run(args: &RunArgs) -> ExitCode {
 async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     // First, because process 1 of a container never gets a signal for which it has no handler yet.
     let signals = Signals::listen()?;
+    if let Some(flags) = settings.args.router.take() {
+        return crate::router::run(settings, flags, signals, net).await;
+    }
     let clock = SystemClock::shared();
     let start_ns = clock.mono_ns();
     let me = Identity::acquire(&settings, &*clock)?;
-    let format = if settings.args.log_format == "json" { LogFormat::Json } else { LogFormat::Logfmt };
-    init_logging(format, settings.log_level(), &me.name, koios_traces::layer()).map_err(|e| e.to_string())?;
-    settings.args.tracing.apply(&settings.config);
-    install_panic_hook();
-    log_unused_settings(&settings);
+    start_log(&settings, &me.name)?;
     settings.features.apply_float_encoding(&settings.config);
     crate::kubernetes_pod::apply_zone(&mut settings).await?;
     let security = crate::components::security::open(&settings, &me.name, clock.clone())?;
@@ -124,6 +123,16 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
         }
     }
     node.drain(drain).await;
+    Ok(())
+}
+
+/// Starts the log and the traces of the node called `name`.
+pub fn start_log(settings: &Settings, name: &str) -> Result<(), String> {
+    let format = if settings.args.log_format == "json" { LogFormat::Json } else { LogFormat::Logfmt };
+    init_logging(format, settings.log_level(), name, koios_traces::layer()).map_err(|e| e.to_string())?;
+    settings.args.tracing.apply(&settings.config);
+    install_panic_hook();
+    log_unused_settings(settings);
     Ok(())
 }
 

@@ -36,6 +36,7 @@ const METRIC_GROUPS: &[Group] = &[
         &["koios_remote_write_", "koios_ha_", "prometheus_api_remote_write_", "prometheus_remote_storage_"],
     ),
     ("OTLP", &["koios_otlp_"]),
+    ("Router", &["koios_router_", "thanos_receive_forward_"]),
     ("Head and WAL", &["koios_head_", "koios_wal_", "prometheus_tsdb_"]),
     (
         "Blocks and buckets",
@@ -167,6 +168,16 @@ async fn secured_node(dir: &Path) -> Node {
     node
 }
 
+/// A router that has failed to pass a request on.
+async fn router(dir: &Path) -> Node {
+    let spec = NodeSpec::new("router", dir).in_place_of("receive").arg("--remote-write.address=127.0.0.1:0");
+    let ring = json!([{"endpoints": [format!("127.0.0.1:{}", spec.ports[1])]}]);
+    let node = spec.arg(format!("--receive.hashrings={ring}")).start();
+    node.ready().await;
+    assert_eq!(node.api().post_form("/api/v1/receive", "").await.unwrap().0, 503);
+    node
+}
+
 /// The names of the sources that no family has.
 fn not_exported(in_sources: &BTreeSet<String>, families: &Families) -> Vec<String> {
     let is_exported = |start: &&String| families.keys().any(|name| name.starts_with(start.as_str()));
@@ -186,7 +197,11 @@ async fn the_page_has_every_metric() {
     let (root, mut page, in_sources) = (scratch(), Page::open("metrics.md"), names_in_sources());
     let target = Exporter::start("a", Behaviour::Series(1)).await;
     let (kubernetes, other) = (ApiServer::start().await, HttpRecorder::start(200, "[]").await);
-    let nodes = [busy_node(root.path(), &target, &kubernetes, &other).await, secured_node(root.path()).await];
+    let nodes = [
+        busy_node(root.path(), &target, &kubernetes, &other).await,
+        secured_node(root.path()).await,
+        router(root.path()).await,
+    ];
 
     let families = Mutex::new(Families::new());
     // If a metric of the page was removed, the time runs out, and the comparison names the metric.

@@ -1,6 +1,7 @@
 //! Nodes that are started with the command lines of Thanos Receive, Ruler, Compactor and Sidecar.
 
 mod receive;
+mod router;
 mod rule_and_compact;
 mod sidecar;
 

@@ -15,7 +15,7 @@ use tonic::Code;
 use super::started;
 
 /// Returns the node, and its address for writes.
-fn receive(spec: NodeSpec) -> (NodeSpec, SocketAddr) {
+pub fn receive(spec: NodeSpec) -> (NodeSpec, SocketAddr) {
     let writes = SocketAddr::from(([127, 0, 0, 1], free_ports::<1>()[0]));
     (spec.in_place_of("receive").arg(format!("--remote-write.address={writes}")), writes)
 }

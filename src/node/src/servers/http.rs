@@ -37,7 +37,7 @@ const SHUTDOWN_TIMEOUT_S: u64 = 5;
 /// How long an idle connection is kept open. This is longer than in Grafana and other clients, so that the
 /// client closes the connection. Otherwise a client could send a request on a connection that the server is
 /// closing.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Starts the HTTP workers.
 ///
@@ -110,7 +110,7 @@ pub fn start(
 }
 
 /// Puts TLS and HTTP/2 in front of actix' service for HTTP/1.
-fn socket_service(
+pub fn socket_service(
     http: impl ServiceFactory<(RawUrlStream<ClientStream>, Protocol, Option<SocketAddr>), Config = ()> + 'static,
     security: Arc<NodeSecurity>,
     connections: Arc<OpenConnections>,

@@ -20,14 +20,19 @@ impl Listeners {
     /// # Errors
     /// The flag, the cause and how to fix it.
     pub fn open(args: &RunArgs) -> Result<Self, String> {
-        let web = args.web_listen.iter().map(|addr| Ok((bind("web.listen-address", *addr)?, false)));
-        let writes = args.receive.write_listen.map(|addr| Ok((bind("remote-write.address", addr)?, true)));
         Ok(Self {
-            web: web.chain(writes).collect::<Result<_, String>>()?,
+            web: open_web(args)?,
             grpc: bind("grpc.listen-address", args.grpc_listen)?,
             handshake: bind("cluster.listen-address", args.cluster_listen)?,
         })
     }
+}
+
+/// Opens the addresses of `Listeners::web`.
+pub fn open_web(args: &RunArgs) -> Result<Vec<(TcpListener, bool)>, String> {
+    let web = args.web_listen.iter().map(|addr| Ok((bind("web.listen-address", *addr)?, false)));
+    let writes = args.receive.write_listen.map(|addr| Ok((bind("remote-write.address", addr)?, true)));
+    web.chain(writes).collect()
 }
 
 /// Opens the address that a flag sets. `0.0.0.0` means all addresses of the machine, including IPv6.

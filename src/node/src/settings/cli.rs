@@ -292,6 +292,9 @@ pub struct RunArgs {
     /// Whether the command line is that of a Thanos component.
     #[arg(skip)]
     pub replaces_thanos: bool,
+    /// Set if it is that of a router.
+    #[arg(skip)]
+    pub router: Option<koios_flags::router::RouterFlags>,
 }
 
 impl RunArgs {

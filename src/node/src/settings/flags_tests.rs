@@ -119,7 +119,9 @@ fn writers_of_thanos_have_their_defaults() {
     );
     assert_eq!(parsed("koios compact -w --objstore.config=c").roles, Some("compact,query".into()));
     for (line, why) in [
-        (ring, "makes a router"),
+        (&*format!("{ring} --receive.relabel-config=[]"), "makes a router"),
+        (&format!("{ring} --receive.limits-config-file=f"), "makes a router"),
+        ("koios receive --remote-write.client-tls-secure", "--cluster.tls-dir"),
         ("koios rule --rule-file=r", "evaluated without data"),
         ("koios compact --wait", "no bucket to compact"),
         ("koios tools bucket rewrite --id=a", "koios bucket rewrite"),

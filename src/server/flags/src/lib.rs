@@ -5,10 +5,11 @@
 //! something is never ignored: the start ends with the reason. All unknown flags are reported at once. A test keeps
 //! docs/reference/compatible-flags.md equal to the tables.
 
-mod hashring;
+pub mod hashring;
 mod overrides;
 mod program;
 pub mod prometheus;
+pub mod router;
 pub mod table;
 pub mod thanos;
 mod thanos_defaults;
@@ -37,6 +38,8 @@ pub struct CommandLine {
     pub notes: Vec<String>,
     /// Whether it named a component of Thanos.
     pub is_of_thanos: bool,
+    /// Set if it is that of a router.
+    pub router: Option<router::RouterFlags>,
 }
 
 /// Why a command line cannot be used. Each message names the flag or the file.
@@ -61,7 +64,12 @@ pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<Comman
     let mut rest = args.split_off(args.len().min(1));
     program::drop_promtool_switches(&mut rest);
     let Some(program) = program::take_program(&mut rest, command).map_err(FlagError::Refused)? else {
-        return Ok(CommandLine { args: [args, rest].concat(), notes: Vec::new(), is_of_thanos: false });
+        return Ok(CommandLine {
+            args: [args, rest].concat(),
+            notes: Vec::new(),
+            is_of_thanos: false,
+            router: None,
+        });
     };
     let (is_of_thanos, words) = (program != Program::Prometheus, program.subcommand());
     // Subcommands do not have this flag.
@@ -70,13 +78,15 @@ pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<Comman
             args: [args, vec![version.clone()]].concat(),
             notes: Vec::new(),
             is_of_thanos,
+            router: None,
         });
     }
     let command = words.iter().try_fold(command, |parent, word| parent.find_subcommand(word));
     let command = command.expect("BUG: a program has a subcommand that does not exist");
     args.extend(words.into_iter().map(OsString::from));
     let (kept, renamed, translated, files, notes, faults) = Default::default();
-    let mut reader = ArgumentReader { command, program, kept, renamed, translated, files, notes, faults };
+    let mut reader =
+        ArgumentReader { command, program, kept, renamed, translated, files, notes, faults, router: None };
     let mut rest = rest.into_iter();
     while let Some(arg) = rest.next() {
         match split_flag(&arg).or_else(|| short_flag(&arg).filter(|_| is_of_thanos)) {
@@ -97,12 +107,15 @@ pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<Comman
     if is_of_thanos {
         reader.add_thanos_defaults().map_err(FlagError::Refused)?;
     }
+    if reader.router.is_none() {
+        reader.check_router_flags().map_err(FlagError::Refused)?;
+    }
     // Always with `=`, because a value may begin with a dash.
     args.extend(reader.kept.into_iter().map(|(name, value)| {
         Vec::from_iter([format!("--{name}").into()].into_iter().chain(value)).join(OsStr::new("="))
     }));
     args.extend(reader.files);
-    Ok(CommandLine { args, notes: reader.notes, is_of_thanos })
+    Ok(CommandLine { args, notes: reader.notes, is_of_thanos, router: reader.router })
 }
 
 /// A name without dashes, and the value.
@@ -139,6 +152,7 @@ struct ArgumentReader<'a> {
     files: Vec<OsString>,
     notes: Vec<String>,
     faults: Vec<String>,
+    router: Option<router::RouterFlags>,
 }
 
 impl ArgumentReader<'_> {
@@ -163,7 +177,8 @@ impl ArgumentReader<'_> {
         let is_shared = move |flag: &PeerFlag| {
             is_node(&program)
                 && flag.programs.iter().any(is_node)
-                && !matches!(flag.treatment, Treatment::Translated(_))
+                && (!matches!(flag.treatment, Treatment::Translated(_))
+                    || flag.name.starts_with(router::CLIENT))
         };
         table::all().filter(move |flag| flag.programs.contains(&program) || is_shared(flag))
     }

@@ -34,7 +34,9 @@ pub(crate) const FLAGS: &[FlagGroup] = &[
     (
         &[Receive],
         "receive.hashrings-file= receive.hashrings= receive.local-endpoint=",
-        Translated("the endpoints of the hash rings form a cluster, as with `--cluster.static-peer`"),
+        Translated(
+            "the endpoints of the hash rings form a cluster, as with `--cluster.static-peer`. Without a local endpoint the process is a router",
+        ),
     ),
     (&[Receive], "tsdb.max-retention-bytes=", Renamed("storage.tsdb.retention.size")),
     (
@@ -45,13 +47,12 @@ pub(crate) const FLAGS: &[FlagGroup] = &[
     (
         &[Receive],
         "receive.hashrings-file-refresh-interval=",
-        NoEffect("the hash rings are read at the start. A cluster that grows while it runs needs --join"),
+        NoEffect("a router follows the file at once, and other nodes read it at the start"),
     ),
     (
         &[Receive],
         "receive-forward-max-backoff= receive-forward-timeout= receive.artificial-max-delay= \
-         receive.forward.async-workers= receive.grpc-compression= receive.grpc-service-config= \
-         remote-write.client-server-name= remote-write.client-tls-skip-verify",
+         receive.forward.async-workers= receive.grpc-compression= receive.grpc-service-config=",
         NoEffect("requests between nodes have fixed settings"),
     ),
     (
@@ -64,8 +65,8 @@ pub(crate) const FLAGS: &[FlagGroup] = &[
     (
         &[Receive],
         "remote-write.client-tls-ca= remote-write.client-tls-cert= remote-write.client-tls-key= \
-         remote-write.client-tls-secure",
-        Refused("nodes use TLS among themselves with --cluster.tls-dir. Give that flag instead"),
+         remote-write.client-tls-secure remote-write.client-server-name= remote-write.client-tls-skip-verify",
+        Translated("TLS from a router to its hash ring. Other nodes refuse it, and need `--cluster.tls-dir`"),
     ),
     (
         &[Receive],

@@ -2,11 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::hashring::{self, HashRings};
+use super::hashring::{HashRings, RingSource};
 use super::{ArgumentReader, SEE_MANUAL};
 
-const NO_ROUTER: &str = "a hash ring without --receive.local-endpoint makes a router, which stores nothing. Koios has \
-    none: keep the router of Thanos, or send to any node of the cluster";
 const NO_DATA: &str =
     "the rules would be evaluated without data. Name a Querier with --query, or add --join or --endpoint";
 const TENANTS: &str = "--tenants.enabled is on, because the flags concern tenants. `thanos store` shows the blocks of \
@@ -14,29 +12,35 @@ const TENANTS: &str = "--tenants.enabled is on, because the flags concern tenant
 
 impl ArgumentReader<'_> {
     /// The last value of a flag that the table marks as translated.
-    fn translated(&self, name: &str) -> Option<String> {
+    pub(super) fn translated(&self, name: &str) -> Option<String> {
         let (_, value) = self.translated.iter().rfind(|(given, _)| given == name)?;
         Some(value.as_ref()?.to_string_lossy().into_owned())
     }
 
-    fn text(&self, name: &str) -> Option<String> {
+    pub(super) fn text(&self, name: &str) -> Option<String> {
         self.value(name).map(|value| value.to_string_lossy().into_owned())
     }
 
     pub(super) fn add_receive_defaults(&mut self) -> Result<(), String> {
-        self.add_default("roles", "receive,store,query");
         self.add_default("remote-write.address", "0.0.0.0:19291");
+        let file = self.translated("receive.hashrings-file").map(RingSource::File);
+        let source = file.or_else(|| self.translated("receive.hashrings").map(RingSource::Text));
+        let rings = source.as_ref().map(RingSource::read).transpose().map_err(|e| e.to_string())?;
+        let own = self.translated("receive.local-endpoint");
+        if let (Some(source), None) = (source, &own) {
+            return self.make_router(source);
+        }
+        self.add_default("roles", "receive,store,query");
         self.add_switch("compact.disable");
         let data_dir = PathBuf::from(self.translated("tsdb.path").unwrap_or_else(|| "data".to_owned()));
         if !self.is_given("storage.path") {
             self.check_data_of_thanos(&data_dir)?;
             self.add_default("storage.path", data_dir.join("koios-receive"));
         }
-        let rings = self.hash_rings()?;
         let names_tenants = rings.as_ref().is_some_and(|rings| rings.names_tenants);
         self.add_tenant_defaults(names_tenants);
-        match rings {
-            Some(rings) => self.join_hash_rings(rings)?,
+        match rings.zip(own) {
+            Some((rings, own)) => self.join_hash_rings(rings, own),
             None if self.is_in_cluster() => {}
             None => {
                 let factors = self.kept.extract_if(.., |(name, _)| name == "receive.replication-factor");
@@ -65,27 +69,10 @@ impl ArgumentReader<'_> {
         Ok(())
     }
 
-    fn hash_rings(&self) -> Result<Option<HashRings>, String> {
-        let (flag, text) =
-            match (self.translated("receive.hashrings-file"), self.translated("receive.hashrings")) {
-                (Some(file), _) => {
-                    let text = koios_model::read_text(&file).map_err(|e| e.to_string());
-                    (format!("--receive.hashrings-file {file}"), text)
-                }
-                (None, Some(text)) => ("--receive.hashrings".to_owned(), Ok(text)),
-                (None, None) => return Ok(None),
-            };
-        text.and_then(|text| hashring::parse(&text))
-            .map(Some)
-            .map_err(|why| format!("{flag}: {why}. {SEE_MANUAL}"))
-    }
-
-    fn join_hash_rings(&mut self, HashRings { mut endpoints, .. }: HashRings) -> Result<(), String> {
-        let own =
-            self.translated("receive.local-endpoint").ok_or_else(|| format!("{NO_ROUTER}. {SEE_MANUAL}"))?;
+    fn join_hash_rings(&mut self, HashRings { mut endpoints, .. }: HashRings, own: String) {
         if self.is_any_given("join cluster.static-peer") {
             self.ignore("receive.hashrings", "--join or --cluster.static-peer names the cluster");
-            return Ok(());
+            return;
         }
         if !endpoints.contains(&own) {
             endpoints.push(own);
@@ -98,7 +85,6 @@ impl ArgumentReader<'_> {
             self.add_default("cluster.listen-address", "127.0.0.1:0");
         }
         self.add_default("cluster.static-peer", endpoints.join(","));
-        Ok(())
     }
 
     /// With one tenant, its name is an external label, as in Thanos. Blocks and the StoreAPI then agree with those of

@@ -21,6 +21,7 @@ pub mod request_ids;
 pub mod request_metrics;
 pub mod resource_source;
 pub mod route_prefix;
+pub mod router;
 pub mod router_writes;
 pub mod routes;
 pub mod rule_api;

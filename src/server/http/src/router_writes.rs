@@ -1,4 +1,4 @@
-//! `thanos.WriteableStore/RemoteWrite`: the samples that a router of Thanos Receive forwards, over gRPC.
+//! `thanos.WriteableStore/RemoteWrite`: the samples that a router of Thanos Receive or of Koios forwards, over gRPC.
 //!
 //! They take the path of remote write, with its limits. The tenant is in the message, so it is checked here and not
 //! with the headers of the call. The message is not decoded by generated code, which would allocate each label.
@@ -13,14 +13,19 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use koios_auth::Principal;
 use koios_auth::routes::Rule;
+use koios_cluster::ownership::replica_placement::{replication_factor, write_ring};
+use koios_model::Clock;
+use koios_otlp::{ExportHeaders, Format, HttpReply, OtlpError, OtlpReceiver};
 use koios_query::Querier;
 use koios_remote_api::forwarded::{ForwardedError, ForwardedWrite};
+use koios_remote_api::negotiate::WriteHeaders;
 use koios_remote_api::tenant_write::TenantWrite;
 use koios_remote_api::{PendingWrite, Receiver, WriteResponse};
 use koios_store::storeapi::snappy::{WRITE_MESSAGE_MAX, WRITE_SERVICE};
 use koios_tenant::{DEFAULT_TENANT, TenantError};
-use prost::bytes::{Buf, Bytes};
-use tokio::sync::Semaphore;
+use prost::Message;
+use prost::bytes::{Buf, BufMut, Bytes};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::{Service, http};
@@ -29,8 +34,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::remote_write::TENANT_HEADER;
 use crate::api_state::{ApiState, Readiness};
+use crate::router::message::{ROUTED, RoutedReply, RoutedWrite};
 
-const PATH: &str = "/thanos.WriteableStore/RemoteWrite";
+pub(crate) const PATH: &str = "/thanos.WriteableStore/RemoteWrite";
 const READS_MAX: usize = 16;
 /// Time for a message to arrive. A router gives up after five seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,6 +45,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct RouterWrites {
     receiver: Option<Arc<Receiver>>,
+    otlp: Option<Arc<OtlpReceiver>>,
+    clock: Arc<dyn Clock>,
     querier: Arc<Querier>,
     readiness: Arc<AtomicU8>,
     reads: Arc<Semaphore>,
@@ -50,6 +58,8 @@ impl RouterWrites {
     pub fn new(state: &ApiState) -> Self {
         Self {
             receiver: state.receiver.clone(),
+            otlp: state.otlp.clone(),
+            clock: state.clock.clone(),
             querier: state.querier.clone(),
             readiness: state.readiness.clone(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
@@ -57,7 +67,7 @@ impl RouterWrites {
         }
     }
 
-    async fn write(self, mut request: Request<Streaming<Bytes>>) -> Result<Response<()>, Status> {
+    async fn write(self, mut request: Request<Streaming<Bytes>>) -> Result<Response<Vec<u8>>, Status> {
         let off =
             "this node takes no samples. It needs the role `receive` and --web.enable-remote-write-receiver";
         let receiver = self.receiver.clone().ok_or_else(|| Status::failed_precondition(off))?;
@@ -70,13 +80,20 @@ impl RouterWrites {
         let message = tokio::time::timeout(READ_TIMEOUT, reading).await.map_err(late)??;
         let message = message.ok_or_else(|| Status::invalid_argument("the call has no message"))?;
         let (request, decoder) = (request.map(drop), receiver.clone());
+        if message.starts_with(&ROUTED) {
+            // Before and after, because a node that joins meanwhile has no copy.
+            let ring = || write_ring(&self.querier.view(), self.clock.now_ms()).len();
+            let (before, reply) = (ring(), self.write_routed(receiver, &request, message, permit).await?);
+            let copies = replication_factor(ring().min(before)).max(1) as u32;
+            return Ok(Response::new(RoutedReply { copies, ..reply }.encode_to_vec()));
+        }
         let decode = move || {
             let _permit = permit;
             self.decode(&decoder, &request, &message)
         };
         let pending = crate::tenants::compute(decode).await.map_err(|e| Status::internal(e.message))??;
         match receiver.write(pending).await {
-            WriteResponse { status: 204, .. } => Ok(Response::new(())),
+            WriteResponse { status: 204, .. } => Ok(Response::new(Vec::new())),
             refusal => Err(to_status(refusal)),
         }
     }
@@ -93,13 +110,51 @@ impl RouterWrites {
         })?;
         // A router sends its default tenant when the sender has named none.
         let named = if tenant == DEFAULT_TENANT { "" } else { &tenant };
-        let tenant = self.tenant(request, named).map_err(|e| match e {
-            TenantError::Invalid(why) => Status::invalid_argument(why),
-            TenantError::Denied(why) => Status::permission_denied(why),
-            TenantError::Unavailable(why) => Status::unavailable(why),
-        })?;
+        let tenant = self.tenant(request, named).map_err(tenant_status)?;
         receiver.check_tenant(named).map_err(to_status)?;
         receiver.plain_request(body, tenant).and_then(|request| receiver.decode(request)).map_err(to_status)
+    }
+
+    /// Stores the request that a router of Koios has passed on, as if it had come over HTTP.
+    async fn write_routed(
+        &self,
+        receiver: Arc<Receiver>,
+        request: &Request<()>,
+        message: Bytes,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<RoutedReply, Status> {
+        let write = RoutedWrite::decode(message).map_err(|e| Status::invalid_argument(e.to_string()))?;
+        let tenant = self.tenant(request, &write.tenant).map_err(tenant_status)?;
+        if write.is_otlp {
+            let format = Format::of(write.content_type.as_deref().unwrap_or_default());
+            let Some(otlp) = self.otlp.clone() else {
+                return Ok(HttpReply::new(&Err(OtlpError::Off), format).into());
+            };
+            let encoding = write.content_encoding.as_deref().unwrap_or_default();
+            let headers =
+                ExportHeaders { format, encoding, tenant: &write.tenant, ..ExportHeaders::default() };
+            let body = futures::stream::iter([Ok::<_, Infallible>(write.body)]);
+            let export = otlp.collect(headers, tenant.map(|tenant| tenant.scope), body).await;
+            drop(permit);
+            return Ok(HttpReply::new(&otlp.export(export).await, format).into());
+        }
+        let decoder = receiver.clone();
+        let decode = move || {
+            let _permit = permit;
+            decoder.check_tenant(&write.tenant)?;
+            let headers = WriteHeaders {
+                content_type: write.content_type.as_deref(),
+                content_encoding: write.content_encoding.as_deref(),
+                vm_version: write.vm_version.as_deref(),
+            };
+            let mut incoming = decoder.start_request(headers, tenant)?;
+            decoder.push_body(&mut incoming, &write.body)?;
+            decoder.decode(incoming)
+        };
+        Ok(match crate::tenants::compute(decode).await.map_err(|e| Status::internal(e.message))? {
+            Ok(pending) => receiver.write(pending).await.into(),
+            Err(refusal) => refusal.into(),
+        })
     }
 
     /// The tenant for which the caller writes, by the rules of a request over HTTP. `None` without tenants.
@@ -132,6 +187,14 @@ impl RouterWrites {
     }
 }
 
+fn tenant_status(error: TenantError) -> Status {
+    match error {
+        TenantError::Invalid(why) => Status::invalid_argument(why),
+        TenantError::Denied(why) => Status::permission_denied(why),
+        TenantError::Unavailable(why) => Status::unavailable(why),
+    }
+}
+
 /// The status after which a router gives its sender the right answer: 409 for `AlreadyExists`, so that it drops the
 /// samples, and 503 or 500 for the others, so that it sends them again.
 fn to_status(WriteResponse { status, mut body, retry_after, .. }: WriteResponse) -> Status {
@@ -150,8 +213,8 @@ impl NamedService for RouterWrites {
 
 /// On the wire a unary call is a stream of one message. As a stream, it is read only when there is room for it.
 impl ClientStreamingService<Bytes> for RouterWrites {
-    type Response = ();
-    type Future = BoxFuture<'static, Result<Response<()>, Status>>;
+    type Response = Vec<u8>;
+    type Future = BoxFuture<'static, Result<Response<Vec<u8>>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
         Box::pin(self.clone().write(request))
@@ -179,11 +242,11 @@ impl Service<http::Request<Body>> for RouterWrites {
     }
 }
 
-/// Passes the bytes of a request on, and writes the empty response.
+/// Passes the bytes of a request and of its response on.
 struct RawCodec;
 
 impl Codec for RawCodec {
-    type Encode = ();
+    type Encode = Vec<u8>;
     type Decode = Bytes;
     type Encoder = Self;
     type Decoder = Self;
@@ -198,10 +261,11 @@ impl Codec for RawCodec {
 }
 
 impl Encoder for RawCodec {
-    type Item = ();
+    type Item = Vec<u8>;
     type Error = Status;
 
-    fn encode(&mut self, (): (), _: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    fn encode(&mut self, response: Vec<u8>, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put_slice(&response);
         Ok(())
     }
 }
