@@ -92,6 +92,7 @@ fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
     let every = Duration::from_millis((me.setup.storage.block_range_ms / 20).max(0) as u64);
     ctx.run_later(every.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), |me, ctx| {
         let setup = me.setup.clone();
+        setup.storage.heads.wal_metrics.cut_checks.inc();
         let work = me.setup.storage.net.spawn(async move { setup.cut_complete_ranges().await });
         let done = work.into_actor(me).map(|joined, me, ctx| {
             if let Ok(cut) = &joined {
@@ -255,7 +256,10 @@ impl BlockUploaderSetup {
         self.wait_for_peers().await;
         self.storage.recently_cut.add(&made, range)?;
         for (number, shard) in self.router.shards().iter().enumerate() {
+            let begun_ns = self.storage.clock.mono_ns();
             let truncated = shard.ask(message(number), TIMEOUT).await?;
+            let seconds = (self.storage.clock.mono_ns() - begun_ns) as f64 / 1e9;
+            self.storage.heads.wal_metrics.head_truncations.observe(seconds);
             let (_, checkpoint) = truncated?;
             let written = self.storage.pool.run(move || checkpoint.run()).await?;
             self.storage.heads.wal_metrics.count_truncation(written.is_ok());

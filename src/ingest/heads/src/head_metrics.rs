@@ -11,6 +11,10 @@ use koios_tsdb::{ExemplarStats, HeadStats, HeadTotals, HeadView};
 pub struct WalMetrics {
     /// Durations of the syncs.
     pub syncs: Summary,
+    /// Durations of the truncations of the head, each of one shard.
+    pub head_truncations: Summary,
+    /// Checks whether a part of the head is due for a block.
+    pub cut_checks: Counter,
     truncations: Counter,
     truncations_failed: Counter,
 }
@@ -25,6 +29,10 @@ impl WalMetrics {
     fn export(&self, e: &mut MetricWriter) {
         let help = "Duration of syncs of the WAL.";
         e.summary("prometheus_tsdb_wal_fsync_duration_seconds", help, &[], &[0.5, 0.9, 0.99], &self.syncs);
+        let help = "Time to remove from a shard of the head what is in blocks.";
+        e.summary("prometheus_tsdb_head_gc_duration_seconds", help, &[], &[], &self.head_truncations);
+        let help = "Checks whether a part of the head is due for a block.";
+        e.counter("prometheus_tsdb_compactions_triggered_total", help, &[], self.cut_checks.get());
         // What Prometheus does in two steps is one here.
         for name in ["prometheus_tsdb_wal_truncations", "prometheus_tsdb_checkpoint_creations"] {
             let help = "Attempts to replace WAL segments of a shard by a checkpoint.";

@@ -81,14 +81,23 @@ fn index_cache(e: &mut MetricWriter, cache: &IndexCache) {
     e.gauge("koios_store_index_cache_items_size_bytes", help, &[], cache.bytes() as f64);
 }
 
+pub(super) fn compactions(e: &mut MetricWriter, blocks: &BlockComponents) {
+    let (done, failed) = match blocks.compaction.own() {
+        Some(local) => (local.stats.compactions.load(Ordering::Relaxed), &local.stats.failed),
+        None => (blocks.shared_compaction.did.lock().merges as u64, &blocks.shared_compaction.failures),
+    };
+    e.counter(
+        "prometheus_tsdb_compactions_total",
+        "Total number of compactions by this node.",
+        &[],
+        done as f64,
+    );
+    let failed = failed.load(Ordering::Relaxed) as f64;
+    e.counter("prometheus_tsdb_compactions_failed_total", "Total number of failed compactions.", &[], failed);
+}
+
 pub(super) fn local_bucket(e: &mut MetricWriter, stats: &LocalBucketStats) {
     for (name, help, counter) in [
-        (
-            "prometheus_tsdb_compactions_total",
-            "Total number of compactions of local blocks.",
-            &stats.compactions,
-        ),
-        ("prometheus_tsdb_compactions_failed_total", "Total number of failed compactions.", &stats.failed),
         (
             "prometheus_tsdb_time_retentions_total",
             "Total number of blocks deleted because of the time retention.",

@@ -45,6 +45,8 @@ impl MetricSources {
         e.gauge("koios_build_info", "Version of this node.", &build, 1.0);
         e.gauge("prometheus_build_info", "Version of Koios on this node.", &build, 1.0);
         ingest.heads.export(e);
+        let help = "Batches of samples and other changes that the shards of the head have not finished.";
+        e.gauge("prometheus_tsdb_head_active_appenders", help, &[], runtime.mailbox_depth("shard") as f64);
         ingest.target_registry.export(e);
         koios_heads::export_series_limits(e, &ingest.series_limit);
         koios_status::export_sample_accounts(e, &runtime.accounts);
@@ -72,6 +74,7 @@ impl MetricSources {
         actors(e, runtime);
         reloads(e, self.configuration.status(), ingest.wal_corruptions.load(Ordering::Relaxed) as f64);
         blocks::bucket(e, blocks);
+        blocks::compactions(e, blocks);
         blocks::block_pool(e, &blocks.storage.block_pool);
         let help = "Total number of panics since the start.";
         e.counter("koios_panics_total", help, &[], koios_telemetry::panic_count() as f64);
