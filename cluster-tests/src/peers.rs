@@ -171,6 +171,37 @@ pub async fn s3_at(port: u16) -> PeerProcess {
         port,
         &["-H".to_owned(), "127.0.0.1".to_owned(), "-p".to_owned(), port.to_string()],
     );
+    with_bucket(peer).await
+}
+
+/// Starts SeaweedFS with a bucket `koios`. It checks the signatures of the key in `s3_yaml`.
+pub async fn seaweedfs(dir: &Path) -> PeerProcess {
+    let (ports, users) = (free_ports::<8>(), dir.join("users.json"));
+    let key = serde_json::json!({"accessKey": "a", "secretKey": S3_SECRET.1});
+    let identities = serde_json::json!({"identities": [
+        {"name": "anonymous", "actions": ["Admin"]}, {"name": "a", "actions": ["Admin"], "credentials": [key]},
+    ]});
+    std::fs::write(&users, identities.to_string()).expect("users");
+    let fixed = "-logtostderr server -s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -s3.port.iceberg=0 \
+                 -master.raftHashicorp -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=1MiB";
+    let mut args = Vec::from_iter(fixed.split(' ').map(str::to_owned));
+    args.extend([format!("-dir={}", dir.display()), format!("-s3.config={}", users.display())]);
+    for (part, ports) in ["s3", "master", "volume", "filer"].into_iter().zip(ports.chunks(2)) {
+        args.extend([format!("-{part}.port={}", ports[0]), format!("-{part}.port.grpc={}", ports[1])]);
+    }
+    with_bucket(start("weed", ports[0], &args)).await
+}
+
+/// Starts `rclone serve s3` with a bucket `koios`. It has no conditional writes, and answers ranges with status 200.
+pub async fn rclone(dir: &Path) -> PeerProcess {
+    let [port] = free_ports();
+    let (address, dir) = (format!("--addr=127.0.0.1:{port}"), dir.display().to_string());
+    let args = ["serve", "s3", "--config=/dev/null", &address, &dir];
+    with_bucket(start("rclone", port, &args.map(str::to_owned))).await
+}
+
+async fn with_bucket(peer: PeerProcess) -> PeerProcess {
+    let port = peer.port;
     let client = reqwest::Client::builder().no_proxy().build().expect("HTTP client");
     until("the S3 server answers", STORE_TIMEOUT, || async {
         let made =

@@ -19,6 +19,8 @@ pub struct StoreBehaviour {
     pub hangs: Option<String>,
     /// Answers to requests for this path stop after half of the bytes that came first.
     pub stalls: Option<String>,
+    /// Requests for this path get status 403.
+    pub denies: Option<String>,
 }
 
 /// See the module documentation.
@@ -75,6 +77,10 @@ async fn pass_on(
                 let is_for = |path: &Option<String>| path.as_ref().is_some_and(|path| line.contains(path));
                 if is_for(&now.hangs) {
                     return std::future::pending().await;
+                }
+                if is_for(&now.denies) {
+                    let _ = client.write_all(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n").await;
+                    return;
                 }
                 stalls = is_for(&now.stalls);
                 if !line.is_empty() {

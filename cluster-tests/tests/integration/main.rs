@@ -86,6 +86,7 @@ mod request_forms;
 mod resource_limits;
 mod restarts;
 mod rules;
+mod s3_stores;
 mod scrub;
 mod security;
 mod sending;

@@ -30,7 +30,7 @@ fn id(n: u64) -> BlockId {
     BlockId::from_parts(n, 3)
 }
 
-async fn open(yaml: &str, fresh: u64) -> Bucket {
+pub async fn open(yaml: &str, fresh: u64) -> Bucket {
     let env = |name: &str| (name == S3_SECRET.0).then(|| S3_SECRET.1.to_owned());
     let config = BucketConfig::parse(yaml, Path::new("."), &env).expect("a good file");
     Bucket::open(&config, id(fresh)).await.expect("the bucket opens")
@@ -44,7 +44,7 @@ async fn joined<T: 'static>(tasks: impl Iterator<Item = JoinHandle<T>>) -> Vec<T
     ends
 }
 
-async fn does_what_a_bucket_does(yaml: &str) {
+pub async fn does_what_a_bucket_does(yaml: &str) {
     let bucket = open(yaml, 1).await;
     assert!(bucket.is_conditional() && bucket.local_root().is_none());
     assert_eq!(open(yaml, 2).await.id(), bucket.id(), "who opens it later finds the same bucket");
@@ -58,7 +58,10 @@ async fn does_what_a_bucket_does(yaml: &str) {
     assert_eq!(won.len(), 1, "{tries:?}");
     assert_eq!(bucket.get("_koios/once").await.expect("it is there"), won);
     assert!(matches!(bucket.create_if_absent("_koios/once", vec![99]).await, Err(ObjstoreError::Exists(_))));
+    transfers_a_block(bucket).await;
+}
 
+pub async fn transfers_a_block(bucket: Bucket) {
     let dir = scratch();
     let block = dir.path().join("block");
     std::fs::create_dir_all(block.join("chunks")).expect("directory");
@@ -77,7 +80,7 @@ async fn does_what_a_bucket_does(yaml: &str) {
     let back = block_transfer::fetch_block(&bucket, dir.path(), id(5)).await.expect("fetched");
     assert!(std::fs::read(back.join("chunks/000001")).expect("file") == big);
     block_transfer::delete_block(&bucket, id(5)).await.expect("removed");
-    assert!(bucket.list_blocks().await.expect("list").is_empty());
+    assert!(bucket.list(&id(5).to_string()).await.expect("list").is_empty());
     assert!(matches!(bucket.get(&chunks).await, Err(ObjstoreError::NotFound(_))));
     bucket.delete(&chunks).await.expect("what is gone may be removed again");
 }
