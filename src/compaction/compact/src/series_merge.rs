@@ -267,6 +267,9 @@ mod tests {
             let coarse =
                 |c: &[Chunk]| crate::downsample::Downsampler::default().downsample(c, 300_000).unwrap();
             assert_eq!(coarse(&whole), coarse(&[whole[0].without_starts().unwrap()]));
+            let mut counter = koios_model::SampleColumns::default();
+            coarse(&whole)[0].retain(|t| t >= 600_000).unwrap()[0].read_counter(&mut counter).unwrap();
+            assert_eq!(counter.times[..2], [600_000, 899_999], "a cut leaves the counter, with its start");
         }
     }
 }

@@ -7,7 +7,8 @@
 use bytes::Bytes;
 use koios_model::SampleColumns;
 
-use crate::{Chunk, ChunkError, Encoding, XorEncoder, XorIter, varint};
+use crate::replicas::{resolution, window_start, windows};
+use crate::{Chunk, ChunkError, Encoding, XorEncoder, varint};
 
 /// An aggregate of a time window, in the order of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,17 +113,17 @@ impl Chunk {
     /// Removes the windows for whose time `keep` is false. Returns no chunk when no window is left.
     ///
     /// If the last window is removed, the counter ends with the value of the window that is the last one now, so
-    /// that a reset before the next chunk is detected by that value. Histograms lose their counter aggregate,
-    /// because it is no longer known.
+    /// that a reset before the next chunk is detected by that value. If the first one is removed, the counter
+    /// still tells where the samples begin. Otherwise those of a finer copy would be counted beside the first window.
     pub(crate) fn retain_aggregates(&self, keep: &dyn Fn(i64) -> bool) -> Result<Vec<Self>, ChunkError> {
         let mut parts: [Option<Self>; 5] = Default::default();
         let mut bounds: Option<(i64, i64)> = None;
         for (part, which) in parts.iter_mut().zip(ALL) {
             let Some(whole) = self.aggregate(which)? else { continue };
-            let left = match (which, whole.encoding) {
-                (Aggregate::Counter, Encoding::Xor) => Self::retain_counter(&whole, keep)?,
-                (Aggregate::Counter, _) => None,
-                _ => whole.retain(keep)?.pop(),
+            let left = if which == Aggregate::Counter {
+                self.retain_counter(keep)?
+            } else {
+                whole.retain(keep)?.pop()
             };
             if let (Some(left), Aggregate::Count) = (&left, which) {
                 bounds = Some((left.min_time, left.max_time));
@@ -132,11 +133,40 @@ impl Chunk {
         Ok(bounds.map(|bounds| Self::of_aggregates(bounds, &parts)).into_iter().collect())
     }
 
-    fn retain_counter(counter: &Self, keep: impl Fn(i64) -> bool) -> Result<Option<Self>, ChunkError> {
-        let all = XorIter::repeating(&counter.data)?.collect::<Result<Vec<_>, _>>()?;
-        let mut kept = Vec::from_iter(all.iter().filter(|s| keep(s.t)).map(|s| (s.t, s.v)));
-        kept.extend(kept.last().copied().filter(|(t, _)| all.last().is_some_and(|end| end.t != *t)));
-        Ok(crate::encode_floats(kept, usize::MAX).pop())
+    fn retain_counter(&self, keep: impl Fn(i64) -> bool) -> Result<Option<Self>, ChunkError> {
+        let (mut all, mut kept) = (SampleColumns::default(), SampleColumns::default());
+        self.read_counter(&mut all)?;
+        let rows = Vec::from_iter((0..all.len()).filter(|at| keep(all.times[*at])));
+        let (Some(&first), Some(&last)) = (rows.first(), rows.last()) else { return Ok(None) };
+        if first > 0 {
+            kept = counter_start(&all, first - 1, all.times[first], resolution(self)?);
+        }
+        let repeated = Some(&last).filter(|last| **last + 1 < all.len());
+        rows.iter().chain(repeated).for_each(|at| kept.push_from(&all, *at));
+        Ok(encode_counter(&kept))
+    }
+
+    /// Unites the downsampled chunks of series that become one, as queries unite copies: no window is counted twice.
+    ///
+    /// # Errors
+    /// `ChunkError` when a chunk is damaged.
+    pub fn unite_windows(chunks: Vec<Self>, resolution: i64) -> Result<Vec<Self>, ChunkError> {
+        let (mut united, mut before) = (windows::unite(chunks, &ALL)?, SampleColumns::default());
+        for chunk in united.iter_mut().filter(|chunk| chunk.encoding == Encoding::Aggregate) {
+            let mut counter = SampleColumns::default();
+            chunk.read_counter(&mut counter)?;
+            let lacks_start =
+                matches!(counter.times[..], [first, second, ..] if first == chunk.min_time && first < second);
+            if lacks_start && !before.is_empty() {
+                let mut whole = counter_start(&before, before.len() - 1, chunk.min_time, resolution);
+                (0..counter.len()).for_each(|at| whole.push_from(&counter, at));
+                let [count, sum, min, max, old] = ALL.map(|which| chunk.aggregate(which));
+                let parts = [count?, sum?, min?, max?, encode_counter(&whole).or(old?)];
+                *chunk = Self::of_aggregates((chunk.min_time, chunk.max_time), &parts);
+            }
+            before = counter;
+        }
+        Ok(united)
     }
 
     fn part(&self, encoding: u8, data: Bytes) -> Result<Self, ChunkError> {
@@ -146,6 +176,26 @@ impl Chunk {
             Some(encoding) => Ok(Self { min_time: self.min_time, max_time: self.max_time, encoding, data }),
         }
     }
+}
+
+/// The first sample of a counter whose first window ends at `end`: the value of row `at` of the `earlier` ones.
+fn counter_start(earlier: &SampleColumns, at: usize, end: i64, resolution: i64) -> SampleColumns {
+    let (mut start, t) =
+        (SampleColumns::default(), window_start(end, resolution).max(earlier.times[at].saturating_add(1)));
+    if t < end {
+        start.push_from(earlier, at);
+        start.times[0] = t;
+    }
+    start
+}
+
+/// `None` if histograms do not fit one chunk.
+fn encode_counter(samples: &SampleColumns) -> Option<Chunk> {
+    if samples.histograms.is_none() {
+        return crate::encode_floats(samples.iter().map(|s| (s.t, s.v)), usize::MAX).pop();
+    }
+    let mut chunks = crate::encode(samples, usize::from(u16::MAX));
+    chunks.pop().filter(|_| chunks.is_empty())
 }
 
 fn damaged(what: &'static str) -> ChunkError {
@@ -199,7 +249,7 @@ mod tests {
         let ends = chunk.retain(|t| t > 299).unwrap().pop().unwrap();
         let mut out = SampleColumns::default();
         ends.read_counter(&mut out).unwrap();
-        assert_eq!(out.times, [599, 899, 899], "the end is as it was");
+        assert_eq!(out.times, [300, 599, 899, 899], "it has a start, and the end is as it was");
         assert!(chunk.retain(|_| false).unwrap().is_empty());
     }
 

@@ -26,7 +26,7 @@ mod runs;
 #[cfg(test)]
 mod tests;
 mod thanos;
-mod windows;
+pub(crate) mod windows;
 
 use koios_model::{ReplicaSlot, SampleColumns};
 

@@ -49,7 +49,7 @@ struct Lane {
 }
 
 /// Returns the chunks in time order and without overlap.
-pub(super) fn unite(mut chunks: Vec<Chunk>, wanted: &[Aggregate]) -> Result<Vec<Chunk>, ChunkError> {
+pub(crate) fn unite(mut chunks: Vec<Chunk>, wanted: &[Aggregate]) -> Result<Vec<Chunk>, ChunkError> {
     overlap::sort(&mut chunks);
     let with_start = |chunk: Chunk| Ok((downsampled::first_raw_time(&chunk)?, chunk));
     let mut placed: Vec<Placed> = chunks.into_iter().map(with_start).collect::<Result<_, ChunkError>>()?;
