@@ -126,6 +126,10 @@ impl NodeApi for NodeApiHandler {
         deleted.map_err(|e| ApiError { code: koios_model::HasErrorCode::code(&e), message: e.to_string() })
     }
 
+    fn deletions(&self) -> Arc<koios_deletion::Deletions> {
+        self.departure.admin.deletions.clone()
+    }
+
     async fn snapshot(&self, head: bool) -> Result<String, ApiError> {
         self.departure
             .admin

@@ -11,7 +11,7 @@ use koios_cluster::{ClusterError, Problem, state_file};
 use koios_compact::retention::RetentionHold;
 use koios_config::Config;
 use koios_config::cluster_settings::{
-    CLUSTER_SETTINGS, ClusterSetting, RETENTION, RETENTION_BY_RESOLUTION, TENANT_LIMITS,
+    CLUSTER_SETTINGS, ClusterSetting, RETENTION, RETENTION_BY_RESOLUTION, RETENTION_BY_SERIES, TENANT_LIMITS,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -145,7 +145,9 @@ impl NodeSettings {
         let others = theirs(RETENTION).filter(|peer| own.is_none_or(|own| own.value != peer.value));
         let times =
             others.map(|peer| keeps(&CLUSTER_SETTINGS[0], &peer.value).map_or(u64::MAX, |kept| kept[0]));
-        let longest = if is_known { times.max().unwrap_or(0) } else { u64::MAX };
+        let selectors = self.states().0.get(RETENTION_BY_SERIES).map(|own| &own.value);
+        let is_agreed = is_known && theirs(RETENTION_BY_SERIES).all(|peer| Some(&peer.value) == selectors);
+        let longest = if is_agreed { times.max().unwrap_or(0) } else { u64::MAX };
         let pending = self.pending();
         let is_disputed = |(setting, state): (&'static ClusterSetting, &SettingState)| {
             let differs =
@@ -156,8 +158,15 @@ impl NodeSettings {
             time_ms: i64::try_from(longest).unwrap_or(i64::MAX),
             // A size of its own protects the disk of the node, whatever others want.
             ignores_size: !is_known && own.is_some_and(|own| own.source != ValueSource::Own),
-            keeps_resolutions: !is_known || self.each().any(is_disputed),
+            keeps_resolutions: !is_agreed || self.each().any(is_disputed),
         }
+    }
+
+    /// Whether this node has a bucket of its own, and a retention by series.
+    pub(crate) fn has_local_selectors(&self) -> bool {
+        let mut config = self.configured.clone();
+        self.apply_followed(&mut config);
+        self.states().0.contains_key(RETENTION) && !config.koios.compact.retention_by_series.is_empty()
     }
 
     /// The settings in which nodes differ. Every node words this alike, so that `/cluster` shows it once.
@@ -191,7 +200,7 @@ impl NodeSettings {
 }
 
 fn deletes_blocks(setting: &ClusterSetting) -> bool {
-    [RETENTION_BY_RESOLUTION, TENANT_LIMITS].contains(&setting.name)
+    [RETENTION_BY_RESOLUTION, RETENTION_BY_SERIES, TENANT_LIMITS].contains(&setting.name)
 }
 
 /// Each group of nodes, with the keys in which the groups differ.

@@ -154,7 +154,16 @@ impl SettingsFollower {
         let is_waiting = progress.expects_peers == Some(true) && settings.waits_for_peers();
         progress.is_known = !is_waiting && view.living_peers().all(|peer| peers.contains_key(&peer.name));
         self.setup.hold.set(settings.hold(peers, progress.is_known));
-        progress.difference = settings.differences(&view.me, peers);
+        progress.difference = settings.differences(&view.me, peers).or_else(|| {
+            let unaware =
+                view.living_peers().find(|peer| peer.is_ready() && !peers.contains_key(&peer.name))?;
+            let cause = format!(
+                "{} does not know the retention by series, and deletes its blocks by age",
+                unaware.name
+            );
+            let advice = "upgrade it, or start it with --storage.tsdb.retention.time=0";
+            settings.has_local_selectors().then(|| Problem::degraded(&cause, advice))
+        });
         let pending = settings.pending().join(", ");
         let cause = format!("a new value takes effect only after a restart: {pending}");
         let note = Problem::note(&cause, "restart the nodes, one at a time".to_owned());

@@ -14,7 +14,7 @@ use koios_cluster::join::identity::replace_file;
 use koios_cluster::state_file;
 
 /// How long a deletion is known, milliseconds. Longer than peers remember a dead node.
-const KEPT_MS: i64 = 30 * 86_400_000;
+pub const KEPT_MS: i64 = 30 * 86_400_000;
 /// No copy of a block takes longer, milliseconds.
 const COPY_MS: i64 = 86_400_000;
 /// Maximum number of deletions.
@@ -40,12 +40,26 @@ pub struct KnownDeletion {
     pub mint: i64,
     /// Last deleted time, milliseconds.
     pub maxt: i64,
+    /// Set if samples of this range get other labels. `selectors` is empty then, so that no version deletes anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewrite: Option<KnownRewrite>,
+}
+
+/// A change of the labels of stored series.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownRewrite {
+    /// Selectors of the series; one must match.
+    pub selectors: Vec<String>,
+    /// A list of relabel rules, as YAML.
+    pub rules: String,
 }
 
 impl KnownDeletion {
     /// Size of the selectors.
     pub fn bytes(&self) -> usize {
-        self.selectors.iter().map(String::len).sum()
+        let of_rewrite =
+            self.rewrite.iter().flat_map(|rewrite| rewrite.selectors.iter().chain([&rewrite.rules]));
+        self.selectors.iter().chain(of_rewrite).map(String::len).sum()
     }
 }
 
@@ -203,7 +217,8 @@ impl DeletionLog {
     pub fn learn(&mut self, deletions: Vec<KnownDeletion>, now_ms: i64) -> Result<(), ClusterError> {
         let (born_ms, oldest_ms) = (self.born_ms, self.content.forgotten_until_ms.max(now_ms - KEPT_MS));
         self.change(|content| {
-            for deletion in deletions.into_iter().filter(|d| d.at > oldest_ms) {
+            // Versions up to 0.2.0 pass a rewrite on without its content.
+            for deletion in deletions.into_iter().filter(|d| d.at > oldest_ms && d.bytes() > 0) {
                 content.insert(DeletionEntry {
                     done: deletion.at < born_ms,
                     ..DeletionEntry::new(deletion, None)

@@ -4,11 +4,39 @@
 //! are deleted after 48 hours. Blocks that Prometheus or Thanos uploaded are not compacted by default,
 //! because a Thanos compactor may be working on them.
 
+use koios_model::duration::format_duration;
+use serde_json::{Value, json};
+
+use crate::error::ConfigErrors;
 use crate::koios_section::{at_least_one, positive};
 use crate::reader::document::default_by_reading;
-use crate::reader::section_reader::Section;
+use crate::reader::section_reader::{Ctx, Section, items};
 
 const HOUR_MS: i64 = 3_600_000;
+const RETENTION_KEYS: [&str; 3] = ["retention_raw", "retention_5m", "retention_1h"];
+
+/// An entry of `retention_by_series`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeriesRetentionConfig {
+    /// A series selector. It may match everything.
+    pub selector: String,
+    /// The only tenant to which it applies.
+    pub tenant: Option<String>,
+    /// Retention of raw, 5m and 1h samples, milliseconds. 0 keeps them for ever.
+    pub retention_ms: [i64; 3],
+}
+
+impl SeriesRetentionConfig {
+    /// Its keys, as a file has them.
+    pub fn to_value(&self) -> Value {
+        let mut value = json!({ "selector": self.selector });
+        self.tenant.iter().for_each(|tenant| value["tenant"] = json!(tenant));
+        let is_uniform = self.retention_ms == [self.retention_ms[0]; 3];
+        let keys = if is_uniform { &["retention"][..] } else { &RETENTION_KEYS };
+        keys.iter().zip(self.retention_ms).for_each(|(key, ms)| value[key] = json!(format_duration(ms)));
+        value
+    }
+}
 
 /// `koios.compact`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +70,10 @@ pub struct CompactSection {
     pub retention_ms: [i64; 3],
     /// Retention of blocks whose external labels match a selector. The first matching selector applies.
     pub retention_overrides: Vec<(String, [i64; 3])>,
+    /// Retention of the series that match a selector. The first matching entry applies.
+    pub retention_by_series: Vec<SeriesRetentionConfig>,
+    /// How long a change of these entries can be taken back, milliseconds.
+    pub retention_grace_ms: i64,
     /// External labels that distinguish replicas in blocks from Prometheus or Thanos. Blocks that differ only
     /// in these labels are merged and deduplicated; if the list is empty, they are kept apart.
     pub replica_labels: Vec<String>,
@@ -54,7 +86,80 @@ pub struct CompactSection {
 default_by_reading!(CompactSection, read);
 
 fn retention(s: &mut Section<'_>) -> [i64; 3] {
-    ["retention_raw", "retention_5m", "retention_1h"].map(|name| s.duration(name).unwrap_or(0))
+    RETENTION_KEYS.map(|name| s.duration(name).unwrap_or(0))
+}
+
+fn series_retention(s: &mut Section<'_>) -> SeriesRetentionConfig {
+    let selector = s.non_empty("selector").unwrap_or_else(|| {
+        s.missing("selector", "write e.g. `'{env=\"dev\"}'`, or `'{}'` for all series");
+        String::new()
+    });
+    if !s.has("retention") && !RETENTION_KEYS.iter().any(|key| s.has(key)) {
+        s.missing("retention", "write e.g. `30d`, or `0` to keep the series for ever");
+    }
+    let all = s.duration("retention").unwrap_or(0);
+    let retention_ms = RETENTION_KEYS.map(|key| s.duration(key).unwrap_or(all));
+    if !retention_ms.is_sorted_by_key(|ms| if *ms == 0 { i64::MAX } else { *ms }) {
+        let cause = "this entry keeps downsampled samples for a shorter time than finer ones";
+        s.invalid(
+            1201,
+            "selector",
+            cause,
+            "set `retention` to the longest time, and `retention_raw` to a shorter one",
+        );
+    }
+    SeriesRetentionConfig { selector, tenant: s.non_empty("tenant"), retention_ms }
+}
+
+/// Reads a document that is only a list of sections.
+fn parse_list<T>(text: &str, name: &str, read: fn(&mut Section<'_>) -> T) -> Result<Vec<T>, ConfigErrors> {
+    let ctx = Ctx::new(name, text);
+    let root = ctx.parse();
+    let list = items(&ctx, &root, "this must be a list", "start each entry with `- `");
+    let all = list
+        .iter()
+        .enumerate()
+        .map(|(i, node)| Section::open(&ctx, node, format!("[{i}]")).read(read))
+        .collect();
+    ctx.finish().map(|_| all)
+}
+
+/// Reads a list like `retention_by_series`. `name` is that of its origin.
+///
+/// # Errors
+/// All mistakes, in file order.
+pub fn parse_series_retention(text: &str, name: &str) -> Result<Vec<SeriesRetentionConfig>, ConfigErrors> {
+    parse_list(text, name, series_retention)
+}
+
+/// An entry of Thanos' `--rewrite.to-delete-config`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ThanosDeletion {
+    /// A series selector.
+    pub matchers: String,
+    /// Inclusive ranges, milliseconds. None stands for all times.
+    pub intervals: Vec<(i64, i64)>,
+}
+
+/// Reads a list of such entries. `name` is that of its origin.
+///
+/// # Errors
+/// All mistakes, in file order.
+pub fn parse_thanos_deletions(text: &str, name: &str) -> Result<Vec<ThanosDeletion>, ConfigErrors> {
+    parse_list(text, name, |s| {
+        s.string("request_id");
+        let time = |text: &str| {
+            text.parse::<i64>().map_err(|e| (e.to_string(), "write Unix milliseconds".to_owned()))
+        };
+        let intervals = s.each("intervals", |one| {
+            ["mint", "maxt"].map(|key| one.parsed(key, 1201, time).unwrap_or(0)).into()
+        });
+        let matchers = s.non_empty("matchers").unwrap_or_else(|| {
+            s.missing("matchers", "write a series selector");
+            String::new()
+        });
+        ThanosDeletion { matchers, intervals }
+    })
 }
 
 pub(crate) fn read(s: &mut Section<'_>) -> CompactSection {
@@ -79,6 +184,8 @@ pub(crate) fn read(s: &mut Section<'_>) -> CompactSection {
         ],
         retention_ms,
         retention_overrides,
+        retention_by_series: s.each("retention_by_series", series_retention),
+        retention_grace_ms: s.duration("retention_grace_period").unwrap_or(24 * HOUR_MS),
         replica_labels: s.strings("replica_labels"),
         merges_replicas_exactly: false,
         only_node: s.non_empty("only_node"),

@@ -44,7 +44,9 @@ mod yaml_writer;
 pub use alerting::{AlertingConfig, AlertmanagerConfig};
 pub use cloud_logins::{AzureAd, AzureCloud, AzureMethod, GoogleIam};
 pub use cluster_part::{ClusterPart, SharedJob};
-pub use compaction::CompactSection;
+pub use compaction::{
+    CompactSection, SeriesRetentionConfig, ThanosDeletion, parse_series_retention, parse_thanos_deletions,
+};
 pub use config_file::{Config, load, load_with_overlays, parse, parse_files, parse_with_env};
 pub use error::{ConfigError, ConfigErrors, GeneratedJobError, RelatedLocation, SourceLocation};
 pub use file_digest::digest_files;

@@ -213,7 +213,20 @@ pub struct TenantRetention {
 impl TenantRetention {
     /// Whether a block that ended `age_ms` ago is to be deleted. `None` is the default tenant.
     pub fn has_expired(&self, tenant: Option<&str>, age_ms: i64) -> bool {
-        let limits = self.limits.get().of(tenant.unwrap_or(&self.default_tenant));
-        limits.get(&Resource::Retention).is_some_and(|limit| age_ms > limit.value as i64)
+        (1..age_ms).contains(&self.limit_ms(tenant))
+    }
+
+    /// The retention of a tenant, milliseconds; 0 if it has none.
+    pub fn limit_ms(&self, tenant: Option<&str>) -> i64 {
+        self.limits
+            .get()
+            .of(self.name(tenant))
+            .get(&Resource::Retention)
+            .map_or(0, |limit| limit.value as i64)
+    }
+
+    /// The name of a tenant, also of the default one.
+    pub fn name<'a>(&'a self, tenant: Option<&'a str>) -> &'a str {
+        tenant.unwrap_or(&self.default_tenant)
     }
 }

@@ -25,6 +25,7 @@ pub(crate) fn step_summary(step: &CompactionStep) -> String {
         CompactionStep::Merge { blocks, .. } => format!("merge {} blocks", blocks.len()),
         CompactionStep::Downsample { to, .. } => format!("downsample a block to {}", format_duration(*to)),
         CompactionStep::ExcludeFromMerge { .. } => "exclude a block from merges".to_owned(),
+        CompactionStep::Guard { .. } => "guard a block for the retention by series".to_owned(),
         CompactionStep::Mark { .. } => "mark a block for deletion".to_owned(),
         CompactionStep::Delete { .. } => "delete a block".to_owned(),
     }

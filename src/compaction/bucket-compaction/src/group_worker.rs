@@ -16,7 +16,7 @@ use koios_block::{Block, BlockError, BlockMeta};
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep, MarkReason};
 use koios_compact::coordination::cleanup::{self, MarkedBlockAction};
 use koios_compact::estimate::{MergeEstimate, SourceStats, estimate_downsample, estimate_merge};
-use koios_compact::{CompactError, MergeOptions, downsample_block, merge_blocks};
+use koios_compact::{CompactError, CompactionReason, MergeOptions, downsample_block, merge_blocks};
 use koios_model::{BlockId, Clock, RequestMemory, failpoint};
 use koios_node_storage::StorageError;
 use koios_objstore::Bucket;
@@ -24,6 +24,7 @@ use koios_store::block_import::publish::list_block_objects;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark, requests_data_removal};
 
 use crate::activity::{StepProgress, backlog};
+use crate::series_steps::{EXPIRED_BY_AGE, StepChanges};
 use crate::work_report::WorkReport;
 
 /// Most steps per run.
@@ -73,7 +74,7 @@ pub struct StepOutput {
 
 /// Writes the output blocks of a step from its open source blocks.
 pub type WriteBlocks =
-    Box<dyn FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send>;
+    Box<dyn FnOnce(&mut [Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send>;
 
 /// Request for a step that writes blocks.
 pub struct OutputOrder<'a> {
@@ -149,6 +150,8 @@ pub struct GroupWorker<B> {
     /// What was done so far.
     pub did: WorkReport,
     pub(crate) progress: Arc<StepProgress>,
+    /// What the running step does to single series.
+    pub(crate) changes: StepChanges,
 }
 
 impl<B: CompactionBackend> GroupWorker<B> {
@@ -159,7 +162,15 @@ impl<B: CompactionBackend> GroupWorker<B> {
         blocks: BTreeMap<BlockId, BlockState>,
         failed: BTreeSet<BlockId>,
     ) -> Self {
-        Self { backend, policy, blocks, failed, did: WorkReport::default(), progress: Arc::default() }
+        Self {
+            backend,
+            policy,
+            blocks,
+            failed,
+            did: WorkReport::default(),
+            progress: Arc::default(),
+            changes: StepChanges::default(),
+        }
     }
 
     /// Runs steps until there are none. `on_step` is called before each step.
@@ -187,7 +198,13 @@ impl<B: CompactionBackend> GroupWorker<B> {
         on_step: &(dyn Fn(&CompactionStep) + Send + Sync),
     ) -> Result<Option<CompactionStep>, WorkStopped> {
         let now_ms = self.backend.clock().now_ms();
-        let Some(step) = self.policy.next_step(&self.blocks, &self.failed, now_ms) else { return Ok(None) };
+        let policy = CompactionPolicy {
+            series: self.policy.series.pinned(),
+            hold: self.policy.hold.get().into(),
+            ..self.policy.clone()
+        };
+        let Some(step) = policy.next_step(&self.blocks, &self.failed, now_ms) else { return Ok(None) };
+        self.changes = self.changes_of(&step, &policy, now_ms);
         on_step(&step);
         let series = self.series_of(&step);
         self.backend.start_job(&step, series);
@@ -207,6 +224,12 @@ impl<B: CompactionBackend> GroupWorker<B> {
     async fn run_step(&mut self, step: &CompactionStep) -> Result<(), WorkStopped> {
         self.backend.check()?;
         match step {
+            CompactionStep::Merge {
+                blocks,
+                reason: CompactionReason::Retention | CompactionReason::Rewrite,
+                ..
+            } => self.change_series(blocks[0], step).await,
+            CompactionStep::Guard { block } => self.guard(*block).await,
             CompactionStep::Merge { blocks, labels, how, .. } => {
                 let (labels, how, index_bytes_max) = (labels.clone(), *how, self.policy.index_bytes_max);
                 let estimate = estimate_merge(&self.source_stats(blocks));
@@ -232,14 +255,19 @@ impl<B: CompactionBackend> GroupWorker<B> {
                 self.supersede(*block, by).await
             }
             CompactionStep::Mark { block, why: MarkReason::Expired } => {
-                self.mark_for_removal(*block, "block is older than the retention of its resolution").await
+                let details = if self.changes.has_retention {
+                    "all series of the block have expired"
+                } else {
+                    EXPIRED_BY_AGE
+                };
+                self.mark_for_removal(*block, details).await
             }
             CompactionStep::Delete { block } => self.delete(*block).await,
         }
     }
 
     /// Statistics of the source blocks. Blocks without a file list in `meta.json` are left out.
-    fn source_stats(&self, ids: &[BlockId]) -> Vec<SourceStats> {
+    pub(crate) fn source_stats(&self, ids: &[BlockId]) -> Vec<SourceStats> {
         ids.iter().filter_map(|id| SourceStats::from_meta(&self.blocks.get(id)?.meta)).collect()
     }
 
@@ -257,20 +285,22 @@ impl<B: CompactionBackend> GroupWorker<B> {
     }
 
     /// Runs a step that writes blocks.
-    async fn make(
+    pub(crate) async fn make(
         &mut self,
         step: &CompactionStep,
         estimate: Option<MergeEstimate>,
-        how: impl FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send + 'static,
+        how: impl FnOnce(&mut [Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send + 'static,
     ) -> Result<Result<Vec<BlockMeta>, CompactError>, WorkStopped> {
         self.wait_for_memory(estimate.as_ref().map_or(0, |e| e.memory_bytes)).await?;
         let progress = self.progress.clone();
+        let (expiry, applied) = (self.changes.expiry.clone(), self.changes.applied.clone());
         let write: WriteBlocks = Box::new(move |sources, merge| {
             let stop = || {
                 progress.series.fetch_add(1, Ordering::Relaxed);
                 (merge.stop)()
             };
-            how(sources, MergeOptions { stop: &stop, ..merge })
+            sources.iter_mut().for_each(|source| source.set_expiry(expiry.clone()));
+            how(sources, MergeOptions { stop: &stop, applied: Some(&applied), ..merge })
         });
         let StepOutput { blocks, read, written } =
             self.backend.make(OutputOrder { step, write, estimate }).await?;
@@ -313,7 +343,11 @@ impl<B: CompactionBackend> GroupWorker<B> {
         }
     }
 
-    async fn publish_merged(&mut self, sources: &[BlockId], made: Vec<BlockMeta>) -> Result<(), WorkStopped> {
+    pub(crate) async fn publish_merged(
+        &mut self,
+        sources: &[BlockId],
+        made: Vec<BlockMeta>,
+    ) -> Result<(), WorkStopped> {
         self.did.merges += 1;
         self.did.merged += sources.len();
         self.did.samples += made.iter().map(|m| m.stats.num_samples).sum::<u64>();
@@ -328,9 +362,14 @@ impl<B: CompactionBackend> GroupWorker<B> {
     async fn publish(&mut self, made: Vec<BlockMeta>) -> Result<(), WorkStopped> {
         for meta in made {
             self.backend.check()?;
+            if self.changes.guards_output {
+                self.put_guard(meta.ulid).await?;
+            }
             if let Some((meta, bytes)) = self.backend.publish(meta).await? {
                 self.did.bytes_written += bytes;
-                self.blocks.insert(meta.ulid, BlockState::unmarked(meta.into()));
+                let mut state = BlockState::unmarked(meta.into());
+                state.series.is_guarded = self.changes.guards_output;
+                self.blocks.insert(state.meta.ulid, state);
             }
         }
         Ok(())
@@ -356,10 +395,16 @@ impl<B: CompactionBackend> GroupWorker<B> {
 
     /// Marks a block for deletion because its samples are no longer wanted.
     async fn mark_for_removal(&mut self, block: BlockId, details: &str) -> Result<(), WorkStopped> {
-        self.mark(BlockMark::Deletion, block, &MarkDetails { details, ..MarkDetails::default() }).await
+        // Its sources would come back without it, and under earlier labels they may not have expired.
+        let gone = self.blocks.get(&block).filter(|_| B::IS_SHARED && self.changes.has_retention);
+        let sources = self.blocks.values().filter(|s| gone.is_some_and(|gone| gone.meta.supersedes(&s.meta)));
+        for id in Vec::from_iter(sources.map(|s| s.meta.ulid).chain([block])) {
+            self.mark(BlockMark::Deletion, id, &MarkDetails { details, ..MarkDetails::default() }).await?;
+        }
+        Ok(())
     }
 
-    async fn mark(
+    pub(crate) async fn mark(
         &mut self,
         mark: BlockMark,
         block: BlockId,
@@ -462,7 +507,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
     }
 
     /// Excludes the block that a step could not process, so that the next steps continue without it.
-    async fn set_aside(
+    pub(crate) async fn set_aside(
         &mut self,
         blocks: &[BlockId],
         mark: BlockMark,

@@ -10,7 +10,10 @@ mod local_deletion;
 mod local_retention;
 pub mod local_round;
 pub mod policy;
+pub mod retention_preview;
 pub mod series_deletion;
+pub mod series_retention;
+mod series_steps;
 pub mod shared_bucket;
 pub mod work_report;
 

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use koios_block::{Block, BlockEntry, BlockError, BlockMeta, Tombstones, list_blocks};
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
+use koios_compact::series_changes::SeriesMarks;
 use koios_compact::{CompactError, MergeOptions};
 use koios_model::{BlockId, Clock, RequestMemory};
 use koios_node_storage::StorageError;
@@ -108,12 +109,14 @@ fn read_state(block: &BlockEntry, seen: bool) -> Option<BlockState> {
     if let Ok(tombstones) = Tombstones::read(&block.path) {
         meta.stats.num_tombstones = tombstones.len() as u64;
     }
+    let files = std::fs::read_dir(&block.path).into_iter().flatten().flatten();
     Some(BlockState {
         meta: meta.into(),
         deletion_ms,
         no_compact: has(BlockMark::NoCompact),
         no_downsample: has(BlockMark::NoDownsample),
         held: has(BlockMark::Hold),
+        series: SeriesMarks::of_files(files.filter_map(|file| file.file_name().into_string().ok())),
     })
 }
 
@@ -153,9 +156,9 @@ impl CompactionBackend for LocalBackend {
         let (ids, id) = (order.step.sources().to_vec(), output_id(self.clock().now_ms(), order.step));
         let (local, may_stop) = (self.local.clone(), self.may_stop);
         let work = move || {
-            let sources = open_sources(&local.root, &ids)?;
+            let mut sources = open_sources(&local.root, &ids)?;
             let stop = || may_stop && local.should_stop();
-            (order.write)(&sources, MergeOptions::new(&local.root, id, &stop))
+            (order.write)(&mut sources, MergeOptions::new(&local.root, id, &stop))
         };
         let blocks = self.local.storage.pool.run(work).await?;
         self.replaced = match order.step {
@@ -172,7 +175,7 @@ impl CompactionBackend for LocalBackend {
                     "compaction failed; its source blocks are unchanged"
                 );
             }
-            Ok(_) if self.replaced.is_empty() => {}
+            Ok(made) if made.is_empty() || self.replaced.is_empty() => {}
             Ok(_) => drop(self.local.stats.compactions.fetch_add(1, Ordering::Relaxed)),
         }
         // Nothing is copied: the output is already in the bucket directory.

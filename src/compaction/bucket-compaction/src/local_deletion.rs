@@ -26,6 +26,7 @@ impl LocalBucket {
             retention_ms: [0; 3],
             retention_of: Vec::new(),
             tenant_retention: Default::default(),
+            series: Default::default(),
             delete_delay_ms: i64::MAX,
             ..self.setup.policy.clone()
         };

@@ -21,7 +21,7 @@ impl LocalBucket {
         let choose = move || {
             let sizes = me.sizes(&blocks);
             me.stats.bytes.store(sizes.iter().map(|e| e.bytes).sum(), Ordering::Relaxed);
-            me.expired(&sizes, me.setup.policy.hold.get().limit(me.setup.retention.get()))
+            me.expired(&sizes, me.setup.policy.hold.get().limit(me.block_retention()))
         };
         let gone = self.storage.pool.run(choose).await??;
         for (id, why) in &gone {
@@ -43,10 +43,20 @@ impl LocalBucket {
         Ok(gone.len())
     }
 
+    /// A retention by series applies the time itself, to the series that no selector matches.
+    fn block_retention(&self) -> Retention {
+        let own = self.setup.retention.get();
+        if self.setup.policy.series.retention.get().is_empty() {
+            own
+        } else {
+            Retention { time_ms: 0, ..own }
+        }
+    }
+
     /// Whether a block that ends at `max_time` is here only as long as another node with a longer retention is. Such a
     /// block is no copy that this other node can rely on.
     pub fn keeps_only_for_others(&self, max_time: i64) -> bool {
-        let (own_ms, held_ms) = (self.setup.retention.get().time_ms, self.setup.policy.hold.get().time_ms);
+        let (own_ms, held_ms) = (self.block_retention().time_ms, self.setup.policy.hold.get().time_ms);
         own_ms > 0 && held_ms > own_ms && self.storage.clock.now_ms().saturating_sub(max_time) >= own_ms
     }
 

@@ -15,11 +15,12 @@ use koios_model::duration::format_duration;
 use koios_model::{BlockId, Matcher};
 use koios_tenant::{BLOCK_LABEL, TenantRetention};
 
-use crate::compaction_plan::{CompactionReason, hint_class, plan_group};
+use crate::compaction_plan::{CompactionReason, hint_class};
 use crate::coordination::cleanup::find_replacement;
 use crate::coordination::group::GroupLabels;
 use crate::downsample::{FIVE_MINUTES, HOUR, source_resolution};
 use crate::merge::DedupMode;
+use crate::series_changes::{SeriesMarks, SeriesPlanner, SeriesPolicy};
 
 const HOURS: i64 = 3_600_000;
 /// Block lengths of the levels. The first is shorter than a block that is cut from the head.
@@ -44,6 +45,8 @@ pub struct BlockState {
     pub no_downsample: bool,
     /// Must neither be merged nor deleted.
     pub held: bool,
+    /// Its marks for retention by series and for rewrites.
+    pub series: SeriesMarks,
 }
 
 /// Settings of the planner.
@@ -67,6 +70,8 @@ pub struct CompactionPolicy {
     pub retention_of: Vec<(Vec<Matcher>, [i64; 3])>,
     /// Deletes the blocks of a tenant earlier than these.
     pub tenant_retention: TenantRetention,
+    /// Rewrites, and the retention by series, which takes the place of these retentions while there is one.
+    pub series: SeriesPolicy,
     /// Keeps these retentions from deleting while the nodes do not agree on them.
     pub hold: koios_model::Reloadable<crate::retention::RetentionHold>,
     /// How long a block stays after it was marked for deletion, milliseconds.
@@ -91,6 +96,7 @@ impl Default for CompactionPolicy {
             retention_of: Vec::new(),
             tenant_retention: TenantRetention::default(),
             hold: Default::default(),
+            series: SeriesPolicy::default(),
             delete_delay_ms: 48 * HOURS,
             index_bytes_max: INDEX_BYTES_MAX,
             ranges_ms: RANGES.to_vec(),
@@ -130,6 +136,11 @@ pub enum CompactionStep {
         /// The block to which the step applies.
         block: BlockId,
     },
+    /// Keep a block from programs that know no retention by series, and take back their deletion mark.
+    Guard {
+        /// The block to which the step applies.
+        block: BlockId,
+    },
     /// A block is marked for deletion.
     Mark {
         /// The block to which the step applies.
@@ -162,6 +173,8 @@ impl fmt::Display for CompactionStep {
                     CompactionReason::Overlap => "they overlap",
                     CompactionReason::Level => "next level",
                     CompactionReason::Tombstones => "much is deleted",
+                    CompactionReason::Retention => "series have expired",
+                    CompactionReason::Rewrite => "series are rewritten",
                 };
                 let how = if *how == DedupMode::Penalty { ", deduplication by penalty" } else { "" };
                 write!(f, "compact ({reason}{how}) {}", ids(blocks))
@@ -173,6 +186,7 @@ impl fmt::Display for CompactionStep {
                 write!(f, "mark for deletion {block}: {} {has} it all", ids(by))
             }
             Self::Mark { block, why: MarkReason::Expired } => write!(f, "mark for deletion {block}: too old"),
+            Self::Guard { block } => write!(f, "guard {block} for the retention by series"),
             Self::Delete { block } => write!(f, "delete {block}"),
         }
     }
@@ -213,6 +227,9 @@ impl CompactionStep {
             Self::Mark { block, .. } => {
                 blocks.get_mut(block).into_iter().for_each(|s| s.deletion_ms = Some(now_ms));
             }
+            Self::Guard { block } => blocks.get_mut(block).into_iter().for_each(|s| {
+                (s.deletion_ms, s.series.is_guarded, s.series.is_marked_by_age) = (None, true, false);
+            }),
             Self::Delete { block } => drop(blocks.remove(block)),
         }
     }
@@ -221,7 +238,14 @@ impl CompactionStep {
 impl BlockState {
     /// A block without marks.
     pub fn unmarked(meta: Arc<BlockMeta>) -> Self {
-        Self { meta, deletion_ms: None, no_compact: false, no_downsample: false, held: false }
+        Self {
+            meta,
+            deletion_ms: None,
+            no_compact: false,
+            no_downsample: false,
+            held: false,
+            series: SeriesMarks::default(),
+        }
     }
 }
 
@@ -294,12 +318,20 @@ impl CompactionPolicy {
             groups.entry(self.key(&state.meta)).or_default().push(state);
         }
         groups.values_mut().for_each(|g| g.sort_by_key(|s| (s.meta.min_time, s.meta.ulid)));
-        groups
+        let series = SeriesPlanner::new(self, blocks, failed, now_ms);
+        let all = || groups.values().flatten();
+        blocks
             .values()
-            .find_map(|g| next_superseded(g, failed))
-            .or_else(|| groups.iter().find_map(|(key, g)| self.next_merge(key, g, failed)))
-            .or_else(|| self.next_downsample(&groups, failed))
-            .or_else(|| groups.values().flatten().find_map(|s| self.next_expired(s, now_ms)))
+            .find_map(|s| series.next_guard(s))
+            .or_else(|| groups.values().find_map(|g| next_superseded(g, failed)))
+            .or_else(|| all().find_map(|s| series.next_expired(s)))
+            .or_else(|| all().find_map(|s| series.next_rewrite(s)))
+            .or_else(|| groups.iter().find_map(|(key, g)| self.next_merge(key, g, failed, &series)))
+            .or_else(|| self.next_downsample(&groups, failed, &series))
+            .or_else(|| all().find_map(|s| series.next_removal(s)))
+            .or_else(|| {
+                all().filter(|s| series.allows_block_retention(s)).find_map(|s| self.next_expired(s, now_ms))
+            })
             .or_else(|| {
                 let due = |t: i64| now_ms.saturating_sub(t) >= self.delete_delay_ms;
                 let gone = blocks
@@ -314,6 +346,7 @@ impl CompactionPolicy {
         key: &GroupKey,
         group: &[&BlockState],
         failed: &BTreeSet<BlockId>,
+        series: &SeriesPlanner<'_>,
     ) -> Option<CompactionStep> {
         if self.clean {
             let has_deletions = |s: &&&BlockState| {
@@ -334,11 +367,11 @@ impl CompactionPolicy {
         }
         let left: BTreeSet<BlockId> = group
             .iter()
-            .filter(|s| s.no_compact || s.held || failed.contains(&s.meta.ulid))
+            .filter(|s| s.no_compact || s.held || failed.contains(&s.meta.ulid) || series.awaits_rewrite(s))
             .map(|s| s.meta.ulid)
             .collect();
         let metas: Vec<&BlockMeta> = group.iter().map(|s| &*s.meta).collect();
-        let plan = plan_group(&metas, &self.ranges_ms, &|m| left.contains(&m.ulid) || m.compaction.failed)?;
+        let plan = series.plan_merge(&metas, &|m| left.contains(&m.ulid) || m.compaction.failed)?;
         if key.resolution > 0 && plan.reason == CompactionReason::Overlap {
             // Two aggregates of one window may include the same samples, which a merge would count twice.
             return Some(CompactionStep::ExcludeFromMerge { block: plan.blocks[0] });
@@ -356,6 +389,7 @@ impl CompactionPolicy {
         &self,
         groups: &BTreeMap<GroupKey, Vec<&BlockState>>,
         failed: &BTreeSet<BlockId>,
+        series: &SeriesPlanner<'_>,
     ) -> Option<CompactionStep> {
         for (to, span) in COARSE.into_iter().zip(self.spans_ms).filter(|_| self.downsample) {
             for (key, group) in groups.iter().filter(|(key, _)| key.resolution == source_resolution(to)) {
@@ -367,10 +401,10 @@ impl CompactionPolicy {
                 };
                 let covered: BTreeSet<_> = coarse.flat_map(|(_, g)| g).flat_map(|s| of(&s.meta)).collect();
                 let wanted = |s: &&&BlockState| {
-                    s.meta.max_time - s.meta.min_time >= span
-                        && !s.no_downsample
+                    !s.no_downsample
                         && !failed.contains(&s.meta.ulid)
                         && of(&s.meta).iter().any(|source| !covered.contains(source))
+                        && series.is_ready_for_downsampling(s, span)
                 };
                 if let Some(state) = group.iter().find(wanted) {
                     return Some(CompactionStep::Downsample { block: state.meta.ulid, to });

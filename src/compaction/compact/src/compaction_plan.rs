@@ -25,6 +25,10 @@ pub enum CompactionReason {
     Level,
     /// Much of the block is deleted.
     Tombstones,
+    /// Series of the block may have expired.
+    Retention,
+    /// A rewrite may change series of the block.
+    Rewrite,
 }
 
 /// Blocks to merge into one.

@@ -23,6 +23,7 @@ mod float_merge;
 mod merge;
 pub mod merge_budget;
 pub mod retention;
+pub mod series_changes;
 pub mod series_holdings;
 mod series_iterator;
 mod series_merge;

@@ -19,6 +19,7 @@ use crate::dedup::dedup_series;
 use crate::downsample::{Downsampler, source_resolution};
 use crate::error::CompactError;
 use crate::float_merge::FloatMerger;
+use crate::series_changes::AppliedChanges;
 use crate::series_iterator::{BlockCursor, SeriesIterator};
 use crate::series_merge::{PartError, merge_series};
 use crate::symbol_merge::SymbolMerger;
@@ -44,6 +45,8 @@ pub struct MergeOptions<'a> {
     pub index_bytes_max: u64,
     /// Uploads the output while it is written. With `None` all of it is written to `parent`.
     pub streamed: Option<&'a StreamedOutput>,
+    /// What the output records beside the changes of its sources.
+    pub applied: Option<&'a AppliedChanges>,
 }
 
 /// How the samples of several blocks become one series.
@@ -67,6 +70,7 @@ impl<'a> MergeOptions<'a> {
             labels: None,
             index_bytes_max: u64::MAX,
             streamed: None,
+            applied: None,
         }
     }
 }
@@ -77,14 +81,32 @@ impl<'a> MergeOptions<'a> {
 /// # Errors
 /// `CompactError`: `Source` names the block at fault, `Unlike` when external labels or resolutions differ.
 pub fn merge_blocks(sources: &[Block], merge: &MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> {
+    merge_with(sources, &[], merge)
+}
+
+/// As `merge_blocks`, with the series of the `added` blocks, which are not named in the lineage.
+pub(crate) fn merge_with(
+    sources: &[Block],
+    added: &[Block],
+    merge: &MergeOptions<'_>,
+) -> Result<Vec<BlockMeta>, CompactError> {
     let mut ordered: Vec<&Block> = sources.iter().collect();
     ordered.sort_by_key(|b| (b.meta().min_time, b.meta().ulid));
     check_same_labels(&ordered, merge.labels.is_some())?;
+    let metas: Vec<&BlockMeta> = ordered.iter().map(|b| b.meta()).collect();
+    let resolution = metas[0].resolution();
+    ordered.extend(added);
     let (mut writer, mut series) = begin(&ordered, merge)?;
     let (mut done, mut floats) = (Vec::<UnpublishedBlock>::new(), FloatMerger::default());
     while advance(&mut series, merge)? {
-        let merged =
-            if is_disjoint(&series) { None } else { Some(merged_chunks(&series, merge.how, &mut floats)?) };
+        let merged = if resolution > 0 && !added.is_empty() && series.blocks_with_series().count() > 1 {
+            let parts = series.blocks_with_series().map(BlockCursor::chunks).collect::<Result<_, _>>()?;
+            Some(unite_series(parts, metas[0], series.is_up())?)
+        } else if is_disjoint(&series) {
+            None
+        } else {
+            Some(merged_chunks(&series, merge.how, &mut floats)?)
+        };
         if merged.as_ref().is_some_and(Vec::is_empty) {
             continue;
         }
@@ -102,14 +124,35 @@ pub fn merge_blocks(sources: &[Block], merge: &MergeOptions<'_>) -> Result<Vec<B
         return Ok(Vec::new());
     }
     done.push(writer.close()?);
-    let metas: Vec<&BlockMeta> = ordered.iter().map(|b| b.meta()).collect();
+
     let ((min, max), count) = (time_range(&metas), done.len());
     let mut made = Vec::with_capacity(count);
     for (n, block) in done.into_iter().enumerate() {
         let part = (count > 1).then_some((n as u64, count as u64));
-        made.push(block.publish(min, max, lineage(&metas, merge.labels.as_ref(), part))?);
+        let mut extras = lineage(&metas, merge.labels.as_ref(), part);
+        let applied = merge.applied.cloned().unwrap_or_default();
+        metas
+            .iter()
+            .map(|meta| AppliedChanges::of(meta))
+            .fold(applied, AppliedChanges::inherit)
+            .record(&mut extras);
+        made.push(block.publish(min, max, extras)?);
     }
     Ok(made)
+}
+
+/// Unites series of the block `of` that have got the same labels.
+pub(crate) fn unite_series(
+    parts: Vec<Vec<Chunk>>,
+    of: &BlockMeta,
+    is_up: bool,
+) -> Result<Vec<Chunk>, CompactError> {
+    let united = if of.resolution() > 0 && parts.len() > 1 {
+        Chunk::unite_windows(parts.concat(), of.resolution())
+    } else {
+        merge_series(parts, &[], is_up, &mut FloatMerger::default()).map_err(|(_, error)| error)
+    };
+    united.map_err(|source| CompactError::source_error(of.ulid)(BlockError::Chunk { reference: 0, source }))
 }
 
 /// Opens the first output, with all symbols, and an iterator before the first series.
@@ -128,7 +171,10 @@ fn begin<'a>(
 }
 
 /// Goes to the next series, unless the merge is stopped.
-fn advance(series: &mut SeriesIterator<'_>, merge: &MergeOptions<'_>) -> Result<bool, CompactError> {
+pub(crate) fn advance(
+    series: &mut SeriesIterator<'_>,
+    merge: &MergeOptions<'_>,
+) -> Result<bool, CompactError> {
     if !series.advance()? {
         return Ok(false);
     }
@@ -171,7 +217,7 @@ fn copy_chunks(
 }
 
 /// The id of an output: those of parts follow the first.
-fn output_id(first: BlockId, number: usize) -> BlockId {
+pub(crate) fn output_id(first: BlockId, number: usize) -> BlockId {
     let bits = first.to_u128();
     BlockId::from_parts(first.timestamp_ms(), (bits & ((1 << 80) - 1)).wrapping_add(number as u128))
 }
@@ -315,7 +361,7 @@ pub fn downsample_block(
         extensions: extensions(meta).cloned(),
         ..ThanosMeta::new(if meta.is_foreign() { COMPACTOR } else { KOIOS_SOURCE }, meta.external_labels())
     };
-    let extras = BlockMetaExtras {
+    let mut extras = BlockMetaExtras {
         level: meta.compaction.level,
         sources: meta.compaction.stored_sources(),
         parents: meta.compaction.parents.clone(),
@@ -323,6 +369,12 @@ pub fn downsample_block(
         thanos: Some(thanos),
         part: None,
     };
+    merge
+        .applied
+        .cloned()
+        .unwrap_or_default()
+        .inherit(AppliedChanges::of(meta).only_rewrites())
+        .record(&mut extras);
     Ok(Some(writer.close()?.publish(meta.min_time, meta.max_time, extras)?))
 }
 

@@ -314,7 +314,8 @@ pub fn write_samples(
         extensions: t.extensions.clone(),
         ..ThanosMeta::new(&t.source, t.labels.clone())
     };
-    let extras = BlockMetaExtras { thanos: meta.thanos.as_ref().map(copy), ..Default::default() };
+    let mut extras = BlockMetaExtras { thanos: meta.thanos.as_ref().map(copy), ..Default::default() };
+    crate::series_changes::AppliedChanges::of(meta).only_rewrites().record(&mut extras);
     let (min_time, max_time) = if first <= last { (first, last + 1) } else { (meta.min_time, meta.max_time) };
     writer.finish(min_time, max_time, extras).map(drop)
 }

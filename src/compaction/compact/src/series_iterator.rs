@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-use koios_block::{Block, BlockError, ChunkRef, RawChunk, SequentialReader};
+use koios_block::{Block, BlockError, ChunkRef, Interval, RawChunk, SequentialReader, is_covered};
 use koios_chunk::Chunk;
 use koios_model::{Labels, Matcher};
 
@@ -38,9 +38,16 @@ pub(crate) struct BlockCursor<'a> {
     /// Its labels as references into the common symbols.
     labels: Vec<(u32, u32)>,
     chunks: Vec<ChunkRef>,
+    /// The deleted and expired ranges that cover a part of one of these chunks.
+    deleted: Vec<Interval>,
     /// The labels of the previous series, most of which are the same.
     own_before: Vec<(u64, u64)>,
     before: Vec<(u32, u32)>,
+}
+
+/// Whether a chunk overlaps a range.
+pub(crate) fn touches(range: &Interval, at: &ChunkRef) -> bool {
+    range.mint <= at.max_time && at.min_time <= range.maxt
 }
 
 impl<'a> SeriesIterator<'a> {
@@ -69,6 +76,7 @@ impl<'a> SeriesIterator<'a> {
                 own: Vec::new(),
                 labels: Vec::new(),
                 chunks: Vec::new(),
+                deleted: Vec::new(),
                 own_before: Vec::new(),
                 before: Vec::new(),
             };
@@ -138,14 +146,19 @@ impl<'a> BlockCursor<'a> {
         self.reader.raw_chunk(at).map_err(self.source_error())
     }
 
-    /// References to the chunks of the series, deleted ones included.
+    /// References to the chunks of the series, without those that are deleted as a whole.
     pub(crate) fn chunk_refs(&self) -> &[ChunkRef] {
         &self.chunks
     }
 
-    /// Whether something of the series is deleted.
+    /// Its number in the block.
+    pub(crate) fn series(&self) -> u64 {
+        self.series.unwrap_or_default().into()
+    }
+
+    /// Whether something of these chunks is deleted.
     pub(crate) fn has_tombstones(&self) -> bool {
-        self.series.is_some_and(|n| !self.block().tombstones().get(u64::from(n)).is_empty())
+        !self.deleted.is_empty()
     }
 
     /// Its chunks without what is deleted.
@@ -153,12 +166,13 @@ impl<'a> BlockCursor<'a> {
     /// # Errors
     /// `CompactError::Source`.
     pub(crate) fn chunks(&self) -> Result<Vec<Chunk>, CompactError> {
-        let Some(series) = self.series else { return Ok(Vec::new()) };
         let of = self.source_error();
-        let chunks = self.reader.chunks(series, &self.chunks).map_err(&of)?;
-        if self.has_tombstones() {
-            // Some of them are new.
-            verify_encoded(&chunks).map_err(|source| of(BlockError::Chunk { reference: 0, source }))?;
+        let chunks = self.reader.chunks(&self.deleted, &self.chunks).map_err(&of)?;
+        for at in self.chunks.iter().filter(|at| self.deleted.iter().any(|i| touches(i, at))) {
+            for new in chunks.iter().filter(|chunk| chunk.overlaps(at.min_time, at.max_time)) {
+                verify_encoded(std::slice::from_ref(new))
+                    .map_err(|source| of(BlockError::Chunk { reference: at.reference, source }))?;
+            }
         }
         Ok(chunks)
     }
@@ -180,6 +194,12 @@ impl<'a> BlockCursor<'a> {
         let is_first = self.series.take().is_none();
         for series in self.rest.by_ref() {
             self.reader.series(series, &mut self.own, &mut self.chunks).map_err(&of)?;
+            self.deleted =
+                self.reader.block().deleted_ranges(series, &self.chunks).map_err(&of)?.into_owned();
+            if !self.deleted.is_empty() {
+                self.chunks.retain(|at| !is_covered(at, &self.deleted));
+                self.deleted.retain(|i| self.chunks.iter().any(|at| touches(i, at)));
+            }
             if !self.chunks.is_empty() {
                 self.series = Some(series);
                 break;

@@ -116,6 +116,10 @@ impl Deletions {
 
     async fn apply(&self, entry: &DeletionEntry, _: &NoCut<'_>) -> Result<(), AdminError> {
         let deletion = &entry.deletion;
+        if deletion.rewrite.is_some() {
+            self.publish_rewrites();
+            return Ok(self.log.lock().finish(&deletion.id)?);
+        }
         let sets = matcher_sets(deletion)?;
         let shared = sets.clone();
         let compile = move || shared.iter().for_each(|set| koios_model::Matcher::compile_all(set));

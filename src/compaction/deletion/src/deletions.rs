@@ -39,6 +39,8 @@ pub struct DeletionSetup {
     pub tasks: Tasks,
     /// Changes the blocks.
     pub compaction: BucketCompaction,
+    /// Its policy gets the rewrites.
+    pub retention: Arc<koios_bucket_compaction::series_retention::SeriesRetention>,
 }
 
 /// Name of the copy of the log in a shared bucket.
@@ -52,7 +54,7 @@ pub async fn missed_by_wal(storage: &BlockStorage) -> Result<Vec<HeadDeletion>, 
     let logged: Option<Vec<KnownDeletion>> =
         objects::read_json(&storage.bucket, &BucketMirror::key(MIRROR)).await?;
     let mut all = released_deletions::read(&storage.bucket, &BTreeSet::new()).await?;
-    for known in logged.unwrap_or_default() {
+    for known in logged.unwrap_or_default().into_iter().filter(|known| !known.selectors.is_empty()) {
         let sets = matcher_sets(&known).map_err(StorageError::other)?;
         let mut deletion = SeriesDeletion::new(&sets, (known.mint, known.maxt), storage.own_blocks());
         deletion.requested_ms = Some(known.at);

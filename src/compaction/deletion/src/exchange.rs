@@ -78,6 +78,7 @@ impl Deletions {
     }
 
     fn publish_summary(&self) {
+        self.publish_rewrites();
         let own = summary(self.log.lock().all());
         self.setup.peers.reports().publish(Some(&own));
     }

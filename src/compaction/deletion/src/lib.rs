@@ -4,12 +4,17 @@
 //! That log is the only record; a shared bucket has a copy of it. From there on it is finished, whatever fails. `apply` deletes on this node, in steps that may be repeated because
 //! they spare what was written after the deletion. `exchange` finds the deletions that this node has missed. Without
 //! `--web.enable-admin-api` a node deletes nothing, also nothing that it missed.
+//!
+//! The same log has the `rewrites` of labels. `bucket_reports` asks all buckets how far these are, and what a retention
+//! would save.
 
 mod apply;
+pub mod bucket_reports;
 pub mod deletions;
 pub mod error;
 mod exchange;
 mod request;
+pub mod rewrites;
 mod shared_log;
 
 pub use deletions::{DeletionSetup, Deletions};

@@ -11,7 +11,7 @@ use koios_cluster::Member;
 use koios_model::BlockId;
 use koios_peer_calls::{CallError, CallRefusal, PeerCalls};
 use koios_placement::KnownDeletion;
-use koios_placement::deletion_log::{AppliedDeletions, DeletionEntry};
+use koios_placement::deletion_log::{AppliedDeletions, DeletionEntry, KnownRewrite};
 use serde::{Deserialize, Serialize};
 
 use crate::deletions::Deletions;
@@ -58,7 +58,8 @@ struct DeleteAction {
 
 /// The last matcher of each selector, which `TenantScope::restrict` has added.
 fn tenant_matcher(deletion: &KnownDeletion) -> Option<&str> {
-    Some(deletion.selectors.first()?.rsplit_once(koios_tenant::STORED_LABEL)?.1)
+    let selectors = deletion.rewrite.as_ref().map_or(&deletion.selectors, |rewrite| &rewrite.selectors);
+    Some(selectors.first()?.rsplit_once(koios_tenant::STORED_LABEL)?.1)
 }
 
 impl Deletions {
@@ -78,6 +79,28 @@ impl Deletions {
         koios_scheduler::spawn(&self.storage.net, work).await?
     }
 
+    /// Records a rewrite of the samples from `mint` to `maxt` on all nodes, and returns its id. Compaction applies it.
+    ///
+    /// # Errors
+    /// As `request`.
+    pub async fn request_rewrite(
+        self: Arc<Self>,
+        rewrite: KnownRewrite,
+        (mint, maxt): (i64, i64),
+    ) -> Result<String, AdminError> {
+        if self.has_released_peers() {
+            let node = self.setup.gossip.view().me.clone();
+            return Err(AdminError::Refused { node, source: DeletionRefusal::ReleasedPeers.into() });
+        }
+        let net = self.storage.net.clone();
+        let work = async move {
+            let known = KnownDeletion { rewrite: Some(rewrite), ..self.name(Vec::new(), mint, maxt).await };
+            let id = known.id.clone();
+            self.carry_out(self.admit(known).await?).await.map(|()| id)
+        };
+        koios_scheduler::spawn(&net, work).await?
+    }
+
     /// Gives the deletion its id and its time, which is after the last copy of all acknowledged samples is stored.
     async fn name(&self, selectors: Vec<String>, mint: i64, maxt: i64) -> KnownDeletion {
         let view = self.setup.gossip.view();
@@ -93,6 +116,7 @@ impl Deletions {
             selectors,
             mint,
             maxt,
+            rewrite: None,
         }
     }
 
@@ -184,6 +208,7 @@ impl Deletions {
 
     /// Answers the calls of the peer that has received a request.
     pub fn register_requests(self: &Arc<Self>, calls: &PeerCalls) {
+        self.register_bucket_reports(calls);
         let deletions = self.clone();
         calls.register::<SettleWrites, _>(move |()| {
             let deletions = deletions.clone();

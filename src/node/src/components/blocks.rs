@@ -10,6 +10,7 @@ use koios_actors::store::{
 };
 use koios_actors::upload::{BlockUploader, BlockUploaderSetup};
 use koios_bucket_compaction::policy::slot_naming;
+use koios_bucket_compaction::series_retention::SeriesRetention;
 use koios_bucket_compaction::{BucketCompaction, CompactionStats};
 use koios_cluster::Gossip;
 use koios_compact::disk_usage::file_system_bytes;
@@ -43,6 +44,7 @@ pub struct BlockComponents {
     pub retention: Reloadable<Retention>,
     /// What no retention deletes, because the cluster does not agree on it.
     pub hold: Reloadable<RetentionHold>,
+    pub series_retention: Arc<SeriesRetention>,
     pub compaction: BucketCompaction,
     /// Statistics of compaction in the shared bucket.
     pub shared_compaction: Arc<CompactionStats>,
@@ -117,8 +119,10 @@ impl BlockComponents {
         });
         let shards = Box::new(ingest.router.clone());
         let (retention, hold) = (Reloadable::from(settings.retention), Reloadable::from(RetentionHold::ALL));
+        let series = super::compaction::series_retention(settings, &runtime, &blocks);
         Self {
-            compaction: super::compaction::open(settings, me, &runtime, &blocks, retention.clone(), &hold),
+            compaction: super::compaction::open(settings, me, &runtime, &blocks, &retention, &hold, &series),
+            series_retention: series,
             storage: Arc::new(NodeStorage { blocks, heads: ingest.heads.clone(), shards }),
             catalogue: mailbox,
             local_compactor: LocalCompactor::mailbox(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use koios_actors::compaction::{CompactionStop, LocalCompactor, SharedCompactor};
 use koios_bucket_compaction::policy::{compaction_policy, local_policy, shared_config};
+use koios_bucket_compaction::series_retention::SeriesRetention;
 use koios_bucket_compaction::shared_bucket::scheduler::leader_rank;
 use koios_bucket_compaction::{
     BucketCompaction, CompactionConfig, LeaseManager, LocalBucket, LocalBucketSetup, SharedCompactorSetup,
@@ -25,14 +26,27 @@ use crate::settings::Settings;
 /// At most the duration of a block.
 const KEEP_MARGIN: Duration = Duration::from_secs(30);
 
+/// Starts to hide the samples that have expired by their series.
+pub(super) fn series_retention(
+    settings: &Settings,
+    runtime: &NodeRuntime,
+    storage: &Arc<BlockStorage>,
+) -> Arc<SeriesRetention> {
+    let (tenants, local_ms) = (settings.tenant_retention(), settings.retention.time_ms);
+    let retention = SeriesRetention::open(storage.clone(), tenants, &settings.config, local_ms);
+    runtime.tasks.supervise("series-retention", retention.clone(), SeriesRetention::run);
+    retention
+}
+
 /// Prepares the changes of the blocks in the bucket. Nothing runs yet.
 pub(super) fn open(
     settings: &Settings,
     me: &Identity,
     runtime: &NodeRuntime,
     storage: &Arc<BlockStorage>,
-    retention: Reloadable<Retention>,
+    retention: &Reloadable<Retention>,
     hold: &Reloadable<RetentionHold>,
+    series: &SeriesRetention,
 ) -> BucketCompaction {
     let Some(root) = storage.own_root() else {
         if settings.args.retention_time.is_some() || settings.config.storage.tsdb.retention_time_ms.is_some()
@@ -57,9 +71,10 @@ pub(super) fn open(
         policy: CompactionPolicy {
             tenant_retention: settings.tenant_retention(),
             hold: hold.clone(),
+            series: series.policy.clone(),
             ..local_policy(&settings.config, settings.retention.time_ms)
         },
-        retention,
+        retention: retention.clone(),
         keep: Duration::from_millis(settings.query_timeout_ms) + KEEP_MARGIN.min(block),
     };
     BucketCompaction::Own(LocalBucket::new(storage.clone(), root.to_owned(), setup))
@@ -84,6 +99,7 @@ impl BlockComponents {
             Ok(policy) => CompactionPolicy {
                 tenant_retention: settings.tenant_retention(),
                 hold: self.hold.clone(),
+                series: self.series_retention.policy.clone(),
                 ..policy
             },
             Err(why) => {

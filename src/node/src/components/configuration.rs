@@ -8,6 +8,7 @@ use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::configuration::ConfigLoaderHandle;
 use koios_actors::ingest::remote_write::RemoteWriteQueues;
 use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
+use koios_bucket_compaction::series_retention::SeriesRetention;
 use koios_cluster::{EventLog, KeyRing};
 use koios_cluster_config::{
     ApplyError, ConfigLoaderSetup, ConfigurableNode, NodeConfiguration, jobs, reload_secrets,
@@ -52,6 +53,7 @@ pub fn start_loader(
             frontend: frontend.clone(),
             external_labels: components.blocks.storage.external.clone(),
             retention: components.blocks.retention.clone(),
+            series_retention: components.blocks.series_retention.clone(),
             subquery_step_ms: components.queries.subquery_step_ms.clone(),
             otlp: components.otlp.clone(),
             remote_reads: components.queries.open_remote_reads(settings, &components.blocks, gossip),
@@ -90,6 +92,7 @@ struct ConfiguredComponents {
     frontend: Arc<Frontend>,
     external_labels: Reloadable<Labels>,
     retention: Reloadable<Retention>,
+    series_retention: Arc<SeriesRetention>,
     subquery_step_ms: Reloadable<i64>,
     otlp: Reloadable<koios_config::OtlpConfig>,
     remote_reads: koios_remote_query::remote_reads::RemoteReads,
@@ -99,6 +102,12 @@ struct ConfiguredComponents {
 }
 
 impl ConfiguredComponents {
+    /// Selectors come first, because they may keep what a shorter retention would delete.
+    fn set_retention(&self, config: &Config, retention: Retention) {
+        self.series_retention.configure(config, retention.time_ms);
+        self.retention.set(retention);
+    }
+
     async fn apply_jobs(&self, jobs: ScrapeJobs) -> Result<(), ApplyError> {
         Ok(self.discovery.ask(ApplyConfig(jobs), APPLY_TIMEOUT).await?)
     }
@@ -124,7 +133,7 @@ impl ConfiguredComponents {
         self.security.check(&settings.config)?;
         self.ingest.reload_head_limits(&settings.config).await?;
         self.apply_shared(&settings.config).await?;
-        self.retention.set(settings.retention);
+        self.set_retention(&settings.config, settings.retention);
         self.frontend.set_query_log(settings.config.global.query_log_file.as_deref());
         self.features.apply_float_encoding(&settings.config);
         Ok(())
@@ -160,7 +169,7 @@ impl ConfigurableNode for ConfiguredComponents {
     }
 
     async fn apply_settings(&self, config: &Config) -> Result<(), ApplyError> {
-        self.retention.set(crate::settings::storage::retention(&self.args, config)?);
+        self.set_retention(config, crate::settings::storage::retention(&self.args, config)?);
         let files = self.args.tenants.limit_files();
         if let Some(tenancy) = self.ingest.tenancy.as_ref().filter(|_| files.paths.is_empty()) {
             tenancy.limits.set(files.table(&config.tenant_limits)?);

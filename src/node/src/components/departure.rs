@@ -87,6 +87,7 @@ fn admin_actions(wiring: Wiring<'_>) -> Arc<AdminActions> {
         problems: queries.problems.clone(),
         pending_copies: ingest.pending_copies.clone(),
         compaction: blocks.compaction.clone(),
+        retention: blocks.series_retention.clone(),
     };
     Arc::new(AdminActions {
         storage: blocks.storage.clone(),

@@ -154,7 +154,9 @@ impl Frontend {
     ) -> BoxFuture<'_, Result<FrontendResponse, QueryError>> {
         Box::pin(async move {
             let kind = if request.step_ms == 0 { QueryKind::Instant } else { QueryKind::Range };
-            self.answer(&self.prepare(request).await?, kind, caller).await
+            let query = self.prepare(request).await?;
+            self.note_ages(&query, &caller.dashboard);
+            self.answer(&query, kind, caller).await
         })
     }
 

@@ -161,6 +161,7 @@ impl VersionRequest {
             let token = mix(meta.stats.num_samples, xxh3_64_with_seed(&id.to_u128().to_le_bytes(), seed));
             let deleted_ms = catalogue.marks(id).and_then(|marks| marks.deletions_ms).unwrap_or(0);
             bucket.push((meta.min_time, until, mix(deleted_ms as u64, token)));
+            own.extend(data.block_pool.expiry_token(meta).map(|token| (meta.min_time, until, token)));
             own.extend(data.block_pool.tombstone_token(id).map(|token| (meta.min_time, until, token)));
         }
         Ok(NodeVersion {

@@ -6,6 +6,7 @@
 //! Invariant: a use is in the record, or it is older than `UsageRecord::complete_since`. When in doubt, a metric counts as
 //! used. See `docs/internals/decisions/metric-usage.md`.
 
+mod ages;
 mod record;
 mod selectors;
 
@@ -15,6 +16,7 @@ use koios_model::Matcher;
 use koios_tenant::TenantScope;
 use parking_lot::RwLock;
 
+pub use ages::ReadAges;
 pub use record::{LastUse, RESOLUTION_MS, Reader, TenantUses, UsageRecord, tenant_key};
 pub use selectors::{Reads, any_name, drop_rules};
 
@@ -51,6 +53,35 @@ impl MetricUsage {
             Some((None, _)) => note_for(ALL_TENANTS),
             Some((Some(names), default)) => {
                 names.iter().for_each(|name| note_for(if name == default { "" } else { name }));
+            }
+        }
+    }
+
+    /// Notes that a query has read a selector from the time `from_ms` on. The last two hours are in the head, where no
+    /// retention applies.
+    pub fn note_age(
+        &self,
+        tenants: Option<&TenantScope>,
+        matchers: &[Matcher],
+        dashboard: &str,
+        from_ms: i64,
+        now_ms: i64,
+    ) {
+        let read = ages::ReadAge {
+            age_ms: now_ms.saturating_sub(from_ms) / RESOLUTION_MS * RESOLUTION_MS,
+            at_ms: now_ms,
+        };
+        if read.age_ms < 2 * RESOLUTION_MS {
+            return;
+        }
+        let key = format!("{dashboard:.64}\n{}", selectors::short_text(matchers));
+        let named = tenants.and_then(TenantScope::names).into_iter().flatten();
+        let keys = named
+            .map(|name| if tenants.is_some_and(|scope| scope.default_tenant() == name) { "" } else { name });
+        for tenant in keys.chain(tenants.is_none().then_some("")) {
+            let is_new = self.record.read().ages.is_new(tenant, &key, read);
+            if is_new {
+                self.change(|record| record.ages.insert(tenant, &key, read));
             }
         }
     }

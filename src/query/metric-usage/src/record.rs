@@ -128,6 +128,8 @@ pub struct UsageRecord {
     lost_until_ms: i64,
     /// By `tenant_key`.
     tenants: BTreeMap<String, TenantUses>,
+    /// How far back they have read.
+    pub ages: crate::ReadAges,
     #[serde(skip)]
     bytes: usize,
 }
@@ -167,7 +169,12 @@ impl UsageRecord {
     pub(crate) fn part(&self, tenant: Option<&str>) -> Self {
         let kept =
             self.tenants.iter().filter(|(key, _)| tenant.is_none_or(|t| *key == t || *key == ALL_TENANTS));
-        Self { tenants: kept.map(|(key, uses)| (key.clone(), uses.clone())).collect(), bytes: 0, ..*self }
+        Self {
+            tenants: kept.map(|(key, uses)| (key.clone(), uses.clone())).collect(),
+            ages: self.ages.part(tenant),
+            bytes: 0,
+            ..*self
+        }
     }
 
     pub(crate) fn has_recent(&self, tenant: &str, kind: Kind, key: &str, now_ms: i64) -> bool {
@@ -209,6 +216,7 @@ impl UsageRecord {
         self.started_ms = self.started_ms.into_iter().chain(other.started_ms).min();
         self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms.min(now_ms));
         let mut has_changed = before != (self.started_ms, self.lost_until_ms);
+        has_changed |= self.ages.merge(&other.ages);
         for (tenant, uses) in &other.tenants {
             let lost = &mut self.tenant(tenant).lost_until_ms;
             has_changed |= *lost < uses.lost_until_ms.min(now_ms);

@@ -44,6 +44,14 @@ pub(crate) fn used_by(matchers: &[Matcher], reads: Reads) -> Option<Used<'_>> {
     whole.or_else(|| text(on_name())).or_else(|| text([].iter())).map(Used::Selector)
 }
 
+/// A selector of a few hundred bytes that matches at least the same series.
+pub(crate) fn short_text(matchers: &[Matcher]) -> String {
+    let mut room = 400usize;
+    let mut fits =
+        |m: &&Matcher| room.checked_sub(m.name.len() + m.value.len() + 5).map(|left| room = left).is_some();
+    text(Vec::from_iter(matchers.iter().filter(&mut fits)).into_iter()).unwrap_or_default()
+}
+
 /// A selector that parses; `None` if it is too long.
 fn text<'a>(matchers: impl Iterator<Item = &'a Matcher> + Clone) -> Option<String> {
     let mut parts = Vec::from_iter(matchers.clone().map(Matcher::to_string));

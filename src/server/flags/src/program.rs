@@ -45,12 +45,14 @@ pub enum Program {
     Replicate,
     /// `thanos tools bucket upload-blocks`
     UploadBlocks,
+    /// `thanos tools bucket rewrite`
+    Rewrite,
     /// `thanos tools rules-check`
     RulesCheck,
 }
 
 /// Each program, its words, and the subcommand of Koios that does its work. Without one, a node does.
-const PROGRAMS: [(Program, &str, &str); 20] = [
+const PROGRAMS: [(Program, &str, &str); 21] = [
     (Program::Prometheus, "prometheus", ""),
     (Program::Sidecar, "sidecar", ""),
     (Program::Store, "store", ""),
@@ -70,6 +72,7 @@ const PROGRAMS: [(Program, &str, &str); 20] = [
     (Program::Downsample, "tools bucket downsample", "bucket downsample"),
     (Program::Replicate, "tools bucket replicate", "bucket replicate"),
     (Program::UploadBlocks, "tools bucket upload-blocks", "bucket upload-blocks"),
+    (Program::Rewrite, "tools bucket rewrite", "bucket rewrite"),
     (Program::RulesCheck, "tools rules-check", "check rules"),
 ];
 
@@ -82,10 +85,6 @@ const PROMTOOL_COMMANDS: &str = "check debug promql test tsdb";
 /// The features that promtool needs to read experimental PromQL.
 const PROMQL_FEATURES: &str = "promql-binop-fill-modifiers promql-duration-expr promql-experimental-functions \
     promql-extended-range-selectors";
-
-const REWRITE: &str = "`tools bucket rewrite` is not taken, because Thanos keeps the old block beside the new one, and Koios \
-    replaces it. To delete series, use `koios bucket rewrite --match=SELECTOR`; blocks cannot be relabelled. See \
-    docs/migrate/thanos-command-lines.md";
 
 impl Program {
     fn row(self) -> (Self, &'static str, &'static str) {
@@ -183,7 +182,6 @@ pub(crate) fn take_program(
     let named = |(_, name, _): &&(Program, &str, &str)| words.starts_with(&Vec::from_iter(name.split(' ')));
     let Some(&(program, name, _)) = PROGRAMS[1..].iter().find(named) else {
         return match words[..] {
-            ["tools", "bucket", "rewrite", ..] => Err(REWRITE.to_owned()),
             ["tools", ..] => {
                 Err(format!("`koios tools` takes these commands of Thanos: {}", tools().join(", ")))
             }

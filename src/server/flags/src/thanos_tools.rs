@@ -1,8 +1,8 @@
 //! The flags of `thanos tools`. `tools bucket web` becomes a node, and takes the flags of `thanos store` too.
 
 use super::table::Program::{
-    Cleanup, CompactOnce, Downsample, Inspect, Ls, Mark, Replicate, Retention, RulesCheck, UploadBlocks,
-    Verify, Web,
+    Cleanup, CompactOnce, Downsample, Inspect, Ls, Mark, Replicate, Retention, Rewrite, RulesCheck,
+    UploadBlocks, Verify, Web,
 };
 use super::table::Treatment::{NoEffect, Own, Refused, Renamed, Translated};
 use super::table::{FlagGroup, Program};
@@ -19,10 +19,11 @@ const COMMANDS: &[Program] = &[
     Downsample,
     Replicate,
     UploadBlocks,
+    Rewrite,
     RulesCheck,
 ];
 const BUCKET: &[Program] =
-    &[Web, Ls, Inspect, Verify, Mark, Cleanup, Retention, Downsample, Replicate, UploadBlocks];
+    &[Web, Ls, Inspect, Verify, Mark, Cleanup, Retention, Downsample, Replicate, UploadBlocks, Rewrite];
 
 pub(crate) const FLAGS: &[FlagGroup] = &[
     (COMMANDS, "help", Own),
@@ -93,6 +94,19 @@ pub(crate) const FLAGS: &[FlagGroup] = &[
         &[UploadBlocks],
         "shipper.upload-concurrency=",
         NoEffect("files are uploaded one by one, four parts at a time"),
+    ),
+    (
+        &[Rewrite],
+        "delete-blocks id= rewrite.add-change-log rewrite.to-delete-config-file= rewrite.to-delete-config= \
+         rewrite.to-relabel-config-file= rewrite.to-relabel-config=",
+        Own,
+    ),
+    (&[Rewrite], "tmp.dir=", Renamed("data-dir")),
+    (&[Rewrite], "dry-run", NoEffect("it is a dry run unless --no-dry-run is given")),
+    (
+        &[Rewrite],
+        "hash-func= prom-blocks",
+        NoEffect("blocks need no external labels, and get no hashes of files"),
     ),
     (&[RulesCheck], "rules=", Translated("the files of `koios check rules`")),
 ];

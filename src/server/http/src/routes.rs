@@ -85,6 +85,8 @@ fn post_and_put<Args: FromRequest + 'static>(
 fn api_routes(config: &mut web::ServiceConfig) {
     config.service(post_and_put("/admin/tsdb/delete_series", api::admin_tsdb::delete_series));
     config.service(post_and_put("/admin/tsdb/clean_tombstones", api::admin_tsdb::clean_tombstones));
+    config.service(post_and_put("/admin/tsdb/rewrite", api::admin_tsdb::rewrite::start));
+    config.service(web::resource("/admin/tsdb/rewrite_status").get(api::admin_tsdb::rewrite::status));
     config.service(post_and_put("/admin/tsdb/snapshot", api::admin_tsdb::snapshot));
     config.service(web::resource(koios_remote_api::import::PATH).post(api::admin_tsdb::import::handle));
     config.service(post_and_put("/cluster/forget", api::cluster::forget::handle));
@@ -139,6 +141,7 @@ fn query_routes(config: &mut web::ServiceConfig) {
         .service(web::resource("/cluster/queries/{id}").delete(api::cluster::queries::stop))
         .service(web::resource("/cluster/overview").get(api::cluster::overview::handle))
         .service(web::resource("/cluster/unused-metrics").get(api::status::unused_metrics::handle))
+        .service(web::resource("/cluster/retention-preview").get(api::status::retention_preview::handle))
         .service(web::resource("/cluster/query_stats").get(api::cluster::queries::statistics));
 }
 

@@ -3,6 +3,7 @@
 //! Owns the mapped files of one block directory. Selects return whole chunks without deleted samples. Invariant:
 //! all returned data has passed its checksum, and the files are never written.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,12 +14,13 @@ use crate::byte_ranges::PresentRanges;
 use crate::byte_source::ByteSource;
 use crate::decoder::damaged;
 use crate::error::BlockError;
+use crate::expiry::SeriesExpiry;
 use crate::index::{ChunkRef, INDEX_FILE, IndexReader};
 use crate::meta::BlockMeta;
 use crate::mmap::{FileBytes, FileRegion};
 use crate::postings::PostingsCache;
 use crate::segment::{RawChunk, SegmentReader};
-use crate::tombstones::{Tombstones, is_covered};
+use crate::tombstones::{Interval, Tombstones, is_covered};
 
 /// A file of a block, of which only some ranges were fetched.
 #[derive(Clone, Debug)]
@@ -41,6 +43,7 @@ pub struct Block {
     tombstones: Tombstones,
     slot: ReplicaSlot,
     byte_source: Option<Arc<dyn ByteSource>>,
+    expiry: Option<Arc<SeriesExpiry>>,
 }
 
 impl Block {
@@ -89,7 +92,7 @@ impl Block {
         let segments =
             SegmentReader::new(mapped, segments.iter().map(|file| file.present.clone()).collect())?;
         let (dir, slot) = (PathBuf::new(), meta.slot());
-        Ok(Self { dir, meta, index: read, segments, tombstones, slot, byte_source: None })
+        Ok(Self { dir, meta, index: read, segments, tombstones, slot, byte_source: None, expiry: None })
     }
 
     fn over(
@@ -100,7 +103,16 @@ impl Block {
     ) -> Result<Self, BlockError> {
         let tombstones = Tombstones::read(dir)?;
         let slot = meta.slot();
-        Ok(Self { dir: dir.to_path_buf(), meta, index, segments, tombstones, slot, byte_source: None })
+        Ok(Self {
+            dir: dir.to_path_buf(),
+            meta,
+            index,
+            segments,
+            tombstones,
+            slot,
+            byte_source: None,
+            expiry: None,
+        })
     }
 
     /// Reports the series under this slot instead of the one in the label `replica`.
@@ -176,9 +188,40 @@ impl Block {
         if self.meta.overlaps(mint, maxt) { self.index.select(matchers) } else { Ok(Vec::new()) }
     }
 
+    /// Treats these samples as deleted.
+    pub fn set_expiry(&mut self, expiry: Option<Arc<SeriesExpiry>>) {
+        self.expiry = expiry;
+    }
+
+    /// See `set_expiry`.
+    pub fn expiry(&self) -> Option<&Arc<SeriesExpiry>> {
+        self.expiry.as_ref()
+    }
+
+    /// Replaces the tombstones for this reader. No file changes.
+    pub fn set_tombstones(&mut self, tombstones: Tombstones) {
+        self.tombstones = tombstones;
+    }
+
+    /// The tombstones of a series, and its expired time if that reaches into these chunks.
+    ///
+    /// # Errors
+    /// `BlockError` when its index entry is damaged.
+    pub fn deleted_ranges(&self, number: u32, refs: &[ChunkRef]) -> Result<Cow<'_, [Interval]>, BlockError> {
+        let mut deleted = Cow::Borrowed(self.tombstones.get(u64::from(number)));
+        if let Some((expiry, first)) = self.expiry.as_ref().zip(refs.first())
+            && first.min_time < expiry.latest()
+            && let kept_from = expiry.kept_from(&self.index.series(number)?.labels)
+            && first.min_time < kept_from
+        {
+            deleted.to_mut().push(Interval { mint: i64::MIN, maxt: kept_from - 1 });
+        }
+        Ok(deleted)
+    }
+
     /// Whether all these chunks of a series are deleted.
     pub fn is_deleted(&self, number: u32, refs: &[ChunkRef]) -> bool {
-        refs.iter().all(|at| is_covered(at, self.tombstones.get(u64::from(number))))
+        self.deleted_ranges(number, refs).is_ok_and(|deleted| refs.iter().all(|at| is_covered(at, &deleted)))
     }
 
     /// A complete series: its labels and its chunks in time order, without deleted samples. A chunk without deleted
@@ -238,7 +281,15 @@ impl Block {
         refs: &[ChunkRef],
         chunks: &mut Vec<Chunk>,
     ) -> Result<(), BlockError> {
-        let deleted = self.tombstones.get(u64::from(number));
+        self.add_chunks_without(&self.deleted_ranges(number, refs)?, refs, chunks)
+    }
+
+    pub(crate) fn add_chunks_without(
+        &self,
+        deleted: &[Interval],
+        refs: &[ChunkRef],
+        chunks: &mut Vec<Chunk>,
+    ) -> Result<(), BlockError> {
         for at in refs {
             if is_covered(at, deleted) {
                 continue;

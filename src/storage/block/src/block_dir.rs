@@ -9,7 +9,7 @@ use crate::error::BlockError;
 use crate::meta::{BlockMeta, META_FILE};
 
 /// Suffix of a directory that a writer has not finished.
-pub(crate) const CREATION_SUFFIX: &str = ".tmp-for-creation";
+pub const CREATION_SUFFIX: &str = ".tmp-for-creation";
 /// Suffix of a directory that is being removed.
 pub(crate) const DELETION_SUFFIX: &str = ".tmp-for-deletion";
 /// The failpoint before the sync of a directory.

@@ -19,6 +19,7 @@ mod byte_source;
 mod crc;
 mod decoder;
 mod error;
+mod expiry;
 mod index;
 mod merge_writer;
 mod mmap;
@@ -37,12 +38,14 @@ pub mod meta;
 
 pub use block::{Block, FetchedFile};
 pub use block_dir::{
-    BlockEntry, link_block, link_block_as, list_blocks, remove_block, remove_leftovers, sync_dir,
+    BlockEntry, CREATION_SUFFIX, link_block, link_block_as, list_blocks, remove_block, remove_leftovers,
+    sync_dir,
 };
 pub use byte_ranges::{ByteRanges, PresentRanges};
 pub use byte_source::ByteSource;
 pub use crc::crc32c;
 pub use error::{BlockError, MetaError};
+pub use expiry::{ExpiryRules, SeriesExpiry};
 pub use index::{ChunkRef, IndexReader, IndexWriter, MergeIndexWriter, SeriesEntry};
 pub use merge_writer::MergeBlockWriter;
 pub use meta::{BlockMeta, BlockMetaExtras};
@@ -52,6 +55,6 @@ pub use postings::{PostingsCache, PostingsSource, ValueTest, intersect, select_p
 pub use segment::{RawChunk, SegmentReader, SegmentWriter, is_segment};
 pub use segment_sink::{SegmentSink, StreamedOutput};
 pub use sequential_reader::SequentialReader;
-pub use tombstones::{Interval, Tombstones};
+pub use tombstones::{Interval, Tombstones, is_covered};
 pub use verify::VerifyReport;
 pub use writer::{BlockWriter, UnpublishedBlock};

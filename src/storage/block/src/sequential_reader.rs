@@ -94,14 +94,15 @@ impl<'a> SequentialReader<'a> {
         Ok(frame)
     }
 
-    /// See `Block::read_chunks`.
+    /// Chunks of a series without the samples of its `Block::deleted_ranges`.
     ///
     /// # Errors
     /// Like `raw_chunk`, for the first damaged chunk.
-    pub fn chunks(&self, number: u32, refs: &[ChunkRef]) -> Result<Vec<Chunk>, BlockError> {
+    pub fn chunks(&self, deleted: &[crate::Interval], refs: &[ChunkRef]) -> Result<Vec<Chunk>, BlockError> {
         refs.iter().try_for_each(|at| self.fetch_chunk(at.reference))?;
-        let chunks = self.block.read_chunks(number, refs)?;
-        if chunks.len() == refs.len() && self.block.tombstones().get(u64::from(number)).is_empty() {
+        let mut chunks = Vec::with_capacity(refs.len());
+        self.block.add_chunks_without(deleted, refs, &mut chunks)?;
+        if deleted.is_empty() {
             refs.iter().zip(&chunks).try_for_each(|(at, c)| check_begin(at, c.encoding, &c.data))?;
         }
         let mean = chunks.iter().map(|c| c.data.len() as u64 + 8).sum::<u64>() / refs.len().max(1) as u64;

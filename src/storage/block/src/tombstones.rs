@@ -38,7 +38,7 @@ impl Interval {
 }
 
 /// Whether one of the deleted ranges contains a whole chunk.
-pub(crate) fn is_covered(at: &ChunkRef, deleted: &[Interval]) -> bool {
+pub fn is_covered(at: &ChunkRef, deleted: &[Interval]) -> bool {
     deleted.iter().any(|i| i.mint <= at.min_time && at.max_time <= i.maxt)
 }
 

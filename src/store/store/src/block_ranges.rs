@@ -3,7 +3,7 @@
 //! Pure. A request names a resolution in milliseconds between samples. The coarsest blocks that it allows come first,
 //! then finer ones, as a Thanos store gateway fills gaps. Time that these do not cover is read from the finest of the
 //! other blocks. A block hides only blocks with the same history: data that arrived after downsampling is still read.
-//! Invariants: no samples are read at two resolutions, and no time is left out that a block covers.
+//! Invariants: a complete block and its coarser copy are not both read, and no time is left out that a block covers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,14 @@ pub const PREFER_RAW: i64 = 1;
 pub type BlockRanges = BTreeMap<BlockId, Vec<(i64, i64)>>;
 
 /// Covers the inclusive `range` with `blocks`, of which none may supersede another. Those that are `is_last_resort` are
-/// taken only for time that no other one covers.
+/// taken only for time that no other one covers. Before its `coarser_until`, a block has lost some series to the retention,
+/// so the coarser ones are read beside it.
 pub fn select_block_ranges<'a>(
     blocks: impl Iterator<Item = &'a Arc<BlockMeta>>,
     range: (i64, i64),
     resolution_max: i64,
     is_last_resort: impl Fn(&BlockMeta) -> bool,
+    coarser_until: impl Fn(&BlockMeta) -> Option<i64>,
 ) -> BlockRanges {
     let mut levels: BTreeMap<_, Vec<&BlockMeta>> = BTreeMap::new();
     for m in blocks.filter(|m| m.overlaps(range.0, range.1) && (resolution_max > 0 || m.resolution() == 0)) {
@@ -38,7 +40,10 @@ pub fn select_block_ranges<'a>(
         for m in &level {
             let mut open = vec![range];
             for other in better.iter().filter(|other| has_samples_of(other, m, is_coarser)) {
-                subtract(&mut open, (other.min_time, other.max_time.saturating_sub(1)));
+                let from = is_coarser.then(|| coarser_until(other)).flatten().unwrap_or(other.min_time);
+                if from < other.max_time {
+                    subtract(&mut open, (from, other.max_time - 1));
+                }
             }
             open.retain(|(from, until)| m.overlaps(*from, *until));
             // A chunk begins with the end of its first window, and an instant selector needs the window that it is in.
@@ -91,7 +96,7 @@ mod tests {
     }
 
     fn covered(blocks: &[Arc<BlockMeta>], range: (i64, i64), max: i64) -> Vec<(u64, Vec<(i64, i64)>)> {
-        let cover = select_block_ranges(blocks.iter(), range, max, |_| false);
+        let cover = select_block_ranges(blocks.iter(), range, max, |_| false, |_| None);
         cover.into_iter().map(|(id, ranges)| (id.timestamp_ms(), ranges)).collect()
     }
 
@@ -156,7 +161,7 @@ mod tests {
             let blocks: Vec<_> = made.iter().zip(1..)
                 .map(|((from, len, r), n)| block(n, (*from, from + len), resolutions[*r], "a"))
                 .collect();
-            let cover = select_block_ranges(blocks.iter(), range, resolutions[max].max(PREFER_RAW), |_| false);
+            let cover = select_block_ranges(blocks.iter(), range, resolutions[max].max(PREFER_RAW), |_| false, |_| None);
             for t in range.0..=range.1 {
                 let holding = |m: &&Arc<BlockMeta>| m.overlaps(t, t);
                 let reads = |m: &&Arc<BlockMeta>| {

@@ -78,6 +78,8 @@ pub struct BucketStatus {
     notices: RwLock<BTreeMap<BucketIssue, BucketNotice>>,
     former: RwLock<Arc<Vec<Arc<FormerBucket>>>>,
     shared: AtomicBool,
+    /// What the block pool hides.
+    pub expired: koios_model::Reloadable<Option<Arc<crate::ExpiredSamples>>>,
 }
 
 impl std::fmt::Debug for BucketStatus {

@@ -158,7 +158,11 @@ impl CatalogueView {
     /// `crate::block_ranges`.
     pub fn covering_block_ranges(&self, mint: i64, maxt: i64, resolution_max: i64) -> BlockRanges {
         let is_damaged = |m: &BlockMeta| m.resolution() > 0 && self.damaged_blocks.contains_key(&m.ulid);
-        select_block_ranges(self.active_blocks(), (mint, maxt), resolution_max, is_damaged)
+        let coarser_until = |m: &BlockMeta| {
+            let hidden = self.status.expired.get().and_then(|expired| expired.of(m)?.coarser_until);
+            hidden.max(koios_compact::series_changes::AppliedChanges::of(m).coarser_until)
+        };
+        select_block_ranges(self.active_blocks(), (mint, maxt), resolution_max, is_damaged, coarser_until)
     }
 
     /// Blocks that no other one supersedes, ascending by id.

@@ -41,6 +41,7 @@ mod testing;
 pub mod write_marks;
 
 pub use block_pool::BlockPool;
+pub use block_pool::expired_samples::{BlockFilter, ExpiredSamples};
 pub use block_ranges::{BlockRanges, PREFER_RAW};
 pub use block_selector::BlockSelector;
 pub use block_visibility::{BlockMarks, VisibilityDelays};

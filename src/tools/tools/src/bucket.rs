@@ -114,7 +114,7 @@ pub enum BlocksCommand {
     /// That holds even if it is already marked for deletion.
     #[command(alias = "hold")]
     Protect(ProtectArgs),
-    /// Delete series by rewriting blocks. Dry run by default.
+    /// Delete or relabel series by rewriting blocks. Dry run by default.
     Rewrite(RewriteArgs),
     /// Let a node use a bucket that is not the one it knows.
     Accept(AcceptArgs),

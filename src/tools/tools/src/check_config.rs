@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use koios_bucket_compaction::series_retention::retention_rules;
 use koios_config::{Config, expand_globs};
 use koios_http_client::HttpClient;
 use koios_scrape::target::ADDRESS;
@@ -24,7 +25,11 @@ pub fn run(files: &[PathBuf], is_syntax_only: bool) -> ExitCode {
             |text| koios_config::parse(&text, &file.to_string_lossy()),
         ) {
             Ok(config) => {
-                let (found, faults) = if is_syntax_only { Default::default() } else { named_files(&config) };
+                let (found, mut faults) =
+                    if is_syntax_only { Default::default() } else { named_files(&config) };
+                faults.extend(
+                    retention_rules(&config.koios.compact.retention_by_series).err().map(|e| e.to_string()),
+                );
                 let state = if faults.is_empty() { "ok, " } else { "" };
                 println!("{}: {state}{} scrape jobs", file.display(), config.scrape_configs.len());
                 let notes = unsupported_config::unsupported_settings(&config);

@@ -204,6 +204,12 @@ pub enum ClusterCommand {
     ///
     /// It shows their cost and the relabel rule that drops them.
     UnusedMetrics(crate::reports::unused_metrics::UnusedMetricsArgs),
+    /// Show what a retention by series would save.
+    ///
+    /// It also lists the rules and dashboards that read further back.
+    RetentionPreview(crate::reports::retention_preview::RetentionPreviewArgs),
+    /// Rename stored series or change their labels. Dry run by default.
+    Rewrite(crate::reports::rewrite::ClusterRewriteArgs),
 }
 
 #[derive(Debug, Subcommand)]

@@ -123,6 +123,8 @@ fn run_with_code(command: impl Future<Output = ToolResult<ExitCode>>) -> ExitCod
 async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> {
     let (method, url, path, params) = match what {
         ClusterCommand::UnusedMetrics(args) => return args.run(client).await.map(|()| true),
+        ClusterCommand::RetentionPreview(args) => return args.run(client).await.map(|()| true),
+        ClusterCommand::Rewrite(args) => return args.run(client).await,
         ClusterCommand::SafeToStop(args) => return safe_to_stop::run(&args, client).await,
         ClusterCommand::Status { url, watch, node, time } => {
             let params = Vec::from_iter(

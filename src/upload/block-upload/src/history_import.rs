@@ -157,6 +157,12 @@ impl HistoryImport {
     fn age_warnings(&self, tenant: Option<&str>, t: i64) -> Vec<String> {
         let storage = &self.importer.storage;
         let age_ms = storage.clock.now_ms().saturating_sub(t);
+        if let Some(expired) = storage.view().status().expired.get() {
+            let rules = expired.plan.rules_for(&cluster_labels(storage.own_blocks(), tenant));
+            let warning = "the retention will delete the oldest imported samples of some series, unless an entry of \
+                retention_by_series in koios.compact keeps them long enough";
+            return Vec::from_iter(rules.iter().any(|(_, ms)| ms[0] < age_ms).then(|| warning.to_owned()));
+        }
         let local_ms = if storage.own_bucket { self.retention.get().time_ms } else { 0 };
         let [raw_ms, ..] = *self.policy.retention_for(&cluster_labels(storage.own_blocks(), tenant));
         let limits = [

@@ -3,7 +3,14 @@
 use super::*;
 
 fn deletion(n: i64) -> KnownDeletion {
-    KnownDeletion { id: format!("d{n}"), at: n, selectors: vec!["{a=\"b\"}".into()], mint: 0, maxt: i64::MAX }
+    KnownDeletion {
+        id: format!("d{n}"),
+        at: n,
+        rewrite: None,
+        selectors: vec!["{a=\"b\"}".into()],
+        mint: 0,
+        maxt: i64::MAX,
+    }
 }
 
 fn unfinished(dir: &Path) -> Vec<String> {

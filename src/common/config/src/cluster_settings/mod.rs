@@ -15,6 +15,8 @@ use crate::yaml_writer::to_yaml;
 pub const RETENTION: &str = "retention";
 /// Retention and downsampling in `koios.compact`.
 pub const RETENTION_BY_RESOLUTION: &str = "retention by resolution";
+/// `koios.compact.retention_by_series`, with its grace period.
+pub const RETENTION_BY_SERIES: &str = "retention by series";
 /// The files of `--tenants.limits-file`.
 pub const TENANT_LIMITS: &str = "limits of tenants";
 /// How late a sample may come.
@@ -57,7 +59,7 @@ const PLAIN: ClusterSetting = ClusterSetting {
 };
 
 /// All settings of the cluster.
-pub static CLUSTER_SETTINGS: [ClusterSetting; 13] = [
+pub static CLUSTER_SETTINGS: [ClusterSetting; 14] = [
     ClusterSetting {
         name: RETENTION,
         is_live: true,
@@ -230,6 +232,27 @@ pub static CLUSTER_SETTINGS: [ClusterSetting; 13] = [
         ..PLAIN
     },
     ClusterSetting {
+        name: RETENTION_BY_SERIES,
+        is_live: true,
+        value: |c| {
+            let c = &c.koios.compact;
+            let rules = Value::from_iter(c.retention_by_series.iter().map(|rule| rule.to_value()));
+            json!({ "retention_by_series": rules, "retention_grace_period": format_duration(c.retention_grace_ms) })
+        },
+        // A selector can shorten and lengthen, so both adding and removing one may lose samples.
+        keeps: |c| {
+            let is_empty = c.koios.compact.retention_by_series.is_empty();
+            vec![(!is_empty).into(), is_empty.into()]
+        },
+        section: "koios.compact",
+        copy: |to, from| {
+            let (to, from) = (&mut to.koios.compact, from.koios.compact);
+            (to.retention_by_series, to.retention_grace_ms) =
+                (from.retention_by_series, from.retention_grace_ms);
+        },
+        ..PLAIN
+    },
+    ClusterSetting {
         name: COMPACTION,
         value: |c| {
             let c = &c.koios.compact;
@@ -317,7 +340,8 @@ koios:
   query: {replica_labels: [], slot_label: slot}
   receive: {label_limit: 0, body_size_limit: 1MB, accept_ha_samples: true, ha_cluster_label: pair}
   compact:
-    {retention_raw: 30d, retention_overrides: [{selector: '{a="b"}', retention_1h: 1y}], only_node: n1}
+    {retention_raw: 30d, retention_overrides: [{selector: '{a="b"}', retention_1h: 1y}], only_node: n1,
+     retention_by_series: [{selector: '{}', retention: 2d}, {selector: up, tenant: t, retention_raw: 6h}]}
 "#;
 
     #[test]

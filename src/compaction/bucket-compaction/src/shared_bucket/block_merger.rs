@@ -90,7 +90,7 @@ impl BlockMerger {
         how: WriteBlocks,
     ) -> MergeResult<StepOutput, WorkStopped> {
         let reader = StreamingBlockReader::new(context.bucket.clone(), Handle::current(), sources.len());
-        let opened = match self.open(context, &reader, sources).await? {
+        let mut opened = match self.open(context, &reader, sources).await? {
             Ok(opened) => opened,
             Err(e) => return Ok(StepOutput { blocks: Err(e), read: reader.fetched_bytes(), written: 0 }),
         };
@@ -102,7 +102,7 @@ impl BlockMerger {
                 opened.iter().filter(|b| !b.dir().starts_with(&parent)).map(Block::bytes).sum::<u64>();
             let stop = || stop.load(Ordering::Relaxed) || !may_go_on();
             let made = how(
-                &opened,
+                &mut opened,
                 MergeOptions { streamed: Some(&streamed), ..MergeOptions::new(&parent, output, &stop) },
             );
             for source in opened.iter().filter(|b| b.dir().starts_with(&parent)) {

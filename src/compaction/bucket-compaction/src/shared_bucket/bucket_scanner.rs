@@ -11,6 +11,7 @@ use std::sync::Arc;
 use koios_block::BlockMeta;
 use koios_compact::bucket_plan::BlockState;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
+use koios_compact::series_changes::SeriesMarks;
 use koios_model::{BlockId, Clock};
 use koios_node_storage::StorageError;
 use koios_objstore::Bucket;
@@ -19,6 +20,7 @@ use koios_store::write_marks::BlockMark;
 use koios_store::{Catalogue, Listing, VisibilityDelays};
 
 use crate::series_deletion::read_tombstones;
+use crate::series_steps::{EXPIRED_BY_AGE, GUARD_DETAILS, has_details};
 
 /// Longest time for which the copy of a head waits for that head, milliseconds.
 const HEAD_COPY_WAIT_MS: i64 = 86_400_000;
@@ -43,6 +45,10 @@ pub struct BucketScanner {
     last: Option<BucketSnapshot>,
     /// Times at which blocks were marked for deletion, from the mark files.
     deletions: BTreeMap<BlockId, i64>,
+    /// The size of each hold mark, and whether it is only a guard.
+    holds: BTreeMap<BlockId, (u64, bool)>,
+    /// The size of each deletion mark that a retention of whole blocks has written.
+    marked_by_age: BTreeMap<BlockId, u64>,
     /// Number of deleted ranges of each block, and the size of its tombstone file.
     tombstones: BTreeMap<BlockId, (u64, u64)>,
 }
@@ -69,8 +75,8 @@ impl BucketScanner {
         // them.
         let all = VisibilityDelays { ignore_deletion_marks_ms: i64::MAX, consistency_delay_ms };
         let catalogue = Catalogue::new(bucket.clone(), clock, all);
-        let (deletions, tombstones) = Default::default();
-        Self { bucket, catalogue, visibility: all, last: None, deletions, tombstones }
+        let (deletions, holds, marked_by_age, tombstones) = Default::default();
+        Self { bucket, catalogue, visibility: all, last: None, deletions, holds, marked_by_age, tombstones }
     }
 
     /// What a scan would probably find, without the objects: the last one, with the blocks and marks of `listing`.
@@ -97,7 +103,7 @@ impl BucketScanner {
     }
 
     /// Spares the next scan the `meta.json` files that the node's catalogue has read.
-    pub(super) fn recall(&mut self, listing: &Listing) {
+    pub fn recall(&mut self, listing: &Listing) {
         self.catalogue.recall(listing);
     }
 
@@ -112,6 +118,13 @@ impl BucketScanner {
         let lying = block_objects::group_by_block(objects);
         let marked = |id: &BlockId| lying.get(id).is_some_and(|l| l.has(BlockMark::Deletion.file_name()));
         self.deletions.retain(|id, _| marked(id));
+        let mark_bytes = |id: &BlockId| lying.get(id).map(|l| l.bytes(BlockMark::Deletion.file_name()));
+        for (id, _) in self.marked_by_age.extract_if(.., |id, bytes| mark_bytes(id) != Some(*bytes)) {
+            self.deletions.remove(&id);
+        }
+        self.holds.retain(|id, (bytes, _)| {
+            lying.get(id).is_some_and(|l| l.bytes(BlockMark::Hold.file_name()) == *bytes)
+        });
         self.tombstones.retain(|id, _| lying.contains_key(id));
         let mut snapshot =
             BucketSnapshot { damaged: view.damaged_blocks().clone(), newest_ms, ..BucketSnapshot::default() };
@@ -137,7 +150,12 @@ impl BucketScanner {
             }
             seen.no_compact = lies.has(BlockMark::NoCompact.file_name());
             seen.no_downsample = lies.has(BlockMark::NoDownsample.file_name());
-            seen.held = lies.has(BlockMark::Hold.file_name());
+            seen.series = SeriesMarks::of_files(lies.names());
+            seen.series.is_marked_by_age = self.marked_by_age.contains_key(id);
+            if lies.has(BlockMark::Hold.file_name()) {
+                seen.series.is_guarded = self.is_guard(*id).await?;
+                seen.held = !seen.series.is_guarded;
+            }
             if !files.complete {
                 snapshot.short.insert(*id);
             }
@@ -146,6 +164,14 @@ impl BucketScanner {
         self.last = Some(snapshot.clone());
         snapshot.lying = lying;
         Ok(snapshot)
+    }
+
+    async fn is_guard(&mut self, id: BlockId) -> Result<bool, StorageError> {
+        if let Some((_, is_guard)) = self.holds.get(&id) {
+            return Ok(*is_guard);
+        }
+        let mark = self.bucket.find(&BlockMark::Hold.path(id)).await?.unwrap_or_default();
+        Ok(self.holds.entry(id).or_insert((mark.len() as u64, has_details(&mark, GUARD_DETAILS))).1)
     }
 
     async fn deleted_ranges(&mut self, id: BlockId, bytes: u64) -> Result<u64, StorageError> {
@@ -167,6 +193,7 @@ impl BucketScanner {
         // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
         let ms = deletion_mark_time(&mark).unwrap_or(i64::MAX);
         self.deletions.insert(id, ms);
+        self.marked_by_age.extend(has_details(&mark, EXPIRED_BY_AGE).then_some((id, mark.len() as u64)));
         Ok(Some(ms))
     }
 }

@@ -33,6 +33,11 @@ impl BlockObjects {
         self.sizes.contains_key(name)
     }
 
+    /// The names of the objects.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.sizes.keys()
+    }
+
     /// Bytes of an object, 0 when there is none.
     pub fn bytes(&self, name: &str) -> u64 {
         self.sizes.get(name).copied().unwrap_or(0)

@@ -45,6 +45,16 @@ impl Frontend {
         tasks.supervise("usage-exchange", self.clone(), Self::exchange_usage);
     }
 
+    /// Notes how far back a query reads.
+    pub(crate) fn note_ages(&self, query: &koios_query::PreparedQuery, dashboard: &str) {
+        let (tenants, now_ms) = (query.request.options.tenants.as_ref(), self.clock.now_ms());
+        for select in query.plan.selects() {
+            // The start of a range is not part of it.
+            let from_ms = select.min_time_ms.saturating_sub(1);
+            self.querier.usage().note_age(tenants, &select.matchers, dashboard, from_ms, now_ms);
+        }
+    }
+
     async fn save_usage(self: Arc<Self>, path: PathBuf) {
         let mut saved = None;
         loop {

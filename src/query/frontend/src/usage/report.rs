@@ -131,7 +131,7 @@ impl Frontend {
     }
 
     /// Merges the records of all peers. Returns a warning for each that gave none.
-    async fn take_usage_of_all(&self, tenant: &str) -> BTreeSet<String> {
+    pub async fn take_usage_of_all(&self, tenant: &str) -> BTreeSet<String> {
         let view = self.querier.view();
         let calls =
             Vec::from_iter(view.peers().filter(|peer| peer.shown_state() != "left").map(|peer| async move {

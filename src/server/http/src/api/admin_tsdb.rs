@@ -4,6 +4,7 @@
 //! A snapshot contains only the data of the node that received the request.
 
 pub mod import;
+pub mod rewrite;
 
 use std::time::Duration;
 

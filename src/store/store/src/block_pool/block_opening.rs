@@ -135,7 +135,9 @@ impl BlockPool {
     }
 
     /// Adds an open block to the pool, in place of an earlier instance.
-    pub(super) fn serve(&self, id: BlockId, block: Block, sparse: Option<SparseBlock>) -> SharedBlock {
+    pub(super) fn serve(&self, id: BlockId, mut block: Block, sparse: Option<SparseBlock>) -> SharedBlock {
+        let expired = self.expired.lock();
+        block.set_expiry(super::expired_samples::series_expiry(expired.as_deref(), block.meta()));
         let served = Arc::new(ServedBlock::new(block, sparse, &self.own, &self.index_cache));
         self.insert(id, served.clone());
         served

@@ -11,6 +11,7 @@
 mod block_fetching;
 mod block_opening;
 mod block_scrub;
+pub mod expired_samples;
 mod tombstone_tokens;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -74,6 +75,8 @@ pub struct BlockPool {
     /// When series were last deleted in a block, as far as this pool has applied it, wall-clock milliseconds.
     deletions: Arc<Mutex<BTreeMap<BlockId, i64>>>,
     tombstone_tokens: Arc<Mutex<TombstoneTokens>>,
+    /// Locked before `open`.
+    expired: Arc<Mutex<Option<Arc<expired_samples::ExpiredSamples>>>>,
     /// Locks for blocks that are being opened or changed.
     change_locks: Arc<Mutex<HashMap<BlockId, Weak<tokio::sync::Mutex<()>>>>>,
     tick: Arc<AtomicU64>,
@@ -94,6 +97,7 @@ impl BlockPool {
             silent: Arc::default(),
             deletions: Arc::default(),
             tombstone_tokens: Arc::default(),
+            expired: Arc::default(),
             change_locks: Arc::default(),
             tick: Arc::default(),
             clock: SystemClock::shared(),

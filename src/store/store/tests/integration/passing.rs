@@ -63,7 +63,7 @@ async fn passed(bucket: &Bucket, dir: &Path) -> (u64, u64) {
         let (mut names, mut refs, mut most) = (Vec::new(), Vec::new(), 0);
         for (n, number) in block.index().all_series().unwrap().enumerate() {
             reader.series(number, &mut names, &mut refs).unwrap();
-            let got = reader.chunks(number, &refs).unwrap();
+            let got = reader.chunks(&[], &refs).unwrap();
             assert_eq!(got, chunks(n as u64), "series {n}");
             for (at, chunk) in refs.iter().zip(&got) {
                 assert_eq!(reader.raw_chunk(at).unwrap().data, &chunk.data[..]);

@@ -6,6 +6,7 @@
 //! takes over the lease of each group, even if a node holds it, and nodes that compact the same bucket leave
 //! the group to it. Limits: one step at a time, 100,000 steps per group.
 
+mod block_rewrite;
 pub(crate) mod maintenance;
 
 use std::collections::BTreeMap;

@@ -1,6 +1,8 @@
-//! The subcommands that ask a node for one report and print it as tables: `backtest` and `unused_metrics`.
+//! The subcommands that ask a node for one report and print it as tables.
 
 pub mod backtest;
+pub mod retention_preview;
+pub mod rewrite;
 pub mod unused_metrics;
 
 use std::time::Duration;
@@ -19,8 +21,18 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// `data` of the response. Its warnings go to standard error.
 async fn fetch(client: &ClientArgs, url: &str, path: &str, params: &[(&str, String)]) -> ToolResult<Value> {
+    send(Method::GET, client, url, path, params).await
+}
+
+async fn send(
+    method: Method,
+    client: &ClientArgs,
+    url: &str,
+    path: &str,
+    params: &[(&str, String)],
+) -> ToolResult<Value> {
     let progress = ProgressLine::new("waiting for the node", None);
-    let (status, text) = client.open(true)?.request(Method::GET, url, path, params, RESPONSE_TIMEOUT).await?;
+    let (status, text) = client.open(true)?.request(method, url, path, params, RESPONSE_TIMEOUT).await?;
     drop(progress);
     let mut response: Value = serde_json::from_str(&text).unwrap_or_default();
     if response["status"] != "success" {

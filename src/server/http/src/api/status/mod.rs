@@ -3,6 +3,7 @@
 pub mod buildinfo;
 pub mod config;
 pub mod flags;
+pub mod retention_preview;
 pub mod runtimeinfo;
 pub mod self_metrics;
 pub mod tsdb;

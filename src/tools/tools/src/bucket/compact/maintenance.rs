@@ -76,14 +76,21 @@ pub struct ProtectArgs {
 #[derive(Args, Debug)]
 pub struct RewriteArgs {
     /// Series to delete, e.g. '{job="x"}'. External labels of the block can be used too. Repeatable.
-    #[arg(long = "match", value_name = "SELECTOR", required = true)]
+    #[arg(
+        long = "match",
+        value_name = "SELECTOR",
+        required_unless_present = "id",
+        conflicts_with = "BlockRewriteArgs"
+    )]
     selector: Vec<String>,
     /// Start of the time range to delete, RFC 3339 or seconds. Default: no limit.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", conflicts_with = "id")]
     min_time: Option<String>,
     /// End of the time range to delete. Default: no limit.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", conflicts_with = "id")]
     max_time: Option<String>,
+    #[command(flatten)]
+    blocks: super::block_rewrite::BlockRewriteArgs,
     #[command(flatten)]
     maintenance: MaintenanceArgs,
 }
@@ -169,6 +176,11 @@ pub(crate) async fn protect(args: ProtectArgs, clock: &dyn Clock, out: &mut dyn 
 /// Deletes series by rewriting their blocks.
 pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> ToolResult {
     let clock = SystemClock::shared();
+    if args.selector.is_empty() {
+        let bucket = bucket::open(&args.maintenance.bucket, &*clock).await?;
+        args.blocks.run(args.maintenance.job(idle(), false)?, bucket, out).await?;
+        return hint(args.maintenance.no_dry_run, out);
+    }
     let time = |flag: &str, text: &Option<String>, open: i64| match text {
         None => Ok(open),
         Some(text) => parse_time(text)

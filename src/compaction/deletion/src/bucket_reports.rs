@@ -1,0 +1,126 @@
+//! Questions about all buckets of the cluster. One node answers for each bucket.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_bucket_compaction::retention_preview::SavedBytes;
+use koios_bucket_compaction::shared_bucket::bucket_scanner::BucketScanner;
+use koios_compact::bucket_plan::BlockState;
+use koios_compact::series_changes::SeriesMarks;
+use koios_peer_calls::{CallRefusal, PeerCall, PeerCalls};
+use serde::{Deserialize, Serialize};
+
+use crate::{AdminError, Deletions};
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+koios_peer_calls::peer_call! {
+    /// What a retention would remove from a node's bucket.
+    pub RetentionPreview = Read("retention_preview", PreviewRequest) -> SavedBytes;
+    /// How far the rewrites are in a node's bucket.
+    pub RewriteStatus = Read("rewrite_status", ()) -> BucketRewrites;
+}
+
+/// A planned retention.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct PreviewRequest {
+    /// The entries of `retention_by_series` as YAML; `None` for the configured ones.
+    pub rules: Option<String>,
+    /// The only tenant whose blocks count.
+    pub tenant: Option<String>,
+}
+
+/// The rewrites in one bucket.
+#[derive(Default, Serialize, Deserialize)]
+pub struct BucketRewrites {
+    /// By the id of a rewrite, the blocks that wait for it.
+    pub pending: BTreeMap<String, usize>,
+    /// The same for the blocks that are protected or damaged, or that this cluster does not compact.
+    pub skipped: BTreeMap<String, usize>,
+    /// The end of the newest downsampled block, milliseconds.
+    pub downsampled_until: Option<i64>,
+}
+
+impl Deletions {
+    pub(crate) fn register_bucket_reports(self: &Arc<Self>, calls: &PeerCalls) {
+        let retention = self.setup.retention.clone();
+        calls.register::<RetentionPreview, _>(move |request| {
+            let retention = retention.clone();
+            async move {
+                let plan = retention.planned(request.rules.as_deref()).map_err(CallRefusal::failed)?;
+                Ok(retention.saved_bytes(plan.into(), request.tenant.as_deref()).await)
+            }
+        });
+        let deletions = self.clone();
+        calls.register::<RewriteStatus, _>(move |()| {
+            let deletions = deletions.clone();
+            async move { deletions.bucket_rewrites().await.map_err(CallRefusal::failed) }
+        });
+    }
+
+    /// Blocks count as long as queries of this node read them.
+    async fn bucket_rewrites(&self) -> Result<BucketRewrites, AdminError> {
+        let (storage, retention) = (&self.storage, &self.setup.retention);
+        let (view, mut scanner) = (
+            storage.catalogue.refresh().await?,
+            BucketScanner::new(storage.bucket.clone(), storage.clock.clone(), 0),
+        );
+        storage.catalogue.listing.load_full().iter().for_each(|listing| scanner.recall(listing));
+        let (mut snapshot, rewrites, mut all) =
+            (scanner.scan().await?, retention.policy.rewrites.get(), BucketRewrites::default());
+        for meta in view.active_blocks() {
+            all.downsampled_until =
+                all.downsampled_until.max((meta.resolution() > 0).then_some(meta.max_time));
+            // The copy of a head waits for that head, and a block that was marked before is not compacted any more.
+            let is_leaving =
+                |state: &BlockState| state.deletion_ms.is_some_and(|at_ms| at_ms < view.read_ms() - 1000);
+            let Some(state) = snapshot.blocks.remove(&meta.ulid).filter(|state| !is_leaving(state)) else {
+                continue;
+            };
+            let is_damaged = state.series.has(SeriesMarks::UNREADABLE)
+                || snapshot.short.contains(&meta.ulid)
+                || view.damaged_blocks().contains_key(&meta.ulid);
+            let counts = if is_damaged || state.held || !(retention.applies_to)(meta) {
+                &mut all.skipped
+            } else {
+                &mut all.pending
+            };
+            for rewrite in rewrites.iter().filter(|rewrite| rewrite.is_pending(&state)) {
+                *counts.entry(rewrite.id.clone()).or_default() += 1;
+            }
+        }
+        Ok(all)
+    }
+
+    /// The answer for each bucket, and a warning for each that has none. `calls` are those of this node.
+    pub async fn ask_buckets<C: PeerCall>(
+        &self,
+        calls: &PeerCalls,
+        request: &C::Request,
+    ) -> (Vec<C::Response>, Vec<String>) {
+        let view = &self.setup.gossip.view();
+        let mut nodes = Vec::from_iter(
+            view.members
+                .values()
+                .filter(|m| m.name == view.me || (m.shown_state() != "left" && !m.record.bucket.is_empty())),
+        );
+        nodes.sort_by_key(|m| (&m.record.bucket, m.name != view.me, !m.can_answer()));
+        nodes.dedup_by(|a, b| a.record.bucket == b.record.bucket);
+        let asked = Vec::from_iter(nodes.into_iter().map(|m| async move {
+            let answer = if m.name == view.me {
+                calls.call::<C>(request).await.map_err(|e| e.to_string())
+            } else if m.can_answer() {
+                self.setup.peers.call::<C>(m, request, TIMEOUT).await.map_err(|e| e.to_string())
+            } else {
+                Err(format!("it is {}", m.shown_state()))
+            };
+            answer.map_err(|why| format!("the blocks of node {} are not counted: {why}", m.name))
+        }));
+        let (mut answers, mut warnings) = (Vec::new(), Vec::new());
+        for answer in futures::future::join_all(asked).await {
+            answer.map_or_else(|warning| warnings.push(warning), |answer| answers.push(answer));
+        }
+        (answers, warnings)
+    }
+}

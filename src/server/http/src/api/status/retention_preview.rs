@@ -1,0 +1,155 @@
+//! `/api/v1/cluster/retention-preview`: the bytes that a retention by series would save, and the rules and dashboards
+//! that read further back than it keeps their series.
+
+use std::collections::BTreeMap;
+
+use actix_web::{HttpResponse, web};
+use koios_deletion::bucket_reports::{PreviewRequest, RetentionPreview};
+use koios_metric_usage::tenant_key;
+use koios_model::{Labels, Matcher};
+use koios_promql::{QueryParams, QueryPlan};
+use koios_proto::thanos::RulesRequest;
+use koios_query::{MetadataRequest, QueryOptions};
+use koios_tenant::{BLOCK_LABEL, TenantScope};
+use serde_json::{Value, json};
+
+use crate::api::admin_tsdb::selector_texts;
+use crate::api_state::ApiState;
+use crate::codec::params::Params;
+use crate::codec::response::{ApiError, ResponseNotes, success};
+use crate::rule_api::GroupDetail;
+use crate::tenants;
+
+/// Each costs a request for series.
+const READERS_MAX: usize = 500;
+
+/// A selector of a rule, a dashboard or other queries.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SelectorReader {
+    kind: &'static str,
+    age_ms: i64,
+    name: String,
+    selector: String,
+}
+
+fn rule_readers(group: &Value, now_ms: i64) -> Vec<SelectorReader> {
+    let mut readers = Vec::new();
+    for rule in group["rules"].as_array().into_iter().flatten() {
+        let Ok(expr) = koios_promql::parse(rule["query"].as_str().unwrap_or_default()) else { continue };
+        let Ok(plan) = QueryPlan::new(&expr, &QueryParams::instant(now_ms)) else { continue };
+        readers.extend(plan.selects().iter().map(|select| SelectorReader {
+            kind: "rule",
+            age_ms: now_ms.saturating_sub(select.min_time_ms).saturating_add(1),
+            name: [group, rule].map(|of| of["name"].as_str().unwrap_or_default()).join("/"),
+            selector: selector_texts(&[&select.matchers], None).concat(),
+        }));
+    }
+    readers
+}
+
+/// All readers of the tenant: rules, dashboards, then other queries, and of each kind the furthest first.
+async fn readers(
+    state: &ApiState,
+    params: &Params,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<SelectorReader>, ApiError> {
+    let (groups, notes) =
+        crate::api::rules::fetch(state, params, RulesRequest::default(), GroupDetail::Rules).await?;
+    warnings.extend(notes.warnings);
+    let (now_ms, tenant) = (state.clock.now_ms(), tenant_key(params.tenants()));
+    let mut all =
+        tenants::compute(move || Vec::from_iter(groups.iter().flat_map(|group| rule_readers(group, now_ms))))
+            .await?;
+    let (frontend, key) = (state.frontend.clone(), tenant.to_owned());
+    warnings.extend(state.on_network(async move { frontend.take_usage_of_all(&key).await }).await?);
+    for (dashboard, selector, age_ms) in state.querier.usage().copy(Some(tenant)).ages.of(tenant, now_ms) {
+        let kind = if dashboard.is_empty() { "query" } else { "dashboard" };
+        all.push(SelectorReader { kind, age_ms, name: dashboard.to_owned(), selector: selector.to_owned() });
+    }
+    all.sort_by(|a, b| (a.name.is_empty(), b).cmp(&(b.name.is_empty(), a)));
+    all.dedup();
+    Ok(all)
+}
+
+/// The entry for a reader, if it would miss raw samples of a stored series.
+async fn affected(
+    state: &ApiState,
+    params: &Params,
+    reader: &SelectorReader,
+    rules: &[(&[Matcher], [i64; 3])],
+) -> Result<Option<Value>, ApiError> {
+    let (querier, now_ms) = (state.querier.clone(), state.clock.now_ms());
+    let request = MetadataRequest {
+        selectors: Vec::from_iter(koios_promql::parse_selector(&reader.selector)),
+        mint: now_ms.saturating_sub(reader.age_ms),
+        maxt: now_ms,
+        partial: Some(true),
+        options: QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() },
+    };
+    let (series, _) = state.run_on_network(async move { querier.series(&request).await }).await?;
+    let (rules, age_ms) = (Vec::from_iter(rules.iter().map(|(set, ms)| (set.to_vec(), *ms))), reader.age_ms);
+    let too_short = tenants::compute(move || {
+        let kept = |labels: &Labels| {
+            rules.iter().find(|(set, _)| set.iter().all(|m| m.matches(labels.value(&m.name))))
+        };
+        Vec::from_iter(series.iter().filter_map(kept).map(|(_, ms)| *ms).filter(|ms| ms[0] < age_ms))
+    })
+    .await?;
+    Ok(too_short.iter().min().map(|ms| {
+        json!({
+            "kind": reader.kind, "name": reader.name, "selector": reader.selector, "series": too_short.len(),
+            "readSeconds": age_ms / 1000, "keptSeconds": ms[0] / 1000,
+            "downsampled": too_short.iter().all(|ms| ms[2] >= age_ms),
+        })
+    }))
+}
+
+/// Answers GET.
+///
+/// # Errors
+/// `bad_data` for an invalid list.
+pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+    let only = params.access().filter(|access| !access.is_operator).and_then(|access| access.scope.single());
+    let request = PreviewRequest {
+        rules: params.first("retention_by_series").map(str::to_owned),
+        tenant: only.map(str::to_owned),
+    };
+    let (deletions, calls) = (state.node.deletions(), state.calls.clone());
+    let (retention, text) = (deletions.setup.retention.clone(), request.rules.clone());
+    let plan = tenants::compute(move || retention.planned(text.as_deref()))
+        .await?
+        .map_err(|e| ApiError::bad_data(e.to_string()))?;
+    let (buckets, mut warnings) = state
+        .on_network(async move { deletions.ask_buckets::<RetentionPreview>(&calls, &request).await })
+        .await?;
+    let [stored, saved, unread] =
+        buckets.iter().fold([0; 3], |[a, b, c], one| [a + one.stored, b + one.saved, c + one.unread]);
+    warnings.extend((unread > 0).then(|| format!("blocks that cannot be read are not counted: {unread}")));
+    if params.access().is_some_and(|access| access.is_operator) {
+        warnings.push("the bytes are those of all tenants, the readers those of the default tenant. Name another one in a header".to_owned());
+    }
+
+    let (external, tenant) = (state.node_info.external.get(), params.tenants().and_then(TenantScope::mark));
+    let labels = external.iter().chain(tenant.map(|name| (BLOCK_LABEL, name)));
+    let rules =
+        plan.rules_for(&BTreeMap::from_iter(labels.map(|(name, value)| (name.to_owned(), value.to_owned()))));
+    let (mut all, mut listed) = (readers(&state, &params, &mut warnings).await?, Vec::new());
+    all.retain(|reader| rules.iter().any(|(_, ms)| ms[0] < reader.age_ms));
+    if all.len() > READERS_MAX {
+        warnings.push(format!(
+            "only {READERS_MAX} of the {} selectors that read this far back were checked",
+            all.len()
+        ));
+    }
+    for reader in all.iter().take(READERS_MAX) {
+        match affected(&state, &params, reader, &rules).await {
+            Ok(entry) => listed.extend(entry),
+            Err(why) => warnings.push(format!(
+                "{} {} was not checked for {}: {}",
+                reader.kind, reader.name, reader.selector, why.message
+            )),
+        }
+    }
+    let data = json!({ "storedBytes": stored, "savedBytes": saved, "readers": listed });
+    Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
+}

@@ -1,0 +1,66 @@
+//! Hides the samples that a retention by series has ended for, until compaction removes them.
+//!
+//! A block gets its `SeriesExpiry` when it is opened. As for new tombstones, it is closed when that changes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use koios_block::{BlockMeta, SeriesExpiry};
+use koios_compact::series_changes::{BlockExpiry, RetentionPlan};
+use koios_model::BlockId;
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::BlockPool;
+
+/// Says whether the cluster may change a block.
+pub type BlockFilter = Arc<dyn Fn(&BlockMeta) -> bool + Send + Sync>;
+
+/// The samples that have expired at one moment.
+pub struct ExpiredSamples {
+    /// The retention.
+    pub plan: Arc<RetentionPlan>,
+    now_ms: i64,
+    applies_to: BlockFilter,
+    known: Mutex<HashMap<BlockId, Option<BlockExpiry>>>,
+}
+
+impl ExpiredSamples {
+    /// Those of the blocks that pass the filter.
+    pub fn new(plan: Arc<RetentionPlan>, now_ms: i64, applies_to: BlockFilter) -> Arc<Self> {
+        Arc::new(Self { plan, now_ms, applies_to, known: Mutex::default() })
+    }
+
+    pub(crate) fn of(&self, meta: &BlockMeta) -> Option<BlockExpiry> {
+        let find = || (self.applies_to)(meta).then(|| BlockExpiry::hidden(&self.plan, meta, self.now_ms));
+        self.known.lock().entry(meta.ulid).or_insert_with(find).clone()
+    }
+}
+
+pub(super) fn series_expiry(expired: Option<&ExpiredSamples>, meta: &BlockMeta) -> Option<Arc<SeriesExpiry>> {
+    expired?.of(meta)?.series
+}
+
+impl BlockPool {
+    /// Hides these samples from later queries, instead of those that were hidden before.
+    pub fn hide(&self, expired: Option<Arc<ExpiredSamples>>) {
+        let mut current = self.expired.lock();
+        *current = expired;
+        self.open.lock().retain(|_, open| {
+            let block = open.block.block();
+            block.expiry() == series_expiry(current.as_deref(), block.meta()).as_ref()
+        });
+    }
+
+    /// A number for what is hidden of a block, the same in each process; `None` if nothing is.
+    pub fn expiry_token(&self, meta: &BlockMeta) -> Option<u64> {
+        let BlockExpiry { series, stage, .. } = self.expired.lock().as_ref()?.of(meta)?;
+        Some(
+            series?
+                .0
+                .iter()
+                .flatten()
+                .fold(xxh3_64(stage.as_bytes()), |sum, rule| xxh3_64_with_seed(&rule.1.to_le_bytes(), sum)),
+        )
+    }
+}
