@@ -69,3 +69,12 @@ scenario("finding unused metrics", async ({ page, open, click, sees, role, rows,
   await click("Copy");
   assert.equal(await page.evaluate(() => navigator.clipboard.readText()), relabelConfigs);
 });
+
+scenario("previewing a retention", async ({ open, click, sees, role, inspect }) => {
+  await second.data("query", { query: "count_over_time(shop_requests_total[1y])" });
+  await open("unused-metrics");
+  await role("textbox", "Planned retention").fill("- {selector: shop_requests_total, retention: 3d}");
+  await click("Preview");
+  await sees("shop_requests_total", role("table", "Readers"));
+  await inspect("retention-preview");
+});

@@ -10,6 +10,7 @@ import { Badge, Time } from "../../components/values";
 import { navigate, useParam, useSearch } from "../../lib/location";
 import { formatDuration } from "../../lib/time";
 import { formatBytes, formatCount, formatValue, plural } from "../../lib/units";
+import { RetentionPreview } from "./RetentionPreview";
 
 type Cost = { series: number; samplesPerSecond: number; bytesPerDay: number };
 type Metric = Cost & { name: string; jobs: string[]; recorded: boolean; lastUsed: string | null; selectors: string[] };
@@ -165,6 +166,7 @@ export function UnusedMetricsPage() {
         />
       </div>
       <Loaded from={report}>{(data) => <Unused {...data} />}</Loaded>
+      <RetentionPreview />
     </>
   );
 }
