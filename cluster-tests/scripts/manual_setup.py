@@ -134,6 +134,8 @@ SETUP: dict[str, dict[str, Setup]] = {
     "docs/operate/monitoring.md": {
         "": run("mkdir deploy", copy("deploy/mixin", "deploy"), "koios --rule-file='deploy/mixin/rules/*.yml'")
     },
+    "docs/operate/retention-by-series.md": {"": run(ONE_NODE)},
+    "docs/operate/rewrite-history.md": {"": run("koios --web.enable-admin-api"), "Try the rules": old_block},
     "docs/operate/security.md": {"": run(*CERTIFICATE)},
     "docs/operate/storage.md": {"Work on a bucket": old_block},
     "docs/operate/thanos-bucket.md": {"": run(*THANOS_BUCKET)},

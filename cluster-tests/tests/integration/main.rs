@@ -85,6 +85,7 @@ mod replicas;
 mod request_forms;
 mod resource_limits;
 mod restarts;
+mod retention;
 mod rules;
 mod s3_stores;
 mod scrub;

@@ -24,7 +24,7 @@ const ALWAYS: &str = "active-queries active-query-tracker alert-sender backfill 
     departure discovery endpoints event-recorder event-watcher gossip grpc-health ha-tracker health-calls limit-watcher \
     load-recorder membership memory missed-deletions node-removal operator-rules peer-checks peer-sidecars query-cache-expiry query-log \
     remote-write-log rule-assigner rules scrape-comparison scrape-pool scraper scrub second-copies security-review self-check shard shared-listing \
-    settings-follower snapshots store traces uploader usage-exchange usage-file wal-sync";
+    series-retention settings-follower snapshots store traces uploader usage-exchange usage-file wal-sync";
 
 fn assert_all_panicked(panicked: &BTreeSet<String>, names: &[&str]) {
     let missing = Vec::from_iter(
