@@ -8,27 +8,22 @@ once in DIRECTORY and used again by later runs of the same size. KOIOS, PROMETHE
 import argparse
 import contextlib
 import json
-import os
 import shutil
-import socket
 import subprocess
 import sys
 import time
 import urllib.parse
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-KOIOS = os.environ.get("KOIOS", "koios")
-PROMETHEUS = os.environ.get("PROMETHEUS", "prometheus")
-VICTORIA_METRICS = os.environ.get("VICTORIA_METRICS", "victoria-metrics")
+from servers import KOIOS, PROMETHEUS, VICTORIA_METRICS, free_address, get, until
+
 # A multiple of a day, seconds.
 START = 1_767_225_600
 # No sample lies at the edge of a query's range, where the servers differ. Seconds.
 OFFSET = 7
 METRICS = 20
-OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 @dataclass
@@ -49,27 +44,6 @@ class History:
     @property
     def samples(self) -> int:
         return self.series * len(self.times)
-
-
-def free_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
-
-
-def get(url: str, body: bytes | None = None) -> bytes:
-    with OPENER.open(url, body, timeout=300) as response:
-        return bytes(response.read())
-
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 300
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            if condition():
-                return
-        time.sleep(0.02)
-    sys.exit(f"no {what} in time")
 
 
 @contextlib.contextmanager

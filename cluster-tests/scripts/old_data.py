@@ -10,17 +10,12 @@ KOIOS and THANOS name the programs; without THANOS, Koios is measured alone. The
 """
 
 import argparse
-import contextlib
 import itertools
 import json
 import math
-import os
 import random
-import shutil
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
 import urllib.parse
 import urllib.request
@@ -28,10 +23,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from history import KOIOS, OPENER, free_address, get, until
+from servers import THANOS, System, get, make_blocks, until
 from slow_s3 import Request, SlowS3
 
-THANOS = os.environ.get("THANOS", "")
 # Times are seconds. The start is a multiple of the longest block.
 DAY = 86_400
 START = 1405 * 14 * DAY
@@ -66,50 +60,14 @@ Points = dict[tuple[str, str, float], float]
 Measurement = tuple[list[float], Points]
 
 
-class System(contextlib.ExitStack):
-    """Processes with a temporary directory. The last one answers queries."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.root = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self.pids: list[int] = []
-        self.url = ""
-
-    def start(self, address_flag: str, *command: str) -> None:
-        address, log = free_address(), self.root / f"{len(self.pids)}.log"
-        with log.open("w") as out:
-            process = self.enter_context(subprocess.Popen([*command, f"{address_flag}={address}"], stdout=out, stderr=out))
-        self.callback(process.kill)
-        self.pids.append(process.pid)
-        self.url = f"http://{address}"
-        until(f"answer from {command[0]}", lambda: process.poll() is not None or get(f"{self.url}/-/ready"))
-        if process.poll() is not None:
-            sys.exit(log.read_text())
-
-    def start_koios(self, nodes: int, *flags: str) -> None:
-        config, gossip = self.root / "koios.yml", [free_address() for _ in range(nodes)]
-        config.write_text("koios: {compact: {enabled: false}}\n")
-        for n, address in enumerate(gossip):
-            own = [f"--node.name=n{n}", f"--storage.path={self.root}/n{n}", f"--config.file={config}", *[f"--join={gossip[0]}"][:n]]
-            own += [f"--cluster.listen-address={address}", f"--grpc.listen-address={free_address()}"]
-            self.start("--web.listen-address", KOIOS, "--query.auto-downsampling", *own, *flags)
-        cluster = f"{self.url}/api/v1/cluster"
-        until("cluster", lambda: [node["state"] for node in json.loads(get(cluster))["data"]["nodes"]] == ["ready"] * nodes)
-
-    def start_thanos(self, bucket: str) -> None:
-        grpc, cache = free_address(), "{type: IN-MEMORY, config: {max_size: 512MB}}"
-        flags = [f"--data-dir={self.root}/store", f"--index-cache.config={cache}", f"--store.caching-bucket.config={cache}"]
-        self.start("--http-address", THANOS, "store", f"--grpc-address={grpc}", bucket, *flags)
-        flags = [f"--endpoint={grpc}", "--query.auto-downsampling"]
-        self.start("--http-address", THANOS, "query", f"--grpc-address={free_address()}", *flags)
-        until("store in Thanos Query", lambda: b'"site"' in get(f"{self.url}/api/v1/stores"))
-        flags = [f"--query-frontend.downstream-url={self.url}", f"--query-range.response-cache-config={cache}"]
-        flags += ["--query-frontend.downstream-tripper-config={max_idle_conns_per_host: 100}"]
-        self.start("--http-address", THANOS, "query-frontend", *flags)
-
-    def cpu(self) -> float:
-        # Linux derives the CPU clock of a process from its id.
-        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids)
+def start_thanos(system: System, bucket: str) -> None:
+    cache = "{type: IN-MEMORY, config: {max_size: 512MB}}"
+    store = system.start_thanos("store", bucket, "--data-dir=store", f"--index-cache.config={cache}", f"--store.caching-bucket.config={cache}")
+    system.start_thanos("query", store, "--query.auto-downsampling")
+    until("store in Thanos Query", lambda: b'"site"' in get(f"{system.url}/api/v1/stores"))
+    flags = [f"--query-frontend.downstream-url={system.url}", f"--query-range.response-cache-config={cache}"]
+    flags += ["--query-frontend.downstream-tripper-config={max_idle_conns_per_host: 100}"]
+    system.start("--http-address", THANOS, "query-frontend", *flags)
 
 
 def series_lines(pods: int) -> Iterator[str]:
@@ -126,29 +84,6 @@ def series_lines(pods: int) -> Iterator[str]:
             yield f'{{"metric":{json.dumps(labels)},"values":{rng.choice(shapes[unit])},"timestamps":{times}}}\n'
 
 
-def make_blocks(directory: Path, pods: int) -> None:
-    with System() as node:
-
-        def koios(*arguments: str) -> None:
-            subprocess.run([KOIOS, *arguments], cwd=node.root, check=True, stdout=subprocess.DEVNULL)
-
-        node.start_koios(1, "--web.enable-admin-api", "--storage.tsdb.retention.time=100y")
-        with (node.root / "month.jsonl").open("w") as file:
-            file.writelines(series_lines(pods))
-        koios("import", "month.jsonl", f"--url={node.url}")
-        made = node.root / "bucket"
-        made.mkdir()
-        for path in node.root.glob("n0/bucket/*/meta.json"):
-            # As a sidecar would have uploaded them, so that they belong to no cluster of Koios.
-            meta = json.loads(path.read_text())
-            meta["thanos"] = {"labels": {"site": "eu"}, "downsample": {"resolution": 0}, "source": "sidecar"}
-            (shutil.copytree(path.parent, made / path.parent.name) / "meta.json").write_text(json.dumps(meta))
-        bucket = f"--objstore.config={{type: FILESYSTEM, config: {{directory: '{made}'}}}}"
-        koios("bucket", "compact", "--once", "--consistency-delay=0s", "--delete-delay=0s", bucket)
-        shutil.rmtree(made / "_koios", ignore_errors=True)
-        shutil.move(made, directory)
-
-
 def block_reads(store: SlowS3, since: float) -> list[Request]:
     """Without the single bytes that the scrub of Koios reads all the time."""
     return [r for r in store.requests if r.arrived >= since and r.size > 1 and (r.key.endswith("/index") or "/chunks/" in r.key)]
@@ -158,8 +93,7 @@ def measure(system: System, store: SlowS3, queries: list[str], run: int, headers
     def ask(query: str) -> bytes:
         times = {"start": START + (run + 1) * STEP, "end": END + (run - WARM_RUNS - 1) * STEP, "step": STEP}
         url = f"{system.url}/api/v1/query_range?{urllib.parse.urlencode({'query': query, **times})}"
-        with OPENER.open(urllib.request.Request(url, headers=headers), timeout=120) as response:
-            return bytes(response.read())
+        return get(urllib.request.Request(url, headers=headers))
 
     with ThreadPoolExecutor(len(queries)) as panels:
         cpu, began = system.cpu(), time.monotonic()
@@ -204,9 +138,10 @@ def main() -> None:
     blocks = given.directory.resolve() / f"{given.series}-series"
     if not blocks.exists():
         blocks.parent.mkdir(parents=True, exist_ok=True)
-        make_blocks(blocks, given.series // METRICS)
-    ours = measure_all(blocks, given.delay, lambda system, bucket: system.start_koios(given.nodes, bucket))
-    theirs = measure_all(blocks, given.delay, System.start_thanos) if THANOS else {}
+        make_blocks(blocks, series_lines(given.series // METRICS), {"site": "eu"})
+    config = {"koios": {"compact": {"enabled": False}}}
+    ours = measure_all(blocks, given.delay, lambda system, bucket: system.start_koios(given.nodes, config, "--query.auto-downsampling", bucket))
+    theirs = measure_all(blocks, given.delay, start_thanos) if THANOS else {}
     print(f"| {'Koios / Thanos' if theirs else 'Koios'} | {' | '.join(COLUMNS)} |\n{'|---' * (len(COLUMNS) + 1)}|")
     differences = []
     for row, (figures, points) in ours.items():

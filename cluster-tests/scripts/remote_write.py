@@ -4,6 +4,7 @@ import struct
 import sys
 import time
 import urllib.request
+from collections.abc import Iterable
 
 Labels = dict[str, str]
 
@@ -22,14 +23,23 @@ def field(number: int, body: bytes) -> bytes:
     return varint(number << 3 | 2) + varint(len(body)) + body
 
 
+def encode_labels(labels: Labels) -> bytes:
+    return b"".join(field(1, field(1, name.encode()) + field(2, text.encode())) for name, text in sorted(labels.items()))
+
+
+def encode_sample(time_ms: int, value: float) -> bytes:
+    return field(2, b"\x09" + struct.pack("<d", value) + b"\x10" + varint(time_ms))
+
+
 def encode(series: list[Labels], time_ms: int, value: float) -> bytes:
     """The body of a request that gives each series this sample."""
-    sample = field(2, b"\x09" + struct.pack("<d", value) + b"\x10" + varint(time_ms))
-    encoded = []
-    for labels in series:
-        pairs = (field(1, name.encode()) + field(2, text.encode()) for name, text in sorted(labels.items()))
-        encoded.append(field(1, b"".join(field(1, pair) for pair in pairs) + sample))
-    body = b"".join(encoded)
+    sample = encode_sample(time_ms, value)
+    return request_body(encode_labels(labels) + sample for labels in series)
+
+
+def request_body(series: Iterable[bytes]) -> bytes:
+    """Each series is its encoded labels, followed by its encoded samples."""
+    body = b"".join(field(1, one) for one in series)
     # Snappy allows one literal for everything.
     return varint(len(body)) + b"\xfc" + struct.pack("<I", len(body) - 1) + body
 
