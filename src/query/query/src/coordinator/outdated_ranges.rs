@@ -71,7 +71,7 @@ mod tests {
             let mut series = MergedSeries::new(Labels::from_pairs([(name, "1")]));
             let mut samples = SampleColumns::default();
             times.iter().for_each(|t| samples.push(*t, 1.0));
-            series.add(ReplicaSlot::LIVE, encode_xor(&samples, 120));
+            series.replicas.add(ReplicaSlot::LIVE.into(), encode_xor(&samples, 120));
             series
         });
         let list = MergedList { series: series.collect(), ..MergedList::default() };
