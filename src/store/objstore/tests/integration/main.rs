@@ -2,6 +2,7 @@
 
 mod credentials;
 mod gcs;
+mod google_metadata;
 mod other_stores;
 mod requests;
 mod server;
