@@ -18,6 +18,10 @@ use super::health::quorum;
 use super::{StatusInput, second_copies};
 use koios_query::coordinator::completeness::{AbsentNode, missing_ranges};
 
+/// For data that keeps coming with one copy, so that waiting may not help.
+const LASTING_CAUSES: &str = "if that lasts, look on /cluster for a target that only this node scrapes, or a job that \
+     differs between nodes. Without --restart, the node hands over its data when it stops";
+
 /// Why this node should not leave now; empty when it may.
 pub fn blocking_reasons(input: &StatusInput<'_>) -> Vec<String> {
     reasons_to_wait(input, false)
@@ -42,7 +46,8 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
     let others: Vec<&Arc<Member>> = ready_peers(input).collect();
     if others.is_empty() {
         out.push(
-            "no other node is ready, so scraping and queries would stop. Start another node first (--join)"
+            "no other node is ready, so scraping and queries would stop. Start another node first (--join), or accept \
+             that pause: a stop keeps all stored data"
                 .to_owned(),
         );
         return out;
@@ -53,9 +58,14 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
         }
     }
     if let Err(why) = quorum(input, &|m| m.name != view.me) {
+        let away =
+            view.peers().filter(|m| m.record.roles.has("receive") && others.iter().all(|o| o.name != m.name));
+        let advice = match Vec::from_iter(away.map(|m| m.name.as_str())).join(", ") {
+            names if names.is_empty() => "add a node first".to_owned(),
+            names => format!("bring back {names} first"),
+        };
         out.push(format!(
-            "remote write would be refused: {} of {} nodes would take writes, {} in {} are needed; bring the \
-             missing nodes back first",
+            "remote write would be refused: {} of {} nodes would take writes, {} in {} are needed; {advice}",
             why.usable,
             why.ring,
             why.quorum,
@@ -107,10 +117,11 @@ fn newly_missing(input: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Membe
     later
         .map(|g| {
             let with: Vec<&str> = g.holders.iter().map(String::as_str).filter(|h| *h != me.name).collect();
-            let why = if with.is_empty() {
-                format!("this node has the only copy of some of it{}", second_copies::outlook(input, me))
-            } else {
-                format!("{} {} too", with.join(" and "), "is away")
+            let why = match (&with[..], second_copies::outlook(input, me).as_str()) {
+                ([], "") => format!("this node has the only copy of some of it; {LASTING_CAUSES}"),
+                ([], outlook) => format!("this node has the only copy of some of it{outlook}"),
+                ([other], _) => format!("{other} is away too; bring it back first"),
+                _ => format!("{} are away too; bring them back first", with.join(" and ")),
             };
             format!(
                 "data from {} to {} would be missing while this node is away: {why}",

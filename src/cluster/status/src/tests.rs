@@ -154,7 +154,7 @@ fn stopping_is_safe_with_a_quorum_and_replicas_only() {
     assert_eq!(reasons(&agreed(vec![node("a"), node("b"), node("c")])), Vec::<String>::new());
     let one = reasons(&agreed(vec![node("a"), node("b"), dead("c", 5000)]));
     assert!(one[0].contains("remote write would be refused: 1 of 3"), "{one:?}");
-    assert!(one[1].contains("c is away too"), "{one:?}");
+    assert!(one[0].ends_with("bring back c first") && one[1].contains("c is away too"), "{one:?}");
     assert!(reasons(&agreed(vec![node("a")]))[0].contains("no other node is ready"));
     assert!(reasons(&ClusterView::default())[0].contains("wait"));
 
@@ -165,6 +165,9 @@ fn stopping_is_safe_with_a_quorum_and_replicas_only() {
         unreplicated.len() == 1 && unreplicated[0].contains("this node has the only copy of some of it"),
         "{unreplicated:?}"
     );
+    a.record.head.unreplicated[0].until = i64::MAX;
+    let lasting = with(&agreed(vec![a.clone(), node("b"), node("c")]), &[], safe_to_stop::reasons_to_return);
+    assert!(lasting[0].contains("a target that only this node scrapes"), "{lasting:?}");
     let mut b = node("b");
     b.record.bucket.clone_from(&a.record.bucket);
     assert_eq!(reasons(&agreed(vec![a, b, node("c")])), Vec::<String>::new(), "a drain uploads it for b");

@@ -8,6 +8,7 @@ use reqwest::{Method, StatusCode};
 
 use crate::ToolResult;
 use crate::client::ClientArgs;
+use crate::output::fitted;
 use crate::progress::ProgressLine;
 
 /// Timeout for one response.
@@ -42,7 +43,7 @@ pub struct SafeToStopArgs {
 /// Prints the last response, and the first if the command waits. Returns whether the node may stop.
 pub(crate) async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> ToolResult<bool> {
     let (may_stop, text) = ask(args, client).await?;
-    println!("{}", text.trim_end());
+    println!("{}", fitted(&text).trim_end());
     Ok(may_stop)
 }
 
@@ -93,7 +94,7 @@ async fn ask(args: &SafeToStopArgs, client: &ClientArgs) -> ToolResult<(bool, St
         }
         let begin_waiting = || {
             // A log, such as that of a pod, shows no bar, and should say why the command waits.
-            println!("{}", text.trim_end());
+            println!("{}", fitted(&text).trim_end());
             ProgressLine::new("waiting", None)
         };
         progress.get_or_insert_with(begin_waiting).set_message(text.clone());
