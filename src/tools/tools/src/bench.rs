@@ -21,6 +21,7 @@ use koios_model::SystemClock;
 use serde_json::{Value, json};
 
 use crate::ToolResult;
+use crate::output::layout::wrap;
 use crate::progress::ProgressLine;
 
 /// Minimum and maximum number of series. They limit duration and memory of a run.
@@ -74,13 +75,20 @@ impl Row {
     }
 
     fn print(&self) {
-        let peers: String = self.peers.iter().map(|p| format!(" {:>10}", number(*p))).collect();
-        let ratio = self.ratio().map_or_else(String::new, number);
-        println!("  {:<70} {:>10}{peers} {ratio:>7}  {}", self.what, number(self.koios), self.unit);
+        let figures = std::iter::once(self.koios).chain(self.peers.iter().copied()).chain(self.ratio());
+        print_row(&format!("{}, {}", self.what, self.unit), figures.map(number));
     }
 
     fn json(&self) -> Value {
         json!({ "what": self.what, "unit": self.unit, "koios": self.koios, "peers": self.peers, "ratio": self.ratio() })
+    }
+}
+
+/// With two peers and the ratio, a row has 80 columns.
+fn print_row(what: &str, cells: impl Iterator<Item = String>) {
+    let mut cells = String::from_iter(cells.map(|cell| format!(" {cell:>10.10}")));
+    for line in wrap(what, 32).replace('\n', "\n  ").lines() {
+        println!("  {}", format!("{line:<34}{}", std::mem::take(&mut cells)).trim_end());
     }
 }
 
@@ -112,7 +120,7 @@ pub fn run(args: &BenchArgs, version: &str) -> ExitCode {
 fn measure(version: &str, series: usize, samples: usize, length: peers::BenchDuration) -> ToolResult {
     let clock = SystemClock::shared();
     let profile = if cfg!(debug_assertions) { " (debug build: slow, do not compare)" } else { "" };
-    println!("koios {version}{profile}, {series} series of Kubernetes pods with 10 labels: 30 % constant,");
+    println!("koios {version}{profile}\n{series} series of Kubernetes pods with 10 labels: 30 % constant,");
     println!("50 % counters, 10 % whole gauges, 10 % noisy floats. Smaller is better everywhere.\n");
     let progress = ProgressLine::new("measuring the engines", None);
     let inside = engines::measure(&*clock, series, samples)?;
@@ -129,9 +137,8 @@ fn measure(version: &str, series: usize, samples: usize, length: peers::BenchDur
     } else {
         beside.peers.join(", ")
     };
-    println!("\nwhole processes, a scrape every {interval} s for {seconds} s, compared with: {peers}");
-    let names: String = beside.peers.iter().map(|p| format!(" {:>10.10}", p)).collect();
-    println!("  {:<70} {:>10}{names} {:>7}", "", "koios", "ratio");
+    println!("\nwhole processes, a scrape every {interval} s for {seconds} s\ncompared with: {peers}");
+    print_row("", ["koios".to_owned()].into_iter().chain(beside.peers.clone()).chain(["ratio".to_owned()]));
     beside.rows.iter().for_each(Row::print);
     let rows: Vec<Value> = inside.iter().chain(&beside.rows).map(Row::json).collect();
     println!(

@@ -128,10 +128,12 @@ fn print_counts(page: &Page) {
     let total: usize = counts.iter().map(|(_, count)| count).sum();
     counts.push(("Total".to_owned(), total));
     let width = counts.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0).clamp(6, 200);
-    println!("{:width$}    Cardinality    Percentage", "Metric");
+    let mut table = format!("{:width$}    Cardinality    Percentage\n", "Metric");
     for (name, count) in counts {
-        println!("{name:width$}    {count:<11}    {:.2}%", 100.0 * count as f64 / total.max(1) as f64);
+        let percent = 100.0 * count as f64 / total.max(1) as f64;
+        table += &format!("{name:width$}    {count:<11}    {percent:.2}%\n");
     }
+    print!("{}", crate::output::fitted(&table));
 }
 
 pub(crate) fn run(args: &MetricsArgs) -> ExitCode {

@@ -45,9 +45,21 @@ fn split_table(lines: &[&str], width: usize) -> Vec<String> {
     let cells = |row: &[char], from: usize, to: usize| String::from_iter(row.iter().take(to).skip(from));
     let is_key =
         |to: &usize| rows.iter().map(|row| cells(row, 0, *to)).collect::<HashSet<_>>().len() == rows.len();
-    let key = starts.iter().copied().take_while(|to| *to <= width * 3 / 4).find(is_key);
-    let Some(key) = key.filter(|_| rows.len() > 1 && end - 2 > width) else {
+    let mut keys = starts.iter().copied().take_while(|to| *to <= width * 3 / 4);
+    // Rows that look alike still have the same order in each part.
+    let key = keys.clone().find(is_key).or_else(|| keys.next());
+    if rows.len() == 1 || starts.is_empty() || end - 2 <= width {
         return lines.iter().map(ToString::to_string).collect();
+    }
+    let Some(key) = key else {
+        // The first column leaves no room, so it gets lines of its own.
+        let both = |row: &Vec<char>| {
+            [
+                cells(row, 0, starts[0]).trim_end().to_owned(),
+                " ".repeat(indent + 4) + &cells(row, starts[0], end),
+            ]
+        };
+        return rows.iter().flat_map(both).collect();
     };
     let (mut out, mut from) = (Vec::new(), key);
     while from < end {
@@ -79,6 +91,18 @@ mod tests {
         assert_eq!(
             fit(text, 15),
             "title\nID  FROM  UNTIL\na   1     2 h\nb   3     4\n\nID  MARK\na   x\nb   y\n"
+        );
+    }
+
+    #[test]
+    fn tables_without_a_short_key_keep_their_columns() {
+        assert_eq!(
+            fit("metric            n  share\nvery_long_metric  7  50%", 20),
+            "metric\n    n  share\nvery_long_metric\n    7  50%\n"
+        );
+        assert_eq!(
+            fit("a  same-value  1\na  same-value  2", 14),
+            "a  same-value\na  same-value\n\na  1\na  2\n"
         );
     }
 }

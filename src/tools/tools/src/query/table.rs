@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::graph::{TimeAxis, short_number};
 use super::promtool::value_text;
 use super::{items, labels_of, samples_of, text_of};
+use crate::output::layout::wrap;
 use crate::output::printable;
 
 /// Fewest and most columns of a graph.
@@ -49,7 +50,7 @@ pub(super) fn lines(data: &Value, axis: Option<TimeAxis>, width: usize) -> Vec<S
     if series.len() > 1 {
         lines.push(format!("{} series", series.len()));
     }
-    lines.iter().map(|line| line.trim_end().to_owned()).collect()
+    lines.iter().map(|line| wrap(line.trim_end(), width)).collect()
 }
 
 fn with_values(series: &[Labels], rows: &[Value], width: usize) -> Vec<String> {
