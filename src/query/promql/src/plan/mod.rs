@@ -37,6 +37,7 @@ pub struct QueryPlan {
     pub(crate) selects: Vec<Select>,
     pub(crate) params: QueryParams,
     pub(crate) height: u32,
+    sample_range: (i64, i64),
 }
 
 impl QueryPlan {
@@ -70,7 +71,14 @@ impl QueryPlan {
         let height = expr.height.0 as usize;
         let built = crate::deep_recursion::with_stack_for(height, || build::build(expr, params));
         let (root, selects) = built.map_err(EvalError::exec)??;
-        Ok(Self { root, selects, params: params.clone(), height: expr.height.0 })
+        let first = selects.iter().map(|s| s.min_time_ms).min().unwrap_or(0);
+        let sample_range = (first, selects.iter().map(|s| s.max_time_ms).max().unwrap_or(0));
+        Ok(Self { root, selects, params: params.clone(), height: expr.height.0, sample_range })
+    }
+
+    /// The first and the last sample time that any select reads.
+    pub fn sample_range(&self) -> (i64, i64) {
+        self.sample_range
     }
 
     /// The series that must be fetched.

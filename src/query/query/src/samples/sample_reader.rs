@@ -58,10 +58,8 @@ impl SampleReader {
     /// With the options for a select of a plan, which prefers this resolution.
     #[must_use]
     pub fn for_select(self, plan: &QueryPlan, select: &Select, lookback_ms: i64, resolution_ms: i64) -> Self {
-        let first = plan.selects().iter().map(|s| s.min_time_ms).min().unwrap_or(0);
-        let last = plan.selects().iter().map(|s| s.max_time_ms).max().unwrap_or(0);
         let of_function = read_options(&select.hints.func, select.hints.range_ms, lookback_ms);
-        let options = ReadOptions { resolution_ms, range: (first, last), ..of_function };
+        let options = ReadOptions { resolution_ms, range: plan.sample_range(), ..of_function };
         Self { options, counted_by: select.counted_by().map(<[String]>::to_vec), ..self }
     }
 
