@@ -106,6 +106,12 @@ async fn rows_parts_and_chunks_come_to_the_same() {
     let small = "push_down: false, fragment_series: 7, fragment_bytes: 2KiB";
     let nodes = three(dir.path(), 12, ["push_down: true", small, small]).await;
     let (pushing, fetching) = (nodes[0].api().uncached(), nodes[1].api().uncached());
+    range(&pushing, "sum(rate(made_total{n=\"3\"}[1h]))", 12, "600").await;
+    assert_eq!(
+        metric(&nodes[0], "koios_query_pushdown_fragments_total").await,
+        0.0,
+        "only the owners of blocks read one series"
+    );
     for query in [
         "count by (job) (rate(made_total[5m]))",
         "max without (n) (made_total)",

@@ -105,14 +105,14 @@ async fn nodes_share_results_until_blocks_change() {
 }
 
 #[tokio::test]
-async fn data_of_other_producers_is_cached_for_one_range_or_not_at_all() {
+async fn blocks_of_other_producers_are_cached_and_endpoints_are_not() {
     let dir = scratch();
     let series = [(Labels::from_pairs(M), samples(480, |k| k as f64 / 7.0))];
     write_foreign_block(&dir.path().join("store"), &[("prometheus", "p")], series);
     let store = started(&over_blocks("s", dir.path())).await;
     let panel = Panel("rate(m[5m])", START_MS, START_MS + HOUR, MINUTE);
     panel.until_cached(&store).await;
-    assert_eq!(Panel(panel.0, panel.1 + MINUTE, panel.2, MINUTE).evaluated(&store).await, 60);
+    assert_eq!(Panel(panel.0, panel.1 + MINUTE, panel.2 + MINUTE, MINUTE).evaluated(&store).await, 1);
 
     let endpoint = format!("--endpoint=127.0.0.1:{}", store.spec.ports[1]);
     let outer = started(

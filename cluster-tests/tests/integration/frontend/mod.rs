@@ -3,6 +3,7 @@
 mod cache;
 mod cache_tiers;
 mod limits_and_logs;
+mod old_blocks;
 mod random_changes;
 mod running;
 mod sites;

@@ -153,13 +153,17 @@ async fn pushdown_reads_only_the_tenants_series_of_a_mixed_block() {
         let mark = if tenant == DEFAULT { "" } else { tenant };
         (Labels::from_pairs([("__name__", "load"), ("__koios_tenant__", mark)]), samples(400, |_| value))
     });
-    write_block(&dir.path().join("shared"), series);
+    // Few series would not be pushed down.
+    let many = |(labels, samples): (Labels, koios_model::SampleColumns)| {
+        (100..250).map(move |n| (labels.with("n", &n.to_string()), samples.clone()))
+    };
+    write_block(&dir.path().join("shared"), series.into_iter().flat_map(many));
     let nodes = cluster(dir.path(), 2, "", &[&shared_bucket(dir.path())]).await;
     let (api, time) = (nodes[0].api(), (START_MS / 1000 + 3600).to_string());
     for (tenant, value) in TENANTS {
         let is_pushed = async || {
             let before = api.metric("koios_query_pushdown_fragments_total").await?;
-            let params = [("query", "sum without () (load)"), ("time", time.as_str())];
+            let params = [("query", "avg without (n) (load)"), ("time", time.as_str())];
             let (_, body) = get(&nodes[0], tenant, "/api/v1/query", &params).await;
             assert!(body.contains(&format!(r#"[{{"metric":{{}},"value":[{time},"{value}"]}}]"#)), "{body}");
             Ok(api.metric("koios_query_pushdown_fragments_total").await? > before)

@@ -16,6 +16,7 @@ mod execution;
 mod frontend;
 mod metadata;
 mod metrics;
+mod old_blocks;
 mod peers;
 mod range_query;
 mod records;

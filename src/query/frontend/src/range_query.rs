@@ -183,7 +183,10 @@ impl Execution<'_> {
         let missing: Vec<Range<usize>> = cached.map_or_else(all, |cached| runs(&cached.is_cached, false));
         let (total, limits) =
             (self.cost.as_ref().map(|cost| cost.total).unwrap_or_default(), self.frontend.querier.limits());
-        let may_split = total.samples <= limits.fetch_samples_max && total.series <= limits.engine.series_max;
+        // Over other data, parts often turn out to depend on the range, and would be evaluated in vain.
+        let may_split = plan.version.kinds.is_plain()
+            && total.samples <= limits.fetch_samples_max
+            && total.series <= limits.engine.series_max;
         match interval(&self.frontend.settings, self.steps, total.samples, plan.window_ms())
             .filter(|_| may_split)
         {
@@ -205,9 +208,9 @@ impl Execution<'_> {
         {
             return Ok(None);
         }
-        let widen = |run: &Range<usize>| {
-            run.start.saturating_sub(plan.margin)..(run.end + plan.margin).min(self.steps.count())
-        };
+        let (kinds, count) = (plan.version.kinds, self.steps.count());
+        let margin = plan.margin.max(kinds.margin(self.steps));
+        let widen = |run: &Range<usize>| run.start.saturating_sub(margin)..(run.end + margin).min(count);
         let evaluated: Vec<Range<usize>> = parts.iter().map(widen).collect();
         let responses = match self.evaluate_parts(&evaluated).await {
             // Which of several errors is told depends on the range.
@@ -216,7 +219,9 @@ impl Execution<'_> {
         };
         let mut notes = Annotations::default();
         evaluated.iter().zip(&responses).for_each(|(run, r)| notes.add(&r.output, self.steps.times(run)));
-        if self.depends_on_range(&notes) {
+        if self.depends_on_range(&notes)
+            || !kinds.can_join(&parts, self.running.trace.overlap.get(), self.steps)
+        {
             return Ok(None);
         }
         self.join_parts(cached, parts.into_iter().zip(responses).collect(), notes).await
@@ -297,7 +302,9 @@ impl Execution<'_> {
         self.add_sites(&mut after, &sites).await;
         let agreed = |(before, after): (&u64, &u64)| if before == after { *before } else { 0 };
         let mut versions: Vec<u64> = plan.version.steps.iter().zip(&after.steps).map(agreed).collect();
-        if self.depends_on_range(&notes) {
+        if self.depends_on_range(&notes)
+            || (!after.kinds.is_plain() && self.running.trace.overlap.get() == i64::MAX)
+        {
             versions.clear();
         }
         let used = &self.work.cache;

@@ -35,6 +35,10 @@ impl SiteService {
     async fn versions(&self, request: Option<&VersionRequest>) -> Option<Vec<u64>> {
         let mut version =
             self.frontend.version(&self.frontend.querier.view(), request?, &[], PEER_TIMEOUT).await.ok()?;
+        // The caller does not learn whether steps over such blocks can be joined.
+        if !version.kinds.is_plain() {
+            version.steps.clear();
+        }
         version.steps.push(version.whole);
         Some(version.steps)
     }

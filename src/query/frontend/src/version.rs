@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::cache::CacheKey;
 use crate::frontend::Frontend;
+use crate::old_blocks::DataKinds;
 use crate::peers::PeerRequest;
 use crate::steps::Steps;
 
@@ -51,6 +52,8 @@ pub(crate) struct NodeVersion {
     bucket: TokenSums,
     head_from: i64,
     is_plain: bool,
+    /// 0.2.0 sends only `is_plain`.
+    kinds: Option<DataKinds>,
     /// For how many of the steps it has a result.
     cached_steps: usize,
 }
@@ -61,6 +64,7 @@ pub(crate) struct DataVersion {
     /// For each step. Empty if a step may depend on the range of the query.
     pub steps: Vec<u64>,
     pub whole: u64,
+    pub kinds: DataKinds,
     /// Time of the oldest sample in a head.
     pub head_from: i64,
     /// The peer that has a result for most of the steps.
@@ -81,7 +85,7 @@ impl DataVersion {
             };
         };
         let (whole, steps) = versions.split_last().unwrap_or((&0, &[]));
-        if steps.len() != self.steps.len() {
+        if steps.len() != self.steps.len() || !self.kinds.is_plain() {
             self.steps.clear();
         }
         add(&mut self.whole, *whole);
@@ -147,7 +151,8 @@ impl VersionRequest {
         let labels = data.block_pool.own_blocks();
         let seed =
             xxh3_64_with_seed(labels.cluster().unwrap_or_default().as_bytes(), labels.labels().hash64());
-        let (mut bucket, mut is_plain) = (Vec::new(), true);
+        let (mut bucket, mut kinds) =
+            (Vec::new(), DataKinds { has_own: head_from <= maxt, ..DataKinds::default() });
         let finest = catalogue.covering_block_ranges(mint, maxt, PREFER_RAW);
         for meta in catalogue.active_blocks().filter(|m| {
             m.overlaps(mint, maxt) && (m.resolution() <= self.resolution_ms || finest.contains_key(&m.ulid))
@@ -156,7 +161,7 @@ impl VersionRequest {
             if catalogue.damaged_blocks().contains_key(&id) || catalogue.silent_blocks().contains_key(&id) {
                 return Err(format!("it cannot read block {id}"));
             }
-            is_plain &= meta.resolution() == 0 && !meta.is_foreign();
+            kinds = kinds.and(DataKinds::of(meta));
             let seed = seed ^ u64::from(!labels.contains(meta));
             let token = mix(meta.stats.num_samples, xxh3_64_with_seed(&id.to_u128().to_le_bytes(), seed));
             let deleted_ms = catalogue.marks(id).and_then(|marks| marks.deletions_ms).unwrap_or(0);
@@ -164,11 +169,18 @@ impl VersionRequest {
             own.extend(data.block_pool.expiry_token(meta).map(|token| (meta.min_time, until, token)));
             own.extend(data.block_pool.tombstone_token(id).map(|token| (meta.min_time, until, token)));
         }
+        if !kinds.is_plain() {
+            // A reset between the windows of two steps changes the totals of a counter.
+            own.iter_mut()
+                .chain(&mut bucket)
+                .for_each(|token| token.1 = token.1.saturating_add(self.steps.step));
+        }
         Ok(NodeVersion {
             own: self.sums(&own),
             bucket: self.sums(&bucket),
             head_from,
-            is_plain,
+            is_plain: kinds.is_plain(),
+            kinds: Some(kinds),
             cached_steps,
         })
     }
@@ -196,13 +208,17 @@ impl VersionRequest {
         }
         versions.iter_mut().for_each(|version| *version |= 1);
         let whole = versions.pop().unwrap_or(1);
-        if self.windows.is_empty() || nodes.iter().any(|(_, version)| !version.is_plain) {
+        let all = || nodes.iter().map(|(_, version)| version);
+        let kinds = all().filter_map(|version| version.kinds).fold(DataKinds::default(), DataKinds::and);
+        kinds.restrict(&mut versions, self.steps);
+        if self.windows.is_empty() || (all().any(|v| !v.is_plain) && all().any(|v| v.kinds.is_none())) {
             versions.clear();
         }
         let holders = nodes.iter().filter(|(_, version)| version.cached_steps > 0);
         DataVersion {
             steps: versions,
             whole,
+            kinds,
             head_from: nodes.iter().map(|(_, version)| version.head_from).min().unwrap_or(i64::MAX),
             holder: holders.max_by_key(|(_, version)| version.cached_steps).map(|(node, _)| (*node).clone()),
             lacks_sites: false,

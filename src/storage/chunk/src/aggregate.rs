@@ -151,7 +151,7 @@ impl Chunk {
     /// # Errors
     /// `ChunkError` when a chunk is damaged.
     pub fn unite_windows(chunks: Vec<Self>, resolution: i64) -> Result<Vec<Self>, ChunkError> {
-        let (mut united, mut before) = (windows::unite(chunks, &ALL)?, SampleColumns::default());
+        let (mut united, mut before) = (windows::unite(chunks, &ALL, &mut false)?, SampleColumns::default());
         for chunk in united.iter_mut().filter(|chunk| chunk.encoding == Encoding::Aggregate) {
             let mut counter = SampleColumns::default();
             chunk.read_counter(&mut counter)?;

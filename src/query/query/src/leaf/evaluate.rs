@@ -67,9 +67,10 @@ impl HeldCopies {
         if size.series > self.request.scope.series_max {
             return Ok(CopyAnswer::Rows(size));
         }
-        let control = stop.control(self.reader.memory.clone());
+        let (control, overlap) = (stop.control(self.reader.memory.clone()), series.overlap.clone());
         let rows =
             self.plan.evaluate_part(&self.request.what, Box::new(series), &control).map_err(declined)?;
+        let size = HolderRows { overlap_ms: overlap.get(), ..size };
         Ok(rows.map_or(CopyAnswer::Indivisible, |rows| CopyAnswer::Rows(HolderRows { rows, ..size })))
     }
 }

@@ -139,6 +139,8 @@ pub(crate) struct HolderRows {
     pub series: u64,
     /// Size of their chunks.
     pub bytes: u64,
+    /// See `NeededOverlap`.
+    pub overlap_ms: i64,
 }
 
 /// A set of groups or of listed copies: a bit for each, starting with the lowest bit of the first byte.

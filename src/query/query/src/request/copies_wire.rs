@@ -119,9 +119,11 @@ impl CopyReply {
                 w.number(3);
                 write_series(w, list, &list.series);
             }
-            CopyAnswer::Rows(HolderRows { rows, content, series, bytes }) => {
+            CopyAnswer::Rows(HolderRows { rows, content, series, bytes, overlap_ms }) => {
                 w.0.extend([4, content.has_other_producers.into(), content.needs_choice.into()]);
-                [content.resolution_ms as u64, *series, *bytes].into_iter().for_each(|n| w.number(n));
+                [content.resolution_ms as u64, *series, *bytes, *overlap_ms as u64]
+                    .into_iter()
+                    .for_each(|n| w.number(n));
                 rows.write(w);
             }
             CopyAnswer::Indivisible => w.number(6),
@@ -152,8 +154,14 @@ impl CopyReply {
             4 => {
                 let (has_other_producers, needs_choice) = (read_flag(r)?, read_flag(r)?);
                 let content = SeriesContent { has_other_producers, needs_choice, resolution_ms: r.number()? };
-                let (series, bytes) = (r.number()?, r.number()?);
-                CopyAnswer::Rows(HolderRows { content, series, bytes, rows: PushdownRows::read(r)? })
+                let (series, bytes, overlap_ms) = (r.number()?, r.number()?, r.number()?);
+                CopyAnswer::Rows(HolderRows {
+                    content,
+                    series,
+                    bytes,
+                    overlap_ms,
+                    rows: PushdownRows::read(r)?,
+                })
             }
             6 => CopyAnswer::Indivisible,
             7 => CopyAnswer::Declined(r.text()?),
@@ -270,7 +278,7 @@ mod tests {
             CopyAnswer::Groups(CopyGroups { by_target: true, groups: groups.into() }),
             list([4, 5]),
             CopyAnswer::Series(series()),
-            CopyAnswer::Rows(HolderRows { rows, content, series: 3, bytes: 400 }),
+            CopyAnswer::Rows(HolderRows { rows, content, series: 3, bytes: 400, overlap_ms: i64::MAX }),
             CopyAnswer::Indivisible,
             CopyAnswer::Declined("no".into()),
         ] {

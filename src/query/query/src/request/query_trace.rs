@@ -58,6 +58,8 @@ pub type QuerySources = BTreeMap<(String, &'static str), SourceCost>;
 pub struct QueryTrace {
     sources: Arc<Mutex<QuerySources>>,
     has_replica_choice: Arc<AtomicBool>,
+    /// What the series that were read need for their steps to be joined with cached ones.
+    pub overlap: crate::samples::selected_series::NeededOverlap,
     fallbacks: Arc<Mutex<BTreeSet<String>>>,
     site_versions: Arc<Mutex<BTreeMap<String, Vec<u64>>>>,
 }

@@ -6,6 +6,8 @@
 use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use koios_chunk::replicas::{ReadOptions, Replica, ReplicaReader, Replicas, is_one_observer, resolution};
 use koios_chunk::{Chunk, InternedList, InternedSeries, LabelOrder, SeriesChunks};
@@ -32,6 +34,23 @@ pub struct SelectedSeries {
     /// `Replica::labels_hash` of each of `list`. May be empty if all are 0.
     replicas: Vec<u32>,
     options: ReadOptions,
+    /// Raised while the series are read.
+    pub(crate) overlap: NeededOverlap,
+}
+
+/// The greatest `ReplicaReader::overlap_ms` of some series. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct NeededOverlap(Arc<AtomicI64>);
+
+impl NeededOverlap {
+    pub(crate) fn raise(&self, ms: i64) {
+        self.0.fetch_max(ms, Relaxed);
+    }
+
+    /// In milliseconds.
+    pub fn get(&self) -> i64 {
+        self.0.load(Relaxed)
+    }
 }
 
 /// What series are made of.
@@ -85,7 +104,8 @@ impl SelectedSeries {
         }
         let counted_by = reader.counted_by.as_deref().filter(|_| !is_ambiguous);
         let (order, is_ordered) = (LabelOrder::new(&list, counted_by), counted_by.is_none());
-        Self { list, order, is_ordered, is_ambiguous, replicas, options: reader.options.clone() }
+        let (options, overlap) = (reader.options.clone(), NeededOverlap::default());
+        Self { list, order, is_ordered, is_ambiguous, replicas, options, overlap }
     }
 
     /// What the series are made of. A damaged chunk is reported when it is read, not here.
@@ -265,6 +285,9 @@ impl SeriesReader for SelectedReader<'_> {
         self.samples
             .read(copies, is_up, &set.options, mint, maxt, out)
             .map_err(|e| EvalError::Source(format!("{}: {e}", set.list.labels_of(series))))?;
+        if self.samples.overlap_ms() > set.overlap.get() {
+            set.overlap.raise(self.samples.overlap_ms());
+        }
         Ok(self.maker.labels_of(series))
     }
 }

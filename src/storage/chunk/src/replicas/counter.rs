@@ -71,6 +71,19 @@ impl Value {
     }
 }
 
+/// Whether removing resets changes none of these samples, which follow the value `before`, not even by rounding. Then the
+/// totals are the same wherever reading begins.
+pub(super) fn equals_totals(before: Option<f64>, samples: &SampleColumns) -> bool {
+    let mut values = samples.values.iter().copied().filter(|v| !koios_model::is_stale(*v)).peekable();
+    let mut last = before.or(values.peek().copied()).unwrap_or(0.0);
+    samples.histograms.is_none()
+        && samples.starts.is_none()
+        && values.all(|v| {
+            let last = replace(&mut last, v);
+            last <= v && last + (v - last) == v
+        })
+}
+
 /// A counter without its resets.
 #[derive(Debug, Default)]
 pub struct CounterTotals {
@@ -80,6 +93,8 @@ pub struct CounterTotals {
     last: Option<Value>,
     /// Whether `last` is a total in the place of the last raw value.
     lacks_raw: bool,
+    /// Whether a total may differ from its stored value.
+    pub(super) is_adjusted: bool,
 }
 
 impl CounterTotals {
@@ -98,7 +113,7 @@ impl CounterTotals {
         one: &mut SampleColumns,
     ) -> Result<Self, ChunkError> {
         let is_raw = chunks.clone().all(super::is_raw);
-        let mut totals = Self { samples, last: None, lacks_raw: false };
+        let mut totals = Self { samples, ..Self::default() };
         for chunk in chunks {
             one.clear();
             if chunk.encoding == Encoding::Aggregate {
@@ -106,6 +121,7 @@ impl CounterTotals {
             } else {
                 chunk.read(i64::MIN, i64::MAX, one)?;
             }
+            totals.is_adjusted = totals.is_adjusted || !equals_totals(totals.last_float(), one);
             if one.histograms.is_none() && totals.samples.histograms.is_none() && !totals.lacks_raw {
                 totals.add_floats(one);
                 continue;

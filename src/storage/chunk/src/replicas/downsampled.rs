@@ -107,20 +107,22 @@ fn window_length(chunk: &Chunk) -> Result<i64, ChunkError> {
     Ok(if all_fit && has_long { HOUR } else { FIVE_MINUTES })
 }
 
-/// Reads raw and downsampled chunks that are in time order and do not overlap. The result replaces `out`.
+/// Reads raw and downsampled chunks that are in time order and do not overlap. The result replaces `out`. Returns
+/// whether values depend on earlier chunks, as those of a counter after a reset do.
 pub(super) fn read(
     chunks: &[Cow<'_, Chunk>],
     options: &ReadOptions,
     scratch: &mut SampleColumns,
     out: &mut SampleColumns,
-) -> Result<(), ChunkError> {
+) -> Result<bool, ChunkError> {
     out.clear();
     let is_instant = options.lookback_ms > 0;
     let aggregate = match options.aggregate {
         ChunkAggregate::Single(Aggregate::Counter) => {
             let chunks = chunks.iter().map(Cow::as_ref);
-            *out = CounterTotals::with_buffers(chunks, std::mem::take(out), scratch)?.samples;
-            return Ok(());
+            let totals = CounterTotals::with_buffers(chunks, std::mem::take(out), scratch)?;
+            *out = totals.samples;
+            return Ok(totals.is_adjusted);
         }
         // An instant selector takes one value of the window, whatever is done with it afterwards.
         ChunkAggregate::Single(Aggregate::Count | Aggregate::Sum) if is_instant => ChunkAggregate::Average,
@@ -139,7 +141,7 @@ pub(super) fn read(
         }
         decode(chunk, aggregate, scratch, out)?;
     }
-    Ok(())
+    Ok(false)
 }
 
 /// Repeats the value of each window within that window, so that an instant selector finds it at any time.

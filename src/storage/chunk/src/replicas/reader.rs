@@ -10,10 +10,11 @@ use std::borrow::Cow;
 
 use koios_model::{ReplicaSlot, SampleColumns};
 
+use super::counter::equals_totals;
 use super::runs::{Runs, append_range};
 use super::{
-    ALL_TIME, ChunkAggregate, ReadOptions, Replica, SAMPLES_PER_CHUNK, downsampled, exact, follow,
-    is_one_observer, is_raw, overlap, thanos, windows,
+    ALL_TIME, ChunkAggregate, FIVE_MINUTES, ReadOptions, Replica, SAMPLES_PER_CHUNK, downsampled, exact,
+    follow, is_one_observer, is_raw, overlap, thanos, windows,
 };
 use crate::{Aggregate, Chunk, ChunkError, Encoding};
 
@@ -28,6 +29,8 @@ pub struct ReplicaReader<'a> {
     /// By replica and time, each once.
     chunks: Vec<ReplicaChunk<'a>>,
     buffers: Buffers<'a>,
+    /// The longest time from the start of a range to the first sample of a counter, milliseconds.
+    counter_delay_ms: i64,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +42,8 @@ struct Buffers<'a> {
     observers: Runs,
     merged: SampleColumns,
     scratch: SampleColumns,
+    /// Whether a sample that was read may depend on chunks other than its own.
+    depends_on_range: bool,
 }
 
 /// What the replicas of a series are. A copy without chunks counts too.
@@ -71,11 +76,28 @@ impl<'a> ReplicaReader<'a> {
             *first.get_or_insert(replica) == replica
                 && chunks.iter().all(|chunk| is_read_as_stored(replica, chunk, options) && follows(chunk))
         });
+        let is_foreign = first.is_some_and(|replica| replica.slot.is_foreign());
         if is_one_run {
-            return decode(copies.flat_map(|(_, chunks)| chunks), (mint, maxt), out);
+            decode(copies.flat_map(|(_, chunks)| chunks), (mint, maxt), out)?;
+        } else {
+            let producers = self.sort(copies);
+            self.read_sorted(producers, &is_up, options, (mint, maxt), out)?;
         }
-        let producers = self.sort(copies);
-        self.read_sorted(producers, &is_up, options, (mint, maxt), out)
+        if options.aggregate == COUNTER && (is_foreign || options.resolution_ms >= FIVE_MINUTES) {
+            // Raw samples of Koios become totals too, in a range that reaches a downsampled block.
+            self.buffers.depends_on_range |= !is_foreign && !equals_totals(None, out);
+            let delay_ms = out.times.first().unwrap_or(&maxt).saturating_sub(mint);
+            self.counter_delay_ms = self.counter_delay_ms.max(delay_ms).max(1);
+        }
+        Ok(())
+    }
+
+    /// For downsampled data and that of other producers: when the samples read so far are also those of a longer range.
+    ///
+    /// 0 means always, and `i64::MAX` never. Otherwise there are counters without a reset. The earlier part of the range
+    /// must have none either, and must overlap this one by so many milliseconds, so that no reset lies between them.
+    pub fn overlap_ms(&self) -> i64 {
+        if self.buffers.depends_on_range { i64::MAX } else { self.counter_delay_ms }
     }
 
     /// See `Replicas::unite`.
@@ -128,11 +150,13 @@ impl<'a> ReplicaReader<'a> {
             ReadOptions { aggregate: ChunkAggregate::Average, is_counter: false, ..options.clone() };
         let options = if has_starts { &unadjusted } else { options };
         buffers.waiting.clear();
+        buffers.depends_on_range |= has_starts || resolution > options.resolution_ms;
         if producers.are_foreign && resolution <= options.resolution_ms {
             buffers.read_foreign(all, producers.has_live, options)?;
         } else if resolution > 0 {
             buffers.add_united(all, producers.need_choice, is_up, options.aggregate)?;
-            downsampled::read(&buffers.waiting, options, &mut buffers.scratch, &mut buffers.merged)?;
+            buffers.depends_on_range |=
+                downsampled::read(&buffers.waiting, options, &mut buffers.scratch, &mut buffers.merged)?;
         } else if producers.are_foreign || producers.need_choice {
             buffers.follow(all, is_up, options.range, options.is_counter)?;
         } else {
@@ -217,13 +241,14 @@ impl<'a> Buffers<'a> {
         let of_lane = ReadOptions { aggregate, ..ReadOptions::default() };
         self.observers.clear();
         while overlap::take_lane(&mut self.waiting, &mut self.lane) {
-            downsampled::read(
+            self.depends_on_range |= downsampled::read(
                 &self.lane,
                 &of_lane,
                 &mut self.scratch,
                 self.observers.add(ReplicaSlot::FOREIGN),
             )?;
         }
+        self.depends_on_range |= self.observers.all().len() > 1;
         thanos::deduplicate(self.observers.all(), options, &mut self.merged);
         Ok(())
     }
@@ -276,7 +301,11 @@ impl<'a> Buffers<'a> {
         };
         let raw = chunks.len();
         chunks.extend(all.iter().map(|(_, chunk)| *chunk).filter(|chunk| !is_raw(chunk)).cloned());
-        if chunks.len() == raw { Ok(chunks) } else { windows::unite(chunks, wanted) }
+        if chunks.len() == raw {
+            Ok(chunks)
+        } else {
+            windows::unite(chunks, wanted, &mut self.depends_on_range)
+        }
     }
 }
 

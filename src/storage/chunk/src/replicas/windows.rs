@@ -48,8 +48,12 @@ struct Lane {
     resolution: i64,
 }
 
-/// Returns the chunks in time order and without overlap.
-pub(crate) fn unite(mut chunks: Vec<Chunk>, wanted: &[Aggregate]) -> Result<Vec<Chunk>, ChunkError> {
+/// Returns the chunks in time order and without overlap. Sets `has_chosen` if it has chosen among lanes.
+pub(crate) fn unite(
+    mut chunks: Vec<Chunk>,
+    wanted: &[Aggregate],
+    has_chosen: &mut bool,
+) -> Result<Vec<Chunk>, ChunkError> {
     overlap::sort(&mut chunks);
     let with_start = |chunk: Chunk| Ok((downsampled::first_raw_time(&chunk)?, chunk));
     let mut placed: Vec<Placed> = chunks.into_iter().map(with_start).collect::<Result<_, ChunkError>>()?;
@@ -60,6 +64,7 @@ pub(crate) fn unite(mut chunks: Vec<Chunk>, wanted: &[Aggregate]) -> Result<Vec<
             out.extend(group.iter().map(|(_, chunk)| chunk.clone()));
             continue;
         }
+        *has_chosen = true;
         let lanes = lanes(group).into_iter().map(|lane| Lane::read(&lane, wanted));
         unite_lanes(&lanes.collect::<Result<Vec<_>, _>>()?, &mut out);
     }

@@ -43,6 +43,9 @@ const SERIES_MIN: usize = 200;
 const SERIES_PER_HOLDER_MIN: usize = 25;
 /// A select that seemed to be small is given up at this many series for each head and block, or more in a large cluster.
 const SMALL_SERIES_MAX: u64 = 1000;
+/// The same, in all, for series that are only in blocks. They may have many samples, and have no copies to compare. But the owners
+/// of a block have it open, while other nodes would need three more round trips to the bucket.
+const OLD_SERIES_MAX: u64 = 100;
 /// Up to this many series are counted in the head without a change of thread.
 const QUICK_SERIES_MAX: usize = 20_000;
 /// Attempts before all copies are fetched.
@@ -137,14 +140,15 @@ impl Coordinator {
         }
         let mut series = here * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
         let series_min = SERIES_MIN.max(SERIES_PER_HOLDER_MIN * holders.others);
+        let is_old = holders.others == 0 && series == 0 && input.wants_rows();
         let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
+        let series_max = if is_old { OLD_SERIES_MAX } else { series_max };
         let small = SelectParams {
             series_max: series_max.min(select.series_max),
             trace: QueryTrace::default(),
             ..select.clone()
         };
-        // Series that are only in blocks cannot be counted, may have many samples, and have no copies to compare.
-        if series < series_min && (holders.others > 0 || series > 0 || !input.wants_rows()) {
+        if series < series_min {
             match fetch(&small).await {
                 Err(QueryError::Limit(_)) if series_max < select.series_max => {
                     series = 8 * series_max as usize
@@ -336,6 +340,7 @@ impl Coordinator {
         }
         let mut all = SelectResult::default();
         for rows in &read.rows {
+            select.trace.overlap.raise(rows.overlap_ms);
             all.add(SelectResult {
                 content: rows.content,
                 evaluated: (rows.series, rows.bytes),
