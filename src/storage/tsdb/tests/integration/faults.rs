@@ -193,7 +193,11 @@ fn a_checkpoint_on_a_full_disk_changes_nothing() {
     for room in [10, 200] {
         let job = shard.begin_checkpoint().unwrap();
         disk.fill_after(room);
-        assert!(job.run().unwrap_err().is_disk_full(), "room {room}");
+        let (TsdbError::Io { source, .. } | TsdbError::Unavailable { source, .. }) = job.run().unwrap_err()
+        else {
+            panic!("room {room}: no error of the disk")
+        };
+        assert_eq!(source.kind(), std::io::ErrorKind::StorageFull, "room {room}");
         disk.free();
     }
     let job = shard.begin_checkpoint().unwrap();

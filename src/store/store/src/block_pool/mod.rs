@@ -378,7 +378,8 @@ mod tests {
         let own = Labels::from_pairs([("cluster", "eu1")]);
         let block_pool = BlockPool::new(bucket, dir.path().join("cache"), own);
         let block = block_pool.get(id(1)).await.unwrap();
-        assert_eq!(block.visible_labels(), Labels::from_pairs([("region", "r")]));
+        let shown = block.external_labels(ExternalLabelMode::default());
+        assert_eq!(shown, Labels::from_pairs([("region", "r")]));
         assert_eq!(block.block().slot().0, 1);
         let mode = ExternalLabelMode::WithoutClusterLabels;
         assert_eq!(block.label_values("region", &[], mode).unwrap(), ["r"]);
