@@ -26,7 +26,7 @@ fn outcome(code: usize) -> ReplicaResult<&'static str> {
     [ReplicaResult::Stored, ReplicaResult::Refused("conflict"), ReplicaResult::Failed][code].clone()
 }
 
-impl WriteOutcome {
+impl<R> WriteOutcome<R> {
     /// Whether every series is stored.
     pub(crate) fn is_stored(&self) -> bool {
         self.refused.is_empty() && self.unavailable.is_empty()
