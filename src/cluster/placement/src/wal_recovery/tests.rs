@@ -46,7 +46,7 @@ fn keys_sort_by_number_and_decisions_read_back() {
 fn only_silence_is_recovered() {
     let mut w = RecoveryWatcher::default();
     let mut seen = ArchivedWalState { last_segment: Some(2), ..ArchivedWalState::default() };
-    assert_eq!(w.update_with_wait(0, &log(), seen.clone(), false, 0), None);
+    assert_eq!(w.update(0, &log(), seen.clone(), false, 0), None);
     assert_eq!(w.update(599 * S, &log(), seen.clone(), false, 0), None);
     assert_eq!(w.update(600 * S, &log(), seen.clone(), false, 1), None, "the next in rank waits longer");
     assert_eq!(
