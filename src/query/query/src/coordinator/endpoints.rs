@@ -412,6 +412,13 @@ pub(crate) fn timeout_for(select: &SelectParams) -> Duration {
     select.timeout.mul_f64(0.9)
 }
 
+/// The messages of endpoints may quote any labels, so a client with access by label gets none.
+pub(super) fn hide_message(select: &SelectParams, message: &mut String) {
+    if select.selectors.is_some() {
+        "has not answered in full".clone_into(message);
+    }
+}
+
 fn aggregates(select: &SelectParams) -> Vec<Aggregate> {
     use Aggregate::{Count, Counter, Max, Min, Sum};
     // The first time of the counter tells the resolution of a chunk.
@@ -472,10 +479,7 @@ impl Coordinator {
             answers.push(answer);
         }
         gaps.extend(missing_ranges(&absent, &answering, select, &self.local_querier.catalogue.load()));
-        // The messages of endpoints may quote any labels.
-        for gap in gaps.iter_mut().filter(|_| select.selectors.is_some()) {
-            "has not answered in full".clone_into(&mut gap.reason);
-        }
+        gaps.iter_mut().for_each(|gap| hide_message(select, &mut gap.reason));
         (answers, gaps)
     }
 

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use super::Setback;
 use super::shares::Share;
 use super::site_wire::{FORMAT, PartitionRows};
-use crate::coordinator::endpoints::{forward_path, timeout_for};
+use crate::coordinator::endpoints::{forward_path, hide_message, timeout_for};
 use crate::coordinator::prepared_query::{EvaluationSetup, RunningQuery};
 use crate::coordinator::querier::Querier;
 use crate::coordinator::query_client::FetchBudget;
@@ -70,13 +70,15 @@ impl Querier {
                 }
                 Err(e) => lost.push((cluster_of(site), cost.error.insert(e.message().to_owned()).clone())),
             }
+            cost.error.iter_mut().for_each(|why| hide_message(select, why));
             select.trace.add(&site.short_name(), "site", cost);
         }
         if !lost.is_empty() {
             return Err(Setback::Lost(lost));
         }
         let declined = |why: &str| Setback::Declined(format!("{}: {why}", first.display_name()));
-        if let Some(reply) = replies.iter().find(|reply| !reply.declined.is_empty()) {
+        if let Some(reply) = replies.iter_mut().find(|reply| !reply.declined.is_empty()) {
+            hide_message(select, &mut reply.declined);
             return Err(declined(&reply.declined));
         }
         if replies.iter().any(|reply| reply.digest != replies[0].digest) {
@@ -90,7 +92,11 @@ impl Querier {
         }
         let bytes = encoded.len() as u64;
         let rows = self.run_on_pool(move || PartitionRows::decode(&encoded, &name)).await?;
-        let rows = rows.ok_or_else(|| declined("its rows are malformed"))?;
+        let mut rows = rows.ok_or_else(|| declined("its rows are malformed"))?;
+        rows.selects
+            .iter_mut()
+            .flat_map(|one| &mut one.gaps)
+            .for_each(|gap| hide_message(select, &mut gap.reason));
         let series = rows.parts.iter().map(|part| part.rows.len() as u64).sum();
         select.trace.add(&first.short_name(), "site", SourceCost { series, bytes, ..SourceCost::default() });
         count(&self.coordinator.stats.pushed);
