@@ -58,6 +58,7 @@ impl Querier {
                         selected
                     }
                 };
+                all.selects[select.id].series.overlap = run.setup.trace.overlap.clone();
             }
             Ok(all)
         })

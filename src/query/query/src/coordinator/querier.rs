@@ -267,7 +267,6 @@ impl Querier {
         let (mut thanos, mut warnings, mut gaps) = (run.options.named, Vec::new(), Vec::new());
         let is_explicit = matches!(run.options.resolution, MaxResolution::Fixed(_));
         for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(&mut inputs.selects) {
-            selected.series.overlap = params.trace.overlap.clone();
             let SelectResult { content, gaps: more, .. } = selected;
             gaps.append(more);
             if content.needs_choice {
