@@ -120,8 +120,7 @@ PANELS = {
             uploads="koios_uploads_failed_total", copies="koios_block_copies_failed_total",
             listings="prometheus_tsdb_reloads_failures_total", loads="thanos_bucket_store_block_load_failures_total")),
         graph("Compactions", "cps", rates(
-            shared="thanos_compact_group_compactions_total", shared_failed="thanos_compact_group_compactions_failures_total",
-            local="prometheus_tsdb_compactions_total", local_failed="prometheus_tsdb_compactions_failed_total")),
+            done="prometheus_tsdb_compactions_total", failed="prometheus_tsdb_compactions_failed_total")),
         graph("Groups to compact", "short", per_node(value("koios_compact_groups_todo")), "Only with an object store."),
         graph("Downloads", "Bps", by("data_type", rate("koios_store_series_data_size_fetched_bytes_total"))),
         graph("Disk cache", "bytes", per_node(value("koios_store_disk_cache_bytes"))),
