@@ -78,6 +78,7 @@ mod tests {
             mint: 0,
             maxt: i64::MAX,
             has_store: true,
+            site: None,
             slot_label: None,
             offers: Vec::new(),
             continuous_since: since,

@@ -334,6 +334,7 @@ mod tests {
             mint: 0,
             maxt: 1,
             has_store: true,
+            site: None,
             slot_label: None,
             offers: Vec::new(),
             continuous_since: None,

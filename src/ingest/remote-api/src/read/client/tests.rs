@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use koios_model::histogram::{BucketSpan, Buckets, FloatHistogram};
-use koios_model::{Matcher, stale_nan};
+use koios_model::{MatchType, Matcher, stale_nan};
 use proptest::prelude::*;
 
 use super::*;
