@@ -55,7 +55,7 @@ async fn a_merge_whose_sources_lose_series_is_dropped() {
         reason: CompactionReason::Overlap,
     };
     for is_dropped in [true, false] {
-        let write = Box::new(|sources: &[Block], options: koios_compact::MergeOptions<'_>| {
+        let write = Box::new(|sources: &mut [Block], options: koios_compact::MergeOptions<'_>| {
             merge_blocks(sources, &options)
         });
         let made = backend.make(OutputOrder { step: &step, write, estimate: None }).await.unwrap();

@@ -98,6 +98,7 @@ const LIBRARIES: [(&str, &[&str]); 6] = [
     (
         "tonic",
         &[
+            "frontend",
             "proto",
             "peer-calls",
             "store",

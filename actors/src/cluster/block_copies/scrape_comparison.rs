@@ -51,8 +51,6 @@ pub(super) async fn run(setup: SecondCopiesSetup) {
     }
 }
 
-/// Logs the first of several failures in a row.
-
 async fn round(setup: &SecondCopiesSetup, ledger: &Arc<Mutex<ScrapeLedger>>) -> Result<(), CopyError> {
     let (storage, view) = (&setup.placement.storage, setup.gossip.view());
     let Some(me) = view.local_member().filter(|me| me.is_ready()) else { return Ok(()) };

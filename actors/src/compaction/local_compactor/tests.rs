@@ -97,7 +97,7 @@ impl Bench {
         let mut counts: BTreeMap<String, BTreeMap<i64, usize>> = BTreeMap::new();
         for id in view.covering_blocks(i64::MIN, i64::MAX) {
             let block = self.local.storage.block_pool.get(id).await.unwrap();
-            for series in block.select(&[], i64::MIN, i64::MAX).unwrap() {
+            for series in block.block().select(&[], i64::MIN, i64::MAX).unwrap() {
                 let times = series.read(i64::MIN, i64::MAX).unwrap().times;
                 let of = counts.entry(series.labels.metric_name().to_owned()).or_default();
                 times.into_iter().for_each(|t| *of.entry(t).or_default() += 1);

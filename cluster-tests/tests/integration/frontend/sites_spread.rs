@@ -115,6 +115,25 @@ fn write_blocks(root: &Path, all: &[Placed], t: i64) {
     }
 }
 
+/// Starts the endpoint that sends chunks. Returns its port.
+fn start_store(root: &Path) -> (u16, (Option<peers::PeerProcess>, Option<Node>)) {
+    let store = on_bucket(site("chunks", root, "", "query: {push_down: false}"), &root.join("thanos"));
+    let (port, [http]) = (store.ports[1], free_ports());
+    let thanos = std::env::var("THANOS").ok().map(|program| {
+        let flags = format!(
+            "store --grpc-address=127.0.0.1:{port} --http-address=127.0.0.1:{http} --data-dir={}",
+            store.dir.display()
+        );
+        peers::start(
+            &program,
+            http,
+            &Vec::from_iter(flags.split(' ').map(str::to_owned).chain(store.args.last().cloned())),
+        )
+    });
+    let node = thanos.is_none().then(|| store.start());
+    (port, (thanos, node))
+}
+
 /// An instant query at `until`, and a range query up to there.
 async fn answers(node: &Node, query: &str, until: i64) -> [Value; 2] {
     let panel = Panel(query, until - 14 * MINUTE, until, 2 * MINUTE);
@@ -142,20 +161,7 @@ async fn all_queries_give_the_bits_of_one_node_and_warn_of_a_lost_site() {
     let [a, b] = ["a", "b"].map(|name| site(name, root, &format!("region: pair, copy: {name}"), "").start());
     let eu = started(&on_bucket(site("eu", root, "region: eu", ""), root)).await;
     let mut us = on_bucket(site("us", root, "region: us", ""), root).start();
-    let store = on_bucket(site("chunks", root, "", "query: {push_down: false}"), &root.join("thanos"));
-    let (port, [http]) = (store.ports[1], free_ports());
-    let thanos = std::env::var("THANOS").ok().map(|program| {
-        let flags = format!(
-            "store --grpc-address=127.0.0.1:{port} --http-address=127.0.0.1:{http} --data-dir={}",
-            store.dir.display()
-        );
-        peers::start(
-            &program,
-            http,
-            &Vec::from_iter(flags.split(' ').map(str::to_owned).chain(store.args.last().cloned())),
-        )
-    });
-    let _store = thanos.is_none().then(|| store.start());
+    let (port, _processes) = start_store(root);
     send(&whole, all.iter().map(|one| one.pushed(one.region, 0))).await;
     for (node, region) in [(&eu, "eu"), (&us, "us"), (&a, "pair"), (&b, "pair")] {
         send(node, own(region)).await;

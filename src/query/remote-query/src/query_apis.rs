@@ -141,7 +141,8 @@ impl ServerSet {
         let mut known = self.known.lock().await;
         if now_ns >= known.due_ns {
             let fixed = self.config.targets.static_configs.iter().flat_map(|group| &group.targets);
-let (read, entry) = (self.read_files(), fixed.clone().next().unwrap_or(&self.config.targets.job_name));
+            let (read, entry) =
+                (self.read_files(), fixed.clone().next().unwrap_or(&self.config.targets.job_name));
             koios_telemetry::log_state!(
                 read.as_ref().err(),
                 "cannot read a file of query APIs; keeping the last list",

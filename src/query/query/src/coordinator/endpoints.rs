@@ -111,6 +111,30 @@ fn translate_tenants(endpoint: &Endpoint, matchers: &mut Vec<Matcher>) -> bool {
     true
 }
 
+/// The request in the terms of an endpoint, with `EndpointRequest::home` and `partly`. `None` if nothing there can match.
+fn translate(
+    endpoint: &Endpoint,
+    request: &SeriesRequest,
+    own: &Labels,
+    select: &SelectParams,
+) -> Option<(SeriesRequest, Labels, PartlySharedLabels)> {
+    let home = match (&endpoint.info, select.label_mode) {
+        (Some(info), ExternalLabelMode::WithoutClusterLabels) => shared_external_labels(own, info),
+        _ => Labels::empty(),
+    };
+    let mut request = without_shared_matchers(request, &home)?;
+    if !translate_tenants(endpoint, &mut request.matchers) {
+        return None;
+    }
+    let partly = match (&endpoint.info, select.label_mode) {
+        (Some(info), ExternalLabelMode::WithoutClusterLabels) if endpoint.sidecar.is_some() => {
+            PartlySharedLabels::new(own, &info.label_sets, &mut request.matchers)
+        }
+        _ => PartlySharedLabels::default(),
+    };
+    Some((request, home, partly))
+}
+
 /// The request to a server of `remote_read:`, if the select concerns it.
 fn remote_request(
     endpoint: &Arc<Endpoint>,
@@ -170,20 +194,7 @@ impl Coordinator {
             select.outside.stores.is_empty() || select.outside.stores.iter().any(all)
         };
         for (_, endpoint) in endpoints.view().iter().filter(|(a, _)| wanted(a)) {
-            let home = match (&endpoint.info, select.label_mode) {
-                (Some(info), ExternalLabelMode::WithoutClusterLabels) => shared_external_labels(own, info),
-                _ => Labels::empty(),
-            };
-            let Some(mut request) = without_shared_matchers(&request, &home) else { continue };
-            if !translate_tenants(endpoint, &mut request.matchers) {
-                continue;
-            }
-            let partly = match (&endpoint.info, select.label_mode) {
-                (Some(info), ExternalLabelMode::WithoutClusterLabels) if endpoint.sidecar.is_some() => {
-                    PartlySharedLabels::new(own, &info.label_sets, &mut request.matchers)
-                }
-                _ => PartlySharedLabels::default(),
-            };
+            let Some((request, home, partly)) = translate(endpoint, &request, own, select) else { continue };
             let lost = select
                 .outside
                 .lost
@@ -198,15 +209,8 @@ impl Coordinator {
                 found.absent.extend(error.map(|why| Absence { endpoint, why, producers: Vec::new() }));
                 continue;
             };
-            let mut one = EndpointRequest {
-                endpoint,
-                info,
-                request,
-                home,
-                partly,
-                producers: Vec::new(),
-                only: Vec::new(),
-            };
+            let (producers, only) = Default::default();
+            let mut one = EndpointRequest { endpoint, info, request, home, partly, producers, only };
             if one.info.site.is_some() {
                 sites.push((one, error));
             } else if one.select_label_sets(endpoints) {

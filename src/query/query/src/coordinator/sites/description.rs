@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use koios_block::meta::REPLICA_LABEL;
 use koios_cluster::Member;
 use koios_model::Labels;
-use koios_store::endpoints::NO_CLUSTER;
 use koios_store::endpoints::site::{Producer, SiteInfo};
+use koios_store::endpoints::{EndpointSet, NO_CLUSTER};
 use koios_store::own_blocks::{labels_without_slot, tenant_of};
 use koios_tenant::{BLOCK_LABEL, TenantScope};
 
@@ -62,41 +62,7 @@ impl Querier {
                 add(labels_without_slot(meta), &bucket, meta.cluster().unwrap_or_default(), 0, range);
             }
         }
-        let endpoints = &self.coordinator.endpoints;
-        for (address, endpoint) in endpoints.view().iter().filter(|(_, e)| endpoints.must_report_missing(e)) {
-            let place = &format!("{cluster} {address}");
-            match (&endpoint.info, endpoint.site()) {
-                (_, Some(site)) if is_visible(None) => {
-                    for p in
-                        site.producers.iter().filter(|p| p.hops < HOPS_MAX && endpoints.selects(&p.labels))
-                    {
-                        add(p.labels.clone(), &p.place, &p.writer, p.hops + 1, (p.mint, p.maxt));
-                    }
-                }
-                (Some(info), _) if !info.label_sets.is_empty() => {
-                    for set in info
-                        .label_sets
-                        .iter()
-                        .filter(|set| set.get(BLOCK_LABEL).is_none_or(|t| is_visible(Some(t))))
-                    {
-                        let slot = info.slot_label.map(|_| REPLICA_LABEL);
-                        let labels = if is_visible(set.get(BLOCK_LABEL)) {
-                            set.without(slot.as_slice())
-                        } else {
-                            Labels::empty()
-                        };
-                        add(labels, place, "", 1, (info.mint, info.maxt));
-                    }
-                }
-                (info, _) => add(
-                    Labels::empty(),
-                    place,
-                    "",
-                    1,
-                    info.as_ref().map_or((i64::MIN, i64::MAX), |i| (i.mint, i.maxt)),
-                ),
-            }
-        }
+        add_endpoints(&self.coordinator.endpoints, &cluster, is_visible, add);
         let producer = |((labels, place, writer), (hops, mint, maxt))| Producer {
             labels,
             place,
@@ -112,5 +78,46 @@ impl Querier {
             producers: all.into_iter().map(producer).collect(),
             ..SiteInfo::default()
         })
+    }
+}
+
+/// Calls `add` with the labels, place, writer, hops and times of the producers behind the endpoints of `cluster`.
+fn add_endpoints(
+    endpoints: &EndpointSet,
+    cluster: &str,
+    is_visible: impl Fn(Option<&str>) -> bool,
+    mut add: impl FnMut(Labels, &str, &str, u8, (i64, i64)),
+) {
+    for (address, endpoint) in endpoints.view().iter().filter(|(_, e)| endpoints.must_report_missing(e)) {
+        let place = &format!("{cluster} {address}");
+        match (&endpoint.info, endpoint.site()) {
+            (_, Some(site)) if is_visible(None) => {
+                for p in site.producers.iter().filter(|p| p.hops < HOPS_MAX && endpoints.selects(&p.labels)) {
+                    add(p.labels.clone(), &p.place, &p.writer, p.hops + 1, (p.mint, p.maxt));
+                }
+            }
+            (Some(info), _) if !info.label_sets.is_empty() => {
+                for set in info
+                    .label_sets
+                    .iter()
+                    .filter(|set| set.get(BLOCK_LABEL).is_none_or(|t| is_visible(Some(t))))
+                {
+                    let slot = info.slot_label.map(|_| REPLICA_LABEL);
+                    let labels = if is_visible(set.get(BLOCK_LABEL)) {
+                        set.without(slot.as_slice())
+                    } else {
+                        Labels::empty()
+                    };
+                    add(labels, place, "", 1, (info.mint, info.maxt));
+                }
+            }
+            (info, _) => add(
+                Labels::empty(),
+                place,
+                "",
+                1,
+                info.as_ref().map_or((i64::MIN, i64::MAX), |i| (i.mint, i.maxt)),
+            ),
+        }
     }
 }
