@@ -78,7 +78,7 @@ async fn jobs_that_lack_targets_or_fail_are_reported() {
     page_has(&api, "/targets", "good: 1 of 1 up").await;
     page_has(&api, "/targets", why).await;
     page_has(&api, "/api/v1/targets", why).await;
-    assert!(node.log().contains(why));
+    assert!(node.log().contains("Koios does not run in a pod"));
     for (log, job, error) in [("all.log", "samples", "sample limit"), ("own.log", "labels", "label_limit")] {
         let read = || async {
             let text = std::fs::read_to_string(dir.path().join(log)).unwrap_or_default();
