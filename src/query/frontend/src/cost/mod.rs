@@ -133,13 +133,24 @@ impl Frontend {
         })
     }
 
+    /// The matchers of a select with those of the caller's tenants, once for each selector of the caller.
+    fn visible_selects(&self, select: &Select, query: &PreparedQuery) -> Vec<SelectParams> {
+        let asked = SelectParams { matchers: select.matchers.clone(), ..SelectParams::default() };
+        let stored = self.querier.restricted(asked, query.request.options.tenants.as_ref());
+        stored.by_selector().unwrap_or_else(|| vec![stored])
+    }
+
     /// More than `QueryCost::work` is likely to be. Takes microseconds: it assumes that peers hold as much as this node.
     pub(crate) fn work_at_most(&self, view: &ClusterView, query: &PreparedQuery) -> f64 {
         let data = &self.querier.coordinator().local_querier;
         let (catalogue, head) = (data.catalogue.load(), data.head.time_range());
         let of_select = |s: &Select| {
             let range = (s.min_time_ms, s.max_time_ms);
-            let mut series = data.head.matching_at_most(&s.matchers) as f64;
+            let mut series: f64 = self
+                .visible_selects(s, query)
+                .iter()
+                .map(|one| data.head.matching_at_most(&one.matchers) as f64)
+                .sum();
             let mut samples = series * overlap_ms(head, range) / INTERVAL_MIN_MS;
             for meta in catalogue.blocks().values().filter(|m| m.overlaps(range.0, range.1)) {
                 series = series.max(meta.stats.num_series as f64);
@@ -193,8 +204,7 @@ impl Frontend {
             catalogue.covering_block_ranges(mint, maxt, resolution_ms).into_keys().collect();
         let plan = plan_fragments(view, &catalogue, &cover, &|m| coordinator.should_avoid(m), (mint, maxt));
         let asked = SelectParams { mint, maxt, matchers: select.matchers.clone(), ..SelectParams::default() };
-        let stored = self.querier.restricted(asked.clone(), query.request.options.tenants.as_ref());
-        let selects = stored.by_selector().unwrap_or_else(|| vec![stored]);
+        let selects = self.visible_selects(select, query);
         let mut calls = Vec::new();
         for (part, stored) in
             plan.fragments.iter().flat_map(|part| selects.iter().map(move |one| (part, one)))
