@@ -106,7 +106,7 @@ test("every path of openapi.yaml exists", async () => {
   const paths = [...yaml.matchAll(/^ {2}["']?\/(.*?)["']?:$/gm)].map(([, path]) => path);
   assert(paths.length > 50 && yaml.startsWith("openapi: 3.1.0\n"));
   for (const path of paths) {
-    const response = await second.get(path);
+    const response = await first.get(path);
     await response.body?.cancel();
     assert([200, 400, 405].includes(response.status), `${path}: ${response.status}`);
   }
