@@ -48,7 +48,7 @@ groups:
   - name: all
     rules:
       - {alert: overall, expr: max(violet_only)}
-      - {alert: failing, expr: "vector(1) + on () violet_only", labels: {team: ochre, n: "0"}}
+      - {alert: failing, expr: "vector(1) + on () load{team='violet'}", labels: {team: ochre, n: "0"}}
       - alert: each
         expr: ochre_only or violet_only
         annotations: {own: "of {{ $labels.team }}", other: "{{ query `violet_only` | first | value }}"}
@@ -183,6 +183,12 @@ impl Teams {
         {
             until_equal(count, async || api.number(query, ms() as f64 / 1000.0).await).await;
         }
+        // A target that has moved to another node has no metadata until its next scrape.
+        until_equal(true, async || {
+            let (_, body) = api.get("/api/v1/targets/metadata", &[]).await?;
+            Ok(body.contains("ochre_scraped") && body.contains("violet_scraped"))
+        })
+        .await;
         Self { nodes, time, member, _others: (far, targets) }
     }
 }
