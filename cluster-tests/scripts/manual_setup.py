@@ -139,6 +139,5 @@ SETUP: dict[str, dict[str, Setup]] = {
     "docs/operate/security.md": {"": run(*CERTIFICATE)},
     "docs/operate/storage.md": {"Work on a bucket": old_block},
     "docs/operate/thanos-bucket.md": {"": run(*THANOS_BUCKET)},
-    "docs/operate/troubleshooting.md": {"": run(ONE_NODE)},
     "docs/operate/upgrades.md": {"": run(copy("config/minimal.yml", "koios.yml"), ONE_NODE)},
 }
