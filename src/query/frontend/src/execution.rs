@@ -124,16 +124,29 @@ impl<'a> Execution<'a> {
         self.cost.insert(cost)
     }
 
+    /// The estimate for this share of the query's work, or 0 if it is known to be small.
+    async fn notable_work(&mut self, share: f64) -> f64 {
+        let Frontend { clock, settings, estimates, .. } = self.frontend;
+        let (tenant, request) = (&self.running.caller.tenant, &self.query.request);
+        let is_small = |work: f64| work * share < HEAVY_WORK.min(settings.split_samples as f64);
+        if is_small(self.frontend.work_at_most(&self.setup.view, self.query))
+            || is_small(estimates.work_at_most(tenant, request, clock.mono_ns()))
+        {
+            return 0.0;
+        }
+        let cost = self.estimate().await;
+        if cost.complete {
+            estimates.record(tenant, request, cost.work, clock.mono_ns());
+        }
+        cost.work * share
+    }
+
     /// Waits for a slot for this share of the query's work, and decides how many processors it gets.
     pub async fn admit(&mut self, share: f64) -> Result<(), QueryError> {
         let Frontend { querier, clock, settings, recent, .. } = self.frontend;
         self.permit = None;
-        let worth_estimate = HEAVY_WORK.min(settings.split_samples as f64);
-        let work = if self.frontend.work_at_most(&self.setup.view, self.query) * share >= worth_estimate {
-            self.estimate().await.work * share
-        } else {
-            0.0
-        };
+        let work = self.notable_work(share).await;
+
         let (caller, pool, queued_ns) =
             (&self.running.caller, &querier.coordinator().local_querier.pool, clock.mono_ns());
         self.is_heavy = work >= HEAVY_WORK;

@@ -14,7 +14,7 @@ struct TenantEntries {
     bytes: u64,
 }
 
-pub(super) struct Lru<V> {
+pub(crate) struct Lru<V> {
     entries: HashMap<CacheKey, (V, u64, LastUse)>,
     tenants: HashMap<u16, TenantEntries>,
     uses: u64,

@@ -8,7 +8,7 @@ pub mod config;
 mod disk;
 pub mod extent;
 mod lookup;
-mod lru;
+pub mod lru;
 mod remote;
 
 use std::path::Path;

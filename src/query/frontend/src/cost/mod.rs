@@ -5,6 +5,7 @@
 
 pub mod limits;
 pub mod local;
+pub mod recent;
 
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ pub(crate) struct QueryCost {
     #[serde(flatten)]
     pub total: ReadSize,
     /// Whether all sources gave an estimate.
-    complete: bool,
+    pub complete: bool,
     /// Most samples first.
     selectors: Vec<SelectorCost>,
     /// Samples that are decoded and points that are computed.
