@@ -7,7 +7,7 @@ pub struct SiteRequest {
     /// Not set if only the version is wanted.
     #[prost(message, optional, tag = "2")]
     pub query: ::core::option::Option<SiteQuery>,
-    /// For which steps the version is wanted, as JSON. Empty for none.
+    /// For which steps the version is wanted (`version.rs`). Empty for none.
     #[prost(bytes = "vec", tag = "3")]
     pub version: ::prost::alloc::vec::Vec<u8>,
 }
@@ -42,9 +42,9 @@ pub struct SiteReply {
     /// Of the labels and samples of all series that were read.
     #[prost(fixed64, tag = "3")]
     pub digest: u64,
-    /// For each step, if they have versions of their own, and then for all. 0 if it changed meanwhile. Empty if there is none.
-    #[prost(fixed64, repeated, tag = "4")]
-    pub versions: ::prost::alloc::vec::Vec<u64>,
+    /// For each step, if they have versions of their own, and then for all. 0 if it changed meanwhile (`site_wire.rs`).
+    #[prost(bytes = "vec", tag = "4")]
+    pub versions: ::prost::alloc::vec::Vec<u8>,
 }
 /// Generated client implementations.
 pub mod site_client {

@@ -60,7 +60,7 @@ impl Execution<'_> {
             }
         };
         if plan.version.lacks_sites {
-            self.setup.version_request = serde_json::to_vec(&plan.request).unwrap_or_default();
+            self.setup.version_request = plan.request.for_sites();
         }
         // After the first attempt all versions are known.
         loop {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use koios_proto::site::site_server::{Site, SiteServer};
 use koios_proto::site::{SiteReply, SiteRequest};
+use koios_query::coordinator::sites::site_wire::encode_versions;
 use koios_store::storeapi::visited_clusters;
 use koios_tenant::TenantAccess;
 use tokio::sync::Semaphore;
@@ -55,10 +56,13 @@ impl Site for SiteService {
         }
         let _permit = self.permits.acquire().await;
         let is_valid = |asked: &VersionRequest| asked.steps.is_valid() && asked.windows.len() <= WINDOWS_MAX;
-        let asked = serde_json::from_slice(&version).ok().filter(is_valid);
+        let asked = VersionRequest::of_site(&version).filter(is_valid);
         let before = self.versions(asked.as_ref()).await.unwrap_or_default();
         let Some(query) = query else {
-            return Ok(Response::new(SiteReply { versions: before, ..SiteReply::default() }));
+            return Ok(Response::new(SiteReply {
+                versions: encode_versions(&before),
+                ..SiteReply::default()
+            }));
         };
         let trace = koios_query::QueryTrace::default();
         let reply = querier.evaluate_share(query, tenants, via, trace.clone()).await?;
@@ -68,6 +72,6 @@ impl Site for SiteService {
         let after = after.filter(|after| after.len() == before.len()).unwrap_or_default();
         let versions =
             before.into_iter().zip(after).map(|(before, after)| if before == after { before } else { 0 });
-        Ok(Response::new(SiteReply { versions: versions.collect(), ..reply }))
+        Ok(Response::new(SiteReply { versions: encode_versions(&Vec::from_iter(versions)), ..reply }))
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use futures::future::try_join_all;
 use koios_cluster::{ClusterView, Member};
 
@@ -27,6 +28,7 @@ use crate::steps::Steps;
 /// Beside downsampled or foreign chunks, counters are added up from the start of a chunk, which may lie this long before
 /// the range of a query. Milliseconds.
 const CHUNK_MS: i64 = 7_200_000;
+const BINCODE: Configuration<LittleEndian, Varint, Limit<1024>> = bincode::config::standard().with_limit();
 
 /// For which times versions are needed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -98,6 +100,25 @@ fn mix(token: u64, seed: u64) -> u64 {
 }
 
 impl VersionRequest {
+    /// As `SiteRequest::version`. A site has no use for the key.
+    pub fn for_sites(&self) -> Vec<u8> {
+        let Self { steps: Steps { start, end, step }, windows, range, resolution_ms, .. } = self;
+        bincode::encode_to_vec((start, end, step, windows, range, resolution_ms), BINCODE).unwrap_or_default()
+    }
+
+    /// `None` if the bytes are malformed.
+    pub fn of_site(bytes: &[u8]) -> Option<Self> {
+        let ((start, end, step, windows, range, resolution_ms), _) =
+            bincode::decode_from_slice(bytes, BINCODE).ok()?;
+        Some(Self {
+            key: CacheKey::of("", ""),
+            steps: Steps { start, end, step },
+            windows,
+            range,
+            resolution_ms,
+        })
+    }
+
     fn sums(&self, tokens: &[(i64, i64, u64)]) -> TokenSums {
         let count = self.steps.count();
         let mut differences = vec![0u64; count + 2];

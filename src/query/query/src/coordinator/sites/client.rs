@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::Setback;
 use super::shares::Share;
-use super::site_wire::{FORMAT, PartitionRows};
+use super::site_wire::{FORMAT, PartitionRows, decode_versions};
 use crate::coordinator::endpoints::{forward_path, hide_message, timeout_for};
 use crate::coordinator::prepared_query::{EvaluationSetup, RunningQuery};
 use crate::coordinator::querier::Querier;
@@ -160,9 +160,10 @@ impl Querier {
         });
         let late = |_| Status::deadline_exceeded(format!("no answer within {timeout:?}"));
         let reply = tokio::time::timeout(timeout, call).await.map_err(late).flatten();
-        setup
-            .trace
-            .record_site_versions(&request.cluster, reply.as_ref().map_or(&[], |reply| &reply.versions));
+        setup.trace.record_site_versions(
+            &request.cluster,
+            &decode_versions(reply.as_ref().map_or(&[], |reply| &reply.versions)),
+        );
         reply
     }
 }

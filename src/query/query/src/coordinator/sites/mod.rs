@@ -11,7 +11,7 @@ mod overlap;
 pub(super) mod producers;
 mod server;
 mod shares;
-mod site_wire;
+pub mod site_wire;
 pub mod sources;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The rows of a partition as bytes between sites. What a site sends is checked.
+//! The rows of a partition, and the versions of its data, as bytes between sites. What a site sends is checked.
 
 use koios_promql::{PushdownRows, WireReader, WireWriter};
 
@@ -10,6 +10,24 @@ use crate::samples::selected_series::SeriesContent;
 pub(super) const FORMAT: u32 = 1;
 /// Zstandard at this level is quicker than a link between regions, and removes repeated labels and absent values.
 const LEVEL: i32 = 1;
+/// A change goes unnoticed with a probability of 2^-39. With all eight bytes, versions would be as large as a row.
+const VERSION_BYTES: usize = 5;
+/// More than a query with versions has steps.
+const VERSIONS_MAX: usize = 1 << 17;
+
+/// As `SiteReply::versions`: the lowest bytes of each. Steps over the same blocks have the same version, which is sent once.
+pub fn encode_versions(versions: &[u64]) -> Vec<u8> {
+    let bytes = Vec::from_iter(versions.iter().flat_map(|v| v.to_le_bytes().into_iter().take(VERSION_BYTES)));
+    zstd::bulk::compress(&bytes, LEVEL).unwrap_or_default()
+}
+
+/// Empty if the bytes are malformed.
+pub(super) fn decode_versions(bytes: &[u8]) -> Vec<u64> {
+    let size = PartitionRows::size(bytes).unwrap_or(0).min((VERSIONS_MAX * VERSION_BYTES) as u64);
+    let bytes = zstd::bulk::decompress(bytes, size as usize).unwrap_or_default();
+    let version = |bytes: &[u8]| bytes.iter().rfold(0, |version, byte| version << 8 | u64::from(*byte));
+    bytes.chunks_exact(VERSION_BYTES).map(version).collect()
+}
 
 /// What the parts of a query give for some of its series.
 #[derive(Debug, Default)]
@@ -59,5 +77,18 @@ impl PartitionRows {
             })
         };
         Some(Self { parts: r.list(PushdownRows::read)?, selects: r.list(select)? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_keep_their_low_bits_and_equal_ones_take_no_room() {
+        let sent = encode_versions(&[0, 1, 0x1122_3344_5566_7789]);
+        assert_eq!(decode_versions(&sent), [0, 1, 0x44_5566_7789]);
+        assert!((0..sent.len()).all(|end| decode_versions(&sent[..end]).is_empty()));
+        assert!(encode_versions(&vec![0x1122_3344_5566_7789; 11_000]).len() < 50);
     }
 }
