@@ -7,5 +7,6 @@ import "./pages.js";
 import "./reports.js";
 import "./layout.js";
 import "./tenants.js";
+import "./sites.js";
 import "./cluster.js";
 import "./failures.js";

@@ -5,9 +5,8 @@ import fs from "node:fs";
 import { test } from "node:test";
 import { PAST, queryPath } from "./support/browser.js";
 import { END } from "./support/data.js";
-import { layoutFaults } from "./support/layout.js";
+import { checkLayout, layoutFaults } from "./support/layout.js";
 import { scenario, servers } from "./support/scenario.js";
-import { until } from "./support/servers.js";
 
 /** What the links of the navigation do not show. */
 const WITH_INPUT = [
@@ -26,14 +25,7 @@ scenario("layout of every page", async ({ page, open, role }) => {
   for (const path of [...links.filter((link) => !link.startsWith("consoles")), ...WITH_INPUT]) {
     await open(path);
     await page.waitForFunction(() => document.querySelector("main[data-page]") && !document.querySelector(".progress"));
-    for (const width of [1440, 390]) {
-      await page.setViewportSize({ width, height: 900 });
-      // Charts take their new size some frames later.
-      await until(async () => {
-        assert.deepEqual(await page.evaluate(layoutFaults), [], `${path} at ${width} pixels`);
-        return true;
-      });
-    }
+    await checkLayout(page);
   }
 });
 

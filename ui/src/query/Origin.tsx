@@ -18,6 +18,9 @@ const KINDS: Record<string, string> = {
   cache: "Result cache",
 };
 
+const isSite = (source: Source) => source.kind === "site";
+const countAnswering = (sources: Source[]) => new Set(sources.filter((one) => !one.error).map((one) => one.node)).size;
+
 function describe({ kind, blocks, error }: Source) {
   const title = KINDS[kind] ?? kind;
   return (
@@ -47,7 +50,7 @@ export function SourceTable({ sources }: { sources: Source[] }) {
         label="Sources"
         rows={sources}
         columns={[
-          textColumn("Node", (source) => source.node),
+          textColumn(sources.some(isSite) ? "Node or site" : "Node", (source) => source.node),
           { title: "Source", cell: describe },
           numberColumn("Requests", (source) => source.requests),
           numberColumn("Series", (source) => source.series),
@@ -71,14 +74,13 @@ export function Origin({ answer }: { answer: QueryAnswer }) {
   // Behind a load balancer, an older node may have answered, which does not say it.
   if (!answer.stats?.sources) return null;
   const { timings, samples, sources, missing = [], cache } = answer.stats;
-  const sites = new Set(sources.filter((source) => source.kind === "site").map((source) => source.node));
-  const nodes = new Set(sources.filter(({ error, node }) => !error && !sites.has(node)).map(({ node }) => node)).size;
+  const sites = countAnswering(sources.filter(isSite));
   const summary = [
     plural(answer.series.length, "series"),
     formatSeconds(timings.execTotalTime),
     `${plural(samples.samplesRead, "sample")} read`,
-    plural(nodes, "node"),
-    ...(sites.size ? [plural(sites.size, "site")] : []),
+    plural(countAnswering(sources) - sites, "node"),
+    ...(sites ? [plural(sites, "site")] : []),
   ];
   return (
     <Disclosure
@@ -94,7 +96,7 @@ export function Origin({ answer }: { answer: QueryAnswer }) {
       {missing.map(({ from, until, nodes, reason }, i) => (
         <p key={i}>
           Missing from <Time at={from} /> to <Time at={until} />
-          {nodes.length > 0 && `, data of ${nodes.join(", ")}`}: {reason}
+          {nodes.some((node) => !` ${reason} `.includes(` ${node} `)) && `, data of ${nodes.join(", ")}`}: {reason}
         </p>
       ))}
       <SourceTable sources={sources} />

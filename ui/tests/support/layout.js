@@ -1,5 +1,20 @@
 // Finds elements that overlap or are clipped.
 
+import assert from "node:assert/strict";
+import { until } from "./servers.js";
+
+/** Fails if the open page has a fault on a desktop or on a phone. */
+export async function checkLayout(page) {
+  for (const width of [1440, 390]) {
+    await page.setViewportSize({ width, height: 900 });
+    // Charts take their new size some frames later.
+    await until(async () => {
+      assert.deepEqual(await page.evaluate(layoutFaults), [], `${page.url()} at ${width} pixels`);
+      return true;
+    });
+  }
+}
+
 /**
  * Runs in the browser, and returns one line for each fault. Positioned elements, such as tooltips and the marks of a
  * time axis, lie over others on purpose, so only their content is checked.

@@ -33,7 +33,7 @@ function spanText({ kind, resolution }: Span) {
   const blocks = resolution ? `blocks at ${resolutionText(resolution)}` : "raw blocks";
   const others = {
     head: "head",
-    loaded: "pale: loaded from the bucket",
+    loaded: "faint: loaded from the bucket",
     away: "may be on a node that is away",
     unknown: "no details",
   };
@@ -62,7 +62,7 @@ function Spans({ lane, axis, resolutions }: { lane: Lane; axis: Axis; resolution
           className="span"
           data-kind={span.kind}
           data-resolution={resolutionText(span.resolution)}
-          title={`${lane.name}: ${spanText(span).replace("pale: ", "")}${size}\n${dayAndTime(span.from, zone)} to ${dayAndTime(span.until, zone)}`}
+          title={`${lane.name}: ${spanText(span).replace("faint: ", "")}${size}\n${dayAndTime(span.from, zone)} to ${dayAndTime(span.until, zone)}`}
           style={{ ...place(axis, span.from, span.until), top: `${(100 * top) / parts}%`, height: `${100 / parts}%` }}
         />
       );
@@ -179,7 +179,7 @@ function Legend({ spans, copies, hasMarks }: { spans: Span[]; copies: Copies[]; 
   );
 }
 
-export function Holdings({ of: { holdings, nodes } }: { of: Overview }) {
+export function Holdings({ of: { holdings, nodes, sites } }: { of: Overview }) {
   const { axis, lanes, copies, marks, selected } = holdings;
   const search = useSearch();
   const zone = useZone();
@@ -254,7 +254,7 @@ export function Holdings({ of: { holdings, nodes } }: { of: Overview }) {
           </Surface>
           <Legend spans={spans} copies={copies} hasMarks={marks.length > 0} />
         </div>
-        <TimePanel of={selected} isChosen={isChosen} />
+        <TimePanel of={selected} isChosen={isChosen} hasSites={!!sites?.length} />
       </div>
     </Card>
   );

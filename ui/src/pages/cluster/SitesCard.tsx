@@ -10,16 +10,9 @@ const TONES = { healthy: "good", reachable: "good", degraded: "warn", broken: "b
 
 const COLUMNS: Column<Site>[] = [
   { title: "Site", cell: ({ name, url }) => (url ? <ExternalLink to={url}>{name}</ExternalLink> : name) },
+  { title: "Health", cell: ({ health }) => <Badge tone={TONES[health]}>{health}</Badge> },
   {
-    title: "Health",
-    cell: ({ health, error }) => (
-      <>
-        <Badge tone={TONES[health]}>{health}</Badge> <span className="dim">{error}</span>
-      </>
-    ),
-  },
-  {
-    title: "Asked at",
+    title: "Address",
     cell: ({ node, endpoint }) => (
       <>
         {node} {node !== endpoint && <span className="dim">in place of {endpoint}</span>}
@@ -35,7 +28,7 @@ const COLUMNS: Column<Site>[] = [
         </>
       ),
   },
-  numberColumn("Round trip", (site) => site.roundTripMs / 1000, formatSeconds),
+  numberColumn("Round trip", (site) => (site.error ? NaN : site.roundTripMs / 1000), formatSeconds),
   numberColumn("Received", (site) => site.receivedBytes, formatBytes),
 ];
 
@@ -43,7 +36,13 @@ export function SitesCard({ sites = [] }: { sites?: Site[] }) {
   return (
     sites.length > 0 && (
       <Card title="Sites" aside={<span className="dim">Other Koios clusters that queries include.</span>}>
-        <DataTable label="Sites" rows={sites} columns={COLUMNS} rowKey={(site) => site.endpoint} />
+        <DataTable
+          label="Sites"
+          rows={sites}
+          columns={COLUMNS}
+          rowKey={(site) => site.endpoint}
+          below={({ error }) => error && <p className="error">{error}</p>}
+        />
       </Card>
     )
   );

@@ -20,7 +20,7 @@ export function copiesText({ cover, inBucket }: Copies) {
   return { none: "no data", unknown: "not known", covered, single: "1 copy", missing: "may be missing" }[cover];
 }
 
-export function TimePanel({ of, isChosen }: { of: Explanation; isChosen: boolean }) {
+export function TimePanel({ of, isChosen, hasSites }: { of: Explanation; isChosen: boolean; hasSites: boolean }) {
   const zone = useZone();
   const { time, answerers, copies, warnings, events } = of;
   const readers = (reads: string) => answerers.filter((one) => one.reads === reads).map((one) => one.node);
@@ -44,7 +44,7 @@ export function TimePanel({ of, isChosen }: { of: Explanation; isChosen: boolean
           <Message text={warning} />
         </Notice>
       ))}
-      <h4>A query is answered by</h4>
+      <h4>{hasSites ? "In this cluster, a" : "A"} query is answered by</h4>
       {!answerers.length && <p className="dim">nobody: no running node has data of this time.</p>}
       {[...new Set(answerers.map((one) => one.reads))].map((reads) => (
         <p key={reads} className="readers">
