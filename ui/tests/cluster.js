@@ -95,6 +95,7 @@ onCall("on call: may a node stop", async ({ page, open, click, sees, role }) => 
   assert.equal((await safeToStop("c")).status, 409);
   await click("b", "link");
   await sees("b may stop now");
+  await sees(`--url=${nodes.b.url}`);
 });
 
 onCall("on call: the fullest node", async ({ page, open, click, sees, role, rows, param, inspect }) => {

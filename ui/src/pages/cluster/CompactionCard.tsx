@@ -66,7 +66,7 @@ export function CompactionCard({ of: { compaction, holdings }, isOfNode }: { of:
   const whyNone = isOfNode
     ? "This node compacts nothing now."
     : bucket?.spans.length
-      ? "No node has listed the groups yet. Each node with the role compact does so once a minute."
+      ? "No node has found blocks to compact yet. Each node with the role compact looks once a minute."
       : "There are no blocks yet. A node writes its head to a block every two hours.";
   return (
     <Card title="Who compacts what" aside={<span className="dim">{explanation}</span>}>

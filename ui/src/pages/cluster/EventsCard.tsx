@@ -55,7 +55,7 @@ export function EventList({
           {hasKinds && (
             <small>
               {KINDS[kind] ?? kind}
-              {observer !== node && ` · seen by ${observer}`}
+              {` · ${observer === node ? "on" : "seen by"} ${observer}`}
             </small>
           )}
         </li>

@@ -98,6 +98,7 @@ function Graphs({ node }: { node: ClusterNode }) {
 
 function MayStop({ node: { mayStop, name, http } }: { node: ClusterNode }) {
   if (!mayStop) return null;
+  const prefix = location.pathname.replace(/\/cluster$/, "");
   const titles = {
     yes: `${name} may stop now`,
     afterHandover: `${name} may stop after a handover, but not just for a restart`,
@@ -111,7 +112,7 @@ function MayStop({ node: { mayStop, name, http } }: { node: ClusterNode }) {
         </p>
       ))}
       This page reserves nothing. Before you stop the node, wait for its turn:
-      <pre>{`koios cluster safe-to-stop \\\n  --restart --wait=5m \\\n  --url=${location.protocol}//${http}`}</pre>
+      <pre>{`koios cluster safe-to-stop \\\n  --restart --wait=5m \\\n  --url=${location.protocol}//${http}${prefix}`}</pre>
     </Notice>
   );
 }
