@@ -31,7 +31,7 @@ function Result({ storedBytes, savedBytes, readers }: Preview) {
         of={{
           "Saves about": formatBytes(savedBytes),
           "Stored in blocks": formatBytes(storedBytes),
-          "Read further back": formatCount(readers.length),
+          "Readers that would lose data": formatCount(readers.length),
         }}
       />
       {readers.length > 0 && (
@@ -42,8 +42,8 @@ function Result({ storedBytes, savedBytes, readers }: Preview) {
           columns={[
             { title: "Reader", cell: ({ kind, name }) => `${kind} ${name}` },
             { title: "Selector", width: "40%", cell: ({ selector }) => <code>{selector}</code> },
-            { title: "Reads", cell: ({ readSeconds }) => formatDuration(readSeconds, 2) },
-            { title: "Kept", cell: kept },
+            { title: "Reads back", cell: ({ readSeconds }) => formatDuration(readSeconds, 2) },
+            { title: "Kept for", cell: kept },
             numberColumn("Series", (one) => one.series),
           ]}
         />
@@ -57,27 +57,24 @@ export function RetentionPreview() {
   const [text, setText] = useState(planned || EXAMPLE);
   const preview = useApi<Preview>(planned ? "cluster/retention-preview" : null, { retention_by_series: planned });
   return (
-    <Card
-      title="Plan a retention"
-      aside={
-        <Button size="xs" onClick={() => setPlanned(text)}>
-          Preview
-        </Button>
-      }
-    >
+    <Card title="Plan a retention">
       <p className="dim">
-        The entries of <code>retention_by_series</code>, in place of the configured ones. The preview changes nothing.
+        Try entries of <code>retention_by_series</code> in place of the configured ones. The preview changes nothing.
       </p>
       <Input
         component="textarea"
         multiline
         rows={4}
-        mb="sm"
         aria-label="Planned retention"
         spellCheck={false}
         value={text}
         onChange={(event) => setText(event.target.value)}
       />
+      <div>
+        <Button variant="filled" onClick={() => setPlanned(text)}>
+          Preview
+        </Button>
+      </div>
       {planned && <Loaded from={preview}>{(data) => <Result {...data} />}</Loaded>}
     </Card>
   );

@@ -110,7 +110,11 @@ function Unused(report: Report) {
       />
       <Card
         title={`Not read for ${formatDuration(Math.min(report.unusedForSeconds, report.watchedSeconds), 2)}`}
-        aside={unused.count > unused.metrics.length && `the ${unused.metrics.length} with most series`}
+        aside={
+          unused.count > unused.metrics.length && (
+            <span className="dim">the {unused.metrics.length} with the most series</span>
+          )
+        }
       >
         {unused.count ? (
           <DataTable<Metric>
