@@ -260,7 +260,15 @@ export function BlocksPage() {
         <Notes warnings={[bucket.err, truncated, ...unreadable].filter((text) => typeof text === "string")} />
         <BlockList {...bucket} />
         {opened && (
-          <Dialog title={`Block ${opened}`} size={600} onClose={() => setOpened("")}>
+          <Dialog
+            title={
+              <>
+                Block <code>{opened}</code>
+              </>
+            }
+            size={600}
+            onClose={() => setOpened("")}
+          >
             <BlockDetails block={bucket.blocks.find((block) => block.ulid === opened)} />
           </Dialog>
         )}

@@ -5,7 +5,8 @@ import { REFRESH_MS, useApi } from "../../api/useLoad";
 import { DataTable, type Column } from "../../components/DataTable";
 import { Empty, Loaded } from "../../components/feedback";
 import { Card } from "../../components/layout";
-import { LabelList, State, Time } from "../../components/values";
+import { Expr, State, Time } from "../../components/values";
+import { selector } from "../../lib/labels";
 import { isTime } from "../../lib/time";
 
 type Store = {
@@ -20,16 +21,7 @@ type Store = {
 const limit = (ms: number, otherwise: string) => (isTime(ms / 1000) ? <Time at={ms / 1000} /> : otherwise);
 
 const COLUMNS: Column<Store>[] = [
-  {
-    title: "Endpoint",
-    sort: (store) => store.name,
-    cell: (store) => (
-      <>
-        <code>{store.name}</code>
-        <p className="error">{store.lastError}</p>
-      </>
-    ),
-  },
+  { title: "Endpoint", sort: (store) => store.name, cell: (store) => <code>{store.name}</code> },
   {
     title: "State",
     sort: (store) => +!store.lastError,
@@ -40,7 +32,7 @@ const COLUMNS: Column<Store>[] = [
     cell: (store) => (
       <div className="stack tight">
         {store.labelSets.map((labels, i) => (
-          <LabelList key={i} of={labels} />
+          <Expr key={i} text={selector(labels)} />
         ))}
       </div>
     ),
@@ -63,8 +55,13 @@ export function StoresPage() {
   const show = (byKind: Record<string, Store[]>) =>
     Object.keys(byKind).length ? (
       Object.entries(byKind).map(([kind, stores]) => (
-        <Card key={kind} title={kind}>
-          <DataTable label={kind} rows={stores} columns={COLUMNS} />
+        <Card key={kind} title={`Type: ${kind}`}>
+          <DataTable
+            label={kind}
+            rows={stores}
+            columns={COLUMNS}
+            below={({ lastError }) => lastError && <p className="error">{lastError}</p>}
+          />
         </Card>
       ))
     ) : (
