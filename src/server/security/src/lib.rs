@@ -37,8 +37,7 @@ pub use koios_peer_calls::tagged_stream;
 pub use peers::PeerSecurity;
 use refusals::RefusalLog;
 
-const LOGINS_BYPASSED: &str =
-    "without a cluster secret, all who reach the gRPC or cluster port can act as a node and need no login";
+const LOGINS_BYPASSED: &str = "without a cluster secret, all who reach the gRPC or cluster port can act as a node and need no login or certificate";
 const SET_SECRET: &str =
     "Write one with `openssl rand -hex 32 > secret`, and start every node with --cluster.secret-file=secret";
 

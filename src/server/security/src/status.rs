@@ -97,6 +97,8 @@ impl NodeSecurity {
     /// The warnings of the banner, for a node whose HTTP server listens on `web_listen`.
     pub fn start_warnings(&self, args: &SecurityArgs, web_listen: &[SocketAddr]) -> Vec<String> {
         let has_logins = self.protection().has_logins;
+        let verifies_clients =
+            self.grpc_tls.as_ref().and_then(|tls| tls.last_good()).is_some_and(|tls| tls.verifies_clients);
         let mut all = Vec::new();
         if let Some(address) = web_listen.iter().find(|a| !a.ip().is_loopback() && !has_logins) {
             all.push(format!("HTTP on {address} has no authentication, so all who reach it can use the API: set --web.config.file"));
@@ -105,7 +107,7 @@ impl NodeSecurity {
             all.push(format!(
                 "no node can join, because this one has logins and no cluster secret. {SET_SECRET}"
             ));
-        } else if has_logins && !self.peers.ring.has_secret() {
+        } else if (has_logins || verifies_clients) && !self.peers.ring.has_secret() {
             all.push(format!("{LOGINS_BYPASSED}. {SET_SECRET}"));
         }
         if args.has_unused_grpc_options() {
