@@ -233,8 +233,12 @@ impl LoadHistory {
             let per_hour = requests.map(|(now, before)| (now - before).max(0.0) * 3600.0 / seconds);
             let values = values.into_iter().map(Option::unwrap_or_default).chain(per_hour);
             push(&mut self.points, (now_ms, values.collect()), HOUR_MS);
-            [load.query_latency_ms, load.write_latency_ms] =
-                latencies(&mean(&since(&self.points, now_ms - MINUTE_MS)));
+            let minute = mean(&since(&self.points, now_ms - MINUTE_MS + INTERVAL_MS / 2));
+            [load.query_latency_ms, load.write_latency_ms] = latencies(&minute);
+            // Scrapes and refreshes are further apart than two readings.
+            load.samples_per_second = samples_per_second.and(Some(minute.1[1]));
+            load.queries_per_second = queries_per_second.and(Some(minute.1[2]));
+
             let step_start = now_ms - now_ms.rem_euclid(WEEK_STEP_MS);
             self.week.retain(|point| point.0 < step_start);
             push(&mut self.week, mean(&since(&self.points, step_start)), LONG_RANGES_MS[1]);
@@ -340,6 +344,20 @@ mod tests {
             Some(1),
             "a sudden flood"
         );
+    }
+
+    #[test]
+    fn a_target_that_is_scraped_every_15_seconds_has_a_steady_rate() {
+        let mut history = LoadHistory::default();
+        for ms in (0..2 * MINUTE_MS).step_by(INTERVAL_MS as usize) {
+            let samples = Some((ms / 15_000 * 300) as f64);
+            history.record(
+                ms,
+                Load::default(),
+                Totals { mono_ns: ms as u64 * 1_000_000, samples, ..Totals::default() },
+            );
+            assert!(ms < MINUTE_MS || history.load(ms).samples_per_second == Some(20.0), "at {ms}");
+        }
     }
 
     #[test]
