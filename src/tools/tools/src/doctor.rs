@@ -124,6 +124,7 @@ async fn before_start(setup: &NodeSetup) -> Vec<Finding> {
 
 pub(crate) async fn run(args: DoctorArgs, program: &Program<'_>) -> ToolResult<bool> {
     let is_json = args.json || args.node_flags.iter().any(|flag| flag == "--json");
+    let names_bucket = args.node_flags.iter().any(|flag| flag.to_string_lossy().starts_with("--objstore."));
     let node_flags = args.node_flags.into_iter().filter(|flag| flag != "--json");
     let line = [OsString::from("koios")].into_iter().chain(node_flags).collect();
     // Before the bar, because a wrong flag ends the process.
@@ -133,7 +134,12 @@ pub(crate) async fn run(args: DoctorArgs, program: &Program<'_>) -> ToolResult<b
         Ok(url) => cluster::check(&args.client.open(true)?, &url).await?,
         Err(Ok(setup)) if machine::is_running(&setup) => {
             progress.print("This node runs already, so its cluster is checked.");
-            cluster::check(&args.client.open(true)?, &setup.url).await?
+            let mut findings = cluster::check(&args.client.open(true)?, &setup.url).await?;
+            // The flags may name the bucket of its next start.
+            if names_bucket {
+                findings.extend(services::configured_bucket(setup.bucket.as_ref()).await);
+            }
+            findings
         }
         Err(Ok(setup)) => before_start(&setup).await,
         Err(Err(why)) => vec![Finding::failure(
