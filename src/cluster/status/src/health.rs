@@ -193,7 +193,7 @@ fn absent_endpoint(input: &StatusInput<'_>, e: &AbsentEndpoint) -> HealthIssue {
     HealthIssue {
         level,
         cause: format!("{} does not respond{duration} and {effect} ({})", e.name, e.error),
-        advice: "start it again, or check the network to it".to_owned(),
+        advice: "start it again, or check the network to it and the settings for TLS".to_owned(),
     }
 }
 

@@ -37,7 +37,7 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
         ),
         (
             "koios_query_fragments_skipped_total",
-            "Always 0: nodes no longer promise that they lack a series.",
+            "Always 0. It exists for dashboards of version 0.2.0.",
             &AtomicU64::new(0),
         ),
         (

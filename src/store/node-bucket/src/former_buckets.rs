@@ -184,12 +184,14 @@ pub struct FormerBuckets {
     pub sources: Vec<FormerSource>,
     /// Number of failed attempts for each block. The others come first.
     failures: BTreeMap<BlockId, u32>,
+    /// Why the last round failed.
+    error: Option<String>,
 }
 
 impl FormerBuckets {
     /// Moves the blocks of `sources`, which queries already see.
     pub fn new(storage: Arc<BlockStorage>, setup: FormerBucketsSetup, sources: Vec<FormerSource>) -> Self {
-        Self { storage, setup, sources, failures: BTreeMap::new() }
+        Self { storage, setup, sources, failures: BTreeMap::new(), error: None }
     }
 
     /// Runs until nothing is left.
@@ -200,6 +202,7 @@ impl FormerBuckets {
                 round.as_ref().err(),
                 "could not copy a block from the former bucket, will retry"
             );
+            self.error = round.as_ref().err().map(ToString::to_string);
             let pause = if matches!(round, Ok(true)) { Duration::ZERO } else { PAUSE };
             tokio::time::sleep(pause).await;
         }
@@ -277,11 +280,14 @@ impl FormerBuckets {
 
     fn report_progress(&self, left: usize) {
         let done: usize = self.sources.iter().map(|f| f.done.len()).sum();
+        let closed = self.storage.bucket.check_writable().err().map(|why| why.to_string());
+        let error = closed.as_ref().or(self.error.as_ref()).map(|why| format!(", which fails: {why}"));
         let notice = (left > 0).then(|| BucketNotice {
             cause: format!(
-                "{left} of {} blocks of this node are still being copied from its former bucket to {}",
+                "{left} of {} blocks of this node are still being copied from its former bucket to {}{}",
                 left + done,
-                self.storage.bucket.location()
+                self.storage.bucket.location(),
+                error.unwrap_or_default()
             ),
             advice: "keep the former bucket until this message is gone. Queries read the blocks there"
                 .to_owned(),

@@ -127,7 +127,7 @@ pub(crate) fn run(CertsArgs { dir, what }: CertsArgs) -> ToolResult {
                 out.display()
             );
             issue(&dir, &out, &NodeName { cluster, zone, node }, &host, valid_for)?;
-            println!("Start the node with --cluster.secret-file and {flags}");
+            println!("For TLS between nodes, start the node with --cluster.secret-file and {flags}");
             Ok(())
         }
         CertsCommand::Rotate { nodes, authority, valid_for } => {

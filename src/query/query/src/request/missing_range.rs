@@ -98,7 +98,7 @@ impl MissingRange {
             }
             Remedy::ReduceLoad => REDUCE_LOAD.to_owned(),
             Remedy::CheckEndpoint | Remedy::CheckHistory => {
-                format!("start {any} again, or check the network to it")
+                format!("start {any} again, or check the network to it and the settings for TLS")
             }
             Remedy::CheckNode => format!("check whether {any} is overloaded, and the network to it"),
             Remedy::StartNode => {
