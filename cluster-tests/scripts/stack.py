@@ -38,7 +38,9 @@ def add_history(systems: dict[str, System], targets: int) -> int:
     """Gives each bucket two days with a sample every minute, as one copy. Shorter blocks are not downsampled. Returns their start."""
     start = (int(time.time()) - DAY) // (2 * DAY) * 2 * DAY - 2 * DAY
     with System() as scratch:
-        make_blocks(scratch.root / "made", pod_load.json_lines(targets, range(start + 7, start + 2 * DAY, 60)), LABELS)
+        # Compaction leaves a range alone until it has later blocks.
+        seconds = range(start + 7, start + 2 * DAY + DAY // 2, 60)
+        make_blocks(scratch.root / "made", pod_load.json_lines(targets, seconds), LABELS)
         for name, system in systems.items():
             shutil.copytree(scratch.root / "made", system.root / "bucket")
             # Koios reads blocks without external labels as its own.
