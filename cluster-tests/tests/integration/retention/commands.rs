@@ -229,7 +229,8 @@ async fn a_retention_of_whole_blocks_deletes_nothing_that_a_selector_keeps() {
 
     old.kill();
     second.program = None;
-    let _upgraded = started(second).await;    // Peers follow only the changes that a node makes after it has heard their settings.
+    let _upgraded = started(second).await;
+    // Peers follow only the changes that a node makes after it has heard their settings.
     let saved = || std::fs::read_to_string(new.spec.dir.join("cluster/settings.json")).unwrap_or_default();
     until_equal(true, async || Ok(saved().contains(r#""has_met_peers":true"#))).await;
 
