@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::regexp::{BadRegexp, Regexp};
+use crate::regexp::{BadRegexp, Regexp, SPECIAL};
 
 /// Operator of a matcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -69,6 +69,37 @@ impl Matcher {
         Self { kind: MatchType::Equal, name: name.into(), value: value.into(), regexp: None }
     }
 
+    /// Creates the matcher for any of these values, of which there must be at least one.
+    ///
+    /// # Errors
+    /// `BadRegexp` when they are too long for one pattern.
+    pub fn one_of(name: &str, values: &[&str]) -> Result<Self, BadRegexp> {
+        if let [value] = values {
+            return Ok(Self::equal(name, *value));
+        }
+        let mut pattern = String::new();
+        for value in values {
+            for c in value.chars() {
+                pattern.extend(SPECIAL.contains(&c).then_some('\\'));
+                pattern.push(c);
+            }
+            pattern.push('|');
+        }
+        pattern.pop();
+        Self::new(MatchType::Regex, name, pattern)
+    }
+
+    /// The values of which a matching series has one, if the matcher names them.
+    pub fn named_values(&self) -> Option<&[String]> {
+        let values = match self.kind {
+            MatchType::Equal => std::slice::from_ref(&self.value),
+            MatchType::Regex => self.regexp()?.literal_set()?,
+            MatchType::NotEqual | MatchType::NotRegex => return None,
+        };
+        // They are sorted, so the empty one would be the first.
+        values.first().is_none_or(|first| !first.is_empty()).then_some(values)
+    }
+
     /// Whether a label with this value (empty when missing) satisfies the matcher.
     pub fn matches(&self, value: &str) -> bool {
         match (self.kind, &self.regexp) {
@@ -127,5 +158,29 @@ mod tests {
         assert!(m(MatchType::Regex, "x|").matches_empty());
         assert!(!m(MatchType::NotRegex, ".*").matches_empty());
         assert_eq!(m(MatchType::Regex, "x\"y").to_string(), "a=~\"x\\\"y\"");
+    }
+
+    #[test]
+    fn one_of_names_exactly_its_values() {
+        let values = ["$^", "(?i)a", "a.*", "a{2}", "b|c", "d\\Q", "e\n", "é+[x]"];
+        for count in 1..=values.len() {
+            assert_eq!(
+                Matcher::one_of("a", &values[..count]).unwrap().named_values().unwrap(),
+                &values[..count]
+            );
+        }
+        assert_eq!(Matcher::one_of("a", &["b", ""]).unwrap().named_values(), None);
+    }
+
+    #[test]
+    fn an_operator_repeats_one_character_of_a_text() {
+        for pattern in ["aé+", "aé*", "aé{2}", "aé(?i)+", "aé\\Q\\E+", "aéé?"] {
+            let matcher = Matcher::new(MatchType::Regex, "a", pattern).unwrap();
+            assert_eq!(
+                ["aéé", "aéaé", "éé"].map(|value| matcher.matches(value)),
+                [true, false, false],
+                "{pattern}"
+            );
+        }
     }
 }

@@ -184,12 +184,10 @@ impl TenantScope {
 pub(crate) fn any_of(marks: &[&str]) -> Matcher {
     // No valid name.
     let nothing = || Matcher::equal(STORED_LABEL, "/");
-    match marks {
-        [] => nothing(),
-        [one] => Matcher::equal(STORED_LABEL, *one),
-        // The dot is the only special character that valid names have.
-        _ => Matcher::new(MatchType::Regex, STORED_LABEL, marks.join("|").replace('.', "\\."))
-            .unwrap_or_else(|_| nothing()),
+    if marks.is_empty() {
+        nothing()
+    } else {
+        Matcher::one_of(STORED_LABEL, marks).unwrap_or_else(|_| nothing())
     }
 }
 

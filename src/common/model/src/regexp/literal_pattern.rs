@@ -39,31 +39,29 @@ pub(super) struct GlobPattern {
     suffix: String,
 }
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum GlobPart {
-    Text(String),
-    /// A gap of at least this many characters (0 or 1).
-    Gap(usize),
-}
+/// The gaps `.*` and `.+`. UTF-8 has neither byte.
+const ANY: u8 = 0xfe;
+const SOME: u8 = 0xff;
 
-type GlobParts = Vec<GlobPart>;
+/// Texts and gaps.
+type GlobParts = Vec<u8>;
+
+fn is_gap(byte: &u8) -> bool {
+    *byte >= ANY
+}
 
 /// Converts a pattern. `None` when it has more than texts and gaps.
 pub(super) fn literal_pattern(hir: &Hir) -> Option<LiteralPattern> {
     let rows = rows(unanchored(hir).as_ref().unwrap_or(hir))?;
-    if rows.iter().all(|row| row.iter().all(|p| matches!(p, GlobPart::Text(_)))) {
-        let mut set: Vec<String> = rows.into_iter().map(text_of).collect();
-        set.sort();
-        set.dedup();
-        return Some(LiteralPattern::Set(set));
+    if !rows.iter().flatten().any(is_gap) {
+        return rows
+            .into_iter()
+            .map(|row| String::from_utf8(row).ok())
+            .collect::<Option<_>>()
+            .map(LiteralPattern::Set);
     }
     let globs = (rows.len() <= GLOBS_MAX).then(|| rows.into_iter().map(GlobPattern::new).collect());
     globs.map(LiteralPattern::Globs)
-}
-
-fn text_of(row: GlobParts) -> String {
-    let texts = row.into_iter().map(|p| if let GlobPart::Text(text) = p { text } else { String::new() });
-    texts.collect()
 }
 
 /// Removes `^` at the start and `$` at the end, because the pattern is anchored anyway.
@@ -80,24 +78,22 @@ fn is_anything(hir: &Hir) -> bool {
         if c.ranges().len() == 1 && c.ranges()[0].start() == '\0' && c.ranges()[0].end() == char::MAX)
 }
 
+/// The alternatives, sorted and each once.
 fn rows(hir: &Hir) -> Option<Vec<GlobParts>> {
     match hir.kind() {
         HirKind::Empty => Some(vec![Vec::new()]),
-        HirKind::Literal(text) => {
-            let text = std::str::from_utf8(&text.0).ok()?;
-            Some(vec![vec![GlobPart::Text(text.to_owned())]])
-        }
+        HirKind::Literal(text) => std::str::from_utf8(&text.0).ok().map(|text| vec![text.into()]),
         HirKind::Class(Class::Unicode(class)) => {
             let chars: Vec<char> =
                 class.iter().flat_map(|r| r.start()..=r.end()).take(CLASS_MAX + 1).collect();
             (chars.len() <= CLASS_MAX)
-                .then(|| chars.into_iter().map(|c| vec![GlobPart::Text(c.to_string())]).collect())
+                .then(|| chars.into_iter().map(|c| c.to_string().into_bytes()).collect())
         }
         // The empty class matches no text.
         HirKind::Class(Class::Bytes(class)) if class.ranges().is_empty() => Some(Vec::new()),
         HirKind::Class(Class::Bytes(_)) | HirKind::Look(_) => None,
         HirKind::Repetition(r) if is_anything(&r.sub) => {
-            (r.max.is_none() && r.min <= 1).then(|| vec![vec![GlobPart::Gap(r.min as usize)]])
+            (r.max.is_none() && r.min <= 1).then(|| vec![vec![if r.min == 0 { ANY } else { SOME }]])
         }
         HirKind::Repetition(r) => {
             let max = r.max.filter(|&max| max <= REPEAT_MAX)?;
@@ -143,50 +139,33 @@ fn product(a: &[GlobParts], b: &[GlobParts]) -> Option<Vec<GlobParts>> {
 fn bounded(mut all: Vec<GlobParts>) -> Option<Vec<GlobParts>> {
     all.sort();
     all.dedup();
-    let bytes = |p: &GlobPart| if let GlobPart::Text(t) = p { t.len() } else { 1 };
-    let total: usize = all.iter().flatten().map(bytes).sum();
+    let total: usize = all.iter().map(Vec::len).sum();
     (all.len() <= SET_MAX && total <= TEXT_MAX).then_some(all)
 }
 
-/// Joins two sequences. Adjacent texts are merged, and adjacent gaps too unless both need a character.
-fn join(head: &GlobParts, tail: &GlobParts) -> GlobParts {
-    let mut out = head.clone();
-    for part in tail {
-        match (out.last_mut(), part) {
-            (Some(GlobPart::Text(a)), GlobPart::Text(b)) => a.push_str(b),
-            (Some(GlobPart::Gap(a)), GlobPart::Gap(b)) if *a == 0 || *b == 0 => *a = (*a).max(*b),
-            _ => out.push(part.clone()),
-        }
+/// Joins two sequences. Adjacent gaps are merged unless both need a character.
+fn join(head: &[u8], tail: &[u8]) -> GlobParts {
+    match (head, tail) {
+        ([before @ .., ANY], [ANY | SOME, ..]) => [before, tail].concat(),
+        ([.., SOME], [ANY, after @ ..]) => [head, after].concat(),
+        _ => [head, tail].concat(),
     }
-    out
 }
 
 impl GlobPattern {
     /// Creates the pattern. Without gaps it matches only its text.
     fn new(row: GlobParts) -> Self {
-        let mut glob =
-            Self { prefix: String::new(), middle: Vec::new(), gap: usize::MAX, suffix: String::new() };
-        let mut before: Option<usize> = None;
-        let mut parts = row.into_iter().peekable();
-        while let Some(part) = parts.next() {
-            match part {
-                GlobPart::Text(text) => match before.take() {
-                    None => glob.prefix = text,
-                    Some(gap) if parts.peek().is_none() => (glob.gap, glob.suffix) = (gap, text),
-                    Some(gap) => glob.middle.push((gap, Finder::new(&text).into_owned())),
-                },
-                // Two adjacent gaps that both need a character are separated by an empty text.
-                GlobPart::Gap(gap) => {
-                    if let Some(first) = before.replace(gap) {
-                        glob.middle.push((first, Finder::new("").into_owned()));
-                    }
-                }
-            }
+        // Two adjacent gaps have an empty text between them.
+        let mut texts = row.split(is_gap).map(|text| String::from_utf8_lossy(text).into_owned());
+        let mut gaps = row.iter().copied().filter(is_gap).map(|gap| usize::from(gap == SOME));
+        let (prefix, suffix) = (texts.next().unwrap_or_default(), texts.next_back().unwrap_or_default());
+        let gap = gaps.next_back().unwrap_or(usize::MAX);
+        Self {
+            prefix,
+            middle: gaps.zip(texts.map(|text| Finder::new(&text).into_owned())).collect(),
+            gap,
+            suffix,
         }
-        if let Some(gap) = before {
-            glob.gap = gap;
-        }
-        glob
     }
 
     fn is_match(&self, value: &str) -> bool {

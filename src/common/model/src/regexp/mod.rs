@@ -25,6 +25,7 @@ use regex_syntax::hir::{Hir, HirKind, Look};
 
 use literal_pattern::LiteralPattern;
 use parse::ParsedPattern;
+pub(crate) use parse::SPECIAL;
 pub use size::{MatcherBudget, TooManyMatchers};
 
 /// A compiled, fully anchored expression. Cheap to clone.

@@ -14,6 +14,8 @@ use super::size::{self, BYTES_MAX, STATE_BYTES};
 const HEIGHT_MAX: u32 = 1000;
 /// Maximum number of repetitions, as in Go. Nested ones are multiplied.
 const REPEAT_MAX: u32 = 1000;
+/// The characters that may not stand for themselves.
+pub(crate) const SPECIAL: [char; 12] = ['\\', '.', '|', '(', ')', '[', '{', '*', '+', '?', '^', '$'];
 const INVALID_CAPTURE: &str = "invalid named capture";
 const INVALID_PERL: &str = "invalid or unsupported Perl syntax";
 const INVALID_REPEAT: &str = "invalid repeat count";
@@ -162,6 +164,14 @@ pub(super) fn parse(pattern: &str) -> Result<ParsedPattern, BadRegexp> {
     Ok(ParsedPattern { hir: root.hir, bytes: root.bytes.max(wide_bytes), names: p.names })
 }
 
+/// The characters at the start that stand for themselves, without one that an operator may repeat.
+fn literal_start(pattern: &str) -> Option<&str> {
+    let (text, after) = pattern.split_at(pattern.find(SPECIAL).unwrap_or(pattern.len()));
+    // An operator also repeats what is before `(?i)` or `\Q\E`.
+    let is_whole = !after.starts_with(['*', '+', '?', '{', '(', '\\']);
+    if is_whole { Some(text) } else { text.strip_suffix(|_| true).filter(|text| !text.is_empty()) }
+}
+
 impl<'a> Parser<'a> {
     fn frame(&mut self) -> &mut Frame {
         let Some(frame) = self.frames.last_mut() else {
@@ -215,7 +225,13 @@ impl<'a> Parser<'a> {
                 return Ok(after);
             }
             '\\' => return self.escaped(rest),
-            c => self.push_char(c.into()),
+            c => match Some(rest).filter(|_| !self.flags.fold).and_then(literal_start) {
+                Some(text) => {
+                    self.push(Hir::literal(text.as_bytes()));
+                    return Ok(&rest[text.len()..]);
+                }
+                None => self.push_char(c.into()),
+            },
         }
         Ok(after)
     }
