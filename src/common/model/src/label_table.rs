@@ -37,6 +37,15 @@ pub struct PairList {
     len: u32,
 }
 
+impl PairList {
+    /// The pairs at these positions of the list. `None` within a list that is longer than a page.
+    #[inline]
+    pub fn part(self, positions: Range<usize>) -> Option<Self> {
+        let (at, len) = (self.at.wrapping_add(positions.start as u32), positions.len() as u32);
+        (positions.start < LIST_PAGE).then_some(Self { at, len })
+    }
+}
+
 /// Label pairs by number, and lists of them.
 #[derive(Clone, Debug, Default)]
 pub struct LabelTable {

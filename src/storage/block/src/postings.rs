@@ -138,6 +138,8 @@ fn by_regex<S: PostingsSource>(
 
 /// `intersect` uses galloping search if the longer list has at least this many times as many elements.
 const GALLOP_RATIO: usize = 16;
+/// Numbers of two lists that are compared at once.
+const RUN: usize = 32;
 
 /// Numbers that are in both lists.
 pub fn intersect(a: &[u32], b: &[u32]) -> Vec<u32> {
@@ -155,12 +157,21 @@ pub fn intersect(a: &[u32], b: &[u32]) -> Vec<u32> {
     }
     let (mut i, mut j) = (0, 0);
     while i < small.len() && j < large.len() {
-        let (x, y) = (small[i], large[j]);
-        if x == y {
-            out.push(x);
+        if let Some(run) =
+            small[i..].first_chunk::<RUN>().filter(|run| Some(*run) == large[j..].first_chunk())
+        {
+            out.extend_from_slice(run);
+            (i, j) = (i + RUN, j + RUN);
+            continue;
         }
-        i += usize::from(x <= y);
-        j += usize::from(y <= x);
+        for _ in 0..RUN.min(small.len() - i).min(large.len() - j) {
+            let (x, y) = (small[i], large[j]);
+            if x == y {
+                out.push(x);
+            }
+            i += usize::from(x <= y);
+            j += usize::from(y <= x);
+        }
     }
     out
 }
@@ -195,7 +206,13 @@ pub fn union(mut lists: Vec<Vec<u32>>) -> Vec<u32> {
 }
 
 /// Position of the first element that is not less than `x`.
+#[inline]
 fn gallop(list: &[u32], x: u32) -> usize {
+    // The series of a job or a tenant have long runs of consecutive numbers.
+    let in_run = x.wrapping_sub(list.first().copied().unwrap_or(0)) as usize;
+    if list.get(in_run) == Some(&x) {
+        return in_run;
+    }
     let mut step = 1;
     while step < list.len() && list[step - 1] < x {
         step *= 2;
@@ -216,7 +233,9 @@ mod tests {
         fn set_operations_are_those_of_sets(
             a in proptest::collection::btree_set(0u32..600, 0..40),
             b in proptest::collection::btree_set(0u32..600, 0..500),
+            runs in [0u32..600, 0u32..600, 0u32..600, 0u32..600],
         ) {
+            let (a, b) = (&a | &(runs[0]..runs[1]).collect(), &b | &(runs[2]..runs[3]).collect());
             let (va, vb): (Vec<_>, Vec<_>) = (a.iter().copied().collect(), b.iter().copied().collect());
             let as_vec = |s: BTreeSet<u32>| s.into_iter().collect::<Vec<_>>();
             prop_assert_eq!(intersect(&va, &vb), as_vec(&a & &b));

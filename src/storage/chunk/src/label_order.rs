@@ -5,10 +5,10 @@
 //! Each step looks only at the numbers of the pairs, and compares the text of each distinct pair instead of that of
 //! each series. Invariant: the order is that of `Labels`.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::BuildHasher;
 use std::ops::Range;
 
+use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use koios_model::cooperative;
 use koios_model::label_table::{LabelTable, PairId};
 use koios_model::labels::common_prefix;
@@ -118,24 +118,6 @@ impl LabelOrder {
     }
 }
 
-/// Hashes the numbers of pairs. The head chooses them, so a multiplication is enough.
-#[derive(Default)]
-struct IdHasher(u64);
-
-impl Hasher for IdHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
-    }
-
-    fn write_u64(&mut self, id: u64) {
-        self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(26);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
 /// Memory for dividing a bucket, which all buckets use.
 #[derive(Default)]
 struct Scratch<'a> {
@@ -145,7 +127,7 @@ struct Scratch<'a> {
     /// there several times.
     counts: Vec<(u64, u32)>,
     /// The positions in `counts`: by pair, and for each series.
-    pair_numbers: HashMap<u64, u32, BuildHasherDefault<IdHasher>>,
+    pair_numbers: HashMap<u64, u32>,
     pair_number_of: Vec<u32>,
     /// The text of each pair in `counts`.
     texts: Vec<Pair<'a>>,
@@ -170,20 +152,23 @@ impl<'a> Sort<'a> {
 
     /// For each series the first one with its hash, or itself if that has other labels; and whether that happened.
     fn first_copies(&self) -> (Vec<u32>, bool) {
-        let mut by_hash = Vec::from_iter(self.list.series.iter().map(|series| series.hash).zip(0u32..));
-        by_hash.sort_unstable_by_key(|(hash, _)| *hash);
-        let (mut firsts, mut has_collision) = (Vec::from_iter(0..by_hash.len() as u32), false);
-        for copies in by_hash.chunk_by(|a, b| a.0 == b.0).filter(|copies| copies.len() > 1) {
-            let first = copies.iter().map(|copy| copy.1).min().unwrap_or(0);
-            copies.iter().for_each(|copy| firsts[copy.1 as usize] = first);
-        }
+        let (all, hasher) = (&self.list.series, DefaultHashBuilder::default());
+        let (mut by_hash, hash_of) = (HashTable::with_capacity(all.len()), |at: &u32| all[*at as usize].hash);
+        let first_of = |at: u32| {
+            let (hash, spread) = (hash_of(&at), |at: &u32| hasher.hash_one(hash_of(at)));
+            *by_hash.entry(spread(&at), |other| hash_of(other) == hash, spread).or_insert(at).get()
+        };
+        let (mut firsts, mut has_collision) = (Vec::from_iter((0..all.len() as u32).map(first_of)), false);
         // Pairs of two tables that were found to be equal lately. Most come again, and then need no look at their texts.
         let mut known = Vec::new();
         for (position, first) in (0u32..).zip(&mut firsts).filter(|(position, first)| position != *first) {
             cooperative::yield_now();
-            known.resize((4 * by_hash.len()).next_power_of_two().min(KNOWN_PAIRS_MAX), [END_ID; 4]);
+            known.resize((4 * all.len()).next_power_of_two().min(KNOWN_PAIRS_MAX), [END_ID; 4]);
             let [a, b] = [position, *first].map(|at| &self.list.series[at as usize]);
             let ((table_a, pairs_a), (table_b, pairs_b)) = (self.list.pairs_of(a), self.list.pairs_of(b));
+            if a.table == b.table && pairs_a == pairs_b {
+                continue;
+            }
             let is_same = |(&of_a, &of_b): (&PairId, &PairId)| {
                 let (pairs, at) = ([a.table, of_a, b.table, of_b], 2 * of_a as usize + b.table as usize);
                 let at = at & (known.len() - 1);

@@ -193,6 +193,12 @@ impl XorAppender {
         std::hint::black_box(self.bits.bytes.last().copied());
     }
 
+    /// Like `prefetch`, for a reader. The processor itself loads what lies between the ends.
+    #[inline]
+    pub fn prefetch_all(&self) {
+        std::hint::black_box((self.bits.bytes.first().copied(), self.bits.bytes.last().copied()));
+    }
+
     /// Appends one sample. Times must ascend, and the caller must start a new chunk before 65,535 samples.
     #[inline]
     pub fn append(&mut self, t: i64, v: f64) {

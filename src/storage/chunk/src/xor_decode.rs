@@ -119,6 +119,14 @@ fn decode_usual(body: &[u8], repeats: bool, times: &mut [i64], values: &mut [f64
             (done, at) = (done + 1, at + 3 + width as usize);
             word = bits.peek(at);
         }
+        // The same for noisy values, which differ in nearly all bits.
+        while word >> 61 == 0b010 && done < count {
+            let diff = word << 3 >> 32 << 32 | bits.peek(at + 35) >> 32;
+            (t, v) = (t + delta, v ^ (diff >> leading & mask));
+            (times[done], values[done]) = (t, f64::from_bits(v));
+            (done, at) = (done + 1, at + 3 + width as usize);
+            word = bits.peek(at);
+        }
         if word >> 63 != 0 && done < count {
             let (dod, len) =
                 if word >> 62 == 0b10 { (signed(word << 2 >> 50, 14), 16) } else { wide_dod(bits, at) };

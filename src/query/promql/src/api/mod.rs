@@ -5,6 +5,7 @@
 
 mod error;
 mod float_points;
+mod floats;
 mod helper_threads;
 mod output;
 mod params;
@@ -16,6 +17,7 @@ mod wire;
 pub use error::EvalError;
 pub(crate) use float_points::ABSENT_BITS;
 pub use float_points::FloatPoints;
+pub use floats::Floats;
 pub use helper_threads::{HelperTask, HelperThreads};
 pub use output::{MatrixSeries, QueryOutput, QueryStats, QueryValue, SampleValue, VectorSample};
 pub use params::{EngineOptions, EvalLimits, QueryParams, Select, SelectHints};

@@ -2,7 +2,7 @@
 
 use koios_model::Labels;
 
-use super::{WireReader, WireWriter};
+use super::{Floats, WireReader, WireWriter};
 
 /// A part of a plan that returns one row for each of its series, or for each group of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct PushdownRow {
     /// Whether the metric name must be removed at the end.
     pub drop_name: bool,
     /// One value per step; a reserved NaN where there is none.
-    pub values: Vec<f64>,
+    pub values: Floats,
     /// What one float per step cannot hold, for the engine: histograms, and exact sums.
     pub encoded: Vec<u8>,
 }
@@ -52,6 +52,8 @@ const HAS_KEY: u8 = 2;
 impl PushdownRows {
     /// Encodes the result for another node.
     pub fn write(&self, w: &mut WireWriter) {
+        let bytes = |row: &PushdownRow| row.labels.heap_bytes() + 8 * row.values.len() + row.encoded.len();
+        w.0.reserve(self.rows.iter().map(bytes).sum());
         w.list(&self.rows, |w, row| {
             let has_key = row.key != row.labels;
             w.0.push((u8::from(row.drop_name) * DROPS_NAME) | (u8::from(has_key) * HAS_KEY));
@@ -74,7 +76,7 @@ impl PushdownRows {
         let rows = r.list(|r| {
             let (flags, labels) = (r.number::<u8>()?, r.labels()?);
             let key = if flags & HAS_KEY == 0 { labels.clone() } else { r.labels()? };
-            let (values, encoded) = (r.floats()?, r.bytes()?.to_vec());
+            let (values, encoded) = (r.floats()?.into(), r.bytes()?.to_vec());
             Some(PushdownRow { key, labels, drop_name: flags & DROPS_NAME != 0, values, encoded })
         })?;
         let (warnings, infos) = (r.list(WireReader::text)?, r.list(WireReader::text)?);

@@ -4,12 +4,11 @@
 //! array that no stored sample can have. So a column of floats is one flat array without a bitmap. The
 //! column of an instant query has its one cell inline, so that a row needs no allocation.
 
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use koios_model::{FloatHistogram, Labels, is_stale};
 
-use crate::api::ABSENT_BITS;
+use crate::api::{ABSENT_BITS, Floats};
 
 const HISTOGRAM: u64 = 0x7ff4_0000_0000_4157;
 
@@ -60,35 +59,6 @@ impl CellRef<'_> {
     }
 }
 
-/// The float array of a column.
-#[derive(Clone, Debug)]
-enum Floats {
-    Inline([f64; 1]),
-    Heap(Vec<f64>),
-}
-
-impl Deref for Floats {
-    type Target = [f64];
-
-    #[inline]
-    fn deref(&self) -> &[f64] {
-        match self {
-            Self::Inline(one) => one,
-            Self::Heap(all) => all,
-        }
-    }
-}
-
-impl DerefMut for Floats {
-    #[inline]
-    fn deref_mut(&mut self) -> &mut [f64] {
-        match self {
-            Self::Inline(one) => one,
-            Self::Heap(all) => all,
-        }
-    }
-}
-
 /// The values of one series at all steps.
 #[derive(Clone, Debug)]
 pub(crate) struct Column {
@@ -114,9 +84,13 @@ impl Column {
     }
 
     /// Creates a column from the array of `into_raw`, also that of another node.
-    pub fn of_raw(values: Vec<f64>) -> Self {
-        let values = if let [one] = values[..] { Floats::Inline([one]) } else { Floats::Heap(values) };
-        Self { values, hists: None }
+    pub fn of_raw(values: impl Into<Floats>) -> Self {
+        Self { values: values.into(), hists: None }
+    }
+
+    /// The float array, for another node.
+    pub fn into_floats(self) -> Floats {
+        self.values
     }
 
     /// The float array. Only for columns without histograms.

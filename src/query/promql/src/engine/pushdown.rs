@@ -266,7 +266,7 @@ fn pushed(key: Labels, row: Row, encoded: Vec<u8>) -> PushdownRow {
         key,
         labels: row.labels,
         drop_name: row.drop_name,
-        values: row.col.into_raw(),
+        values: row.col.into_floats(),
         encoded: w.0,
     }
 }

@@ -1,6 +1,5 @@
 //! What a holder tells the coordinator of its copies: a summary of each group, or a list.
 
-use hashbrown::HashMap;
 use koios_chunk::{CopyDetail, SeriesCopy, TARGET_LABELS};
 use koios_model::{ReplicaSlot, SampleColumns, cooperative};
 
@@ -97,21 +96,27 @@ impl HeldCopies {
             self.grouping.groups(found.keys(), |function, class_of| found.classes(function, class_of))
         };
         groups.extend(self.in_blocks.iter().flat_map(|read| read.groups(by_target, &self.grouping)));
-        let (mut summaries, mut summarized) = (HashMap::new(), vec![None; groups.len()]);
+        let (mut summaries, mut summarized) = (Vec::<GroupSummary>::new(), vec![None; groups.len()]);
+        // For each group its position in `summaries`, if it is there.
+        let mut positions = vec![0u16; 1 + usize::from(groups.iter().copied().max().unwrap_or(0))];
         let detail = CopyDetail { times: by_target, samples: !by_target };
         self.describe(&|_| true, detail, |at, ListedCopy { copy, .. }| {
             // A digest of samples covers the slot.
             let (digest, slot) =
                 if by_target { (copy.times, copy.slot) } else { (copy.samples, ReplicaSlot::PUSHED) };
-            let empty = GroupSummary { group: groups[at], copies: 0, digest: 0, slot: Some(slot) };
-            let summary = summaries.entry(empty.group).or_insert(empty);
+            let (group, position) = (groups[at], &mut positions[usize::from(groups[at])]);
+            if summaries.get(usize::from(*position)).is_none_or(|summary| summary.group != group) {
+                *position = summaries.len() as u16;
+                summaries.push(GroupSummary { group, copies: 0, digest: 0, slot: Some(slot) });
+            }
+            let summary = &mut summaries[usize::from(*position)];
             summary.copies += 1;
             summary.digest = summary.digest.wrapping_add(digest);
             summary.slot = summary.slot.filter(|of_others| *of_others == slot && digest != 0);
-            summarized[at] = Some(empty.group);
+            summarized[at] = Some(group);
         })?;
         self.groups = summarized;
-        Ok(CopyGroups { by_target, groups: summaries.into_values().collect() })
+        Ok(CopyGroups { by_target, groups: summaries })
     }
 
     /// Whether the copy at a position was summarized in one of these groups.

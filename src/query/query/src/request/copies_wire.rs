@@ -16,8 +16,8 @@ use crate::request::fragment_pb::{matchers_from_pb, matchers_to_pb};
 use crate::request::series_wire::{read_series, write_series};
 use crate::samples::selected_series::SeriesContent;
 
-/// Size of the frames in which a step or a reply travels, bytes.
-const FRAME_BYTES: usize = 1 << 20;
+/// Size of the frames in which a step or a reply travels, bytes. Each copy of a much larger one would get fresh pages.
+const FRAME_BYTES: usize = 128 << 10;
 
 /// Cuts a message into frames, each with whether it is the last one.
 pub(crate) fn frames(message: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, bool)> {
@@ -262,7 +262,7 @@ mod tests {
             key: labels("k"),
             labels: labels("l"),
             drop_name: true,
-            values: vec![-0.0],
+            values: vec![-0.0].into(),
             encoded: vec![9],
         };
         let rows = PushdownRows { rows: vec![row], warnings: vec!["w".into()], ..Default::default() };

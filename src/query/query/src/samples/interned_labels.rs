@@ -1,6 +1,7 @@
 //! Works on labels while they are numbers: makes those that the engine needs, and changes those that a result shows in
 //! another way than they are stored.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use hashbrown::HashMap;
@@ -35,7 +36,11 @@ impl<'a> NamedPairs<'a> {
         let (table, pairs) = list.pairs_of(series);
         let finders = &mut self.finders[series.table as usize * self.names..][..self.names];
         out.clear();
-        out.extend(finders.iter_mut().filter_map(|finder| finder.find(table, pairs)));
+        for finder in finders {
+            if let Some(id) = finder.find(table, pairs) {
+                out.push(id);
+            }
+        }
     }
 }
 
@@ -49,24 +54,29 @@ pub(super) struct LabelMaker<'a> {
     /// Recent keys with their label sets, by the hash of the key. Empty until the first one.
     known: Vec<Option<(Vec<PairId>, Labels)>>,
     text: String,
+    touched: Vec<&'a str>,
 }
 
 impl<'a> LabelMaker<'a> {
     pub(super) fn new(list: &'a InternedList, names: Option<&'a [String]>) -> Self {
         let named = names.map(|names| NamedPairs::new(list, names.iter().map(String::as_str)));
-        Self { list, named, key: Vec::new(), known: Vec::new(), text: String::new() }
+        Self { list, named, key: Vec::new(), known: Vec::new(), text: String::new(), touched: Vec::new() }
     }
 
-    /// Loads the texts that the labels of a series probably need into the cache of the processor. The result means nothing.
-    #[inline]
-    pub(super) fn touch(&self, series: &InternedSeries) -> u8 {
-        let (table, pairs) = self.list.pairs_of(series);
-        let touch = |touched: u8, id: PairId| touched ^ table.text(id).1.bytes().next().unwrap_or(0);
-        let Some(NamedPairs { finders, names }) = &self.named else {
-            return pairs.iter().copied().fold(0, touch);
-        };
-        let finders = &finders[series.table as usize * names..][..*names];
-        finders.iter().filter_map(|finder| finder.guess(pairs)).fold(0, touch)
+    /// Loads the texts that the labels of some series probably need into the cache of the processor. The result means nothing.
+    pub(super) fn touch(&mut self, series: impl Iterator<Item = &'a InternedSeries>) -> u8 {
+        self.touched.clear();
+        for series in series {
+            let (table, pairs) = self.list.pairs_of(series);
+            let mut add = |id: PairId| self.touched.push(table.text(id).1);
+            let Some(NamedPairs { finders, names }) = &self.named else {
+                pairs.iter().copied().for_each(add);
+                continue;
+            };
+            let finders = &finders[series.table as usize * names..][..*names];
+            finders.iter().filter_map(|finder| finder.guess(pairs)).for_each(&mut add);
+        }
+        self.touched.iter().fold(0, |touched, text| touched ^ text.bytes().next().unwrap_or(0))
     }
 
     pub(super) fn labels_of(&mut self, series: &InternedSeries) -> Labels {
@@ -114,6 +124,15 @@ impl LabelEdit {
         Self { removed, added, tag }
     }
 
+    /// The positions of the pairs that stay, if only an end of the list is removed, as the mark of a tenant is.
+    #[inline]
+    fn kept(&self, pairs: &[PairId]) -> Option<Range<usize>> {
+        let is_removed = |id: &&PairId| self.removed.iter().any(|removed| removed == *id);
+        let from = pairs.iter().take_while(is_removed).count();
+        let kept = from..from + pairs.len() - self.removed.len();
+        (self.added.is_empty() && pairs[kept.end..].iter().all(|id| is_removed(&id))).then_some(kept)
+    }
+
     #[inline]
     fn apply(&self, table: &LabelTable, pairs: &[PairId], out: &mut Vec<PairId>) {
         out.clear();
@@ -141,12 +160,15 @@ pub(crate) fn edit_labels(
         if at.is_multiple_of(PRELOADED) {
             cooperative::yield_now();
             let next = list.series[at..].iter().take(PRELOADED).map(|series| list.pairs_of(series).1);
-            std::hint::black_box(next.fold(0, |touched, pairs| touched ^ pairs.first().unwrap_or(&0)));
+            std::hint::black_box(next.fold(0, |touched, pairs| {
+                touched ^ pairs.first().unwrap_or(&0) ^ pairs.last().unwrap_or(&0)
+            }));
         }
         let mut series = list.series[at];
         let table = &mut tables[series.table as usize];
         named.find(list, &series, &mut key);
-        key.extend([series.table, series.slot.0.into()]);
+        key.push(series.table);
+        key.push(series.slot.0.into());
         if key.iter().ne(&last_key) {
             let found = &key[..key.len() - 2];
             let new = || edit(table.labels(found), series.slot).map(|new| LabelEdit::new(table, found, new));
@@ -154,8 +176,11 @@ pub(crate) fn edit_labels(
             std::mem::swap(&mut key, &mut last_key);
         }
         let Some(edit) = current else { continue };
-        if !edit.removed.is_empty() || !edit.added.is_empty() {
-            edit.apply(table, list.pairs_of(&series).1, &mut shown);
+        let pairs = list.pairs_of(&series).1;
+        if let Some(part) = edit.kept(pairs).and_then(|kept| series.labels.part(kept)) {
+            series.labels = part;
+        } else {
+            edit.apply(table, pairs, &mut shown);
             series.labels = lists.add_list(&shown);
             series.table += list.tables.len() as u32;
         }

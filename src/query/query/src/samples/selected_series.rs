@@ -252,9 +252,10 @@ impl SelectedReader<'_> {
         }
         // The later chunks of a long copy follow each other in their block.
         for chunk in positions.flat_map(|position| set.chunks(position).iter().take(PRELOADED_CHUNKS)) {
-            touched ^= usize::from(chunk.data.first().unwrap_or(&0) ^ chunk.data.last().unwrap_or(&0));
+            let byte = |at: usize| chunk.data.get(at.min(chunk.data.len().wrapping_sub(1))).unwrap_or(&0);
+            touched ^= usize::from(byte(0) ^ byte(64) ^ byte(128) ^ byte(usize::MAX));
         }
-        firsts.for_each(|series| touched ^= usize::from(self.maker.touch(series)));
+        touched ^= usize::from(self.maker.touch(firsts));
         black_box(touched);
     }
 }

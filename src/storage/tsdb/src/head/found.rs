@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use koios_chunk::{CopyDetail, InternedList, SeriesCopy, Window, key_of, target_of};
 use koios_model::label_table::LabelTable;
-use koios_model::{MatchType, Matcher, ReplicaSlot, SampleColumns, cooperative};
+use koios_model::{Matcher, ReplicaSlot, SampleColumns, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::classes::KnownClasses;
@@ -17,7 +17,7 @@ use super::digest;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::IsolationReader;
 use super::open_chunk::OpenChunkCopies;
-use super::series::SeriesState;
+
 use super::view::{HeadState, HeadView, PIECE};
 use crate::error::TsdbError;
 
@@ -57,15 +57,8 @@ impl HeadView {
     /// microseconds: tests no value and reads no list.
     pub fn matching_at_most(&self, matchers: &[Matcher]) -> usize {
         let index = self.index.read();
-        let with = |name: &str, value: &str| index.having(name, value).len();
-        let bound = |m: &Matcher| match m.kind {
-            _ if m.matches_empty() => None,
-            MatchType::Equal => Some(with(&m.name, &m.value)),
-            MatchType::Regex => {
-                let values = m.regexp()?.literal_set()?;
-                Some(values.iter().map(|value| with(&m.name, value)).sum())
-            }
-            MatchType::NotEqual | MatchType::NotRegex => None,
+        let bound = |m: &Matcher| {
+            Some(m.named_values()?.iter().map(|value| index.having(&m.name, value).len()).sum())
         };
         matchers.iter().filter_map(bound).min().unwrap_or(index.series.len())
     }
@@ -87,6 +80,8 @@ impl FoundSeries {
                 let done = view.for_each_piece(matchers, &mut |index, piece| {
                     epoch = index.epoch;
                     let indexed = piece.iter().map(|ordinal| (*ordinal, &index.series[*ordinal as usize]));
+                    // These loads overlap.
+                    std::hint::black_box(indexed.clone().fold(0, |touched, (_, s)| touched ^ s.id ^ s.hash));
                     for (ordinal, indexed) in indexed.filter(|(_, s)| s.cell != NO_CELL) {
                         series.push(Found { id: indexed.id, ordinal });
                         hashes.push(indexed.hash);
@@ -179,35 +174,40 @@ impl FoundSeries {
                 let index_positions = piece
                     .filter(|at| wanted(*at))
                     .filter_map(|at| Some((at, self.series[at].index_position(&index)?)));
-                index.lock_each(index_positions, SeriesState::prefetch_state, |at, indexed, state| {
-                    if !state.has_visible(window, reader.sees) {
-                        return;
-                    }
-                    let (hash, mut copy) =
-                        (indexed.hash, SeriesCopy { slot: indexed.slot, times: 0, samples: 0 });
-                    if detail.times {
-                        let is_up = health.binary_search(&indexed.id).is_ok();
-                        // The choice among replicas also looks at the samples of these chunks outside the window.
-                        let is_replica = self.hashes[at] != hash;
-                        let decoded = || {
-                            chunks.clear();
-                            state
-                                .read(window.mint, window.maxt, reader.sees, settings.0, &mut chunks)
-                                .ok()?;
-                            let compared = if is_replica { &Window::ALL } else { window };
-                            compared.times_of_chunks(hash, is_up, &chunks, &mut samples).ok()
-                        };
-                        let regular =
-                            state.regular_times(hash, window, reader.sees).filter(|_| !is_up && !is_replica);
-                        copy.times = regular.or_else(decoded).unwrap_or(0);
-                    }
-                    if detail.samples && indexed.slot == ReplicaSlot::PUSHED {
-                        let of_samples = digest::of_series(state, window, reader.sees, settings);
-                        copy.samples =
-                            of_samples.map_or(0, |d| digest::add_bytes(d, &hash.to_le_bytes()).get());
-                    }
-                    visit(at, copy);
-                });
+                index.lock_each(
+                    index_positions,
+                    |state| state.prefetch_state(window.mint),
+                    |at, indexed, state| {
+                        if !state.has_visible(window, reader.sees) {
+                            return;
+                        }
+                        let (hash, mut copy) =
+                            (indexed.hash, SeriesCopy { slot: indexed.slot, times: 0, samples: 0 });
+                        if detail.times {
+                            let is_up = health.binary_search(&indexed.id).is_ok();
+                            // The choice among replicas also looks at the samples of these chunks outside the window.
+                            let is_replica = self.hashes[at] != hash;
+                            let decoded = || {
+                                chunks.clear();
+                                state
+                                    .read(window.mint, window.maxt, reader.sees, settings.0, &mut chunks)
+                                    .ok()?;
+                                let compared = if is_replica { &Window::ALL } else { window };
+                                compared.times_of_chunks(hash, is_up, &chunks, &mut samples).ok()
+                            };
+                            let regular = state
+                                .regular_times(hash, window, reader.sees)
+                                .filter(|_| !is_up && !is_replica);
+                            copy.times = regular.or_else(decoded).unwrap_or(0);
+                        }
+                        if detail.samples && indexed.slot == ReplicaSlot::PUSHED {
+                            let of_samples = digest::of_series(state, window, reader.sees, settings);
+                            copy.samples =
+                                of_samples.map_or(0, |d| digest::add_bytes(d, &hash.to_le_bytes()).get());
+                        }
+                        visit(at, copy);
+                    },
+                );
             }
         }
     }
@@ -237,20 +237,24 @@ impl FoundSeries {
                 let index_positions = piece
                     .filter(|at| wanted(*at))
                     .filter_map(|at| Some((self.hashes[at], self.series[at].index_position(&index)?)));
-                index.lock_each(index_positions, SeriesState::prefetch, |hash, indexed, state| {
-                    let first = out.chunks.len();
-                    if !has_chunks {
-                        if state.has_visible(&self.window, sees) {
-                            out.push(table, indexed.run, hash, indexed.slot, first);
+                index.lock_each(
+                    index_positions,
+                    |state| state.prefetch_chunks(mint),
+                    |hash, indexed, state| {
+                        let first = out.chunks.len();
+                        if !has_chunks {
+                            if state.has_visible(&self.window, sees) {
+                                out.push(table, indexed.run, hash, indexed.slot, first);
+                            }
+                            return;
                         }
-                        return;
-                    }
-                    match state.read_with(mint, maxt, sees, rule, &mut open, &mut out.chunks) {
-                        Ok(()) if out.chunks.len() == first => {}
-                        Ok(()) => out.push(table, indexed.run, hash, indexed.slot, first),
-                        Err(e) => failure = Some(e),
-                    }
-                });
+                        match state.read_with(mint, maxt, sees, rule, &mut open, &mut out.chunks) {
+                            Ok(()) if out.chunks.len() == first => {}
+                            Ok(()) => out.push(table, indexed.run, hash, indexed.slot, first),
+                            Err(e) => failure = Some(e),
+                        }
+                    },
+                );
                 failure.map_or(Ok(()), Err)?;
                 open.fill_in(&mut out.chunks);
             }

@@ -140,10 +140,21 @@ impl SeriesState {
         }
     }
 
-    /// Loads the series itself into the processor's cache, without the data of its chunks.
+    /// Loads what a read from `mint` on needs into the processor's cache, without the data of the chunks.
     #[inline]
-    pub(crate) fn prefetch_state(&self) {
-        std::hint::black_box((self.last_time(), self.last_batch, self.late.is_some()));
+    pub(crate) fn prefetch_state(&self, mint: i64) {
+        let has_closed = self.open.as_ref().is_some_and(|open| mint < open.min_time);
+        let closed = self.closed.last().filter(|_| has_closed).map(|chunk| chunk.min_time);
+        std::hint::black_box((self.last_time(), self.last_batch, self.late.is_some(), closed));
+    }
+
+    /// The same with the data of the open chunk.
+    #[inline]
+    pub(crate) fn prefetch_chunks(&self, mint: i64) {
+        self.prefetch_state(mint);
+        if let Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) = &self.open {
+            open.prefetch_all();
+        }
     }
 
     /// Appends a sample that is newer than all others. Returns the number of chunks that were opened, 0 or 1.

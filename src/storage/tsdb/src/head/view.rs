@@ -19,7 +19,7 @@ use super::exemplars::ExemplarRing;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::{Isolation, IsolationReader, VisibleBatches};
 use super::open_chunk::OpenChunkCopies;
-use super::series::{ChunkRule, SeriesState};
+use super::series::ChunkRule;
 use super::stats::{Counters, HeadStats, series_by_value};
 use super::totals::HeadTotals;
 use crate::encodings::HeadEncodings;
@@ -156,7 +156,7 @@ impl HeadView {
                 let (series_from, mut chunks_end, mut failure) = (out.series.len(), out.chunks.len(), None);
                 index.lock_each(
                     piece.iter().map(|o| ((), *o as usize)),
-                    SeriesState::prefetch,
+                    |state| state.prefetch_chunks(mint),
                     |(), series, state| {
                         let first = out.chunks.len();
                         match state.read_with(mint, maxt, sees, rule, &mut copies, &mut out.chunks) {
