@@ -126,19 +126,12 @@ impl<'a> Execution<'a> {
 
     /// The estimate for this share of the query's work, or 0 if it is known to be small.
     async fn notable_work(&mut self, share: f64) -> f64 {
-        let Frontend { clock, settings, estimates, .. } = self.frontend;
-        let (tenant, request) = (&self.running.caller.tenant, &self.query.request);
-        let is_small = |work: f64| work * share < HEAVY_WORK.min(settings.split_samples as f64);
-        if is_small(self.frontend.work_at_most(&self.setup.view, self.query))
-            || is_small(estimates.work_at_most(tenant, request, clock.mono_ns()))
-        {
+        let notable = HEAVY_WORK.min(self.frontend.settings.split_samples as f64) / share;
+        let is_small = self.frontend.is_work_below(notable, &self.setup.view, self.query);
+        if tokio::time::timeout(self.optional_timeout(), is_small).await == Ok(true) {
             return 0.0;
         }
-        let cost = self.estimate().await;
-        if cost.complete {
-            estimates.record(tenant, request, cost.work, clock.mono_ns());
-        }
-        cost.work * share
+        self.estimate().await.work * share
     }
 
     /// Waits for a slot for this share of the query's work, and decides how many processors it gets.

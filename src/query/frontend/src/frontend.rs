@@ -16,7 +16,7 @@ use tracing::Instrument;
 
 use crate::cache::ResultCache;
 use crate::caller::{Caller, RecentCallers};
-use crate::cost::recent::RecentEstimates;
+
 use crate::execution::Execution;
 use crate::metrics::FrontendMetrics;
 use crate::records::query_log::QueryLog;
@@ -68,7 +68,7 @@ pub struct Frontend {
     pub(crate) statistics: Mutex<Statistics>,
     pub(crate) query_log: QueryLog,
     pub(crate) recent: RecentCallers,
-    pub(crate) estimates: RecentEstimates,
+
     pub(crate) metrics: FrontendMetrics,
 }
 
@@ -97,19 +97,8 @@ impl Frontend {
         });
         let running = RunningQueries::start(settings.dir.join("queries.active"), tasks);
         let query_log = QueryLog::new(tasks.clone());
-        let (statistics, recent, estimates, metrics) = Default::default();
-        Arc::new(Self {
-            querier,
-            clock,
-            settings,
-            cache,
-            running,
-            statistics,
-            query_log,
-            recent,
-            estimates,
-            metrics,
-        })
+        let (statistics, recent, metrics) = Default::default();
+        Arc::new(Self { querier, clock, settings, cache, running, statistics, query_log, recent, metrics })
     }
 
     /// The querier that evaluates its queries.

@@ -14,7 +14,7 @@ struct TenantEntries {
     bytes: u64,
 }
 
-pub(crate) struct Lru<V> {
+pub(super) struct Lru<V> {
     entries: HashMap<CacheKey, (V, u64, LastUse)>,
     tenants: HashMap<u16, TenantEntries>,
     uses: u64,

@@ -8,7 +8,7 @@ pub mod config;
 mod disk;
 pub mod extent;
 mod lookup;
-pub mod lru;
+mod lru;
 mod remote;
 
 use std::path::Path;

@@ -3,9 +3,9 @@
 //! Each node that the query would ask estimates its part (`local`). Copies count as often as they are read. `limits`
 //! refuses queries by the estimate.
 
+mod bound;
 pub mod limits;
 pub mod local;
-pub mod recent;
 
 use std::time::Duration;
 
@@ -27,14 +27,12 @@ use crate::frontend::Frontend;
 use crate::peers::PeerRequest;
 use crate::records::shortened;
 use limits::CostLimits;
-use local::{CostRequest, NodeCost, overlap_ms};
+use local::{CostRequest, NodeCost};
 
 /// Selectors that are estimated at the same time.
 const SELECTORS_AT_ONCE: usize = 8;
 /// Longest wait for an estimate that was asked for.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Few series have samples more often, milliseconds.
-const INTERVAL_MIN_MS: f64 = 5_000.0;
 
 /// What is read.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -139,28 +137,6 @@ impl Frontend {
         let asked = SelectParams { matchers: select.matchers.clone(), ..SelectParams::default() };
         let stored = self.querier.restricted(asked, query.request.options.tenants.as_ref());
         stored.by_selector().unwrap_or_else(|| vec![stored])
-    }
-
-    /// More than `QueryCost::work` is likely to be. Takes microseconds: it assumes that peers hold as much as this node.
-    pub(crate) fn work_at_most(&self, view: &ClusterView, query: &PreparedQuery) -> f64 {
-        let data = &self.querier.coordinator().local_querier;
-        let (catalogue, head) = (data.catalogue.load(), data.head.time_range());
-        let of_select = |s: &Select| {
-            let range = (s.min_time_ms, s.max_time_ms);
-            let mut series: f64 = self
-                .visible_selects(s, query)
-                .iter()
-                .map(|one| data.head.matching_at_most(&one.matchers) as f64)
-                .sum();
-            let mut samples = series * overlap_ms(head, range) / INTERVAL_MIN_MS;
-            for meta in catalogue.blocks().values().filter(|m| m.overlaps(range.0, range.1)) {
-                series = series.max(meta.stats.num_series as f64);
-                samples += meta.stats.num_samples as f64
-                    * local::share_of((meta.min_time, meta.max_time - 1), range);
-            }
-            samples + series * steps_of(s, query)
-        };
-        query.plan.selects().iter().map(of_select).sum::<f64>() * view.members.len() as f64
     }
 
     pub(crate) async fn estimate(

@@ -335,6 +335,19 @@ impl IndexReader {
         Ok(out)
     }
 
+    /// About the most series that can satisfy all matchers, by the sizes of postings lists. Reads none of the lists. `None` if
+    /// they do not tell.
+    pub fn matching_at_most(&self, matchers: &[Matcher]) -> Option<u64> {
+        // The lists of version 1 are in any order, so their sizes are not known.
+        if !self.has_numbered_symbols() {
+            return None;
+        }
+        let with = |name: &str, value: &str| {
+            Some(self.table.find(name, value).ok()?.map_or(0, |list| list.end.saturating_sub(list.start) / 4))
+        };
+        matchers.iter().filter_map(|m| m.named_values()?.iter().map(|value| with(&m.name, value)).sum()).min()
+    }
+
     /// Number of values of a label. Reads nothing.
     pub fn value_count(&self, name: &str) -> usize {
         self.table.value_count(name)

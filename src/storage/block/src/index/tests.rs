@@ -232,6 +232,12 @@ proptest! {
             .into_iter()
             .filter(|l| matchers.iter().all(|m| m.matches(l.value(&m.name))))
             .collect();
+        prop_assert!(r.matching_at_most(&matchers).is_none_or(|most| most >= want.len() as u64));
+        // A list has a length, a count and a checksum beside its series.
+        for m in matchers.iter().filter(|m| m.named_values().is_some_and(|values| values.len() == 1)) {
+            let one = std::slice::from_ref(m);
+            prop_assert!(r.matching_at_most(one).unwrap() <= r.select(one).unwrap().len() as u64 + 3);
+        }
         prop_assert_eq!(got, want);
     }
 
