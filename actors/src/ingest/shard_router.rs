@@ -151,12 +151,12 @@ impl ShardWriter for ShardRouter {
 
     async fn append(&self, routed: RoutedWrites) -> Result<WriteResult, IngestError> {
         self.check_open()?;
-        let RoutedWrites { parts, affinity, len, oldest, newest, rejected, .. } = routed;
+        let RoutedWrites { parts, affinity, len, oldest, newest, rejected, has_labels, .. } = routed;
         if matches!(affinity, ShardAffinity::BySource(_)) {
             self.epochs.record_scrape_lag(newest.saturating_sub(oldest));
         }
         let _running = self.epochs.begin(oldest, newest);
-        let mut written = WriteResult { ids: vec![None; len], rejected };
+        let mut written = WriteResult { ids: vec![None; if has_labels { len } else { 0 }], rejected };
         let requests = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
             |(shard, (batch, positions))| async move {
                 (shard, positions, self.shards[shard].ask(Append(batch), TIMEOUT).await)

@@ -81,7 +81,7 @@ pub struct ExemplarWriteResult {
 #[derive(Clone, Debug, Default)]
 pub struct WriteResult {
     /// Per sample, the id for the next write of its series; `None` when the sample was rejected and its
-    /// series has no id.
+    /// series has no id. Empty if all samples came with ids.
     pub ids: Vec<Option<SeriesId>>,
     /// Rejected samples by position.
     pub rejected: Vec<(usize, RejectReason)>,
@@ -90,7 +90,7 @@ pub struct WriteResult {
 impl WriteResult {
     /// Adds the result of a shard, which got the samples at `positions`.
     pub fn merge(&mut self, shard: usize, positions: &[usize], appended: AppendResult) {
-        for (at, reference) in positions.iter().zip(appended.refs) {
+        for (at, reference) in positions.iter().zip(appended.refs).take(self.ids.len()) {
             self.ids[*at] = (reference != SeriesRef::NONE).then(|| SeriesId::new(shard, reference));
         }
         self.rejected.extend(appended.rejected.into_iter().map(|(i, why)| (positions[i], why)));

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::ingest::ScrapeBody;
 use crate::parse::ExpositionFormat;
 
-const SPARE_MAX: usize = 16;
+const SPARE_MAX: usize = 4;
 const SPARE_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) static SPARE_BUFFERS: PageBuffers = PageBuffers(Mutex::new(Vec::new()));

@@ -219,6 +219,15 @@ impl ScrapeWriter {
     fn writes(&self) -> RoutedWrites {
         let mut routed = RoutedWrites::new(self.setup.router.shard_count(), self.batch.len(), self.affinity);
         for s in &self.batch {
+            // A call of its own keeps the usual sample in registers.
+            if let (Some(id), None, 0) = (self.state.reference(s.series), &s.histogram, s.start) {
+                routed.add(SampleWrite {
+                    series: WriteKey::Id(SeriesId(id)),
+                    t: s.t,
+                    v: HeadValue::Float(s.v),
+                });
+                continue;
+            }
             let value = match &s.histogram {
                 None => HeadValue::Float(s.v),
                 Some(NativeHistogram::Int(h)) => HeadValue::Histogram(h.clone()),
@@ -239,7 +248,7 @@ impl ScrapeWriter {
             if let Some(pause) = pause.take() {
                 pause.await;
             }
-            let has_labels = writes.has_labels;
+
             let written = match me.setup.router.append(writes).await {
                 Ok(written) => written,
                 Err(e) => {
@@ -247,7 +256,7 @@ impl ScrapeWriter {
                     return Ok((me, Err(e)));
                 }
             };
-            (self, ()) = me.compute(count, move |me| me.take_result(&written, has_labels)).await?;
+            (self, ()) = me.compute(count, move |me| me.take_result(&written)).await?;
             if self.batch.is_empty() {
                 break;
             }
@@ -257,10 +266,9 @@ impl ScrapeWriter {
 
     /// Stores references and counts rejected samples. The samples whose references are no longer known become the
     /// current batch.
-    fn take_result(&mut self, written: &WriteResult, has_labels: bool) {
+    fn take_result(&mut self, written: &WriteResult) {
         let batch = std::mem::take(&mut self.batch);
-        let new_ids = if has_labels { &written.ids[..] } else { &[] };
-        for (sample, id) in batch.iter().zip(new_ids).filter(|(_, id)| id.is_some()) {
+        for (sample, id) in batch.iter().zip(&written.ids).filter(|(_, id)| id.is_some()) {
             self.state.set_reference(sample.series, id.map(|id| id.0));
         }
         self.count_written(&batch, written);
