@@ -58,7 +58,10 @@ impl Handler<BoundedMessage<RunGroups>> for RuleManager {
             let is_own = assigned.owner.as_ref() == Some(&self.node);
             match before.remove(key).filter(|(_, task)| !task.is_finished()) {
                 Some((sender, task)) if is_own => {
-                    sender.send_replace(assigned.clone());
+                    sender.send_if_modified(|known| {
+                        let old = std::mem::replace(known, assigned.clone());
+                        !Arc::ptr_eq(&old.loaded, &known.loaded) || old.progress != known.progress
+                    });
                     self.tasks.insert(*key, (sender, task));
                 }
                 // The same rules go on elsewhere, so none of their series ends.

@@ -8,6 +8,7 @@ mod api;
 mod assignment;
 mod backfill;
 mod host;
+mod joined_writes;
 mod metrics;
 mod node_rules;
 mod problems;

@@ -24,6 +24,7 @@ use koios_tenant::Tenancy;
 use tokio::sync::watch;
 
 use crate::host::NodeRuleHost;
+use crate::joined_writes::JoinedWrites;
 use crate::metrics::RuleMetrics;
 use crate::query::RuleStorage;
 use crate::running::RunningGroups;
@@ -127,7 +128,9 @@ impl NodeRules {
                 query_apis: setup.query_apis,
                 file: String::new(),
                 group: String::new(),
-                writer: setup.writer,
+                selects: Arc::default(),
+                writer: Arc::new(JoinedWrites::new(setup.writer, runtime.clock.clone())),
+                writers: Arc::default(),
                 account: runtime.account,
                 pool: runtime.pool,
                 tenancy: setup.tenancy,

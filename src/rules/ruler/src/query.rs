@@ -1,6 +1,7 @@
 //! Queries and writes of rules. Queries see the whole cluster, and results are replicated like pushed samples.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use koios_frontend::Frontend;
@@ -8,7 +9,7 @@ use koios_model::{ErrorCode, HasErrorCode, Labels};
 use koios_promql::{SampleValue, VectorSample};
 use koios_query::request::missing_range::{MissingRange, Remedy};
 use koios_query::samples::site_share::has_labels;
-use koios_query::{QueryError, QueryOptions, QueryRequest};
+use koios_query::{QueryError, QueryOptions, QueryRequest, SharedSelects};
 use koios_remote_api::tenant_write::TenantWrite;
 use koios_remote_api::{
     DropReason, PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, SampleAccount,
@@ -20,6 +21,9 @@ use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGro
 use koios_scheduler::{ComputePool, TenantWork};
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
+use parking_lot::Mutex;
+
+use crate::joined_writes::JoinedWrites;
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;
@@ -41,7 +45,11 @@ pub struct RuleStorage {
     /// File and name of the group. `for_group` sets them.
     pub file: String,
     pub group: String,
-    pub writer: Arc<dyn WriteBackend>,
+    /// Where the queries of the group meet.
+    pub selects: Arc<SharedSelects>,
+    pub writer: Arc<JoinedWrites>,
+    /// That of each tenant with groups on this node. A batch belongs to one tenant.
+    pub writers: Arc<Mutex<HashMap<String, Weak<JoinedWrites>>>>,
     /// Counts what becomes of the results.
     pub account: SampleAccount,
     pub pool: ComputePool,
@@ -109,7 +117,18 @@ impl RuleStorage {
 
     /// The backend whose queries count as those of a group.
     pub fn for_group(&self, group: &RuleGroup) -> Self {
-        Self { file: group.file.clone(), group: group.name.clone(), ..self.clone() }
+        let mut writers = self.writers.lock();
+        writers.retain(|_, writer| writer.strong_count() > 0);
+        let known = writers.entry(split_name(&group.file).0.unwrap_or_default().to_owned()).or_default();
+        let writer = known.upgrade().unwrap_or_else(|| Arc::new(self.writer.separate()));
+        *known = Arc::downgrade(&writer);
+        Self {
+            file: group.file.clone(),
+            writer,
+            group: group.name.clone(),
+            selects: Arc::default(),
+            ..self.clone()
+        }
     }
 }
 
@@ -159,13 +178,16 @@ impl RuleBackend for RuleStorage {
         if let Some(apis) = self.query_apis.as_ref().filter(|_| is_for_others) {
             return apis.query(query).await;
         }
+        let _running = self.writer.begin_query();
         let mut request = to_request(query);
         request.options.tenants = self.tenant();
         let (frontend, file, group) = (self.frontend.clone(), self.file.clone(), self.group.clone());
         let tenant = request.options.tenants.as_ref().and_then(|scope| scope.names()?.first());
         let work = tenant.map(|tenant| TenantWork::new(self.pool.clone(), tenant));
+        let selects = self.selects.clone();
         let evaluation = async move {
-            let prepared = frontend.querier().prepare(request).await?;
+            let mut prepared = frontend.querier().prepare(request).await?;
+            frontend.querier().share_selects(&mut prepared, &selects).await;
             let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
             let response = frontend.rule_query(&prepared, &file, &group).await?;
             let affected = Vec::from_iter(

@@ -86,7 +86,8 @@ impl GroupTask {
                 self.evaluate_missed(t_ms).await;
             } else {
                 self.late_runner = None;
-                let wait = Duration::from_millis((self.queue.next_ms - now_ms).min(SLEEP_MAX_MS) as u64);
+                let start_ms = self.queue.schedule.start_time(self.queue.next_ms);
+                let wait = Duration::from_millis((start_ms - now_ms).min(SLEEP_MAX_MS) as u64);
                 let _ = tokio::time::timeout(wait, assignments.changed()).await;
             }
             // A group without queries never waits, and must not keep its thread.

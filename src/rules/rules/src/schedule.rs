@@ -12,6 +12,11 @@ const MISSED_MAX: usize = 2_000;
 /// Longest time for which the present waits while earlier times are evaluated, milliseconds.
 const CATCH_UP_MS: i64 = 3_000;
 
+/// The possible times between two ticks, milliseconds. Each divides the one before.
+const TICKS_MS: [i64; 2] = [500, 100];
+/// Fewest ticks in an interval.
+const TICKS_PER_INTERVAL_MIN: i64 = 20;
+
 /// Evaluation times at equal distances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
@@ -35,6 +40,13 @@ impl Schedule {
     /// The last time that is not after `t_ms`.
     pub fn at_or_before(&self, t_ms: i64) -> i64 {
         t_ms - (t_ms - self.offset_ms).rem_euclid(self.interval_ms)
+    }
+
+    /// When the evaluation for `t_ms` begins: at the first tick from then on. All groups have the ticks in common, so that they
+    /// share their messages to peers and the syncs of the WAL.
+    pub fn start_time(&self, t_ms: i64) -> i64 {
+        let tick = TICKS_MS.into_iter().find(|tick| self.interval_ms / tick >= TICKS_PER_INTERVAL_MIN);
+        t_ms + (-t_ms).rem_euclid(tick.unwrap_or(1))
     }
 
     /// The first time after `t_ms`.
@@ -184,5 +196,15 @@ mod tests {
         let mut queue = queue(None, 0);
         assert_eq!(run(&mut queue, year..year + 500, 10, true).0, [year]);
         assert_eq!(run(&mut queue, 500..1500, 10, true).0, [1000]);
+    }
+
+    #[test]
+    fn an_evaluation_begins_at_most_a_twentieth_of_its_interval_late() {
+        let start = |interval_ms, t_ms| Schedule::through(t_ms, interval_ms).start_time(t_ms);
+        assert_eq!(
+            [1_000, 2_000, 9_000, 10_000, 60_000].map(|ms| start(ms, 7_001)),
+            [7_001, 7_100, 7_100, 7_500, 7_500]
+        );
+        assert_eq!(start(60_000, 7_500), 7_500);
     }
 }

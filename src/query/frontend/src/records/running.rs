@@ -27,6 +27,8 @@ use crate::peers::StopOutcome;
 
 /// Time between two writes of the file.
 const PAUSE: Duration = Duration::from_millis(20);
+/// The age from which a rule is in the file. Hundreds of small ones begin together and wait for each other.
+const RULE_AGE: Duration = Duration::from_millis(200);
 /// Most queries that a node lists, and that it writes to the file. The oldest come first.
 const LISTED_MAX: usize = 1000;
 const WRITTEN_MAX: usize = 100;
@@ -138,7 +140,8 @@ impl RunningQueries {
 
     /// Waits until somebody stops the query, and has it written to the file if it takes long enough.
     pub async fn watch(&self, query: &RunningQuery) {
-        if tokio::time::timeout(PAUSE, query.stop.notified()).await.is_err() {
+        let age = if query.kind == QueryKind::Rule { RULE_AGE } else { PAUSE };
+        if tokio::time::timeout(age, query.stop.notified()).await.is_err() {
             query.is_in_file.store(true, Ordering::Relaxed);
             self.changed.send_replace(());
             query.stop.notified().await;

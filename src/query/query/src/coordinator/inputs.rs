@@ -71,6 +71,9 @@ impl Querier {
         params: &SelectParams,
         parts: Option<&[PushdownPart]>,
     ) -> Result<FetchedInput, QueryError> {
+        if let Some(selected) = self.fetch_shared(run, select, params).await? {
+            return Ok(FetchedInput::Series(selected));
+        }
         let Some(parts) = parts else {
             return self
                 .coordinator

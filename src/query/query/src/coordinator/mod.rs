@@ -28,6 +28,7 @@ pub mod remote_read;
 mod returning_nodes;
 pub mod select;
 mod selectors;
+pub mod shared_selects;
 pub mod sites;
 mod tenants;
 pub mod unread_bucket;

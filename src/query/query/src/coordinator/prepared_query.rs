@@ -10,6 +10,7 @@ use koios_scheduler::HeavyQuery;
 use koios_tenant::{CapacityUse, TenantScope};
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTimings};
+use crate::coordinator::shared_selects::BatchPart;
 use crate::coordinator::tenants::check_query_length;
 use crate::request::error::QueryError;
 use crate::request::pending_requests::PendingRequests;
@@ -31,6 +32,7 @@ pub struct PreparedQuery {
     pub resolution_ms: i64,
     /// When its time is over, monotonic nanoseconds.
     pub deadline_ns: u64,
+    pub(super) batch_part: Option<Arc<BatchPart>>,
     _memory: CapacityUse,
 }
 
@@ -72,6 +74,7 @@ pub(super) struct RunningQuery {
     pub partial: bool,
     pub pending: PendingRequests,
     pub setup: EvaluationSetup,
+    pub batch_part: Option<Arc<BatchPart>>,
     is_simple: bool,
 }
 
@@ -157,7 +160,16 @@ impl Querier {
         }
         let timeout_ms = request.timeout_ms.unwrap_or(u64::MAX).min(self.limits().timeout_ms);
         let deadline_ns = self.clock.mono_ns().saturating_add(timeout_ms.saturating_mul(1_000_000));
-        Ok(PreparedQuery { request, expr, params, plan, resolution_ms, deadline_ns, _memory: memory })
+        Ok(PreparedQuery {
+            request,
+            expr,
+            params,
+            plan,
+            resolution_ms,
+            deadline_ns,
+            batch_part: None,
+            _memory: memory,
+        })
     }
 
     /// The usual setup, with the current view.
@@ -196,6 +208,12 @@ impl Querier {
         Ok(QueryResponse { output, gaps, timings })
     }
 
+    /// An id that is unique in the cluster, and for which `FragmentRequest::has_several_selects` holds.
+    pub(super) fn id_for_several_selects(&self, view: &ClusterView) -> String {
+        let generation = view.local_member().map_or(0, |me| me.generation);
+        format!("{:x}/{}", xxhash_rust::xxh64::xxh64(view.me.as_bytes(), generation), self.query_id())
+    }
+
     /// Plans some steps of a query, and pins the nodes that are asked.
     pub(super) async fn begin(
         &self,
@@ -213,10 +231,12 @@ impl Querier {
         let mint = plan.selects().iter().map(|select| select.min_time_ms).min().unwrap_or(i64::MAX);
         let view = self.after_returns(setup.view.clone(), mint, end_ms).await;
         let (view, exclude_local) = request.options.filter_view(view);
-        let mut id = self.query_id();
-        if let Some(me) = setup.view.local_member().filter(|_| plan.selects().len() > 1) {
-            id = format!("{:x}/{id}", xxhash_rust::xxh64::xxh64(me.name.as_bytes(), me.generation));
-        }
+        let batch_part = query.batch_part.clone().filter(|_| Arc::ptr_eq(&plan, &query.plan));
+        let id = match &batch_part {
+            Some(part) => part.query_id().to_owned(),
+            None if plan.selects().len() > 1 => self.id_for_several_selects(&setup.view),
+            None => self.query_id(),
+        };
         Ok(RunningQuery {
             view,
             exclude_local,
@@ -230,6 +250,7 @@ impl Querier {
             partial: request.partial.unwrap_or(self.limits().partial_response),
             pending: PendingRequests::default(),
             setup: setup.clone(),
+            batch_part,
             is_simple: koios_promql::is_quick_to_parse(&request.query) && query.expr.is_simple(),
         })
     }

@@ -129,7 +129,7 @@ impl Coordinator {
     }
 
     /// What each source has for the matchers of a select.
-    async fn fetch_lists(
+    pub(super) async fn fetch_lists(
         &self,
         view: &Arc<ClusterView>,
         select: &SelectParams,

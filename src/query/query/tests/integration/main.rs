@@ -7,4 +7,5 @@ mod mixed_clusters;
 mod nodes;
 mod pushing;
 mod raw;
+mod shared_selects;
 mod symbols;

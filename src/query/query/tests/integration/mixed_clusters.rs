@@ -155,7 +155,7 @@ impl Hour<'_> {
     }
 }
 
-async fn cluster(seed: u64) -> Cluster {
+pub async fn cluster(seed: u64) -> Cluster {
     let (dir, mut random) = (tempfile::tempdir().unwrap(), Random(seed << 32));
     let names = &NAMES[..if seed.is_multiple_of(2) { 3 } else { 5 }];
     let bucket = |node: usize| dir.path().join(if seed.is_multiple_of(3) { names[node] } else { "bucket" });

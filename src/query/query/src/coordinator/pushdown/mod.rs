@@ -39,10 +39,10 @@ use rounds::{Attempt, Setback};
 
 /// With fewer series in the whole cluster, in all or for each other holder, fetching all copies costs less than a second
 /// request to each node.
-const SERIES_MIN: usize = 200;
+pub(super) const SERIES_MIN: usize = 200;
 const SERIES_PER_HOLDER_MIN: usize = 25;
 /// A select that seemed to be small is given up at this many series for each head and block, or more in a large cluster.
-const SMALL_SERIES_MAX: u64 = 1000;
+pub(super) const SMALL_SERIES_MAX: u64 = 1000;
 /// The same, in all, for series that are only in blocks. They may have many samples, and have no copies to compare. But the owners
 /// of a block have it open, while other nodes would need three more round trips to the bucket.
 const OLD_SERIES_MAX: u64 = 100;

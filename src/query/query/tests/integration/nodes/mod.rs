@@ -80,6 +80,8 @@ pub struct Head {
     pub series: Vec<SeriesChunks>,
     pub endless: AtomicBool,
     pub reading: AtomicBool,
+    /// Whether it tells how many series match at most, so that selects count as small.
+    pub tells_size: AtomicBool,
 }
 
 impl HeadReader for Head {
@@ -105,6 +107,10 @@ impl HeadReader for Head {
                 && s.chunks.iter().any(|c| c.overlaps(mint, maxt))
         };
         Ok(self.series.iter().filter(wanted).take_while(|s| add(&s.chunks)).cloned().collect())
+    }
+
+    fn matching_at_most(&self, matchers: &[Matcher]) -> usize {
+        if self.tells_size.load(Ordering::SeqCst) { self.matching(matchers) } else { usize::MAX }
     }
 
     fn find(

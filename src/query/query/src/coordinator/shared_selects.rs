@@ -1,0 +1,222 @@
+//! Fetches the small selects of queries that begin together as one, as those of the rules of a group do.
+//!
+//! Selects of the same times that differ at most in the named values of one label, such as the metric name, have a **union**:
+//! one select with all these values. It reads nothing that none of them needs. If it is too large or fails, each of them is
+//! fetched alone, so limits, errors and pushdown are those of the single select.
+
+use std::sync::{Arc, Weak};
+
+use hashbrown::HashMap;
+use koios_chunk::{Encoding, InternedList};
+use koios_model::Matcher;
+use koios_model::label_table::NameFinder;
+use koios_promql::{Select, SeriesSet};
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use crate::coordinator::prepared_query::{PreparedQuery, RunningQuery};
+use crate::coordinator::pushdown::{SERIES_MIN, SMALL_SERIES_MAX};
+use crate::coordinator::querier::Querier;
+use crate::coordinator::query_client::FetchBudget;
+use crate::coordinator::select::SelectResult;
+use crate::request::error::QueryError;
+use crate::request::fragment::SeriesForm;
+use crate::request::missing_range::{MissingRange, Remedy};
+use crate::request::query_trace::{QueryTrace, SourceCost};
+use crate::request::select_params::SelectParams;
+
+/// Most selects of a union: each has a bit.
+const MEMBERS_MAX: usize = 64;
+/// Most series of a union in this node's head, and most values. Peers may have twice as many series.
+const SIZE_MAX: usize = SMALL_SERIES_MAX as usize / 2;
+/// A longer select costs more for its samples than for its requests, milliseconds.
+const RANGE_MAX_MS: u64 = 3_600_000;
+/// Most unions of a batch. Each select is compared with all of them.
+const UNIONS_MAX: usize = 64;
+
+/// Where queries of the same tenants and options meet.
+#[derive(Debug, Default)]
+pub struct SharedSelects(Mutex<Weak<Batch>>);
+
+/// Queries that have begun together.
+#[derive(Debug)]
+struct Batch {
+    query_id: String,
+    unions: Mutex<Vec<Union>>,
+}
+
+#[derive(Debug)]
+struct Union {
+    range: (i64, i64),
+    /// The matchers of each select.
+    members: Vec<Vec<Matcher>>,
+    /// The position of the matcher in which they differ.
+    differing: Option<usize>,
+    size: usize,
+    fetched: Arc<OnceCell<Option<FetchedUnion>>>,
+}
+
+#[derive(Debug)]
+struct FetchedUnion {
+    list: InternedList,
+    /// For each series, a bit for each member that matches it.
+    readers: Vec<u64>,
+    gaps: Vec<MissingRange>,
+    cost: SourceCost,
+}
+
+/// The part of one query in a batch.
+#[derive(Debug)]
+pub(super) struct BatchPart {
+    batch: Arc<Batch>,
+    /// For each select its union, and its position among the members of that.
+    places: Vec<Option<(usize, usize)>>,
+}
+
+impl BatchPart {
+    /// All queries of a batch have one id, so that their unions and their other selects see one state of each head.
+    pub(super) fn query_id(&self) -> &str {
+        &self.batch.query_id
+    }
+}
+
+impl Union {
+    /// Adds a select if it fits, and returns its position.
+    fn add(&mut self, select: &Select, size: usize) -> Option<usize> {
+        let (first, matchers) = (&self.members[0], &select.matchers);
+        if (self.range, first.len()) != ((select.min_time_ms, select.max_time_ms), matchers.len())
+            || self.members.len() == MEMBERS_MAX
+            || self.size + size > SIZE_MAX
+        {
+            return None;
+        }
+        let mut differing = self.differing;
+        for (at, (a, b)) in first.iter().zip(matchers).enumerate().filter(|(_, (a, b))| a != b) {
+            let are_named = a.name == b.name && a.named_values().is_some() && b.named_values().is_some();
+            if !are_named || *differing.get_or_insert(at) != at {
+                return None;
+            }
+        }
+        (self.differing, self.size) = (differing, self.size + size);
+        self.members.push(matchers.clone());
+        Some(self.members.len() - 1)
+    }
+}
+
+impl Batch {
+    /// Adds a select if it is small. Returns its union, and its position there.
+    fn add(&self, select: &Select, size: usize) -> Option<(usize, usize)> {
+        if size >= SERIES_MIN || select.max_time_ms.abs_diff(select.min_time_ms) > RANGE_MAX_MS {
+            return None;
+        }
+        let mut unions = self.unions.lock();
+        let place =
+            unions.iter_mut().enumerate().find_map(|(at, union)| Some((at, union.add(select, size)?)));
+        if place.is_some() || unions.len() == UNIONS_MAX {
+            return place;
+        }
+        let (range, members) = ((select.min_time_ms, select.max_time_ms), vec![select.matchers.clone()]);
+        unions.push(Union { range, members, differing: None, size, fetched: Arc::default() });
+        Some((unions.len() - 1, 0))
+    }
+}
+
+impl Querier {
+    /// Has a query share its selects with the others for which this task calls it at the same time.
+    pub async fn share_selects(&self, query: &mut PreparedQuery, shared: &SharedSelects) {
+        let scope = query.request.options.tenants.as_ref();
+        // What endpoints send, and which of them are missing, depends on the single select.
+        if !self.coordinator.endpoints.is_empty() || scope.is_some_and(|scope| scope.selectors().is_some()) {
+            return;
+        }
+        let size_of = |select: &Select| {
+            let values = select.matchers.iter().filter_map(Matcher::named_values).map(<[String]>::len);
+            values.fold(self.coordinator.local_querier.head.matching_at_most(&select.matchers), usize::max)
+        };
+        let part = {
+            let mut open = shared.0.lock();
+            let new =
+                || Batch { query_id: self.id_for_several_selects(&self.view()), unions: Mutex::default() };
+            let batch = open.upgrade().unwrap_or_else(|| Arc::new(new()));
+            *open = Arc::downgrade(&batch);
+            let place = |select| batch.add(select, size_of(select));
+            BatchPart { places: query.plan.selects().iter().map(place).collect(), batch }
+        };
+        // The others join meanwhile. None does once anything is read, so each sees all that was written before it began.
+        tokio::task::yield_now().await;
+        *shared.0.lock() = Weak::new();
+        query.batch_part = Some(Arc::new(part));
+    }
+
+    /// The series of a select from its union. `None` if it has to be fetched alone.
+    pub(super) async fn fetch_shared(
+        &self,
+        run: &RunningQuery,
+        select: &Select,
+        params: &SelectParams,
+    ) -> Result<Option<SelectResult>, QueryError> {
+        let place = run.batch_part.as_ref().and_then(|part| Some((&part.batch, part.places[select.id]?)));
+        let Some((batch, (union, member))) = place else { return Ok(None) };
+        let cell =
+            Some(&batch.unions.lock()[union]).filter(|u| u.members.len() > 1).map(|u| u.fetched.clone());
+        let Some(cell) = cell else { return Ok(None) };
+        let fetch = || {
+            let Union { members, differing, .. } = &batch.unions.lock()[union];
+            let differing = members.iter().filter_map(|matchers| Some(matchers[(*differing)?].clone()));
+            Box::pin(self.fetch_union(run, params, differing.collect(), member))
+        };
+        let Some(FetchedUnion { list, readers, gaps, cost }) = cell.get_or_init(fetch).await else {
+            return Ok(None);
+        };
+        let mut readers = readers.iter();
+        let own = list.filtered(|_| readers.next().is_some_and(|bits| bits >> member & 1 == 1));
+        let (series, bytes) = (own.series.len() as u64, own.chunk_bytes());
+        params.trace.add(&run.view.me, "shared", SourceCost { series, bytes, ..cost.clone() });
+        let merged = self.coordinator.merge(vec![own], params, false).await?;
+        params.check_size(merged.series.len() as u64, bytes)?;
+        Ok(Some(SelectResult { gaps: gaps.clone(), ..merged }))
+    }
+
+    /// `differing` has a matcher for each member, or none if they are equal. `params` are those of `member`.
+    async fn fetch_union(
+        &self,
+        run: &RunningQuery,
+        params: &SelectParams,
+        differing: Vec<Matcher>,
+        member: usize,
+    ) -> Option<FetchedUnion> {
+        let series_max = params.series_max.min(SMALL_SERIES_MAX);
+        let mut select = SelectParams { series_max, trace: QueryTrace::default(), ..params.clone() };
+        let mut by_value = HashMap::<&str, u64>::new();
+        for (at, matcher) in differing.iter().enumerate() {
+            matcher.named_values()?.iter().for_each(|value| *by_value.entry(value).or_default() |= 1 << at);
+        }
+        if let Some(own) = differing.get(member) {
+            let mut values = Vec::from_iter(by_value.keys().copied());
+            // The pattern is a part of the keys of the index cache.
+            values.sort_unstable();
+            *select.matchers.iter_mut().find(|m| *m == own)? = Matcher::one_of(&own.name, &values).ok()?;
+        }
+        let budget = FetchBudget::new(select.bytes_max, self.coordinator.local_querier.memory.request());
+        let (lists, gaps) =
+            self.coordinator.fetch_lists(&run.view, &select, SeriesForm::Chunks, &budget).await.ok()?;
+        let mut list = InternedList::default();
+        lists.into_iter().for_each(|more| list.append(more));
+        // Damage may be in the series of one select only. Downsampled series need `finest_samples`.
+        if gaps.iter().any(|gap| gap.remedy == Remedy::RestoreBlock)
+            || list.chunks.iter().any(|chunk| chunk.encoding == Encoding::Aggregate)
+        {
+            return None;
+        }
+        let mut readers = vec![u64::MAX; list.series.len()];
+        if let Some(first) = differing.first() {
+            let mut finders = vec![NameFinder::new(&first.name); list.tables.len()];
+            for (series, bits) in list.series.iter().zip(&mut readers) {
+                let (table, pairs) = list.pairs_of(series);
+                *bits = *by_value.get(table.text(finders[series.table as usize].find(table, pairs)?).1)?;
+            }
+        }
+        let blocks = select.trace.sources().into_values().flat_map(|cost| cost.blocks).collect();
+        Some(FetchedUnion { list, readers, gaps, cost: SourceCost { blocks, ..SourceCost::default() } })
+    }
+}
