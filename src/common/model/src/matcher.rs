@@ -89,15 +89,18 @@ impl Matcher {
         Self::new(MatchType::Regex, name, pattern)
     }
 
-    /// The values of which a matching series has one, if the matcher names them.
+    /// All values that the matcher admits, sorted, if it lists them. The empty one stands for a missing label.
+    pub fn values(&self) -> Option<&[String]> {
+        match self.kind {
+            MatchType::Equal => Some(std::slice::from_ref(&self.value)),
+            MatchType::Regex => self.regexp()?.literal_set(),
+            MatchType::NotEqual | MatchType::NotRegex => None,
+        }
+    }
+
+    /// The same, if each matching series has the label.
     pub fn named_values(&self) -> Option<&[String]> {
-        let values = match self.kind {
-            MatchType::Equal => std::slice::from_ref(&self.value),
-            MatchType::Regex => self.regexp()?.literal_set()?,
-            MatchType::NotEqual | MatchType::NotRegex => return None,
-        };
-        // They are sorted, so the empty one would be the first.
-        values.first().is_none_or(|first| !first.is_empty()).then_some(values)
+        self.values().filter(|values| values.first().is_none_or(|first| !first.is_empty()))
     }
 
     /// Whether a label with this value (empty when missing) satisfies the matcher.

@@ -83,22 +83,13 @@ impl Selectors {
     }
 }
 
-/// All values that a matcher admits, if it lists them.
-fn values(matcher: &Matcher) -> Option<&[String]> {
-    match matcher.kind {
-        MatchType::Equal => Some(std::slice::from_ref(&matcher.value)),
-        MatchType::Regex => matcher.regexp()?.literal_set(),
-        MatchType::NotEqual | MatchType::NotRegex => None,
-    }
-}
-
 /// Whether `matcher` holds for all series of `known`, or for none. `None` if that is open.
 fn decide(known: &[Matcher], matcher: &Matcher) -> Option<bool> {
     known.iter().filter(|other| other.name == matcher.name).find_map(|other| {
         if other == matcher {
             return Some(true);
         }
-        let mut results = values(other)?.iter().map(|value| matcher.matches(value));
+        let mut results = other.values()?.iter().map(|value| matcher.matches(value));
         results.next().filter(|first| results.all(|result| result == *first))
     })
 }
@@ -142,11 +133,8 @@ fn joined(a: &[Matcher], b: &[Matcher]) -> Option<Vec<Matcher>> {
     let of_b = Vec::from_iter(b.iter().filter(|m| !a.contains(m)));
     let ([of_a], [of_b]) = (&of_a[..], &of_b[..]) else { return None };
     let both =
-        BTreeSet::from_iter(values(of_a).filter(|_| of_a.name == of_b.name)?.iter().chain(values(of_b)?));
-    let escaped = |c: char| r"\.+*?()|[]{}^$".contains(c).then_some('\\').into_iter().chain([c]);
-    let patterns =
-        Vec::from_iter(both.iter().map(|value| String::from_iter(value.chars().flat_map(escaped))));
-    common.push(Matcher::new(MatchType::Regex, &of_a.name, patterns.join("|")).ok()?);
+        BTreeSet::from_iter(of_a.values().filter(|_| of_a.name == of_b.name)?.iter().chain(of_b.values()?));
+    common.push(Matcher::one_of(&of_a.name, &Vec::from_iter(both.into_iter().map(String::as_str))).ok()?);
     Some(common)
 }
 

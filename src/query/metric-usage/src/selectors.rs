@@ -27,12 +27,7 @@ pub(crate) enum Used<'a> {
 
 pub(crate) fn used_by(matchers: &[Matcher], reads: Reads) -> Option<Used<'_>> {
     let on_name = || matchers.iter().filter(|m| m.name == METRIC_NAME);
-    let fixed = on_name().find_map(|m| match m.kind {
-        MatchType::Equal => Some(std::slice::from_ref(&m.value)),
-        MatchType::Regex => m.regexp()?.literal_set(),
-        _ => None,
-    });
-    if let Some(names) = fixed {
+    if let Some(names) = on_name().find_map(Matcher::values) {
         return Some(Used::Names(names));
     }
     let singles_out = on_name().any(|m| m.kind == MatchType::Regex && !m.matches(IMPROBABLE_NAME));
