@@ -16,7 +16,6 @@ use tracing::Instrument;
 
 use crate::cache::ResultCache;
 use crate::caller::{Caller, RecentCallers};
-
 use crate::execution::Execution;
 use crate::metrics::FrontendMetrics;
 use crate::records::query_log::QueryLog;
@@ -68,7 +67,6 @@ pub struct Frontend {
     pub(crate) statistics: Mutex<Statistics>,
     pub(crate) query_log: QueryLog,
     pub(crate) recent: RecentCallers,
-
     pub(crate) metrics: FrontendMetrics,
 }
 

@@ -17,7 +17,6 @@ use super::digest;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::IsolationReader;
 use super::open_chunk::OpenChunkCopies;
-
 use super::view::{HeadState, HeadView, PIECE};
 use crate::error::TsdbError;
 
