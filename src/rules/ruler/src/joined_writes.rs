@@ -1,6 +1,6 @@
 //! Joins the writes of the rule groups of one tenant that are evaluated at the same tick.
 //!
-//! A small write costs as much as ten rules: it goes to three nodes, and each syncs its WAL. So it waits while other groups still
+//! Even a small write goes to three nodes, and each syncs its WAL. So it waits while other groups still
 //! have queries running, at most `WAIT` from the start of the first. A write fails as a whole, so after a failure each group
 //! writes alone for a while.
 
