@@ -4,9 +4,11 @@
 //! first. Files are streamed in parts. An interrupted upload is simply repeated: the same files under the same
 //! id.
 
+use std::fs::DirEntry;
 use std::ops::Range;
 use std::path::{Path as FsPath, PathBuf};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use futures::StreamExt;
 use koios_model::{BlockId, failpoint};
@@ -76,17 +78,35 @@ pub async fn delete_block(bucket: &Bucket, id: BlockId) -> Result<(), ObjstoreEr
         failpoint::crash_point("bucket block removal");
         bucket.delete(&path).await?;
     }
-    remove_empty(bucket, id);
+    remove_remains(bucket, id, i64::MAX);
     Ok(())
 }
 
-/// Removes the empty directories of a block in a local bucket. They are no objects but look like a block. Directories
-/// with files stay.
-pub fn remove_empty(bucket: &Bucket, id: BlockId) {
-    if let Some(dir) = bucket.local_block_dir(id) {
-        let _ = std::fs::remove_dir(dir.join("chunks"));
+/// Removes what a block has in a local bucket beside its objects: the files of writes that have made no progress since
+/// `before_ms`, and empty directories, which look like a block.
+pub fn remove_remains(bucket: &Bucket, id: BlockId, before_ms: i64) {
+    let Some(block) = bucket.local_block_dir(id) else { return };
+    let is_old = |file: &DirEntry| {
+        let changed = file.metadata().and_then(|m| m.modified()).ok();
+        let since_epoch = changed.and_then(|t| t.duration_since(UNIX_EPOCH).ok());
+        since_epoch.is_some_and(|t| (t.as_millis() as i64) < before_ms)
+    };
+    for dir in [block.join("chunks"), block] {
+        for file in
+            std::fs::read_dir(&dir).into_iter().flatten().flatten().filter(is_unfinished).filter(is_old)
+        {
+            let _ = std::fs::remove_file(file.path());
+        }
         let _ = std::fs::remove_dir(dir);
     }
+}
+
+/// `object_store` writes an object to `NAME#NUMBER` and then renames it. It lists no such file.
+fn is_unfinished(file: &DirEntry) -> bool {
+    file.file_name()
+        .to_string_lossy()
+        .split_once('#')
+        .is_some_and(|(_, number)| number.parse::<u64>().is_ok())
 }
 
 /// Paths of the files of a block directory within it, sorted.

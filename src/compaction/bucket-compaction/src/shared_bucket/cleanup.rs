@@ -17,7 +17,7 @@ use koios_compact::coordination::decision::{self, BlockDecision};
 use koios_compact::coordination::lease;
 use koios_model::BlockId;
 use koios_node_storage::StorageError;
-use koios_objstore::block_transfer::{META, delete_block, remove_empty};
+use koios_objstore::block_transfer::{META, delete_block, remove_remains};
 use koios_store::block_import::publish::{list_block_objects, read_decision};
 use koios_store::installations::{BlockOwner, BlockOwners};
 
@@ -69,9 +69,10 @@ pub async fn remove_partial_uploads(
         }
     }
     if bucket.local_root().is_some() {
-        // Another process deleted the last file, but stopped before it deleted the directory.
-        let listed = bucket.list_blocks().await?;
-        listed.into_iter().filter(|id| !blocks.contains_key(id)).for_each(|id| remove_empty(bucket, id));
+        // A process stopped while it wrote the first file, or after it had deleted the last one.
+        for id in bucket.list_blocks().await?.into_iter().filter(|id| !blocks.contains_key(id)) {
+            remove_remains(bucket, id, now_ms.saturating_sub(age_ms));
+        }
     }
     for path in expired_keys(&own, &blocks, now_ms) {
         bucket.delete(&path).await?;
@@ -198,14 +199,21 @@ mod tests {
         };
         bucket.create_if_absent(&decision::key(id(2)), commit.to_json()).await.unwrap();
         std::fs::create_dir_all(dir.path().join(id(5).to_string()).join("chunks")).unwrap();
+        let interrupted = [1, 6].map(|n| dir.path().join(id(n).to_string()));
+        for block in &interrupted {
+            std::fs::create_dir_all(block.join("chunks")).unwrap();
+            std::fs::write(block.join("chunks/000001#1"), "half").unwrap();
+        }
         assert_eq!(
             remove_partial_uploads(&leases, side.path(), 60_000, None).await.unwrap(),
             0,
             "all too young"
         );
         assert!(!dir.path().join(id(5).to_string()).exists(), "an empty directory");
+        assert!(interrupted.iter().all(|block| block.join("chunks/000001#1").exists()), "they may go on");
         // Everything was written within this second, so with a negative age all of it is old enough.
         assert_eq!(remove_partial_uploads(&leases, side.path(), -60_000, None).await.unwrap(), 2);
+        assert!(!interrupted.iter().any(|block| block.exists()));
         let mut left: Vec<String> = bucket.list("").await.unwrap().into_iter().map(|o| o.0).collect();
         left.sort();
         let blocks: Vec<&String> = left.iter().filter(|p| !p.starts_with("_koios")).collect();
