@@ -188,3 +188,37 @@ async fn history_from_an_object_store_leaves_the_disk_to_new_samples() {
     until("history with a full disk", Duration::from_secs(20), || history(&api)).await;
     std::fs::remove_file(filler).expect("room again");
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_peer_without_room_for_a_copy_is_named_until_it_has_some() {
+    let (dir, t, timeout) = (scratch(), ms() - 86_400_000, Duration::from_secs(120));
+    let config = dir.path().join("koios.yml");
+    std::fs::write(&config, "scrape_configs: []").expect("the configuration");
+    let full = NodeSpec::new("full", dir.path()).config(&config).on_disk_of(100 << 20).start();
+    full.ready().await;
+    let filler = std::fs::File::options().write(true).open(full.fill_disk()).expect("the filler");
+    filler.set_len(filler.metadata().expect("its size").len() - (4 << 20)).expect("room for the WAL");
+
+    let (spec, mut samples) =
+        (NodeSpec::new("holder", dir.path()).join(&full.spec), SampleColumns::default());
+    samples.push(t, 7.0);
+    write_block_at(
+        &spec.dir.join("bucket"),
+        (t, t + 1),
+        [(Labels::from_pairs([("__name__", "orders")]), samples)],
+    );
+    let holder = spec.start();
+    for is_refused in [true, false] {
+        for (node, path) in [(&holder, "/-/safe-to-stop?restart=true"), (&full, "/api/v1/cluster")] {
+            until(path, timeout, || async {
+                let (_, text) = node.api().get(path, &[]).await?;
+                let names_cause = text.contains("full did not accept it") && text.contains("Make room");
+                if names_cause == is_refused { Ok(()) } else { Err(text) }
+            })
+            .await;
+        }
+        filler.set_len(0).expect("room again");
+    }
+    until("two copies", timeout, || async { holder.api().has_two_copies().await }).await;
+}

@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_block::{Block, BlockMeta};
 use koios_bucket_compaction::LocalBucket;
-use koios_compact::disk_usage::has_room_for;
 use koios_compact::retention::BlockSize;
 use koios_model::BlockId;
 use koios_node_storage::{NodeStorage, StorageError};
 use koios_store::BucketIssue;
 use koios_store::block_import::{BlockSource, Check, ImportError};
+use koios_store::disk_room::FileSystemRoom;
 
 use crate::error::CopyError;
 use crate::holdings;
@@ -122,12 +122,8 @@ impl CopyReceiver {
             writable.map_err(|e| CopyError::step("it cannot write to its bucket".to_owned(), e))?;
         }
         let disk = self.storage.own_root().unwrap_or(&self.storage.dir);
-        if !has_room_for(disk, offer.bytes).map_err(CopyError::storage)? {
-            return Err(CopyError::Refused(format!(
-                "its disk has no room for another {} bytes",
-                offer.bytes
-            )));
-        }
+        let room = FileSystemRoom::of(disk).map_err(CopyError::storage)?;
+        room.check_copy(disk, offer.bytes).map_err(|e| CopyError::step("it has no room".to_owned(), e))?;
         let unfinished = self.unfinished();
         if unfinished.len() >= UNFINISHED_MAX && !unfinished.contains(&offer.block.to_string()) {
             return Err(CopyError::Refused(format!("it is already receiving {UNFINISHED_MAX} blocks")));

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
-use koios_cluster::{ClusterView, Gossip, Member, TimeRange};
+use koios_cluster::{ClusterView, Gossip, Member, NodeProblems, Problem, TimeRange};
 use koios_model::timestamp::rfc3339;
 use koios_node_storage::NodeStorage;
 use koios_node_storage::block_ids::block_id;
@@ -55,6 +55,8 @@ const LONE_BUCKET_AGE_MS: i64 = 6 * 3_600_000;
 const NOTICE_MS: i64 = 5_000;
 /// Pause before ranges are compared again that got no copy in another zone, milliseconds.
 const ZONE_RETRY_MS: i64 = 60_000;
+/// The subject in `NodeProblems`.
+const REFUSED_COPY: &str = "refused copy";
 
 /// The longest times of the scrape jobs, milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +78,8 @@ pub struct SecondCopiesSetup {
     pub gossip: Arc<Gossip>,
     /// What the nodes say of themselves.
     pub reports: NodeReports,
+    /// Gets the reason while no node takes a copy.
+    pub problems: Arc<NodeProblems>,
     /// The times of the current scrape jobs.
     pub scrape_times: Arc<dyn Fn() -> ScrapeTimes + Send + Sync>,
     /// Whether each target is meant to be scraped by several nodes.
@@ -92,7 +96,12 @@ impl SecondCopiesSetup {
     /// Checks that another node has each sample of a block, and waits until peers count on that node.
     pub async fn confirm(&self, meta: &BlockMeta, placed: &PlacedBlock) -> Result<(), CopyError> {
         if placed.copies == 0 {
-            return Err(CopyError::Refused(format!("block {}: {}", meta.ulid, placed.faults.join("; "))));
+            let why = placed.faults.join("; ");
+            self.problems.set(REFUSED_COPY, [Problem::copy_refused(&self.gossip.view().me, &why)]);
+            return Err(CopyError::Refused(format!("block {}: {why}", meta.ulid)));
+        }
+        if !placed.receivers.is_empty() {
+            self.problems.set(REFUSED_COPY, None);
         }
         for (node, from) in &placed.receivers {
             wait_until_published(&self.gossip, node, *from).await?;
@@ -164,6 +173,9 @@ impl SecondCopies {
             self.start_pass();
         }
         let me = view.local_member().filter(|m| m.is_ready() && (is_to_bucket || !nodes.is_empty()));
+        if me.is_none_or(|me| me.record.head.unreplicated.is_empty()) {
+            self.setup.problems.set(REFUSED_COPY, None);
+        }
         let due = me.map(|me| self.due_ranges(me, &nodes, now)).unwrap_or_default();
         if due.is_empty() {
             self.start_pass();

@@ -13,6 +13,9 @@ pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
     if m.record.departure == Departure::Unsupported || m.record.copies.is_none() {
         return String::new();
     }
+    if let Some(why) = input.problems.iter().find_map(|problem| problem.why_copy_refused(&m.name)) {
+        return format!("; its last copy failed: {why}");
+    }
     let helps = |o: &Member| o.record.departure.takes_copies() || m.shares_bucket_with(o);
     let takes = |o: &Member| o.name != m.name && o.is_ready() && helps(o);
     let backlog = m.record.copies.as_ref().and_then(|c| c.backlog);

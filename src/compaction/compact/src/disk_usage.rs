@@ -5,8 +5,6 @@ use std::path::Path;
 
 /// Deepest directory that is looked into.
 const DEPTH_MAX: usize = 16;
-/// 1/20 (5 %) of the disk stays free when blocks are copied, because the node must be able to write its WAL.
-const FREE_SHARE: u64 = 20;
 
 /// Bytes of all files below `dir`; what cannot be read counts as nothing.
 pub fn dir_bytes(dir: &Path) -> u64 {
@@ -41,17 +39,6 @@ pub fn used_and_available_bytes(path: &Path) -> std::io::Result<(u64, u64)> {
     Ok((used.saturating_mul(stat.f_frsize), stat.f_bavail.saturating_mul(stat.f_frsize)))
 }
 
-/// Whether the file system that holds `path` has room for another `bytes` of copied blocks.
-///
-/// # Errors
-/// The operating system's.
-pub fn has_room_for(path: &Path, bytes: u64) -> std::io::Result<bool> {
-    let stat = rustix::fs::statvfs(path)?;
-    let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-    let size = stat.f_blocks.saturating_mul(stat.f_frsize);
-    Ok(free.saturating_sub(bytes) >= size / FREE_SHARE)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -65,8 +52,6 @@ mod tests {
         assert_eq!(dir_bytes(dir.path()), 42);
         assert_eq!(dir_bytes(&dir.path().join("missing")), 0);
         assert!(file_system_bytes(dir.path()).unwrap() > 1 << 20);
-        let size = file_system_bytes(dir.path()).unwrap();
-        assert!(!has_room_for(dir.path(), size - size / FREE_SHARE + 1).unwrap(), "a part stays free");
         assert!(file_system_bytes(&dir.path().join("missing")).is_err());
     }
 }

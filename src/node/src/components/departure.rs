@@ -109,13 +109,14 @@ fn placement(settings: &Settings, copies: &CopyExchange, out_dir: &str) -> Place
 
 fn second_copies(wiring: Wiring<'_>, copies: &CopyExchange) -> SecondCopiesSetup {
     let Wiring { settings, components, .. } = wiring;
-    let NodeComponents { ingest, cluster, .. } = components;
+    let NodeComponents { ingest, cluster, queries, .. } = components;
     let applied = ingest.applied.clone();
     SecondCopiesSetup {
         placement: placement(settings, copies, "cut-copies"),
         unreplicated: cluster.unreplicated.clone(),
         gossip: copies.gossip.clone(),
         reports: cluster.calls.reports().clone(),
+        problems: queries.problems.clone(),
         scrape_times: Arc::new(move || {
             let jobs = applied.lock();
             let all = || jobs.configured.iter().chain(&jobs.own);

@@ -2,7 +2,8 @@
 //!
 //! A cache never has the whole disk: a quarter of the file system, at most 8 GiB, stays free for the WAL, the next
 //! blocks and everything else that cannot be fetched again. Several nodes on one disk see the same free bytes, so each
-//! of them gives way. Owns only this rule and the writes that are in progress; `disk_cache` removes data.
+//! of them gives way. Copies of blocks may use most of that reserve. Owns only these rules and the writes that are in
+//! progress; `disk_cache` removes data.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +18,9 @@ const RESERVE_MAX: u64 = 8 << 30;
 /// When a cache gives way, it frees this fraction (1/n) of the reserve in addition, so that it does not do so for each
 /// write.
 const STEP_SHARE: u64 = 16;
+/// Copies of blocks leave this fraction (1/n) of the reserve to the WAL: 5 % of a small disk. If they had to leave more than
+/// a cache does, a full cache would stop them.
+const WAL_SHARE: u64 = 5;
 
 /// A large file system with less than this is full, in bytes.
 const FULL_BYTES: u64 = 16 << 20;
@@ -59,6 +63,18 @@ impl FileSystemRoom {
     /// Whether so little is free that small files may fail to be written.
     pub fn is_full(&self) -> bool {
         self.free_bytes < (self.reserve_bytes / STEP_SHARE).min(FULL_BYTES)
+    }
+
+    /// Checks that a copy of a block with this size may be written below `dir`.
+    ///
+    /// # Errors
+    /// When too little would be left for the WAL.
+    pub fn check_copy(&self, dir: &Path, needed_bytes: u64) -> Result<(), NoRoom> {
+        let (free_bytes, reserve_bytes) = (self.free_bytes, self.reserve_bytes / WAL_SHARE);
+        if needed_bytes.saturating_add(reserve_bytes) > free_bytes {
+            return Err(NoRoom { dir: dir.to_owned(), needed_bytes, free_bytes, reserve_bytes });
+        }
+        Ok(())
     }
 
     /// Whether a cache that makes room has freed enough.
@@ -150,6 +166,14 @@ mod tests {
         let room = |free_bytes| FileSystemRoom { free_bytes, reserve_bytes: 100 };
         assert_eq!((room(130).spare_bytes(), room(99).spare_bytes()), (30, 0));
         assert!(room(99).is_short() && !room(100).is_short());
+    }
+
+    #[test]
+    fn a_full_cache_leaves_room_for_copies_and_they_leave_room_for_the_wal() {
+        let room = FileSystemRoom { free_bytes: RESERVE_MAX, reserve_bytes: RESERVE_MAX };
+        assert!(room.check_copy(Path::new("data"), 6 << 30).is_ok());
+        let refusal = room.check_copy(Path::new("data"), 7 << 30).unwrap_err().to_string();
+        assert!(refusal.contains("8192 MiB are free there, of which 1639 MiB are kept"), "{refusal}");
     }
 
     #[test]

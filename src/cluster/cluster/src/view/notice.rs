@@ -32,6 +32,7 @@ pub struct Problem {
 
 /// Start of the cause of a note.
 const NOTE: &str = "note: ";
+const COPY_REFUSED: &str = "no node took the last copy from";
 /// Most problems of one subject, and the longest cause in characters. They travel in the reports of a node.
 const PROBLEMS_MAX: usize = 20;
 const CAUSE_CHARS_MAX: usize = 1000;
@@ -45,6 +46,16 @@ impl Problem {
     /// A problem that refuses nothing.
     pub fn degraded(cause: &str, advice: &str) -> Self {
         Self { is_failing: false, cause: cause.to_owned(), advice: advice.to_owned() }
+    }
+
+    /// Says why no other node has taken a copy of the data of `node`. A note, because the next attempt may succeed.
+    pub fn copy_refused(node: &str, why: &str) -> Self {
+        Self::note(&format!("{COPY_REFUSED} {node}: {why}"), "remove the cause; it is tried again".to_owned())
+    }
+
+    /// The reason, if this is `copy_refused` of `node`.
+    pub fn why_copy_refused(&self, node: &str) -> Option<&str> {
+        Some(self.cause.split_once(&format!("{COPY_REFUSED} {node}: "))?.1)
     }
 
     /// Whether it is a `note`.

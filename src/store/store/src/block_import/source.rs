@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use koios_block::{Block, BlockError, BlockMeta, is_segment};
-use koios_compact::disk_usage::has_room_for;
 use koios_model::{BlockId, Clock};
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::{META, block_files, fetch_file, upload_range};
@@ -12,6 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::{ImportError, on_thread};
 use crate::block_visibility::TOMBSTONES;
+use crate::disk_room::FileSystemRoom;
 use crate::error::StoreError;
 
 /// A check keeps a processor busy.
@@ -151,10 +151,8 @@ impl SourceFiles<'_> {
             return Ok(());
         };
         std::fs::create_dir_all(&self.dir).map_err(file_error("create", &self.dir))?;
-        if !has_room_for(&self.dir, bytes).map_err(|e| StoreError::Upload { id, detail: e.to_string() })? {
-            let detail = format!("{} has no room for another {bytes} bytes", self.dir.display());
-            return Err(StoreError::Upload { id, detail });
-        }
+        let room = FileSystemRoom::of(&self.dir).map_err(file_error("measure", &self.dir))?;
+        room.check_copy(&self.dir, bytes).map_err(|e| StoreError::Upload { id, detail: e.to_string() })?;
         Ok(fetch_file(bucket, &format!("{id}/{name}"), &self.dir.join(name)).await?)
     }
 
