@@ -7,6 +7,7 @@ mod beside_prometheus;
 mod failover;
 mod health;
 mod ruler_clients;
+mod shared_selects;
 mod unused_metrics;
 
 use std::path::{Path, PathBuf};

@@ -28,6 +28,11 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
             "Total number of selects that fetched all copies because no pushdown was possible, by reason.";
         e.counter("koios_query_selects_without_pushdown_total", help, &[("reason", reason)], n as f64);
     }
+    for (result, n) in [("success", &stats.shared), ("failure", &stats.share_failed)] {
+        let help = "Total number of selects of rules that were fetched together. After a failure each is fetched alone.";
+        let n = n.load(Ordering::Relaxed) as f64;
+        e.counter("koios_query_shared_selects_total", help, &[("result", result)], n);
+    }
     hedging(e, querier);
     for (name, help, counter) in [
         (

@@ -22,6 +22,10 @@ pub struct CoordinatorStats {
     pub pushed: AtomicU64,
     /// Parts that could have been pushed down, and were not in the end.
     pub push_declined: AtomicU64,
+    /// Selects of rules that took their series from a union.
+    pub shared: AtomicU64,
+    /// Those whose union failed, so that they were fetched again alone.
+    pub share_failed: AtomicU64,
     /// Aggregations that this node evaluated in shards.
     pub sharded: AtomicU64,
     /// Responses returned although something may be missing.

@@ -4,6 +4,7 @@
 //! one select with all these values. It reads nothing that none of them needs. If it is too large or fails, each of them is
 //! fetched alone, so limits, errors and pushdown are those of the single select.
 
+use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
 use hashbrown::HashMap;
@@ -24,11 +25,14 @@ use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::{MissingRange, Remedy};
 use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
+use crate::stats::count;
 
 /// Most selects of a union: each has a bit.
 const MEMBERS_MAX: usize = 64;
 /// Most series of a union in this node's head, and most values. Peers may have twice as many series.
 const SIZE_MAX: usize = SMALL_SERIES_MAX as usize / 2;
+/// A select that cannot have more series is not counted: sixteen such selects fit into a union.
+const FEW_SERIES: usize = SIZE_MAX / 16;
 /// A longer select costs more for its samples than for its requests, milliseconds.
 const RANGE_MAX_MS: u64 = 3_600_000;
 /// Most unions of a batch. Each select is compared with all of them.
@@ -129,9 +133,18 @@ impl Querier {
         if !self.coordinator.endpoints.is_empty() || scope.is_some_and(|scope| scope.selectors().is_some()) {
             return;
         }
+        let data = &self.coordinator.local_querier;
         let size_of = |select: &Select| {
+            let mut stored = Cow::from(&select.matchers);
+            if let Some(scope) = scope {
+                scope.restrict(stored.to_mut());
+            }
+            let series = match data.head.matching_at_most(&stored) {
+                bound @ ..=FEW_SERIES => bound,
+                bound => data.count_quickly(&stored, FEW_SERIES).unwrap_or(bound),
+            };
             let values = select.matchers.iter().filter_map(Matcher::named_values).map(<[String]>::len);
-            values.fold(self.coordinator.local_querier.head.matching_at_most(&select.matchers), usize::max)
+            values.fold(series, usize::max)
         };
         let part = {
             let mut open = shared.0.lock();
@@ -166,8 +179,10 @@ impl Querier {
             Box::pin(self.fetch_union(run, params, differing.collect(), member))
         };
         let Some(FetchedUnion { list, readers, gaps, cost }) = cell.get_or_init(fetch).await else {
+            count(&self.coordinator.stats.share_failed);
             return Ok(None);
         };
+        count(&self.coordinator.stats.shared);
         let mut readers = readers.iter();
         let own = list.filtered(|_| readers.next().is_some_and(|bits| bits >> member & 1 == 1));
         let (series, bytes) = (own.series.len() as u64, own.chunk_bytes());
@@ -198,8 +213,10 @@ impl Querier {
             *select.matchers.iter_mut().find(|m| *m == own)? = Matcher::one_of(&own.name, &values).ok()?;
         }
         let budget = FetchBudget::new(select.bytes_max, self.coordinator.local_querier.memory.request());
-        let (lists, gaps) =
-            self.coordinator.fetch_lists(&run.view, &select, SeriesForm::Chunks, &budget).await.ok()?;
+        let fetched = self.coordinator.fetch_lists(&run.view, &select, SeriesForm::Chunks, &budget).await;
+        let log =
+            |e: &QueryError| tracing::debug!(query = run.query, err = %e, "selects are fetched one by one");
+        let (lists, gaps) = fetched.inspect_err(log).ok()?;
         let mut list = InternedList::default();
         lists.into_iter().for_each(|more| list.append(more));
         // Damage may be in the series of one select only. Downsampled series need `finest_samples`.

@@ -73,9 +73,15 @@ impl LocalQuerier {
     /// Whether the series are found in the head and read in less time than a change of thread takes.
     fn is_quick(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> bool {
         scope.label_mode == ExternalLabelMode::WithoutClusterLabels
-            && is_quick_to_find(matchers, &|m| self.head.matching_at_most(std::slice::from_ref(m)))
-            && (self.head.matching_at_most(matchers) <= QUICK_SERIES_MAX
-                || self.head.matching(matchers) <= QUICK_SERIES_MAX)
+            && self.count_quickly(matchers, QUICK_SERIES_MAX).is_some_and(|series| series <= QUICK_SERIES_MAX)
+    }
+
+    /// The number of matching series in the head, or an upper bound of at most `few`. `None` if they are not found quickly.
+    pub(crate) fn count_quickly(&self, matchers: &[Matcher], few: usize) -> Option<usize> {
+        is_quick_to_find(matchers, &|m| self.head.matching_at_most(std::slice::from_ref(m))).then(|| {
+            let bound = self.head.matching_at_most(matchers);
+            if bound <= few { bound } else { self.head.matching(matchers) }
+        })
     }
 
     /// Whether a request that reads only the head takes a few milliseconds at most.

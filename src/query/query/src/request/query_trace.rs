@@ -56,18 +56,23 @@ pub type QuerySources = BTreeMap<(String, &'static str), SourceCost>;
 /// The sources of one query. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct QueryTrace {
-    sources: Arc<Mutex<QuerySources>>,
-    has_replica_choice: Arc<AtomicBool>,
+    shared: Arc<SharedTrace>,
     /// What the series that were read need for their steps to be joined with cached ones.
     pub overlap: crate::samples::selected_series::NeededOverlap,
-    fallbacks: Arc<Mutex<BTreeSet<String>>>,
-    site_versions: Arc<Mutex<BTreeMap<String, Vec<u64>>>>,
+}
+
+#[derive(Debug, Default)]
+struct SharedTrace {
+    sources: Mutex<QuerySources>,
+    has_replica_choice: AtomicBool,
+    fallbacks: Mutex<BTreeSet<String>>,
+    site_versions: Mutex<BTreeMap<String, Vec<u64>>>,
 }
 
 impl QueryTrace {
     /// Adds to the cost of a source.
     pub fn add(&self, node: &str, kind: &'static str, cost: SourceCost) {
-        let mut sources = self.sources.lock();
+        let mut sources = self.shared.sources.lock();
         let sum = sources.entry((node.to_owned(), kind)).or_default();
         let room = BLOCKS_MAX - sum.blocks.len();
         sum.blocks.extend(cost.blocks.into_iter().take(room));
@@ -81,32 +86,32 @@ impl QueryTrace {
     /// Adds all that another trace has recorded.
     pub(crate) fn add_all(&self, other: &Self) {
         other.sources().into_iter().for_each(|((node, kind), cost)| self.add(&node, kind, cost));
-        self.has_replica_choice.fetch_or(other.has_replica_choice(), Ordering::Relaxed);
+        self.shared.has_replica_choice.fetch_or(other.has_replica_choice(), Ordering::Relaxed);
     }
 
     /// Records that a series has replicas with timestamps of their own, of which one is followed.
     pub(crate) fn record_replica_choice(&self) {
-        self.has_replica_choice.store(true, Ordering::Relaxed);
+        self.shared.has_replica_choice.store(true, Ordering::Relaxed);
     }
 
     /// Whether a replica was followed, so that the value of a step may depend on where the query begins.
     pub fn has_replica_choice(&self) -> bool {
-        self.has_replica_choice.load(Ordering::Relaxed)
+        self.shared.has_replica_choice.load(Ordering::Relaxed)
     }
 
     /// Records why all copies of a select were fetched.
     pub(crate) fn record_fallback(&self, why: String) {
-        self.fallbacks.lock().insert(why);
+        self.shared.fallbacks.lock().insert(why);
     }
 
     /// Why all copies were fetched instead of a pushdown.
     pub fn fallbacks(&self) -> Vec<String> {
-        self.fallbacks.lock().iter().cloned().collect()
+        self.shared.fallbacks.lock().iter().cloned().collect()
     }
 
     /// Records `SiteReply::versions` of a cluster. Those that differ from an earlier reply become 0.
     pub(crate) fn record_site_versions(&self, cluster: &str, versions: &[u64]) {
-        let mut all = self.site_versions.lock();
+        let mut all = self.shared.site_versions.lock();
         let known = all.entry(cluster.to_owned()).or_insert_with(|| versions.to_vec());
         if known.len() != versions.len() {
             known.clear();
@@ -120,31 +125,37 @@ impl QueryTrace {
 
     /// The versions that a cluster has sent with all its replies.
     pub(crate) fn site_versions(&self, cluster: &str) -> Option<Vec<u64>> {
-        self.site_versions.lock().get(cluster).cloned()
+        self.shared.site_versions.lock().get(cluster).cloned()
     }
 
     /// Whether an endpoint has sent chunks. They come without a version.
     pub fn has_endpoints(&self) -> bool {
-        self.sources.lock().keys().any(|(_, kind)| *kind == "endpoints")
+        self.shared.sources.lock().keys().any(|(_, kind)| *kind == "endpoints")
     }
 
     /// All sources so far.
     pub fn sources(&self) -> QuerySources {
-        self.sources.lock().clone()
+        self.shared.sources.lock().clone()
     }
 
     /// Bytes that were read from heads, blocks and endpoints so far.
     pub fn fetched_bytes(&self) -> u64 {
-        self.sources.lock().iter().filter(|((_, kind), _)| *kind != "cache").map(|(_, cost)| cost.bytes).sum()
+        self.shared
+            .sources
+            .lock()
+            .iter()
+            .filter(|((_, kind), _)| *kind != "cache")
+            .map(|(_, cost)| cost.bytes)
+            .sum()
     }
 
     /// Whether a block was read.
     pub(crate) fn has_blocks(&self) -> bool {
-        self.sources.lock().values().any(|cost| !cost.blocks.is_empty())
+        self.shared.sources.lock().values().any(|cost| !cost.blocks.is_empty())
     }
 
     /// Whether a source failed. The answer may be complete nevertheless, with the samples of another replica.
     pub fn has_failures(&self) -> bool {
-        self.sources.lock().values().any(|cost| cost.error.is_some())
+        self.shared.sources.lock().values().any(|cost| cost.error.is_some())
     }
 }

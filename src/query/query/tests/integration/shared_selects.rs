@@ -135,7 +135,9 @@ async fn a_group_asks_once_and_each_query_keeps_its_limit_and_its_warning() {
     let queries = ["m{n='1'}", "sum(m{n=~'[1-4]'})", "m{n=~'1[0-9]'}"];
     assert_eq!(compare(&c, &querier(&c, 100), &queries, HOUR, None).await.1, [3, 1]);
 
-    let (answers, _) = compare(&c, &querier(&c, 5), &queries, HOUR, None).await;
+    let limited = querier(&c, 5);
+    let (answers, _) = compare(&c, &limited, &queries, HOUR, None).await;
+    assert_eq!(limited.coordinator().stats.share_failed.load(Ordering::SeqCst), 3);
     assert_eq!(Vec::from_iter(answers.iter().map(|answer| answer.starts_with("Ok"))), [true, true, false]);
 
     c.nodes[2].addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
