@@ -35,6 +35,16 @@ async fn jobs(node: &Node) -> Result<Vec<Value>, String> {
 
 /// Waits until nothing is left to compact or clean up, and checks that every sample still exists exactly once.
 async fn at_rest(nodes: &[&Node], root: &Path, want: &bucket_content::BucketContent, blocks: usize) {
+    at_rest_with_orphans(nodes, root, want, blocks, 0).await;
+}
+
+async fn at_rest_with_orphans(
+    nodes: &[&Node],
+    root: &Path,
+    want: &bucket_content::BucketContent,
+    blocks: usize,
+    orphans_max: usize,
+) {
     let bucket = root.join("bucket");
     until("the bucket is at rest", TIMEOUT, || async {
         for node in nodes {
@@ -44,7 +54,7 @@ async fn at_rest(nodes: &[&Node], root: &Path, want: &bucket_content::BucketCont
             }
         }
         let (there, orphans) = (bucket_content::blocks(&bucket), bucket_content::orphans(&bucket));
-        if there != blocks || !orphans.is_empty() {
+        if there != blocks || orphans.len() > orphans_max {
             return Err(format!("{there} of {blocks} blocks, orphans {orphans:?}"));
         }
         match bucket_content::read(&bucket) {
@@ -173,7 +183,10 @@ async fn goes_on_after(place: &str, stopped: bool) {
     if stopped {
         leader.signal("-CONT");
         leader.ready().await;
-        at_rest(&[&leader, &other], root.path(), &before, NINE_COMPACTED).await;
+        // It may upload the segments that were waiting. The nodes are two clusters, and once they have seen each other's
+        // records, they keep an unfinished upload for 48 hours.
+        let orphans_max = usize::from(matches!(place, "compaction begun" | "compaction segment uploaded"));
+        at_rest_with_orphans(&[&leader, &other], root.path(), &before, NINE_COMPACTED, orphans_max).await;
     }
     drop((leader, other));
     assert!(block_checker::checked(&root.path().join("bucket")) > 0);
