@@ -185,15 +185,24 @@ async fn goes_on_after(place: &str, stopped: bool) {
         leader.ready().await;
         // It may upload the segments that were waiting. The nodes are two clusters, and once they have seen each other's
         // records, they keep an unfinished upload for 48 hours.
-        let orphans_max = usize::from(matches!(place, "compaction begun" | "compaction segment uploaded"));
+        let orphans_max = usize::from(MERGING.contains(&place));
         at_rest_with_orphans(&[&leader, &other], root.path(), &before, NINE_COMPACTED, orphans_max).await;
     }
     drop((leader, other));
+    if stopped && MERGING.contains(&place) {
+        // A cluster that replaces both is alone again, and must leave nothing behind.
+        let last = node("n2").start();
+        last.ready().await;
+        at_rest(&[&last], root.path(), &before, NINE_COMPACTED).await;
+    }
     assert!(block_checker::checked(&root.path().join("bucket")) > 0);
 }
 
 /// Number of blocks that compaction leaves of the first nine: four of them fill a range of eight hours.
 const NINE_COMPACTED: usize = 6;
+
+/// The places after which a leader may still upload segments.
+const MERGING: [&str; 2] = ["compaction begun", "compaction segment uploaded"];
 
 const PLACES: [&str; 8] = [
     "compaction begun",
