@@ -62,17 +62,10 @@ fn counts(all: &Samples, window: i64) -> Samples {
 }
 
 impl Run {
-    async fn start(root: &Path, is_shared: bool, seed: u64) -> Self {
+    fn new(root: &Path, is_shared: bool, seed: u64) -> Self {
         println!("seed {seed}");
-        let spec = |n: usize| {
-            // The files of a block stay for as long as a query may take.
-            let spec = node(&format!("n{n}"), root, &config(is_shared, "", "")).arg("--query.timeout=10s");
-            if is_shared { spec.arg(bucket_flag(&root.join("bucket"))) } else { spec }
-        };
-        let first = spec(0);
-        let nodes = vec![first.start(), spec(1).join(&first).start(), spec(2).join(&first).start()];
-        let (model, rules) = Default::default();
-        let run = Self {
+        let (nodes, model, rules) = Default::default();
+        Self {
             random: QueryRng::new(seed),
             root: root.into(),
             is_shared,
@@ -80,14 +73,28 @@ impl Run {
             start: days_ago(6),
             model,
             rules,
-        };
-        run.all_ready().await;
-        run
+        }
+    }
+
+    async fn grow_to(&mut self, count: usize) {
+        for n in self.nodes.len()..count {
+            // The files of a block stay for as long as a query may take.
+            let mut spec = node(&format!("n{n}"), &self.root, &config(self.is_shared, "", ""))
+                .arg("--query.timeout=10s");
+            if self.is_shared {
+                spec = spec.arg(bucket_flag(&self.root.join("bucket")));
+            }
+            if let Some(first) = self.nodes.first() {
+                spec = spec.join(&first.spec);
+            }
+            self.nodes.push(spec.start());
+        }
+        self.all_ready().await;
     }
 
     async fn all_ready(&self) {
         for node in &self.nodes {
-            until("all are ready", TIMEOUT, || async { node.api().all_ready(3).await }).await;
+            until("all are ready", TIMEOUT, || async { node.api().all_ready(self.nodes.len()).await }).await;
         }
     }
 
@@ -113,7 +120,7 @@ impl Run {
         for hour in hours.step_by(8) {
             let (range, mut buckets) =
                 ((self.start + hour * HOUR, self.start + (hour + 8) * HOUR), self.buckets());
-            if !self.is_shared {
+            if buckets.len() == 3 {
                 buckets.remove(self.random.below(3));
             }
             buckets.iter().for_each(|bucket| _ = write_block(bucket, &series, range));
@@ -331,7 +338,8 @@ async fn follow_the_model(is_shared: bool) {
     koios_testing::require(&["promtool"]);
     for seed in (0..if all_cases() { 4 } else { 1 }).map(|n| 2 * n + 1 + usize::from(is_shared)) {
         let root = scratch();
-        let mut run = Run::start(root.path(), is_shared, seed as u64).await;
+        let mut run = Run::new(root.path(), is_shared, seed as u64);
+        run.grow_to(3).await;
         run.write(&["1", "2"], 0..64);
         run.check_answers().await;
 
@@ -375,4 +383,24 @@ async fn nodes_with_their_own_buckets_follow_the_model() {
 #[ignore = "needs promtool"]
 async fn nodes_with_a_shared_bucket_follow_the_model() {
     follow_the_model(true).await;
+}
+
+#[tokio::test]
+async fn series_that_only_downsampled_blocks_have_get_a_second_copy() {
+    let root = scratch();
+    let mut run = Run::new(root.path(), false, 1);
+    run.grow_to(1).await;
+    run.write(&["1"], 0..16);
+    // Of `a`, the first block keeps windows of an hour, the second also those of five minutes.
+    let from = [16, 8, 0].map(|hours| run.start + hours * HOUR);
+    let [raw, minutes, hour] = from.map(kept_from);
+    let entry = format!("{{selector: a, retention_raw: {raw}, retention_5m: {minutes}, retention: {hour}}}");
+    run.rules = vec![(SELECTORS[0], from)];
+    run.configure(&format!("retention_grace_period: 0s, retention_by_series: [{entry}]"), "").await;
+    run.check_blocks().await;
+
+    run.grow_to(3).await;
+    run.kill_with_copies(0).await;
+    run.nodes.remove(0);
+    run.check_blocks().await;
 }

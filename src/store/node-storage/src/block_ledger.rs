@@ -15,6 +15,7 @@ use std::sync::Arc;
 use koios_block::BlockMeta;
 use koios_cluster::join::identity::replace_file;
 use koios_cluster::{ClusterError, TimeRange, state_file};
+use koios_compact::series_changes::lacks_samples;
 use koios_model::BlockId;
 use koios_store::CatalogueView;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,29 @@ struct Entry {
     source: Id,
     sources: usize,
     copies: BlockCopies,
+    #[serde(default)]
+    resolution: i64,
+    /// A retention by series has removed samples that coarser blocks keep.
+    #[serde(default)]
+    lacks_samples: bool,
+}
+
+impl Entry {
+    fn new(meta: &BlockMeta, copies: BlockCopies) -> Self {
+        Self {
+            times: TimeRange { from: meta.min_time, until: meta.max_time },
+            source: Id(sources_of(meta)[0]),
+            sources: sources_of(meta).len(),
+            copies,
+            resolution: meta.resolution(),
+            lacks_samples: lacks_samples(meta),
+        }
+    }
+
+    /// Whether who has a copy of this block has its sources at that resolution, or can downsample them.
+    fn provides(&self, resolution: i64) -> bool {
+        self.resolution == resolution || self.resolution < resolution && !self.lacks_samples
+    }
 }
 
 /// A block that this node no longer holds, although it did not delete it.
@@ -144,37 +168,34 @@ impl BlockLedger {
 
     fn next_content(&self, catalogue: &CatalogueView, now_ms: i64) -> Content {
         let Content { entries, expected, lost } = &self.content;
-        let mut by_source: BTreeMap<BlockId, (usize, BlockCopies)> = BTreeMap::new();
-        let announced = expected.iter().map(|id| (id.0, 1, BlockCopies::Expected));
-        for (source, count, copies) in
-            entries.values().map(|e| (e.source.0, e.sources, e.copies)).chain(announced)
-        {
-            let known = by_source.entry(source).or_insert((count, copies));
-            *known = (known.0.max(count), known.1.min(copies));
+        let mut by_source: BTreeMap<Id, Vec<&Entry>> = BTreeMap::new();
+        entries.values().for_each(|e| by_source.entry(e.source).or_default().push(e));
+        let inherited = |meta: &BlockMeta| {
+            let of_source = |id: &BlockId| {
+                let before = by_source.get(&Id(*id)).into_iter().flatten();
+                let before = before.filter(|e| e.provides(meta.resolution())).map(|e| (e.sources, e.copies));
+                let announced = expected.contains(&Id(*id)).then_some((1, BlockCopies::Expected));
+                before.chain(announced).reduce(|a, b| (a.0.max(b.0), a.1.min(b.1)))
+            };
+            let known =
+                sources_of(meta).iter().filter_map(of_source).reduce(|a, b| (a.0 + b.0, a.1.min(b.1)));
+            known
+                .filter(|(count, _)| *count >= sources_of(meta).len())
+                .map_or(self.unknown, |(_, copies)| copies)
+        };
+        let mut next = Content::default();
+        let mut held: BTreeMap<Id, Vec<Entry>> = BTreeMap::new();
+        for m in &self.blocks {
+            let entry = Entry::new(m, entries.get(&Id(m.ulid)).map_or_else(|| inherited(m), |e| e.copies));
+            next.entries.insert(Id(m.ulid), entry);
+            sources_of(m).iter().for_each(|id| held.entry(Id(*id)).or_default().push(entry));
         }
-        let new_entry = |meta: &BlockMeta| {
-            let sources = sources_of(meta);
-            let known = || sources.iter().filter_map(|id| by_source.get(id));
-            let is_covered = known().map(|(count, _)| count).sum::<usize>() >= sources.len();
-            let copies = known().map(|(_, copies)| *copies).min().filter(|_| is_covered);
-            let times = TimeRange { from: meta.min_time, until: meta.max_time };
-            Entry {
-                times,
-                source: Id(sources[0]),
-                sources: sources.len(),
-                copies: copies.unwrap_or(self.unknown),
-            }
-        };
-        let entry = |m: &Arc<BlockMeta>| {
-            (Id(m.ulid), entries.get(&Id(m.ulid)).copied().unwrap_or_else(|| new_entry(m)))
-        };
-        let mut next = Content { entries: self.blocks.iter().map(entry).collect(), ..Content::default() };
 
-        let held: BTreeSet<BlockId> = self.blocks.iter().flat_map(|m| sources_of(m)).copied().collect();
-        next.expected = expected.iter().filter(|id| !held.contains(&id.0)).copied().collect();
+        next.expected = expected.iter().filter(|id| !held.contains_key(id)).copied().collect();
         next.lost = lost.iter().filter(|b| now_ms - b.noticed_ms < LOST_KEPT_MS).copied().collect();
         for (id, entry) in entries.iter().filter(|(id, _)| !next.entries.contains_key(id)) {
-            let has_vanished = !held.contains(&entry.source.0) && !self.retired.contains(&id.0);
+            let mut others = held.get(&entry.source).into_iter().flatten();
+            let has_vanished = !others.any(|e| e.provides(entry.resolution)) && !self.retired.contains(&id.0);
             if has_vanished || catalogue.damaged_blocks().contains_key(&id.0) {
                 let noticed_ms = next.lost.last().map_or(now_ms, |last| now_ms.max(last.noticed_ms + 1));
                 let compared = (entry.copies == BlockCopies::Compared).then_some(*id);
@@ -237,12 +258,12 @@ impl BlockLedger {
     }
 }
 
-/// The sound blocks in use. A downsampled one is left out while its raw samples are there, from which each holder makes
-/// its own.
+/// The sound blocks in use. A downsampled one is left out while all its raw samples are there, from which each holder
+/// makes its own.
 fn held_blocks(catalogue: &CatalogueView) -> Vec<Arc<BlockMeta>> {
     let sound = || catalogue.active_blocks().filter(|m| !catalogue.damaged_blocks().contains_key(&m.ulid));
     let raw: BTreeSet<&BlockId> =
-        sound().filter(|m| m.resolution() == 0).flat_map(|m| sources_of(m)).collect();
+        sound().filter(|m| m.resolution() == 0 && !lacks_samples(m)).flat_map(|m| sources_of(m)).collect();
     sound()
         .filter(|m| m.resolution() == 0 || !sources_of(m).iter().all(|id| raw.contains(id)))
         .cloned()
@@ -290,6 +311,46 @@ mod tests {
         let mut upgraded = BlockLedger::open(dir.path().join("none"), true);
         assert_eq!(states(&mut upgraded, &[&cut], &[]), [Expected]);
         assert_eq!(states(&mut upgraded, &[&cut, &imported], &[]), [Expected, Single]);
+    }
+
+    /// A block that was made of block 1.
+    fn derived(n: u64, resolution: i64, coarser_until: Option<i64>) -> BlockMeta {
+        let mut meta = block(n, &[1]);
+        let thanos = meta.thanos.get_or_insert_default();
+        thanos.downsample.resolution = resolution;
+        thanos.other.insert("koios_applied".into(), serde_json::json!({ "coarser_until": coarser_until }));
+        meta
+    }
+
+    #[test]
+    fn a_raw_block_without_its_expired_series_is_no_copy_of_the_downsampled_one() {
+        let (raw, rest, coarse) = (block(1, &[]), derived(2, 0, Some(20)), derived(3, 300_000, None));
+        for before in [Single, Compared] {
+            let mut ledger = BlockLedger::open(PathBuf::new(), false);
+            assert_eq!(states(&mut ledger, &[&raw, &coarse], &[]), [Single]);
+            ledger.set(raw.ulid, before);
+            assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [before, before]);
+            ledger.set(rest.ulid, Compared);
+            assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, before]);
+            assert_eq!(ledger.lost(), []);
+            states(&mut ledger, &[&rest], &[]);
+            assert_eq!(ledger.lost().len(), 1);
+            assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, Single]);
+        }
+    }
+
+    #[test]
+    fn a_downsampled_block_is_no_copy_of_the_raw_one() {
+        let (raw, coarse) = (block(1, &[]), derived(3, 300_000, None));
+        let mut ledger = BlockLedger::open(PathBuf::new(), false);
+        states(&mut ledger, &[&raw, &coarse], &[]);
+        ledger.set(raw.ulid, Compared);
+        assert_eq!(states(&mut ledger, &[&coarse], &[]), [Compared]);
+        assert_eq!(ledger.lost().len(), 1, "the raw block has vanished");
+        assert_eq!(states(&mut ledger, &[&raw, &coarse], &[]), [Single]);
+        ledger.retire(&[raw.ulid]);
+        states(&mut ledger, &[&coarse], &[]);
+        assert_eq!(ledger.lost().len(), 1, "neither its return nor its retention is a loss");
     }
 
     #[test]

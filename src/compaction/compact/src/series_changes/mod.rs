@@ -16,7 +16,7 @@ use koios_model::{Matcher, Reloadable};
 use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 use serde::{Deserialize, Serialize};
 
-pub use planner::SeriesPlanner;
+pub use planner::{SeriesPlanner, lacks_samples};
 pub use retention::{BlockExpiry, RetentionPlan, RetentionRule, has_expired_samples};
 pub use rewrite::{ChangedSeries, SeriesChange, SeriesRewrite};
 

@@ -35,7 +35,8 @@ pub struct SeriesPlanner<'a> {
     downsampled: BTreeSet<DownsampledSource>,
 }
 
-fn lacks_samples(meta: &BlockMeta) -> bool {
+/// Whether samples may have been removed from a block that a coarser resolution keeps.
+pub fn lacks_samples(meta: &BlockMeta) -> bool {
     AppliedChanges::of(meta).coarser_until.is_some()
 }
 
