@@ -24,7 +24,7 @@ use koios_tenant::Tenancy;
 use tokio::sync::watch;
 
 use crate::host::NodeRuleHost;
-use crate::joined_writes::JoinedWrites;
+use crate::joined_writes::{GroupWriter, JoinedWrites};
 use crate::metrics::RuleMetrics;
 use crate::query::RuleStorage;
 use crate::running::RunningGroups;
@@ -129,7 +129,9 @@ impl NodeRules {
                 file: String::new(),
                 group: String::new(),
                 selects: Arc::default(),
-                writer: Arc::new(JoinedWrites::new(setup.writer, runtime.clock.clone())),
+                writer: Arc::new(GroupWriter::new(
+                    JoinedWrites::new(setup.writer, runtime.clock.clone()).into(),
+                )),
                 writers: Arc::default(),
                 account: runtime.account,
                 pool: runtime.pool,

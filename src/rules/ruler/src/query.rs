@@ -23,7 +23,7 @@ use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
 use parking_lot::Mutex;
 
-use crate::joined_writes::JoinedWrites;
+use crate::joined_writes::{GroupWriter, JoinedWrites};
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;
@@ -47,8 +47,8 @@ pub struct RuleStorage {
     pub group: String,
     /// Where the queries of the group meet.
     pub selects: Arc<SharedSelects>,
-    pub writer: Arc<JoinedWrites>,
-    /// That of each tenant with groups on this node. A batch belongs to one tenant.
+    pub writer: Arc<GroupWriter>,
+    /// The writes of each tenant with groups on this node. A batch belongs to one tenant.
     pub writers: Arc<Mutex<HashMap<String, Weak<JoinedWrites>>>>,
     /// Counts what becomes of the results.
     pub account: SampleAccount,
@@ -120,11 +120,11 @@ impl RuleStorage {
         let mut writers = self.writers.lock();
         writers.retain(|_, writer| writer.strong_count() > 0);
         let known = writers.entry(split_name(&group.file).0.unwrap_or_default().to_owned()).or_default();
-        let writer = known.upgrade().unwrap_or_else(|| Arc::new(self.writer.separate()));
+        let writer = known.upgrade().unwrap_or_else(|| Arc::new(self.writer.joined.separate()));
         *known = Arc::downgrade(&writer);
         Self {
             file: group.file.clone(),
-            writer,
+            writer: Arc::new(GroupWriter::new(writer)),
             group: group.name.clone(),
             selects: Arc::default(),
             ..self.clone()
