@@ -49,9 +49,9 @@ struct Entry {
     copies: BlockCopies,
     #[serde(default)]
     resolution: i64,
-    /// A retention by series has removed samples that coarser blocks keep.
+    /// No retention by series has removed samples that coarser blocks keep. False if the file does not say.
     #[serde(default)]
-    lacks_samples: bool,
+    is_complete: bool,
 }
 
 impl Entry {
@@ -62,13 +62,13 @@ impl Entry {
             sources: sources_of(meta).len(),
             copies,
             resolution: meta.resolution(),
-            lacks_samples: lacks_samples(meta),
+            is_complete: !lacks_samples(meta),
         }
     }
 
-    /// Whether who has a copy of this block has its sources at that resolution, or can downsample them.
+    /// Whether a node with a copy of this block has its sources at that resolution, or can downsample them.
     fn provides(&self, resolution: i64) -> bool {
-        self.resolution == resolution || self.resolution < resolution && !self.lacks_samples
+        self.resolution == resolution || self.resolution < resolution && self.is_complete
     }
 }
 
@@ -337,6 +337,17 @@ mod tests {
             assert_eq!(ledger.lost().len(), 1);
             assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, Single]);
         }
+    }
+
+    #[test]
+    fn a_file_without_resolutions_shows_no_copy_of_a_downsampled_block() {
+        let (rest, coarse) = (derived(2, 0, Some(20)), derived(3, 300_000, None));
+        let times = TimeRange { from: 20, until: 30 };
+        let entry =
+            serde_json::json!({ "times": times, "source": Id(id(1)), "sources": 1, "copies": Compared });
+        let mut ledger = BlockLedger::open(PathBuf::new(), false);
+        ledger.content.entries.insert(Id(rest.ulid), serde_json::from_value(entry).unwrap());
+        assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, Single]);
     }
 
     #[test]
