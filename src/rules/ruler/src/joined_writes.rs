@@ -135,7 +135,7 @@ impl GroupWriter {
         QueryGuard(&self.joined)
     }
 
-    /// Half of the budget is kept for later writes. A query that has already run for that long is not waited for.
+    /// Half of the budget is kept for later writes. The wait counts from the start of the last query of any group.
     async fn wait_for_others(&self) {
         let (mut queries, begun_ns) = (self.joined.queries.subscribe(), self.joined.clock.mono_ns());
         let wait = (self.budget.lock().left / 2).saturating_sub(self.joined.time_since(queries.borrow().1));
