@@ -100,7 +100,7 @@ impl LabelTable {
     }
 
     /// Name and value of a pair.
-    #[inline]
+    #[inline(always)]
     pub fn text(&self, id: PairId) -> (&str, &str) {
         if let Some(copied) = (id as usize).checked_sub(self.len) {
             let [name, value] = self.spans[copied].clone();

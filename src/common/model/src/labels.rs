@@ -7,11 +7,15 @@
 //! Invariants: names ascend strictly by bytes; there are no empty values. Label sets are ordered label by label,
 //! name before value, like `labels.Compare` orders series in Prometheus.
 
+mod parts;
+
 use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
 use xxhash_rust::xxh64::xxh64;
+
+use parts::{push_len, push_part, take_part};
 
 /// The label that holds the metric name.
 pub const METRIC_NAME: &str = "__name__";
@@ -77,6 +81,24 @@ impl Labels {
         std::str::from_utf8(scratch).ok().map(|text| Self(Arc::from(text)))
     }
 
+    /// All names and values, each after its length. Nodes send this to each other, so the form must not change.
+    #[inline]
+    pub fn packed(&self) -> &str {
+        &self.0
+    }
+
+    /// The reverse of `packed`. `None` unless a label set has exactly these bytes.
+    pub fn from_packed(bytes: &[u8]) -> Option<Self> {
+        let (mut rest, mut last) = (bytes, None);
+        while !rest.is_empty() {
+            let (name, value) = (take_part(&mut rest)?, take_part(&mut rest)?);
+            if value.is_empty() || last.replace(name) >= Some(name) {
+                return None;
+            }
+        }
+        std::str::from_utf8(bytes).ok().map(|text| Self(text.into()))
+    }
+
     /// Pairs in ascending name order.
     #[inline]
     pub fn iter(&self) -> Iter<'_> {
@@ -123,15 +145,35 @@ impl Labels {
 
     /// Keeps only the labels whose names `is_kept` accepts.
     pub fn filtered(&self, is_kept: impl Fn(&str) -> bool) -> Self {
-        let (mut text, mut pairs, mut from) = (String::with_capacity(self.0.len()), self.iter(), 0);
-        while let Some((name, _)) = pairs.next() {
-            let to = self.0.len() - pairs.rest.len();
-            if is_kept(name) {
-                text.push_str(&self.0[from..to]);
+        let mut runs = self.packed_runs(is_kept);
+        match (runs.next().unwrap_or_default(), runs.next()) {
+            (all, None) if all.len() == self.0.len() => self.clone(),
+            (only, None) => Self(only.into()),
+            (first, Some(second)) => {
+                let mut text = String::with_capacity(self.0.len());
+                text.extend([first, second].into_iter().chain(runs));
+                Self(text.into())
             }
-            from = to;
         }
-        if text.len() == self.0.len() { self.clone() } else { Self(text.into()) }
+    }
+
+    /// The pieces of `packed` with the labels whose names `is_kept` accepts. Together they are the packed form of these.
+    #[inline]
+    pub fn packed_runs(&self, is_kept: impl Fn(&str) -> bool) -> impl Iterator<Item = &str> {
+        let mut pairs = self.iter();
+        std::iter::from_fn(move || {
+            let (mut run, mut len) = (pairs.rest, 0);
+            while let Some((name, _)) = pairs.next() {
+                if is_kept(name) {
+                    len = run.len() - pairs.rest.len();
+                } else if len == 0 {
+                    run = pairs.rest;
+                } else {
+                    break;
+                }
+            }
+            (len > 0).then(|| &run[..len])
+        })
     }
 
     /// Keeps only the labels in `names`.
@@ -200,22 +242,6 @@ pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 /// Size that most label sets do not exceed.
 const USUAL_BYTES: usize = 256;
 
-#[inline]
-fn push_part(text: &mut String, part: &str) {
-    push_len(part.len(), |b| text.push(char::from(b)));
-    text.push_str(part);
-}
-
-/// Writes a length in groups of 6 bits, the lowest first. Bit 6 says that more groups follow.
-#[inline]
-fn push_len(mut n: usize, mut push: impl FnMut(u8)) {
-    while n >= 0x40 {
-        push((n & 0x3f) as u8 | 0x40);
-        n >>= 6;
-    }
-    push(n as u8);
-}
-
 /// Iterator over the name/value pairs of a `Labels`.
 #[derive(Clone, Debug)]
 pub struct Iter<'a> {
@@ -223,22 +249,13 @@ pub struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
-    #[inline]
+    #[inline(always)]
     fn part(&mut self) -> Option<&'a str> {
-        let bytes = self.rest.as_bytes();
-        let (mut len, mut shift, mut at) = (0usize, 0, 0);
-        loop {
-            let b = *bytes.get(at)?;
-            at += 1;
-            len |= usize::from(b & 0x3f) << shift;
-            if b & 0x40 == 0 {
-                break;
-            }
-            shift += 6;
-        }
-        let part = &self.rest[at..at + len];
-        self.rest = &self.rest[at + len..];
-        Some(part)
+        let mut after = self.rest.as_bytes();
+        let len = take_part(&mut after)?.len();
+        let (taken, rest) = self.rest.split_at(self.rest.len() - after.len());
+        self.rest = rest;
+        Some(&taken[taken.len() - len..])
     }
 }
 
@@ -276,12 +293,11 @@ impl Ord for Labels {
             return a.len().cmp(&b.len());
         }
         // Everything before the first difference is equal, so only the label with the difference is compared.
-        let (mut x, mut y) = (self.iter(), other.iter());
+        let mut rest = a;
         loop {
-            let at = a.len() - x.rest.len();
-            let (p, q) = (x.part(), y.part());
-            if a.len() - x.rest.len() > same || at > same {
-                return p.cmp(&q);
+            let (at, part) = (a.len() - rest.len(), take_part(&mut rest));
+            if a.len() - rest.len() > same {
+                return part.cmp(&take_part(&mut &b[at..]));
             }
         }
     }
@@ -451,6 +467,32 @@ mod tests {
             let bytes = pairs.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes()));
             prop_assert_eq!(Labels::from_sorted_bytes(&mut vec![1, 2], bytes), Some(l));
             prop_assert_eq!(back, pairs.into_iter().collect::<Vec<_>>());
+        }
+
+        #[test]
+        fn a_filter_keeps_the_accepted_pairs(
+            mut pairs in proptest::collection::btree_map("[a-h]", "[xé]{1,70}", 0..8),
+            kept in "[a-h]{0,12}",
+        ) {
+            let filtered = Labels::from_pairs(&pairs).filtered(|name| kept.contains(name));
+            pairs.retain(|name, _| kept.contains(name.as_str()));
+            prop_assert_eq!(filtered, Labels::from_pairs(pairs));
+        }
+
+        #[test]
+        fn packed_bytes_are_refused_unless_a_label_set_has_them(
+            pairs in proptest::collection::btree_map("[ab]{1,2}", "[aé]{1,2}|a{63,65}|a{4096}", 1..4),
+            at in 0..12usize,
+            new in proptest::collection::vec(proptest::sample::select(&b"\0\x01\x02@Aab\xc3"[..]), 0..3),
+        ) {
+            let labels = Labels::from_pairs(pairs);
+            let mut bytes = labels.packed().as_bytes().to_vec();
+            prop_assert_eq!(Labels::from_packed(&bytes), Some(labels));
+            let at = at % bytes.len();
+            bytes.splice(at..=at, new);
+            if let Some(read) = Labels::from_packed(&bytes) {
+                prop_assert_eq!(Labels::from_pairs(&read), read);
+            }
         }
 
         #[test]

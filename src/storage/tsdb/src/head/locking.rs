@@ -14,12 +14,14 @@ const LOCKED_MAX: usize = 16;
 /// This way it waits for the chunks of several series at once. It waits for a lock only while it has none.
 #[inline]
 pub(crate) fn for_each_locked<'a>(
-    cells: impl Iterator<Item = &'a Mutex<SeriesState>>,
+    cells: impl Iterator<Item = &'a Mutex<SeriesState>> + Clone,
     prefetch: impl Fn(&SeriesState),
     mut visit: impl FnMut(usize, &mut SeriesState),
 ) {
     let (mut cells, mut at, mut locked) = (cells.peekable(), 0, Vec::with_capacity(LOCKED_MAX));
     while let Some(first) = cells.next() {
+        // These loads overlap. Behind the lock of each series, they would wait for memory one after the other.
+        std::hint::black_box(cells.clone().take(LOCKED_MAX).filter(|cell| cell.is_locked()).count());
         locked.push(first.lock());
         // Another thread may have the lock, or this group.
         while locked.len() < LOCKED_MAX
@@ -50,8 +52,6 @@ impl HeadIndex {
         let mut cells = Vec::with_capacity(ordinals.size_hint().1.unwrap_or(0));
         let series = ordinals.map(|(tag, ordinal)| (tag, &self.series[ordinal]));
         cells.extend(series.filter_map(|(tag, series)| Some((tag, series, self.cell(series.cell)?))));
-        // These loads overlap. Behind the lock of each series, they would wait for memory one after the other.
-        std::hint::black_box(cells.iter().filter(|(.., cell)| cell.is_locked()).count());
         for_each_locked(cells.iter().map(|(.., cell)| *cell), prefetch, |at, state| {
             visit(cells[at].0, cells[at].1, state)
         });
