@@ -126,7 +126,7 @@ impl Ctx<'_> {
         let (sorts, mut held) = (!a.expr.invariant && a.sorts_rows(), Vec::new());
         let is_subquery = |n: &PlanNode| matches!(n.as_matrix(), Some(MatrixArg::Subquery(_)));
         let has_subquery = sorts && a.expr.find(&is_subquery).is_some();
-        let order = self.order_of(&a.expr).filter(|_| a.without || !a.grouping.is_empty());
+        let order = self.order_of(&a.expr).filter(|_| a.has_groups());
         self.rows(&a.expr, tl, &mut |row: Row| {
             self.count_row_work(&row)?;
             let g = groups.group_of(&row, a, tl, charge)?;

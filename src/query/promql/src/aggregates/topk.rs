@@ -155,8 +155,9 @@ impl Ctx<'_> {
         let mut rows: Vec<(u32, Candidate)> = Vec::new();
         let (is_top, series_order) = (a.op == AggOp::Topk, self.order_of(&a.expr));
         let mut charge = self.budget.charge();
-        // Groups are in the order of their first rows. So a partition sends these too, even without values.
-        let is_partial = self.partition_part.is_some_and(|part| std::ptr::eq(part, &a.expr));
+        // Groups are in the order of their first rows. So a node or site sends these too, even without values.
+        let sends_first_rows =
+            a.has_groups() && self.partition_part.is_some_and(|part| std::ptr::eq(part, &a.expr));
         let mut order = Vec::new();
         self.rows(&a.expr, tl, &mut |row| {
             self.count_row_work(&row)?;
@@ -167,7 +168,7 @@ impl Ctx<'_> {
             let ranking = Ranking { is_top, series: row.series.and(series_order) };
             let n = ranking.series.and(row.series).unwrap_or(rows.len() as u32);
             let g = groups.find_group(&row, a, || TopkGroup::new(ranking, &self.budget));
-            if is_partial && tl.n == 1 && g == order.len() {
+            if sends_first_rows && tl.n == 1 && g == order.len() {
                 order.push(n);
             }
             if groups.list[g].2.add(n, row.col, counts)? {

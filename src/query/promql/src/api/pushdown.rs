@@ -13,12 +13,14 @@ pub struct PushdownPart {
     pub location: (u64, u64),
     /// Whether the rows are partial results of the aggregation around the part.
     pub partial: bool,
+    /// Number of values in a row, to estimate the size of the result. Other nodes are not told.
+    pub steps: usize,
 }
 
 /// One row of a result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PushdownRow {
-    /// Labels of the series, or of the first one in a group. Rows are ordered by them.
+    /// Labels of the series, or of the first one in a group. Rows are ordered by them. Equal to `labels` if their order does not matter.
     pub key: Labels,
     /// Labels of the row.
     pub labels: Labels,

@@ -48,12 +48,7 @@ impl WireWriter {
 
     /// A label set.
     pub fn labels(&mut self, labels: &Labels) {
-        for (name, value) in labels {
-            self.bytes(value.as_bytes());
-            self.bytes(name.as_bytes());
-        }
-        // No value is empty, so this marks the end.
-        self.bytes(&[]);
+        self.bytes(labels.packed().as_bytes());
     }
 
     /// A histogram with its hint.
@@ -76,14 +71,12 @@ impl WireWriter {
 #[derive(Debug)]
 pub struct WireReader<'a> {
     rest: &'a [u8],
-    pairs: Vec<(&'a [u8], &'a [u8])>,
-    scratch: Vec<u8>,
 }
 
 impl<'a> WireReader<'a> {
     /// A reader at the first of these bytes.
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, pairs: Vec::new(), scratch: Vec::new() }
+        Self { rest: bytes }
     }
 
     /// Whether all bytes were read.
@@ -143,15 +136,7 @@ impl<'a> WireReader<'a> {
 
     /// A label set.
     pub fn labels(&mut self) -> Option<Labels> {
-        self.pairs.clear();
-        while let value @ [_, ..] = self.bytes()? {
-            let name = self.bytes()?;
-            self.pairs.push((name, value));
-        }
-        if !self.pairs.is_sorted_by(|a, b| a.0 < b.0) {
-            return None;
-        }
-        Labels::from_sorted_bytes(&mut self.scratch, self.pairs.iter().copied())
+        Labels::from_packed(self.bytes()?)
     }
 
     pub(crate) fn histogram(&mut self) -> Option<FloatHistogram> {

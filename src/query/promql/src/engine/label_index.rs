@@ -8,9 +8,6 @@ use std::hash::BuildHasher;
 use hashbrown::{DefaultHashBuilder, HashTable};
 use koios_model::Labels;
 
-/// Ends a name or a value in a key. UTF-8 does not have this byte.
-const SEPARATOR: u8 = 0xff;
-
 /// A group, with the position of its key in the buffer.
 struct IndexEntry {
     hash: u64,
@@ -56,12 +53,7 @@ impl LabelIndex {
     #[inline]
     fn look_up(&mut self, labels: &Labels, is_key: impl Fn(&str) -> bool) -> Result<usize, u64> {
         self.keys.truncate(self.used);
-        for (name, value) in labels.iter().filter(|(name, _)| is_key(name)) {
-            for part in [name, value] {
-                self.keys.extend_from_slice(part.as_bytes());
-                self.keys.push(SEPARATOR);
-            }
-        }
+        labels.packed_runs(is_key).for_each(|run| self.keys.extend_from_slice(run.as_bytes()));
         let key = &self.keys[self.used..];
         let hash = self.hasher.hash_one(key);
         let is_same = |entry: &IndexEntry| entry.hash == hash && self.keys[entry.from..entry.to] == *key;

@@ -72,7 +72,7 @@ pub(crate) struct Ctx<'a> {
     pub shared: Option<Arc<SharedEvaluation>>,
     /// Rows of parts that were evaluated by pushdown.
     pub given: Vec<PrecomputedRows>,
-    /// The part that is evaluated, if the inputs are only one partition of all series.
+    /// The part that is evaluated, if the inputs are only the series of one node or site.
     pub partition_part: Option<&'a PlanNode>,
 }
 

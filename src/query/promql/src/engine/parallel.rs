@@ -1,6 +1,6 @@
 //! Evaluates a query on several threads.
 //!
-//! Where each row of a part of the plan depends on a single series, the sorted series are divided into row blocks.
+//! The sorted series of a per-series expression are divided into row blocks.
 //! Helper threads compute blocks in advance. The evaluating thread (the consumer) takes their rows in the order of
 //! the series, and itself computes each block that no helper has started. So the result is the same as without
 //! helpers, bit for bit, and nothing waits for a thread that has not started.
@@ -15,10 +15,7 @@ use koios_model::cooperative;
 use parking_lot::{Condvar, Mutex};
 
 use crate::api::{EvalError, HelperThreads, MemoryCharge, QueryControl, QueryMemory};
-use crate::binary::changes_schema;
-use crate::functions::{maps_elements, maps_windows};
-use crate::plan::{MatrixArg, PlanNode, PlanNodeKind, QueryPlan};
-use crate::syntax::ast::ValueType;
+use crate::plan::{PlanNode, QueryPlan};
 
 use super::{Annotations, Ctx, Res, Row, RowSink, SelectInputs, Timeline};
 
@@ -127,7 +124,7 @@ impl Ctx<'_> {
     /// Evaluates a node with the help of other threads. Returns false when the node cannot be divided into blocks.
     pub(super) fn parallel_rows(&self, node: &PlanNode, tl: &Timeline, sink: RowSink<'_>) -> Res<bool> {
         let Some(shared) = self.shared.as_ref().filter(|_| self.part.is_none()) else { return Ok(false) };
-        let Some(input) = self.single_select_input(node, LEVELS) else { return Ok(false) };
+        let Some(input) = node.only_input() else { return Ok(false) };
         let series = self.inputs[input].len();
         let given = shared.helpers.block_series();
         let usual = (BLOCK_CELLS / tl.n.max(1)).clamp(BLOCK_SERIES_MIN, BLOCK_SERIES_MAX);
@@ -172,54 +169,6 @@ impl Ctx<'_> {
         self.samples_read.set(self.samples_read.get() + read);
         self.samples_queryable.set(self.samples_queryable.get() + queryable);
     }
-}
-
-/// Maximum number of function levels around a select for parallel evaluation.
-pub(super) const LEVELS: usize = 8;
-
-impl Ctx<'_> {
-    /// The select whose series give the rows of a node, if each row depends on exactly one series of that select
-    /// and the order is the same.
-    pub(super) fn single_select_input(&self, node: &PlanNode, levels: usize) -> Option<usize> {
-        let levels = levels.checked_sub(1)?;
-        // If `e` is such a node too, its rows differ without their names when the series of its selector do.
-        let keep_replicas = |kept: bool, e: &PlanNode| {
-            kept || e.find(&|n| n.as_select().is_some()).is_some_and(|select| self.stays_unique(select))
-        };
-        match &node.kind {
-            PlanNodeKind::Select(s) => Some(s.input),
-            PlanNodeKind::Paren(e) | PlanNodeKind::Unary(false, e) => self.single_select_input(e, levels),
-            PlanNodeKind::Unary(true, e) if keep_replicas(false, e) => self.single_select_input(e, levels),
-            PlanNodeKind::Binary(b) => {
-                let (vector, scalar) = match (b.lhs.ty, b.rhs.ty) {
-                    (ValueType::Vector, ValueType::Scalar) => (&b.lhs, &b.rhs),
-                    (ValueType::Scalar, ValueType::Vector) => (&b.rhs, &b.lhs),
-                    _ => return None,
-                };
-                let kept = !changes_schema(b.op) && !b.return_bool;
-                (keep_replicas(kept, vector) && !selects(scalar))
-                    .then(|| self.single_select_input(vector, levels))?
-            }
-            PlanNodeKind::Call(c) => {
-                let mut ranges = c.args.iter().filter(|a| a.as_matrix().is_some());
-                let arg = match (ranges.next(), maps_elements(c.func.name)) {
-                    (Some(range), _) if maps_windows(c.func.name) => range,
-                    (None, true) => c.args.first()?,
-                    _ => return None,
-                };
-                let others = c.args.iter().filter(|a| !std::ptr::eq(*a, arg));
-                if !keep_replicas(false, arg) || others.into_iter().any(selects) {
-                    return None;
-                }
-                match arg.as_matrix() {
-                    Some(MatrixArg::Select { select, .. }) => Some(select.input),
-                    Some(MatrixArg::Subquery(_)) => None,
-                    None => self.single_select_input(arg, levels),
-                }
-            }
-            _ => None,
-        }
-    }
 
     /// A context that reads only some of the series.
     fn for_series_range(&self, part: SeriesRange) -> Ctx<'_> {
@@ -227,11 +176,6 @@ impl Ctx<'_> {
         ctx.part = Some(part);
         ctx
     }
-}
-
-/// Whether a node reads any series.
-pub(super) fn selects(node: &PlanNode) -> bool {
-    node.find(&|n| matches!(n.kind, PlanNodeKind::Select(_) | PlanNodeKind::Matrix(_))).is_some()
 }
 
 impl ParallelStage {

@@ -1,34 +1,26 @@
 //! Pushdown: evaluates parts of a plan on the nodes that have the series.
 //!
-//! Owns the choice of these parts (`pushdown_parts`), their evaluation over some of the series (`evaluate_part`),
-//! and the use of the resulting rows instead of the part (`PrecomputedRows`). Only parts whose rows depend on a
-//! single series each are pushed down. The rows come back with the labels of their series, so the operators above
-//! get the same rows in the same order as without pushdown.
-//!
-//! Below some aggregations only partial results are transferred. `count`, `group`, `min`, `max`, `sum` and `avg`
-//! get one row per group, `topk` and `bottomk` only the rows that can be in the result. An operand in which the other
-//! operand only looks up its partners is reduced to the labels that are matched. So is the other one, with the grouping
-//! labels, if the results are only summed or counted and the order of the groups is not shown.
+//! Owns the evaluation of a part over some of the series (`evaluate_part`), and the use of the resulting rows instead of the
+//! part (`PrecomputedRows`). Only per-series expressions are pushed down. Where their order can show, rows come back with the labels of
+//! their series, so the operators above get them in the same order as without pushdown.
 
 use std::sync::Arc;
 
 use koios_model::{Labels, METRIC_NAME};
 
 use crate::api::{
-    EvalError, MemorySet, PushdownPart, PushdownRow, PushdownRows, QueryControl, QueryMemory, SeriesSet,
-    WireReader, WireWriter,
+    EvalError, MemorySet, PushdownPart, PushdownRow, PushdownRows, QueryControl, SeriesSet, WireReader,
+    WireWriter,
 };
-use crate::plan::{AggregateNode, BinaryNode, PlanNode, PlanNodeKind, QueryPlan};
-use crate::syntax::ast::{AggOp, BinaryOp, MatchCardinality, ValueType};
+use crate::plan::{Consumer, Part, PlanNode, QueryPlan};
 
-use super::parallel::{LEVELS, selects};
-use super::{CellRef, Column, Ctx, Res, Row, SeriesSets, Timeline};
+use super::{CellRef, Column, Ctx, Res, Row, SeriesSets};
 
 /// Rows of a part that other nodes evaluated.
 pub(crate) struct PrecomputedRows {
     node: usize,
     pub partial: bool,
-    /// Whether the rows lack labels that only the text of an error would show.
+    /// Whether the rows lack labels or an order that only the text of an error would show.
     pub is_reduced: bool,
     /// Each with its encoded sums, if it is a partial result.
     pub rows: Vec<(Row, Vec<u8>)>,
@@ -38,109 +30,19 @@ pub(crate) struct PrecomputedRows {
     effects: Vec<PushdownRows>,
 }
 
-/// What uses the result of a node.
-#[derive(Clone, Copy)]
-pub(super) enum Consumer<'p> {
-    /// Something that needs more than its rows.
-    Function,
-    /// Something that needs its rows in their order.
-    Rows,
-    /// An operator that finds rows by some of their labels, whatever their order.
-    Lookup,
-    /// An aggregation that can be computed from partial results.
-    Partial(&'p AggregateNode),
-}
-
-impl Consumer<'_> {
-    pub(super) fn of_operand(b: &BinaryNode, operand: &PlanNode) -> Self {
-        if looked_up(b).is_some_and(|node| std::ptr::eq(node, operand)) { Self::Lookup } else { Self::Rows }
-    }
-}
-
-/// A part of a plan that can be pushed down.
-struct PushdownCandidate<'p> {
-    what: PushdownPart,
-    node: &'p PlanNode,
-    consumer: Consumer<'p>,
-}
-
 /// The parts of a plan that can be pushed down.
-pub(crate) fn pushdown_parts(plan: &QueryPlan) -> Vec<PushdownPart> {
-    pushdown_candidates(plan).into_iter().map(|s| s.what).collect()
-}
-
-fn pushdown_candidates(plan: &QueryPlan) -> Vec<PushdownCandidate<'_>> {
-    let control = QueryControl::new();
-    let ctx = Ctx::new(plan, Arc::default(), &control, QueryMemory::new(&plan.params.limits, &control));
-    let mut spots = Vec::new();
-    ctx.find_spots(&plan.root, Consumer::Rows, &mut spots);
-    spots.retain(|s| uses(&plan.root, s.what.input) == 1);
-    spots
-}
-
-/// Number of selectors that use a select.
-fn uses(node: &PlanNode, input: usize) -> usize {
-    match node.as_select() {
-        Some(select) => usize::from(select.input == input),
-        None => node.children().map(|child| uses(child, input)).sum(),
-    }
+pub(crate) fn pushdown_parts(plan: &QueryPlan) -> impl Iterator<Item = (PushdownPart, Part<'_>)> {
+    let mut uses = vec![0; plan.selects.len()];
+    plan.root.each_select(&mut |select| uses[select.input] += 1);
+    plan.parts(|node| node.only_input().is_some()).0.into_iter().rev().filter_map(move |part| {
+        let input = part.node.only_input().filter(|input| uses[*input] == 1)?;
+        let location = (u64::from(part.node.span.line), u64::from(part.node.span.col));
+        let partial = matches!(part.consumer, Consumer::Partial(_));
+        Some((PushdownPart { input, location, partial, steps: part.tl.n }, part))
+    })
 }
 
 impl Ctx<'_> {
-    /// Finds the parts at or below `node`.
-    fn find_spots<'p>(
-        &self,
-        node: &'p PlanNode,
-        consumer: Consumer<'p>,
-        spots: &mut Vec<PushdownCandidate<'p>>,
-    ) {
-        if node.ty != ValueType::Vector {
-            return;
-        }
-        if !matches!(consumer, Consumer::Function)
-            && (!node.invariant || !self.is_range())
-            && let Some(input) = self.single_select_input(node, LEVELS)
-        {
-            let location = (u64::from(node.span.line), u64::from(node.span.col));
-            let what = PushdownPart { input, location, partial: matches!(consumer, Consumer::Partial(_)) };
-            return spots.push(PushdownCandidate { what, node, consumer });
-        }
-        match &node.kind {
-            PlanNodeKind::Paren(e) | PlanNodeKind::Unary(_, e) => {
-                let is_in_function = matches!(consumer, Consumer::Function);
-                self.find_spots(e, if is_in_function { consumer } else { Consumer::Rows }, spots);
-            }
-            PlanNodeKind::Binary(b) => {
-                node.children().for_each(|e| self.find_spots(e, Consumer::of_operand(b, e), spots));
-            }
-            PlanNodeKind::Aggregate(a) if self.has_unordered_join(node, a) => {
-                a.expr.unwrap_parens().children().for_each(|e| self.find_spots(e, Consumer::Lookup, spots));
-            }
-            PlanNodeKind::Aggregate(a) if is_divisible(a) && !self.shows_order_of_groups(a) => {
-                self.find_spots(&a.expr, Consumer::Partial(a), spots)
-            }
-            PlanNodeKind::Aggregate(a) => self.find_spots(&a.expr, Consumer::Rows, spots),
-            PlanNodeKind::Call(c) => {
-                c.args.iter().for_each(|e| self.find_spots(e, Consumer::Function, spots))
-            }
-            _ => {}
-        }
-    }
-
-    /// Whether the argument of an aggregation is a join that needs neither the order nor all labels of its operands.
-    pub(super) fn has_unordered_join(&self, node: &PlanNode, a: &AggregateNode) -> bool {
-        let PlanNodeKind::Binary(b) = &a.expr.unwrap_parens().kind else { return false };
-        // The result of a range query is sorted by labels.
-        let hides_order = a.grouping.is_empty() || (self.is_range() && is_operand_of(&self.plan.root, node));
-        let adds = matches!(a.op, AggOp::Sum | AggOp::Avg | AggOp::Count | AggOp::Group);
-        adds && hides_order && b.streams_many() && looked_up(b).is_some()
-    }
-
-    /// Whether a ranking returns its groups in the order of their first series, which its best rows do not tell.
-    fn shows_order_of_groups(&self, a: &AggregateNode) -> bool {
-        is_ranking(a) && (a.without || !a.grouping.is_empty()) && self.timeline().n == 1
-    }
-
     /// The rows of a node that was pushed down.
     pub fn precomputed(&self, node: &PlanNode) -> Option<&PrecomputedRows> {
         let at = std::ptr::from_ref(node).addr();
@@ -166,34 +68,9 @@ impl Ctx<'_> {
     }
 }
 
-/// Whether only binary operators and parentheses lie between `root` and `node`.
-fn is_operand_of(root: &PlanNode, node: &PlanNode) -> bool {
-    let is_operator = matches!(root.kind, PlanNodeKind::Binary(_) | PlanNodeKind::Paren(_));
-    std::ptr::eq(root, node) || (is_operator && root.children().any(|child| is_operand_of(child, node)))
-}
-
-/// The operand whose order and other labels do not reach the result of an operator with `on`.
-fn looked_up(b: &BinaryNode) -> Option<&PlanNode> {
-    let m = b.matching.as_ref().filter(|m| m.on && m.fill_left.is_none() && m.fill_right.is_none())?;
-    let are_vectors = b.lhs.ty == ValueType::Vector && b.rhs.ty == ValueType::Vector;
-    let operand = if m.card == MatchCardinality::OneToMany { &b.lhs } else { &b.rhs };
-    (are_vectors && b.op != BinaryOp::Or).then_some(operand)
-}
-
-/// Whether an aggregation can be computed from partial results.
-pub(super) fn is_divisible(a: &AggregateNode) -> bool {
-    match a.op {
-        AggOp::Count | AggOp::Group | AggOp::Min | AggOp::Max | AggOp::Sum | AggOp::Avg => true,
-        _ => is_ranking(a) && !a.param.as_ref().is_some_and(selects),
-    }
-}
-
-fn is_ranking(a: &AggregateNode) -> bool {
-    matches!(a.op, AggOp::Topk | AggOp::Bottomk)
-}
-
-fn find<'p>(plan: &'p QueryPlan, what: &PushdownPart) -> Option<PushdownCandidate<'p>> {
-    pushdown_candidates(plan).into_iter().find(|spot| spot.what == *what)
+fn find<'p>(plan: &'p QueryPlan, what: &PushdownPart) -> Option<Part<'p>> {
+    let identity = |part: &PushdownPart| (part.input, part.location, part.partial);
+    pushdown_parts(plan).find(|(own, _)| identity(own) == identity(what)).map(|(_, part)| part)
 }
 
 /// Evaluates a part of a plan over some of its series. `None` when the part cannot be pushed down for these series.
@@ -203,14 +80,15 @@ pub(crate) fn evaluate_part(
     set: Box<dyn SeriesSet>,
     control: &QueryControl,
 ) -> Res<Option<PushdownRows>> {
-    let Some(spot) = find(plan, what) else { return Ok(None) };
+    let Some(part) = find(plan, what) else { return Ok(None) };
     let mut sets: SeriesSets = (0..plan.selects.len()).map(|_| Box::<MemorySet>::default() as _).collect();
     sets[what.input] = set;
-    let reads_all_labels = matches!(spot.consumer, Consumer::Rows);
-    let ctx = Ctx { reads_all_labels, ..Ctx::for_sets(plan, sets, control)? };
+    let reads_all_labels = matches!(part.consumer, Consumer::Rows);
+    let ctx =
+        Ctx { reads_all_labels, partition_part: Some(part.node), ..Ctx::for_sets(plan, sets, control)? };
     let input = &ctx.inputs[what.input];
     let mut reader = input.set.reader(None);
-    ctx.part_rows(spot.node, spot.consumer, &ctx.timeline(), &mut |row| {
+    ctx.part_rows(&part, &mut |row| {
         // The operators of a part remove no other labels than the name and those that go with it.
         if reads_all_labels && row.labels.get(METRIC_NAME).is_some() {
             return Ok(row.labels.clone());
@@ -224,26 +102,24 @@ impl Ctx<'_> {
     /// down for these series. `key_of` returns the labels of the first series behind a row.
     pub(super) fn part_rows(
         &self,
-        node: &PlanNode,
-        consumer: Consumer<'_>,
-        tl: &Timeline,
+        part: &Part<'_>,
         key_of: &mut dyn FnMut(&Row) -> Res<Labels>,
     ) -> Res<Option<PushdownRows>> {
         let (mut rows, mut charge) = (Vec::new(), self.budget.charge());
         let mut send = |row: Row, encoded: Vec<u8>| {
-            let key = if matches!(consumer, Consumer::Lookup) { row.labels.clone() } else { key_of(&row)? };
+            let key = if part.is_ordered { key_of(&row)? } else { row.labels.clone() };
             charge.add(row.col.sample_count())?;
             charge.add_bytes((key.heap_bytes() + row.labels.heap_bytes() + encoded.len()) as u64)?;
             rows.push(pushed(key, row, encoded));
             Ok(())
         };
-        let mut is_divisible = true;
-        match consumer {
-            Consumer::Partial(a) if is_ranking(a) => {
+        let (mut is_divisible, tl) = (true, &part.tl);
+        match part.consumer {
+            Consumer::Partial(a) if a.is_ranking() => {
                 self.aggregate_rows(a, tl, &mut |row| send(row, Vec::new()))?
             }
             Consumer::Partial(a) => is_divisible = self.partial_rows(a, tl, &mut send)?,
-            _ => self.raw_rows(node, tl, &mut |row| send(row, Vec::new()))?,
+            _ => self.raw_rows(part.node, tl, &mut |row| send(row, Vec::new()))?,
         }
         let (samples_read, samples_queryable) = (self.samples_read.take(), self.samples_queryable.take());
         let (warnings, infos) = self.notes.finish();
@@ -288,29 +164,22 @@ pub(super) fn to_precomputed(
     what: &PushdownPart,
     parts: Vec<PushdownRows>,
 ) -> Res<PrecomputedRows> {
-    let spot =
+    let part =
         find(plan, what).ok_or_else(|| EvalError::exec("rows for a part that the plan does not have"))?;
-    let p = &plan.params;
-    merge_parts(spot.node, spot.consumer, Timeline::new(p.start_ms, p.end_ms, p.step_ms).n, parts)
+    merge_parts(&part, parts)
 }
 
 /// Merges the rows of a part in the order of their series.
-pub(super) fn merge_parts(
-    node: &PlanNode,
-    consumer: Consumer<'_>,
-    steps: usize,
-    mut parts: Vec<PushdownRows>,
-) -> Res<PrecomputedRows> {
-    let partial = matches!(consumer, Consumer::Partial(_));
+pub(super) fn merge_parts(part: &Part<'_>, mut parts: Vec<PushdownRows>) -> Res<PrecomputedRows> {
+    let partial = matches!(part.consumer, Consumer::Partial(_));
     let mut all: Vec<PushdownRow> =
         parts.iter_mut().flat_map(|part| std::mem::take(&mut part.rows)).collect();
-    let is_reduced = matches!(consumer, Consumer::Lookup);
-    if !is_reduced {
+    if part.is_ordered {
         all.sort_by(|a, b| a.key.cmp(&b.key));
     }
     let keys = all.iter().map(|row| row.key.clone()).collect();
-    let rows: Option<Vec<_>> = all.into_iter().map(|row| received(row, steps, partial)).collect();
+    let rows: Option<Vec<_>> = all.into_iter().map(|row| received(row, part.tl.n, partial)).collect();
     let rows = rows.ok_or_else(|| EvalError::unreadable("the rows of a node are malformed"))?;
-    let node = std::ptr::from_ref(node).addr();
+    let (node, is_reduced) = (std::ptr::from_ref(part.node).addr(), part.is_matched && !part.is_ordered);
     Ok(PrecomputedRows { node, partial, is_reduced, rows, keys, effects: parts })
 }

@@ -5,7 +5,7 @@ use hashbrown::hash_map::Entry;
 use koios_model::{Labels, METRIC_NAME};
 
 use crate::api::EvalError;
-use crate::plan::{PlanNode, PlanNodeKind, has_one_name};
+use crate::plan::{PlanNode, PlanNodeKind};
 
 use super::{CellRef, CellValue, Ctx, Res, Row, RowSink, Timeline};
 
@@ -124,8 +124,7 @@ impl Ctx<'_> {
 
     /// Whether the rows of `node` still have different labels without their metric names.
     pub fn stays_unique(&self, node: &PlanNode) -> bool {
-        let has_one_name = node.as_select().is_some_and(|select| has_one_name(&select.matchers));
-        self.delayed() || (has_one_name && !self.plan.params.options.type_and_unit_labels)
+        self.delayed() || node.mapped_select().is_some_and(|select| select.stays_unique)
     }
 }
 

@@ -24,7 +24,8 @@ use crate::plan::{CallNode, PlanNode};
 pub(crate) fn maps_elements(name: &str) -> bool {
     math::unary(name).is_some()
         || dates::part(name).is_some()
-        || matches!(name, "clamp" | "clamp_min" | "clamp_max" | "round")
+        || matches!(name, "clamp" | "clamp_min" | "clamp_max" | "round" | "timestamp" | "start_timestamp")
+        || matches!(name.strip_prefix("histogram_"), Some("avg" | "count" | "stddev" | "stdvar" | "sum"))
 }
 
 /// Whether a function returns one element for each window of its range argument.

@@ -3,15 +3,12 @@
 //! Keeps the evaluation times of each node while it visits the tree, so that each select gets exactly the sample
 //! times that may be needed, also inside nested subqueries.
 
-use std::sync::Arc;
-
 use koios_model::{METRIC_NAME, MatchType, Matcher};
 
 use crate::api::{EvalError, QueryParams, Select, SelectHints};
-use crate::engine::{METADATA_LABELS, Timeline};
-use crate::functions::maps_windows;
+use crate::engine::Timeline;
 use crate::syntax::ast::{
-    AggregateExpr, AtModifier, BinaryExpr, BinaryOp, CallExpr, Expr, ExprKind, MatchCardinality,
+    AggOp, AggregateExpr, AtModifier, BinaryExpr, BinaryOp, CallExpr, Expr, ExprKind, MatchCardinality,
     MatrixSelector, RangeEdges, Span, SubqueryExpr, ValueType, VectorSelector,
 };
 
@@ -28,8 +25,6 @@ const SMOOTHED: [&str; 3] = ["delta", "increase", "rate"];
 
 /// Aggregations whose result has no labels of the elements except the grouping labels.
 const NAMELESS: [&str; 9] = ["sum", "avg", "count", "min", "max", "group", "stddev", "stdvar", "quantile"];
-/// Aggregations that choose elements by their values, and read the other labels of the chosen ones afterwards.
-const RANKING: [&str; 2] = ["topk", "bottomk"];
 
 /// Functions whose value may differ between steps even if their arguments do not.
 const STEP_DEPENDENT: [&str; 16] = [
@@ -67,8 +62,7 @@ enum EnclosingNode {
     Call(&'static str),
     Aggregate(String, Vec<String>, bool),
     Subquery,
-    /// With the labels that the operator needs of this operand, if it does not need all.
-    Binary(Option<Vec<String>>),
+    Binary,
     Unary,
 }
 
@@ -171,6 +165,9 @@ impl Builder<'_> {
             args.push(self.node(arg, tl)?);
         }
         self.path.pop();
+        if matches!(c.func.name, "absent" | "absent_over_time" | "scalar") {
+            args[0].limit_labels(&[]);
+        }
         if c.func.name == "info" {
             let info = self.info_select(c, &args[0], tl)?;
             let node =
@@ -193,6 +190,10 @@ impl Builder<'_> {
         let invariant = expr.invariant && param.as_ref().is_none_or(|p| p.invariant);
         let mut node =
             AggregateNode { op: a.op, expr, param, grouping: a.grouping.clone(), without: a.without };
+        // A ranking reads the other labels of the elements that it has chosen.
+        if !a.without && !matches!(a.op, AggOp::Limitk | AggOp::LimitRatio) {
+            node.expr.limit_labels(&a.grouping);
+        }
         if NAMELESS.contains(&a.op.as_str()) {
             grouped_join::mark(&mut node, &self.params.options);
         }
@@ -200,13 +201,11 @@ impl Builder<'_> {
     }
 
     fn binary(&mut self, b: &BinaryExpr, tl: &Timeline) -> Built<(PlanNodeKind, bool)> {
-        let mut operand = |expr: &Expr, is_left: bool| {
-            self.path.push(EnclosingNode::Binary(labels_matched(b, is_left)));
-            let node = self.node(expr, tl);
-            self.path.pop();
-            node
-        };
-        let (lhs, rhs) = (operand(&b.lhs, true)?, operand(&b.rhs, false)?);
+        self.path.push(EnclosingNode::Binary);
+        let (mut lhs, mut rhs) = (self.node(&b.lhs, tl)?, self.node(&b.rhs, tl)?);
+        self.path.pop();
+        labels_matched(b, true).inspect(|names| lhs.limit_labels(names));
+        labels_matched(b, false).inspect(|names| rhs.limit_labels(names));
         let invariant = lhs.invariant && rhs.invariant;
         let node = BinaryNode {
             op: b.op,
@@ -230,7 +229,7 @@ impl Builder<'_> {
     /// Creates the select of a selector. `range` is 0 for an instant selector.
     fn select(&mut self, v: &VectorSelector, span: Span, tl: &Timeline, range: i64) -> Built<SelectNode> {
         let offset = resolve(&v.offset, self.params)?;
-        let at = self.at(v.at);
+        let (at, options) = (self.at(v.at), &self.params.options);
         let mut node = SelectNode {
             input: 0,
             matchers: v.matchers.clone().into(),
@@ -240,7 +239,9 @@ impl Builder<'_> {
             stats_only: self.stats_only(),
             span,
             bounds: (0, 0),
-            labels: self.labels_seen(&v.matchers),
+            labels: None,
+            stays_unique: options.delayed_name_removal
+                || (has_one_name(&v.matchers) && !options.type_and_unit_labels),
         };
         self.register(&mut node, tl, range);
         Ok(node)
@@ -319,33 +320,11 @@ impl Builder<'_> {
                 EnclosingNode::Aggregate(op, ..) => hints.func.clone_from(op),
                 // The elements of a subquery or after a sign still come from one selector.
                 EnclosingNode::Subquery | EnclosingNode::Unary => continue,
-                EnclosingNode::Binary(_) => {}
+                EnclosingNode::Binary => {}
             }
             break;
         }
         hints
-    }
-
-    /// The labels of a selector's series that are needed; `None` means all. Only some are needed when an
-    /// aggregation with `by` or an operator with `on` uses the elements directly, or the result of a range function for
-    /// each of them. The metadata labels are always among them. Without a fixed metric name a range function needs all
-    /// labels, because it must detect series that become equal without their names.
-    fn labels_seen(&self, matchers: &[Matcher]) -> Option<Arc<[String]>> {
-        let stays_unique = !self.params.options.type_and_unit_labels && has_one_name(matchers);
-        let around = match self.path.as_slice() {
-            [.., around, EnclosingNode::Call(name)] if maps_windows(name) && stays_unique => around,
-            path => path.last()?,
-        };
-        let named = match around {
-            EnclosingNode::Aggregate(op, by, true)
-                if NAMELESS.iter().chain(&RANKING).any(|name| name == op) =>
-            {
-                by
-            }
-            EnclosingNode::Binary(matched) => matched.as_ref()?,
-            _ => return None,
-        };
-        Some(named.iter().map(String::as_str).chain(METADATA_LABELS).map(str::to_owned).collect())
     }
 
     /// Whether no function above uses the buckets of histograms.
@@ -354,7 +333,7 @@ impl Builder<'_> {
         for around in self.path.iter().rev() {
             match around {
                 EnclosingNode::Subquery => return false,
-                EnclosingNode::Binary(_) => break,
+                EnclosingNode::Binary => break,
                 EnclosingNode::Call("histogram_count" | "histogram_sum" | "histogram_avg") => stats = true,
                 EnclosingNode::Call("histogram_quantile" | "histogram_quantiles" | "histogram_fraction") => {
                     return false;

@@ -6,10 +6,9 @@
 use crate::api::EngineOptions;
 use crate::binary::changes_schema;
 use crate::engine::METADATA_LABELS;
-use crate::functions::maps_windows;
 use crate::syntax::ast::MatchCardinality;
 
-use super::{AggregateNode, MatrixArg, PlanNode, PlanNodeKind, SelectNode, has_one_name};
+use super::{AggregateNode, PlanNodeKind, has_one_name};
 
 /// Sets `BinaryNode::is_only_grouped` in the argument of an aggregation where it holds, and limits the labels that are
 /// read. The result of the aggregation must have no labels of its elements except the grouping labels.
@@ -31,24 +30,11 @@ pub(super) fn mark(a: &mut AggregateNode, options: &EngineOptions) {
         MatchCardinality::OneToMany => &mut b.rhs,
         MatchCardinality::OneToOne | MatchCardinality::ManyToMany => return,
     };
-    let Some(select) = selector_of(many).filter(|select| has_one_name(&select.matchers)) else { return };
-    b.is_only_grouped = true;
-    if m.on {
-        let named = [&a.grouping, &m.labels, &m.include].into_iter().flatten().cloned();
-        select.labels = Some(named.chain(METADATA_LABELS.map(str::to_owned)).collect());
+    b.is_only_grouped = many.mapped_select().is_some_and(|select| has_one_name(&select.matchers));
+    if b.is_only_grouped && m.on {
+        many.limit_labels(&[&a.grouping[..], &m.labels, &m.include].concat());
         if let PlanNodeKind::Call(c) = many.kind_mut() {
             c.name_unseen = changes_schema(b.op);
         }
-    }
-}
-
-/// The selector of a node that is an instant selector or a range function of a range selector.
-fn selector_of(node: &mut PlanNode) -> Option<&mut SelectNode> {
-    match node.kind_mut() {
-        PlanNodeKind::Select(select) | PlanNodeKind::Matrix(MatrixArg::Select { select, .. }) => Some(select),
-        PlanNodeKind::Call(c) if maps_windows(c.func.name) => {
-            c.args.iter_mut().find(|arg| arg.as_matrix().is_some()).and_then(selector_of)
-        }
-        _ => None,
     }
 }

@@ -2,23 +2,11 @@
 //!
 //! Such a part can be evaluated apart for each value of these labels, for example at each site. The answers are cautious.
 
+use super::per_series::LEVELS_MAX;
 use super::{MatrixArg, PlanNode, PlanNodeKind};
 use crate::binary::is_matched;
 use crate::functions::{maps_elements, maps_windows};
-use crate::syntax::ast::{AggOp, BinaryOp, ValueType};
-
-/// Deeper parts are not looked at, so that the search for parts stays linear.
-const LEVELS_MAX: usize = 32;
-/// Beside `maps_elements` and `maps_windows`: functions whose rows come from one row each.
-const ROW_FUNCTIONS: [&str; 7] = [
-    "histogram_avg",
-    "histogram_count",
-    "histogram_stddev",
-    "histogram_stdvar",
-    "histogram_sum",
-    "start_timestamp",
-    "timestamp",
-];
+use crate::syntax::ast::{AggOp, BinaryOp};
 
 impl PlanNode {
     /// Whether each row comes from series with the same values of the labels `names`, and has these labels too.
@@ -41,7 +29,7 @@ impl PlanNode {
                     matches!(&c.args[1].unwrap_parens().kind, PlanNodeKind::Text(target) if !names.contains(target))
                 }
                 "histogram_quantile" | "histogram_fraction" => !names.iter().any(|name| name == "le"),
-                name => maps_elements(name) || maps_windows(name) || ROW_FUNCTIONS.contains(&name),
+                name => maps_elements(name) || maps_windows(name),
             },
             _ => true,
         };
@@ -53,10 +41,6 @@ impl PlanNode {
             }
         };
         keeps_apart && self.children().any(Self::has_rows) && self.children().all(fits)
-    }
-
-    fn has_rows(&self) -> bool {
-        matches!(self.ty, ValueType::Vector | ValueType::Matrix)
     }
 
     /// For a local node: this one and those below it whose order its rows keep. If the last one is a selector, then
@@ -77,8 +61,7 @@ impl PlanNode {
     pub(crate) fn is_separable(&self, names: &[String]) -> bool {
         // These make rows from several ones, and count their steps in an annotation.
         let reads_buckets = |node: &PlanNode| matches!(&node.kind, PlanNodeKind::Call(c) if matches!(c.func.name, "histogram_quantile" | "histogram_fraction"));
-        self.ty == ValueType::Vector
-            && self.is_local(names)
+        self.is_local(names)
             && self.leading_nodes().any(|node| node.as_select().is_some())
             && self.find(&reads_buckets).is_none()
     }

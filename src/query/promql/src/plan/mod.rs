@@ -9,6 +9,8 @@ mod duration;
 mod grouped_join;
 mod locality;
 mod node;
+mod parts;
+mod per_series;
 mod series_order;
 
 use std::sync::Arc;
@@ -25,6 +27,7 @@ pub(crate) use node::{
     AggregateNode, BinaryNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, SelectNode, SubqueryNode,
     has_one_name,
 };
+pub(crate) use parts::{Consumer, Part};
 
 /// Maximum distance of a time from the epoch, and maximum duration, milliseconds. Differences of times then never
 /// overflow.
@@ -146,7 +149,8 @@ impl QueryPlan {
     /// over different series. The final result is the same, bit for bit. Each part reads a select that nothing else
     /// reads.
     pub fn pushdown_parts(&self) -> Vec<PushdownPart> {
-        self.with_stack(|| Ok(engine::pushdown_parts(self))).unwrap_or_default()
+        self.with_stack(|| Ok(engine::pushdown_parts(self).map(|(what, _)| what).collect()))
+            .unwrap_or_default()
     }
 
     /// Evaluates a part over some of its series. `None` when it cannot be pushed down for these series.

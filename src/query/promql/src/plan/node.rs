@@ -48,6 +48,8 @@ pub(crate) struct SelectNode {
     pub bounds: (i64, i64),
     /// The labels that are needed; `None` means all.
     pub labels: Option<Arc<[String]>>,
+    /// Whether its rows still differ after an operator that removes the metric name.
+    pub stays_unique: bool,
 }
 
 /// An argument that is a range vector.
@@ -131,6 +133,14 @@ impl PlanNode {
         first.into_iter().chain(rest)
     }
 
+    /// Calls `visit` with each selector at or below this node.
+    pub fn each_select(&self, visit: &mut dyn FnMut(&SelectNode)) {
+        match self.as_select() {
+            Some(select) => visit(select),
+            None => self.children().for_each(|child| child.each_select(visit)),
+        }
+    }
+
     /// The selector, if the node is an instant or a range selector.
     pub fn as_select(&self) -> Option<&SelectNode> {
         match &self.unwrap_parens().kind {
@@ -141,16 +151,26 @@ impl PlanNode {
         }
     }
 
-    /// The selector to which `Row::series` refers in the rows of this node. Only for a selector, a range function of
-    /// one, and an operator that passes on the results of its "many" side one at a time.
+    /// The selector to which `Row::series` refers in the rows of this node. Only for a per-series expression, a range
+    /// function of one, and an operator that passes on the results of its "many" side one at a time.
     pub fn series_select(&self) -> Option<&SelectNode> {
         match &self.unwrap_parens().kind {
             PlanNodeKind::Call(c) if maps_windows(c.func.name) => {
-                c.args.iter().find(|arg| arg.as_matrix().is_some()).and_then(PlanNode::as_select)
+                c.args.iter().find_map(PlanNode::mapped_select)
             }
             PlanNodeKind::Binary(b) if b.streams_many() => b.many_and_one().0.series_select(),
-            _ => self.as_select(),
+            _ => self.mapped_select(),
         }
+    }
+
+    /// Whether its value is an instant vector or a range vector.
+    pub fn has_rows(&self) -> bool {
+        matches!(self.ty, ValueType::Vector | ValueType::Matrix)
+    }
+
+    /// Whether it has a selector or a subquery.
+    pub fn reads_series(&self) -> bool {
+        self.find(&|n| matches!(n.kind, PlanNodeKind::Select(_) | PlanNodeKind::Matrix(_))).is_some()
     }
 
     /// Returns the range vector argument, if the node is one.
@@ -166,6 +186,13 @@ impl BinaryNode {
     /// Whether it is known beforehand that no two rows of the "many" side give results with equal labels.
     pub fn streams_many(&self) -> bool {
         self.is_only_grouped && self.matching.as_ref().is_some_and(|m| m.include.is_empty())
+    }
+
+    /// The operand in which the other one only looks up its partners, so that its order does not reach the result.
+    pub fn looked_up(&self) -> Option<&PlanNode> {
+        let fills = self.matching.as_ref().is_some_and(|m| m.fill_left.is_some() || m.fill_right.is_some());
+        (self.lhs.has_rows() && self.rhs.has_rows() && self.op != BinaryOp::Or && !fills)
+            .then(|| self.many_and_one().1)
     }
 
     /// The operand that may have several elements in a match group, and the other one.

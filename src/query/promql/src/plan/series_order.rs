@@ -5,13 +5,13 @@
 //!
 //! - `sum`, `avg`, `count` and `group`, for the order of their groups;
 //! - with one step, `topk` and `bottomk` without grouping, for equal values;
-//! - with one step, operators between vectors, for the series that an error names. This holds for the "one" side, and for the "many"
+//! - operators between vectors, for the series that an error names. This holds for the "one" side, and for the "many"
 //!   side if its rows go straight into one of those aggregations. The right side of `and` and `unless` has no order.
 
 use koios_model::METRIC_NAME;
 
 use crate::api::Select;
-use crate::syntax::ast::{AggOp, BinaryOp, ValueType};
+use crate::syntax::ast::AggOp;
 
 use super::{MatrixArg, PlanNode, PlanNodeKind};
 
@@ -37,23 +37,17 @@ fn count_uses(node: &PlanNode, has_one_step: bool, ordered_uses: &mut [usize]) {
 
 /// The argument of an operator whose rows may come in any order.
 fn unordered_argument(node: &PlanNode, has_one_step: bool) -> Option<&PlanNode> {
-    let is_binary = |node: &PlanNode| matches!(node.unwrap_parens().kind, PlanNodeKind::Binary(_));
     match &node.kind {
-        PlanNodeKind::Aggregate(a) if !has_one_step && is_binary(&a.expr) => None,
-        PlanNodeKind::Binary(_) if !has_one_step => None,
         PlanNodeKind::Aggregate(a) => {
             let is_free = match a.op {
                 // To divide series by their names costs less than to compare each of them.
                 AggOp::Count | AggOp::Group => a.without || a.grouping != [METRIC_NAME],
-                AggOp::Topk | AggOp::Bottomk => has_one_step && !a.without && a.grouping.is_empty(),
+                AggOp::Topk | AggOp::Bottomk => has_one_step && !a.has_groups(),
                 op => matches!(op, AggOp::Sum | AggOp::Avg),
             };
             is_free.then_some(&a.expr)
         }
-        PlanNodeKind::Binary(b) if b.lhs.ty == ValueType::Vector && b.rhs.ty == ValueType::Vector => {
-            let fills = b.matching.as_ref().is_some_and(|m| m.fill_left.is_some() || m.fill_right.is_some());
-            (b.op != BinaryOp::Or && !fills).then(|| b.many_and_one().1)
-        }
+        PlanNodeKind::Binary(b) => b.looked_up(),
         _ => None,
     }
 }
@@ -72,15 +66,16 @@ mod tests {
         for (query, instant, range) in [
             ("a", "", ""),
             ("sum by (x) (rate(a[1m])) / count((b))", "ab", "ab"),
-            ("count by (__name__) (a) or max(b) or stddev(c) or sum(-d)", "", ""),
+            ("count by (__name__) (a) or max(b) or stddev(c) or sum(-{x='d'})", "", ""),
+            ("sum(-a) + avg(max_over_time((b > 1)[5m:]) * scalar(c))", "ab", "ab"),
             ("topk(3, a) + topk by (x) (3, b) + limitk(3, c)", "a", ""),
-            ("a / b", "b", ""),
+            ("a / b", "b", "b"),
             ("a / a", "", ""),
             ("a + fill (0) b", "", ""),
-            ("a * on (x) group_right () b", "a", ""),
-            ("sum(a * on (x) group_left () b)", "ab", ""),
-            ("sum(a * on (x) group_left (y) b)", "b", ""),
-            ("(a or b) and c unless d", "cd", ""),
+            ("a * on (x) group_right () b", "a", "a"),
+            ("sum(a * on (x) group_left () b)", "ab", "ab"),
+            ("sum(a * on (x) group_left (y) b)", "b", "b"),
+            ("(a or b) and c unless d", "cd", "cd"),
             ("sum(max_over_time(sum(a)[5m:]))", "a", "a"),
         ] {
             assert_eq!(unordered(query, &QueryParams::instant(0)), instant, "{query}");

@@ -2,6 +2,8 @@
 //!
 //! The series are generated from seeds, with gaps, staleness markers, equal values, histograms and missing labels.
 
+mod nested;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -90,6 +90,8 @@ fn nested_operators_give_the_same() {
         "label_replace($, 'a', 'b', 'i', '[0-3]')",
         "histogram_quantile(0.5, $)",
         "scalar(sum($)) * y",
+        "absent($)",
+        "info($)",
     ];
     let pairs = forms.iter().flat_map(|outer| forms.map(|inner| outer.replace('$', &format!("({inner})"))));
     compare(&Vec::from_iter(

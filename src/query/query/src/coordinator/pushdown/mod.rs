@@ -41,6 +41,8 @@ use rounds::{Attempt, Setback};
 /// request to each node.
 pub(super) const SERIES_MIN: usize = 200;
 const SERIES_PER_HOLDER_MIN: usize = 25;
+/// The same if blocks are read, in which a series has more samples.
+const SERIES_MIN_WITH_BLOCKS: usize = 100;
 /// A select that seemed to be small is given up at this many series for each head and block, or more in a large cluster.
 pub(super) const SMALL_SERIES_MAX: u64 = 1000;
 /// The same, in all, for series that are only in blocks. They may have many samples, and have no copies to compare. But the owners
@@ -83,7 +85,7 @@ pub enum FetchedInput {
 impl QueryInput<'_> {
     fn wants_rows(&self) -> bool {
         let range = (self.select.min_time_ms, self.select.max_time_ms);
-        self.part.is_some_and(|part| part.partial || has_small_rows(self.params, range))
+        self.part.is_some_and(|part| part.partial || has_small_rows(part.steps, range))
     }
 
     /// The request for all holders. If it fails, there must be time left to fetch all copies.
@@ -109,10 +111,9 @@ impl QueryInput<'_> {
 }
 
 /// Whether the rows are probably not much larger than the chunks they are computed from.
-fn has_small_rows(params: &QueryParams, range: (i64, i64)) -> bool {
-    let steps = (params.end_ms - params.start_ms).checked_div(params.step_ms).unwrap_or(0) + 1;
+fn has_small_rows(steps: usize, range: (i64, i64)) -> bool {
     let samples = range.1.saturating_sub(range.0) / INTERVAL_MS;
-    steps.saturating_mul(8) < ROW_FACTOR * samples.saturating_mul(SAMPLE_BYTES).max(CHUNK_BYTES)
+    (steps as i64).saturating_mul(8) < ROW_FACTOR * samples.saturating_mul(SAMPLE_BYTES).max(CHUNK_BYTES)
 }
 
 impl Coordinator {
@@ -139,7 +140,8 @@ impl Coordinator {
             here += self.matching_here(part).await;
         }
         let mut series = here * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
-        let series_min = SERIES_MIN.max(SERIES_PER_HOLDER_MIN * holders.others);
+        let series_min = if holders.blocks.is_empty() { SERIES_MIN } else { SERIES_MIN_WITH_BLOCKS };
+        let series_min = series_min.max(SERIES_PER_HOLDER_MIN * holders.others);
         let is_old = holders.others == 0 && series == 0 && input.wants_rows();
         let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
         let series_max = if is_old { OLD_SERIES_MAX } else { series_max };
@@ -367,8 +369,8 @@ mod tests {
     #[test]
     fn rows_are_wanted_where_they_are_few() {
         let hour = (0, 3_600_000);
-        assert!(has_small_rows(&QueryParams::instant(3_600_000), hour));
-        assert!(has_small_rows(&QueryParams::range(0, 3_600_000, 120_000), hour));
-        assert!(!has_small_rows(&QueryParams::range(0, 3_600_000, 15_000), hour));
+        assert!(has_small_rows(1, hour));
+        assert!(has_small_rows(31, hour));
+        assert!(!has_small_rows(241, hour));
     }
 }
