@@ -8,7 +8,7 @@ use koios_model::histogram::HistogramSum;
 
 use super::histogram_sums::HistogramSums;
 use super::sums::ExactSums;
-use crate::api::{WireReader, WireWriter};
+use crate::api::{Floats, WireReader, WireWriter};
 use crate::engine::{Annotations, CellRef, CellValue, Column, Row};
 use crate::syntax::ast::{AggOp, Span};
 
@@ -16,7 +16,7 @@ use crate::syntax::ast::{AggOp, Span};
 pub(super) struct GroupAccumulator {
     op: AggOp,
     /// Number of floats per step. For `count` and `group`, of all elements.
-    counts: Vec<f64>,
+    counts: Floats,
     /// The extreme so far, or the sum of squared differences from `means`.
     values: Vec<f64>,
     means: Vec<f64>,
@@ -36,7 +36,7 @@ impl GroupAccumulator {
         let has_means = matches!(op, AggOp::Stddev | AggOp::Stdvar);
         Self {
             op,
-            counts: zeros(true),
+            counts: Floats::filled(0.0, steps),
             values: zeros(has_means || matches!(op, AggOp::Min | AggOp::Max)),
             means: zeros(has_means),
             sums: ExactSums::new(if is_sum(op) { steps } else { 0 }),
@@ -73,11 +73,11 @@ impl GroupAccumulator {
     }
 
     /// The result for some of the series, as `PushdownRow::values` and `PushdownRow::encoded`.
-    pub fn into_partial(self, notes: &Annotations, span: Span) -> (Vec<f64>, Vec<u8>) {
+    pub fn into_partial(self, notes: &Annotations, span: Span) -> (Floats, Vec<u8>) {
         if !is_sum(self.op) {
-            return (self.finish(notes, span).into_raw(), Vec::new());
+            return (self.finish(notes, span).into_floats(), Vec::new());
         }
-        let mut w = WireWriter::default();
+        let mut w = WireWriter(Vec::with_capacity(8 * (self.sums.floats() + 1)));
         self.sums.write(&mut w);
         for (step, sums) in self.hists.iter().enumerate().filter_map(|(i, sums)| Some((i, sums.as_ref()?))) {
             w.number(step as u64);

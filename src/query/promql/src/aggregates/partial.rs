@@ -41,11 +41,10 @@ impl Ctx<'_> {
         charge: &mut MemoryCharge,
     ) -> Res<FoldedGroups> {
         let mut groups = FoldedGroups::new();
-        self.add_side_effects(given);
-        for (row, encoded) in &given.rows {
+        for (row, encoded) in self.take_rows(given)? {
             self.count_work(row.labels.heap_bytes() + tl.n + encoded.len())?;
-            let g = groups.group_of(row, a, tl, charge)?;
-            let merged = groups.list[g].2.1.merge_partial(row.col.raw(), encoded);
+            let g = groups.group_of(&row, a, tl, charge)?;
+            let merged = groups.list[g].2.1.merge_partial(row.col.raw(), &encoded);
             merged.ok_or_else(|| EvalError::unreadable("the partial sums of a node are malformed"))?;
         }
         Ok(groups)

@@ -11,6 +11,14 @@ pub enum Floats {
     Heap(Vec<f64>),
 }
 
+impl Floats {
+    /// The same value at each step.
+    #[inline]
+    pub(crate) fn filled(value: f64, steps: usize) -> Self {
+        if steps == 1 { Self::Inline([value]) } else { Self::Heap(vec![value; steps]) }
+    }
+}
+
 impl From<Vec<f64>> for Floats {
     fn from(values: Vec<f64>) -> Self {
         if let [one] = values[..] { Self::Inline([one]) } else { Self::Heap(values) }

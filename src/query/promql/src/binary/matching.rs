@@ -245,7 +245,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
     fn pair_of_floats(&mut self, mut row: Row, one: usize, g: usize, sink: RowSink<'_>) -> Res<()> {
         let other = &self.one.rows[one];
         let swapped = self.m.card == MatchCardinality::OneToMany;
-        row.col.retain_common_floats(&other.col);
+        row.col.retain_floats(other.col.raw(), |_, partner| Column::is_present(partner));
         arithmetic(&mut row.col, self.b.op, other.col.raw(), swapped);
         if row.col.is_empty() {
             return Ok(());

@@ -8,15 +8,12 @@ mod one_side;
 mod operators;
 mod sets;
 
-use crate::engine::{CellRef, CellValue, Column, Ctx, Res, Row, RowSink, Timeline};
-use crate::plan::{BinaryNode, PlanNode};
+use crate::engine::{CellRef, CellValue, Column, Ctx, Res, RowSink, Timeline};
+use crate::plan::BinaryNode;
 use crate::syntax::ast::{BinaryOp, Span, ValueType};
 
 pub(crate) use labels::{go_labels, is_matched};
 pub(crate) use operators::scalar_op;
-
-/// Work units for an operator on two elements.
-const ELEMENT_WORK: usize = 8;
 
 /// Whether the result is a new quantity and so loses the metric name. These are the arithmetic operators.
 pub(crate) fn changes_schema(op: BinaryOp) -> bool {
@@ -24,7 +21,7 @@ pub(crate) fn changes_schema(op: BinaryOp) -> bool {
     matches!(op, Add | Sub | Mul | Div | Mod | Pow | Atan2)
 }
 
-/// Applies an arithmetic operator to a column of floats and one float per step.
+/// Applies an arithmetic operator, or a comparison with `bool`, to a column of floats and one float per step.
 pub(super) fn arithmetic(col: &mut Column, op: BinaryOp, other: &[f64], swapped: bool) {
     match (op, swapped) {
         (BinaryOp::Add, false) => col.combine_floats(other, |v, o| v + o),
@@ -40,68 +37,35 @@ impl Ctx<'_> {
     /// Evaluates an operator with at least one vector.
     pub fn binary_rows(&self, b: &BinaryNode, span: Span, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         match (b.lhs.ty, b.rhs.ty) {
-            (ValueType::Vector, ValueType::Scalar) => {
-                let scalar = self.scalar(&b.rhs, tl)?;
-                self.vector_scalar(b, span, &b.lhs, &scalar, false, tl, sink)
-            }
-            (ValueType::Scalar, ValueType::Vector) => {
-                let scalar = self.scalar(&b.lhs, tl)?;
-                self.vector_scalar(b, span, &b.rhs, &scalar, true, tl, sink)
-            }
+            (ValueType::Scalar, _) | (_, ValueType::Scalar) => self.vector_scalar(b, span, tl, sink),
             _ if b.op.is_set() => self.set_rows(b, tl, sink),
             _ => self.matched_rows(b, span, tl, sink),
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the two operand orders share everything else")]
-    fn vector_scalar(
-        &self,
-        b: &BinaryNode,
-        span: Span,
-        vector: &PlanNode,
-        scalar: &[f64],
-        swapped: bool,
-        tl: &Timeline,
-        sink: RowSink<'_>,
-    ) -> Res<()> {
-        let drop = changes_schema(b.op) || b.return_bool;
-        let apply = |row: &Row| -> Column {
-            row.col.map(|i, c| {
-                let s = CellRef::Float(scalar[i]);
-                let (l, r) = if swapped { (s, c) } else { (c, s) };
-                let (value, keep) = self.element(b.op, l, r, span)?;
-                if b.return_bool {
-                    return Some(CellValue::Float(f64::from(u8::from(keep))));
-                }
-                if !keep {
-                    return None;
-                }
-                // A filter returns the element of the vector, which may be on either side.
-                if b.op.is_comparison() { c.to_point() } else { Some(value) }
-            })
-        };
-        if !drop || self.stays_unique(vector) {
-            return self.rows(vector, tl, &mut |mut row| {
-                self.count_work(ELEMENT_WORK * row.col.len())?;
-                if changes_schema(b.op) && !row.col.has_hists() {
-                    arithmetic(&mut row.col, b.op, scalar, swapped);
-                } else {
-                    row.col = apply(&row);
-                }
-                if row.col.is_empty() {
-                    return Ok(());
-                }
-                sink(if drop { self.unnamed(row) } else { row })
-            });
-        }
-        let mut collected = self.collect(vector, tl)?;
-        let rows = &mut collected.rows;
-        for row in rows.iter_mut() {
-            self.count_work(ELEMENT_WORK * row.col.len())?;
-            row.col = apply(row);
-        }
-        rows.retain(|r| !r.col.is_empty());
-        let rows = std::mem::take(rows).into_iter().map(|r| self.unnamed(r)).collect();
-        self.emit_merged(rows, sink)
+    fn vector_scalar(&self, b: &BinaryNode, span: Span, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
+        let (swapped, drop) = (b.lhs.ty == ValueType::Scalar, changes_schema(b.op) || b.return_bool);
+        let (vector, scalar) = if swapped { (&b.rhs, &b.lhs) } else { (&b.lhs, &b.rhs) };
+        let scalar = self.scalar(scalar, tl)?;
+        self.mapped_columns(vector, tl, drop, sink, &mut |col| {
+            if col.has_hists() || b.op.is_trim() {
+                *col = col.map(|i, c| {
+                    let s = CellRef::Float(scalar[i]);
+                    let (l, r) = if swapped { (s, c) } else { (c, s) };
+                    let (value, keep) = self.element(b.op, l, r, span)?;
+                    if b.return_bool {
+                        return Some(CellValue::Float(f64::from(u8::from(keep))));
+                    }
+                    // A filter returns the element of the vector, which may be on either side.
+                    if b.op.is_comparison() { c.to_point().filter(|_| keep) } else { keep.then_some(value) }
+                });
+            } else if drop {
+                arithmetic(col, b.op, &scalar, swapped);
+            } else if swapped {
+                col.retain_floats(&scalar, |v, s| scalar_op(b.op, s, v) == 1.0);
+            } else {
+                col.retain_floats(&scalar, |v, s| scalar_op(b.op, v, s) == 1.0);
+            }
+        })
     }
 }

@@ -9,6 +9,7 @@ use crate::histograms::trim;
 use crate::syntax::ast::{BinaryOp, Span};
 
 /// Applies an operator to two floats. Comparisons return 0 or 1.
+#[inline]
 pub(crate) fn scalar_op(op: BinaryOp, l: f64, r: f64) -> f64 {
     let bool = |b: bool| f64::from(u8::from(b));
     match op {

@@ -70,9 +70,7 @@ impl Column {
     /// A column without any value.
     #[inline]
     pub fn absent(steps: usize) -> Self {
-        let absent = f64::from_bits(ABSENT_BITS);
-        let values = if steps == 1 { Floats::Inline([absent]) } else { Floats::Heap(vec![absent; steps]) };
-        Self { values, hists: None }
+        Self::of_raw(Floats::filled(f64::from_bits(ABSENT_BITS), steps))
     }
 
     /// A column of floats, all present.
@@ -205,10 +203,11 @@ impl Column {
         out
     }
 
-    /// Keeps only the steps at which `other` has a value too. Both must have no histograms.
-    pub fn retain_common_floats(&mut self, other: &Self) {
-        for (v, o) in self.values.iter_mut().zip(other.raw()) {
-            *v = if Self::is_present(*o) { *v } else { *o };
+    /// Keeps only the values that `keep` accepts beside those of `other`. Only for columns without histograms.
+    #[inline]
+    pub fn retain_floats(&mut self, other: &[f64], keep: impl Fn(f64, f64) -> bool) {
+        for (v, o) in self.values.iter_mut().zip(other) {
+            *v = if keep(*v, *o) { *v } else { f64::from_bits(ABSENT_BITS) };
         }
     }
 

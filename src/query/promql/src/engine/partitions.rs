@@ -89,7 +89,13 @@ impl QueryPlan {
         self.with_stack(|| {
             let mut ctx = self.context(inputs, control, helpers)?;
             for given in &mut ctx.given {
-                given.rows.iter_mut().zip(0..).for_each(|((row, _), number)| row.series = Some(number));
+                given
+                    .rows
+                    .get_mut()
+                    .iter_mut()
+                    .flatten()
+                    .zip(0..)
+                    .for_each(|((row, _), number)| row.series = Some(number));
             }
             let (parts, _) = self.parts(|node| node.is_separable(names));
             let (shared, mut all) = (ctx.shared.take(), Vec::new());

@@ -4,6 +4,7 @@
 //! part (`PrecomputedRows`). Only per-series expressions are pushed down. Where their order can show, rows come back with the labels of
 //! their series, so the operators above get them in the same order as without pushdown.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use koios_model::{Labels, METRIC_NAME};
@@ -16,14 +17,17 @@ use crate::plan::{Consumer, Part, PlanNode, QueryPlan};
 
 use super::{CellRef, Column, Ctx, Res, Row, SeriesSets};
 
+/// A row with its encoded sums, if it is a partial result.
+type ReceivedRow = (Row, Vec<u8>);
+
 /// Rows of a part that other nodes evaluated.
 pub(crate) struct PrecomputedRows {
     node: usize,
     pub partial: bool,
     /// Whether the rows lack labels or an order that only the text of an error would show.
     pub is_reduced: bool,
-    /// Each with its encoded sums, if it is a partial result.
-    pub rows: Vec<(Row, Vec<u8>)>,
+    /// `None` once they were used.
+    pub rows: Cell<Option<Vec<ReceivedRow>>>,
     /// `PushdownRow::key` of each.
     pub keys: Vec<Labels>,
     /// Annotations and statistics, without rows.
@@ -49,21 +53,21 @@ impl Ctx<'_> {
         self.given.iter().find(|g| g.node == at)
     }
 
-    /// Adds the annotations and statistics of the nodes that evaluated a part.
-    pub fn add_side_effects(&self, given: &PrecomputedRows) {
+    /// Takes the rows of a part, and adds the annotations and statistics of the nodes that evaluated it.
+    pub fn take_rows(&self, given: &PrecomputedRows) -> Res<Vec<ReceivedRow>> {
         for part in &given.effects {
             self.samples_read.set(self.samples_read.get().saturating_add(part.samples_read));
             self.samples_queryable.set(self.samples_queryable.get().saturating_add(part.samples_queryable));
             self.notes.add_texts(&part.warnings, &part.infos);
         }
+        given.rows.take().ok_or_else(|| EvalError::unreadable("the rows of a part are needed twice"))
     }
 
     /// Passes on rows that other nodes evaluated.
     pub(super) fn stream_precomputed(&self, given: &PrecomputedRows, sink: super::RowSink<'_>) -> Res<()> {
-        self.add_side_effects(given);
-        given.rows.iter().try_for_each(|(row, _)| {
-            self.count_row_work(row)?;
-            sink(row.clone())
+        self.take_rows(given)?.into_iter().try_for_each(|(row, _)| {
+            self.count_row_work(&row)?;
+            sink(row)
         })
     }
 }
@@ -148,7 +152,7 @@ fn pushed(key: Labels, row: Row, encoded: Vec<u8>) -> PushdownRow {
 }
 
 /// The reverse of `pushed`. `None` if the row is malformed.
-fn received(row: PushdownRow, steps: usize, is_partial: bool) -> Option<(Row, Vec<u8>)> {
+fn received(row: PushdownRow, steps: usize, is_partial: bool) -> Option<ReceivedRow> {
     let mut col = Some(Column::of_raw(row.values)).filter(|col| col.len() == steps)?;
     let mut r = WireReader::new(if is_partial { &[] } else { &row.encoded });
     while !r.is_empty() {
@@ -181,5 +185,5 @@ pub(super) fn merge_parts(part: &Part<'_>, mut parts: Vec<PushdownRows>) -> Res<
     let rows: Option<Vec<_>> = all.into_iter().map(|row| received(row, part.tl.n, partial)).collect();
     let rows = rows.ok_or_else(|| EvalError::unreadable("the rows of a node are malformed"))?;
     let (node, is_reduced) = (std::ptr::from_ref(part.node).addr(), part.is_matched && !part.is_ordered);
-    Ok(PrecomputedRows { node, partial, is_reduced, rows, keys, effects: parts })
+    Ok(PrecomputedRows { node, partial, is_reduced, rows: Some(rows).into(), keys, effects: parts })
 }

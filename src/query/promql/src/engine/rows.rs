@@ -7,7 +7,7 @@ use koios_model::{Labels, METRIC_NAME};
 use crate::api::EvalError;
 use crate::plan::{PlanNode, PlanNodeKind};
 
-use super::{CellRef, CellValue, Ctx, Res, Row, RowSink, Timeline};
+use super::{CellRef, CellValue, Column, Ctx, Res, Row, RowSink, Timeline};
 
 /// Work units of a function for one element.
 const MAP_WORK: usize = 16;
@@ -95,9 +95,21 @@ impl Ctx<'_> {
         sink: RowSink<'_>,
         mut f: impl FnMut(usize, CellRef<'_>) -> Option<CellValue>,
     ) -> Res<()> {
+        self.mapped_columns(node, tl, drop, sink, &mut |col| *col = col.map(&mut f))
+    }
+
+    /// Like `mapped`, with a function that changes all steps of a row.
+    pub fn mapped_columns(
+        &self,
+        node: &PlanNode,
+        tl: &Timeline,
+        drop: bool,
+        sink: RowSink<'_>,
+        f: &mut dyn FnMut(&mut Column),
+    ) -> Res<()> {
         let mut map = |mut row: Row| -> Res<Row> {
             self.count_work(MAP_WORK * row.col.len())?;
-            row.col = row.col.map(&mut f);
+            f(&mut row.col);
             Ok(if drop { self.unnamed(row) } else { row })
         };
         if !drop || self.stays_unique(node) {

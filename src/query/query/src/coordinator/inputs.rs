@@ -75,9 +75,7 @@ impl Querier {
             return Ok(FetchedInput::Series(selected));
         }
         let Some(parts) = parts else {
-            return self
-                .coordinator
-                .select(&run.view, params, SeriesForm::Chunks)
+            return Box::pin(self.coordinator.select(&run.view, params, SeriesForm::Chunks))
                 .await
                 .map(FetchedInput::Series);
         };
