@@ -1,6 +1,7 @@
 //! Plans of whole buckets, carried out on metas alone.
 
 use super::*;
+use crate::series_changes::{RetentionPlan, RetentionRule};
 use koios_block::BlockMetaExtras;
 use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
 
@@ -127,6 +128,25 @@ fn replicas_become_one_when_they_are_to() {
         "{steps:?}"
     );
     assert_eq!(bucket.ranges(0), [(0, 2), (0, 2)]);
+}
+
+#[test]
+fn a_block_that_is_not_downsampled_stays_as_long_as_its_downsampled_series_would() {
+    let rule = RetentionRule {
+        matchers: Vec::new(),
+        tenant: None,
+        retention_ms: [100, 200, 300].map(|hours| hours * HOUR_MS),
+    };
+    let plans = vec![Arc::new(RetentionPlan { rules: vec![rule], ..Default::default() })];
+    let series = SeriesPolicy { retention: plans.into(), ..Default::default() };
+    let (policy, mut bucket) = (CompactionPolicy { series, ..Default::default() }, TestBucket::default());
+    let block = bucket.add((0, 48), 0, &A, "compactor");
+    bucket.get(block).no_downsample = true;
+    assert_eq!(bucket.settle(&policy, 299 * HOUR_MS), []);
+    assert_eq!(
+        bucket.settle(&policy, 348 * HOUR_MS),
+        [CompactionStep::Mark { block, why: MarkReason::Expired }]
+    );
 }
 
 #[test]

@@ -73,13 +73,13 @@ impl<'a> SeriesPlanner<'a> {
     }
 
     /// What may be removed of a block. `None` without a retention by series, or while the nodes do not agree.
-    fn removable(&self, meta: &BlockMeta, no_downsample: bool) -> Option<BlockExpiry> {
+    fn removable(&self, meta: &BlockMeta) -> Option<BlockExpiry> {
         let (hold, present) = (self.policy.hold.get(), self.plans.first()?);
         if hold.keeps_resolutions || (1..hold.time_ms).contains(&present.local_ms) {
             return None;
         }
-        let is_enough =
-            |level: &usize| no_downsample || !self.policy.downsample || self.is_downsampled(meta, level + 1);
+        // A no-downsample mark is not enough, because a failure sets one too.
+        let is_enough = |level: &usize| !self.policy.downsample || self.is_downsampled(meta, level + 1);
         let level = (level_of(meta)..COARSEST).find(is_enough).unwrap_or(COARSEST);
         Some(BlockExpiry::new(&self.plans, meta, level, self.now_ms))
     }
@@ -93,14 +93,14 @@ impl<'a> SeriesPlanner<'a> {
             CompactionStep::Merge { reason: CompactionReason::Rewrite, .. } => None,
             CompactionStep::Merge { labels, .. } if sources.len() > 1 => {
                 let metas = Vec::from_iter(sources.iter().map(|s| &*s.meta));
-                self.removable(&merged_meta(&metas, first.meta.ulid, Some(labels)), false)
+                self.removable(&merged_meta(&metas, first.meta.ulid, Some(labels)))
             }
             CompactionStep::Downsample { to, .. } => {
                 let mut output = (*first.meta).clone();
                 output.thanos.get_or_insert_default().downsample.resolution = *to;
-                self.removable(&output, false)
+                self.removable(&output)
             }
-            _ => self.removable(&first.meta, first.no_downsample),
+            _ => self.removable(&first.meta),
         }
     }
 
@@ -129,7 +129,7 @@ impl<'a> SeriesPlanner<'a> {
     }
 
     pub(crate) fn next_expired(&self, state: &BlockState) -> Option<CompactionStep> {
-        let expiry = self.removable(&state.meta, state.no_downsample)?.series?;
+        let expiry = self.removable(&state.meta)?.series?;
         (!state.held && expiry.earliest() >= state.meta.max_time)
             .then_some(CompactionStep::Mark { block: state.meta.ulid, why: MarkReason::Expired })
     }
@@ -145,7 +145,7 @@ impl<'a> SeriesPlanner<'a> {
     }
 
     pub(crate) fn next_removal(&self, state: &BlockState) -> Option<CompactionStep> {
-        let (meta, expiry) = (&state.meta, self.removable(&state.meta, state.no_downsample)?);
+        let (meta, expiry) = (&state.meta, self.removable(&state.meta)?);
         let wait_ms =
             meta.max_time.saturating_sub(meta.min_time).saturating_mul(MERGE_WAIT_FACTOR).min(DAY_MS);
         let is_done = expiry.series.is_none()
