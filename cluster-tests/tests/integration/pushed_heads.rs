@@ -13,12 +13,13 @@ use serde_json::Value;
 const TIMEOUT: Duration = Duration::from_secs(40);
 const TARGETS: usize = 5;
 const SERIES: usize = 700;
-const QUERIES: [&str; 11] = [
+const QUERIES: [&str; 12] = [
     "count(probe_value)",
     "count by (instance) (probe_value)",
     "sum(probe_value)",
     "sum by (instance) (rate(probe_value[10s]))",
     "avg(probe_value)",
+    "max_over_time(sum(probe_value * 2)[4s:1s]) / scalar(count(timestamp(probe_value)))",
     "topk(7, probe_value)",
     "quantile(0.7, probe_value)",
     "max(up) + min(probe_value)",

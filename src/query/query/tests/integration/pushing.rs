@@ -15,7 +15,7 @@ use koios_query::{
 };
 use nodes::{Cluster, HOUR, Head, made, want};
 
-const EXPRESSIONS: [&str; 16] = [
+const EXPRESSIONS: [&str; 21] = [
     "count(m)",
     "count by (job) (rate(m[10m]))",
     "min by (job) (m)",
@@ -32,6 +32,11 @@ const EXPRESSIONS: [&str; 16] = [
     "sort_desc(sum by (n) (m offset 30m))",
     "max by (job) (m) == on (job) max by (job) (m) ",
     "nothing_here",
+    "sum(max_over_time(rate(m[10m])[20m:]))",
+    "max_over_time(sum by (job) (m)[30m:7m] offset 1m)",
+    "count(m > scalar(avg(m @ 9000)))",
+    "max(time() - timestamp(m))",
+    "absent(m > 700) or label_replace(m, 'x', '$1', 'n', '(.).*')",
 ];
 
 /// Nobody helps.
