@@ -164,13 +164,28 @@ fn reserved_pieces() -> usize {
     RESERVED.iter().filter(|piece| !piece.load(Ordering::Acquire).is_null()).count()
 }
 
+/// The most heaps for a process with so many cores and bytes of memory. A thread that shares the heap of a shard gets the gaps
+/// between its chunks, which are not in the processor's cache. But each heap keeps some free memory, and 64 MiB of address space.
+#[cfg(any(target_env = "gnu", test))]
+fn heaps_max(cores: u64, memory: u64) -> u64 {
+    (memory / (256 << 20)).clamp((2 * cores).max(4), 16 * cores)
+}
+
 #[cfg(target_env = "gnu")]
 fn configure() {
+    use rustix::process::{Resource, getrlimit};
+
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let heaps = i32::try_from(2 * cores).unwrap_or(i32::MAX).max(4);
+    // These limits count all that a heap has ever had.
+    let is_limited =
+        [Resource::Data, Resource::As].into_iter().any(|limit| getrlimit(limit).current.is_some());
+    let memory = crate::free_memory::FreeMemory::detect(0).limit().filter(|_| !is_limited);
+    let heaps = i32::try_from(heaps_max(cores as u64, memory.unwrap_or(0))).unwrap_or(i32::MAX);
     // SAFETY: `mallopt` takes numbers and rejects invalid ones.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, heaps);
+        // Small blocks are joined when they are freed, not later when they have left the cache.
+        libc::mallopt(libc::M_MXFAST, 0);
         libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_MIN);
     }
     keep_at_most(KEPT_MAX);
@@ -285,6 +300,12 @@ mod tests {
         assert!(!granted.is_null() && is_short() && reserved_pieces() == 0);
         restore_reserve();
         assert!(!is_short());
+    }
+
+    #[test]
+    fn only_a_process_with_much_memory_gets_many_heaps() {
+        assert_eq!([0, 1, 2, 8, 1000].map(|gib| heaps_max(2, gib << 30)), [4, 4, 8, 32, 32]);
+        assert_eq!([1, 64].map(|cores| heaps_max(cores, 0)), [4, 128]);
     }
 
     #[test]
