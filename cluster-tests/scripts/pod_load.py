@@ -49,19 +49,6 @@ def range_queries(window: str) -> dict[str, str]:
     }
 
 
-def other_forms(window: str) -> dict[str, str]:
-    """Further usual forms of queries, each over one or two series in 50."""
-    rate = f"rate(pod_3_total[{window}])"
-    return {
-        "sum of rates times 8": f"sum by (namespace) ({rate} * 8)",
-        "count of a filter": "count(pod_8_bytes > 0)",
-        "sum by pod": f"sum by (pod) ({rate})",
-        "ratio of two metrics": "sum by (namespace) (pod_8_bytes / pod_0_limit)",
-        "subquery of a sum": f"max_over_time(sum({rate})[{window}:4s])",
-        "scalar of a sum": "sum by (namespace) (pod_8_bytes) / scalar(sum(pod_8_bytes))",
-    }
-
-
 def target_labels(target: int) -> dict[str, str]:
     return {"job": "kubelet", "instance": f"worker-{target}:10250"}
 

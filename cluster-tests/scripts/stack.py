@@ -59,7 +59,6 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=120, help="how long scraping is measured")
     parser.add_argument("--six", action="store_true", help="also measure six nodes")
     parser.add_argument("--day-later", action="store_true", help="also measure graphs over two days of compacted and downsampled blocks")
-    parser.add_argument("--forms", action="store_true", help="also measure graphs of further forms of queries")
     given = parser.parse_args()
     count = max(1, (given.series or (10_000 if given.day_later else 100_000)) // pod_load.TARGET_SERIES)
     series, targets = count * pod_load.TARGET_SERIES, pod_load.Targets(count)
@@ -86,7 +85,7 @@ def main() -> None:
         window = f"{LOOKBACK}s"
         for row, query in pod_load.instant_queries(window).items():
             table.query(f"now: {row}", "query", query=query, time=end, lookback_delta=window)
-        for row, query in (pod_load.range_queries(window) | (pod_load.other_forms(window) if given.forms else {})).items():
+        for row, query in pod_load.range_queries(window).items():
             table.query(f"graph with blocks: {row}", "query_range", query=query, start=start, end=end, step=2 * INTERVAL, lookback_delta=window)
         table.query("label values of pod, with blocks", "label/pod/values", start=start, end=end)
         if history:

@@ -4,7 +4,7 @@
 //! result. An operand in which the other operand only looks up its partners is reduced to the labels that are matched. So is
 //! the other one, with the grouping labels, if the results are only summed or counted and the order of the groups is not shown.
 
-use super::{AggregateNode, MatrixArg, PlanNode, PlanNodeKind, QueryPlan};
+use super::{AggregateNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, QueryPlan};
 use crate::engine::Timeline;
 use crate::syntax::ast::{AggOp, ValueType};
 
@@ -55,6 +55,13 @@ impl AggregateNode {
     }
 }
 
+/// The arguments whose rows are enough, and a selector whose sample times the function reads.
+fn split_arguments(c: &CallNode) -> (&[PlanNode], Option<&PlanNode>) {
+    let reads_times = matches!(c.func.name, "info" | "timestamp" | "start_timestamp");
+    let read = c.args.last().filter(|last| reads_times && last.as_select().is_some());
+    (&c.args[..c.args.len() - usize::from(read.is_some())], read)
+}
+
 impl QueryPlan {
     /// The largest instant vectors that `is_part` accepts, and the selectors outside them.
     pub(crate) fn parts(&self, is_part: impl Fn(&PlanNode) -> bool) -> (Vec<Part<'_>>, Vec<&PlanNode>) {
@@ -91,13 +98,9 @@ impl QueryPlan {
                     open.push(lookup(&c.args[0]))
                 }
                 PlanNodeKind::Call(c) => {
-                    // These read the times of the samples of their last argument, which rows do not have.
-                    let reads_times = matches!(c.func.name, "info" | "timestamp" | "start_timestamp");
-                    let read = c.args.last().filter(|last| reads_times && last.as_select().is_some());
+                    let (evaluated, read) = split_arguments(c);
                     outside.extend(read);
-                    open.extend(
-                        c.args[..c.args.len() - usize::from(read.is_some())].iter().map(|e| rows(e, true)),
-                    );
+                    open.extend(evaluated.iter().map(|e| rows(e, true)));
                 }
                 PlanNodeKind::Aggregate(a) => {
                     let shows_groups = part.is_ordered && a.has_groups();
@@ -121,11 +124,9 @@ impl QueryPlan {
                     }
                 }
                 PlanNodeKind::Binary(b) => {
-                    let is_looked_up = |e| b.looked_up().is_some_and(|one| std::ptr::eq(one, e));
-                    open.extend(
-                        node.children()
-                            .map(|e| if is_looked_up(e) { lookup(e) } else { rows(e, part.is_ordered) }),
-                    );
+                    let is_looked_up = |e: &PlanNode| b.looked_up().is_some_and(|one| std::ptr::eq(one, e));
+                    let operand = |e| if is_looked_up(e) { lookup(e) } else { rows(e, part.is_ordered) };
+                    open.extend(node.children().map(operand));
                 }
                 _ => open.extend(node.children().map(|e| rows(e, part.is_ordered))),
             }
