@@ -34,11 +34,7 @@ impl PlanNode {
             _ => true,
         };
         let fits = |child: &PlanNode| {
-            if child.has_rows() {
-                child.is_local_within(names, levels - 1)
-            } else {
-                child.find(&Self::has_rows).is_none()
-            }
+            if child.has_rows() { child.is_local_within(names, levels - 1) } else { !child.contains_vector() }
         };
         keeps_apart && self.children().any(Self::has_rows) && self.children().all(fits)
     }

@@ -168,9 +168,9 @@ impl PlanNode {
         matches!(self.ty, ValueType::Vector | ValueType::Matrix)
     }
 
-    /// Whether it has a selector or a subquery.
-    pub fn reads_series(&self) -> bool {
-        self.find(&|n| matches!(n.kind, PlanNodeKind::Select(_) | PlanNodeKind::Matrix(_))).is_some()
+    /// Whether it or any node below it has rows.
+    pub fn contains_vector(&self) -> bool {
+        self.find(&Self::has_rows).is_some()
     }
 
     /// Returns the range vector argument, if the node is one.

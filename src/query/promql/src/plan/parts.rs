@@ -51,7 +51,7 @@ impl AggregateNode {
     /// Whether it can be computed from partial results.
     fn is_divisible(&self) -> bool {
         let is_simple = self.only_adds() || matches!(self.op, AggOp::Min | AggOp::Max);
-        is_simple || (self.is_ranking() && !self.param.as_ref().is_some_and(PlanNode::reads_series))
+        is_simple || (self.is_ranking() && !self.param.as_ref().is_some_and(PlanNode::contains_vector))
     }
 }
 

@@ -35,15 +35,16 @@ impl PlanNode {
             PlanNodeKind::Binary(b) => changes_schema(b.op) || b.return_bool,
             kind => matches!(kind, PlanNodeKind::Unary(true, _) | PlanNodeKind::Call(_)),
         };
-        let select = self.mapping_nodes().last()?.as_select()?;
+        let select = self.mapping_nodes().find(|node| node.children().next().is_none())?.as_select()?;
         (select.stays_unique || !self.mapping_nodes().any(drops_name)).then_some(select)
     }
 
-    /// The select of a per-series expression that reads no other one.
+    /// The select of a per-series expression whose scalars contain no vector. Such an expression must be `is_separable`: a
+    /// site cannot evaluate a smaller part than its nodes, because it has only their rows.
     pub fn only_input(&self) -> Option<usize> {
         let input = self.mapped_select()?.input;
         let mut scalars = self.mapping_nodes().flat_map(Self::children).filter(|child| !child.has_rows());
-        (!scalars.any(Self::reads_series)).then_some(input)
+        (!scalars.any(Self::contains_vector)).then_some(input)
     }
 
     /// Has a per-series expression read only these labels and the metadata labels.

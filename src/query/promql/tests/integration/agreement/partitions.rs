@@ -100,6 +100,19 @@ fn nested_operators_give_the_same() {
 }
 
 #[test]
+fn scalars_of_vectors_without_series_give_the_same() {
+    let forms = ["x * $", "sum(clamp_min(x, $))", "topk($, x)", "predict_linear(x[5m], $)"];
+    let scalars = ["scalar(vector(2))", "scalar(hour())", "time()"];
+    compare(&Vec::from_iter(forms.iter().flat_map(|form| scalars.map(|scalar| form.replace('$', scalar)))));
+}
+
+#[test]
+fn expressions_around_the_limit_of_depth_give_the_same() {
+    let nested = |open: &str, depth| format!("abs({}x{})", open.repeat(depth), ")".repeat(depth));
+    compare(&Vec::from_iter((28..36).flat_map(|depth| ["(", "abs("].map(|open| nested(open, depth)))));
+}
+
+#[test]
 #[ignore = "needs ../shared"]
 fn conformance_queries_give_the_same() {
     compare(&queries());
