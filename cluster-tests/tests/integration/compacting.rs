@@ -145,6 +145,18 @@ fn what_is_bad_stops_nothing() {
     assert!(blocks(root.path()).len() < 20, "{said}");
     let again = String::from_utf8(compact(root.path(), &["--dry-run"]).stdout).unwrap();
     assert!(again.contains("0 steps"), "{again}");
+
+    let expire = ["--delete-delay=0s", "--retention.resolution-raw=2d"];
+    let raw = || blocks(root.path()).into_iter().filter(|b| b.1["thanos"]["downsample"]["resolution"] == 0);
+    compact(root.path(), &expire);
+    assert_eq!(
+        Vec::from_iter(raw().map(|b| b.0)),
+        [bad.as_path()],
+        "it can still be restored and downsampled"
+    );
+    std::fs::write(bad.join("no-compact-mark.json"), r#"{"version":1,"reason":"manual"}"#).unwrap();
+    compact(root.path(), &expire);
+    assert_eq!(raw().count(), 0);
 }
 
 const MINUTE_MS: i64 = 60_000;

@@ -21,7 +21,7 @@ use koios_model::{BlockId, Clock, RequestMemory, failpoint};
 use koios_node_storage::StorageError;
 use koios_objstore::Bucket;
 use koios_store::block_import::publish::list_block_objects;
-use koios_store::write_marks::{BlockMark, MarkDetails, put_mark, requests_data_removal};
+use koios_store::write_marks::{BlockMark, MarkDetails, UNREADABLE_REASON, put_mark, requests_data_removal};
 
 use crate::activity::{StepProgress, backlog};
 use crate::series_steps::{EXPIRED_BY_AGE, StepChanges};
@@ -519,9 +519,8 @@ impl<B: CompactionBackend> GroupWorker<B> {
         let Some(culprit) = e.culprit().or(only) else { return Err(e.to_string().into()) };
         self.backend.check()?;
         if self.backend.set_aside(mark, culprit, e).await? {
-            // The reason is that of Thanos.
             let details =
-                MarkDetails { details: &e.to_string(), reason: "block-unreadable", replaced_by: &[] };
+                MarkDetails { details: &e.to_string(), reason: UNREADABLE_REASON, replaced_by: &[] };
             put_mark(self.backend.bucket(), mark, culprit, &details, self.backend.clock().now_ms()).await?;
         }
         self.failed.insert(culprit);

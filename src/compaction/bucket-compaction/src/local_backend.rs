@@ -22,7 +22,7 @@ use koios_node_storage::block_ids::derived_block_id;
 use koios_objstore::Bucket;
 use koios_store::CatalogueView;
 use koios_store::block_visibility::deletion_mark_time;
-use koios_store::write_marks::BlockMark;
+use koios_store::write_marks::{BlockMark, is_set_by_failure};
 
 use crate::activity::{Run, own_group};
 use crate::group_worker::{CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkStopped};
@@ -99,9 +99,9 @@ impl LocalBucket {
 fn read_state(block: &BlockEntry, seen: bool) -> Option<BlockState> {
     // Each of these marks keeps a block as it is, so in doubt it has them.
     let has = |mark: BlockMark| block.path.join(mark.file_name()).try_exists().unwrap_or(true);
-    let mark = std::fs::read(block.path.join(BlockMark::Deletion.file_name())).ok();
+    let read = |mark: BlockMark| std::fs::read(block.path.join(mark.file_name())).ok();
     // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
-    let deletion_ms = mark.map(|json| deletion_mark_time(&json).unwrap_or(i64::MAX));
+    let deletion_ms = read(BlockMark::Deletion).map(|json| deletion_mark_time(&json).unwrap_or(i64::MAX));
     if !seen && deletion_ms.is_none() {
         return None;
     }
@@ -115,6 +115,9 @@ fn read_state(block: &BlockEntry, seen: bool) -> Option<BlockState> {
         deletion_ms,
         no_compact: has(BlockMark::NoCompact),
         no_downsample: has(BlockMark::NoDownsample),
+        is_set_aside: [BlockMark::NoCompact, BlockMark::NoDownsample]
+            .into_iter()
+            .any(|mark| has(mark) && is_set_by_failure(&read(mark).unwrap_or_default())),
         held: has(BlockMark::Hold),
         series: SeriesMarks::of_files(files.filter_map(|file| file.file_name().into_string().ok())),
     })

@@ -20,7 +20,7 @@ use crate::coordination::cleanup::find_replacement;
 use crate::coordination::group::GroupLabels;
 use crate::downsample::{FIVE_MINUTES, HOUR, source_resolution};
 use crate::merge::DedupMode;
-use crate::series_changes::{SeriesMarks, SeriesPlanner, SeriesPolicy};
+use crate::series_changes::{SeriesMarks, SeriesPlanner, SeriesPolicy, level_of};
 
 const HOURS: i64 = 3_600_000;
 /// Block lengths of the levels. The first is shorter than a block that is cut from the head.
@@ -43,6 +43,8 @@ pub struct BlockState {
     pub no_compact: bool,
     /// Must not be downsampled.
     pub no_downsample: bool,
+    /// Whether one of these two marks was set because a step failed.
+    pub is_set_aside: bool,
     /// Must neither be merged nor deleted.
     pub held: bool,
     /// Its marks for retention by series and for rewrites.
@@ -243,9 +245,15 @@ impl BlockState {
             deletion_ms: None,
             no_compact: false,
             no_downsample: false,
+            is_set_aside: false,
             held: false,
             series: SeriesMarks::default(),
         }
+    }
+
+    /// Whether no step has failed on the block, in this run or in an earlier one.
+    pub(crate) fn is_sound(&self, failed: &BTreeSet<BlockId>) -> bool {
+        !self.is_set_aside && !failed.contains(&self.meta.ulid)
     }
 }
 
@@ -329,9 +337,7 @@ impl CompactionPolicy {
             .or_else(|| groups.iter().find_map(|(key, g)| self.next_merge(key, g, failed, &series)))
             .or_else(|| self.next_downsample(&groups, failed, &series))
             .or_else(|| all().find_map(|s| series.next_removal(s)))
-            .or_else(|| {
-                all().filter(|s| series.allows_block_retention(s)).find_map(|s| self.next_expired(s, now_ms))
-            })
+            .or_else(|| all().find_map(|s| self.next_expired(s, &series, now_ms)))
             .or_else(|| {
                 let due = |t: i64| now_ms.saturating_sub(t) >= self.delete_delay_ms;
                 let gone = blocks
@@ -422,20 +428,23 @@ impl CompactionPolicy {
         self.retention_of.iter().find(all).map_or(&self.retention_ms, |(_, kept)| kept)
     }
 
-    fn next_expired(&self, state: &BlockState, now_ms: i64) -> Option<CompactionStep> {
+    fn next_expired(
+        &self,
+        state: &BlockState,
+        series: &SeriesPlanner<'_>,
+        now_ms: i64,
+    ) -> Option<CompactionStep> {
         let labels = state.meta.external_labels();
-        let kept = self.retention_for(&labels);
-        let keep = match state.meta.resolution() {
-            0 => kept[0],
-            FIVE_MINUTES => kept[1],
-            _ => kept[2],
-        };
         let (age_ms, tenant) =
             (now_ms.saturating_sub(state.meta.max_time), labels.get(BLOCK_LABEL).map(String::as_str));
-        let over =
-            !state.held && ((keep > 0 && age_ms > keep) || self.tenant_retention.has_expired(tenant, age_ms));
+        let (kept, has_passed) =
+            (&self.retention_for(&labels)[level_of(&state.meta)..], |keep: &i64| (1..age_ms).contains(keep));
+        // After a failure, the block is all that is left for the retentions of the coarser resolutions.
+        let is_old =
+            has_passed(&kept[0]) && (kept.iter().all(has_passed) || !series.has_failed_downsampling(state));
+        let over = !state.held && (is_old || self.tenant_retention.has_expired(tenant, age_ms));
         let is_agreed = !self.hold.get().keeps_resolutions;
-        (over && is_agreed)
+        (over && is_agreed && series.allows_block_retention(state))
             .then_some(CompactionStep::Mark { block: state.meta.ulid, why: MarkReason::Expired })
     }
 }

@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 use crate::block_visibility::{DELETION_MARK, HOLD_MARK, NO_COMPACT_MARK, NO_DOWNSAMPLE_MARK};
 
 const REPLACED_BY: &str = "replaced_by";
+/// The reason in the mark of a block that could not be merged or downsampled. It is that of Thanos.
+pub const UNREADABLE_REASON: &str = "block-unreadable";
 
 /// A kind of mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +81,11 @@ impl BlockMark {
 pub fn requests_data_removal(bytes: &[u8]) -> bool {
     let mark: Value = serde_json::from_slice(bytes).unwrap_or_default();
     mark.is_object() && mark[REPLACED_BY].as_array().is_none_or(Vec::is_empty)
+}
+
+/// Whether a mark has `UNREADABLE_REASON`, or is unreadable itself.
+pub fn is_set_by_failure(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(bytes).ok().is_none_or(|mark| mark["reason"] == UNREADABLE_REASON)
 }
 
 /// Writes a mark and replaces an existing one.

@@ -16,7 +16,7 @@ use koios_model::{BlockId, Clock};
 use koios_node_storage::StorageError;
 use koios_objstore::Bucket;
 use koios_store::block_visibility::{TOMBSTONES, deletion_mark_time, has_tombstones};
-use koios_store::write_marks::BlockMark;
+use koios_store::write_marks::{BlockMark, is_set_by_failure};
 use koios_store::{Catalogue, Listing, VisibilityDelays};
 
 use crate::series_deletion::read_tombstones;
@@ -45,8 +45,8 @@ pub struct BucketScanner {
     last: Option<BucketSnapshot>,
     /// Times at which blocks were marked for deletion, from the mark files.
     deletions: BTreeMap<BlockId, i64>,
-    /// The size of each hold mark, and whether it is only a guard.
-    holds: BTreeMap<BlockId, (u64, bool)>,
+    /// The size of each mark that `test_mark` has read, and the result.
+    tested: BTreeMap<(BlockId, &'static str), (u64, bool)>,
     /// The size of each deletion mark that a retention of whole blocks has written.
     marked_by_age: BTreeMap<BlockId, u64>,
     /// Number of deleted ranges of each block, and the size of its tombstone file.
@@ -75,8 +75,8 @@ impl BucketScanner {
         // them.
         let all = VisibilityDelays { ignore_deletion_marks_ms: i64::MAX, consistency_delay_ms };
         let catalogue = Catalogue::new(bucket.clone(), clock, all);
-        let (deletions, holds, marked_by_age, tombstones) = Default::default();
-        Self { bucket, catalogue, visibility: all, last: None, deletions, holds, marked_by_age, tombstones }
+        let (deletions, tested, marked_by_age, tombstones) = Default::default();
+        Self { bucket, catalogue, visibility: all, last: None, deletions, tested, marked_by_age, tombstones }
     }
 
     /// What a scan would probably find, without the objects: the last one, with the blocks and marks of `listing`.
@@ -122,9 +122,7 @@ impl BucketScanner {
         for (id, _) in self.marked_by_age.extract_if(.., |id, bytes| mark_bytes(id) != Some(*bytes)) {
             self.deletions.remove(&id);
         }
-        self.holds.retain(|id, (bytes, _)| {
-            lying.get(id).is_some_and(|l| l.bytes(BlockMark::Hold.file_name()) == *bytes)
-        });
+        self.tested.retain(|(id, file), (bytes, _)| lying.get(id).is_some_and(|l| l.bytes(file) == *bytes));
         self.tombstones.retain(|id, _| lying.contains_key(id));
         let mut snapshot =
             BucketSnapshot { damaged: view.damaged_blocks().clone(), newest_ms, ..BucketSnapshot::default() };
@@ -150,10 +148,15 @@ impl BucketScanner {
             }
             seen.no_compact = lies.has(BlockMark::NoCompact.file_name());
             seen.no_downsample = lies.has(BlockMark::NoDownsample.file_name());
+            for mark in [BlockMark::NoCompact, BlockMark::NoDownsample] {
+                seen.is_set_aside |=
+                    lies.has(mark.file_name()) && self.test_mark(*id, mark, is_set_by_failure).await?;
+            }
             seen.series = SeriesMarks::of_files(lies.names());
             seen.series.is_marked_by_age = self.marked_by_age.contains_key(id);
             if lies.has(BlockMark::Hold.file_name()) {
-                seen.series.is_guarded = self.is_guard(*id).await?;
+                seen.series.is_guarded =
+                    self.test_mark(*id, BlockMark::Hold, |m| has_details(m, GUARD_DETAILS)).await?;
                 seen.held = !seen.series.is_guarded;
             }
             if !files.complete {
@@ -166,12 +169,19 @@ impl BucketScanner {
         Ok(snapshot)
     }
 
-    async fn is_guard(&mut self, id: BlockId) -> Result<bool, StorageError> {
-        if let Some((_, is_guard)) = self.holds.get(&id) {
-            return Ok(*is_guard);
+    /// Whether a mark file passes `test`, which must be the same for all marks of a kind.
+    async fn test_mark(
+        &mut self,
+        id: BlockId,
+        mark: BlockMark,
+        test: fn(&[u8]) -> bool,
+    ) -> Result<bool, StorageError> {
+        let key = (id, mark.file_name());
+        if let Some((_, passes)) = self.tested.get(&key) {
+            return Ok(*passes);
         }
-        let mark = self.bucket.find(&BlockMark::Hold.path(id)).await?.unwrap_or_default();
-        Ok(self.holds.entry(id).or_insert((mark.len() as u64, has_details(&mark, GUARD_DETAILS))).1)
+        let file = self.bucket.find(&mark.path(id)).await?.unwrap_or_default();
+        Ok(self.tested.entry(key).or_insert((file.len() as u64, test(&file))).1)
     }
 
     async fn deleted_ranges(&mut self, id: BlockId, bytes: u64) -> Result<u64, StorageError> {

@@ -150,6 +150,33 @@ fn a_block_that_is_not_downsampled_stays_as_long_as_its_downsampled_series_would
 }
 
 #[test]
+fn a_block_outlasts_its_retention_only_if_damage_has_left_it_without_a_downsampled_one() {
+    let retention_ms = [100, 250, 300].map(|hours| hours * HOUR_MS);
+    let policy = CompactionPolicy { retention_ms, ..Default::default() };
+    for (has_coarse, damaged, is_kept) in
+        [(false, None, false), (false, Some(0), true), (true, Some(0), false), (true, Some(1), true)]
+    {
+        for is_marked in [false, true] {
+            let (mut bucket, mut failed) = (TestBucket::default(), BTreeSet::new());
+            let block = bucket.add((0, 48), 0, &A, "compactor");
+            bucket.get(block).no_downsample = !has_coarse;
+            bucket.settle(&policy, 0);
+            match damaged.and_then(|at| bucket.0.values_mut().nth(at)) {
+                Some(state) if is_marked => state.is_set_aside = true,
+                state => failed.extend(state.map(|state| state.meta.ulid)),
+            }
+            let expired = Some(CompactionStep::Mark { block, why: MarkReason::Expired });
+            let goes = |policy: &CompactionPolicy, hours| {
+                policy.next_step(&bucket.0, &failed, hours * HOUR_MS) == expired
+            };
+            let case = format!("{has_coarse} {damaged:?} {is_marked}");
+            assert_eq!([148, 149, 349].map(|hours| goes(&policy, hours)), [false, !is_kept, true], "{case}");
+            assert!(goes(&CompactionPolicy { downsample: false, ..policy.clone() }, 149), "{case}");
+        }
+    }
+}
+
+#[test]
 fn marks_are_heeded_and_late_blocks_welcome() {
     let mut bucket = TestBucket::default();
     let ids: Vec<BlockId> = (0..9).map(|n| bucket.add((n * 2, n * 2 + 2), 0, &A, "sidecar")).collect();

@@ -17,6 +17,7 @@ use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 use serde::{Deserialize, Serialize};
 
 pub use planner::{SeriesPlanner, lacks_samples};
+pub(crate) use retention::level_of;
 pub use retention::{BlockExpiry, RetentionPlan, RetentionRule, has_expired_samples};
 pub use rewrite::{ChangedSeries, SeriesChange, SeriesRewrite};
 

@@ -48,7 +48,7 @@ impl<'a> SeriesPlanner<'a> {
         failed: &'a BTreeSet<BlockId>,
         now_ms: i64,
     ) -> Self {
-        let sound = blocks.values().filter(|s| s.deletion_ms.is_none() && !failed.contains(&s.meta.ulid));
+        let sound = blocks.values().filter(|s| s.deletion_ms.is_none() && s.is_sound(failed));
         let coarse = sound.map(|s| &s.meta).filter(|m| m.resolution() > 0);
         let downsampled =
             coarse.flat_map(|m| m.compaction.sources.iter().map(|id| (level_of(m), m.part(), *id))).collect();
@@ -70,6 +70,19 @@ impl<'a> SeriesPlanner<'a> {
 
     fn is_downsampled(&self, meta: &BlockMeta, level: usize) -> bool {
         meta.compaction.sources.iter().all(|id| self.downsampled.contains(&(level, meta.part(), *id)))
+    }
+
+    /// Whether no sound block has its samples at a coarser resolution, because it or its downsampled block is damaged.
+    pub(crate) fn has_failed_downsampling(&self, state: &BlockState) -> bool {
+        let (meta, level) = (&state.meta, level_of(&state.meta));
+        let is_made_of_it = |other: &BlockState| {
+            level_of(&other.meta) > level
+                && other.meta.compaction.sources.iter().any(|id| meta.compaction.sources.contains(id))
+        };
+        self.policy.downsample
+            && !(level + 1..=COARSEST).any(|coarser| self.is_downsampled(meta, coarser))
+            && (!state.is_sound(self.failed)
+                || self.blocks.values().any(|other| !other.is_sound(self.failed) && is_made_of_it(other)))
     }
 
     /// What may be removed of a block. `None` without a retention by series, or while the nodes do not agree.

@@ -46,7 +46,7 @@ fn unlimited(ms: i64) -> i64 {
 }
 
 /// Position of a block's resolution in a list of retentions.
-pub(super) fn level_of(meta: &BlockMeta) -> usize {
+pub(crate) fn level_of(meta: &BlockMeta) -> usize {
     usize::from(meta.resolution() > 0) + usize::from(meta.resolution() > FIVE_MINUTES)
 }
 
