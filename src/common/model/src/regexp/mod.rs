@@ -8,6 +8,7 @@
 //! Invariant: if a pattern has a `LiteralPattern`, only that is used for matching, and the automaton would give the
 //! same result.
 
+mod cache;
 mod class;
 mod literal_pattern;
 mod parse;
@@ -30,9 +31,14 @@ pub use size::{MatcherBudget, TooManyMatchers};
 
 /// A compiled, fully anchored expression. Cheap to clone.
 #[derive(Clone)]
-pub struct Regexp(Arc<Inner>);
+pub struct Regexp {
+    pattern: Arc<Pattern>,
+    /// A clone of its automaton. The states that matching makes are in there, so they do not stay in the cache.
+    program: Arc<OnceLock<Option<meta::Regex>>>,
+}
 
-struct Inner {
+/// What all expressions with the same text can share.
+struct Pattern {
     source: String,
     parsed: ParsedPattern,
     shape: Option<LiteralPattern>,
@@ -59,62 +65,70 @@ const AUTOMATON_BYTES: usize = 16 << 10;
 /// Room for the states that an automaton makes while it matches, beside twice its program, bytes.
 const CACHE_BYTES: usize = 512 << 10;
 
+impl Pattern {
+    fn read(source: &str) -> Result<Arc<Self>, BadRegexp> {
+        let parsed = parse::parse(source)?;
+        let shape = literal_pattern::literal_pattern(&parsed.hir);
+        let prefix = match &shape {
+            Some(shape) => shape.common_prefix().to_owned(),
+            None => literal_pattern::prefix(&parsed.hir),
+        };
+        let pattern =
+            Arc::new(Self { source: source.to_owned(), parsed, shape, prefix, program: OnceLock::new() });
+        cache::put(&pattern, 0);
+        Ok(pattern)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        match &self.shape {
+            Some(LiteralPattern::Set(texts)) => {
+                self.parsed.bytes + texts.iter().map(|text| size_of::<String>() + text.len()).sum::<usize>()
+            }
+            Some(LiteralPattern::Globs(rows)) => rows.len() * self.parsed.bytes,
+            None => self.parsed.bytes + AUTOMATON_BYTES,
+        }
+    }
+}
+
 impl Regexp {
     /// Reads a pattern in Go's syntax.
     ///
     /// # Errors
     /// `BadRegexp` when the pattern is not valid or its program would exceed 16 MiB.
     pub fn new(pattern: &str) -> Result<Self, BadRegexp> {
-        let parsed = parse::parse(pattern)?;
-        let shape = literal_pattern::literal_pattern(&parsed.hir);
-        let prefix = match &shape {
-            Some(shape) => shape.common_prefix().to_owned(),
-            None => literal_pattern::prefix(&parsed.hir),
-        };
-        Ok(Self(Arc::new(Inner {
-            source: pattern.to_owned(),
-            parsed,
-            shape,
-            prefix,
-            program: OnceLock::new(),
-        })))
+        let pattern = cache::get(pattern).map_or_else(|| Pattern::read(pattern), Ok)?;
+        Ok(Self { pattern, program: Arc::default() })
     }
 
     /// Estimated size of the compiled program in bytes. The time of a match with groups is at most proportional to this
     /// size times the length of the text.
     pub fn program_bytes(&self) -> usize {
-        self.0.parsed.bytes.max(PROGRAM_BYTES_MIN)
+        self.pattern.parsed.bytes.max(PROGRAM_BYTES_MIN)
     }
 
     /// Estimated memory when it is used as a matcher, bytes.
     pub fn memory_bytes(&self) -> usize {
-        let texts =
-            self.literal_set().unwrap_or_default().iter().map(|text| size_of::<String>() + text.len());
-        match self.0.shape {
-            Some(LiteralPattern::Set(_)) => self.0.parsed.bytes + texts.sum::<usize>(),
-            Some(LiteralPattern::Globs(ref rows)) => rows.len() * self.0.parsed.bytes,
-            None => self.0.parsed.bytes + AUTOMATON_BYTES,
-        }
+        self.pattern.memory_bytes()
     }
 
     /// All matching texts, sorted, if the pattern consists only of alternatives of literal text (`a|b`).
     pub fn literal_set(&self) -> Option<&[String]> {
-        self.0.shape.as_ref().and_then(LiteralPattern::set)
+        self.pattern.shape.as_ref().and_then(LiteralPattern::set)
     }
 
     /// A text that every match begins with. Empty when none is known.
     pub fn literal_prefix(&self) -> &str {
-        &self.0.prefix
+        &self.pattern.prefix
     }
 
     /// The pattern as written.
     pub fn as_str(&self) -> &str {
-        &self.0.source
+        &self.pattern.source
     }
 
     /// Whether it has more than literal texts and gaps.
     pub fn needs_automaton(&self) -> bool {
-        self.0.shape.is_none()
+        self.pattern.shape.is_none()
     }
 
     /// Compiles the automaton now if matching needs one, instead of at the first match. That can take a second.
@@ -126,9 +140,9 @@ impl Regexp {
 
     /// Whether the whole of `value` matches.
     pub fn is_match(&self, value: &str) -> bool {
-        match &self.0.shape {
+        match &self.pattern.shape {
             Some(shape) => shape.is_match(value),
-            None if value.is_empty() => matches_empty(&self.0.parsed.hir),
+            None if value.is_empty() => matches_empty(&self.pattern.parsed.hir),
             None => self.program().is_some_and(|p| p.is_match(Input::new(value).anchored(Anchored::Yes))),
         }
     }
@@ -145,12 +159,17 @@ impl Regexp {
         let group = |i: usize| captures.get_group(i).map(|span| &value[span]);
         Some(template::expand(template, |name| match name {
             template::GroupRef::Number(i) => group(i),
-            template::GroupRef::Text(text) => self.0.parsed.groups_named(text).find_map(group),
+            template::GroupRef::Text(text) => self.pattern.parsed.groups_named(text).find_map(group),
         }))
     }
 
     fn program(&self) -> Option<&meta::Regex> {
-        self.0.program.get_or_init(|| automaton(&self.0.parsed)).as_ref()
+        let pattern = &self.pattern;
+        let compile = || {
+            automaton(&pattern.parsed)
+                .inspect(|made| cache::put(pattern, AUTOMATON_BYTES + made.memory_usage()))
+        };
+        self.program.get_or_init(|| pattern.program.get_or_init(compile).clone()).as_ref()
     }
 }
 
@@ -177,13 +196,13 @@ fn matches_empty(hir: &Hir) -> bool {
 
 impl fmt::Debug for Regexp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Regexp({:?})", self.0.source)
+        write!(f, "Regexp({:?})", self.pattern.source)
     }
 }
 
 impl PartialEq for Regexp {
     fn eq(&self, other: &Self) -> bool {
-        self.0.source == other.0.source
+        self.pattern.source == other.pattern.source
     }
 }
 

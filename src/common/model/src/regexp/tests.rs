@@ -85,7 +85,7 @@ fn gaps_are_found_without_the_automaton() {
         (".*foo.*bar.*", &["foobar", "xfooybarz"], &["barfoo", "fobar"]),
     ] {
         let r = re(pattern);
-        assert!(matches!(r.0.shape, Some(LiteralPattern::Globs(_))), "{pattern}");
+        assert!(matches!(r.pattern.shape, Some(LiteralPattern::Globs(_))), "{pattern}");
         yes.iter().for_each(|v| assert!(r.is_match(v), "{pattern} {v:?}"));
         no.iter().for_each(|v| assert!(!r.is_match(v), "{pattern} {v:?}"));
     }
@@ -99,7 +99,7 @@ proptest::proptest! {
         value in "[abé.]{0,6}",
     ) {
         let r = re(&pattern);
-        let program = automaton(&r.0.parsed).expect("a small program");
+        let program = automaton(&r.pattern.parsed).expect("a small program");
         let truth = program.is_match(Input::new(&value).anchored(Anchored::Yes));
         proptest::prop_assert_eq!(r.is_match(&value), truth);
         if truth {
@@ -113,7 +113,7 @@ proptest::proptest! {
             let set = r.literal_set().map(|set| set.contains(&value));
             proptest::prop_assert!(set.is_none_or(|has| has == r.is_match(&value)));
             r.expand(&value, "$1${a}");
-            let program = automaton(&r.0.parsed).expect("a small program");
+            let program = automaton(&r.pattern.parsed).expect("a small program");
             proptest::prop_assert_eq!(r.is_match(""), program.is_match(""));
         }
     }
@@ -143,7 +143,7 @@ fn the_estimate_is_near_the_memory_of_the_program_and_compiles_nothing() {
     let pods = Vec::from_iter((0..2000).map(|n| format!("checkout-{n:x}-{}", n * 7919))).join("|");
     for pattern in ["\\pL{80}1", ".{1,200}x", "[a-z0-9]{900}", &pods] {
         let regexp = re(pattern);
-        assert!(!regexp.is_match("") && regexp.0.program.get().is_none());
+        assert!(!regexp.is_match("") && regexp.pattern.program.get().is_none());
         let (estimate, real) = (regexp.memory_bytes(), regexp.program().unwrap().memory_usage());
         assert!(real < 3 * estimate && estimate < 4 * real, "{:.20}: {estimate} for {real}", pattern);
     }
