@@ -193,9 +193,18 @@ impl Labels {
 
     /// Sets one label; an empty value removes it.
     pub fn with(&self, name: &str, value: &str) -> Self {
-        let (before, after) =
-            (self.iter().take_while(|l| l.0 < name), self.iter().skip_while(|l| l.0 <= name));
-        Self::from_sorted(before.chain((!value.is_empty()).then_some((name, value))).chain(after))
+        let (mut pairs, mut from, mut after) = (self.iter(), 0, self.packed());
+        while let Some(order) = pairs.next().map(|label| label.0.cmp(name)).filter(|order| order.is_le()) {
+            after = pairs.rest;
+            from = if order.is_lt() { self.0.len() - after.len() } else { from };
+        }
+        let mut text = String::with_capacity(self.0.len() + name.len() + value.len() + 8);
+        text.push_str(&self.0[..from]);
+        if !value.is_empty() {
+            push_part(&mut text, name);
+            push_part(&mut text, value);
+        }
+        Self((text + after).as_str().into())
     }
 
     /// Bytes on the heap, shared by all clones.

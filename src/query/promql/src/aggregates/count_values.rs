@@ -18,11 +18,13 @@ impl Ctx<'_> {
         let mut groups: Groups<Column> = Groups::new();
         let mut charge = self.budget.charge();
         self.rows(&a.expr, tl, &mut |row| {
-            for (i, c) in row.col.present() {
+            // Most counted values, such as versions, stay the same from step to step.
+            let mut last = None;
+            let mut group_of = |c: CellRef<'_>, groups: &mut Groups<Column>| -> Res<usize> {
                 let text = match c {
                     CellRef::Float(v) => koios_model::format::float_f(v),
                     CellRef::Hist(h) => h.to_string(),
-                    CellRef::None => continue,
+                    CellRef::None => String::new(),
                 };
                 self.count_work(VALUE_WORK + BUILD_WORK * row.labels.heap_bytes())?;
                 let labels = row.labels.with(label, &text);
@@ -34,6 +36,16 @@ impl Ctx<'_> {
                     charge.add(2 * tl.n as u64)?;
                     charge.add_bytes(2 * bytes as u64)?;
                 }
+                Ok(g)
+            };
+            self.count_row_work(&row)?;
+            for (i, c) in row.col.present() {
+                let bits = c.float().map(f64::to_bits);
+                let g = match last {
+                    Some((before, g)) if Some(before) == bits => g,
+                    _ => group_of(c, &mut groups)?,
+                };
+                last = bits.zip(Some(g));
                 let counts = &mut groups.list[g].2;
                 counts.set_float(i, counts.get(i).float().unwrap_or(0.0) + 1.0);
             }

@@ -126,12 +126,13 @@ impl<'a> TopkGroup<'a> {
         is_candidate
     }
 
-    /// The best values of a step, in order.
-    fn chosen(&mut self, step: usize, k: usize) -> Vec<RankedValue> {
-        let mut all = match self.best.get_mut(step) {
-            Some(best) => std::mem::take(&mut best.kept),
-            None => self.few.iter().filter_map(|(n, col)| Some((col.get(step).float()?, *n))).collect(),
-        };
+    /// The best values of a step, in order. They are put together in `all`.
+    fn chosen<'v>(&self, step: usize, k: usize, all: &'v mut Vec<RankedValue>) -> &'v [RankedValue] {
+        all.clear();
+        match self.best.get(step) {
+            Some(best) => all.extend_from_slice(&best.kept),
+            None => all.extend(self.few.iter().filter_map(|(n, col)| Some((col.get(step).float()?, *n)))),
+        }
         let order = |a: &RankedValue, b: &RankedValue| self.ranking.order(a, b);
         if k > 0 && k < all.len() {
             all.select_nth_unstable_by(k - 1, order);
@@ -179,10 +180,11 @@ impl Ctx<'_> {
         })?;
         // Most rows are among the best only at a few steps.
         let mut picked: HashMap<u32, Vec<(u32, f64)>> = order.iter().map(|n| (*n, Vec::new())).collect();
+        let mut scratch = Vec::new();
         for (_, _, group) in &mut groups.list {
             for (step, k) in counts.iter().enumerate() {
                 self.count_work(RANK_WORK * (1 + group.few.len() + 2 * k))?;
-                for (v, n) in group.chosen(step, *k) {
+                for &(v, n) in group.chosen(step, *k, &mut scratch) {
                     charge.add(1)?;
                     let steps = picked.entry(n).or_default();
                     if steps.is_empty() {
@@ -224,7 +226,7 @@ mod tests {
         );
         let kept = (0..1000).filter(|n| group.add(*n, Column::floats(vec![1.0]), &[3]).unwrap()).count();
         assert_eq!(kept, FEW + 3 * FEW_TIMES);
-        assert_eq!(group.chosen(0, 3), [(1.0, 0), (1.0, 1), (1.0, 2)]);
+        assert_eq!(group.chosen(0, 3, &mut Vec::new()), [(1.0, 0), (1.0, 1), (1.0, 2)]);
     }
 
     #[test]
@@ -243,7 +245,7 @@ mod tests {
                 let mut want: Vec<RankedValue> = (0..1000).map(|n| (values(n)[step], n)).collect();
                 want.sort_by(|a, b| group.ranking.order(a, b));
                 want.truncate(k);
-                let got = group.chosen(step, k);
+                let got = group.chosen(step, k, &mut Vec::new()).to_vec();
                 let rows = |r: &[RankedValue]| r.iter().map(|r| r.1).collect::<Vec<_>>();
                 assert_eq!(rows(&got), rows(&want), "top {top}, k {k}, step {step}");
             }
