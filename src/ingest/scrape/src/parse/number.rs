@@ -55,6 +55,15 @@ pub(super) fn short_prefix(text: &[u8]) -> Option<(f64, usize)> {
     Some((if negative { -value } else { value }, end))
 }
 
+/// The timestamp after one space at the start of `text`, and the length of both. Nothing unless it has 1 to 18 digits.
+#[inline]
+pub(super) fn short_millis(text: &[u8]) -> (Option<i64>, usize) {
+    match (text.first() == Some(&b' ')).then(|| digits(text, 1, 0)) {
+        Some((ms, end @ 2..=19)) => (Some(ms as i64), end),
+        _ => (None, 0),
+    }
+}
+
 /// `number` with the digits from `at` on appended, and their end. It wraps around if they are too many.
 #[inline]
 fn digits(text: &[u8], mut at: usize, mut number: u64) -> (u64, usize) {
@@ -101,6 +110,14 @@ pub(super) fn open_metrics_float(v: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_timestamp_cannot_overflow() {
+        assert_eq!(short_millis(b" 999999999999999999\n"), (Some(999_999_999_999_999_999), 19));
+        for other in ["", "\n7", " \n", "  7", " -7", " 9999999999999999999"] {
+            assert_eq!(short_millis(other.as_bytes()), (None, 0), "{other}");
+        }
+    }
     use proptest::prelude::*;
 
     #[test]

@@ -1,7 +1,7 @@
 //! Parses the Prometheus text format, 0.0.4 and 1.0.0 (prometheus.io, "Exposition formats"). White space between tokens
 //! is free, unknown comments and blank lines are skipped, timestamps are integer milliseconds.
 
-use super::number::{parse_millis, parse_value, short_prefix};
+use super::number::{parse_millis, parse_value, short_millis, short_prefix};
 use super::series_text::{SeriesTextError, family_name, is_blank, run, scan, unescape};
 use super::{ExpositionError, Kind, MetadataLine, ParsedSample, SampleSink, excerpt};
 
@@ -38,13 +38,14 @@ fn sample(rest: &[u8], kind: Kind, sink: &mut impl SampleSink) -> Result<usize, 
     let end = predicted.map_or_else(|| scan(rest, 0, true), Ok)?;
     let mut sample =
         ParsedSample { series: &rest[..end], kind, guessed: predicted.is_some(), ..Default::default() };
-    // Most lines have one space, a short decimal and nothing else. They are read in one pass.
+    // Most lines have one space, a short decimal and at most a timestamp. They are read in one pass.
     let line_end = if let [b' ', text @ ..] = &rest[end..]
         && let Some((value, length)) = short_prefix(text)
-        && text.get(length) == Some(&b'\n')
+        && let (timestamp_ms, more) = short_millis(&text[length..])
+        && text.get(length + more) == Some(&b'\n')
     {
-        sample.value = value;
-        end + 1 + length
+        (sample.value, sample.timestamp_ms) = (value, timestamp_ms);
+        end + 1 + length + more
     } else {
         value_and_timestamp(rest, end, &mut sample)?
     };
