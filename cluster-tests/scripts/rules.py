@@ -3,6 +3,7 @@
 
 KOIOS and PROMETHEUS name the programs. Each group has 20 rules and runs every 15 s over one target with 10,000 series.
 Twelve rules of a group read ten series and record, and eight are alerts on what they recorded, of which one fires.
+The twelve differ in one label. With --mixed they have unrelated selectors, patterns and `label_replace`, and some find nothing.
 All servers run at the same time, and their CPU time includes scraping. The exit status is 1 if an evaluation is missed
 or fails, or if three nodes need more than --goal times the CPU time of two Prometheus.
 """
@@ -26,6 +27,20 @@ INTERVAL_SECONDS = 15
 RULES_IN_GROUP = 20
 RECORDING_RULES = 12
 SERIES = 10_000
+METRICS = 20
+SERVICES = 50
+CODES = (200, 302, 404, 500, 503)
+MIXED_RULES = (
+    "sum by (job) (rate({series}}}[1m]))",
+    'sum(rate({series},code=~"5.."}}[5m])) / sum(rate({series}}}[5m]))',
+    'count by (app) (label_replace({series}}}, "app", "$1", "pod", "(.*)-.*"))',
+    'absent_{series},job="t"}} > 0',
+)
+
+
+def mixed_series(n: int) -> str:
+    metric, service = divmod(n // 10, SERVICES)
+    return f'm{metric}_total{{service="s{service}",code="{CODES[n % 5]}",pod="s{service}-{n % 2}"}}'
 
 
 class Target(http.server.BaseHTTPRequestHandler):
@@ -33,7 +48,8 @@ class Target(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         now = int(time.monotonic())
-        page = "".join(f'probe_total{{n="{n}"}} {now + n}\n' for n in range(SERIES)).encode()
+        names = (mixed_series(n) if self.path == "/mixed" else f'probe_total{{n="{n}"}}' for n in range(SERIES))
+        page = "".join(f"{name} {now + n}\n" for n, name in enumerate(names)).encode()
         self.send_response(200)
         self.send_header("Content-Type", "text/plain; version=0.0.4")
         self.send_header("Content-Length", str(len(page)))
@@ -88,7 +104,10 @@ def start_nodes(stack: contextlib.ExitStack, config: Path, count: int, *more: st
     return nodes
 
 
-def rule(group: int, number: int) -> dict[str, object]:
+def rule(group: int, number: int, is_mixed: bool) -> dict[str, object]:
+    if number < RECORDING_RULES and is_mixed:
+        series = f'm{(group + number) % METRICS}_total{{service="s{(group + 3 * number) % SERVICES}"'
+        return {"record": f"g{group}:r{number}", "expr": MIXED_RULES[number % len(MIXED_RULES)].format(series=series)}
     if number < RECORDING_RULES:
         prefix = (group * RECORDING_RULES + number) % 999 + 1
         return {"record": f"g{group}:r{number}", "expr": f'sum by (job) (rate(probe_total{{n=~"{prefix}[0-9]"}}[1m]))'}
@@ -97,16 +116,17 @@ def rule(group: int, number: int) -> dict[str, object]:
     return {"alert": f"G{group}A{number}", "expr": f"g{group}:r{read} > {read * 1000}", "annotations": annotations}
 
 
-def write_config(root: Path, groups: int) -> Path:
+def write_config(root: Path, groups: int, is_mixed: bool = False) -> Path:
     """Starts the target, and writes the files for all servers."""
     target = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Target)
     threading.Thread(target=target.serve_forever, daemon=True).start()
-    rules = [{"name": f"g{g}", "rules": [rule(g, r) for r in range(RULES_IN_GROUP)]} for g in range(groups)]
+    rules = [{"name": f"g{g}", "rules": [rule(g, r, is_mixed) for r in range(RULES_IN_GROUP)]} for g in range(groups)]
     (root / "rules.yml").write_text(json.dumps({"groups": rules}, indent=1))
+    targets = [{"targets": [f"127.0.0.1:{target.server_port}"]}]
     config = {
         "global": {"scrape_interval": "5s", "evaluation_interval": f"{INTERVAL_SECONDS}s"},
         "rule_files": ["rules.yml"],
-        "scrape_configs": [{"job_name": "t", "static_configs": [{"targets": [f"127.0.0.1:{target.server_port}"]}]}],
+        "scrape_configs": [{"job_name": "t", "metrics_path": "/mixed" if is_mixed else "/", "static_configs": targets}],
     }
     (root / "config.yml").write_text(json.dumps(config))
     return root / "config.yml"
@@ -151,9 +171,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--groups", type=int, default=500)
     parser.add_argument("--goal", type=float, default=0.5)
+    parser.add_argument("--mixed", action="store_true")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as stack:
-        config = write_config(Path(root), args.groups)
+        config = write_config(Path(root), args.groups, args.mixed)
         subjects = {
             "three nodes": start_nodes(stack, config, 3),
             "one node": start_nodes(stack, config, 1),

@@ -9,7 +9,7 @@ pub struct Matcher {
     pub value: ::prost::alloc::string::String,
 }
 /// Which part of the cluster's data is asked for, and how much of it at most.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Scope {
     #[prost(string, tag = "1")]
     pub query_id: ::prost::alloc::string::String,
@@ -57,6 +57,14 @@ pub struct Scope {
     /// Series carry all external labels, those of this cluster too.
     #[prost(bool, tag = "18")]
     pub full_labels: bool,
+    /// If there are any, the asker needs only their series, which all satisfy the matchers of the request. A node may ignore them.
+    #[prost(message, repeated, tag = "19")]
+    pub needed: ::prost::alloc::vec::Vec<Selector>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Selector {
+    #[prost(message, repeated, tag = "1")]
+    pub matchers: ::prost::alloc::vec::Vec<Matcher>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SelectRequest {
@@ -164,7 +172,7 @@ pub struct Missing {
     #[prost(sint64, optional, tag = "5")]
     pub maxt: ::core::option::Option<i64>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EvaluateRequest {
     /// Blocks; times are those of the select.
     #[prost(message, optional, tag = "1")]
@@ -235,7 +243,7 @@ pub struct SeriesShard {
     #[prost(string, repeated, tag = "4")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeadsRequest {
     /// In the first message.
     #[prost(message, optional, tag = "1")]

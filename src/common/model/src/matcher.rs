@@ -114,6 +114,11 @@ impl Matcher {
         }
     }
 
+    /// Whether it has a pattern that may take long to compile and to match.
+    pub fn needs_automaton(&self) -> bool {
+        self.regexp().is_some_and(Regexp::needs_automaton)
+    }
+
     /// Compiles the patterns of matchers. Call it before a lock is taken under which they are used.
     pub fn compile_all(matchers: &[Self]) {
         for regexp in matchers.iter().filter_map(Self::regexp) {

@@ -96,7 +96,12 @@ impl SeriesDeletion {
             None => OwnBlocks::none(labels),
         };
         let home = own.visible_labels(meta);
-        Ok(self.matchers()?.iter().filter_map(|set| match_external_labels(&home, set)).collect())
+        Ok(self
+            .matchers()?
+            .iter()
+            .filter_map(|set| match_external_labels(&home, set))
+            .map(Vec::from)
+            .collect())
     }
 }
 

@@ -163,12 +163,12 @@ fn names_or_values<'a>(
 impl HeadReader for HeadViews {
     fn select(
         &self,
-        matchers: &[Matcher],
+        selectors: &[&[Matcher]],
         mint: i64,
         maxt: i64,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<InternedList, HeadError> {
-        self.pinned()?.select(matchers, mint, maxt, add)
+        self.pinned()?.select(selectors, mint, maxt, add)
     }
 
     fn matching(&self, matchers: &[Matcher]) -> usize {
@@ -223,14 +223,14 @@ struct PinnedShards(Vec<HeadState>);
 impl HeadReader for PinnedShards {
     fn select(
         &self,
-        matchers: &[Matcher],
+        selectors: &[&[Matcher]],
         mint: i64,
         maxt: i64,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<InternedList, HeadError> {
         let mut list = InternedList::default();
         let read =
-            self.0.iter().try_for_each(|state| state.select_into(matchers, (mint, maxt), &mut list, add));
+            self.0.iter().try_for_each(|state| state.select_into(selectors, (mint, maxt), &mut list, add));
         read.map(|()| list).map_err(|e| HeadError::Read(e.into()))
     }
 

@@ -31,14 +31,14 @@ pub enum HeadError {
 
 /// Samples of this node that are not in a block yet.
 pub trait HeadReader: Send + Sync + 'static {
-    /// Series with chunks that overlap `[mint, maxt]`, in any order, replica slots apart. `add` is called with the chunks of
-    /// each series that was read. After it has returned false, the result is incomplete.
+    /// Series of any selector with chunks that overlap `[mint, maxt]`, in any order, replica slots apart. `add` is called with the
+    /// chunks of each series that was read. After it has returned false, the result is incomplete.
     ///
     /// # Errors
     /// When the head cannot answer.
     fn select(
         &self,
-        matchers: &[Matcher],
+        selectors: &[&[Matcher]],
         mint: i64,
         maxt: i64,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
@@ -46,7 +46,7 @@ pub trait HeadReader: Send + Sync + 'static {
 
     /// Approximate number of matching series, at any time.
     fn matching(&self, matchers: &[Matcher]) -> usize {
-        self.select(matchers, i64::MIN, i64::MAX, &mut |_| true).map_or(0, |found| found.series.len())
+        self.select(&[matchers], i64::MIN, i64::MAX, &mut |_| true).map_or(0, |found| found.series.len())
     }
 
     /// The most series that can match, as far as it is known without searching. Must be quick: it is called on

@@ -122,7 +122,7 @@ impl PrefetchPlan {
     pub(crate) fn new(block: &ServedBlock, request: &PrefetchRequest, range: (i64, i64)) -> Option<Self> {
         block.sparse()?;
         let (external, depth) = (block.external_labels(request.label_mode), &request.depth);
-        let matchers = match_external_labels(&external, &request.matchers)?;
+        let matchers = match_external_labels(&external, &request.matchers)?.into_owned();
         if matches!(depth, PrefetchDepth::Labels | PrefetchDepth::Values(_)) && matchers.is_empty()
             || request.only.as_ref().is_some_and(|only| only.is_empty())
         {

@@ -5,6 +5,7 @@
 //! (`own_blocks`), because a Prometheus never shows its own external labels. Clients outside the cluster need external
 //! labels for own data too: `ExternalLabelMode::All`. Matchers on external labels are evaluated here.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use koios_block::{Block, BlockError};
@@ -129,22 +130,19 @@ impl ServedBlock {
     /// Matchers for the block itself, after those on external labels were evaluated without the labels of this cluster;
     /// `None` when one of them does not match.
     pub fn split_matchers(&self, matchers: &[Matcher]) -> Option<Vec<Matcher>> {
-        match_external_labels(&self.visible_labels(), matchers)
+        match_external_labels(&self.visible_labels(), matchers).map(Vec::from)
     }
 }
 
 /// The matchers that remain after those on external labels were evaluated; `None` when one of them does not match.
-pub fn match_external_labels(external: &Labels, matchers: &[Matcher]) -> Option<Vec<Matcher>> {
-    let mut inner = Vec::with_capacity(matchers.len());
-    for m in matchers {
-        // The tenant of what Thanos Receive has written is in the external labels only.
-        match external.get(if m.name == STORED_LABEL { BLOCK_LABEL } else { &m.name }) {
-            Some(v) if m.matches(v) => {}
-            Some(_) => return None,
-            None => inner.push(m.clone()),
-        }
+pub fn match_external_labels<'m>(external: &Labels, matchers: &'m [Matcher]) -> Option<Cow<'m, [Matcher]>> {
+    // The tenant of what Thanos Receive has written is in the external labels only.
+    let value = |m: &Matcher| external.get(if m.name == STORED_LABEL { BLOCK_LABEL } else { &m.name });
+    if matchers.iter().all(|m| value(m).is_none()) {
+        return Some(matchers.into());
     }
-    Some(inner)
+    let is_matching = matchers.iter().all(|m| value(m).is_none_or(|v| m.matches(v)));
+    is_matching.then(|| matchers.iter().filter(|m| value(m).is_none()).cloned().collect())
 }
 
 /// Adds external labels to the labels of a series. External labels win.

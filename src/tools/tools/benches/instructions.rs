@@ -176,7 +176,7 @@ fn select(dir: &Path) {
     counted(&mut || {
         let mut found = InternedList::default();
         let state = koios_tsdb::HeadState::of(shard.view());
-        state.select_into(&matchers, (START, time(TICKS)), &mut found, &mut |_| true).expect("a select");
+        state.select_into(&[&matchers], (START, time(TICKS)), &mut found, &mut |_| true).expect("a select");
         assert_eq!(found.series.len(), TARGET);
     });
 }

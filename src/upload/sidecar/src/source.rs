@@ -123,7 +123,7 @@ impl PrometheusSource {
         let maxt = request.maxt.min(now.saturating_add(FUTURE_MS));
         let for_span = |span: LabelSpan| {
             let LabelSpan { labels: external, mint, maxt } = span;
-            let matchers = at_least_one(match_external_labels(&external, &request.matchers)?);
+            let matchers = at_least_one(match_external_labels(&external, &request.matchers)?.into_owned());
             Some(PrometheusRequest { external, matchers, mint, maxt })
         };
         Ok(history.spans(mint, maxt).into_iter().filter_map(for_span).collect())

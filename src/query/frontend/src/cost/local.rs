@@ -78,7 +78,7 @@ fn head_size(head: &dyn HeadReader, matchers: &[Matcher], range: (i64, i64)) -> 
         read += 1;
         read <= SERIES_READ
     };
-    let some = head.select(matchers, range.0, range.1, &mut add).map_err(|e| e.to_string())?;
+    let some = head.select(&[matchers], range.0, range.1, &mut add).map_err(|e| e.to_string())?;
     let read = some.series.len();
     let series = if read <= SERIES_READ { read } else { head.matching(matchers) };
     let (mut samples, mut bytes) = (0.0, 0.0);

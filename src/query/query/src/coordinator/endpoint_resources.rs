@@ -190,7 +190,8 @@ pub fn without_external_matchers(
     external: &Labels,
 ) -> Result<Option<String>, koios_promql::ParseError> {
     let expr = koios_promql::parse(query)?;
-    let inner = expr.selectors().into_iter().filter_map(|s| match_external_labels(external, s));
+    let inner =
+        expr.selectors().into_iter().filter_map(|s| match_external_labels(external, s)).map(Vec::from);
     let texts = Vec::from_iter(inner.map(|matchers| selector_text(&matchers)));
     Ok((!texts.is_empty()).then(|| texts.join(" or ")))
 }

@@ -43,6 +43,7 @@ impl SelectParams {
             bytes_max: self.bytes_max,
             samples_max: self.samples_max,
             shard: self.shard,
+            needed: self.needed.clone(),
             may_split: false,
             max_resolution_ms: self.max_resolution_ms,
             label_mode: self.label_mode,

@@ -1,17 +1,16 @@
 //! Fetches the small selects of queries that begin together as one, as those of the rules of a group do.
 //!
-//! Selects of the same times that differ at most in the named values of one label, such as the metric name, have a **union**:
-//! one select with all these values. It reads nothing that none of them needs. If it is too large or fails, each of them is
+//! Selects of the same times have a **union**, which reads the series of any of them. If it is too large or fails, each of them is
 //! fetched alone, so limits, errors and pushdown are those of the single select.
 
 use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
-use hashbrown::HashMap;
 use koios_chunk::{Encoding, InternedList};
 use koios_model::Matcher;
-use koios_model::label_table::NameFinder;
 use koios_promql::{Select, SeriesSet};
+use koios_store::CatalogueView;
+use koios_tenant::STORED_LABEL;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -20,6 +19,7 @@ use crate::coordinator::pushdown::{SERIES_MIN, SMALL_SERIES_MAX};
 use crate::coordinator::querier::Querier;
 use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::SelectResult;
+use crate::coordinator::select_union::SelectUnion;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::{MissingRange, Remedy};
@@ -27,8 +27,6 @@ use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
 use crate::stats::count;
 
-/// Most selects of a union: each has a bit.
-const MEMBERS_MAX: usize = 64;
 /// Most series of a union in this node's head, and most values. Peers may have twice as many series.
 const SIZE_MAX: usize = SMALL_SERIES_MAX as usize / 2;
 /// A select that cannot have more series is not counted: sixteen such selects fit into a union.
@@ -52,10 +50,9 @@ struct Batch {
 #[derive(Debug)]
 struct Union {
     range: (i64, i64),
-    /// The matchers of each select.
-    members: Vec<Vec<Matcher>>,
-    /// The position of the matcher in which they differ.
-    differing: Option<usize>,
+    selects: SelectUnion,
+    /// Only a head is read for several selectors at once.
+    has_blocks: bool,
     size: usize,
     fetched: Arc<OnceCell<Option<FetchedUnion>>>,
 }
@@ -87,30 +84,20 @@ impl BatchPart {
 impl Union {
     /// Adds a select if it fits, and returns its position.
     fn add(&mut self, select: &Select, size: usize) -> Option<usize> {
-        let (first, matchers) = (&self.members[0], &select.matchers);
-        if (self.range, first.len()) != ((select.min_time_ms, select.max_time_ms), matchers.len())
-            || self.members.len() == MEMBERS_MAX
-            || self.size + size > SIZE_MAX
-        {
+        if self.range != (select.min_time_ms, select.max_time_ms) || self.size + size > SIZE_MAX {
             return None;
         }
-        let mut differing = self.differing;
-        for (at, (a, b)) in first.iter().zip(matchers).enumerate().filter(|(_, (a, b))| a != b) {
-            let are_named = a.name == b.name && a.named_values().is_some() && b.named_values().is_some();
-            if !are_named || *differing.get_or_insert(at) != at {
-                return None;
-            }
-        }
-        (self.differing, self.size) = (differing, self.size + size);
-        self.members.push(matchers.clone());
-        Some(self.members.len() - 1)
+        self.selects.add(&select.matchers, self.has_blocks).inspect(|_| self.size += size)
     }
 }
 
 impl Batch {
     /// Adds a select if it is small. Returns its union, and its position there.
-    fn add(&self, select: &Select, size: usize) -> Option<(usize, usize)> {
-        if size >= SERIES_MIN || select.max_time_ms.abs_diff(select.min_time_ms) > RANGE_MAX_MS {
+    fn add(&self, select: &Select, size: usize, catalogue: &CatalogueView) -> Option<(usize, usize)> {
+        // Such a matcher changes those that are added for the tenant.
+        let names_mark = select.matchers.iter().any(|m| m.name == STORED_LABEL);
+        if names_mark || size >= SERIES_MIN || select.max_time_ms.abs_diff(select.min_time_ms) > RANGE_MAX_MS
+        {
             return None;
         }
         let mut unions = self.unions.lock();
@@ -119,8 +106,9 @@ impl Batch {
         if place.is_some() || unions.len() == UNIONS_MAX {
             return place;
         }
-        let (range, members) = ((select.min_time_ms, select.max_time_ms), vec![select.matchers.clone()]);
-        unions.push(Union { range, members, differing: None, size, fetched: Arc::default() });
+        let (range, selects) = ((select.min_time_ms, select.max_time_ms), SelectUnion::new(&select.matchers));
+        let has_blocks = catalogue.blocks().values().any(|meta| meta.overlaps(range.0, range.1));
+        unions.push(Union { range, selects, has_blocks, size, fetched: Arc::default() });
         Some((unions.len() - 1, 0))
     }
 }
@@ -139,6 +127,9 @@ impl Querier {
             if let Some(scope) = scope {
                 scope.restrict(stored.to_mut());
             }
+            if stored.iter().any(Matcher::needs_automaton) {
+                stored.to_mut().retain(|m| !m.needs_automaton());
+            }
             let series = match data.head.matching_at_most(&stored) {
                 bound @ ..=FEW_SERIES => bound,
                 bound => data.count_quickly(&stored, FEW_SERIES).unwrap_or(bound),
@@ -152,7 +143,7 @@ impl Querier {
                 || Batch { query_id: self.id_for_several_selects(&self.view()), unions: Mutex::default() };
             let batch = open.upgrade().unwrap_or_else(|| Arc::new(new()));
             *open = Arc::downgrade(&batch);
-            let place = |select| batch.add(select, size_of(select));
+            let place = |select| batch.add(select, size_of(select), &data.catalogue.load());
             BatchPart { places: query.plan.selects().iter().map(place).collect(), batch }
         };
         // The others join meanwhile. None does once anything is read, so each sees all that was written before it began.
@@ -170,14 +161,14 @@ impl Querier {
     ) -> Result<Option<SelectResult>, QueryError> {
         let place = run.batch_part.as_ref().and_then(|part| Some((&part.batch, part.places[select.id]?)));
         let Some((batch, (union, member))) = place else { return Ok(None) };
-        let cell =
-            Some(&batch.unions.lock()[union]).filter(|u| u.members.len() > 1).map(|u| u.fetched.clone());
-        let Some(cell) = cell else { return Ok(None) };
-        let fetch = || {
-            let Union { members, differing, .. } = &batch.unions.lock()[union];
-            let differing = members.iter().filter_map(|matchers| Some(matchers[(*differing)?].clone()));
-            Box::pin(self.fetch_union(run, params, differing.collect(), member))
+        let cell = Some(&batch.unions.lock()[union])
+            .filter(|u| u.selects.members.len() > 1)
+            .map(|u| u.fetched.clone());
+        let Some((cell, of_tenant)) = cell.zip(params.matchers.strip_prefix(&select.matchers[..])) else {
+            return Ok(None);
         };
+        let fetch =
+            || Box::pin(self.fetch_union(run, params, batch.unions.lock()[union].selects.clone(), of_tenant));
         let Some(FetchedUnion { list, readers, gaps, cost }) = cell.get_or_init(fetch).await else {
             count(&self.coordinator.stats.share_failed);
             return Ok(None);
@@ -192,26 +183,22 @@ impl Querier {
         Ok(Some(SelectResult { gaps: gaps.clone(), ..merged }))
     }
 
-    /// `differing` has a matcher for each member, or none if they are equal. `params` are those of `member`.
+    /// `params` are those of any member. `of_tenant` are the matchers that each of them gets beside its own.
     async fn fetch_union(
         &self,
         run: &RunningQuery,
         params: &SelectParams,
-        differing: Vec<Matcher>,
-        member: usize,
+        selects: SelectUnion,
+        of_tenant: &[Matcher],
     ) -> Option<FetchedUnion> {
-        let series_max = params.series_max.min(SMALL_SERIES_MAX);
-        let mut select = SelectParams { series_max, trace: QueryTrace::default(), ..params.clone() };
-        let mut by_value = HashMap::<&str, u64>::new();
-        for (at, matcher) in differing.iter().enumerate() {
-            matcher.named_values()?.iter().for_each(|value| *by_value.entry(value).or_default() |= 1 << at);
-        }
-        if let Some(own) = differing.get(member) {
-            let mut values = Vec::from_iter(by_value.keys().copied());
-            // The pattern is a part of the keys of the index cache.
-            values.sort_unstable();
-            *select.matchers.iter_mut().find(|m| *m == own)? = Matcher::one_of(&own.name, &values).ok()?;
-        }
+        let restricted = |matchers: &Vec<Matcher>| [matchers, of_tenant].concat();
+        let select = SelectParams {
+            matchers: restricted(&selects.covering()),
+            needed: selects.members.iter().filter(|_| !selects.is_exact).map(restricted).collect(),
+            series_max: params.series_max.min(SMALL_SERIES_MAX),
+            trace: QueryTrace::default(),
+            ..params.clone()
+        };
         let budget = FetchBudget::new(select.bytes_max, self.coordinator.local_querier.memory.request());
         let fetched = self.coordinator.fetch_lists(&run.view, &select, SeriesForm::Chunks, &budget).await;
         let log =
@@ -225,14 +212,9 @@ impl Querier {
         {
             return None;
         }
-        let mut readers = vec![u64::MAX; list.series.len()];
-        if let Some(first) = differing.first() {
-            let mut finders = vec![NameFinder::new(&first.name); list.tables.len()];
-            for (series, bits) in list.series.iter().zip(&mut readers) {
-                let (table, pairs) = list.pairs_of(series);
-                *bits = *by_value.get(table.text(finders[series.table as usize].find(table, pairs)?).1)?;
-            }
-        }
+        let is_slow = selects.own_matchers().any(|(matcher, _)| matcher.needs_automaton());
+        let divide = move || (selects.readers(&list), list);
+        let (readers, list) = if is_slow { self.run_on_pool(divide).await.ok()? } else { divide() };
         let blocks = select.trace.sources().into_values().flat_map(|cost| cost.blocks).collect();
         Some(FetchedUnion { list, readers, gaps, cost: SourceCost { blocks, ..SourceCost::default() } })
     }

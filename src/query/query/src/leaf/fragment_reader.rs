@@ -118,7 +118,15 @@ impl FragmentReader {
         let read = match match_external_labels(external, &self.matchers) {
             None => Ok(InternedList::default()),
             Some(matchers) if self.form == SeriesForm::Chunks && scope.shard == FragmentShard::WHOLE => {
-                head.select(&matchers, scope.mint, scope.maxt, &mut add)
+                let needed = Vec::from_iter(
+                    scope.selectors(&matchers).filter_map(|m| match_external_labels(external, m)),
+                );
+                head.select(
+                    &Vec::from_iter(needed.iter().map(AsRef::as_ref)),
+                    scope.mint,
+                    scope.maxt,
+                    &mut add,
+                )
             }
             Some(matchers) => {
                 let found = head.find(

@@ -178,7 +178,7 @@ impl LocalQuerier {
         let (head, request) = (self.head_states.head_for(&self.head, scope), request.clone());
         Ok(Box::new(move |_| {
             let stored = match_external_labels(&reader.external, &reader.matchers)
-                .unwrap_or_else(|| vec![no_series()]);
+                .unwrap_or_else(|| vec![no_series()].into());
             let found = head
                 .find(&stored, &window, &reader.names_beside_key(Default::default()))
                 .map_err(declined)?;

@@ -64,7 +64,7 @@ mod tests {
 
         fn select(
             &self,
-            _: &[Matcher],
+            _: &[&[Matcher]],
             _: i64,
             _: i64,
             _: &mut dyn FnMut(&[Chunk]) -> bool,

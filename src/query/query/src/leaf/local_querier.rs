@@ -195,8 +195,9 @@ impl LocalQuerier {
         {
             return RequestKind::Blocks;
         }
-        let inner = match_external_labels(&self.head_labels(scope), matchers);
-        if inner.is_none_or(|m| self.head.matching_at_most(&m) <= SMALL_SERIES_MAX) {
+        let external = self.head_labels(scope);
+        let mut selectors = scope.selectors(matchers).filter_map(|m| match_external_labels(&external, m));
+        if selectors.all(|matchers| self.head.matching_at_most(&matchers) <= SMALL_SERIES_MAX) {
             RequestKind::Small
         } else {
             RequestKind::Head

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_model::{MatchType, Matcher, Regexp};
+use koios_model::{MatchType, Matcher};
 use koios_peer_calls::{CallRefusal, PeerCalls, Protobuf};
 use koios_proto::peer as pb;
 use koios_scheduler::ComputeError;
@@ -51,7 +51,7 @@ impl CpuPool for ThisThread {
 /// Whether a head finds series quickly. It applies the equality matchers first, and then spends on each other matcher at most
 /// its postings, or a test of each series that is left. `postings` is `HeadReader::matching_at_most` for one matcher.
 fn is_quick_to_find(matchers: &[Matcher], postings: &dyn Fn(&Matcher) -> usize) -> bool {
-    if matchers.is_empty() || matchers.iter().filter_map(Matcher::regexp).any(Regexp::needs_automaton) {
+    if matchers.is_empty() || matchers.iter().any(Matcher::needs_automaton) {
         return false;
     }
     let left =
@@ -72,8 +72,10 @@ impl LocalQuerier {
 
     /// Whether the series are found in the head and read in less time than a change of thread takes.
     fn is_quick(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> bool {
+        let few = QUICK_SERIES_MAX / scope.needed.len().max(1);
+        let take = |left: usize, matchers| left.checked_sub(self.count_quickly(matchers, few)?);
         scope.label_mode == ExternalLabelMode::WithoutClusterLabels
-            && self.count_quickly(matchers, QUICK_SERIES_MAX).is_some_and(|series| series <= QUICK_SERIES_MAX)
+            && scope.selectors(matchers).try_fold(QUICK_SERIES_MAX, take).is_some()
     }
 
     /// The number of matching series in the head, or an upper bound of at most `few`. `None` if they are not found quickly.
@@ -132,6 +134,7 @@ impl QueryServer {
         let form = if select.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
         if let Some(at) = data.lacking_label(&scope, &matchers) {
             // Without the other matchers, whose patterns would be compiled. A series may have come meanwhile.
+            scope.needed = Arc::default();
             let answer = data.select(&scope, vec![matchers[at].clone()], form).await.ok()?;
             if !answer.series.series.is_empty() || !answer.missing.is_empty() {
                 return None;

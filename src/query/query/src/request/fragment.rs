@@ -1,9 +1,10 @@
 //! The request for one fragment of a query, and the response of the node that serves it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use koios_chunk::InternedList;
-use koios_model::{BlockId, TextSet};
+use koios_model::{BlockId, Matcher, TextSet};
 use koios_store::ExternalLabelMode;
 
 /// Which part of a node's data is requested, and how much of it at most.
@@ -29,6 +30,9 @@ pub struct FragmentRequest {
     pub samples_max: u64,
     /// Which of the series.
     pub shard: FragmentShard,
+    /// If there are any, only the series of these selectors are needed. They all satisfy the matchers of the request. Blocks, and nodes
+    /// before 0.3.0, send the other series too.
+    pub needed: Arc<[Vec<Matcher>]>,
     /// The node may answer with a number of shards instead of data.
     pub may_split: bool,
     /// The preferred resolution with `whole_bucket`, as in `koios_store::block_ranges`.
@@ -39,7 +43,15 @@ pub struct FragmentRequest {
     pub timeout: Duration,
 }
 
+/// Most selectors in `FragmentRequest::needed`.
+pub(crate) const NEEDED_MAX: usize = 64;
+
 impl FragmentRequest {
+    /// What is selected in the head for a request with these matchers.
+    pub(crate) fn selectors<'a>(&'a self, matchers: &'a [Matcher]) -> impl Iterator<Item = &'a [Matcher]> {
+        self.needed.iter().map(Vec::as_slice).chain(self.needed.is_empty().then_some(matchers))
+    }
+
     /// Whether other requests with the same id must see the same state of the head.
     pub(crate) fn has_several_selects(&self) -> bool {
         self.query_id.contains('/')

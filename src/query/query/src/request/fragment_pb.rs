@@ -11,7 +11,7 @@ use koios_store::ExternalLabelMode;
 use tonic::codegen::Bytes;
 
 use crate::request::fragment::{
-    DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, MissingReason,
+    DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, MissingReason, NEEDED_MAX,
 };
 use crate::request::select_params::SelectParams;
 use crate::request::series_wire::{read_series, write_series};
@@ -40,6 +40,7 @@ pub(crate) fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, de
         shard_index: s.shard.index,
         // Nodes of older versions do not know shards, and are never asked for one.
         shard_count: if s.shard == FragmentShard::WHOLE { 0 } else { s.shard.count },
+        needed: s.needed.iter().map(|matchers| pb::Selector { matchers: matchers_to_pb(matchers) }).collect(),
         may_split: s.may_split,
         max_resolution: s.max_resolution_ms,
         full_labels: s.label_mode == ExternalLabelMode::All,
@@ -53,6 +54,9 @@ pub(crate) fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, de
 pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
     if s.blocks.len() > BLOCKS_MAX {
         return Err(format!("{} blocks in one request, at most {BLOCKS_MAX}", s.blocks.len()));
+    }
+    if s.needed.len() > NEEDED_MAX {
+        return Err(format!("{} selectors in one request, at most {NEEDED_MAX}", s.needed.len()));
     }
     let count = s.shard_count.max(1);
     if s.shard_index >= count {
@@ -71,6 +75,11 @@ pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
         // Coordinators of older versions send no limit on samples.
         samples_max: if s.samples_max == 0 { u64::MAX } else { s.samples_max },
         shard: FragmentShard { index: s.shard_index, count },
+        needed: s
+            .needed
+            .iter()
+            .map(|selector| matchers_from_pb(&selector.matchers))
+            .collect::<Result<_, _>>()?,
         may_split: s.may_split,
         max_resolution_ms: s.max_resolution,
         label_mode: if s.full_labels {
@@ -275,6 +284,7 @@ mod tests {
             bytes_max: 4,
             samples_max: 5,
             shard: FragmentShard { index: 1, count: 3 },
+            needed: [vec![Matcher::equal("a", "1")], Vec::new()].into(),
             may_split: true,
             max_resolution_ms: 300_000,
             label_mode: ExternalLabelMode::All,
@@ -303,6 +313,9 @@ mod tests {
 
     #[test]
     fn peers_are_not_trusted() {
+        assert!(
+            scope_from_pb(&pb::Scope { needed: vec![Default::default(); 65], ..Default::default() }).is_err()
+        );
         assert!(scope_from_pb(&pb::Scope { blocks: vec!["../x".into()], ..Default::default() }).is_err());
         assert!(scope_from_pb(&pb::Scope { shard_index: 3, shard_count: 3, ..Default::default() }).is_err());
         assert!(series_from_pb(pb::Series { labels: vec!["a".into()], ..Default::default() }).is_err());

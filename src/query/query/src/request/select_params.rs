@@ -1,5 +1,6 @@
 //! What one select reads from the whole cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use koios_model::Matcher;
@@ -28,6 +29,8 @@ pub struct SelectParams {
     pub selectors: Option<Selectors>,
     /// Which of the matching series the nodes read. It does not apply to endpoints.
     pub shard: FragmentShard,
+    /// As in `FragmentRequest`.
+    pub needed: Arc<[Vec<Matcher>]>,
     /// Maximum number of series.
     pub series_max: u64,
     /// Maximum size of all chunks, bytes.
@@ -65,6 +68,7 @@ impl Default for SelectParams {
             matchers: Vec::new(),
             selectors: None,
             shard: FragmentShard::WHOLE,
+            needed: Arc::default(),
             series_max: u64::MAX,
             bytes_max: u64::MAX,
             samples_max: u64::MAX,

@@ -67,14 +67,14 @@ struct Shards(Vec<Arc<HeadView>>);
 impl HeadReader for Shards {
     fn select(
         &self,
-        matchers: &[Matcher],
+        selectors: &[&[Matcher]],
         mint: i64,
         maxt: i64,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<InternedList, HeadError> {
         let mut list = InternedList::default();
         let states = self.0.iter().cloned().map(koios_tsdb::HeadState::of);
-        states.for_each(|state| state.select_into(matchers, (mint, maxt), &mut list, add).unwrap());
+        states.for_each(|state| state.select_into(selectors, (mint, maxt), &mut list, add).unwrap());
         Ok(list)
     }
 
@@ -395,7 +395,7 @@ async fn tenants_and_replicas_give_what_lists_give() {
             let (mint, maxt) = (select.min_time_ms, select.max_time_ms);
             let params = SelectParams { mint, maxt, matchers, reader, ..SelectParams::default() };
             let stored =
-                node.coordinator.local_querier.head.select(&select.matchers, mint, maxt, &mut |_| true);
+                node.coordinator.local_querier.head.select(&[&select.matchers], mint, maxt, &mut |_| true);
             let want = Model::new(stored.unwrap().into_series(), &params);
             let got = node.fetch(&params).await.unwrap();
             choices += usize::from(want.content().needs_choice);

@@ -16,7 +16,10 @@ use koios_tenant::TenantScope;
 use crate::mixed_clusters::cluster;
 use crate::nodes::{Cluster, HOUR, Head, Random, made};
 
-const QUERIES: [&str; 20] = [
+const QUERIES: [&str; 23] = [
+    "sum(m{n=~'1.'}) / sum(m)",
+    "{job='scraped',n!~'[0-4]+'}",
+    "m{__tenant_id__='t1'}",
     "m",
     "up",
     "absent(nothing)",
@@ -119,7 +122,7 @@ async fn random_groups_give_the_bits_of_single_queries() {
         let querier = querier(&c, 1_000_000);
         for minutes in [33, 93, 125, 157, 170] {
             let queries = Vec::from_iter((0..10).map(|_| random.one_of(&QUERIES)));
-            let tenant = random.one_of(&[None, Some("default"), Some("t1")]);
+            let tenant = random.one_of(&[None, Some("default"), Some("t1"), Some("default|t1")]);
             let (_, served) = compare(&c, &querier, &queries, minutes * 60_000, tenant).await;
             (alone, shared) = (alone + served[0], shared + served[1]);
         }
@@ -134,6 +137,9 @@ async fn a_group_asks_once_and_each_query_keeps_its_limit_and_its_warning() {
     c.wait_for_all_heads();
     let queries = ["m{n='1'}", "sum(m{n=~'[1-4]'})", "m{n=~'1[0-9]'}"];
     assert_eq!(compare(&c, &querier(&c, 100), &queries, HOUR, None).await.1, [3, 1]);
+    // What they have in common matches more series than one of them may read.
+    let unrelated = ["m{n='1'}", "{n=~'[12]'}", "m{n=~'.7'}", "other{job!='a'}"];
+    assert_eq!(compare(&c, &querier(&c, 5), &unrelated, HOUR, None).await.1, [4, 1]);
 
     let limited = querier(&c, 5);
     let (answers, _) = compare(&c, &limited, &queries, HOUR, None).await;

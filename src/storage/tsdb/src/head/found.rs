@@ -76,7 +76,7 @@ impl FoundSeries {
         for HeadState { view, reader } in states {
             let (first, mut epoch) = (series.len(), 0);
             loop {
-                let done = view.for_each_piece(matchers, &mut |index, piece| {
+                let done = view.for_each_piece(&[matchers], &mut |index, piece| {
                     epoch = index.epoch;
                     let indexed = piece.iter().map(|ordinal| (*ordinal, &index.series[*ordinal as usize]));
                     // These loads overlap.

@@ -33,6 +33,18 @@ impl HeadIndex {
         found.map_or_else(|| self.ordinals(None), Cow::into_owned)
     }
 
+    /// The same for any of several selectors.
+    pub(crate) fn matching_any(&self, selectors: &[&[Matcher]]) -> Vec<u32> {
+        let join = |mut all: Vec<u32>, more| {
+            all.extend(more);
+            // The stable sort merges sorted runs.
+            all.sort();
+            all.dedup();
+            all
+        };
+        selectors.iter().map(|matchers| self.matching(matchers)).reduce(join).unwrap_or_default()
+    }
+
     /// `within`, or else all ordinals.
     fn ordinals(&self, within: Option<&[u32]>) -> Vec<u32> {
         within.map_or_else(|| (0..self.series.len() as u32).collect(), <[u32]>::to_vec)

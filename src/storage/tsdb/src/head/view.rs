@@ -72,19 +72,19 @@ impl HeadState {
         Self { reader: Arc::new(view.isolation.read()), view }
     }
 
-    /// Like `HeadView::select`, but adds the series to `out` with interned labels. `add` is called with the chunks of each
-    /// series. After it has returned false, no further series are added, and the result is incomplete.
+    /// Like `HeadView::select`, but adds the series of any of the selectors to `out`, with interned labels. `add` is called
+    /// with the chunks of each series. After it has returned false, no further series are added, and the result is incomplete.
     ///
     /// # Errors
     /// Like `HeadView::select`.
     pub fn select_into(
         &self,
-        matchers: &[Matcher],
+        selectors: &[&[Matcher]],
         range: (i64, i64),
         out: &mut InternedList,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<(), TsdbError> {
-        self.view.select_visible(self.reader.sees, matchers, range, out, add)
+        self.view.select_visible(self.reader.sees, selectors, range, out, add)
     }
 }
 
@@ -131,14 +131,14 @@ impl HeadView {
     pub fn select(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<SeriesChunks>, TsdbError> {
         let mut list = InternedList::default();
         let reader = self.isolation.read();
-        self.select_visible(reader.sees, matchers, (mint, maxt), &mut list, &mut |_| true)?;
+        self.select_visible(reader.sees, &[matchers], (mint, maxt), &mut list, &mut |_| true)?;
         Ok(list.into_series().collect())
     }
 
     fn select_visible(
         &self,
         sees: VisibleBatches,
-        matchers: &[Matcher],
+        selectors: &[&[Matcher]],
         (mint, maxt): (i64, i64),
         out: &mut InternedList,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
@@ -148,7 +148,7 @@ impl HeadView {
         loop {
             // Every series that is visited is older than the first visit, so one table has the labels of all.
             let (mut table, mut goes_on) = (None, true);
-            let done = self.for_each_piece(matchers, &mut |index, piece| {
+            let done = self.for_each_piece(selectors, &mut |index, piece| {
                 if !goes_on {
                     return Ok(());
                 }
@@ -279,22 +279,22 @@ impl HeadView {
         matchers: &[Matcher],
         visit: &mut dyn FnMut(&HeadIndex, u32) -> Result<(), TsdbError>,
     ) -> Result<Result<(), Renumbered>, TsdbError> {
-        self.for_each_piece(matchers, &mut |index, piece| {
+        self.for_each_piece(&[matchers], &mut |index, piece| {
             let there = piece.iter().filter(|o| index.series[**o as usize].cell != NO_CELL);
             there.copied().try_for_each(|ordinal| visit(index, ordinal))
         })
     }
 
-    /// Like `for_each_matching`, with all ordinals that are read under one lock. Some may be of removed series.
+    /// Like `for_each_matching` for any of the selectors, with all ordinals that are read under one lock. Some may be of removed series.
     pub(super) fn for_each_piece(
         &self,
-        matchers: &[Matcher],
+        selectors: &[&[Matcher]],
         visit: &mut impl FnMut(&HeadIndex, &[u32]) -> Result<(), TsdbError>,
     ) -> Result<Result<(), Renumbered>, TsdbError> {
-        Matcher::compile_all(matchers);
+        selectors.iter().for_each(|matchers| Matcher::compile_all(matchers));
         let (epoch, found) = {
             let index = self.index.read();
-            (index.epoch, index.matching(matchers))
+            (index.epoch, index.matching_any(selectors))
         };
         for piece in found.chunks(PIECE) {
             cooperative::yield_now();

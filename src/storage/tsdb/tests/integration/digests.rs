@@ -142,7 +142,7 @@ fn found_series_are_read_in_the_state_in_which_they_were_found() {
         shard.append(&batch(vec![entry(0, t, 1.0.into()), entry(2, t, 1.0.into())])).unwrap();
     }
     let mut selected = InternedList::default();
-    state.select_into(&[], (0, 9000), &mut selected, &mut |_| true).unwrap();
+    state.select_into(&[&[]], (0, 9000), &mut selected, &mut |_| true).unwrap();
     let found_later = FoundSeries::in_states(vec![state], &[], window);
     for list in [found.read(&|_| true, true).unwrap(), found_later.read(&|_| true, true).unwrap(), selected] {
         let times = list.into_series().map(|s| Vec::from_iter(s.read(0, 9000).unwrap().iter().map(|s| s.t)));

@@ -70,6 +70,20 @@ fn the_index_agrees_with_a_list_also_after_series_were_removed() {
         shard.truncate(before).unwrap();
         let left = Vec::from_iter((0..all.len()).filter(|n| time(*n) >= before).map(|n| all[n].clone()));
         (0..80).for_each(|seed| check(&shard.view(), &left, before as u64 * 1000 + seed));
+        for seed in 0..20 {
+            let (selectors, mut list) =
+                ([0, 100, 200].map(|more| matchers(seed + more)), InternedList::default());
+            let state = koios_tsdb::HeadState::of(shard.view());
+            state
+                .select_into(&selectors.each_ref().map(Vec::as_slice), (0, 30), &mut list, &mut |_| true)
+                .unwrap();
+            let is_wanted =
+                |l: &&Labels| selectors.iter().any(|all| all.iter().all(|m| m.matches(l.value(&m.name))));
+            assert!(
+                list.into_series().map(|s| s.labels).eq(left.iter().filter(is_wanted).cloned()),
+                "{selectors:?}"
+            );
+        }
     }
 }
 
@@ -116,7 +130,9 @@ fn a_select_ends_with_the_series_that_was_refused() {
             seen.extend_from_slice(chunks);
             seen.len() < count * all[0].chunks.len()
         };
-        koios_tsdb::HeadState::of(shard.view()).select_into(&[], (0, i64::MAX), &mut list, &mut add).unwrap();
+        koios_tsdb::HeadState::of(shard.view())
+            .select_into(&[&[]], (0, i64::MAX), &mut list, &mut add)
+            .unwrap();
         assert_eq!(list.chunks, seen);
         assert_eq!(Vec::from_iter(list.into_series()), all[..count]);
     }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_cluster::{ClusterView, Member};
+use koios_model::Matcher;
 use koios_promql::{PushdownPart, PushdownRows, QueryParams, Select, SeriesSet};
 use koios_store::ExternalLabelMode;
 use koios_store::served_block::match_external_labels;
@@ -177,14 +178,17 @@ impl Coordinator {
         } else {
             Default::default()
         };
-        let (head, Some(matchers)) =
-            (self.local_querier.head.clone(), match_external_labels(&external, &select.matchers))
-        else {
+        let (head, Some(matchers)) = (
+            self.local_querier.head.clone(),
+            match_external_labels(&external, &select.matchers).map(Vec::from),
+        ) else {
             return 0;
         };
         match head.matching_at_most(&matchers) {
             0 => 0,
-            1..=QUICK_SERIES_MAX => head.matching(&matchers),
+            1..=QUICK_SERIES_MAX if !matchers.iter().any(Matcher::needs_automaton) => {
+                head.matching(&matchers)
+            }
             _ => run_on_pool(&*self.local_querier.pool, move || head.matching(&matchers)).await.unwrap_or(0),
         }
     }

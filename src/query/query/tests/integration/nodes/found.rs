@@ -19,7 +19,7 @@ pub fn find(
     replica_labels: &[String],
 ) -> Result<Box<dyn FoundSeries>, HeadError> {
     let series =
-        Vec::from_iter(head.select(matchers, window.mint, window.maxt, &mut |_| true)?.into_series());
+        Vec::from_iter(head.select(&[matchers], window.mint, window.maxt, &mut |_| true)?.into_series());
     let keys = series.iter().map(|s| key_of(s.labels.iter(), replica_labels)).collect();
     Ok(Box::new(FoundInList { series, keys, window: *window }))
 }

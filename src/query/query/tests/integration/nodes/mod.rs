@@ -87,7 +87,7 @@ pub struct Head {
 impl HeadReader for Head {
     fn select(
         &self,
-        matchers: &[Matcher],
+        selectors: &[&[Matcher]],
         mint: i64,
         maxt: i64,
         add: &mut dyn FnMut(&[Chunk]) -> bool,
@@ -103,7 +103,7 @@ impl HeadReader for Head {
         }
         self.reading.store(false, Ordering::SeqCst);
         let wanted = |s: &&SeriesChunks| {
-            matchers.iter().all(|m| m.matches(s.labels.value(&m.name)))
+            selectors.iter().any(|matchers| matchers.iter().all(|m| m.matches(s.labels.value(&m.name))))
                 && s.chunks.iter().any(|c| c.overlaps(mint, maxt))
         };
         Ok(self.series.iter().filter(wanted).take_while(|s| add(&s.chunks)).cloned().collect())
@@ -128,7 +128,7 @@ impl HeadReader for Head {
         mint: i64,
         maxt: i64,
     ) -> Result<koios_model::TextSet, HeadError> {
-        let matching = Vec::from_iter(self.select(matchers, mint, maxt, &mut |_| true)?.into_series());
+        let matching = Vec::from_iter(self.select(&[matchers], mint, maxt, &mut |_| true)?.into_series());
         Ok(matching.iter().flat_map(|s| s.labels.iter().map(|(n, _)| n.to_owned())).collect())
     }
 
