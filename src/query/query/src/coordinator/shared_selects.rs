@@ -33,6 +33,8 @@ const SIZE_MAX: usize = SMALL_SERIES_MAX as usize / 2;
 const FEW_SERIES: usize = SIZE_MAX / 16;
 /// A longer select costs more for its samples than for its requests, milliseconds.
 const RANGE_MAX_MS: u64 = 3_600_000;
+/// Most matchers of a select. Each is compared with all those of its union.
+const MATCHERS_MAX: usize = 32;
 /// Most unions of a batch. Each select is compared with all of them.
 const UNIONS_MAX: usize = 64;
 
@@ -96,7 +98,10 @@ impl Batch {
     fn add(&self, select: &Select, size: usize, catalogue: &CatalogueView) -> Option<(usize, usize)> {
         // Such a matcher changes those that are added for the tenant.
         let names_mark = select.matchers.iter().any(|m| m.name == STORED_LABEL);
-        if names_mark || size >= SERIES_MIN || select.max_time_ms.abs_diff(select.min_time_ms) > RANGE_MAX_MS
+        if names_mark
+            || select.matchers.len() > MATCHERS_MAX
+            || size >= SERIES_MIN
+            || select.max_time_ms.abs_diff(select.min_time_ms) > RANGE_MAX_MS
         {
             return None;
         }
