@@ -27,7 +27,6 @@ pub mod query_client;
 pub mod remote_read;
 mod returning_nodes;
 pub mod select;
-mod select_union;
 mod selectors;
 pub mod shared_selects;
 pub mod sites;

@@ -3,6 +3,8 @@
 //! Selects of the same times have a **union**, which reads the series of any of them. If it is too large or fails, each of them is
 //! fetched alone, so limits, errors and pushdown are those of the single select.
 
+mod select_union;
+
 use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
@@ -19,13 +21,13 @@ use crate::coordinator::pushdown::{SERIES_MIN, SMALL_SERIES_MAX};
 use crate::coordinator::querier::Querier;
 use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::SelectResult;
-use crate::coordinator::select_union::SelectUnion;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::{MissingRange, Remedy};
 use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
 use crate::stats::count;
+use select_union::SelectUnion;
 
 /// Most series of a union in this node's head, and most values. Peers may have twice as many series.
 const SIZE_MAX: usize = SMALL_SERIES_MAX as usize / 2;
