@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::Bound;
 
-use koios_block::{PostingsSource, ValueTest, intersect, select_postings};
+use koios_block::{PostingsSource, ValueTest, intersect, select_postings, union};
 use koios_model::label_table::NameFinder;
 use koios_model::{MatchType, Matcher};
 
@@ -35,14 +35,7 @@ impl HeadIndex {
 
     /// The same for any of several selectors.
     pub(crate) fn matching_any(&self, selectors: &[&[Matcher]]) -> Vec<u32> {
-        let join = |mut all: Vec<u32>, more| {
-            all.extend(more);
-            // The stable sort merges sorted runs.
-            all.sort();
-            all.dedup();
-            all
-        };
-        selectors.iter().map(|matchers| self.matching(matchers)).reduce(join).unwrap_or_default()
+        union(selectors.iter().map(|matchers| self.matching(matchers)).collect())
     }
 
     /// `within`, or else all ordinals.
