@@ -148,12 +148,10 @@ fn what_is_bad_stops_nothing() {
 
     let expire = ["--delete-delay=0s", "--retention.resolution-raw=2d"];
     let raw = || blocks(root.path()).into_iter().filter(|b| b.1["thanos"]["downsample"]["resolution"] == 0);
+    let labels = raw().find(|b| b.0 == bad).unwrap().1["thanos"]["labels"].clone();
+    let too_short = Vec::from_iter(raw().filter(|b| b.1["thanos"]["labels"] == labels));
     compact(root.path(), &expire);
-    assert_eq!(
-        Vec::from_iter(raw().map(|b| b.0)),
-        [bad.as_path()],
-        "it can still be restored and downsampled"
-    );
+    assert_eq!(Vec::from_iter(raw()), too_short, "they can be downsampled once the block is restored");
     std::fs::write(bad.join("no-compact-mark.json"), r#"{"version":1,"reason":"manual"}"#).unwrap();
     compact(root.path(), &expire);
     assert_eq!(raw().count(), 0);

@@ -149,8 +149,13 @@ impl BucketScanner {
             seen.no_compact = lies.has(BlockMark::NoCompact.file_name());
             seen.no_downsample = lies.has(BlockMark::NoDownsample.file_name());
             for mark in [BlockMark::NoCompact, BlockMark::NoDownsample] {
-                seen.is_set_aside |=
-                    lies.has(mark.file_name()) && self.test_mark(*id, mark, is_set_by_failure).await?;
+                // This only delays retention, so it need not stop the scan.
+                let in_doubt = |e: StorageError| {
+                    tracing::warn!(block = %id, err = %e, "a mark cannot be read, so retention takes its block for damaged");
+                    true
+                };
+                seen.is_set_aside |= lies.has(mark.file_name())
+                    && self.test_mark(*id, mark, is_set_by_failure).await.unwrap_or_else(in_doubt);
             }
             seen.series = SeriesMarks::of_files(lies.names());
             seen.series.is_marked_by_age = self.marked_by_age.contains_key(id);

@@ -171,7 +171,26 @@ fn a_block_outlasts_its_retention_only_if_damage_has_left_it_without_a_downsampl
             };
             let case = format!("{has_coarse} {damaged:?} {is_marked}");
             assert_eq!([148, 149, 349].map(|hours| goes(&policy, hours)), [false, !is_kept, true], "{case}");
-            assert!(goes(&CompactionPolicy { downsample: false, ..policy.clone() }, 149), "{case}");
+            let retention_only = CompactionPolicy { downsample: false, ..policy.clone() };
+            assert_eq!(goes(&retention_only, 149), !(is_kept && has_coarse), "{case}");
+        }
+    }
+}
+
+#[test]
+fn wherever_a_damaged_block_lies_retention_keeps_every_hour_that_it_keeps_without_it() {
+    let policy = CompactionPolicy { retention_ms: [100 * HOUR_MS, 0, 0], ..Default::default() };
+    for damaged in 0..48 {
+        let mut bucket = TestBucket::two_hour_blocks(100);
+        let state = bucket.0.values_mut().nth(damaged).unwrap();
+        (state.no_compact, state.is_set_aside) = (true, true);
+        let of_other_tenant = bucket.add((0, 2), 0, &[A[0], A[1], (BLOCK_LABEL, "other")], "sidecar");
+        bucket.settle(&policy, 1000 * HOUR_MS);
+        assert!(bucket.get(of_other_tenant).deletion_ms.is_some());
+        let (raw, coarse) = (bucket.ranges(0), bucket.ranges(FIVE_MINUTES));
+        for hour in 0..192 {
+            let holders = raw.iter().chain(&coarse).filter(|(from, to)| (*from..*to).contains(&hour));
+            assert_eq!(holders.count(), 1, "block {damaged}, hour {hour}: {raw:?} {coarse:?}");
         }
     }
 }

@@ -72,17 +72,21 @@ impl<'a> SeriesPlanner<'a> {
         meta.compaction.sources.iter().all(|id| self.downsampled.contains(&(level, meta.part(), *id)))
     }
 
-    /// Whether no sound block has its samples at a coarser resolution, because it or its downsampled block is damaged.
+    /// Whether no sound block has its samples at a coarser resolution, and damage may be the cause: in the block, in its
+    /// downsampled one, or in a neighbour without which it stays too short.
     pub(crate) fn has_failed_downsampling(&self, state: &BlockState) -> bool {
-        let (meta, level) = (&state.meta, level_of(&state.meta));
-        let is_made_of_it = |other: &BlockState| {
-            level_of(&other.meta) > level
-                && other.meta.compaction.sources.iter().any(|id| meta.compaction.sources.contains(id))
+        let (meta, level, policy) = (&state.meta, level_of(&state.meta), self.policy);
+        let Some(span_ms) = policy.spans_ms.get(level) else { return false };
+        let lacking_ms = span_ms.saturating_sub(meta.max_time.saturating_sub(meta.min_time)).max(0);
+        let is_near = |other: &BlockMeta| {
+            other.min_time < meta.max_time.saturating_add(lacking_ms)
+                && meta.min_time.saturating_sub(lacking_ms) < other.max_time
+                && policy.group_of(other) == policy.group_of(meta)
         };
-        self.policy.downsample
+        // Downsampling may be left to another program or command.
+        (policy.downsample || self.blocks.values().any(|other| other.meta.resolution() > 0))
             && !(level + 1..=COARSEST).any(|coarser| self.is_downsampled(meta, coarser))
-            && (!state.is_sound(self.failed)
-                || self.blocks.values().any(|other| !other.is_sound(self.failed) && is_made_of_it(other)))
+            && self.blocks.values().any(|other| !other.is_sound(self.failed) && is_near(&other.meta))
     }
 
     /// What may be removed of a block. `None` without a retention by series, or while the nodes do not agree.
