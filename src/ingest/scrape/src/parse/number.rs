@@ -110,6 +110,7 @@ pub(super) fn open_metrics_float(v: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
 
     #[test]
     fn a_short_timestamp_cannot_overflow() {
@@ -118,7 +119,6 @@ mod tests {
             assert_eq!(short_millis(other.as_bytes()), (None, 0), "{other}");
         }
     }
-    use proptest::prelude::*;
 
     #[test]
     fn bounds_are_canonical() {

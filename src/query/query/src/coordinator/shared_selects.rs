@@ -134,13 +134,7 @@ impl Querier {
             if let Some(scope) = scope {
                 scope.restrict(stored.to_mut());
             }
-            if stored.iter().any(Matcher::needs_automaton) {
-                stored.to_mut().retain(|m| !m.needs_automaton());
-            }
-            let series = match data.head.matching_at_most(&stored) {
-                bound @ ..=FEW_SERIES => bound,
-                bound => data.count_quickly(&stored, FEW_SERIES).unwrap_or(bound),
-            };
+            let series = data.series_at_most(stored, FEW_SERIES + 1..);
             let values = select.matchers.iter().filter_map(Matcher::named_values).map(<[String]>::len);
             values.fold(series, usize::max)
         };

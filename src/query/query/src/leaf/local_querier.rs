@@ -187,21 +187,21 @@ impl LocalQuerier {
         }
     }
 
-    /// What a request needs, found without doing any of its work.
-    pub(crate) fn request_kind(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> RequestKind {
+    pub(crate) fn reads_blocks(&self, scope: &FragmentRequest) -> bool {
         let in_range = |m: &Arc<BlockMeta>| m.min_time <= scope.maxt && m.max_time > scope.mint;
-        if !scope.blocks.is_empty()
+        !scope.blocks.is_empty()
             || scope.whole_bucket && self.catalogue.load().blocks().values().any(in_range)
-        {
+    }
+
+    /// What a request needs, found without reading any series.
+    pub fn request_kind(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> RequestKind {
+        if self.reads_blocks(scope) {
             return RequestKind::Blocks;
         }
-        let external = self.head_labels(scope);
-        let mut selectors = scope.selectors(matchers).filter_map(|m| match_external_labels(&external, m));
-        if selectors.all(|matchers| self.head.matching_at_most(&matchers) <= SMALL_SERIES_MAX) {
-            RequestKind::Small
-        } else {
-            RequestKind::Head
-        }
+        let (external, few) = (self.head_labels(scope), SMALL_SERIES_MAX / scope.needed.len().max(1));
+        let selectors = scope.selectors(matchers).filter_map(|m| match_external_labels(&external, m));
+        let mut sizes = selectors.map(|matchers| self.series_at_most(matchers, few + 1..=SMALL_SERIES_MAX));
+        sizes.try_fold(SMALL_SERIES_MAX, usize::checked_sub).map_or(RequestKind::Head, |_| RequestKind::Small)
     }
 
     /// Label names (with an empty `name`) or the values of label `name` in a fragment.

@@ -147,9 +147,10 @@ impl QueryService for QueryServer {
         let (scope, _, timeout) = self.decode_request(part.scope.take(), &[])?;
         let mut part = pushdown_pb::request_from_pb(part, scope).map_err(Status::invalid_argument)?;
         // Only selectors of many series are read in this way.
-        let kind = match self.local_querier.request_kind(&part.scope, &[]) {
-            RequestKind::Small => RequestKind::Head,
-            kind => kind,
+        let kind = if self.local_querier.reads_blocks(&part.scope) {
+            RequestKind::Blocks
+        } else {
+            RequestKind::Head
         };
         let permit = self.admit(peer, kind, timeout).await?;
         part.scope.timeout = permit.time_left();

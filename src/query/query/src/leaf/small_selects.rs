@@ -3,6 +3,8 @@
 //! Any other select gets no response here, and neither does one that fails: its coordinator then sends it as a gRPC call of
 //! its own. The smallest ones are read on the thread of the caller, because a change of thread costs more than they do.
 
+use std::borrow::Cow;
+use std::ops::RangeBounds;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -65,9 +67,7 @@ fn is_quick_to_find(matchers: &[Matcher], postings: &dyn Fn(&Matcher) -> usize) 
 impl LocalQuerier {
     /// Whether a request reads the head of this node and no block.
     pub(crate) fn reads_only_head(&self, scope: &FragmentRequest) -> bool {
-        scope.own
-            && self.request_kind(scope, &[]) != RequestKind::Blocks
-            && self.catalogue.load().status().former().is_empty()
+        scope.own && !self.reads_blocks(scope) && self.catalogue.load().status().former().is_empty()
     }
 
     /// Whether the series are found in the head and read in less time than a change of thread takes.
@@ -79,11 +79,27 @@ impl LocalQuerier {
     }
 
     /// The number of matching series in the head, or an upper bound of at most `few`. `None` if they are not found quickly.
-    pub(crate) fn count_quickly(&self, matchers: &[Matcher], few: usize) -> Option<usize> {
+    fn count_quickly(&self, matchers: &[Matcher], few: usize) -> Option<usize> {
         is_quick_to_find(matchers, &|m| self.head.matching_at_most(std::slice::from_ref(m))).then(|| {
             let bound = self.head.matching_at_most(matchers);
             if bound <= few { bound } else { self.head.matching(matchers) }
         })
+    }
+
+    /// An upper bound of the matching series in the head. If that by single matchers is within `unclear`, a closer one is tried.
+    pub(crate) fn series_at_most(
+        &self,
+        mut matchers: Cow<'_, [Matcher]>,
+        unclear: impl RangeBounds<usize>,
+    ) -> usize {
+        let bound = self.head.matching_at_most(&matchers);
+        if !unclear.contains(&bound) {
+            return bound;
+        }
+        if matchers.iter().any(Matcher::needs_automaton) {
+            matchers.to_mut().retain(|m| !m.needs_automaton());
+        }
+        self.count_quickly(&matchers, 0).unwrap_or(bound)
     }
 
     /// Whether a request that reads only the head takes a few milliseconds at most.

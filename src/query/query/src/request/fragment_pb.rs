@@ -16,10 +16,17 @@ use crate::request::fragment::{
 use crate::request::select_params::SelectParams;
 use crate::request::series_wire::{read_series, write_series};
 
-/// Maximum number of matchers in a request.
+/// Maximum number of matchers in the select of a request, and in all its `needed` selectors together.
 pub const MATCHERS_MAX: usize = 256;
 /// Maximum number of blocks in a request.
 pub const BLOCKS_MAX: usize = 100_000;
+
+fn check_matchers(count: usize) -> Result<(), String> {
+    if count > MATCHERS_MAX {
+        return Err(format!("{count} matchers in one request, at most {MATCHERS_MAX}"));
+    }
+    Ok(())
+}
 
 /// Encodes a request for `node`.
 pub(crate) fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, deadline_ms: u64) -> pb::Scope {
@@ -58,6 +65,7 @@ pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
     if s.needed.len() > NEEDED_MAX {
         return Err(format!("{} selectors in one request, at most {NEEDED_MAX}", s.needed.len()));
     }
+    check_matchers(s.needed.iter().map(|selector| selector.matchers.len()).sum())?;
     let count = s.shard_count.max(1);
     if s.shard_index >= count {
         return Err(format!("shard {} of {count} does not exist", s.shard_index));
@@ -105,9 +113,7 @@ pub(crate) fn matchers_to_pb(matchers: &[Matcher]) -> Vec<pb::Matcher> {
 /// # Errors
 /// What is wrong with them.
 pub(crate) fn matchers_from_pb(matchers: &[pb::Matcher]) -> Result<Vec<Matcher>, String> {
-    if matchers.len() > MATCHERS_MAX {
-        return Err(format!("{} matchers in one request, at most {MATCHERS_MAX}", matchers.len()));
-    }
+    check_matchers(matchers.len())?;
     let one = |m: &pb::Matcher| {
         let kind = MatchType::ALL[m.kind() as usize];
         Matcher::new(kind, m.name.as_str(), m.value.as_str()).map_err(|e| e.to_string())
@@ -313,6 +319,10 @@ mod tests {
 
     #[test]
     fn peers_are_not_trusted() {
+        let selector = pb::Selector { matchers: matchers_to_pb(&vec![Matcher::equal("a", "1"); 8]) };
+        let is_accepted =
+            |n| scope_from_pb(&pb::Scope { needed: vec![selector.clone(); n], ..Default::default() }).is_ok();
+        assert_eq!([32, 33].map(is_accepted), [true, false]);
         assert!(
             scope_from_pb(&pb::Scope { needed: vec![Default::default(); 65], ..Default::default() }).is_err()
         );

@@ -4,17 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
+use koios_model::Matcher;
 use koios_model::clock::SystemClock;
 use koios_promql::EvalLimits;
 use koios_query::{
-    FragmentLimits, Querier, QuerierLimits, QueryAdmission, QueryError, QueryOptions, QueryPermit,
-    QueryRequest, ReplicaLabels, SharedSelects,
+    FragmentLimits, FragmentRequest, Querier, QuerierLimits, QueryAdmission, QueryError, QueryOptions,
+    QueryPermit, QueryRequest, ReplicaLabels, SharedSelects,
 };
 use koios_scheduler::QueryClass;
+use koios_scheduler::request_queue::RequestKind;
 use koios_tenant::TenantScope;
 
 use crate::mixed_clusters::cluster;
-use crate::nodes::{Cluster, HOUR, Head, Random, made};
+use crate::nodes::{Cluster, HOUR, Head, Random, made, want};
 
 const QUERIES: [&str; 23] = [
     "sum(m{n=~'1.'}) / sum(m)",
@@ -149,4 +151,18 @@ async fn a_group_asks_once_and_each_query_keeps_its_limit_and_its_warning() {
     c.nodes[2].addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (answers, _) = compare(&c, &querier(&c, 100), &queries, HOUR, None).await;
     assert!(answers.iter().all(|answer| answer.contains("MissingRange")), "{answers:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_is_small_only_if_all_its_selectors_together_are() {
+    let head =
+        Head { series: (0..100).map(|n| made(n, 0)).collect(), tells_size: true.into(), ..Head::default() };
+    let c = Cluster::start(0, 0, FragmentLimits::default(), vec![head]).await;
+    let kind = |selectors| {
+        let needed = vec![vec![Matcher::equal("__name__", "m")]; selectors].into();
+        c.nodes[0]
+            .local_querier
+            .request_kind(&FragmentRequest { needed, ..want(1).fragment(true, Vec::new(), false) }, &[])
+    };
+    assert_eq!([10, 11].map(kind), [RequestKind::Small, RequestKind::Head]);
 }

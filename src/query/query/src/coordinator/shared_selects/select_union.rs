@@ -6,6 +6,7 @@ use koios_model::Matcher;
 use koios_model::label_table::NameFinder;
 
 use crate::request::fragment::NEEDED_MAX;
+use crate::request::fragment_pb::MATCHERS_MAX;
 
 // Each select of a union has a bit.
 const _: () = assert!(NEEDED_MAX <= u64::BITS as usize);
@@ -34,7 +35,9 @@ impl SelectUnion {
                 let are_named = a.name == b.name && a.named_values().is_some() && b.named_values().is_some();
                 are_named && *differing.get_or_insert(at) == at
             });
-        if self.members.len() == NEEDED_MAX || (must_be_exact && !is_exact) {
+        // The members of an inexact union travel, each with one more matcher for its tenant.
+        let sent: usize = self.members.iter().map(Vec::len).chain([matchers.len()]).map(|own| own + 1).sum();
+        if self.members.len() == NEEDED_MAX || (!is_exact && (must_be_exact || sent > MATCHERS_MAX)) {
             return None;
         }
         (self.is_exact, self.differing) = (is_exact, differing);
@@ -100,6 +103,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_union_has_no_more_matchers_than_a_peer_accepts() {
+        let members = |differing: usize| {
+            let select = |n: usize| {
+                Vec::from_iter((0..7).map(|at| {
+                    Matcher::equal(format!("l{at}"), if at < differing { n } else { 0 }.to_string())
+                }))
+            };
+            let mut union = SelectUnion::new(&select(0));
+            1 + (1..100).filter_map(|n| union.add(&select(n), false)).count()
+        };
+        assert_eq!([1, 2].map(members), [64, 32]);
+    }
 
     proptest! {
         /// As from a node that knows only the covering matchers.
