@@ -86,9 +86,10 @@ class System(contextlib.ExitStack):
         if process.poll() is not None:
             sys.exit(log.read_text())
 
-    def kill_and_restart(self) -> None:
+    def kill_and_restart(self, seconds: float = 0) -> None:
         with self.processes.pop() as process:
             process.kill()
+        time.sleep(seconds)
         self.launch(self.last_command)
 
     def start_koios(self, nodes: int, config: object, *flags: str) -> None:

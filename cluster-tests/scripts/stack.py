@@ -21,6 +21,7 @@ INTERVAL = 2
 LOOKBACK = 20
 DAY = 86_400
 LABELS = {"region": "eu"}
+KILLED = "three nodes after a kill"
 PEERS = "two Prometheus with Thanos"
 
 
@@ -58,11 +59,12 @@ def main() -> None:
     parser.add_argument("--block", type=int, default=60, help="seconds in a block")
     parser.add_argument("--seconds", type=int, default=120, help="how long scraping is measured")
     parser.add_argument("--six", action="store_true", help="also measure six nodes")
+    parser.add_argument("--kill", action="store_true", help="also measure three nodes of which one was away within the graphs")
     parser.add_argument("--day-later", action="store_true", help="also measure graphs over two days of compacted and downsampled blocks")
     given = parser.parse_args()
     count = max(1, (given.series or (10_000 if given.day_later else 100_000)) // pod_load.TARGET_SERIES)
     series, targets = count * pod_load.TARGET_SERIES, pod_load.Targets(count)
-    sizes = {"one node": 1, "three nodes": 3} | ({"six nodes": 6} if given.six else {})
+    sizes = {"one node": 1, "three nodes": 3} | ({"six nodes": 6} if given.six else {}) | ({KILLED: 3} if given.kill else {})
     with contextlib.ExitStack() as stack:
         systems = {name: stack.enter_context(System()) for name in [*sizes, *([PEERS] if THANOS else [])]}
         history = add_history(systems, count) if given.day_later else None
@@ -79,6 +81,9 @@ def main() -> None:
         table, start = Comparison(systems), int(time.time()) + LOOKBACK // 2
         table.scraping("scrape, cut and upload", series, INTERVAL, given.seconds)
         until("new block in each bucket", lambda: all(blocks(system) - old_blocks for system in systems.values()), 1)
+        if given.kill:
+            systems[KILLED].kill_and_restart(LOOKBACK)
+            time.sleep(LOOKBACK)
         end, targets.is_on = int(time.time()) - 2 * INTERVAL, False
         time.sleep(3 * INTERVAL)
 

@@ -7,7 +7,7 @@ use koios_model::labels::hash_labels;
 use koios_model::{ReplicaSlot, SampleColumns, is_stale, stale_nan};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{Chunk, ChunkError};
+use crate::{Chunk, ChunkError, TimeGrid};
 
 /// The labels that are the same for the series of a scrape target.
 pub const TARGET_LABELS: [&str; 2] = ["instance", "job"];
@@ -42,11 +42,28 @@ pub struct Window {
 pub struct SeriesCopy {
     /// Of two copies with the same timestamp, the lower slot counts.
     pub slot: ReplicaSlot,
-    /// Digest of the times of the samples and staleness markers that the query uses. Of slots with the same, the lowest one
-    /// is enough. For `up` it covers the values, because there the healthiest slot counts.
-    pub times: u64,
+    /// The times of the samples and staleness markers that the query uses.
+    pub times: CopyTimes,
     /// Digest of the samples that the query uses. Within one slot, times do not tell whose values count.
     pub samples: u64,
+}
+
+/// What is known of the times of a copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopyTimes {
+    /// Of slots with the same, the lowest one is enough. For `up` it covers the values, because there the healthiest slot counts.
+    pub digest: u64,
+    /// `None` for `up`, in blocks, and for a series with replica labels, since it does not tell the replicas apart.
+    pub grid: Option<TimeGrid>,
+}
+
+impl SeriesCopy {
+    /// Whether the times show that the query uses no sample of the `other` copy beside this one.
+    pub fn covers(&self, other: &Self) -> bool {
+        let (own, wins) = (self.times, self.slot < other.slot);
+        (wins && own.digest != 0 && own.digest == other.times.digest)
+            || own.grid.zip(other.times.grid).is_some_and(|(own, other)| own.covers(&other, wins))
+    }
 }
 
 /// The digests of a `SeriesCopy` that are asked for. Each takes time to find out.
@@ -61,13 +78,17 @@ pub struct CopyDetail {
 /// Hashes only the times at which the interval changes, so regular samples take a constant time.
 struct TimesDigest {
     digest: u64,
+    first: i64,
     last: i64,
     step: i64,
+    /// The greatest common divisor of all steps.
+    divisor: u64,
+    is_full: bool,
 }
 
 impl TimesDigest {
     fn new(series: u64, first: i64) -> Self {
-        Self { digest: series, last: first, step: 0 }
+        Self { digest: series, first, last: first, step: 0, divisor: 0, is_full: true }
     }
 
     #[inline]
@@ -75,6 +96,31 @@ impl TimesDigest {
         let step = t.wrapping_sub(std::mem::replace(&mut self.last, t));
         if step != std::mem::replace(&mut self.step, step) {
             self.add(step as u64);
+            self.is_full &= self.divisor == 0;
+            let mut rest = std::mem::replace(&mut self.divisor, step as u64);
+            while rest > 1 {
+                (self.divisor, rest) = (rest, self.divisor % rest);
+            }
+            // Irregular times come to this at once, and then need no division.
+            self.divisor = if rest == 1 { 1 } else { self.divisor };
+        }
+    }
+
+    /// Adds a value that may lose against that of a higher slot.
+    #[inline]
+    fn add_value(&mut self, v: f64) {
+        self.is_full = false;
+        self.add(v.to_bits());
+    }
+
+    #[inline]
+    fn finish(mut self, window: &Window, has_grid: bool) -> CopyTimes {
+        let Self { first, last, is_full, .. } = self;
+        let hides_earlier = window.newest_at.is_some_and(|at| first <= at);
+        let step = u32::try_from(self.divisor).ok().filter(|_| has_grid);
+        CopyTimes {
+            digest: self.add(0),
+            grid: step.map(|step| TimeGrid { first, last, step, is_full, hides_earlier }),
         }
     }
 
@@ -100,7 +146,7 @@ impl Window {
         is_up: bool,
         chunks: &[Chunk],
         samples: &mut SampleColumns,
-    ) -> Result<u64, ChunkError> {
+    ) -> Result<CopyTimes, ChunkError> {
         samples.clear();
         chunks.iter().try_for_each(|chunk| chunk.read(self.mint, self.maxt, samples))?;
         let from =
@@ -109,10 +155,10 @@ impl Window {
         for (t, v) in samples.times[from..].iter().zip(&samples.values[from..]) {
             digest.add_time(*t);
             if is_up || is_stale(*v) {
-                digest.add(v.to_bits());
+                digest.add_value(*v);
             }
         }
-        Ok(digest.add(0))
+        Ok(digest.finish(self, !is_up && !samples.is_empty()))
     }
 
     /// The same for samples at `from`, `from + step` and so on until `last`, which may be a staleness marker. `None` if that
@@ -124,7 +170,7 @@ impl Window {
         (from, last, step): (i64, i64, u32),
         ends_with_marker: bool,
         has_earlier: impl Fn() -> bool,
-    ) -> Option<u64> {
+    ) -> Option<CopyTimes> {
         let step = i64::from(step.max(1));
         let at_or_before = |t: i64| if last <= t { last } else { last - (last - t + step - 1) / step * step };
         let start = from.max(self.mint);
@@ -139,9 +185,9 @@ impl Window {
         digest.add_time(end.min(first + step));
         digest.last = end;
         if ends_with_marker && end == last {
-            digest.add(stale_nan().to_bits());
+            digest.add_value(stale_nan());
         }
-        Some(digest.add(0))
+        Some(digest.finish(self, true))
     }
 }
 
@@ -151,7 +197,7 @@ mod tests {
 
     use super::*;
 
-    fn digest(window: &Window, samples: &[(i64, bool)]) -> u64 {
+    fn digest(window: &Window, samples: &[(i64, bool)]) -> CopyTimes {
         let mut columns = SampleColumns::default();
         samples
             .iter()
@@ -181,13 +227,30 @@ mod tests {
         }
     }
 
+    /// Each of eight times has nothing, a value or a marker.
+    fn samples(n: u32) -> Vec<(i64, bool)> {
+        let kinds = (0..8).map(|t| (i64::from(t), n / 3u32.pow(t) % 3));
+        Vec::from_iter(kinds.filter(|(_, kind)| *kind > 0).map(|(t, kind)| (t, kind == 2)))
+    }
+
+    #[test]
+    fn a_full_grid_covers_exactly_the_copies_without_a_time_of_their_own() {
+        let all = Vec::from_iter((1..6561).map(samples).map(|s| (digest(&Window::ALL, &s).grid.unwrap(), s)));
+        for (grid, own) in all.iter().filter(|(grid, _)| grid.is_full) {
+            for (other, theirs) in &all {
+                let has_all = theirs.iter().all(|(t, _)| own.contains(&(*t, false)));
+                assert_eq!(
+                    [true, false].map(|wins| grid.covers(other, wins)),
+                    [has_all, false],
+                    "{own:?} {theirs:?}"
+                );
+            }
+        }
+    }
+
     #[test]
     fn other_times_and_markers_have_other_digests() {
-        let samples = |n: u32| {
-            let kinds = (0..8).map(|t| (i64::from(t), n / 3u32.pow(t) % 3));
-            Vec::from_iter(kinds.filter(|(_, kind)| *kind > 0).map(|(t, kind)| (t, kind == 2)))
-        };
-        let all = (0..6561).map(|n| digest(&Window::ALL, &samples(n)));
+        let all = (0..6561).map(|n| digest(&Window::ALL, &samples(n)).digest);
         assert_eq!(std::collections::BTreeSet::from_iter(all).len(), 6561);
     }
 }

@@ -20,6 +20,7 @@ mod interned;
 mod label_order;
 pub mod replicas;
 mod start_timestamps;
+mod time_grid;
 mod typed_samples;
 mod varbit;
 pub mod varint;
@@ -31,7 +32,7 @@ mod xor_iter;
 
 pub use aggregate::Aggregate;
 pub use chunk::{Chunk, ChunkError, Encoding, SeriesChunks, first_time, read_samples, sample_count};
-pub use copies::{CopyDetail, SeriesCopy, TARGET_LABELS, Window, key_of, target_of};
+pub use copies::{CopyDetail, CopyTimes, SeriesCopy, TARGET_LABELS, Window, key_of, target_of};
 pub use encode_columns::{encode, encode_floats, encode_xor};
 pub use histogram::{
     Coder, FloatCoder, HistogramAppender, HistogramIter, IntCoder, IntHistogram, REDUCIBLE_SCHEMAS,
@@ -39,6 +40,7 @@ pub use histogram::{
 };
 pub use interned::{InternedList, InternedSeries, SeriesTables};
 pub use label_order::LabelOrder;
+pub use time_grid::TimeGrid;
 pub use typed_samples::{ChunkPacker, StoredSample, StoredValue};
 pub use xor::{XorAppender, XorEncoder};
 pub use xor_decode::decode_xor;

@@ -73,9 +73,12 @@ impl BlockRow {
         let mut copy = SeriesCopy { slot, ..SeriesCopy::default() };
         if detail.times && !slot.is_foreign() {
             let mut times = |c: &Chunk| {
-                Window::ALL.times_of_chunks(self.hash, self.is_up, std::slice::from_ref(c), scratch).ok()
+                Window::ALL
+                    .times_of_chunks(self.hash, self.is_up, std::slice::from_ref(c), scratch)
+                    .ok()
+                    .map(|times| times.digest)
             };
-            copy.times = self.times.get_or(of, || sum(&mut times))?;
+            copy.times.digest = self.times.get_or(of, || sum(&mut times))?;
         }
         if detail.samples {
             let mut samples = |c: &Chunk| Some(xxh3_64_with_seed(&c.data, self.hash ^ u64::from(slot.0)));

@@ -1,6 +1,7 @@
 //! What a holder tells the coordinator of its copies: a summary of each group, or a list.
 
-use koios_chunk::{CopyDetail, SeriesCopy, TARGET_LABELS};
+use hashbrown::HashMap;
+use koios_chunk::{CopyDetail, CopyTimes, SeriesCopy, TARGET_LABELS};
 use koios_model::{ReplicaSlot, SampleColumns, cooperative};
 
 use crate::leaf::fragment_reader::{BlockRead, StopReason};
@@ -9,7 +10,7 @@ use crate::request::copies::{CopyBits, CopyGroups, GroupSummary, ListedCopy};
 use crate::request::copy_groups::Grouping;
 
 /// Memory that listing a copy takes, bytes.
-const LISTED_BYTES: u64 = 128;
+const LISTED_BYTES: u64 = 3 * size_of::<ListedCopy>() as u64 + 8;
 /// Pushed series are all in the first slot. Series count as scraped if more than one in this many are not.
 const SCRAPED_SHARE: usize = 16;
 
@@ -100,10 +101,14 @@ impl HeldCopies {
         // For each group its position in `summaries`, if it is there.
         let mut positions = vec![0u16; 1 + usize::from(groups.iter().copied().max().unwrap_or(0))];
         let detail = CopyDetail { times: by_target, samples: !by_target };
+        let mut decoded = HashMap::new();
         self.describe(&|_| true, detail, |at, ListedCopy { copy, .. }| {
+            if copy.times.grid.is_some_and(|grid| !grid.is_full) {
+                decoded.insert(at, copy.times);
+            }
             // A digest of samples covers the slot.
             let (digest, slot) =
-                if by_target { (copy.times, copy.slot) } else { (copy.samples, ReplicaSlot::PUSHED) };
+                if by_target { (copy.times.digest, copy.slot) } else { (copy.samples, ReplicaSlot::PUSHED) };
             let (group, position) = (groups[at], &mut positions[usize::from(groups[at])]);
             if summaries.get(usize::from(*position)).is_none_or(|summary| summary.group != group) {
                 *position = summaries.len() as u16;
@@ -115,7 +120,8 @@ impl HeldCopies {
             summary.slot = summary.slot.filter(|of_others| *of_others == slot && digest != 0);
             summarized[at] = Some(group);
         })?;
-        self.groups = summarized;
+        self.reader.memory.add(decoded.allocation_size() as u64).map_err(declined)?;
+        (self.groups, self.decoded) = (summarized, decoded);
         Ok(CopyGroups { by_target, groups: summaries })
     }
 
@@ -131,7 +137,17 @@ impl HeldCopies {
         self.reader.memory.add(LISTED_BYTES * count as u64).map_err(declined)?;
         let (mut all, mut list) = (Vec::with_capacity(count), Vec::new());
         let detail = CopyDetail { times: times && !self.sample_reader.keep_replicas, samples: true };
-        self.describe(&|at| self.is_in(groups, at), detail, |at, copy| all.push((copy, at as u32)))?;
+        for is_decoded in [false, true] {
+            let wanted = |at| self.is_in(groups, at) && self.decoded.contains_key(&at) == is_decoded;
+            self.describe(
+                &wanted,
+                CopyDetail { times: detail.times && !is_decoded, ..detail },
+                |at, mut listed| {
+                    listed.copy.times = *self.decoded.get(&at).unwrap_or(&listed.copy.times);
+                    all.push((listed, at as u32));
+                },
+            )?;
+        }
         let entry = |(listed, _): &(ListedCopy, u32)| (listed.key, listed.is_in_blocks, listed.copy.slot);
         all.sort_unstable_by_key(entry);
         self.listed.clear();
@@ -139,7 +155,8 @@ impl HeldCopies {
             let (mut sum, add) =
                 (parts[0].0, |a: u64, b: u64| if a == 0 || b == 0 { 0 } else { a.wrapping_add(b) });
             for (ListedCopy { copy, .. }, _) in &parts[1..] {
-                sum.copy.times = add(sum.copy.times, copy.times);
+                sum.copy.times =
+                    CopyTimes { digest: add(sum.copy.times.digest, copy.times.digest), grid: None };
                 sum.copy.samples = add(sum.copy.samples, copy.samples);
             }
             self.listed.extend(parts.iter().map(|(_, at)| (*at, list.len() as u32)));

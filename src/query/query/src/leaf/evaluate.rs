@@ -88,7 +88,9 @@ fn drop_needless_slots(blocks: &mut [BlockRead]) -> Result<(), StopReason> {
         for read in same_time {
             let mut needed = Vec::new();
             read.describe(&|_| true, CopyDetail { times: true, samples: false }, &mut |at, copy| {
-                if copy.times == 0 || *lowest.entry(copy.times).or_insert(copy.slot) == copy.slot {
+                if copy.times.digest == 0
+                    || *lowest.entry(copy.times.digest).or_insert(copy.slot) == copy.slot
+                {
                     needed.push(at as u32);
                 }
             })?;

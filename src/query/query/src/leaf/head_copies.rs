@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use koios_chunk::Window;
+use hashbrown::HashMap;
+use koios_chunk::{CopyTimes, Window};
 use koios_model::Matcher;
 use koios_promql::{QueryPlan, Select, parse};
 use koios_store::served_block::match_external_labels;
@@ -41,6 +42,8 @@ pub(crate) struct HeldCopies {
     blocks: BlockRanges,
     /// The group of each copy that has samples.
     pub(super) groups: Vec<Option<u16>>,
+    /// The irregular times that the summary has decoded, by position.
+    pub(super) decoded: HashMap<usize, CopyTimes>,
     /// The positions of the copies that were listed, each with that of its entry in the list.
     pub(super) listed: Vec<(u32, u32)>,
 }
@@ -183,7 +186,7 @@ impl LocalQuerier {
                 .find(&stored, &window, &reader.names_beside_key(Default::default()))
                 .map_err(declined)?;
             reader.memory.add(FOUND_BYTES * found.keys().len() as u64).map_err(declined)?;
-            let (groups, listed) = Default::default();
+            let (groups, decoded, listed) = Default::default();
             let mut held = HeldCopies {
                 request,
                 plan,
@@ -194,6 +197,7 @@ impl LocalQuerier {
                 in_blocks,
                 blocks,
                 groups,
+                decoded,
                 listed,
             };
             Ok((CopyAnswer::Groups(held.summarize()?), held))

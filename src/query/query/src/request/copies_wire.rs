@@ -1,6 +1,6 @@
 //! The steps of `copies` and their replies as bytes. What a peer sends is checked.
 
-use koios_chunk::SeriesCopy;
+use koios_chunk::{CopyTimes, SeriesCopy, TimeGrid};
 use koios_model::{BlockId, ReplicaSlot};
 use koios_promql::{PushdownRows, WireReader, WireWriter};
 use koios_proto::peer as pb;
@@ -33,8 +33,8 @@ impl CopyStep {
         let mut w = WireWriter::default();
         match self {
             Self::Find { grouping, has_replicas, selector } => {
-                // Versions without `selector` have other numbers, so they refuse the step.
-                w.0.extend([9, u8::from(*has_replicas), grouping.bits()]);
+                // Versions with other steps or replies have other numbers, so they refuse the step.
+                w.0.extend([10, u8::from(*has_replicas), grouping.bits()]);
                 w.list(grouping.ring(), |w, node| {
                     w.bytes(node.name.as_bytes());
                     w.number(node.zone.into());
@@ -66,7 +66,7 @@ impl CopyStep {
         let whole = Bytes::from(message);
         let r = &mut WireReader::new(&whole);
         Some(match r.number::<u8>()? {
-            9 => {
+            10 => {
                 let has_replicas = read_flag(r)?;
                 let node = |r: &mut WireReader<'_>| {
                     Some(RingNode { name: r.text()?, zone: r.number()?, weight: r.number()? })
@@ -111,7 +111,12 @@ impl CopyReply {
                     w.word(*key);
                     w.number((*is_in_blocks).into());
                     w.number(copy.slot.0.into());
-                    w.number(copy.times);
+                    w.number(copy.times.digest);
+                    w.list(copy.times.grid.as_slice(), |w, grid| {
+                        [grid.first, grid.last].iter().for_each(|t| w.word(*t as u64));
+                        w.number(grid.step.into());
+                        w.0.extend([u8::from(grid.is_full), u8::from(grid.hides_earlier)]);
+                    });
                     w.word(copy.samples);
                 });
             }
@@ -181,7 +186,14 @@ fn read_bits(r: &mut WireReader<'_>) -> Option<CopyBits> {
 
 fn read_listed(r: &mut WireReader<'_>) -> Option<ListedCopy> {
     let (key, is_in_blocks, slot) = (r.word()?, read_flag(r)?, ReplicaSlot(r.number()?));
-    Some(ListedCopy { key, is_in_blocks, copy: SeriesCopy { slot, times: r.number()?, samples: r.word()? } })
+    let mut times = CopyTimes { digest: r.number()?, grid: None };
+    if read_flag(r)? {
+        let (first, last, step) = (r.word()? as i64, r.word()? as i64, r.number()?);
+        let grid = TimeGrid { first, last, step, is_full: read_flag(r)?, hides_earlier: read_flag(r)? };
+        // Otherwise it could cover itself.
+        times.grid = Some((first <= last).then_some(grid)?);
+    }
+    Some(ListedCopy { key, is_in_blocks, copy: SeriesCopy { slot, times, samples: r.word()? } })
 }
 
 fn write_share(w: &mut WireWriter, share: &BlockShare) {
@@ -244,7 +256,7 @@ mod tests {
             assert!((0..message.len()).all(|len| CopyStep::decode(message[..len].to_vec()).is_none()));
             assert_eq!(format!("{:?}", CopyStep::decode(message)), format!("{:?}", Some(step)));
         }
-        assert!(CopyStep::decode(vec![8, 0, GROUP_BITS_MAX + 1, 0]).is_none());
+        assert!(CopyStep::decode(vec![10, 0, GROUP_BITS_MAX + 1, 0, 0]).is_none());
         assert!(
             CopyStep::decode(vec![6, 0]).or(CopyStep::decode(vec![7, 0, 1, 0])).is_none(),
             "steps of 0.2.0"
@@ -253,7 +265,12 @@ mod tests {
 
     #[test]
     fn replies_survive_the_wire_and_are_not_trusted() {
-        let copy = SeriesCopy { slot: ReplicaSlot::FOREIGN, times: u64::MAX, samples: 7 };
+        let grid = Some(TimeGrid { first: -3, last: 297, step: 300, is_full: true, hides_earlier: false });
+        let copy = SeriesCopy {
+            slot: ReplicaSlot::FOREIGN,
+            times: CopyTimes { digest: u64::MAX, grid },
+            samples: 7,
+        };
         let list = |keys: [u64; 2]| {
             CopyAnswer::List(keys.map(|key| ListedCopy { key, is_in_blocks: true, copy }).into())
         };

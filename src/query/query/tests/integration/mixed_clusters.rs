@@ -104,7 +104,7 @@ impl Hour<'_> {
         for (target, slot) in (self.number as usize..14).flat_map(|target| [(target, 0u8), (target, 1)]) {
             let owner = target + usize::from(slot);
             let mut parts = vec![(owner, self.scrapes(6, Scrape::Failed))];
-            if self.random.below(8) == 0 {
+            if self.random.below(4) == 0 {
                 let (mut later, at) = (parts[0].1, 2 + self.random.below(STEPS - 4));
                 parts[0].1[at..].fill(Scrape::Missing);
                 later[..at - 1 + self.random.below(3)].fill(Scrape::Missing);

@@ -181,7 +181,7 @@ impl FoundSeries {
                             return;
                         }
                         let (hash, mut copy) =
-                            (indexed.hash, SeriesCopy { slot: indexed.slot, times: 0, samples: 0 });
+                            (indexed.hash, SeriesCopy { slot: indexed.slot, ..SeriesCopy::default() });
                         if detail.times {
                             let is_up = health.binary_search(&indexed.id).is_ok();
                             // The choice among replicas also looks at the samples of these chunks outside the window.
@@ -197,7 +197,8 @@ impl FoundSeries {
                             let regular = state
                                 .regular_times(hash, window, reader.sees)
                                 .filter(|_| !is_up && !is_replica);
-                            copy.times = regular.or_else(decoded).unwrap_or(0);
+                            copy.times = regular.or_else(decoded).unwrap_or_default();
+                            copy.times.grid.take_if(|_| is_replica);
                         }
                         if detail.samples && indexed.slot == ReplicaSlot::PUSHED {
                             let of_samples = digest::of_series(state, window, reader.sees, settings);

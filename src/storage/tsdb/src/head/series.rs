@@ -7,7 +7,7 @@
 
 use std::num::NonZeroU64;
 
-use koios_chunk::{Chunk, ChunkError, Window};
+use koios_chunk::{Chunk, ChunkError, CopyTimes, Window};
 use koios_model::is_stale;
 use parking_lot::Mutex;
 
@@ -240,7 +240,12 @@ impl SeriesState {
 
     /// `SeriesCopy::times` of the visible samples, if it is known without reading them. `hash` is that of the labels.
     #[inline]
-    pub(crate) fn regular_times(&self, hash: u64, window: &Window, sees: VisibleBatches) -> Option<u64> {
+    pub(crate) fn regular_times(
+        &self,
+        hash: u64,
+        window: &Window,
+        sees: VisibleBatches,
+    ) -> Option<CopyTimes> {
         let has_late = self.late.as_ref().is_some_and(|l| l.overlaps(window.mint, window.maxt));
         let last = self.last_time().filter(|_| !has_late)?;
         let (first, visible) = (self.regular.first(last)?, last.min(self.visible_until(sees)));

@@ -128,6 +128,9 @@ fn the_class_of_a_series_is_computed_once_for_each_function() {
         let found = FoundSeries::new(vec![shard.view()], &[], window).with_replica_labels(&[name.to_owned()]);
         let series = found.read(&|_| true, false).unwrap().into_series();
         assert_eq!(Vec::from_iter(series.map(|s| s.labels.without(&[name]).hash64())), found.hashes());
+        let (mut has_grid, detail) = (Vec::new(), CopyDetail { times: true, samples: false });
+        found.describe(&|_| true, detail, &mut |_, copy| has_grid.push(copy.times.grid.is_some()));
+        assert_eq!(has_grid, [name == "absent"; SERIES], "one replica must not cover another");
     }
 }
 

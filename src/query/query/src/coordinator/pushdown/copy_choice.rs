@@ -1,6 +1,6 @@
 //! Chooses which holder reads which copy of each series.
 //!
-//! Pure. A copy is not needed if another one has the same slot and samples, or a lower slot and the same times. Usually one
+//! Pure. A copy is not needed if another one has the same slot and samples, or covers it by its times. Usually one
 //! copy is left. If several are, one of their holders gets the others and merges them. So each series counts exactly once,
 //! whichever nodes have it and since when.
 
@@ -61,15 +61,17 @@ impl CopyChoice {
         cooperative::yield_now();
         let content = |(listed, ..): &Candidate<'_>| (listed.copy.slot, listed.copy.samples);
         copies.sort_unstable_by_key(content);
-        let is_needed = |equal: &&[Candidate<'_>]| {
-            let copy = equal[0].0.copy;
-            copy.times == 0
-                || !copies.iter().any(|c| c.0.copy.slot < copy.slot && c.0.copy.times == copy.times)
-        };
+        let is_needed = |equal: &&[Candidate<'_>]| !copies.iter().any(|c| c.0.copy.covers(&equal[0].0.copy));
         let needed =
             || copies.chunk_by(|a, b| content(a) == content(b) && content(a).1 != 0).filter(is_needed);
         // What is probably largest stays where it is: blocks, or else the copy on which most holders agree.
-        let largest = needed().max_by_key(|equal| (equal[0].0.is_in_blocks, equal.len())).unwrap_or_default();
+        // Of others, that of the coordinator stays: what is sent passes through it anyway.
+        let has_preferred = |equal: &[Candidate<'_>]| {
+            equal.iter().any(|c| Some(c.1) == wishes.preferred && wishes.evaluators.contains(&c.1))
+        };
+        let largest = needed()
+            .max_by_key(|equal| (equal[0].0.is_in_blocks, equal.len(), has_preferred(equal)))
+            .unwrap_or_default();
         // The low bits of the key choose the share of blocks, and the high ones the group.
         let (key, number) = (copies[0].0.key, (copies[0].0.key >> 16) as u16);
         let any = || wishes.evaluators[usize::from(number) % wishes.evaluators.len()];
@@ -93,14 +95,14 @@ impl CopyChoice {
 mod tests {
     use std::collections::BTreeMap;
 
-    use koios_chunk::{SeriesCopy, Window, encode_xor};
+    use koios_chunk::{CopyTimes, SeriesCopy, Window, encode_xor};
     use koios_model::{ReplicaSlot, SampleColumns, stale_nan};
     use proptest::prelude::*;
 
     use super::*;
 
     /// What a holder would tell of samples at these times; `None` is a staleness marker.
-    fn times_of(samples: &BTreeMap<i64, Option<u8>>, window: &Window) -> u64 {
+    fn times_of(samples: &BTreeMap<i64, Option<u8>>, window: &Window) -> CopyTimes {
         let mut columns = SampleColumns::default();
         samples.iter().for_each(|(t, v)| columns.push(*t, v.map_or(stale_nan(), f64::from)));
         window.times_of_chunks(1, false, &encode_xor(&columns, 120), &mut SampleColumns::default()).unwrap()
@@ -151,7 +153,8 @@ mod tests {
         })
     }
 
-    fn listed(key: u64, slot: u8, times: u64, samples: u64) -> ListedCopy {
+    fn listed(key: u64, slot: u8, digest: u64, samples: u64) -> ListedCopy {
+        let times = CopyTimes { digest, grid: None };
         ListedCopy { key, is_in_blocks: false, copy: SeriesCopy { slot: ReplicaSlot(slot), times, samples } }
     }
 
@@ -176,7 +179,9 @@ mod tests {
                 let samples = BTreeMap::from_iter(samples.map(|(t, v)| (*t, v.map(|v| v ^ slot))));
                 let times = times_of(&samples, if is_in_blocks { &Window::ALL } else { &window });
                 let digest = if is_in_blocks { 9 + number } else if slot == 0 { 1 + number } else { 0 };
-                lists[holder].push(ListedCopy { is_in_blocks, ..listed(key, slot, times, digest as u64) });
+                let times = CopyTimes { grid: times.grid.filter(|_| !is_in_blocks), ..times };
+                let copy = SeriesCopy { slot: ReplicaSlot(slot), times, samples: digest as u64 };
+                lists[holder].push(ListedCopy { key, is_in_blocks, copy });
                 held[holder].push((slot, samples));
             }
             let wishes = Wishes { preferred, spared, evaluators };
@@ -224,5 +229,27 @@ mod tests {
         let choice = CopyChoice::new(&[a, b], &evenly(2));
         assert_eq!(positions(&choice.read), [vec![0], vec![1, 2, 3]]);
         assert_eq!((positions(&choice.send), choice.evaluator_of(3)), (vec![vec![2], vec![]], Some(1)));
+    }
+
+    /// Holder 0 has scraped throughout. Holder 1 was killed, and holder 2 had its slot meanwhile.
+    #[test]
+    fn after_a_kill_chunks_travel_only_for_a_gap_in_the_first_slot() {
+        let senders = |killed_slot: u8, window: Window| {
+            let scrapes = [
+                (1 - killed_slot, &[0, 1, 2, 3, 4, 5, 6][..]),
+                (killed_slot, &[0, 1, 5, 6]),
+                (killed_slot, &[3, 4]),
+            ];
+            let lists = scrapes.map(|(slot, scrapes)| {
+                let mut one = listed(1, slot, 0, 0);
+                one.copy.times = times_of(&scrapes.iter().map(|n| (n * 15, Some(slot))).collect(), &window);
+                vec![one]
+            });
+            let choice = CopyChoice::new(&lists, &Wishes { preferred: Some(1), ..evenly(3) });
+            Vec::from_iter((0..3).filter(|holder| choice.send[*holder].has(0)))
+        };
+        let now = Window { mint: 0, maxt: 100, newest_at: Some(100) };
+        assert_eq!([senders(1, Window::ALL), senders(0, Window::ALL)], [vec![], vec![0, 2]]);
+        assert_eq!([senders(1, now), senders(0, now)].concat(), [0; 0]);
     }
 }

@@ -53,6 +53,7 @@ impl FoundSeries for FoundInList {
             let mut copy = SeriesCopy { slot: s.slot, ..SeriesCopy::default() };
             if detail.times {
                 copy.times = self.window.times_of_chunks(hash, is_up, &s.chunks, &mut scratch).unwrap();
+                copy.times.grid.take_if(|_| self.keys[at] != hash);
             }
             if detail.samples && s.slot == ReplicaSlot::PUSHED {
                 copy.samples = s.chunks.iter().fold(hash, |digest, c| xxh3_64_with_seed(&c.data, digest));
