@@ -156,7 +156,10 @@ async fn import_of_a_prometheus_directory() {
     });
     let import = async |node: &Node| {
         let losses = parking_lot::Mutex::new(koios_cluster::LostRanges::open(Path::new("none"), &[], 0));
-        prometheus_import::run(&node.storage, vec![shard_options(&node.storage.dir)], &losses).await?;
+        let unreplicated = koios_cluster::UnreplicatedTracker::open(&node.storage.dir).into();
+        prometheus_import::run(&node.storage, vec![shard_options(&node.storage.dir)], &losses, &unreplicated)
+            .await?;
+        assert!(unreplicated.lock().ranges().iter().any(|range| (range.from..=range.until).contains(&1000)));
         assert_eq!(losses.lock().ranges(), []);
         Ok(())
     };

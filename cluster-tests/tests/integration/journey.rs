@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Series that get a sample at each step. They are enough to have some on every node.
 const PUSHED_SERIES: usize = 12;
+/// A time of the Prometheus that stays in the head until newer samples come.
+const IMPORTED_HEAD_MS: i64 = 1_795_354_600_000;
 
 /// The cluster, and the samples that it must have.
 struct Journey {
@@ -31,6 +33,19 @@ struct Journey {
 
 async fn history(api: &Api) -> Result<Value, String> {
     api.uncached().query("{__name__=~\".+\"}[1h]", 1_795_355_000.0).await
+}
+
+async fn has_one_copy(api: &Api, at_ms: i64) {
+    let has_it = |r: &Value| (r["from"].as_i64()..=r["until"].as_i64()).contains(&Some(at_ms));
+    until("the node says that only it has a time", TIMEOUT, || async {
+        let single = &api.data("/api/v1/cluster/nodes", &[]).await?["nodes"][0]["head"]["sole"];
+        if single.as_array().is_some_and(|all| all.iter().any(has_it)) {
+            Ok(())
+        } else {
+            Err(single.to_string())
+        }
+    })
+    .await;
 }
 
 impl Journey {
@@ -137,6 +152,9 @@ async fn every_sample_is_there_at_each_step() {
     assert_eq!(differing(&node.api(), &cases(&data("prometheus-data/expected.json.gz"))).await, [""; 0]);
     let history = history(&node.api()).await.unwrap();
     assert_eq!(history["result"].as_array().unwrap().len(), 1551);
+    if earlier.is_none() {
+        has_one_copy(&node.api(), IMPORTED_HEAD_MS).await;
+    }
     let mut journey = Journey { nodes: vec![node], history, recorded: Vec::new(), pushed: 0 };
     journey.push().await;
     journey.has_everything("a Prometheus directory").await;

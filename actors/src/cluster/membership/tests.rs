@@ -105,6 +105,16 @@ async fn a_ready_peer_counts_before_the_own_readiness_is_seen() {
 }
 
 #[actix::test]
+async fn a_range_before_the_head_stays_until_the_bucket_is_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let own = gossip(dir.path(), "me", NodeState::Starting, &[]).await;
+    let (setup, runtime) = (setup(dir.path(), &own), crate::testing::runtime(SystemClock::shared()));
+    setup.unreplicated.node.lock().add_range(1, 2);
+    Membership::start(&runtime, setup).ask(SetState(NodeState::Joining), TIMEOUT).await.unwrap();
+    assert_eq!(own.record().head.unreplicated, [TimeRange { from: 1, until: 2 }]);
+}
+
+#[actix::test]
 async fn what_is_added_meanwhile_is_said_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let gossip = gossip(dir.path(), "me", NodeState::Ready, &[]).await;

@@ -130,8 +130,10 @@ impl StatePublisher {
         };
         let (near, far) = self.peer_counts(view);
         let (holes, lost_alone) = self.losses();
-        self.update_tracker(&self.setup.unreplicated.node, is_ready.then_some(near), min_time);
-        self.update_tracker(&self.setup.unreplicated.zone, is_ready.then_some(far), min_time);
+        // Until the bucket is read, older ranges may be in blocks of this node.
+        let oldest = min_time.filter(|_| catalogue.was_read());
+        self.update_tracker(&self.setup.unreplicated.node, is_ready.then_some(near), oldest);
+        self.update_tracker(&self.setup.unreplicated.zone, is_ready.then_some(far), oldest);
         let SingleRanges { node: unreplicated, zone: zone_unreplicated } = self.setup.unreplicated.all();
         let series = stats.map_or(0, |s| s.series);
         let series_log2 = (u64::BITS - series.leading_zeros()) as u8;

@@ -44,7 +44,7 @@ impl BlockComponents {
         cluster: &super::ClusterComponents,
     ) -> Result<(), StorageError> {
         let shards = (0..self.storage.heads.shards()).map(|n| shard_options(settings, n)).collect();
-        prometheus_import::run(&self.storage, shards, &cluster.losses).await
+        prometheus_import::run(&self.storage, shards, &cluster.losses, &cluster.unreplicated.node).await
     }
 
     /// Has queries read the former buckets and starts to copy their blocks into the current one.

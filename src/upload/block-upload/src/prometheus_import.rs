@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use koios_block::{BlockEntry, BlockMetaExtras};
-use koios_cluster::{LostRanges, TimeRange};
+use koios_cluster::{LostRanges, TimeRange, UnreplicatedTracker};
 use koios_model::{BlockId, atomic_file};
 use koios_node_storage::{BlockStorage, NodeStorage, StorageError};
 use koios_objstore::{Bucket, BucketConfig};
@@ -19,7 +19,7 @@ use koios_store::block_import::{BlockSource, Check, ImportTarget, Labelling, imp
 use koios_tsdb::prometheus_import::{
     BlockTimes, PrometheusWal, WalImport, importable_blocks, is_prometheus_dir,
 };
-use koios_tsdb::{Shard, ShardOptions};
+use koios_tsdb::{HeadStats, Shard, ShardOptions};
 use parking_lot::Mutex;
 
 use crate::imported_blocks::{ImportedBlocks, MARKER};
@@ -29,6 +29,7 @@ const DONE: &str = "done\n";
 
 /// Imports the directory if it belongs to a Prometheus and was not imported before. `shards` has the options of all
 /// shards, none of which is open yet. `losses` gets the time of corrupted data, so that results say what they lack.
+/// `unreplicated` gets that of the head: no scrape or write stands for these samples, so nothing else would copy them.
 ///
 /// # Errors
 /// What could not be read or written. The next start tries again.
@@ -36,6 +37,7 @@ pub async fn run(
     storage: &Arc<NodeStorage>,
     shards: Vec<ShardOptions>,
     losses: &Mutex<LostRanges>,
+    unreplicated: &Mutex<UnreplicatedTracker>,
 ) -> Result<(), StorageError> {
     let root = storage.dir.clone();
     if !begin(&root)? {
@@ -52,7 +54,13 @@ pub async fn run(
     let view = storage.view();
     let labelling =
         Labelling::Cluster { own: storage.own_blocks(), bucket: view.blocks(), tenant: None, claims: true };
-    let (late, is_damaged) = import_wal(storage.clone(), shards, staging, times.clone()).await?;
+    let ImportedWal { heads, late, is_damaged } =
+        import_wal(storage.clone(), shards, staging, times.clone()).await?;
+    for head in heads.iter().filter(|head| head.min_time <= head.max_time) {
+        let mut tracker = unreplicated.lock();
+        tracker.add_range(head.min_time, head.max_time);
+        tracker.save().map_err(StorageError::other)?;
+    }
     for block in sound.iter().chain(&late) {
         import_block(
             BlockSource::Directory(&block.path, Check::Index),
@@ -133,18 +141,26 @@ pub(crate) async fn own_bucket(storage: &BlockStorage) -> Result<PathBuf, Storag
     Ok(root.to_path_buf())
 }
 
-/// Imports the WAL into the shards, without what the blocks have or had. Returns the blocks with late
-/// samples, and whether a part of the WAL is corrupted.
+struct ImportedWal {
+    /// What each shard holds now.
+    heads: Vec<HeadStats>,
+    /// The blocks with late samples.
+    late: Vec<BlockEntry>,
+    /// Whether a part of the WAL is corrupted.
+    is_damaged: bool,
+}
+
+/// Imports the WAL into the shards, without what the blocks have or had.
 async fn import_wal(
     storage: Arc<NodeStorage>,
     shards: Vec<ShardOptions>,
     out_dir: PathBuf,
     times: BlockTimes,
-) -> Result<(Vec<BlockEntry>, bool), StorageError> {
+) -> Result<ImportedWal, StorageError> {
     let extras =
         BlockMetaExtras { hints: vec!["from-out-of-order".to_owned()], ..BlockMetaExtras::default() };
     let pool = storage.pool.clone();
-    let work = move || -> Result<(Vec<BlockEntry>, bool), StorageError> {
+    let work = move || -> Result<ImportedWal, StorageError> {
         let mut log = PrometheusWal::open(&storage.dir)?.without_blocks(times);
         let open = |o| Shard::open(o, storage.clock.clone()).map(|(shard, _)| shard);
         let mut shards = shards.into_iter().map(open).collect::<Result<Vec<Shard>, _>>()?;
@@ -181,7 +197,8 @@ async fn import_wal(
             );
         }
         let late = report.blocks.iter().map(|&id| BlockEntry { id, path: out_dir.join(id.to_string()) });
-        Ok((late.collect(), !found.damaged.is_empty()))
+        let heads = shards.iter().map(|shard| shard.view().stats()).collect();
+        Ok(ImportedWal { heads, late: late.collect(), is_damaged: !found.damaged.is_empty() })
     };
     pool.run(work).await?
 }
