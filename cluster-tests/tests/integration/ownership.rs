@@ -89,6 +89,8 @@ async fn a_joining_node_takes_slots_over_and_the_old_owner_stops_when_told() {
     let seen = until("the old owners have stopped", TIMEOUT, || async {
         let there = a.api().number("count(probe_value)", now() - 1.0).await?;
         assert_eq!(there, TARGETS as f64, "a series ended although its target is there");
+        let metadata = a.api().data("/api/v1/targets/metadata", &[("metric", "probe_value")]).await?;
+        assert_eq!(metadata.as_array().map(Vec::len), Some(TARGETS), "{metadata}");
         match lingering(&[&a, &b]).await? {
             0.0 => Ok(since.elapsed()),
             n => Err(format!("{n} slots linger")),

@@ -3,8 +3,10 @@
 //! Pools set the lists of targets, scrapers the result of the last scrape. Requests render them as JSON
 //! without a message to any actor.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use koios_cluster::view::known_targets::TargetKeys;
 use koios_config::ScrapeConfig;
@@ -98,7 +100,7 @@ impl TargetRegistry {
     /// families with `per_metric` entries each.
     pub fn metadata(&self, metric: Option<&str>, limit: usize, per_metric: usize) -> MetadataByFamily {
         let mut out = MetadataByFamily::new();
-        for target in self.targets() {
+        for target in self.scraped() {
             for (name, family) in target.families.lock().select(metric) {
                 if let Some(entries) = out.get_mut(name) {
                     if entries.len() < per_metric {
@@ -114,7 +116,7 @@ impl TargetRegistry {
 
     /// Labels and metric families of each target.
     pub fn families(&self) -> Vec<(koios_model::Labels, SharedFamilies)> {
-        self.targets()
+        self.scraped()
             .iter()
             .map(|target| (target.status.lock().labels.clone(), target.families.clone()))
             .collect()
@@ -129,7 +131,7 @@ impl TargetRegistry {
         limit: usize,
     ) -> Vec<FamilyMetadata> {
         let mut out = Vec::new();
-        for target in self.targets() {
+        for target in self.scraped() {
             if out.len() >= limit {
                 break;
             }
@@ -151,7 +153,7 @@ impl TargetRegistry {
     /// The targets whose last scrape has succeeded, by key, and the keys of those whose last scrape has failed.
     pub(crate) fn by_health(&self) -> (BTreeMap<u64, Arc<ActiveTarget>>, Vec<u64>) {
         let (mut up, mut down) = (BTreeMap::new(), Vec::new());
-        for target in self.targets() {
+        for target in self.assigned() {
             let health = target.status.lock().health;
             match health {
                 TargetHealth::Up => drop(up.insert(target.key, target)),
@@ -162,7 +164,19 @@ impl TargetRegistry {
         (up, down)
     }
 
-    fn targets(&self) -> Vec<Arc<ActiveTarget>> {
+    /// Each target once, in the slot with its latest scrape. During a handover, the new owner has no metadata yet.
+    fn scraped(&self) -> Vec<Arc<ActiveTarget>> {
+        let of_job = |job: &JobTargets| {
+            let mut all = [&job.active[..], &job.lingering].concat();
+            all.sort_by_cached_key(|t| (t.key, Reverse(t.stored.load(Ordering::Relaxed))));
+            all.dedup_by_key(|t| t.key);
+            all
+        };
+        self.jobs.lock().values().flat_map(of_job).collect()
+    }
+
+    /// The slots that belong to this node.
+    fn assigned(&self) -> Vec<Arc<ActiveTarget>> {
         self.jobs.lock().values().flat_map(|j| j.active.iter().cloned()).collect()
     }
 
@@ -185,7 +199,7 @@ impl TargetRegistry {
                 taken_until: until.map(rfc3339),
             }
         };
-        self.targets().into_iter().map(line).collect()
+        self.assigned().into_iter().map(line).collect()
     }
 
     /// Number of targets scraped here by slot number, and number of slots scraped here by job.
@@ -250,6 +264,20 @@ mod tests {
         assert!(state.ingest(1, Ok(view), 0.0, &mut Vec::new()).up);
         let (lingering, known, external_host) = Default::default();
         JobTargets { config: config.into(), active: vec![target], lingering, known, external_host }
+    }
+
+    #[test]
+    fn metadata_stays_during_a_handover() {
+        // The target goes to another node, or to another slot of this one.
+        for next in [Vec::new(), job("j", "").active] {
+            let (registry, before) = (TargetRegistry::default(), job("j", "# HELP a one\n"));
+            before.active[0].stored.store(1, Ordering::Relaxed);
+            registry.set_job(JobTargets { lingering: before.active.clone(), active: next, ..before });
+            assert!(registry.metadata(None, 9, 9).contains_key("a"));
+            assert_eq!(registry.target_metadata(&[], None, 9).len(), 1);
+            let sizes = registry.families().into_iter().map(|(_, families)| families.lock().all().count());
+            assert_eq!(Vec::from_iter(sizes), [1]);
+        }
     }
 
     #[test]

@@ -183,12 +183,6 @@ impl Teams {
         {
             until_equal(count, async || api.number(query, ms() as f64 / 1000.0).await).await;
         }
-        // A target that has moved to another node has no metadata until its next scrape.
-        until_equal(true, async || {
-            let (_, body) = api.get("/api/v1/targets/metadata", &[]).await?;
-            Ok(body.contains("ochre_scraped") && body.contains("violet_scraped"))
-        })
-        .await;
         Self { nodes, time, member, _others: (far, targets) }
     }
 }
