@@ -44,6 +44,7 @@ def range_queries(window: str) -> dict[str, str]:
     return {
         "rates of one node": f'rate(pod_3_total{{node="worker-0"}}[{window}])',
         "sum by (rate), 1 series in 50": f"sum by (namespace) (rate(pod_3_total[{window}]))",
+        "the same as a share of the total": f"sum by (namespace) (rate(pod_3_total[{window}])) / scalar(sum(rate(pod_3_total[{window}])))",
         "join": JOIN,
         "sum, all": f"sum({ALL})",
     }

@@ -6,7 +6,7 @@ use koios_block::BlockMeta;
 use koios_block::meta::ThanosMeta;
 use koios_cluster::{ClusterView, Member};
 use koios_model::BlockId;
-use koios_promql::{PushdownPart, QueryParams};
+use koios_promql::{PushdownParts, QueryParams};
 
 use crate::request::pushdown::PushdownRequest;
 use crate::{FragmentRequest, SelectParams};
@@ -37,7 +37,7 @@ pub fn pushdown_request() -> PushdownRequest {
         scope: FragmentRequest { own: true, ..scope() },
         query: "sum(x)".into(),
         params: QueryParams { lookback_ms: 7, ..QueryParams::range(1, 9, 2) },
-        what: PushdownPart { input: 3, location: (1, 5), partial: true, steps: 0 },
+        what: PushdownParts { input: 3, location: (1, 5), partial: true, steps: 0 },
         heads: ["a/7".to_owned()].into(),
     }
 }

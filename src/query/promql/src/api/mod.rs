@@ -21,7 +21,7 @@ pub use floats::Floats;
 pub use helper_threads::{HelperTask, HelperThreads};
 pub use output::{MatrixSeries, QueryOutput, QueryStats, QueryValue, SampleValue, VectorSample};
 pub use params::{EngineOptions, EvalLimits, QueryParams, Select, SelectHints};
-pub use pushdown::{PushdownPart, PushdownRow, PushdownRows};
+pub use pushdown::{PushdownParts, PushdownRow, PushdownRows};
 pub use query_control::{MemoryCharge, QueryControl, QueryMemory};
 pub use series_source::{MemorySeries, MemorySet, SeriesReader, SeriesSet};
 pub use wire::{WireReader, WireWriter};

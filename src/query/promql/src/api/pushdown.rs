@@ -4,16 +4,16 @@ use koios_model::Labels;
 
 use super::{Floats, WireReader, WireWriter};
 
-/// A part of a plan that returns one row for each of its series, or for each group of them.
+/// The parts of a plan that read one select. Each returns one row for each series, or for each group of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PushdownPart {
-    /// The only select that the part reads, by position in `QueryPlan::selects`.
+pub struct PushdownParts {
+    /// The select, by position in `QueryPlan::selects`.
     pub input: usize,
-    /// Position in the query text: line and column.
+    /// Position of the last part in the query text: line and column.
     pub location: (u64, u64),
-    /// Whether the rows are partial results of the aggregation around the part.
+    /// Whether all rows are partial results of aggregations.
     pub partial: bool,
-    /// Number of values in a row, to estimate the size of the result. Other nodes are not told.
+    /// Number of values that are sent for each series, to estimate the size of the result. Other nodes are not told.
     pub steps: usize,
 }
 

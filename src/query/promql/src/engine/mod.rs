@@ -41,7 +41,7 @@ pub(crate) use column::{CellRef, CellValue, Column, Row};
 pub(crate) use interpolate::{interpolate, interpolate_hist};
 pub(crate) use label_index::LabelIndex;
 pub use partitions::{Partitioning, QueryInputs};
-pub(crate) use pushdown::{PrecomputedRows, evaluate_part, pushdown_parts};
+pub(crate) use pushdown::{PrecomputedRows, evaluate_parts, pushdown_parts};
 pub(crate) use rows::{METADATA_LABELS, drop_metadata, same_labelset};
 pub(crate) use scalar::{go_max, go_min};
 pub(crate) use sorted_input::SeriesOrder;

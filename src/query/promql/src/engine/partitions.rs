@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use koios_model::Labels;
 
-use super::pushdown::merge_parts;
-use super::{Ctx, PrecomputedRows, Res};
+use super::pushdown::{find, merge_parts};
+use super::{Ctx, Res};
 use crate::api::{
-    EvalError, HelperThreads, PushdownPart, PushdownRows, QueryControl, QueryOutput, SeriesSet,
+    EvalError, HelperThreads, MemoryCharge, PushdownParts, PushdownRows, QueryControl, QueryOutput, SeriesSet,
 };
 use crate::plan::{Consumer, Part, PlanNode, QueryPlan};
 
@@ -32,18 +32,18 @@ pub struct Partitioning {
 pub struct QueryInputs {
     /// The series of each select. Empty for those that only evaluated parts read.
     pub series: Vec<Box<dyn SeriesSet>>,
-    /// The parts that nodes have evaluated.
-    pub pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
+    /// The parts that nodes have evaluated, with the result of each node.
+    pub pushed: Vec<(PushdownParts, Vec<Vec<PushdownRows>>)>,
 }
 
 impl Ctx<'_> {
     /// The rows of a part for the series of this partition. `None` if they cannot be combined with those of others.
-    fn partition_rows(&self, part: &Part<'_>) -> Res<Option<PushdownRows>> {
+    fn partition_rows(&self, part: &Part<'_>, charge: &mut MemoryCharge) -> Res<Option<PushdownRows>> {
         let given = part.node.leading_nodes().find_map(|node| self.precomputed(node));
         let Some(select) = part.node.leading_nodes().find_map(PlanNode::as_select) else { return Ok(None) };
         let input = &self.inputs[select.input];
         let mut reader = input.set.reader(None);
-        self.part_rows(part, &mut |row| -> Res<Labels> {
+        self.part_rows(part, charge, &mut |row| -> Res<Labels> {
             let number =
                 row.series.ok_or_else(|| EvalError::unreadable("a row has lost its series"))? as usize;
             given
@@ -98,13 +98,13 @@ impl QueryPlan {
                     .for_each(|((row, _), number)| row.series = Some(number));
             }
             let (parts, _) = self.parts(|node| node.is_separable(names));
-            let (shared, mut all) = (ctx.shared.take(), Vec::new());
+            let (shared, mut charge, mut all) = (ctx.shared.take(), ctx.budget.charge(), Vec::new());
             for part in parts {
                 let is_reduced = part.node.series_select().is_some_and(|select| select.labels.is_some());
                 ctx.reads_all_labels = is_reduced && matches!(part.consumer, Consumer::Rows);
                 ctx.shared = shared.clone().filter(|_| !ctx.reads_all_labels);
                 ctx.partition_part = Some(part.node);
-                all.push(ctx.partition_rows(&part)?);
+                all.push(ctx.partition_rows(&part, &mut charge)?);
             }
             Ok(all.into_iter().collect())
         })
@@ -125,18 +125,8 @@ impl QueryPlan {
     ) -> Result<QueryOutput, EvalError> {
         self.with_stack(|| {
             let mut ctx = self.context(inputs, control, helpers)?;
-            let parts = if partitions.is_empty() {
-                Vec::new()
-            } else {
-                self.parts(|node| node.is_separable(names)).0
-            };
-            if partitions.iter().any(|rows| rows.len() != parts.len()) {
-                return Err(EvalError::unreadable("a site has sent the rows of other parts"));
-            }
-            let mut partitions = Vec::from_iter(partitions.into_iter().map(Vec::into_iter));
-            for part in parts {
-                let rows = partitions.iter_mut().filter_map(Iterator::next).collect();
-                ctx.given.push(merge_parts(&part, rows)?);
+            if !partitions.is_empty() {
+                ctx.given.extend(merge_parts(&self.parts(|node| node.is_separable(names)).0, partitions)?);
             }
             let is_reduced = ctx.given.iter().any(|rows| rows.is_reduced);
             match ctx.output() {
@@ -152,9 +142,11 @@ impl QueryPlan {
         control: &'a QueryControl,
         helpers: Arc<dyn HelperThreads>,
     ) -> Res<Ctx<'a>> {
-        let given =
-            inputs.pushed.into_iter().map(|(what, rows)| super::pushdown::to_precomputed(self, &what, rows));
-        let given: Vec<PrecomputedRows> = given.collect::<Res<_>>()?;
+        let mut given = Vec::new();
+        for (what, rows) in inputs.pushed {
+            let unknown = || EvalError::exec("rows for parts that the plan does not have");
+            given.extend(merge_parts(&find(self, &what).ok_or_else(unknown)?, rows)?);
+        }
         Ok(Ctx { given, ..Ctx::for_sets(self, inputs.series, control)? }.with_helpers(self.clone(), helpers))
     }
 }

@@ -1,6 +1,6 @@
 //! Pushdown: evaluates parts of a plan on the nodes that have the series.
 //!
-//! Owns the evaluation of a part over some of the series (`evaluate_part`), and the use of the resulting rows instead of the
+//! Owns the evaluation of a part over some of the series (`evaluate_parts`), and the use of the resulting rows instead of the
 //! part (`PrecomputedRows`). Only per-series expressions are pushed down. Where their order can show, rows come back with the labels of
 //! their series, so the operators above get them in the same order as without pushdown.
 
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use koios_model::{Labels, METRIC_NAME};
 
 use crate::api::{
-    EvalError, MemorySet, PushdownPart, PushdownRow, PushdownRows, QueryControl, SeriesSet, WireReader,
-    WireWriter,
+    EvalError, MemoryCharge, MemorySet, PushdownParts, PushdownRow, PushdownRows, QueryControl, SeriesSet,
+    WireReader, WireWriter,
 };
 use crate::plan::{Consumer, Part, PlanNode, QueryPlan};
 
@@ -34,15 +34,21 @@ pub(crate) struct PrecomputedRows {
     effects: Vec<PushdownRows>,
 }
 
-/// The parts of a plan that can be pushed down.
-pub(crate) fn pushdown_parts(plan: &QueryPlan) -> impl Iterator<Item = (PushdownPart, Part<'_>)> {
-    let mut uses = vec![0; plan.selects.len()];
-    plan.root.each_select(&mut |select| uses[select.input] += 1);
-    plan.parts(|node| node.only_input().is_some()).0.into_iter().rev().filter_map(move |part| {
-        let input = part.node.only_input().filter(|input| uses[*input] == 1)?;
-        let location = (u64::from(part.node.span.line), u64::from(part.node.span.col));
-        let partial = matches!(part.consumer, Consumer::Partial(_));
-        Some((PushdownPart { input, location, partial, steps: part.tl.n }, part))
+/// The selects of a plan that can be pushed down, each with the parts that read it.
+pub(crate) fn pushdown_parts(plan: &QueryPlan) -> impl Iterator<Item = (PushdownParts, Vec<Part<'_>>)> {
+    let mut selects = vec![(0, Vec::new()); plan.selects.len()];
+    plan.root.each_select(&mut |select| selects[select.input].0 += 1);
+    for part in plan.parts(|node| node.only_input().is_some()).0 {
+        part.node.each_select(&mut |select| selects[select.input].1.push(part));
+    }
+    selects.into_iter().enumerate().filter_map(|(input, (uses, parts))| {
+        let span = parts.first()?.node.span;
+        let location = (u64::from(span.line), u64::from(span.col));
+        let mut per_series = parts.iter().filter(|part| !matches!(part.consumer, Consumer::Partial(_)));
+        let steps = per_series.next().map_or(0, |part| part.tl.n);
+        // Two rows for a series, each with its labels, cost more than its chunks.
+        let is_worthwhile = parts.len() == uses && per_series.next().is_none();
+        is_worthwhile.then_some((PushdownParts { input, location, partial: steps == 0, steps }, parts))
     })
 }
 
@@ -72,33 +78,39 @@ impl Ctx<'_> {
     }
 }
 
-fn find<'p>(plan: &'p QueryPlan, what: &PushdownPart) -> Option<Part<'p>> {
-    let identity = |part: &PushdownPart| (part.input, part.location, part.partial);
-    pushdown_parts(plan).find(|(own, _)| identity(own) == identity(what)).map(|(_, part)| part)
+/// The parts that `what` stands for, if this plan has the same ones.
+pub(super) fn find<'p>(plan: &'p QueryPlan, what: &PushdownParts) -> Option<Vec<Part<'p>>> {
+    let identity = |parts: &PushdownParts| (parts.input, parts.location, parts.partial);
+    pushdown_parts(plan).find(|(own, _)| identity(own) == identity(what)).map(|(_, parts)| parts)
 }
 
-/// Evaluates a part of a plan over some of its series. `None` when the part cannot be pushed down for these series.
-pub(crate) fn evaluate_part(
+/// Evaluates the parts of a select over some of its series. `None` when they cannot be pushed down for these series.
+pub(crate) fn evaluate_parts(
     plan: &QueryPlan,
-    what: &PushdownPart,
+    what: &PushdownParts,
     set: Box<dyn SeriesSet>,
     control: &QueryControl,
-) -> Res<Option<PushdownRows>> {
-    let Some(part) = find(plan, what) else { return Ok(None) };
+) -> Res<Option<Vec<PushdownRows>>> {
+    let Some(parts) = find(plan, what) else { return Ok(None) };
     let mut sets: SeriesSets = (0..plan.selects.len()).map(|_| Box::<MemorySet>::default() as _).collect();
     sets[what.input] = set;
-    let reads_all_labels = matches!(part.consumer, Consumer::Rows);
-    let ctx =
-        Ctx { reads_all_labels, partition_part: Some(part.node), ..Ctx::for_sets(plan, sets, control)? };
-    let input = &ctx.inputs[what.input];
-    let mut reader = input.set.reader(None);
-    ctx.part_rows(&part, &mut |row| {
-        // The operators of a part remove no other labels than the name and those that go with it.
-        if reads_all_labels && row.labels.get(METRIC_NAME).is_some() {
-            return Ok(row.labels.clone());
-        }
-        reader.labels(input.position(row.series.expect("BUG: a row of a part without its series") as usize))
-    })
+    let mut ctx = Ctx::for_sets(plan, sets, control)?;
+    let mut charge = ctx.budget.charge();
+    let all = parts.iter().map(|part| {
+        ctx.reads_all_labels = matches!(part.consumer, Consumer::Rows);
+        ctx.partition_part = Some(part.node);
+        let input = &ctx.inputs[what.input];
+        let mut reader = input.set.reader(None);
+        ctx.part_rows(part, &mut charge, &mut |row| {
+            // The operators of a part remove no other labels than the name and those that go with it.
+            if ctx.reads_all_labels && row.labels.get(METRIC_NAME).is_some() {
+                return Ok(row.labels.clone());
+            }
+            let series = row.series.expect("BUG: a row of a part without its series");
+            reader.labels(input.position(series as usize))
+        })
+    });
+    all.collect()
 }
 
 impl Ctx<'_> {
@@ -107,9 +119,10 @@ impl Ctx<'_> {
     pub(super) fn part_rows(
         &self,
         part: &Part<'_>,
+        charge: &mut MemoryCharge,
         key_of: &mut dyn FnMut(&Row) -> Res<Labels>,
     ) -> Res<Option<PushdownRows>> {
-        let (mut rows, mut charge) = (Vec::new(), self.budget.charge());
+        let mut rows = Vec::new();
         let mut send = |row: Row, encoded: Vec<u8>| {
             let key = if part.is_ordered { key_of(&row)? } else { row.labels.clone() };
             charge.add(row.col.sample_count())?;
@@ -162,19 +175,17 @@ fn received(row: PushdownRow, steps: usize, is_partial: bool) -> Option<Received
     Some((Row::new(row.labels, row.drop_name, col), if is_partial { row.encoded } else { Vec::new() }))
 }
 
-/// The rows that all nodes have sent for a part.
-pub(super) fn to_precomputed(
-    plan: &QueryPlan,
-    what: &PushdownPart,
-    parts: Vec<PushdownRows>,
-) -> Res<PrecomputedRows> {
-    let part =
-        find(plan, what).ok_or_else(|| EvalError::exec("rows for a part that the plan does not have"))?;
-    merge_parts(&part, parts)
+/// Merges what nodes or sites have sent. Each has rows for each of the parts.
+pub(super) fn merge_parts(parts: &[Part<'_>], sent: Vec<Vec<PushdownRows>>) -> Res<Vec<PrecomputedRows>> {
+    if sent.iter().any(|rows| rows.len() != parts.len()) {
+        return Err(EvalError::unreadable("a node has sent the rows of other parts"));
+    }
+    let mut sent = Vec::from_iter(sent.into_iter().map(Vec::into_iter));
+    parts.iter().map(|part| merge_part(part, sent.iter_mut().filter_map(Iterator::next).collect())).collect()
 }
 
 /// Merges the rows of a part in the order of their series.
-pub(super) fn merge_parts(part: &Part<'_>, mut parts: Vec<PushdownRows>) -> Res<PrecomputedRows> {
+fn merge_part(part: &Part<'_>, mut parts: Vec<PushdownRows>) -> Res<PrecomputedRows> {
     let partial = matches!(part.consumer, Consumer::Partial(_));
     let mut all: Vec<PushdownRow> =
         parts.iter_mut().flat_map(|part| std::mem::take(&mut part.rows)).collect();

@@ -16,8 +16,8 @@ mod series_order;
 use std::sync::Arc;
 
 use crate::api::{
-    EvalError, HelperThreads, MemorySeries, MemorySet, PushdownPart, PushdownRows, QueryControl, QueryOutput,
-    QueryParams, Select, SeriesSet,
+    EvalError, HelperThreads, MemorySeries, MemorySet, PushdownParts, PushdownRows, QueryControl,
+    QueryOutput, QueryParams, Select, SeriesSet,
 };
 use crate::engine::{self, Ctx};
 use crate::syntax::ast::{Expr, ValueType};
@@ -124,7 +124,7 @@ impl QueryPlan {
     pub fn evaluate_parallel(
         self: &Arc<Self>,
         inputs: Vec<Box<dyn SeriesSet>>,
-        pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
+        pushed: Vec<(PushdownParts, Vec<Vec<PushdownRows>>)>,
         control: &QueryControl,
         helpers: Arc<dyn HelperThreads>,
     ) -> Result<QueryOutput, EvalError> {
@@ -146,23 +146,22 @@ impl QueryPlan {
     }
 
     /// The parts that can be evaluated on the nodes with the series (pushdown). Each can be evaluated several times
-    /// over different series. The final result is the same, bit for bit. Each part reads a select that nothing else
-    /// reads.
-    pub fn pushdown_parts(&self) -> Vec<PushdownPart> {
+    /// over different series. The final result is the same, bit for bit. Nothing else reads their selects.
+    pub fn pushdown_parts(&self) -> Vec<PushdownParts> {
         self.with_stack(|| Ok(engine::pushdown_parts(self).map(|(what, _)| what).collect()))
             .unwrap_or_default()
     }
 
-    /// Evaluates a part over some of its series. `None` when it cannot be pushed down for these series.
+    /// Evaluates the parts of a select over some of its series. `None` when they cannot be pushed down for these series.
     ///
     /// # Errors
     /// See `EvalError`.
-    pub fn evaluate_part(
+    pub fn evaluate_parts(
         &self,
-        what: &PushdownPart,
+        what: &PushdownParts,
         set: Box<dyn SeriesSet>,
         control: &QueryControl,
-    ) -> Result<Option<PushdownRows>, EvalError> {
-        self.with_stack(|| engine::evaluate_part(self, what, set, control))
+    ) -> Result<Option<Vec<PushdownRows>>, EvalError> {
+        self.with_stack(|| engine::evaluate_parts(self, what, set, control))
     }
 }

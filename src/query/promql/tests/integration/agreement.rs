@@ -376,7 +376,9 @@ fn in_parts(
         let parts = (0..count).map(|shard| {
             let mut set = inputs[what.input].clone();
             set.series.retain(|s| s.labels.hash64() % count == shard);
-            Ok(plan.evaluate_part(&what, Box::new(set), &QueryControl::new())?.map(sent))
+            Ok(plan
+                .evaluate_parts(&what, Box::new(set), &QueryControl::new())?
+                .map(|parts| parts.into_iter().map(sent).collect()))
         });
         if let Some(rows) = parts.collect::<Result<Option<Vec<_>>, EvalError>>()? {
             pushes.fetch_add(1, Ordering::Relaxed);

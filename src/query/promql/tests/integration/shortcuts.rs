@@ -214,7 +214,7 @@ fn pushed_down(store: &[Arc<MemorySeries>], plan: &Arc<QueryPlan>, pruned: &Arc<
             let series = store.iter().filter(|s| select.matches(&s.labels)).skip(node).step_by(3);
             let list = MemorySet { series: series.cloned().collect(), until_ms: None };
             let set = Pruning { list, is_unordered: select.is_unordered, pruned: pruned.clone() };
-            plan.evaluate_part(&part, Box::new(set), &control).unwrap()
+            plan.evaluate_parts(&part, Box::new(set), &control).unwrap()
         };
         let rows: Option<Vec<_>> = (0..3).map(of_node).collect();
         if let Some(rows) = rows {

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use koios_promql::{PushdownPart, PushdownRows, QueryInputs, Select};
+use koios_promql::{PushdownParts, PushdownRows, QueryInputs, Select};
 
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::pushdown::{FetchedInput, QueryInput};
@@ -20,7 +20,7 @@ const SELECTS_IN_FLIGHT: usize = 4;
 pub(super) struct FetchedInputs {
     /// For each select.
     pub selects: Vec<SelectResult>,
-    pub pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
+    pub pushed: Vec<(PushdownParts, Vec<Vec<PushdownRows>>)>,
 }
 
 impl FetchedInputs {
@@ -38,7 +38,7 @@ impl Querier {
         run: &'a RunningQuery,
         wants: &'a [SelectParams],
         is_needed: &'a (dyn Fn(usize) -> bool + Sync),
-        parts: Option<Vec<PushdownPart>>,
+        parts: Option<Vec<PushdownParts>>,
     ) -> BoxFuture<'a, Result<FetchedInputs, QueryError>> {
         Box::pin(async move {
             let (selects, parts) = (run.plan.selects(), parts.filter(|_| !run.is_alone()));
@@ -69,7 +69,7 @@ impl Querier {
         run: &RunningQuery,
         select: &Select,
         params: &SelectParams,
-        parts: Option<&[PushdownPart]>,
+        parts: Option<&[PushdownParts]>,
     ) -> Result<FetchedInput, QueryError> {
         if let Some(selected) = self.fetch_shared(run, select, params).await? {
             return Ok(FetchedInput::Series(selected));

@@ -69,7 +69,7 @@ impl HeldCopies {
         }
         let (control, overlap) = (stop.control(self.reader.memory.clone()), series.overlap.clone());
         let rows =
-            self.plan.evaluate_part(&self.request.what, Box::new(series), &control).map_err(declined)?;
+            self.plan.evaluate_parts(&self.request.what, Box::new(series), &control).map_err(declined)?;
         let size = HolderRows { overlap_ms: overlap.get(), ..size };
         Ok(rows.map_or(CopyAnswer::Indivisible, |rows| CopyAnswer::Rows(HolderRows { rows, ..size })))
     }

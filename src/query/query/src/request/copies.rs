@@ -134,7 +134,8 @@ pub(crate) struct ListedCopy {
 /// The rows of a holder, and what they were computed from.
 #[derive(Debug, Default)]
 pub(crate) struct HolderRows {
-    pub rows: PushdownRows,
+    /// Of each part.
+    pub rows: Vec<PushdownRows>,
     pub content: SeriesContent,
     pub series: u64,
     /// Size of their chunks.

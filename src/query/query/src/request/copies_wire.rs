@@ -129,7 +129,7 @@ impl CopyReply {
                 [content.resolution_ms as u64, *series, *bytes, *overlap_ms as u64]
                     .into_iter()
                     .for_each(|n| w.number(n));
-                rows.write(w);
+                w.list(rows, |w, part| part.write(w));
             }
             CopyAnswer::Indivisible => w.number(6),
             CopyAnswer::Declined(why) => {
@@ -165,7 +165,7 @@ impl CopyReply {
                     series,
                     bytes,
                     overlap_ms,
-                    rows: PushdownRows::read(r)?,
+                    rows: r.list(PushdownRows::read)?,
                 })
             }
             6 => CopyAnswer::Indivisible,
@@ -295,7 +295,13 @@ mod tests {
             CopyAnswer::Groups(CopyGroups { by_target: true, groups: groups.into() }),
             list([4, 5]),
             CopyAnswer::Series(series()),
-            CopyAnswer::Rows(HolderRows { rows, content, series: 3, bytes: 400, overlap_ms: i64::MAX }),
+            CopyAnswer::Rows(HolderRows {
+                rows: vec![rows; 2],
+                content,
+                series: 3,
+                bytes: 400,
+                overlap_ms: i64::MAX,
+            }),
             CopyAnswer::Indivisible,
             CopyAnswer::Declined("no".into()),
         ] {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use koios_model::Matcher;
-use koios_promql::{PushdownPart, QueryParams};
+use koios_promql::{PushdownParts, QueryParams};
 use koios_store::{BlockRanges, CatalogueView};
 
 use crate::request::fragment::FragmentRequest;
@@ -37,8 +37,8 @@ pub struct PushdownRequest {
     pub query: String,
     /// Time range and step. The limits are those of the node that evaluates.
     pub params: QueryParams,
-    /// Which part of it. If no rows are asked for, only its select counts.
-    pub what: PushdownPart,
+    /// Which parts of it. If no rows are asked for, only their select counts.
+    pub what: PushdownParts,
     /// The heads that are asked (`Member::head_id`). Blocks that are copies of them have nothing else.
     pub heads: Arc<[String]>,
     /// Tenants, replicas and shard. The node that evaluates takes the rest from the query.

@@ -4,7 +4,7 @@
 //! and refuse one that has it. This version does the opposite, so that each falls back to fetching chunks from the other.
 //! So do nodes of 0.2.0, whose first step has another number.
 
-use koios_promql::{EngineOptions, PushdownPart, QueryParams};
+use koios_promql::{EngineOptions, PushdownParts, QueryParams};
 use koios_proto::peer as pb;
 use koios_store::SeriesShard;
 use koios_tenant::TenantScope;
@@ -76,7 +76,7 @@ pub(crate) fn request_from_pb(
         ..QueryParams::range(r.start, r.end, r.step)
     };
     let (input, location) = (r.input as usize, (r.line, r.column));
-    let what = PushdownPart { input, location, partial: r.partial, steps: 0 };
+    let what = PushdownParts { input, location, partial: r.partial, steps: 0 };
     let heads = r.heads.into();
     let tenants = || TenantScope::from_peer(&r.tenants, &r.default_tenant, &r.tenant_label).into();
     let (names, slot_label) = (r.replica_labels.into(), r.slot_label.into());

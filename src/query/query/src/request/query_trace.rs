@@ -43,8 +43,8 @@ impl SourceCost {
         }
     }
 
-    pub(crate) fn of_rows(part: &PushdownRows, micros: u64) -> Self {
-        let rows = || part.rows.iter();
+    pub(crate) fn of_rows(parts: &[PushdownRows], micros: u64) -> Self {
+        let rows = || parts.iter().flat_map(|part| &part.rows);
         let bytes = rows().map(|row| (8 * row.values.len() + row.encoded.len()) as u64).sum();
         Self { requests: 1, series: rows().count() as u64, bytes, micros, ..Self::default() }
     }

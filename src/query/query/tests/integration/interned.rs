@@ -289,7 +289,7 @@ async fn results_are_those_of_plain_lists() {
             let (mut inputs, mut parts) = (node.inputs(&plan).await, Vec::new());
             for what in plan.pushdown_parts() {
                 let set = node.inputs(&plan).await.swap_remove(what.input);
-                let rows = plan.evaluate_part(&what, set, &control).unwrap().map(|rows| vec![rows]);
+                let rows = plan.evaluate_parts(&what, set, &control).unwrap().map(|rows| vec![rows]);
                 if let Some(rows) = rows {
                     inputs[what.input] = Box::<MemorySet>::default();
                     parts.push((what, rows));

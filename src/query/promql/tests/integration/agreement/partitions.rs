@@ -20,7 +20,7 @@ fn over_partitions(plan: &Arc<QueryPlan>, all: &Lists, has_nodes: bool) -> Optio
         for what in plan.pushdown_parts().into_iter().filter(|what| has_nodes && by.is_inside[what.input]) {
             let on =
                 |job| subset(what.input, &|labels| labels.value("le") == le && labels.value("job") == job);
-            let rows = ["j1", "j0"].map(|job| plan.evaluate_part(&what, on(job), &control).ok()?);
+            let rows = ["j1", "j0"].map(|job| plan.evaluate_parts(&what, on(job), &control).ok()?);
             inputs.series[what.input] = Box::<MemorySet>::default();
             inputs.pushed.push((what, rows.into_iter().collect::<Option<_>>()?));
         }
@@ -85,6 +85,8 @@ fn nested_operators_give_the_same() {
         "$ + on (i) group_left () data",
         "$ and on (le) topk by (le) (1, up)",
         "$ or series",
+        "sum by (le) ($) / scalar(sum($))",
+        "$ - on (le) group_left () avg by (le) ($)",
         "max_over_time(($)[3m:1m])",
         "timestamp($)",
         "label_replace($, 'a', 'b', 'i', '[0-3]')",

@@ -19,7 +19,7 @@ const PER_SERIES: [&str; 14] = [
     "round($, time())",
 ];
 
-const OTHERS: [&str; 30] = [
+const OTHERS: [&str; 35] = [
     "sum($)",
     "sum by (ns, pod) ($)",
     "avg without (id) ($)",
@@ -50,6 +50,11 @@ const OTHERS: [&str; 30] = [
     "one unless on (pod) ($)",
     "($) and on (ns) one > 1",
     "($) or one",
+    "sum by (ns) ($) / on () group_left () sum($)",
+    "($) > scalar(avg($))",
+    "topk(2, $) or bottomk by (ns) (1, $) or max by (pod) ($)",
+    "count by (pod) ($) and on (pod) ($)",
+    "sum by (ns) (($) / on (pod) group_left () sum by (pod) ($))",
 ];
 
 #[test]
@@ -84,20 +89,41 @@ fn nested_expressions_give_the_same_in_every_way() {
 #[test]
 fn parts_are_found_anywhere_in_a_query() {
     for (query, want) in [
-        ("max_over_time(sum(rate(a[5m]))[10m:1m])", "19 partial"),
-        ("sum(max_over_time(rate(a[5m])[10m:1m]))", "10 partial"),
-        ("a > 2 * scalar(avg(b))", "10 rows, 10 partial"),
-        ("sum(a @ 60) / count(time() - timestamp(b) > 1)", "1 partial, 10 partial"),
-        ("sum(histogram_count(rate(a[5m])))", "10 partial"),
-        ("absent(a) or histogram_quantile(0.9, rate(b[5m]))", "10 rows, 10 rows"),
-        ("info(topk by (x) (1, a))", "10 partial"),
+        ("max_over_time(sum(rate(a[5m]))[10m:1m])", "partial"),
+        ("max_over_time(stddev(rate(a[5m]))[10m:1m])", "19 steps"),
+        ("sum(max_over_time(rate(a[5m])[10m:1m]))", "partial"),
+        ("a > 2 * scalar(avg(b))", "10 steps, partial"),
+        ("sum(a @ 60) / count(time() - timestamp(b) > 1)", "partial, partial"),
+        ("stddev(a @ 60)", "1 steps"),
+        ("sum(histogram_count(rate(a[5m])))", "partial"),
+        ("absent(a) or histogram_quantile(0.9, rate(b[5m]))", "10 steps, 10 steps"),
+        ("info(topk by (x) (1, a))", "partial"),
+        ("sum by (x) (rate(a[5m])) / scalar(sum(rate(a[5m])))", "partial"),
+        ("rate(a[5m]) > scalar(avg(rate(a[5m])))", "10 steps"),
+        ("a > 1 and a < 5", ""),
+        ("sum(quantile_over_time(0.5, a[5m])) + quantile_over_time(scalar(b), a[5m])", "10 steps"),
         ("timestamp({x='a'})", ""),
     ] {
         let parts = plan(query, &QueryParams::range(0, 540_000, 60_000)).pushdown_parts();
         let texts = parts
             .iter()
-            .map(|part| format!("{} {}", part.steps, if part.partial { "partial" } else { "rows" }));
+            .map(|part| if part.partial { "partial".to_owned() } else { format!("{} steps", part.steps) });
         assert_eq!(Vec::from_iter(texts).join(", "), want, "{query}");
+    }
+}
+
+#[test]
+fn the_rows_of_all_parts_count_against_one_limit() {
+    let (store, control) = (store(&mut Numbers(1), 9), QueryControl::new());
+    let mut params = QueryParams::range(0, 300_000, 10_000);
+    params.limits.samples_max = 20_000;
+    for (count, fits) in [(1, true), (200, false)] {
+        let plan = plan(&vec!["count by (pod) (many)"; count].join(" + "), &params);
+        let inputs = || plan.inputs_from(&store, None);
+        let on_node = plan.evaluate_parts(&plan.pushdown_parts()[0], inputs().remove(0), &control);
+        let inputs = koios_promql::QueryInputs { series: inputs(), pushed: Vec::new() };
+        let at_site = plan.evaluate_partition(inputs, &["site".to_owned()], &control, Arc::new(Helper));
+        assert_eq!((on_node.is_ok(), at_site.is_ok()), (fits, fits), "{count} parts");
     }
 }
 

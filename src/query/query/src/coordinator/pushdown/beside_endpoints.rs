@@ -76,7 +76,7 @@ impl Querier {
         select.check_size(all.evaluated.0, all.evaluated.1)?;
         let _stop = CancelQueryOnDrop(control.clone());
         let Ok(Some(more)) =
-            self.run_on_pool(move || plan.evaluate_part(&what, Box::new(series), &control)).await?
+            self.run_on_pool(move || plan.evaluate_parts(&what, Box::new(series), &control)).await?
         else {
             return Ok(None);
         };

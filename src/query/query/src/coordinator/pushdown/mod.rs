@@ -19,7 +19,7 @@ use std::time::Duration;
 use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_cluster::{ClusterView, Member};
 use koios_model::Matcher;
-use koios_promql::{PushdownPart, PushdownRows, QueryParams, Select, SeriesSet};
+use koios_promql::{PushdownParts, PushdownRows, QueryParams, Select, SeriesSet};
 use koios_store::ExternalLabelMode;
 use koios_store::served_block::match_external_labels;
 use koios_tenant::Resource;
@@ -70,8 +70,8 @@ pub struct QueryInput<'a> {
     pub params: &'a QueryParams,
     /// The select in the plan.
     pub select: &'a Select,
-    /// The part of the plan that reads the select and that other nodes can evaluate.
-    pub part: Option<&'a PushdownPart>,
+    /// The parts of the plan that read the select and that other nodes can evaluate.
+    pub part: Option<&'a PushdownParts>,
 }
 
 /// What the engine gets for a select.
@@ -79,14 +79,14 @@ pub struct QueryInput<'a> {
 pub enum FetchedInput {
     /// Its series.
     Series(SelectResult),
-    /// The rows of the part that reads it, and what is known of their series.
-    Rows(PushdownPart, Vec<PushdownRows>, SelectResult),
+    /// The rows of the parts that read it, from each holder, and what is known of their series.
+    Rows(PushdownParts, Vec<Vec<PushdownRows>>, SelectResult),
 }
 
 impl QueryInput<'_> {
     fn wants_rows(&self) -> bool {
         let range = (self.select.min_time_ms, self.select.max_time_ms);
-        self.part.is_some_and(|part| part.partial || has_small_rows(part.steps, range))
+        self.part.is_some_and(|part| has_small_rows(part.steps, range))
     }
 
     /// The request for all holders. If it fails, there must be time left to fetch all copies.
@@ -103,7 +103,7 @@ impl QueryInput<'_> {
             what: self
                 .part
                 .cloned()
-                .unwrap_or(PushdownPart { input: self.select.id, ..PushdownPart::default() }),
+                .unwrap_or(PushdownParts { input: self.select.id, ..PushdownParts::default() }),
             reader: select.reader.clone(),
             heads: Arc::default(),
             taken: select.outside.taken.clone(),
@@ -334,7 +334,7 @@ impl Coordinator {
     async fn to_input(
         &self,
         read: ReadCopies,
-        part: PushdownPart,
+        part: PushdownParts,
         select: &SelectParams,
     ) -> Result<FetchedInput, QueryError> {
         if read.rows.is_empty() {

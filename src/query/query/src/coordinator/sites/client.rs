@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use koios_promql::{Partitioning, PushdownPart};
+use koios_promql::{Partitioning, PushdownParts};
 use koios_proto::peer as pb;
 use koios_proto::prost::Message;
 use koios_proto::site::{SiteQuery, SiteReply, SiteRequest};
@@ -117,7 +117,7 @@ impl Querier {
             scope: select.fragment(true, Vec::new(), false),
             query: run.query.clone(),
             params: run.params.clone(),
-            what: PushdownPart::default(),
+            what: PushdownParts::default(),
             heads: Default::default(),
             reader: SampleReader { tenants: None, share: Some(shown.into()), ..select.reader.clone() },
             taken: Default::default(),
