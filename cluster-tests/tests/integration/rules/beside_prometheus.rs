@@ -9,14 +9,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 
-/// Rules read 5 s back, so that it does not matter when each server scrapes.
+/// Rules read 5 s back, so that it does not matter when each server scrapes. One group in 2,000 runs at whole even
+/// seconds. Its range then begins at a sample, which only Prometheus 2 includes, so it records 0.
 const GROUP: &str = r#"
 - name: g$N
   interval: 2s
   rules:
   - {record: 'r:level$N', expr: 'sum without(instance)(level offset 5s)>2', labels: {from: rule}}
   - {record: 'r:top$N', expr: 'max(r:level$N)*2'}
-  - {record: 'r:range$N', expr: 'sum_over_time(level[11s] offset 5s)'}
+  - {record: 'r:range$N', expr: 'sum_over_time(level[11s] offset 5s) * (time() % 2 != bool 0)'}
   - alert: High$N
     expr: r:level$N > 4
     for: 4s
