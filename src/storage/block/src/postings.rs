@@ -4,7 +4,7 @@
 //! Matchers that accept the empty value are evaluated by subtraction. Regular expressions that are sets or have a
 //! prefix do not test every value. A `PostingsSource` provides the lists. Invariant: lists are strictly ascending.
 
-use koios_model::{MatchType, Matcher};
+use koios_model::{MatchType, Matcher, Regexp};
 
 use crate::error::BlockError;
 
@@ -116,6 +116,7 @@ fn non_matching_postings<S: PostingsSource>(source: &S, m: &Matcher) -> Result<V
     match m.kind {
         MatchType::NotEqual => source.equal(&m.name, &m.value),
         MatchType::NotRegex => by_regex(source, m, &|v| !m.matches(v)),
+        MatchType::Regex if m.regexp().is_some_and(Regexp::matches_all) => Ok(Vec::new()),
         MatchType::Equal | MatchType::Regex => source.any_of(&m.name, &ValueTest::Any(&|v| !m.matches(v))),
     }
 }

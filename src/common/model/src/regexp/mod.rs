@@ -25,6 +25,7 @@ use regex_automata::{Anchored, Input};
 use regex_syntax::hir::{Hir, HirKind, Look};
 
 use literal_pattern::LiteralPattern;
+pub use literal_pattern::without_prefix;
 use parse::ParsedPattern;
 pub(crate) use parse::SPECIAL;
 pub use size::{MatcherBudget, TooManyMatchers};
@@ -119,6 +120,11 @@ impl Regexp {
     /// A text that every match begins with. Empty when none is known.
     pub fn literal_prefix(&self) -> &str {
         &self.pattern.prefix
+    }
+
+    /// Whether it is known to match every text, as the `.*` does that dashboards send for "All".
+    pub fn matches_all(&self) -> bool {
+        self.pattern.shape.as_ref().is_some_and(LiteralPattern::matches_all)
     }
 
     /// The pattern as written.

@@ -74,6 +74,7 @@ fn finds_prefixes() {
 fn gaps_are_found_without_the_automaton() {
     for (pattern, yes, no) in [
         (".*", &["", "x", "\n"][..], &[][..]),
+        ("(.*.*)|a", &["", "x"], &[]),
         (".+", &["x", "é"], &[""]),
         ("a.*", &["a", "ab"], &["", "ba"]),
         (".*b.*", &["b", "abc"], &["", "ac"]),
@@ -86,6 +87,7 @@ fn gaps_are_found_without_the_automaton() {
     ] {
         let r = re(pattern);
         assert!(matches!(r.pattern.shape, Some(LiteralPattern::Globs(_))), "{pattern}");
+        assert_eq!(r.matches_all(), no.is_empty(), "{pattern}");
         yes.iter().for_each(|v| assert!(r.is_match(v), "{pattern} {v:?}"));
         no.iter().for_each(|v| assert!(!r.is_match(v), "{pattern} {v:?}"));
     }
@@ -102,6 +104,7 @@ proptest::proptest! {
         let program = automaton(&r.pattern.parsed).expect("a small program");
         let truth = program.is_match(Input::new(&value).anchored(Anchored::Yes));
         proptest::prop_assert_eq!(r.is_match(&value), truth);
+        proptest::prop_assert!(truth || !r.matches_all());
         if truth {
             proptest::prop_assert!(value.starts_with(r.literal_prefix()), "{}", r.literal_prefix());
         }

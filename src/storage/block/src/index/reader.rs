@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use koios_model::regexp::without_prefix;
 use koios_model::{Labels, MatchType, Matcher};
 
 use super::tables::{PostingsTable, Symbols};
@@ -402,7 +403,7 @@ impl IndexReader {
             ValueTest::Any(fits) => ("", fits),
         };
         self.table.scan(name, prefix, |value, list| {
-            let is_inside = value.starts_with(prefix);
+            let is_inside = without_prefix(value, prefix).is_some();
             lists.extend((is_inside && fits(value)).then_some(list));
             is_inside
         })?;

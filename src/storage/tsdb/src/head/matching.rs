@@ -10,6 +10,7 @@ use std::ops::Bound;
 
 use koios_block::{PostingsSource, ValueTest, intersect, select_postings, union};
 use koios_model::label_table::NameFinder;
+use koios_model::regexp::without_prefix;
 use koios_model::{MatchType, Matcher};
 
 use super::index::{HeadIndex, PairId};
@@ -133,7 +134,9 @@ impl PostingsSource for BoundedPostings<'_> {
             ValueTest::Prefix(prefix, fits) => (prefix, fits),
             ValueTest::Any(fits) => ("", fits),
         };
-        let values = index.values(name, Bound::Included(prefix)).take_while(|(v, _)| v.starts_with(prefix));
+        let values = index
+            .values(name, Bound::Included(prefix))
+            .take_while(|(v, _)| without_prefix(v, prefix).is_some());
         self.having_any(&mut values.map(|(v, id)| fits(v).then_some(id)))
     }
 }
