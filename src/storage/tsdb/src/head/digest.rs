@@ -38,6 +38,16 @@ pub(super) fn of_open_chunk(chunk: &Chunk) -> Result<NonZeroU64, ChunkError> {
     XorIter::new(&chunk.data)?.try_fold(EMPTY, |before, sample| sample.map(|s| add_float(before, s.t, s.v)))
 }
 
+/// Loads the closed chunks that `of_series` is likely to hash into the processor's cache.
+#[inline]
+pub(super) fn prefetch(series: &SeriesState, window: &Window) {
+    if window.newest_at < series.last_time() {
+        for data in series.closed_data(window.mint, window.maxt) {
+            std::hint::black_box(data.iter().step_by(64).fold(0, |touched, byte| touched ^ byte));
+        }
+    }
+}
+
 /// The digest of what a query uses of a series: of its newest sample if it uses no other, else of whole chunks. With
 /// `has_starts` it may use start timestamps, which only the chunks have. `None` if a chunk does not decode.
 #[inline]

@@ -175,7 +175,12 @@ impl FoundSeries {
                     .filter_map(|at| Some((at, self.series[at].index_position(&index)?)));
                 index.lock_each(
                     index_positions,
-                    |state| state.prefetch_state(window.mint),
+                    |state| {
+                        state.prefetch_state(window.mint);
+                        if detail.samples && !detail.times {
+                            digest::prefetch(state, window);
+                        }
+                    },
                     |at, indexed, state| {
                         if !state.has_visible(window, reader.sees) {
                             return;

@@ -386,11 +386,15 @@ impl SeriesState {
         }
         let first =
             if open.min_time <= maxt && mint <= open.last_time() { open.digest()? } else { digest::EMPTY };
-        let closed = if mint < open.min_time { &self.closed[..] } else { &[] };
-        Ok(closed
-            .iter()
-            .filter(|c| c.overlaps(mint, maxt))
-            .fold(first, |before, c| digest::add_bytes(before, c.data())))
+        Ok(self.closed_data(mint, maxt).fold(first, digest::add_bytes))
+    }
+
+    /// The data of the closed chunks in a time range.
+    #[inline]
+    pub(super) fn closed_data(&self, mint: i64, maxt: i64) -> impl Iterator<Item = &[u8]> {
+        let has_closed = self.open.as_ref().is_some_and(|open| mint < open.min_time);
+        let closed = if has_closed { &self.closed[..] } else { &[] };
+        closed.iter().filter(move |c| c.overlaps(mint, maxt)).map(ClosedChunk::data)
     }
 
     fn read_in_order(
