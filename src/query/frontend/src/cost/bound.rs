@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use koios_block::BlockMeta;
 use koios_cluster::ClusterView;
+use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_model::{Matcher, cooperative};
 use koios_query::PreparedQuery;
 use koios_query::samples::sample_reader::resolution_of;
@@ -33,8 +34,8 @@ struct SelectBound {
 }
 
 impl SelectBound {
-    /// More than `QueryCost::work` is likely to be, in a cluster with so many nodes and buckets.
-    fn work(&self, nodes: f64, buckets: f64) -> f64 {
+    /// More than the work is likely to be, if so many heads and buckets are read.
+    fn work(&self, heads: f64, buckets: f64) -> f64 {
         let (mut series, mut samples) = (self.head_series, 0.0);
         for (meta, share) in &self.blocks {
             series = series.max(share * meta.stats.num_series as f64);
@@ -42,7 +43,7 @@ impl SelectBound {
                 * meta.stats.num_samples as f64
                 * share_of((meta.min_time, meta.max_time - 1), self.range);
         }
-        nodes * (self.head_samples + series * self.steps) + buckets * samples
+        heads * (self.head_samples + series * self.steps) + buckets * samples
     }
 
     /// Lowers the shares by the indexes of the open blocks. It may wait for a disk.
@@ -63,7 +64,7 @@ impl SelectBound {
 }
 
 impl Frontend {
-    /// Whether `QueryCost::work` is very likely to be less than `work`.
+    /// Whether a query is very likely to decode and compute fewer samples and points than `work`.
     pub(crate) async fn is_work_below(&self, work: f64, view: &ClusterView, query: &PreparedQuery) -> bool {
         let data = &self.querier.coordinator().local_querier;
         let (catalogue, head, mut bounds) = (data.catalogue.load_full(), data.head.time_range(), Vec::new());
@@ -81,9 +82,11 @@ impl Frontend {
             }
         }
         let buckets = BTreeSet::from_iter(view.members.values().map(|m| &m.record.bucket)).len() as f64;
-        let (nodes, pool) = (view.members.len() as f64, data.block_pool.clone());
+        // Of the copies in heads, a pushdown reads one.
+        let (heads, pool) =
+            ((view.members.len() as f64 / FACTOR_MAX as f64).max(1.0), data.block_pool.clone());
         let is_below =
-            move |all: &[SelectBound]| all.iter().map(|one| one.work(nodes, buckets)).sum::<f64>() < work;
+            move |all: &[SelectBound]| all.iter().map(|one| one.work(heads, buckets)).sum::<f64>() < work;
         if is_below(&bounds) || bounds.iter().all(|bound| bound.blocks.is_empty()) {
             return is_below(&bounds);
         }
