@@ -17,6 +17,22 @@ pub fn kahan_inc(inc: f64, sum: f64, c: f64) -> (f64, f64) {
     }
 }
 
+/// The rounded sum and its error, which together are exact (Knuth's TwoSum). Unlike `kahan_inc` it has no branches, so
+/// several can be computed at once. After an overflow the error is not finite.
+#[inline(always)]
+pub fn two_sum(a: f64, b: f64) -> (f64, f64) {
+    let sum = a + b;
+    let of_b = sum - a;
+    (sum, (a - (sum - of_b)) + (b - of_b))
+}
+
+/// `kahan_inc` by `two_sum`. The result is the same if it is finite.
+#[inline(always)]
+pub fn finite_inc(inc: f64, sum: f64, c: f64) -> (f64, f64) {
+    let (sum, error) = two_sum(sum, inc);
+    (sum, c + error)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

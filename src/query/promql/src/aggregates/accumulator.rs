@@ -9,7 +9,7 @@ use koios_model::histogram::HistogramSum;
 use super::histogram_sums::HistogramSums;
 use super::sums::ExactSums;
 use crate::api::{Floats, WireReader, WireWriter};
-use crate::engine::{Annotations, CellRef, CellValue, Column, Row};
+use crate::engine::{Annotations, CellRef, Column, Row};
 use crate::syntax::ast::{AggOp, Span};
 
 /// State of one group.
@@ -32,13 +32,13 @@ fn is_sum(op: AggOp) -> bool {
 
 impl GroupAccumulator {
     pub fn new(op: AggOp, steps: usize) -> Self {
-        let zeros = |is_used: bool| vec![0.0; if is_used { steps } else { 0 }];
+        let unset = |is_used: bool| vec![f64::NAN; if is_used { steps } else { 0 }];
         let has_means = matches!(op, AggOp::Stddev | AggOp::Stdvar);
         Self {
             op,
             counts: Floats::filled(0.0, steps),
-            values: zeros(has_means || matches!(op, AggOp::Min | AggOp::Max)),
-            means: zeros(has_means),
+            values: unset(has_means || matches!(op, AggOp::Min | AggOp::Max)),
+            means: unset(has_means),
             sums: ExactSums::new(if is_sum(op) { steps } else { 0 }),
             hists: Vec::new(),
         }
@@ -105,16 +105,20 @@ impl GroupAccumulator {
 
     /// Adds a row without histograms. The common operators have their own loops, for speed.
     fn add_floats(&mut self, values: &[f64]) {
-        if !matches!(self.op, AggOp::Count | AggOp::Group | AggOp::Sum | AggOp::Avg) {
-            return present(values).for_each(|(i, v)| self.add_float(i, *v));
+        // A step without a value has a NaN, which replaces no number.
+        let extremes = self.values.iter_mut().zip(values);
+        match self.op {
+            AggOp::Sum | AggOp::Avg => self.sums.add_row(values),
+            AggOp::Min => extremes.for_each(|(min, v)| *min = smaller(*min, *v)),
+            AggOp::Max => extremes.for_each(|(max, v)| *max = larger(*max, *v)),
+            AggOp::Count | AggOp::Group => {}
+            _ => return present(values).for_each(|(i, v)| self.add_float(i, *v)),
         }
         let counts = self.counts.iter_mut().zip(values);
         counts.for_each(|(count, v)| *count += if Column::is_present(*v) { 1.0 } else { 0.0 });
-        if is_sum(self.op) {
-            self.sums.add_row(values);
-        }
     }
 
+    #[inline(always)]
     fn add_float(&mut self, i: usize, v: f64) {
         self.counts[i] += 1.0;
         if is_sum(self.op) {
@@ -122,8 +126,8 @@ impl GroupAccumulator {
         }
         let (n, value) = (self.counts[i], &mut self.values[i]);
         match self.op {
-            AggOp::Min if n == 1.0 || v < *value || value.is_nan() => *value = v,
-            AggOp::Max if n == 1.0 || v > *value || value.is_nan() => *value = v,
+            AggOp::Min => *value = smaller(*value, v),
+            AggOp::Max => *value = larger(*value, v),
             AggOp::Stddev | AggOp::Stdvar => {
                 if n == 1.0 {
                     self.means[i] = v;
@@ -139,36 +143,40 @@ impl GroupAccumulator {
     }
 
     pub fn finish(self, notes: &Annotations, span: Span) -> Column {
-        let mut col = Column::absent(self.counts.len());
-        for i in 0..self.counts.len() {
-            if let Some(Some(sums)) = self.hists.get(i) {
-                if let Some(h) = sums.finish(self.op == AggOp::Avg, self.counts[i] > 0.0, notes, span) {
-                    col.set(i, h.into());
-                }
-            } else if let Some(v) = self.float_result(i) {
-                col.set(i, CellValue::Float(v));
+        let (counts, mut col) = (&self.counts[..], Column::absent(self.counts.len()));
+        match self.op {
+            AggOp::Count => col.set_counted(counts, counts, |n, _| n),
+            AggOp::Group => col.set_counted(counts, counts, |_, _| 1.0),
+            AggOp::Sum => col.set_counted(counts, &self.sums.into_sums(), |_, sum| sum),
+            AggOp::Avg => {
+                let counted = counts.iter().enumerate().filter(|(_, n)| **n != 0.0);
+                counted.for_each(|(i, n)| col.set_float(i, self.sums.mean(i, *n)));
+            }
+            AggOp::Stdvar => col.set_counted(counts, &self.values, |n, squares| squares / n),
+            AggOp::Stddev => col.set_counted(counts, &self.values, |n, squares| (squares / n).sqrt()),
+            // Which of several NaNs is left depends on their order.
+            _ => col.set_counted(counts, &self.values, |_, v| if v.is_nan() { f64::NAN } else { v }),
+        }
+        for (i, sums) in self.hists.iter().enumerate().filter_map(|(i, sums)| Some((i, sums.as_ref()?))) {
+            match sums.finish(self.op == AggOp::Avg, counts[i] > 0.0, notes, span) {
+                Some(h) => col.set(i, h.into()),
+                None => col.remove_float(i),
             }
         }
         col
     }
+}
 
-    fn float_result(&self, i: usize) -> Option<f64> {
-        let n = self.counts[i];
-        if n == 0.0 {
-            return None;
-        }
-        Some(match self.op {
-            AggOp::Count => n,
-            AggOp::Group => 1.0,
-            AggOp::Sum => self.sums.sum(i),
-            AggOp::Avg => self.sums.mean(i, n),
-            AggOp::Stdvar => self.values[i] / n,
-            AggOp::Stddev => (self.values[i] / n).sqrt(),
-            // Which of several NaNs is left depends on their order.
-            _ if self.values[i].is_nan() => f64::NAN,
-            _ => self.values[i],
-        })
-    }
+/// Of equal values the first, and NaN only if both are.
+#[inline]
+fn smaller(first: f64, second: f64) -> f64 {
+    if (second < first) | first.is_nan() { second } else { first }
+}
+
+/// Like `smaller`.
+#[inline]
+fn larger(first: f64, second: f64) -> f64 {
+    if (second > first) | first.is_nan() { second } else { first }
 }
 
 /// The values that exist, with their steps.
@@ -223,8 +231,9 @@ mod tests {
         #[test]
         fn rows_add_up_as_their_values_do(
             rows in proptest::collection::vec(proptest::collection::vec(proptest::option::of(proptest::num::f64::ANY), 5), 1..9),
+            op in proptest::sample::select(&[AggOp::Sum, AggOp::Min, AggOp::Max][..]),
         ) {
-            let (mut by_rows, mut by_values) = (GroupAccumulator::new(AggOp::Sum, 5), GroupAccumulator::new(AggOp::Sum, 5));
+            let (mut by_rows, mut by_values) = (GroupAccumulator::new(op, 5), GroupAccumulator::new(op, 5));
             for row in rows {
                 let mut col = Column::absent(5);
                 for (i, v) in row.into_iter().enumerate().filter_map(|(i, v)| Some((i, v?))) {
@@ -233,8 +242,10 @@ mod tests {
                 }
                 by_rows.add_floats(col.raw());
             }
-            let sums = |of: &GroupAccumulator| format!("{:?}", Vec::from_iter((0..5).map(|i| of.float_result(i))));
-            prop_assert_eq!(sums(&by_rows), sums(&by_values));
+            let bits = |of: GroupAccumulator| {
+                Vec::from_iter(of.finish(&Annotations::default(), Span::default()).raw().iter().map(|v| v.to_bits()))
+            };
+            prop_assert_eq!(bits(by_rows), bits(by_values));
         }
     }
 }

@@ -5,10 +5,16 @@ use crate::plan::AggregateNode;
 
 use super::Groups;
 
-/// The φ-quantile, interpolated linearly between the two neighbouring values. NaN sorts first. Sorts `values`.
+/// The φ-quantile, interpolated linearly between the two neighbouring values. NaN sorts first. Reorders `values`.
 pub(crate) fn quantile(q: f64, values: &mut [f64]) -> f64 {
-    values
-        .sort_by(|a, b| if a.is_nan() || b.is_nan() { b.is_nan().cmp(&a.is_nan()) } else { a.total_cmp(b) });
+    let order = |a: &f64, b: &f64| {
+        if a.is_nan() || b.is_nan() { b.is_nan().cmp(&a.is_nan()) } else { a.total_cmp(b) }
+    };
+    // Only the two neighbours need their places.
+    if let last @ 1.. = values.len().saturating_sub(1) {
+        let (_, _, above) = values.select_nth_unstable_by(((q * last as f64) as usize).min(last - 1), order);
+        above.select_nth_unstable_by(0, order);
+    }
     quantile_sorted(q, values)
 }
 

@@ -7,6 +7,8 @@
 //!
 //! Terms that could make a level overflow are summed apart, scaled down. So a sum is infinite only if its total is.
 
+use koios_model::kahan::two_sum;
+
 use crate::api::{WireReader, WireWriter};
 use crate::engine::Column;
 
@@ -112,6 +114,23 @@ impl ExactSums {
         total * scale
     }
 
+    /// `sum` of each.
+    pub fn into_sums(mut self) -> Vec<f64> {
+        if self.is_long() {
+            return (0..self.width).map(|at| self.sum(at)).collect();
+        }
+        let (sums, errors) = self.small.split_at_mut(self.width);
+        sums.iter_mut().zip(errors).for_each(|(sum, error)| *sum += *error);
+        self.small.truncate(self.width);
+        self.small
+    }
+
+    /// Whether a total may need more than one addition.
+    #[inline]
+    fn is_long(&self) -> bool {
+        self.floats() > self.small.len() || self.small.len() > 2 * self.width
+    }
+
     /// A sum divided by the number of its terms. Prometheus too divides the rounding error and adds it.
     pub fn mean(&self, at: usize, count: f64) -> f64 {
         let (total, error, scale) = self.total(at);
@@ -119,9 +138,9 @@ impl ExactSums {
     }
 
     /// A sum rounded, what is left of it rounded, and the factor of both.
-    #[inline]
+    #[inline(always)]
     fn total(&self, at: usize) -> (f64, f64, f64) {
-        if self.floats() > self.small.len() || self.small.len() > 2 * self.width {
+        if self.is_long() {
             return self.long_total(at);
         }
         let (total, error) = two_sum(self.small[at], self.small.get(self.width + at).copied().unwrap_or(0.0));
@@ -161,14 +180,6 @@ impl ExactSums {
         let is_valid = !small.is_empty() && are_levels(&small) && are_levels(&large);
         (is_valid && [0, width].contains(&infinite.len())).then_some(Self { width, small, large, infinite })
     }
-}
-
-/// The rounded sum and its error, which together are exact.
-#[inline(always)]
-fn two_sum(a: f64, b: f64) -> (f64, f64) {
-    let sum = a + b;
-    let of_b = sum - a;
-    (sum, (a - (sum - of_b)) + (b - of_b))
 }
 
 /// Adds terms to the sums from `at` on. What the last level leaves becomes a new level.
@@ -265,6 +276,7 @@ mod tests {
             let terms: Vec<i128> = terms.iter().map(|(m, up, down)| i128::from(m >> down) << up).collect();
             let floats: Vec<f64> = terms.iter().map(|term| *term as f64).collect();
             prop_assert_eq!(of(&floats).sum(0), terms.iter().sum::<i128>() as f64);
+            prop_assert_eq!(of(&floats).into_sums(), [of(&floats).sum(0)]);
         }
 
         #[test]

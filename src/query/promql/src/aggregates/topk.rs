@@ -27,6 +27,8 @@ const FEW_TIMES: usize = 8;
 type RankedValue = (f64, u32);
 /// A row without its values: `labels`, `drop_name` and `series`.
 type Candidate = (Labels, bool, Option<u32>);
+/// The values of a row in the result: as a column from a small group, or with their steps from a large one.
+type PickedRow = (Option<Column>, Vec<(u32, f64)>);
 
 /// The order of `sort` and `bottomk`, or of `sort_desc` and `topk`. NaN comes last in both.
 #[inline]
@@ -93,8 +95,7 @@ impl<'a> TopkGroup<'a> {
     /// Adds the row with number `n`, and returns whether it may be in the result. `counts` has the parameter k of each step.
     fn add(&mut self, n: u32, col: Column, counts: &[usize]) -> Res<bool> {
         if self.best.is_empty() {
-            let most = counts.iter().copied().max().unwrap_or(0);
-            if self.few.len() < most.saturating_mul(FEW_TIMES).saturating_add(FEW) {
+            if counts.iter().any(|k| self.few.len() < k.saturating_mul(FEW_TIMES).saturating_add(FEW)) {
                 self.held.add(col.len() as u64)?;
                 self.few.push((n, col));
                 return Ok(true);
@@ -114,7 +115,7 @@ impl<'a> TopkGroup<'a> {
     /// Returns whether the row is a candidate at any step.
     fn rank(&mut self, n: u32, col: &Column, counts: &[usize]) -> bool {
         let mut is_candidate = false;
-        // The marks for a histogram and for no value are NaNs, which are never refused.
+        // The mark for no value is a NaN, which is never refused.
         for (step, (best, v)) in self.best.iter_mut().zip(col.raw()).enumerate() {
             if !best.refuses((*v, n), self.ranking)
                 && let Some(v) = col.get(step).float()
@@ -141,6 +142,18 @@ impl<'a> TopkGroup<'a> {
         all.sort_by(order);
         all
     }
+
+    /// Leaves only the best `k` values of a step in the rows of a small group.
+    fn remove_others(&mut self, step: usize, k: usize, scratch: &mut Vec<RankedValue>) {
+        let (ranking, worst) = (self.ranking, self.chosen(step, k, scratch).last().copied());
+        for (n, col) in &mut self.few {
+            if let Some(v) = col.get(step).float()
+                && worst.is_none_or(|worst| ranking.order(&(v, *n), &worst).is_gt())
+            {
+                col.remove_float(step);
+            }
+        }
+    }
 }
 
 impl Ctx<'_> {
@@ -160,11 +173,12 @@ impl Ctx<'_> {
         let sends_first_rows =
             a.has_groups() && self.partition_part.is_some_and(|part| std::ptr::eq(part, &a.expr));
         let mut order = Vec::new();
-        self.rows(&a.expr, tl, &mut |row| {
+        self.rows(&a.expr, tl, &mut |mut row| {
             self.count_row_work(&row)?;
             self.count_work(RANK_WORK * tl.n)?;
             if row.col.has_hists() {
                 self.notes.histogram_ignored(a.expr.span, a.op.as_str());
+                row.col = row.col.map(|_, cell| cell.float().map(Into::into));
             }
             let ranking = Ranking { is_top, series: row.series.and(series_order) };
             let n = ranking.series.and(row.series).unwrap_or(rows.len() as u32);
@@ -178,33 +192,40 @@ impl Ctx<'_> {
             }
             Ok(())
         })?;
-        // Most rows are among the best only at a few steps.
-        let mut picked: HashMap<u32, Vec<(u32, f64)>> = order.iter().map(|n| (*n, Vec::new())).collect();
+        // Most rows of a large group are among the best only at a few steps, so they get their columns last.
+        let mut picked: HashMap<u32, PickedRow> = order.iter().map(|n| (*n, PickedRow::default())).collect();
         let mut scratch = Vec::new();
         for (_, _, group) in &mut groups.list {
-            for (step, k) in counts.iter().enumerate() {
-                self.count_work(RANK_WORK * (1 + group.few.len() + 2 * k))?;
-                for &(v, n) in group.chosen(step, *k, &mut scratch) {
-                    charge.add(1)?;
-                    let steps = picked.entry(n).or_default();
-                    if steps.is_empty() {
-                        order.push(n);
-                    }
-                    steps.push((step as u32, v));
-                }
+            if let [k] = counts {
+                order.extend(group.chosen(0, *k, &mut scratch).iter().map(|(_, n)| n));
             }
-            (group.few, group.best) = (Vec::new(), Vec::new());
+            let size = group.few.len();
+            for (step, k) in counts.iter().enumerate().filter(|(_, k)| **k < size) {
+                self.count_work(RANK_WORK * (size + 2 * k))?;
+                group.remove_others(step, *k, &mut scratch);
+            }
+            for (n, col) in std::mem::take(&mut group.few).into_iter().filter(|(_, col)| !col.is_empty()) {
+                self.count_work(tl.n)?;
+                picked.entry(n).or_default().0 = Some(col);
+            }
+            for (step, k) in counts.iter().enumerate().take(group.best.len()) {
+                self.count_work(RANK_WORK * (1 + 2 * k))?;
+                let chosen = group.chosen(step, *k, &mut scratch);
+                charge.add(chosen.len() as u64)?;
+                chosen.iter().for_each(|&(v, n)| picked.entry(n).or_default().1.push((step as u32, v)));
+            }
+            group.best = Vec::new();
         }
         // The order of the result matters only in an instant query.
         if tl.n > 1 {
-            order.sort_unstable();
+            order = rows.iter().map(|(n, _)| *n).collect();
         }
         let mut restore_labels = self.label_restorer(&a.expr);
         for n in order {
-            let Some(steps) = picked.remove(&n) else { continue };
+            let Some((col, steps)) = picked.remove(&n) else { continue };
             let at = rows.partition_point(|(number, _)| *number < n);
             let (labels, drop_name, series) = std::mem::take(&mut rows[at].1);
-            let mut row = Row { labels, drop_name, col: Column::absent(tl.n), series };
+            let mut row = Row { labels, drop_name, col: col.unwrap_or_else(|| Column::absent(tl.n)), series };
             steps.into_iter().for_each(|(step, v)| row.col.set_float(step as usize, v));
             restore_labels(&mut row)?;
             sink(row)?;

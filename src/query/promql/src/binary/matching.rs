@@ -147,9 +147,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
     /// Matches the next row of the "many" side.
     fn add_many(&mut self, row: Row, sink: RowSink<'_>) -> Res<()> {
         self.ctx.count_row_work(&row)?;
-        for (active, v) in self.active.iter_mut().zip(row.col.raw()) {
-            *active |= Column::is_present(*v);
-        }
+        row.col.mark_present(&mut self.active);
         let group =
             if self.fill_one.is_some() { Some(self.one.find_or_add(&row)) } else { self.one.find(&row) };
         let Some(g) = group else { return Ok(()) };

@@ -33,6 +33,18 @@ pub(super) fn arithmetic(col: &mut Column, op: BinaryOp, other: &[f64], swapped:
     }
 }
 
+/// Like `arithmetic`, for a comparison without `bool`.
+fn filter(col: &mut Column, op: BinaryOp, other: &[f64], swapped: bool) {
+    match (op, swapped) {
+        (BinaryOp::Eq, _) => col.retain_floats(other, |v, o| v == o),
+        (BinaryOp::Gt, false) | (BinaryOp::Lt, true) => col.retain_floats(other, |v, o| v > o),
+        (BinaryOp::Lt, false) | (BinaryOp::Gt, true) => col.retain_floats(other, |v, o| v < o),
+        (BinaryOp::Ge, false) | (BinaryOp::Le, true) => col.retain_floats(other, |v, o| v >= o),
+        (BinaryOp::Le, false) | (BinaryOp::Ge, true) => col.retain_floats(other, |v, o| v <= o),
+        _ => col.retain_floats(other, |v, o| v != o),
+    }
+}
+
 impl Ctx<'_> {
     /// Evaluates an operator with at least one vector.
     pub fn binary_rows(&self, b: &BinaryNode, span: Span, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
@@ -61,10 +73,8 @@ impl Ctx<'_> {
                 });
             } else if drop {
                 arithmetic(col, b.op, &scalar, swapped);
-            } else if swapped {
-                col.retain_floats(&scalar, |v, s| scalar_op(b.op, s, v) == 1.0);
             } else {
-                col.retain_floats(&scalar, |v, s| scalar_op(b.op, v, s) == 1.0);
+                filter(col, b.op, &scalar, swapped);
             }
         })
     }

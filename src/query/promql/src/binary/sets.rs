@@ -1,7 +1,7 @@
 //! `and`, `or`, `unless`: many-to-many matching that does not change values.
 
 use crate::api::MemoryCharge;
-use crate::engine::{Column, Ctx, LabelIndex, Res, Row, RowSink, Timeline};
+use crate::engine::{Ctx, LabelIndex, Res, Row, RowSink, Timeline};
 use crate::plan::BinaryNode;
 use crate::syntax::ast::{BinaryOp, VectorMatching};
 
@@ -26,9 +26,7 @@ impl GroupPresence<'_, '_> {
             self.charge.add_bytes((steps + row.labels.heap_bytes()) as u64)?;
             self.present.resize((g + 1) * steps, false);
         }
-        for (present, v) in self.present[g * steps..].iter_mut().zip(row.col.raw()) {
-            *present |= Column::is_present(*v);
-        }
+        row.col.mark_present(&mut self.present[g * steps..]);
         Ok(())
     }
 
@@ -40,7 +38,11 @@ impl GroupPresence<'_, '_> {
             None => Some(row),
             Some(g) => {
                 let present = &self.present[g * row.col.len()..];
-                row.col = row.col.map(|i, c| if present[i] == wanted { c.to_point() } else { None });
+                if row.col.has_hists() {
+                    row.col = row.col.map(|i, c| if present[i] == wanted { c.to_point() } else { None });
+                } else {
+                    row.col.retain_floats(present, |_, is_present| is_present == wanted);
+                }
                 (!row.col.is_empty()).then_some(row)
             }
         })

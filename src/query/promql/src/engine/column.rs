@@ -146,6 +146,20 @@ impl Column {
         self.values[i] = sane(v);
     }
 
+    #[inline]
+    pub fn remove_float(&mut self, i: usize) {
+        self.values[i] = f64::from_bits(ABSENT_BITS);
+    }
+
+    /// Sets the steps whose count is not zero to `f(count, value)`, which must be as for `raw_mut`.
+    #[inline]
+    pub fn set_counted(&mut self, counts: &[f64], values: &[f64], f: impl Fn(f64, f64) -> f64) {
+        for ((cell, n), v) in self.values.iter_mut().zip(counts).zip(values) {
+            let result = f(*n, *v);
+            *cell = if *n == 0.0 { f64::from_bits(ABSENT_BITS) } else { result };
+        }
+    }
+
     /// Sets the steps from `first` on to the last of `values` in their windows `(from, to)`, unless that is a staleness
     /// marker. Returns the number of steps that got a value.
     #[inline(never)]
@@ -192,6 +206,12 @@ impl Column {
         })
     }
 
+    /// Sets the flag of each step that has a value.
+    #[inline]
+    pub fn mark_present(&self, flags: &mut [bool]) {
+        flags.iter_mut().zip(self.raw()).for_each(|(flag, v)| *flag |= Self::is_present(*v));
+    }
+
     /// Applies `f` to every value. `None` removes it.
     pub fn map(&self, mut f: impl FnMut(usize, CellRef<'_>) -> Option<CellValue>) -> Self {
         let mut out = Self::absent(self.len());
@@ -205,7 +225,7 @@ impl Column {
 
     /// Keeps only the values that `keep` accepts beside those of `other`. Only for columns without histograms.
     #[inline]
-    pub fn retain_floats(&mut self, other: &[f64], keep: impl Fn(f64, f64) -> bool) {
+    pub fn retain_floats<T: Copy>(&mut self, other: &[T], keep: impl Fn(f64, T) -> bool) {
         for (v, o) in self.values.iter_mut().zip(other) {
             *v = if keep(*v, *o) { *v } else { f64::from_bits(ABSENT_BITS) };
         }

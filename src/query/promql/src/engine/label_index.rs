@@ -53,6 +53,8 @@ impl LabelIndex {
     #[inline]
     fn look_up(&mut self, labels: &Labels, is_key: impl Fn(&str) -> bool) -> Result<usize, u64> {
         self.keys.truncate(self.used);
+        // Empty keys are slow to compare without an address: see `regexp::without_prefix`.
+        self.keys.reserve(64);
         labels.packed_runs(is_key).for_each(|run| self.keys.extend_from_slice(run.as_bytes()));
         let key = &self.keys[self.used..];
         let hash = self.hasher.hash_one(key);

@@ -30,6 +30,7 @@ struct LastSeries {
     times: Vec<i64>,
     windows: Vec<(usize, usize)>,
     samples: usize,
+    bounds: Vec<(i64, i64)>,
 }
 
 /// The windows of consecutive steps.
@@ -38,6 +39,8 @@ pub(crate) struct WindowPiece<'a> {
     pub first: usize,
     /// Position of the first sample of each window, and the one after its last.
     pub windows: &'a [(usize, usize)],
+    /// The times at which they begin, exclusively, and end.
+    pub bounds: &'a [(i64, i64)],
     /// Number of samples in all windows together.
     pub samples: usize,
     /// Whether the previous piece had the same steps and the same sample times.
@@ -56,10 +59,32 @@ impl WindowBounds {
     }
 
     /// Bounds of the window of an evaluation at `t`. The start is exclusive.
-    #[inline]
-    pub fn bounds(&self, t: i64) -> (i64, i64) {
+    fn bounds(&self, t: i64) -> (i64, i64) {
         let end = self.at.unwrap_or(t).saturating_sub(self.offset);
         (end.saturating_sub(self.range), end)
+    }
+}
+
+impl LastSeries {
+    /// Finds the windows of the piece that begins at step `first`. Not inlined, so that its loop has all registers.
+    #[inline(never)]
+    fn find(&mut self, times: &[i64], tl: &Timeline, first: usize, frame: &WindowBounds) {
+        let (mut from, mut to) = self.windows.last().copied().filter(|_| first > 0).unwrap_or_default();
+        if self.bounds.len() != tl.n {
+            self.bounds = (first..tl.n.min(first + PIECE_STEPS)).map(|i| frame.bounds(tl.at(i))).collect();
+            self.windows.resize(self.bounds.len(), (0, 0));
+        }
+        let (back, ahead) = (frame.back, frame.ahead);
+        for (window, (start, end)) in self.windows.iter_mut().zip(&self.bounds) {
+            from = first_after(times, from, start.saturating_sub(back));
+            to = first_after(times, to.max(from), end.saturating_add(ahead));
+            *window = (from, to);
+        }
+        self.samples = self.windows.iter().map(|(from, to)| to - from).sum();
+        self.times.clear();
+        if (2..=PIECE_STEPS).contains(&tl.n) {
+            self.times.extend_from_slice(times);
+        }
     }
 }
 
@@ -75,24 +100,18 @@ impl Ctx<'_> {
     ) -> Res<()> {
         let last = &mut *frame.last.borrow_mut();
         let is_repeated = !times.is_empty() && last.times == times;
-        let (mut from, mut to) = (0, 0);
         for first in (0..tl.n).step_by(PIECE_STEPS) {
             if !is_repeated {
-                last.windows.clear();
-                last.windows.extend((first..tl.n.min(first + PIECE_STEPS)).map(|i| {
-                    let (start, end) = frame.bounds(tl.at(i));
-                    from = first_after(times, from, start.saturating_sub(frame.back));
-                    to = first_after(times, to.max(from), end.saturating_add(frame.ahead));
-                    (from, to)
-                }));
-                last.samples = last.windows.iter().map(|(from, to)| to - from).sum();
-                last.times.clear();
-                if (2..=PIECE_STEPS).contains(&tl.n) {
-                    last.times.extend_from_slice(times);
-                }
+                last.find(times, tl, first, frame);
             }
             self.count_work(STEP_WORK * last.windows.len())?;
-            f(WindowPiece { first, windows: &last.windows, samples: last.samples, is_repeated })?;
+            f(WindowPiece {
+                first,
+                windows: &last.windows,
+                bounds: &last.bounds,
+                samples: last.samples,
+                is_repeated,
+            })?;
         }
         Ok(())
     }

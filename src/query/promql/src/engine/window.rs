@@ -72,7 +72,8 @@ impl SeriesSamples {
     /// Creates samples from the result of a subquery. A sample may occur several times there, so counter reset
     /// hints are not valid any more.
     fn from_row(ctx: &Ctx<'_>, row: &Row, tl: &Timeline) -> Res<Self> {
-        let mut columns = SampleColumns::default();
+        let (times, values) = (Vec::with_capacity(tl.n), Vec::with_capacity(tl.n));
+        let mut columns = SampleColumns { times, values, ..SampleColumns::default() };
         for (n, (i, c)) in row.col.present().enumerate() {
             if n % WORK_UNSEEN == 0 {
                 ctx.count_work(SAMPLE_WORK * WORK_UNSEEN.min(row.col.len()))?;
@@ -288,11 +289,12 @@ impl Ctx<'_> {
         let samples = &series.samples;
         self.each_piece(&samples.times, tl, frame, |piece| {
             let mut unseen = 0usize;
-            for (i, &(from, to)) in (piece.first..).zip(piece.windows).filter(|(_, (from, to))| from < to) {
+            let steps = (piece.first..).zip(piece.windows.iter().zip(piece.bounds));
+            for (i, (&(from, to), &(start, end))) in steps.filter(|(_, ((from, to), _))| from < to) {
                 if unseen > WORK_UNSEEN {
                     self.count_work(std::mem::take(&mut unseen))?;
                 }
-                let ((start, end), hist_count) = (frame.bounds(tl.at(i)), samples.hists_in(from, to));
+                let hist_count = samples.hists_in(from, to);
                 unseen += SAMPLE_WORK * (to - from) + hist_count * HISTOGRAM_WORK;
                 f(i, Window { samples, from, to, start, end, hist_count })?;
             }

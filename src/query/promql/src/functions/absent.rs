@@ -26,9 +26,7 @@ impl Ctx<'_> {
         let mut present = vec![false; tl.n];
         self.rows(arg, tl, &mut |row| {
             self.count_row_work(&row)?;
-            for (i, _) in row.col.present() {
-                present[i] = true;
-            }
+            row.col.mark_present(&mut present);
             Ok(())
         })?;
         emit(arg, &present, sink)

@@ -158,7 +158,9 @@ impl Ctx<'_> {
         }
         let mut out = Vec::new();
         let mut buckets = ClassicBuckets::new();
-        for (labels, drop_name, family) in families.list {
+        for (labels, drop_name, mut family) in families.list {
+            // So each step finds them in order.
+            family.buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
             self.count_work(tl.n)?;
             let metric = labels.metric_name();
             let mut classic = Column::absent(tl.n);

@@ -1,147 +1,96 @@
 //! Extrapolation of a change beyond the samples of its window.
-//!
-//! Series are scraped regularly and steps are regular, so most windows of a series have the same distances. The
-//! results of divisions are reused from one window to the next. The final result stays the same, bit for bit.
 
-use crate::engine::Window;
+use crate::engine::{Window, WindowPiece};
 
-/// What is known about the time before the first sample.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SeriesStart {
-    /// Nothing, so the change is extrapolated.
-    Open,
-    /// The counter was zero at this time.
-    Zero(i64),
+/// Distances of a window in milliseconds.
+#[derive(Clone, Copy)]
+pub(super) struct WindowShape {
+    to_start: f64,
+    to_end: f64,
+    /// From the first to the last sample.
+    sampled: f64,
+    /// Their number, at least 1.
+    intervals: f64,
 }
 
-/// Time distances of a window in milliseconds, and its number of intervals.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct WindowShape {
-    to_start: i64,
-    to_end: i64,
-    sampled: i64,
-    /// The part of `sampled` from the start timestamp to the first sample. It does not count as an interval.
-    from_zero: i64,
-    intervals: usize,
-    range: i64,
+impl WindowShape {
+    #[inline]
+    fn new(times: &[i64], (start, end): (i64, i64)) -> Self {
+        let (first, last) = times.first().zip(times.last()).map_or((start, end), |(a, b)| (*a, *b));
+        Self {
+            to_start: (first - start) as f64,
+            to_end: (end - last) as f64,
+            sampled: (last - first) as f64,
+            intervals: (times.len() as i64 - 1).max(1) as f64,
+        }
+    }
 }
 
-/// Factors for windows with these distances.
-#[derive(Clone, Copy, Default)]
+/// How far the change in a window is extrapolated.
+#[derive(Clone, Copy)]
 pub(super) struct Extrapolation {
-    shape: WindowShape,
     /// All in seconds.
     sampled: f64,
     to_start: f64,
     to_end: f64,
-    /// The factor without the limit for counters, first without and then with division by the range.
-    plain: f64,
-    per_second: f64,
+    /// The factor for the change if no counter is near zero.
+    pub usual: f64,
 }
 
-/// The factor of a window in which no counter is near zero.
-#[derive(Clone, Copy)]
-pub(super) struct UsualFactor {
-    pub factor: f64,
-    sampled: f64,
-    to_start: f64,
-}
-
-impl UsualFactor {
-    /// The extrapolation to the left stops where a counter would be zero. In most cases that is far away, which a
-    /// multiplication can show without the slower division.
-    #[inline]
-    pub fn holds_for(&self, first: f64, change: f64) -> bool {
-        self.sampled * first > self.to_start * change * 1.000_001
-    }
+/// What a change is divided by.
+pub(super) fn divisor(range_ms: i64, per_second: bool) -> f64 {
+    if per_second { range_ms as f64 / 1000.0 } else { 1.0 }
 }
 
 impl Extrapolation {
+    /// `covered` are the milliseconds in which the change took place.
+    #[inline]
+    fn new(shape: WindowShape, covered: f64, divisor: f64) -> Self {
+        let (sampled, average) = (covered / 1000.0, shape.sampled / 1000.0 / shape.intervals);
+        let limited = |seconds: f64| if seconds >= average * 1.1 { average / 2.0 } else { seconds };
+        let (to_start, to_end) = (limited(shape.to_start / 1000.0), limited(shape.to_end / 1000.0));
+        Self { sampled, to_start, to_end, usual: (sampled + to_start + to_end) / sampled / divisor }
+    }
+
+    /// For a window whose counter may be known to have been zero at some time.
+    pub fn of_window(w: &Window<'_>, zero: Option<i64>, divisor: f64) -> Self {
+        let shape = WindowShape::new(w.times(), (w.start, w.end));
+        let Some(zero) = zero else { return Self::new(shape, shape.sampled, divisor) };
+        Self::new(WindowShape { to_start: 0.0, ..shape }, (w.samples.times[w.to - 1] - zero) as f64, divisor)
+    }
+
+    /// Adds one for each window of a piece. The divisions have a loop of their own, which takes several steps at a time.
     #[inline(never)]
-    fn new(shape: WindowShape) -> Self {
-        let mut r = Self { shape, ..Self::default() };
-        r.to_start = shape.to_start as f64 / 1000.0;
-        r.to_end = shape.to_end as f64 / 1000.0;
-        r.sampled = shape.sampled as f64 / 1000.0;
-        let average = (shape.sampled - shape.from_zero) as f64 / 1000.0 / shape.intervals.max(1) as f64;
-        let threshold = average * 1.1;
-        if r.to_start >= threshold {
-            r.to_start = average / 2.0;
-        }
-        if r.to_end >= threshold {
-            r.to_end = average / 2.0;
-        }
-        r.plain = (r.sampled + r.to_start + r.to_end) / r.sampled;
-        r.per_second = r.plain / (shape.range as f64 / 1000.0);
-        r
+    pub fn of_piece(
+        times: &[i64],
+        piece: &WindowPiece<'_>,
+        divisor: f64,
+        shapes: &mut Vec<WindowShape>,
+        out: &mut Vec<Self>,
+    ) {
+        let windows = piece.windows.iter().zip(piece.bounds);
+        shapes.clear();
+        shapes.extend(windows.map(|(&(from, to), bounds)| WindowShape::new(&times[from..to], *bounds)));
+        out.extend(shapes.iter().map(|shape| Self::new(*shape, shape.sampled, divisor)));
     }
 
-    /// Prepares for a window. Nothing is computed if it has the same distances as the previous one.
+    /// The extrapolation to the left stops where a counter would be zero. In most cases that is far away, which a
+    /// multiplication can show without the slower division.
     #[inline]
-    pub fn set_window(&mut self, w: &Window<'_>, left: SeriesStart) {
-        let times = w.times();
-        let first = match left {
-            SeriesStart::Zero(t) => t,
-            SeriesStart::Open => times[0],
-        };
-        let last = times[times.len() - 1];
-        let shape = WindowShape {
-            to_start: if left == SeriesStart::Open { first - w.start } else { 0 },
-            to_end: w.end - last,
-            sampled: last - first,
-            from_zero: times[0] - first,
-            intervals: times.len() - 1,
-            range: w.range_ms(),
-        };
-        if self.shape != shape {
-            *self = Self::new(shape);
-        }
+    pub fn may_reach_zero(&self, first: f64, change: f64) -> bool {
+        let is_far = self.sampled * first > self.to_start * change * 1.000_001;
+        !is_far && change > 0.0 && first >= 0.0
     }
 
-    /// The factor for the change between the samples. `level` has the first value of a counter and its change, if
-    /// the counter could reach zero.
+    /// The factor for the change from the first value of the window.
     #[inline]
-    pub fn factor(&self, level: Option<(f64, f64)>, per_second: bool) -> f64 {
-        let usual = self.usual(per_second);
-        match level {
-            Some((first, change)) if !usual.holds_for(first, change) => {
-                self.near_zero(first, change, per_second)
+    pub fn factor(&self, counter: bool, first: f64, change: f64, divisor: f64) -> f64 {
+        if counter && self.may_reach_zero(first, change) {
+            let to_zero = self.sampled * (first / change);
+            if to_zero < self.to_start {
+                return (self.sampled + to_zero + self.to_end) / self.sampled / divisor;
             }
-            _ => usual.factor,
         }
+        self.usual
     }
-
-    /// The factor without the limit for counters.
-    #[inline]
-    pub fn usual(&self, per_second: bool) -> UsualFactor {
-        let factor = if per_second { self.per_second } else { self.plain };
-        UsualFactor { factor, sampled: self.sampled, to_start: self.to_start }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn near_zero(&self, first: f64, change: f64, per_second: bool) -> f64 {
-        let to_zero = self.sampled * (first / change);
-        if to_zero < self.to_start {
-            let factor = (self.sampled + to_zero + self.to_end) / self.sampled;
-            return if per_second { factor / (self.shape.range as f64 / 1000.0) } else { factor };
-        }
-        if per_second { self.per_second } else { self.plain }
-    }
-}
-
-/// The factor for the change between the samples. `level` has the first value of a counter and its change, if the
-/// counter could reach zero.
-#[inline]
-pub(super) fn factor(
-    w: &Window<'_>,
-    left: SeriesStart,
-    level: Option<(f64, f64)>,
-    per_second: bool,
-    memo: &std::cell::Cell<Extrapolation>,
-) -> f64 {
-    let mut reach = memo.get();
-    reach.set_window(w, left);
-    memo.set(reach);
-    reach.factor(level, per_second)
 }

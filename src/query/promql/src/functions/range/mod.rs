@@ -11,6 +11,7 @@ mod regression;
 mod sliding_window;
 mod start_timestamps;
 mod sums;
+mod variance;
 
 use hashbrown::HashSet;
 use koios_model::Labels;
@@ -22,7 +23,6 @@ use crate::engine::{
 use crate::plan::{CallNode, MatrixArg};
 use crate::syntax::ast::{RangeEdges, Span};
 use exact_sums::{ExactSums, LANES};
-use extrapolate::Extrapolation;
 use sliding_window::SlidingWindow;
 
 /// The implementation of a function.
@@ -118,8 +118,6 @@ struct RangeContext<'a> {
     pub param_span: Span,
     pub edges: RangeEdges,
     pub use_starts: bool,
-    /// Extrapolation factors of the series' last window.
-    pub memo: std::cell::Cell<Extrapolation>,
 }
 
 impl RangeContext<'_> {
@@ -134,6 +132,7 @@ impl RangeContext<'_> {
 }
 
 impl RangeFunction {
+    #[inline(always)]
     fn eval(self, w: &Window<'_>, cx: &RangeContext<'_>) -> Res<Option<CellValue>> {
         let float = |v: Option<f64>| v.map(CellValue::Float);
         Ok(match self {
@@ -153,7 +152,7 @@ impl RangeFunction {
             RangeFunction::ExtremeTime { max } => {
                 float(over_time::extreme_time(w, cx, max).map(|t| t as f64 / 1000.0))
             }
-            RangeFunction::Variance { root } => float(over_time::variance(w, cx, root)),
+            RangeFunction::Variance { root } => float(variance::of_window(w, cx, root)),
             RangeFunction::Quantile => float(over_time::quantile_over_time(w, cx)),
             RangeFunction::Mad => float(over_time::mad(w, cx)),
             RangeFunction::Changes => float(changes::changes(w, cx)),
@@ -210,7 +209,6 @@ impl Ctx<'_> {
                 param_span,
                 edges,
                 use_starts,
-                memo: std::cell::Cell::default(),
             };
             let row = match self.float_kernel_row(kernel, &mut state, &cx, series, tl, frame)? {
                 Some(row) => row,
@@ -257,6 +255,14 @@ impl Ctx<'_> {
             {
                 self.sum_row(&state.sums, mean, series, tl, frame).map(Some)
             }
+            RangeFunction::Variance { root } if plain && tl.n > 1 => self
+                .stepwise_row(series, tl, frame, |piece, col| {
+                    let out = &mut col.raw_mut()[piece.first..];
+                    self.in_lanes(piece.windows, out, |windows, out| {
+                        variance::of_windows(&samples.values, windows, root, out)
+                    })
+                })
+                .map(Some),
             _ => {
                 state.rate.forget();
                 Ok(None)
@@ -301,12 +307,22 @@ impl Ctx<'_> {
                 sums.sums(piece.windows, out);
                 return Ok(());
             }
-            for (windows, out) in piece.windows.chunks(LANES).zip(out.chunks_mut(LANES)) {
-                self.count_work(windows.iter().map(|(from, to)| to - from).sum())?;
-                sums.means(&series.samples.values, windows, out);
-            }
-            Ok(())
+            self.in_lanes(piece.windows, out, |windows, out| sums.means(&series.samples.values, windows, out))
         })
+    }
+
+    /// Calls `f` with up to `LANES` windows and their cells at a time.
+    fn in_lanes(
+        &self,
+        windows: &[(usize, usize)],
+        out: &mut [f64],
+        f: impl Fn(&[(usize, usize)], &mut [f64]),
+    ) -> Res<()> {
+        for (windows, out) in windows.chunks(LANES).zip(out.chunks_mut(LANES)) {
+            self.count_work(windows.iter().map(|(from, to)| to - from).sum())?;
+            f(windows, out);
+        }
+        Ok(())
     }
 
     /// Adds an info if a series with floats does not look like a counter by its name or type. `noted` is the last name

@@ -1,7 +1,5 @@
 //! Functions of the floats in a window. Histograms are ignored, with an info.
 
-use koios_model::kahan::kahan_inc;
-
 use crate::aggregates::quantile;
 use crate::engine::Window;
 
@@ -42,23 +40,6 @@ pub(super) fn extreme_time(w: &Window<'_>, cx: &RangeContext<'_>, max: bool) -> 
         }
     }
     Some(best.0)
-}
-
-/// Population variance or standard deviation, by Welford's algorithm with compensation.
-pub(super) fn variance(w: &Window<'_>, cx: &RangeContext<'_>, root: bool) -> Option<f64> {
-    if !has_floats(w, cx) {
-        return None;
-    }
-    let (_, values) = w.floats();
-    let (mut n, mut mean, mut c_mean, mut aux, mut c_aux) = (0.0, 0.0, 0.0, 0.0, 0.0);
-    for v in values.iter() {
-        n += 1.0;
-        let delta = v - (mean + c_mean);
-        (mean, c_mean) = kahan_inc(delta / n, mean, c_mean);
-        (aux, c_aux) = kahan_inc(delta * (v - (mean + c_mean)), aux, c_aux);
-    }
-    let variance = (aux + c_aux) / n;
-    Some(if root { variance.sqrt() } else { variance })
 }
 
 /// The φ-quantile of the floats.

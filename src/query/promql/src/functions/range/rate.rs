@@ -12,7 +12,7 @@ use crate::engine::{
 };
 
 use super::RangeContext;
-use super::extrapolate::{Extrapolation, SeriesStart, UsualFactor, factor};
+use super::extrapolate::{Extrapolation, WindowShape, divisor};
 use super::start_timestamps::{check_overlap, reset_at, reset_by_start, zero_sample};
 
 /// The change over the range, per second if requested.
@@ -34,13 +34,13 @@ pub(super) fn extrapolated(
     if with_starts {
         check_overlap(w, cx);
     }
-    let left = zero.map_or(SeriesStart::Open, SeriesStart::Zero);
+    let divisor = divisor(w.range_ms(), per_second);
+    let reach = Extrapolation::of_window(w, zero, divisor);
     if w.hist_count == 0 {
         let first = w.values()[0];
         let between = float_change(w, counter, with_starts);
         let change = if zero.is_some() { between + first } else { between };
-        let level = (counter && change > 0.0 && first >= 0.0).then_some((first, change));
-        return Some((change * factor(w, left, level, per_second, &cx.memo)).into());
+        return Some((change * reach.factor(counter, first, change, divisor)).into());
     }
     let hists = w.hists();
     // As in Prometheus, the result for a single sample keeps the hint of that sample. All others are gauges.
@@ -52,9 +52,7 @@ pub(super) fn extrapolated(
         combine(&mut change, hists[0], false, cx)?;
         change.reset_hint = CounterReset::Gauge;
     }
-    let first = hists[0].count;
-    let level = (counter && change.count > 0.0 && first >= 0.0).then_some((first, change.count));
-    change.mul(factor(w, left, level, per_second, &cx.memo));
+    change.mul(reach.factor(counter, hists[0].count, change.count, divisor));
     Some(change.into())
 }
 
@@ -62,9 +60,8 @@ pub(super) fn extrapolated(
 #[derive(Default)]
 pub(super) struct FloatRate {
     /// The factors of the last piece, by step.
-    factors: Vec<UsualFactor>,
-    /// Those of the last window.
-    reach: Extrapolation,
+    factors: Vec<Extrapolation>,
+    shapes: Vec<WindowShape>,
 }
 
 impl FloatRate {
@@ -82,20 +79,11 @@ impl FloatRate {
     ) -> Res<Row> {
         let samples = &series.samples;
         let (values, has_drops) = (&samples.values[..], counter && !samples.drops().is_empty());
-        let window = |i: usize, from: usize, to: usize| {
-            let (start, end) = frame.bounds(tl.at(i));
-            Window { samples, from, to, start, end, hist_count: 0 }
-        };
         ctx.stepwise_row(series, tl, frame, |piece, col| {
-            let steps = (piece.first..).zip(piece.windows.iter().copied());
+            let divisor = divisor(piece.bounds[0].1 - piece.bounds[0].0, per_second);
             if !piece.is_repeated || self.factors.is_empty() {
                 self.factors.clear();
-                self.factors.extend(steps.map(|(i, (from, to))| {
-                    if to - from >= 2 {
-                        self.reach.set_window(&window(i, from, to), SeriesStart::Open);
-                    }
-                    self.reach.usual(per_second)
-                }));
+                Extrapolation::of_piece(&samples.times, piece, divisor, &mut self.shapes, &mut self.factors);
             }
             let cells = &mut col.raw_mut()[piece.first..];
             let done = if has_drops {
@@ -103,21 +91,15 @@ impl FloatRate {
             } else {
                 usual_changes(values, piece.windows, &self.factors, counter, cells)
             };
-            let rest = (piece.first + done..).zip(piece.windows[done..].iter().copied());
-            let cells = rest.zip(&self.factors[done..]).zip(&mut cells[done..]);
-            for (((i, (from, to)), usual), cell) in cells.filter(|(((_, (from, to)), _), _)| to - from >= 2) {
-                let first = values[from];
+            for (i, &(from, to)) in piece.windows.iter().enumerate().skip(done) {
+                let [first, .., last] = values[from..to] else { continue };
                 let change = if has_drops {
-                    float_change(&window(i, from, to), true, false)
+                    let (start, end) = piece.bounds[i];
+                    float_change(&Window { samples, from, to, start, end, hist_count: 0 }, true, false)
                 } else {
-                    values[to - 1] - first
+                    last - first
                 };
-                let mut factor = usual.factor;
-                if counter && !usual.holds_for(first, change) && change > 0.0 && first >= 0.0 {
-                    self.reach.set_window(&window(i, from, to), SeriesStart::Open);
-                    factor = self.reach.factor(Some((first, change)), per_second);
-                }
-                *cell = change * factor;
+                cells[i] = change * self.factors[i].factor(counter, first, change, divisor);
             }
             Ok(())
         })
@@ -135,17 +117,17 @@ impl FloatRate {
 fn usual_changes(
     values: &[f64],
     windows: &[(usize, usize)],
-    factors: &[UsualFactor],
+    factors: &[Extrapolation],
     counter: bool,
     cells: &mut [f64],
 ) -> usize {
-    for (done, ((&(from, to), usual), cell)) in windows.iter().zip(factors).zip(cells).enumerate() {
+    for (done, ((&(from, to), reach), cell)) in windows.iter().zip(factors).zip(cells).enumerate() {
         let [first, .., last] = values[from..to] else { continue };
         let change = last - first;
-        if counter && !usual.holds_for(first, change) && change > 0.0 && first >= 0.0 {
+        if counter && reach.may_reach_zero(first, change) {
             return done;
         }
-        *cell = change * usual.factor;
+        *cell = change * reach.usual;
     }
     windows.len()
 }
@@ -259,6 +241,7 @@ pub(super) fn combine(
 }
 
 /// The change between the last two samples, per second for a rate.
+#[inline(always)]
 pub(super) fn last_two(w: &Window<'_>, cx: &RangeContext<'_>, rate: bool) -> Option<CellValue> {
     if w.len() < 2 {
         return None;

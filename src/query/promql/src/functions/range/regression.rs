@@ -1,7 +1,7 @@
 //! Linear regression over windows, and double exponential smoothing.
 
 use koios_model::format::float_f;
-use koios_model::kahan::kahan_inc;
+use koios_model::kahan::{finite_inc, kahan_inc};
 
 use crate::api::EvalError;
 use crate::engine::{Res, Window};
@@ -14,17 +14,25 @@ fn linear(times: &[i64], values: &[f64], at: i64) -> (f64, f64) {
     if values.iter().all(|v| *v == first) {
         return if first.is_infinite() { (f64::NAN, f64::NAN) } else { (0.0, first) };
     }
-    let mut sums = [(0.0, 0.0); 4];
-    for (t, y) in times.iter().zip(values) {
-        let x = (t - at) as f64 / 1000.0;
-        for (sum, v) in sums.iter_mut().zip([x, *y, x * y, x * x]) {
-            *sum = kahan_inc(v, sum.0, sum.1);
-        }
-    }
+    let finite =
+        Some(sums(times, values, at, finite_inc)).filter(|sums| sums.iter().all(|sum| sum.is_finite()));
+    let [x, y, xx, xy] = finite.unwrap_or_else(|| sums(times, values, at, kahan_inc));
     let n = values.len() as f64;
-    let [x, y, xy, xx] = sums.map(|(s, c)| s + c);
     let slope = (xy - x * y / n) / (xx - x * x / n);
     (slope, y / n - slope * x / n)
+}
+
+/// The compensated sums of the seconds since `at`, of the values, and of both times the seconds.
+#[inline(never)]
+fn sums(times: &[i64], values: &[f64], at: i64, add: impl Fn(f64, f64, f64) -> (f64, f64)) -> [f64; 4] {
+    let (mut sums, mut errors) = ([0.0; 4], [0.0; 4]);
+    for (t, y) in times.iter().zip(values) {
+        let x = (t - at) as f64 / 1000.0;
+        for (i, term) in [x, *y, x * x, x * y].into_iter().enumerate() {
+            (sums[i], errors[i]) = add(term, sums[i], errors[i]);
+        }
+    }
+    std::array::from_fn(|i| sums[i] + errors[i])
 }
 
 /// Whether there are enough floats for a line. Adds an info if there are histograms too.
