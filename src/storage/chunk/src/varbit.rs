@@ -10,6 +10,25 @@ use crate::bits::{BitReader, BitSink, BitWriter};
 /// Number of value bits in each class after the zero class.
 const WIDTHS: [u32; 8] = [3, 6, 9, 12, 18, 25, 56, 64];
 
+/// The most bits of a value in the first three classes.
+const SHORT_BITS: u32 = 9;
+/// Valid bits of `BitReader::peek`.
+const PEEKED_BITS: u32 = 57;
+/// For the next `SHORT_BITS` bits, the signed value that they begin with and its bits. These are 0 for a longer one.
+static SHORT: [(i8, u8); 1 << SHORT_BITS] = {
+    let (mut table, mut next) = ([(0, 0); _], 0);
+    while next < table.len() {
+        table[next] = match next >> 6 {
+            0b000..=0b011 => (0, 1),
+            0b100 | 0b101 => (signed((next as u64 >> 4) & 7, 3) as i8, 5),
+            0b110 => (signed(next as u64 & 63, 6) as i8, 9),
+            _ => (0, 0),
+        };
+        next += 1;
+    }
+    table
+};
+
 /// Appends a signed value.
 pub(crate) fn put_int(w: &mut BitWriter, v: i64) {
     if v == 0 {
@@ -47,9 +66,28 @@ pub(crate) fn take_int(r: &mut BitReader<'_>) -> i64 {
     take_class(r).map_or(0, |width| signed(r.take(width), width))
 }
 
+/// Reads a signed value for each item. Short ones come from one word and a table, because branches on their classes
+/// cannot be predicted.
+#[inline]
+pub(crate) fn take_ints<T>(r: &mut BitReader<'_>, items: &mut [T], apply: impl Fn(&mut T, i64)) {
+    let (mut word, mut used) = (r.peek(), 0);
+    for item in items {
+        let (value, bits) = SHORT[(word >> (64 - SHORT_BITS)) as usize];
+        if bits == 0 || used + SHORT_BITS > PEEKED_BITS {
+            r.skip(used);
+            apply(item, take_int(r));
+            (word, used) = (r.peek(), 0);
+        } else {
+            apply(item, value.into());
+            (word, used) = (word << bits, used + u32::from(bits));
+        }
+    }
+    r.skip(used);
+}
+
 /// The value of `width` bits in a signed class.
 #[inline(always)]
-pub(crate) fn signed(raw: u64, width: u32) -> i64 {
+pub(crate) const fn signed(raw: u64, width: u32) -> i64 {
     if width < 64 && raw > 1 << (width - 1) { raw as i64 - (1 << width) } else { raw as i64 }
 }
 
@@ -98,6 +136,14 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn many_values_are_read_like_one(bytes in proptest::collection::vec(any::<u8>(), 0..60), count in 0usize..200) {
+            let (mut one, mut many, mut values) = (BitReader::new(&bytes), BitReader::new(&bytes), vec![0; count]);
+            take_ints(&mut many, &mut values, |item, value| *item = value);
+            prop_assert_eq!(values, Vec::from_iter((0..count).map(|_| take_int(&mut one))));
+            prop_assert_eq!((many.bytes_used(), many.free_bits()), (one.bytes_used(), one.free_bits()));
+        }
+
         #[test]
         fn round_trips(values in proptest::collection::vec((any::<i64>(), 0u32..64), 1..50)) {
             let mut w = BitWriter::default();

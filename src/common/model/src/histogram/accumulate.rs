@@ -72,8 +72,8 @@ impl HistogramSum {
             self.reduce_to(schema);
             let zero = self.reconcile_zero(&other);
             self.zero = kahan_inc(zero, self.zero.0, self.zero.1);
-            positive = other.reduced_outside_zero(true, schema, self.head.zero_threshold);
-            negative = other.reduced_outside_zero(false, schema, self.head.zero_threshold);
+            positive = other.reduced_outside_zero(true, schema, self.head.zero_threshold).indexed();
+            negative = other.reduced_outside_zero(false, schema, self.head.zero_threshold).indexed();
         }
         self.count = kahan_inc(other.count, self.count.0, self.count.1);
         self.sum = kahan_inc(other.sum, self.sum.0, self.sum.1);

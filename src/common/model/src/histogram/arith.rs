@@ -4,10 +4,10 @@
 //! at the bounds that both have. Combining exponential with custom buckets is an error. Results have no empty
 //! buckets.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::buckets::merge_sorted;
-use super::{Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram};
+use super::{Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram, exponential_bound};
 
 /// Exponential and custom buckets cannot be combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,31 +48,26 @@ impl FloatHistogram {
         }
         let mut merged =
             CombineResult { reset_collision: self.adjust_hint(other.reset_hint), ..CombineResult::default() };
-        let (positive, negative);
         if self.uses_custom_buckets() {
             let (bounds, reconciled) = common_bounds(&self.custom_values, &other.custom_values);
             merged.bounds_reconciled = reconciled;
             if reconciled {
                 self.merge_custom_bounds(&bounds);
-                positive = rebound_pairs(&other.positive, &other.custom_values, &bounds);
+                let moved = rebound_pairs(&other.positive, &other.custom_values, &bounds);
+                self.positive.add(&Buckets::from_sorted(moved), sign);
             } else {
-                positive = other.positive.indexed();
+                self.positive.add(&other.positive, sign);
             }
-            negative = Vec::new();
         } else {
             let schema = self.schema.min(other.schema);
             self.reduce_to(schema);
             let zero = self.reconcile_zero(other);
             self.zero_count += sign * zero;
-            positive = other.reduced_outside_zero(true, schema, self.zero_threshold);
-            negative = other.reduced_outside_zero(false, schema, self.zero_threshold);
+            self.positive.add(&other.reduced_outside_zero(true, schema, self.zero_threshold), sign);
+            self.negative.add(&other.reduced_outside_zero(false, schema, self.zero_threshold), sign);
         }
         self.count += sign * other.count;
         self.sum += sign * other.sum;
-        for (side, pairs) in [(&mut self.positive, positive), (&mut self.negative, negative)] {
-            let sum = merge_sorted(&side.indexed(), &pairs, |a| a, |b| sign * b, |a, b| a + sign * b);
-            *side = Buckets::from_sorted(sum);
-        }
         Ok(merged)
     }
 
@@ -116,8 +111,8 @@ impl FloatHistogram {
 
     /// Removes empty buckets.
     pub fn compact(&mut self) {
-        self.positive = Buckets::from_sorted(self.positive.indexed());
-        self.negative = Buckets::from_sorted(self.negative.indexed());
+        self.positive.compact();
+        self.negative.compact();
     }
 
     /// Reduces the resolution to `schema` in place. No effect when it is not coarser.
@@ -168,8 +163,9 @@ impl FloatHistogram {
 
     pub(super) fn widen_zero(&mut self, threshold: f64) {
         let (count, threshold) = self.zero_count_for(threshold);
-        self.positive = Buckets::from_sorted(self.reduced_outside_zero(true, self.schema, threshold));
-        self.negative = Buckets::from_sorted(self.reduced_outside_zero(false, self.schema, threshold));
+        self.positive = self.reduced_outside_zero(true, self.schema, threshold).into_owned();
+        self.negative = self.reduced_outside_zero(false, self.schema, threshold).into_owned();
+        self.compact();
         self.zero_count = count;
         self.zero_threshold = threshold;
     }
@@ -218,11 +214,15 @@ impl FloatHistogram {
         positive: bool,
         schema: i32,
         threshold: f64,
-    ) -> Vec<(i32, f64)> {
+    ) -> Cow<'_, Buckets> {
         let side = if positive { &self.positive } else { &self.negative };
-        let mut pairs = side.indexed();
-        pairs.retain(|&(i, c)| c != 0.0 && self.bounds(i).1 > threshold);
-        if schema < self.schema { reduce_pairs(&pairs, self.schema - schema) } else { pairs }
+        let is_outside = |index| exponential_bound(index, self.schema) > threshold;
+        if schema >= self.schema && side.runs().next().is_none_or(|(first, _)| is_outside(first)) {
+            return Cow::Borrowed(side);
+        }
+        let pairs = side.indexed();
+        let outside = &pairs[pairs.partition_point(|(index, _)| !is_outside(*index))..];
+        Cow::Owned(Buckets::from_sorted(reduce_pairs(outside, (self.schema - schema).max(0))))
     }
 }
 

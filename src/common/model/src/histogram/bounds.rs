@@ -76,7 +76,7 @@ fn ldexp(x: f64, k: i32) -> f64 {
         x *= 2f64.powi(-1000);
         k += 1000;
     }
-    x * 2f64.powi(k)
+    x * f64::from_bits(((1023 + k) as u64) << 52)
 }
 
 /// Upper bound of exponential bucket `index`. For the last bucket, the largest finite value is returned instead of

@@ -41,27 +41,51 @@ pub struct HistogramBucket {
 }
 
 impl Buckets {
-    /// Index and count of every bucket, ascending. Stops without an error where spans and counts do not match.
+    /// The first index and the counts of each span that has any. Stops without an error where spans and counts do not match.
+    #[inline]
+    pub fn runs(&self) -> impl Iterator<Item = (i32, &[f64])> {
+        let (mut next, mut rest) = (0i32, &self.counts[..]);
+        self.spans.iter().filter_map(move |span| {
+            let (first, counts) =
+                (next.saturating_add(span.offset), rest.split_off(..rest.len().min(span.length as usize))?);
+            next = first.saturating_add_unsigned(span.length);
+            (!counts.is_empty()).then_some((first, counts))
+        })
+    }
+
+    /// Index and count of every bucket, ascending.
     pub fn indexed(&self) -> Vec<(i32, f64)> {
         let mut out = Vec::with_capacity(self.counts.len());
-        let mut counts = self.counts.iter();
-        let mut index = 0i32;
-        for span in &self.spans {
-            index = index.saturating_add(span.offset);
-            for _ in 0..span.length {
-                match counts.next() {
-                    Some(&c) => out.push((index, c)),
-                    None => return out,
-                }
-                index = index.saturating_add(1);
-            }
+        for (first, counts) in self.runs() {
+            out.extend(
+                counts.iter().enumerate().map(|(at, count)| (first.saturating_add(at as i32), *count)),
+            );
         }
         out
     }
 
+    /// Removes empty buckets, and merges adjacent spans.
+    pub(super) fn compact(&mut self) {
+        let is_apart = |(at, span): (usize, &BucketSpan)| span.length > 0 && (at == 0 || span.offset > 0);
+        if self.counts.contains(&0.0) || !self.spans.iter().enumerate().all(is_apart) {
+            *self = Self::from_sorted(self.indexed());
+        }
+    }
+
+    /// Adds `sign` times the buckets of `other`, and leaves no empty ones. The samples of a chunk all have the same spans.
+    pub(super) fn add(&mut self, other: &Self, sign: f64) {
+        if self.spans == other.spans {
+            self.counts.iter_mut().zip(&other.counts).for_each(|(a, b)| *a += sign * b);
+            return self.compact();
+        }
+        let sum = merge_sorted(&self.indexed(), &other.indexed(), |a| a, |b| sign * b, |a, b| a + sign * b);
+        *self = Self::from_sorted(sum);
+    }
+
     /// Creates buckets from ascending `(index, count)` pairs, without empty ones.
     pub fn from_sorted(pairs: impl IntoIterator<Item = (i32, f64)>) -> Self {
-        let mut out = Self::default();
+        let pairs = pairs.into_iter();
+        let mut out = Self { spans: Vec::new(), counts: Vec::with_capacity(pairs.size_hint().0) };
         let mut next: Option<i32> = None;
         for (index, count) in pairs {
             if count == 0.0 {
@@ -75,6 +99,8 @@ impl Buckets {
             out.counts.push(count);
             next = Some(index.saturating_add(1));
         }
+        // Limits count the buckets that are left.
+        out.counts.shrink_to(2 * out.counts.len());
         out
     }
 

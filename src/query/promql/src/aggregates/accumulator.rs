@@ -57,10 +57,11 @@ impl GroupAccumulator {
         if !row.col.has_hists() {
             return self.add_floats(row.col.raw());
         }
+        let metric = row.labels.metric_name();
         for (i, cell) in row.col.present() {
             match (self.op, cell) {
                 (AggOp::Count | AggOp::Group, _) => self.counts[i] += 1.0,
-                (_, CellRef::Hist(h)) if !ignored => self.hists_at(i).add(h, row.labels.metric_name()),
+                (_, CellRef::Hist(h)) if !ignored => self.hists_at(i).add(h, metric),
                 (_, CellRef::Float(v)) => self.add_float(i, v),
                 _ => {}
             }
@@ -108,7 +109,7 @@ impl GroupAccumulator {
         // A step without a value has a NaN, which replaces no number.
         let extremes = self.values.iter_mut().zip(values);
         match self.op {
-            AggOp::Sum | AggOp::Avg => self.sums.add_row(values),
+            AggOp::Sum | AggOp::Avg => self.sums.add_row(0, values),
             AggOp::Min => extremes.for_each(|(min, v)| *min = smaller(*min, *v)),
             AggOp::Max => extremes.for_each(|(max, v)| *max = larger(*max, *v)),
             AggOp::Count | AggOp::Group => {}

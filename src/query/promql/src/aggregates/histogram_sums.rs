@@ -55,17 +55,10 @@ impl HistogramSums {
     pub fn add(&mut self, h: &FloatHistogram, metric: &str) {
         self.count += 1;
         self.hints |= hint_bit(h.reset_hint);
-        let (mut buckets, mut counts) = (Vec::new(), Vec::new());
-        for (is_negative, side) in [(false, &h.positive), (true, &h.negative)] {
-            for (index, count) in side.indexed() {
-                buckets.push((is_negative, index));
-                counts.push(count);
-            }
-        }
         let own = self.layout_of(h, metric);
-        let positions = own.positions(&buckets);
-        let terms = [h.zero_count, h.count, h.sum].into_iter().chain(counts);
-        positions.into_iter().zip(terms).for_each(|(at, term)| own.sums.add(at, term));
+        own.sums.add_row(0, &[h.zero_count, h.count, h.sum]);
+        own.add_side(false, &h.positive);
+        own.add_side(true, &h.negative);
     }
 
     pub fn merge(&mut self, other: &Self) {
@@ -90,7 +83,7 @@ impl HistogramSums {
             at
         });
         let own = &mut self.layouts[at];
-        if metric < own.metric.as_str() {
+        if !own.metric.is_empty() && metric < own.metric.as_str() {
             own.metric = metric.to_owned();
         }
         own
@@ -163,11 +156,31 @@ impl HistogramSums {
 }
 
 impl LayoutSums {
+    /// Adds a span at a time. From the first span with a new bucket on, it adds a bucket at a time.
+    fn add_side(&mut self, is_negative: bool, side: &Buckets) {
+        let (mut at, mut done) = (0, 0);
+        for (first, counts) in side.runs() {
+            at += self.buckets[at..].iter().take_while(|bucket| **bucket < (is_negative, first)).count();
+            let ends = [0, counts.len() - 1];
+            if ends
+                .iter()
+                .any(|n| self.buckets.get(at + n) != Some(&(is_negative, first.wrapping_add(*n as i32))))
+            {
+                let rest = &side.indexed()[done..];
+                let positions =
+                    self.positions(&Vec::from_iter(rest.iter().map(|(index, _)| (is_negative, *index))));
+                return positions[FIELDS..]
+                    .iter()
+                    .zip(rest)
+                    .for_each(|(at, (_, count))| self.sums.add(*at, *count));
+            }
+            self.sums.add_row(FIELDS + at, counts);
+            (at, done) = (at + counts.len(), done + counts.len());
+        }
+    }
+
     /// The positions of the sums of the fields and of these buckets. Adds sums for buckets that are new.
     fn positions(&mut self, buckets: &[BucketIndex]) -> Vec<usize> {
-        if self.buckets == buckets {
-            return (0..FIELDS + buckets.len()).collect();
-        }
         if let Some(positions) = positions_in(&self.buckets, buckets) {
             return positions;
         }
@@ -202,6 +215,12 @@ impl LayoutSums {
 
 /// The positions of the fields and of `some` buckets, in sums of `all`. `None` if one is missing.
 fn positions_in(all: &[BucketIndex], some: &[BucketIndex]) -> Option<Vec<usize>> {
-    let buckets = some.iter().map(|bucket| Some(FIELDS + all.binary_search(bucket).ok()?));
-    (0..FIELDS).map(Some).chain(buckets).collect()
+    let (mut positions, mut next) = (Vec::with_capacity(FIELDS + some.len()), 0);
+    positions.extend(0..FIELDS);
+    for bucket in some {
+        let at = if all.get(next) == Some(bucket) { next } else { all.binary_search(bucket).ok()? };
+        positions.push(FIELDS + at);
+        next = at + 1;
+    }
+    Some(positions)
 }

@@ -42,14 +42,14 @@ impl ExactSums {
         Self { width, small: vec![0.0; width], ..Self::default() }
     }
 
-    /// Adds one term to each sum, except where the row of a `Column` has no value.
+    /// Adds one term to each sum from `first` on, except where the row of a `Column` has no value.
     #[inline]
-    pub fn add_row(&mut self, terms: &[f64]) {
+    pub fn add_row(&mut self, first: usize, terms: &[f64]) {
         let (blocks, rest) = terms.as_chunks::<LANES>();
         for (n, block) in blocks.iter().enumerate() {
-            self.add_lanes(n * LANES, block);
+            self.add_lanes(first + n * LANES, block);
         }
-        for (at, term) in (blocks.len() * LANES..).zip(rest) {
+        for (at, term) in (first + blocks.len() * LANES..).zip(rest) {
             self.add(at, *term);
         }
     }
@@ -289,9 +289,9 @@ mod tests {
             let negated = |row: &Vec<f64>| Vec::from_iter(row.iter().map(|v| -v));
             rows.extend(Vec::from_iter(rows.iter().take(cancelled).map(negated)));
             let (mut whole, mut left, mut right) = (ExactSums::new(width), ExactSums::new(width), ExactSums::new(width));
-            rows.iter().for_each(|row| whole.add_row(row));
+            rows.iter().for_each(|row| whole.add_row(0, row));
             let (first, rest) = rows.split_at(cut % rows.len());
-            first.iter().rev().for_each(|row| left.add_row(row));
+            first.iter().rev().for_each(|row| left.add_row(0, row));
             rest.iter().rev().flat_map(|row| row.iter().enumerate()).for_each(|(at, v)| right.add(at, *v));
             let mut sent = WireWriter::default();
             left.write(&mut sent);

@@ -47,6 +47,10 @@ impl<'c> Ctx<'c> {
             self.samples_read.set(self.samples_read.get() + columns.len() as u64);
             if select.stats_only {
                 detect_resets(&mut columns);
+                // Interpolated samples are compared again.
+                if select.edges == RangeEdges::Plain {
+                    remove_buckets(&mut columns);
+                }
             }
             f(i as u32, labels, &mut columns)?;
         }
@@ -128,6 +132,19 @@ impl<'c> Ctx<'c> {
             }
             Ok(())
         })
+    }
+}
+
+/// Removes the buckets that `detect_resets` has made needless. Those of gauges are still compared, and those near
+/// different zero thresholds decide the common one.
+fn remove_buckets(columns: &mut SampleColumns) {
+    let Some(hists) = &mut columns.histograms else { return };
+    let mut live = hists.iter().flatten().filter(|h| !h.is_stale()).peekable();
+    let threshold = live.peek().map(|h| h.zero_threshold);
+    if live.all(|h| h.reset_hint != CounterReset::Gauge && Some(h.zero_threshold) == threshold) {
+        for h in hists.iter_mut().flatten().map(Arc::make_mut) {
+            (h.positive, h.negative) = Default::default();
+        }
     }
 }
 

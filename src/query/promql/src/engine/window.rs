@@ -106,9 +106,16 @@ impl SeriesSamples {
         }
     }
 
-    /// Positions of floats that are smaller than the previous one. Only for series without histograms.
+    /// Positions of the counter resets between two floats. In a series with histograms, of those between two histograms.
     pub fn drops(&self) -> &[u32] {
         self.drops.get_or_init(|| {
+            if let Some(hists) = &self.hists {
+                let pairs = (1..).zip(hists.windows(2));
+                return pairs
+                    .filter(|(_, pair)| matches!(pair, [Some(a), Some(b)] if b.detect_reset(a)))
+                    .map(|(at, _)| at)
+                    .collect();
+            }
             let pairs = || self.values.iter().zip(self.values.get(1..).unwrap_or_default());
             // Most series have none, and counting is faster than collecting them.
             let count = pairs().fold(0, |count, (a, b)| count + usize::from(b < a));
@@ -193,10 +200,11 @@ impl<'a> Window<'a> {
 
     /// The histograms in order.
     pub fn hists(&self) -> Vec<&'a Arc<FloatHistogram>> {
-        match &self.samples.hists {
-            Some(h) => h[self.from..self.to].iter().flatten().collect(),
-            None => Vec::new(),
+        let mut all = Vec::with_capacity(self.hist_count);
+        if let Some(hists) = &self.samples.hists {
+            all.extend(hists[self.from..self.to].iter().flatten());
         }
+        all
     }
 
     pub fn start_of(&self, i: usize) -> i64 {

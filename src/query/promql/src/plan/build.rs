@@ -333,7 +333,7 @@ impl Builder<'_> {
         for around in self.path.iter().rev() {
             match around {
                 EnclosingNode::Subquery => return false,
-                EnclosingNode::Binary => break,
+                EnclosingNode::Binary | EnclosingNode::Call("scalar") => break,
                 EnclosingNode::Call("histogram_count" | "histogram_sum" | "histogram_avg") => stats = true,
                 EnclosingNode::Call("histogram_quantile" | "histogram_quantiles" | "histogram_fraction") => {
                     return false;

@@ -2,6 +2,7 @@
 //!
 //! The series are generated from seeds, with gaps, staleness markers, equal values, histograms and missing labels.
 
+mod histograms;
 mod nested;
 
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use super::layout::Layout;
 use super::value::{IntHistogram, absolute, deltas};
 use crate::Encoding;
 use crate::bits::{BitReader, BitWriter};
-use crate::varbit::{put_int, put_uint, take_int, take_uint};
+use crate::varbit::{put_int, put_uint, take_int, take_ints, take_uint};
 use crate::xor_float::XorFloat;
 
 /// Encoding of one kind of histogram.
@@ -174,9 +174,11 @@ impl Coder for IntCoder {
         if koios_model::is_stale(self.sum.get()) {
             return Ok(());
         }
-        for b in self.buckets.iter_mut().flatten() {
-            b.1 = b.1.wrapping_add(take_int(r));
-            b.0 = b.0.wrapping_add(b.1);
+        for side in &mut self.buckets {
+            take_ints(r, side, |b, change| {
+                b.1 = b.1.wrapping_add(change);
+                b.0 = b.0.wrapping_add(b.1);
+            });
         }
         Ok(())
     }
@@ -200,7 +202,7 @@ impl Coder for IntCoder {
     }
 
     fn to_float(v: IntHistogram) -> FloatHistogram {
-        v.to_float()
+        v.into_float()
     }
 
     fn heap_bytes(&self) -> usize {

@@ -3,6 +3,7 @@
 //! Bucket counts are differences to the previous bucket. Queries use `koios_model::histogram::FloatHistogram`. The
 //! type does not enforce that its content is valid: code that stores a histogram must call `validate` first.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use koios_model::histogram::{
@@ -64,10 +65,13 @@ impl IntHistogram {
 
     /// Converts to the form that queries use.
     pub fn to_float(&self) -> FloatHistogram {
-        let side = |spans: &[BucketSpan], deltas: &[i64]| Buckets {
-            spans: spans.to_vec(),
-            counts: absolute(deltas).map(|c| c as f64).collect(),
-        };
+        self.clone().into_float()
+    }
+
+    /// Like `to_float`, in the same memory.
+    pub(crate) fn into_float(self) -> FloatHistogram {
+        let side =
+            |spans, deltas: Vec<i64>| Buckets { spans, counts: absolute(deltas).map(|c| c as f64).collect() };
         FloatHistogram {
             reset_hint: self.reset_hint,
             schema: self.schema,
@@ -75,9 +79,9 @@ impl IntHistogram {
             zero_count: self.zero_count as f64,
             count: self.count as f64,
             sum: self.sum,
-            positive: side(&self.positive_spans, &self.positive),
-            negative: side(&self.negative_spans, &self.negative),
-            custom_values: self.custom_values.clone(),
+            positive: side(self.positive_spans, self.positive),
+            negative: side(self.negative_spans, self.negative),
+            custom_values: self.custom_values,
         }
     }
 
@@ -104,10 +108,11 @@ impl IntHistogram {
 }
 
 /// Absolute bucket counts from their differences.
-pub(crate) fn absolute<'a>(deltas: impl IntoIterator<Item = &'a i64>) -> impl Iterator<Item = i64> {
-    deltas.into_iter().scan(0i64, |sum, d| {
-        *sum = sum.wrapping_add(*d);
-        Some(*sum)
+pub(crate) fn absolute(deltas: impl IntoIterator<Item: Borrow<i64>>) -> impl Iterator<Item = i64> {
+    let mut sum = 0i64;
+    deltas.into_iter().map(move |delta| {
+        sum = sum.wrapping_add(*delta.borrow());
+        sum
     })
 }
 

@@ -169,19 +169,16 @@ fn histogram_change(
     if counter && hists.iter().any(|h| gauge(h)) {
         cx.notes.not_counter(cx.span, cx.metric);
     }
-    let reset = |i: usize, prev: &FloatHistogram| {
-        hists[i].detect_reset(prev) || (with_starts && reset_at(w, w.from + i))
-    };
+    let is_restarted = |i: usize| with_starts && reset_at(w, w.from + i);
+    let reset = |i: usize| w.samples.drops().binary_search(&((w.from + i) as u32)).is_ok() || is_restarted(i);
     let blank = |like: &FloatHistogram| FloatHistogram {
         schema: like.schema,
         custom_values: like.custom_values.clone(),
         ..FloatHistogram::default()
     };
     // If the counter is reset after the first sample, that sample does not matter, not even its bucket layout.
-    let mut first = hists[0].as_ref().clone();
-    if counter && reset(1, hists[0]) {
-        first = blank(hists[1]);
-    }
+    let blank = (counter && reset(1)).then(|| blank(hists[1]));
+    let first = blank.as_ref().unwrap_or(hists[0]);
     if last.uses_custom_buckets() != first.uses_custom_buckets() {
         cx.notes.mixed_exponential_custom(cx.span, cx.metric);
         return None;
@@ -197,20 +194,19 @@ fn histogram_change(
         schema = inner.iter().map(|h| h.schema).fold(schema, i32::min);
     }
     let mut change = last.copy_to_schema(schema);
-    combine(&mut change, &first, true, cx)?;
+    combine(&mut change, first, true, cx)?;
     if counter {
-        let mut prev = first;
-        for (i, h) in hists.iter().enumerate().skip(1) {
-            if reset(i, &prev) {
-                combine(&mut change, &prev, false, cx)?;
-            }
-            prev = h.as_ref().clone();
+        // This adds nothing, but may give an annotation.
+        if blank.is_some() && (hists[1].detect_reset(first) || is_restarted(1)) {
+            combine(&mut change, first, false, cx)?;
+        }
+        for i in (2..hists.len()).filter(|i| reset(*i)) {
+            combine(&mut change, hists[i - 1], false, cx)?;
         }
     } else if !gauge(hists[0]) || !gauge(last) {
         cx.notes.not_gauge(cx.span, cx.metric);
     }
     change.reset_hint = CounterReset::Gauge;
-    change.compact();
     Some(change)
 }
 
