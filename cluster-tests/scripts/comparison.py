@@ -58,11 +58,13 @@ class Comparison:
         self.add(f"{row}: CPU ns a sample", lambda system: (system.cpu() - before[system]) * 1e9 / samples)
         self.add("memory: bytes a series", lambda system: statistics.mean(m[system] for m in memory[seconds // 2 :]) / series)
 
-    def query(self, row: str, path: str, **params: object) -> None:
-        """The least CPU time of a request. The figure of a system that refuses it is infinite."""
+    def query(self, row: str, path: str, without: str = "", /, **params: object) -> None:
+        """The least CPU time of a request. The figure of a system that refuses it, or that `without` names, is infinite."""
         answers: dict[System, tuple[int, float]] = {}
 
         def cost(system: System) -> float:
+            if system is self.systems.get(without):
+                return math.inf
             costs: list[float] = []
             while len(costs) < RUNS and min(costs, default=0) < LONG_QUERY:
                 before = system.cpu()
@@ -84,7 +86,7 @@ class Comparison:
         """Prints the table and exits. A ratio divides a system by the best of some others."""
         print(f"| {' | '.join([title, *self.systems, *ratios])} |\n{'|---' * (1 + len(self.systems) + len(ratios))}|")
         for row, figures in self.rows.items():
-            cells = ["refused" if math.isinf(x) else f"{x:,.0f}" if x >= 100 else f"{x:.3g}" for x in figures.values()]
+            cells = ["none" if math.isinf(x) else f"{x:,.0f}" if x >= 100 else f"{x:.3g}" for x in figures.values()]
             for own, others in ratios.values():
                 ratio = figures[own] / (min(figures[name] for name in others) or math.nan)
                 cells.append(f"{ratio:.2f}" if 0 < ratio < math.inf else "")
