@@ -143,6 +143,33 @@ impl<'a> TopkGroup<'a> {
         all
     }
 
+    /// Moves the values of the result to `picked`. Their memory stays charged to this group.
+    fn pick(
+        &mut self,
+        ctx: &Ctx<'_>,
+        counts: &[usize],
+        picked: &mut HashMap<u32, PickedRow>,
+        scratch: &mut Vec<RankedValue>,
+    ) -> Res<()> {
+        let size = self.few.len();
+        for (step, k) in counts.iter().enumerate().filter(|(_, k)| **k < size) {
+            ctx.count_work(RANK_WORK * (size + 2 * k))?;
+            self.remove_others(step, *k, scratch);
+        }
+        for (n, col) in std::mem::take(&mut self.few).into_iter().filter(|(_, col)| !col.is_empty()) {
+            ctx.count_work(counts.len())?;
+            picked.entry(n).or_default().0 = Some(col);
+        }
+        for (step, k) in counts.iter().enumerate().take(self.best.len()) {
+            ctx.count_work(RANK_WORK * (1 + 2 * k))?;
+            let chosen = self.chosen(step, *k, scratch);
+            self.held.add(chosen.len() as u64)?;
+            chosen.iter().for_each(|&(v, n)| picked.entry(n).or_default().1.push((step as u32, v)));
+        }
+        self.best = Vec::new();
+        Ok(())
+    }
+
     /// Leaves only the best `k` values of a step in the rows of a small group.
     fn remove_others(&mut self, step: usize, k: usize, scratch: &mut Vec<RankedValue>) {
         let (ranking, worst) = (self.ranking, self.chosen(step, k, scratch).last().copied());
@@ -199,22 +226,7 @@ impl Ctx<'_> {
             if let [k] = counts {
                 order.extend(group.chosen(0, *k, &mut scratch).iter().map(|(_, n)| n));
             }
-            let size = group.few.len();
-            for (step, k) in counts.iter().enumerate().filter(|(_, k)| **k < size) {
-                self.count_work(RANK_WORK * (size + 2 * k))?;
-                group.remove_others(step, *k, &mut scratch);
-            }
-            for (n, col) in std::mem::take(&mut group.few).into_iter().filter(|(_, col)| !col.is_empty()) {
-                self.count_work(tl.n)?;
-                picked.entry(n).or_default().0 = Some(col);
-            }
-            for (step, k) in counts.iter().enumerate().take(group.best.len()) {
-                self.count_work(RANK_WORK * (1 + 2 * k))?;
-                let chosen = group.chosen(step, *k, &mut scratch);
-                charge.add(chosen.len() as u64)?;
-                chosen.iter().for_each(|&(v, n)| picked.entry(n).or_default().1.push((step as u32, v)));
-            }
-            group.best = Vec::new();
+            group.pick(self, counts, &mut picked, &mut scratch)?;
         }
         // The order of the result matters only in an instant query.
         if tl.n > 1 {
