@@ -28,10 +28,10 @@ impl FloatHistogram {
             return true;
         }
         [true, false].into_iter().any(|positive| {
-            shrunk(
-                &self.reduced_outside_zero(positive, self.schema, self.zero_threshold).indexed(),
-                &previous.reduced_outside_zero(positive, self.schema, self.zero_threshold).indexed(),
-            )
+            let [now, mut before] = [self, previous]
+                .map(|h| h.reduced_outside_zero(positive, self.schema, self.zero_threshold).indexed());
+            before.retain(|(_, count)| *count != 0.0);
+            shrunk(&now, &before)
         })
     }
 
@@ -55,6 +55,6 @@ fn shrunk(now: &[(i32, f64)], before: &[(i32, f64)]) -> bool {
             i += 1;
         }
         let current = now.get(i).filter(|p| p.0 == index).map_or(0.0, |p| p.1);
-        count != 0.0 && current < count
+        current < count
     })
 }

@@ -113,3 +113,8 @@ fn prints_and_compares_content() {
     assert!(h.validate().is_err());
     assert_eq!(h.positive.indexed().len(), 2);
 }
+
+#[test]
+fn an_empty_custom_bucket_that_becomes_negative_is_a_reset() {
+    assert!(custom(&[1.0], &[-1.0, 5.0]).detect_reset(&custom(&[1.0], &[0.0, 2.0])));
+}
