@@ -130,6 +130,7 @@ impl CatalogueActor {
         storage: Arc<BlockStorage>,
         setup: CatalogueSetup,
     ) {
+        storage.view().status().own_blocks.get_or_init(|| storage.own_blocks().clone());
         let setup = Arc::new(setup);
         let read_lock = Arc::new(Mutex::new(()));
         runtime.start_actor(mailbox, "background", move |exit_guard| Self {

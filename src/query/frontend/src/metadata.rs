@@ -118,8 +118,12 @@ impl Frontend {
         let interval = Some(self.settings.labels_split_ms.unwrap_or(by_length)).filter(|ms| *ms > 0)?;
         let from = request.mint.checked_add((interval - request.mint.rem_euclid(interval)) % interval)?;
         let end = end.checked_sub(end.rem_euclid(interval))?;
-        let blocks =
-            data.catalogue.load().active_blocks().filter(|m| from <= m.min_time && m.max_time <= end).count();
+        let blocks = data
+            .catalogue
+            .load()
+            .blocks_in(from, end)
+            .filter(|m| from <= m.min_time && m.max_time <= end)
+            .count();
         (blocks >= BLOCKS_MIN && self.cache.takes(0)).then(|| (from, end - 1))
     }
 

@@ -175,9 +175,10 @@ impl VersionRequest {
         let (mut bucket, mut kinds) =
             (Vec::new(), DataKinds { has_own: head_from <= maxt, ..DataKinds::default() });
         let finest = catalogue.covering_block_ranges(mint, maxt, PREFER_RAW);
-        for meta in catalogue.active_blocks().filter(|m| {
-            m.overlaps(mint, maxt) && (m.resolution() <= self.resolution_ms || finest.contains_key(&m.ulid))
-        }) {
+        for meta in catalogue
+            .blocks_in(mint, maxt)
+            .filter(|m| m.resolution() <= self.resolution_ms || finest.contains_key(&m.ulid))
+        {
             let (id, until) = (meta.ulid, meta.max_time);
             if catalogue.damaged_blocks().contains_key(&id) || catalogue.silent_blocks().contains_key(&id) {
                 return Err(format!("it cannot read block {id}"));

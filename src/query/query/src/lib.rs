@@ -30,7 +30,7 @@ pub use coordinator::querier::{
 };
 pub use coordinator::remote_read::ReadSelect;
 pub use coordinator::select::Coordinator;
-pub use coordinator::shared_selects::SharedSelects;
+pub use coordinator::shared_selects::SelectSizes;
 pub use koios_store::SeriesShard;
 pub use leaf::head_states::HeadStates;
 pub use leaf::local_querier::LocalQuerier;

@@ -9,7 +9,7 @@ use koios_model::{ErrorCode, HasErrorCode, Labels};
 use koios_promql::{SampleValue, VectorSample};
 use koios_query::request::missing_range::{MissingRange, Remedy};
 use koios_query::samples::site_share::has_labels;
-use koios_query::{QueryError, QueryOptions, QueryRequest, SharedSelects};
+use koios_query::{QueryError, QueryOptions, QueryRequest, SelectSizes};
 use koios_remote_api::tenant_write::TenantWrite;
 use koios_remote_api::{
     DropReason, PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, SampleAccount,
@@ -45,8 +45,7 @@ pub struct RuleStorage {
     /// File and name of the group. `for_group` sets them.
     pub file: String,
     pub group: String,
-    /// Where the queries of the group meet.
-    pub selects: Arc<SharedSelects>,
+    pub selects: Arc<SelectSizes>,
     pub writer: Arc<GroupWriter>,
     /// The writes of each tenant with groups on this node. A batch belongs to one tenant.
     pub writers: Arc<Mutex<HashMap<String, Weak<JoinedWrites>>>>,

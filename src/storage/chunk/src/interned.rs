@@ -113,6 +113,25 @@ impl InternedList {
         list
     }
 
+    /// Those of some series that have chunks in `[mint, maxt]`, with only these chunks and their own tables.
+    #[must_use]
+    pub fn within<'a>(&self, series: impl Iterator<Item = &'a InternedSeries>, mint: i64, maxt: i64) -> Self {
+        let (mut list, mut last_table) = (Self::default(), None);
+        for series in series {
+            let first = list.chunks.len() as u32;
+            list.chunks
+                .extend(self.chunks_of(series).iter().filter(|chunk| chunk.overlaps(mint, maxt)).cloned());
+            let chunks = (first, list.chunks.len() as u32);
+            if chunks.0 < chunks.1 {
+                if last_table.replace(series.table) != Some(series.table) {
+                    list.tables.push(self.tables[series.table as usize].clone());
+                }
+                list.series.push(InternedSeries { table: list.tables.len() as u32 - 1, chunks, ..*series });
+            }
+        }
+        list
+    }
+
     /// Size of the data of all chunks, bytes.
     pub fn chunk_bytes(&self) -> u64 {
         self.chunks.iter().map(|chunk| chunk.data.len() as u64).sum()

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use koios_block::BlockMeta;
 use koios_model::BlockId;
 
@@ -20,11 +21,12 @@ pub type BlockRanges = BTreeMap<BlockId, Vec<(i64, i64)>>;
 
 /// Covers the inclusive `range` with `blocks`, of which none may supersede another. Those that are `is_last_resort` are
 /// taken only for time that no other one covers. Before its `coarser_until`, a block has lost some series to the retention,
-/// so the coarser ones are read beside it.
+/// so the coarser ones are read beside it. Blocks that are not `is_wanted` are left out, and still hide others.
 pub fn select_block_ranges<'a>(
     blocks: impl Iterator<Item = &'a Arc<BlockMeta>>,
     range: (i64, i64),
     resolution_max: i64,
+    is_wanted: impl Fn(&BlockMeta) -> bool,
     is_last_resort: impl Fn(&BlockMeta) -> bool,
     coarser_until: impl Fn(&BlockMeta) -> Option<i64>,
 ) -> BlockRanges {
@@ -35,23 +37,31 @@ pub fn select_block_ranges<'a>(
         levels.entry((is_last_resort(m), is_coarser, order)).or_default().push(m);
     }
     let mut cover = BlockRanges::new();
-    let mut better: Vec<&BlockMeta> = Vec::new();
+    let (mut better, mut by_first_source) = (Vec::<&BlockMeta>::new(), HashMap::new());
     for ((_, is_coarser, _), level) in levels {
-        for m in &level {
+        for m in level.iter().filter(|m| is_wanted(m)) {
             let mut open = vec![range];
-            for other in better.iter().filter(|other| has_samples_of(other, m, is_coarser)) {
+            // Most blocks are hidden by their own version in another resolution, which spares the search among all.
+            let likely = by_first_source.get(&m.compaction.sources.first());
+            for other in
+                likely.into_iter().chain(&better).filter(|other| has_samples_of(other, m, is_coarser))
+            {
                 let from = is_coarser.then(|| coarser_until(other)).flatten().unwrap_or(other.min_time);
                 if from < other.max_time {
                     subtract(&mut open, (from, other.max_time - 1));
                 }
+                open.retain(|(from, until)| m.overlaps(*from, *until));
+                if open.is_empty() {
+                    break;
+                }
             }
-            open.retain(|(from, until)| m.overlaps(*from, *until));
             // A chunk begins with the end of its first window, and an instant selector needs the window that it is in.
             if let Some(last) = open.last_mut().filter(|last| is_coarser && last.1 == range.1) {
                 last.1 = last.1.saturating_add(m.resolution());
             }
             cover.extend((!open.is_empty()).then_some((m.ulid, open)));
         }
+        by_first_source.extend(level.iter().map(|m| (m.compaction.sources.first(), *m)));
         better.extend(level);
     }
     cover
@@ -72,7 +82,10 @@ fn has_samples_of(a: &BlockMeta, b: &BlockMeta, is_coarser: bool) -> bool {
     // Further sources of `b` are late data, or lie in its further time. Which of the two is not known, so a block that was
     // asked for is read as well, unless it is one of Thanos, which would not read it.
     let is_longer = b.min_time < a.min_time || b.max_time > a.max_time;
-    is_related && ((is_longer && (is_coarser || b.is_foreign())) || theirs.iter().all(|id| ours.contains(id)))
+    is_related
+        && ((is_longer && (is_coarser || b.is_foreign()))
+            || ours == theirs
+            || theirs.iter().all(|id| ours.contains(id)))
 }
 
 /// Removes the inclusive range `covered` from inclusive ranges.
@@ -96,7 +109,7 @@ mod tests {
     }
 
     fn covered(blocks: &[Arc<BlockMeta>], range: (i64, i64), max: i64) -> Vec<(u64, Vec<(i64, i64)>)> {
-        let cover = select_block_ranges(blocks.iter(), range, max, |_| false, |_| None);
+        let cover = select_block_ranges(blocks.iter(), range, max, |_| true, |_| false, |_| None);
         cover.into_iter().map(|(id, ranges)| (id.timestamp_ms(), ranges)).collect()
     }
 
@@ -161,7 +174,7 @@ mod tests {
             let blocks: Vec<_> = made.iter().zip(1..)
                 .map(|((from, len, r), n)| block(n, (*from, from + len), resolutions[*r], "a"))
                 .collect();
-            let cover = select_block_ranges(blocks.iter(), range, resolutions[max].max(PREFER_RAW), |_| false, |_| None);
+            let cover = select_block_ranges(blocks.iter(), range, resolutions[max].max(PREFER_RAW), |_| true, |_| false, |_| None);
             for t in range.0..=range.1 {
                 let holding = |m: &&Arc<BlockMeta>| m.overlaps(t, t);
                 let reads = |m: &&Arc<BlockMeta>| {

@@ -78,6 +78,8 @@ pub struct BucketStatus {
     notices: RwLock<BTreeMap<BucketIssue, BucketNotice>>,
     former: RwLock<Arc<Vec<Arc<FormerBucket>>>>,
     shared: AtomicBool,
+    /// Which external labels the block pool shows.
+    pub own_blocks: std::sync::OnceLock<crate::OwnBlocks>,
     /// What the block pool hides.
     pub expired: koios_model::Reloadable<Option<Arc<crate::ExpiredSamples>>>,
 }

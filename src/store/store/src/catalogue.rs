@@ -5,18 +5,20 @@
 //! whole bucket every five minutes; `block_visibility` decides which blocks count. A peer's `listing` can replace both
 //! kinds of listing. Views are immutable. Bound: 100,000 blocks.
 
+mod active_blocks;
 mod listing;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_block::BlockMeta;
-use koios_model::{BlockId, Clock};
+use koios_model::{BlockId, Clock, Matcher};
 use koios_objstore::block_transfer::META;
 use koios_objstore::{Bucket, ObjstoreError};
 use koios_placement::archived_wals::ArchiveCoverage;
+use koios_tenant::names::selects_tenant;
 
 use crate::block_ranges::{BlockRanges, PREFER_RAW, select_block_ranges};
 use crate::block_visibility::{
@@ -26,6 +28,8 @@ use crate::block_visibility::{
 use crate::bucket_status::BucketStatus;
 use crate::error::StoreError;
 use crate::meta_cache::{BucketListing, MetaCache};
+use crate::own_blocks::tenant_of;
+use active_blocks::ActiveBlocks;
 pub use listing::{Listing, PeerListing, is_bucket_there};
 
 /// Maximum number of blocks in a catalogue; beyond that the newest are kept.
@@ -36,10 +40,9 @@ const MARKS_INTERVAL_NS: u64 = 300_000_000_000;
 /// An immutable snapshot of the bucket's blocks.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogueView {
-    blocks: BTreeMap<BlockId, Arc<BlockMeta>>,
+    blocks: Arc<BTreeMap<BlockId, Arc<BlockMeta>>>,
     damaged_blocks: BTreeMap<BlockId, String>,
-    /// Blocks whose samples are all in other, undamaged blocks.
-    superseded: BTreeSet<BlockId>,
+    active: Arc<ActiveBlocks>,
     archives: Arc<ArchiveCoverage>,
     marks: Arc<BTreeMap<BlockId, BlockMarks>>,
     /// Blocks for which the object store does not answer, with the reason.
@@ -52,16 +55,21 @@ pub struct CatalogueView {
 }
 
 impl CatalogueView {
-    /// Whether a block belongs to a tenant that these matchers do not select. It need not even be opened.
-    pub fn is_of_other_tenant(&self, id: BlockId, matchers: &[koios_model::Matcher]) -> bool {
-        let tenant = self.blocks().get(&id).and_then(|meta| crate::own_blocks::tenant_of(meta));
-        tenant.is_some_and(|tenant| !koios_tenant::names::selects_tenant(matchers, tenant))
-    }
-
     /// A view of these blocks. `damaged` gives the reason for each damaged block.
     pub fn new(blocks: BTreeMap<BlockId, Arc<BlockMeta>>, damaged: BTreeMap<BlockId, String>) -> Self {
-        let superseded = superseded(&blocks, &damaged);
-        Self { blocks, damaged_blocks: damaged, superseded, read: true, ..Self::default() }
+        Self { read: true, ..Self::default() }.with_blocks(blocks, damaged)
+    }
+
+    fn with_blocks(
+        mut self,
+        blocks: BTreeMap<BlockId, Arc<BlockMeta>>,
+        damaged: BTreeMap<BlockId, String>,
+    ) -> Self {
+        let is_same = blocks.values().map(Arc::as_ptr).eq(self.blocks.values().map(Arc::as_ptr));
+        if !is_same || damaged.keys().ne(self.damaged_blocks.keys()) {
+            self.active = Arc::new(ActiveBlocks::new(&blocks, &damaged));
+        }
+        Self { blocks: Arc::new(blocks), damaged_blocks: damaged, ..self }
     }
 
     /// The blocks that an earlier process saw, until this one has read the bucket.
@@ -141,11 +149,9 @@ impl CatalogueView {
     /// The same view without the blocks in `gone`, and with additional damaged ones.
     #[must_use]
     pub fn without_blocks(&self, gone: &BTreeSet<BlockId>, damaged: BTreeMap<BlockId, String>) -> Self {
-        let mut next = self.clone();
-        next.blocks.retain(|id, _| !gone.contains(id));
-        next.damaged_blocks.extend(damaged);
-        next.superseded = superseded(&next.blocks, &next.damaged_blocks);
-        next
+        let mut blocks = self.blocks().clone();
+        blocks.retain(|id, _| !gone.contains(id));
+        self.clone().with_blocks(blocks, self.damaged_blocks.clone().into_iter().chain(damaged).collect())
     }
 
     /// The blocks with the finest samples in `[mint, maxt]`, without those that another one supersedes
@@ -157,28 +163,52 @@ impl CatalogueView {
     /// The blocks to read for a request with this resolution, with the time ranges to read of each; see
     /// `crate::block_ranges`.
     pub fn covering_block_ranges(&self, mint: i64, maxt: i64, resolution_max: i64) -> BlockRanges {
+        self.matching_block_ranges((mint, maxt), resolution_max, [&[][..]])
+    }
+
+    /// The same without the blocks whose tenant or external labels fit none of the selectors. They need not even be opened.
+    pub fn matching_block_ranges<'a>(
+        &self,
+        range: (i64, i64),
+        resolution_max: i64,
+        selectors: impl IntoIterator<Item = &'a [Matcher]> + Clone,
+    ) -> BlockRanges {
+        let own = self.status.own_blocks.get();
+        let is_wanted = |meta: &BlockMeta| {
+            selectors.clone().into_iter().any(|matchers| {
+                tenant_of(meta).is_none_or(|tenant| selects_tenant(matchers, tenant))
+                    && own.is_none_or(|own| own.may_match(meta, matchers))
+            })
+        };
         let is_damaged = |m: &BlockMeta| m.resolution() > 0 && self.damaged_blocks.contains_key(&m.ulid);
         let coarser_until = |m: &BlockMeta| {
             let hidden = self.status.expired.get().and_then(|expired| expired.of(m)?.coarser_until);
             hidden.max(koios_compact::series_changes::AppliedChanges::of(m).coarser_until)
         };
-        select_block_ranges(self.active_blocks(), (mint, maxt), resolution_max, is_damaged, coarser_until)
+        let blocks = self.blocks_in(range.0, range.1);
+        select_block_ranges(blocks, range, resolution_max, is_wanted, is_damaged, coarser_until)
+    }
+
+    /// Blocks with time in `[mint, maxt]` that no other one supersedes, ascending by their end and then by id.
+    pub fn blocks_in(&self, mint: i64, maxt: i64) -> impl Iterator<Item = &Arc<BlockMeta>> {
+        self.active.overlapping(mint, maxt)
     }
 
     /// Blocks that no other one supersedes, ascending by id.
     pub fn active_blocks(&self) -> impl Iterator<Item = &Arc<BlockMeta>> {
-        self.blocks.values().filter(|m| !self.superseded.contains(&m.ulid))
+        self.blocks.values().filter(|m| !self.is_superseded(m.ulid))
     }
 
     /// Whether undamaged blocks contain everything in this one.
     pub fn is_superseded(&self, id: BlockId) -> bool {
-        self.superseded.contains(&id)
+        self.active.superseded.contains(&id)
     }
 
     /// Whether the bucket has the samples of block `id`, in that block or in one that was compacted from it.
     pub fn contains_samples_of(&self, id: BlockId) -> bool {
+        // Queries ask for blocks that were cut lately.
         self.blocks.contains_key(&id)
-            || self.blocks.values().any(|m| m.resolution() == 0 && m.compaction.sources.contains(&id))
+            || self.blocks.values().rev().any(|m| m.resolution() == 0 && m.compaction.sources.contains(&id))
     }
 
     /// Start of the oldest block, milliseconds.
@@ -193,29 +223,6 @@ impl CatalogueView {
             d ^ ((bits as u64) ^ ((bits >> 64) as u64)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         })
     }
-}
-
-/// Blocks whose samples are all in undamaged blocks: a better block contains them, or, for a damaged block, others
-/// contain all its sources.
-fn superseded(
-    blocks: &BTreeMap<BlockId, Arc<BlockMeta>>,
-    damaged: &BTreeMap<BlockId, String>,
-) -> BTreeSet<BlockId> {
-    // A block that contains all sources of another one also contains its first source.
-    let mut holders: HashMap<(i64, BlockId), Vec<&BlockMeta>> = HashMap::new();
-    for m in blocks.values().filter(|m| !damaged.contains_key(&m.ulid)) {
-        for s in &m.compaction.sources {
-            holders.entry((m.resolution(), *s)).or_default().push(m);
-        }
-    }
-    let held = |m: &BlockMeta, s: &BlockId| holders.get(&(m.resolution(), *s)).map_or(&[][..], Vec::as_slice);
-    let stood_for = |m: &BlockMeta| {
-        let Some(first) = m.compaction.sources.first() else { return false };
-        let elsewhere = |s: &BlockId| held(m, s).iter().any(|o| o.ulid != m.ulid);
-        held(m, first).iter().any(|o| o.supersedes(m))
-            || (damaged.contains_key(&m.ulid) && m.compaction.sources.iter().all(elsewhere))
-    };
-    blocks.values().filter(|m| stood_for(m)).map(|m| m.ulid).collect()
 }
 
 /// Reads the bucket and caches what it has read.
@@ -301,7 +308,8 @@ impl Catalogue {
         blocks
             .retain(|id, m| self.visibility.is_visible(m, marks.get(id).and_then(|m| m.deletion_ms), now_ms));
         let damaged = self.listing.damaged.clone();
-        self.view = Arc::new(CatalogueView { marks, read_ms, ..CatalogueView::new(blocks, damaged) });
+        let view = CatalogueView { marks, read_ms, read: true, ..(*self.view).clone() };
+        self.view = Arc::new(view.with_blocks(blocks, damaged));
         self.view.clone()
     }
 
@@ -372,8 +380,9 @@ impl Catalogue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::served_block::match_external_labels;
     use crate::testing::{self, derived, id};
-    use koios_model::ManualClock;
+    use koios_model::{Labels, ManualClock, MatchType};
     use koios_objstore::BucketConfig;
 
     fn meta(n: u64, range: (i64, i64), sources: &[u64], resolution: i64) -> Arc<BlockMeta> {
@@ -413,6 +422,52 @@ mod tests {
                 && !later.contains_samples_of(id(4))
         );
         assert_ne!(v.digest(), view(vec![]).digest());
+    }
+
+    #[test]
+    fn a_block_is_left_out_exactly_if_its_reader_would_refuse_its_external_labels() {
+        let mut metas = Vec::new();
+        for (source, dc) in
+            ["koios", "sidecar"].into_iter().flat_map(|source| ["", "0", "1"].map(|dc| (source, dc)))
+        {
+            for cluster in ["this", "other"] {
+                let mut meta =
+                    testing::meta(metas.len() as u64, (0, 10), source, &[("dc", dc), ("replica", "0")]);
+                meta.thanos.as_mut().unwrap().set_cluster(cluster);
+                metas.push(Arc::new(meta));
+            }
+        }
+        let own =
+            crate::OwnBlocks::of_cluster(Labels::from_pairs([("dc", "1")]), Arc::new(|| "this".to_owned()));
+        let view = view(metas.clone());
+        view.status().own_blocks.set(own.clone()).unwrap();
+        for (name, kind) in
+            ["dc", "replica"].into_iter().flat_map(|name| MatchType::ALL.map(|kind| (name, kind)))
+        {
+            for matchers in ["", "0", "1", "1|2"].map(|value| [Matcher::new(kind, name, value).unwrap()]) {
+                let read = metas
+                    .iter()
+                    .filter(|m| match_external_labels(&own.visible_labels(m), &matchers).is_some());
+                let found = view.matching_block_ranges((0, 9), 0, [&matchers[..]]);
+                assert!(found.into_keys().eq(read.map(|m| m.ulid)), "{matchers:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_index_is_made_again_only_for_other_blocks_or_other_damage() {
+        let v = view(vec![meta(1, (10, 20), &[1], 0), meta(2, (0, 40), &[2], 0), meta(3, (20, 30), &[3], 0)]);
+        let ids = |mint, maxt| Vec::from_iter(v.blocks_in(mint, maxt).map(|m| m.ulid.timestamp_ms()));
+        assert_eq!(
+            [ids(19, 20), ids(20, 20), ids(0, 19), ids(40, 50)],
+            [&[1, 3, 2][..], &[3, 2], &[1, 2], &[]]
+        );
+        let is_kept = |gone: u64, damaged| {
+            Arc::ptr_eq(&v.without_blocks(&[id(gone)].into(), damaged).active, &v.active)
+        };
+        assert!(
+            is_kept(9, [].into()) && !is_kept(1, [].into()) && !is_kept(9, [(id(1), String::new())].into())
+        );
     }
 
     #[tokio::test]

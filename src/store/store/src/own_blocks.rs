@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use koios_block::BlockMeta;
 use koios_block::meta::ThanosMeta;
-use koios_model::{BlockId, Labels, Reloadable, ReplicaSlot};
+use koios_model::{BlockId, Labels, Matcher, Reloadable, ReplicaSlot};
 use koios_tenant::BLOCK_LABEL;
 
 use crate::installations::{BlockOwner, BlockOwners};
@@ -119,6 +119,18 @@ impl OwnBlocks {
     /// Whether a block has own data.
     pub fn contains(&self, meta: &BlockMeta) -> bool {
         self.cluster.is_some() && meta.is_from_koios() && self.owner(meta) == BlockOwner::Own
+    }
+
+    /// False if a matcher refuses one of `visible_labels`. Patterns that may take long are left to the reader of the block.
+    pub(crate) fn may_match(&self, meta: &BlockMeta, matchers: &[Matcher]) -> bool {
+        let refuses = |m: &Matcher| {
+            let value =
+                meta.thanos.as_ref().and_then(|t| t.labels.get(&m.name)).filter(|value| !value.is_empty());
+            value.is_some_and(|value| {
+                !m.needs_automaton() && !m.matches(value) && self.labels().value(&m.name) != value
+            }) && (m.name != meta.slot_label() || meta.is_foreign())
+        };
+        !matchers.iter().any(refuses) || self.contains(meta)
     }
 
     /// External labels of the series of a block in answers of this cluster.

@@ -313,7 +313,8 @@ impl CompactionScheduler {
         snapshot: &BucketSnapshot,
         clean: bool,
     ) {
-        let streams = ThanosStreams::find(snapshot.blocks.values().map(|s| &*s.meta));
+        let own = groups.iter().flat_map(|group| group.blocks.values()).map(|s| &*s.meta);
+        let streams = ThanosStreams::find(snapshot.blocks.values().map(|s| &*s.meta), own);
         let logged = std::mem::take(&mut self.left_to_thanos);
         groups.retain_mut(|group| {
             let Some(block) = group.blocks.values().find_map(|s| streams.compacted_block(&s.meta)) else { return true };

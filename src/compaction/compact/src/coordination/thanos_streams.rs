@@ -3,7 +3,7 @@
 //! Two compactors on one stream write overlapping blocks, which halts that of Thanos, and each may delete the block that
 //! the other keeps. A Thanos compactor leaves no other trace than its blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use koios_block::BlockMeta;
 use koios_model::BlockId;
@@ -24,13 +24,18 @@ fn stream(meta: &BlockMeta) -> BTreeMap<String, String> {
 }
 
 impl ThanosStreams {
-    /// Looks at all blocks of a bucket.
-    pub fn find<'a>(blocks: impl Iterator<Item = &'a BlockMeta>) -> Self {
+    /// Looks at all blocks of a bucket, for the streams of the `own` ones.
+    pub fn find<'a>(
+        blocks: impl Iterator<Item = &'a BlockMeta>,
+        own: impl Iterator<Item = &'a BlockMeta>,
+    ) -> Self {
+        let wanted: HashSet<_> = own.flat_map(|meta| &meta.compaction.sources).collect();
         let mut found = Self::default();
         for meta in blocks.filter(|m| m.thanos.as_ref().is_some_and(|t| t.source == COMPACTOR)) {
             found.by_labels.insert(stream(meta), meta.ulid);
             // Its deduplication may have removed other labels too.
-            found.by_source.extend(meta.compaction.sources.iter().map(|source| (*source, meta.ulid)));
+            let sources = meta.compaction.sources.iter().filter(|source| wanted.contains(source));
+            found.by_source.extend(sources.map(|source| (*source, meta.ulid)));
         }
         found
     }

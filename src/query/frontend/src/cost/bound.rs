@@ -70,11 +70,10 @@ impl Frontend {
         let (catalogue, head, mut bounds) = (data.catalogue.load_full(), data.head.time_range(), Vec::new());
         for select in query.plan.selects() {
             let range = (select.min_time_ms, select.max_time_ms);
-            let cover =
-                catalogue.covering_block_ranges(range.0, range.1, resolution_of(select, query.resolution_ms));
+            let resolution_ms = resolution_of(select, query.resolution_ms);
             for matchers in self.visible_selects(select, query).into_iter().map(|one| one.matchers) {
-                let ids = cover.keys().filter(|id| !catalogue.is_of_other_tenant(**id, &matchers));
-                let blocks = ids.map(|id| (catalogue.blocks()[id].clone(), 1.0)).collect();
+                let cover = catalogue.matching_block_ranges(range, resolution_ms, [&*matchers]);
+                let blocks = cover.keys().map(|id| (catalogue.blocks()[id].clone(), 1.0)).collect();
                 let head_series = data.head.matching_at_most(&matchers) as f64;
                 let (steps, head_samples) =
                     (steps_of(select, query), head_series * overlap_ms(head, range) / INTERVAL_MIN_MS);
@@ -83,8 +82,8 @@ impl Frontend {
         }
         let buckets = BTreeSet::from_iter(view.members.values().map(|m| &m.record.bucket)).len() as f64;
         // Of the copies in heads, a pushdown reads one.
-        let (heads, pool) =
-            ((view.members.len() as f64 / FACTOR_MAX as f64).max(1.0), data.block_pool.clone());
+        let copies = if self.querier.limits().push_down { FACTOR_MAX } else { 1 };
+        let (heads, pool) = ((view.members.len() as f64 / copies as f64).max(1.0), data.block_pool.clone());
         let is_below =
             move |all: &[SelectBound]| all.iter().map(|one| one.work(heads, buckets)).sum::<f64>() < work;
         if is_below(&bounds) || bounds.iter().all(|bound| bound.blocks.is_empty()) {

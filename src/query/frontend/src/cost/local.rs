@@ -124,15 +124,12 @@ impl CostRequest {
     /// The blocks to read, in the order of time.
     fn metas(&self, data: &LocalQuerier, matchers: &[Matcher]) -> Vec<Arc<BlockMeta>> {
         let catalogue = data.catalogue.load();
-        let cover =
-            catalogue.covering_block_ranges(self.range.0, self.range.1, self.resolution_ms).into_keys();
+        let cover = catalogue.matching_block_ranges(self.range, self.resolution_ms, [matchers]).into_keys();
         let asked =
             cover.filter(|id| self.blocks.as_ref().is_none_or(|blocks| blocks.contains(&id.to_u128())));
         let mut metas: Vec<_> = asked.filter_map(|id| catalogue.blocks().get(&id).cloned()).collect();
         metas.retain(|meta| {
-            !catalogue.is_of_other_tenant(meta.ulid, matchers)
-                && match_external_labels(&data.block_pool.own_blocks().visible_labels(meta), matchers)
-                    .is_some()
+            match_external_labels(&data.block_pool.own_blocks().visible_labels(meta), matchers).is_some()
         });
         metas.sort_by_key(|meta| meta.min_time);
         metas

@@ -217,9 +217,7 @@ impl Frontend {
         let mut ways =
             vec![if has_name { "add label matchers to it" } else { "give it one metric name" }.to_owned()];
         let catalogue = self.querier.coordinator().local_querier.catalogue.load();
-        if query.resolution_ms == 0
-            && catalogue.active_blocks().any(|m| m.resolution() > 0 && m.overlaps(mint, maxt))
-        {
+        if query.resolution_ms == 0 && catalogue.blocks_in(mint, maxt).any(|m| m.resolution() > 0) {
             ways.push("read downsampled data with max_source_resolution=1h".to_owned());
         }
         let minutes = maxt.saturating_sub(mint).saturating_add(1) / 60_000;

@@ -57,7 +57,7 @@ impl EndpointCopies<'_> {
         let is_same = |set: &Labels, block: &BTreeMap<String, String>| {
             set.len() == block.len() && block.iter().all(|(n, v)| set.get(n) == Some(v))
         };
-        for block in self.catalogue.active_blocks().filter(|m| m.resolution() == 0) {
+        for block in self.catalogue.blocks_in(range.0, range.1).filter(|m| m.resolution() == 0) {
             let labels = block.thanos.as_ref().map(|t| &t.labels);
             if labels.is_some_and(|labels| sets.iter().any(|set| is_same(set, labels))) {
                 subtract(&mut open, (block.min_time, block.max_time - 1));

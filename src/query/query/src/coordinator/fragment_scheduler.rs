@@ -18,7 +18,7 @@ use crate::coordinator::completeness::{AbsentNode, missing_ranges};
 use crate::coordinator::fragment_plan;
 use crate::coordinator::unread_bucket::unread_bucket;
 use crate::request::fragment::{
-    DataPart, FragmentRequest, FragmentShard, MissingPart, MissingReason, SHARDS_MAX,
+    DataPart, FragmentRequest, FragmentShard, MissingPart, MissingReason, SHARDS_MAX, selectors,
 };
 use crate::request::missing_range::{MissingRange, Remedy, join_ranges};
 use crate::request::select_params::SelectParams;
@@ -52,11 +52,10 @@ impl SelectParams {
     }
 
     fn block_ranges(&self, catalogue: &CatalogueView) -> BlockRanges {
-        let mut cover = catalogue.covering_block_ranges(self.mint, self.maxt, self.max_resolution_ms);
-        cover.retain(|id, _| {
-            !catalogue.is_of_other_tenant(*id, &self.matchers)
-                && !self.outside.taken.has_block(&catalogue.blocks()[id])
-        });
+        let selectors = selectors(&self.needed, &self.matchers);
+        let mut cover =
+            catalogue.matching_block_ranges((self.mint, self.maxt), self.max_resolution_ms, selectors);
+        cover.retain(|id, _| !self.outside.taken.has_block(&catalogue.blocks()[id]));
         cover
     }
 
@@ -101,7 +100,7 @@ impl SelectParams {
         for ids in fragment_plan::group_by_time(&f.blocks, &start) {
             scopes.extend(self.block_fragments(cover, ids));
         }
-        let may_split = self.shard == FragmentShard::WHOLE;
+        let may_split = self.shard == FragmentShard::WHOLE && self.needed.is_empty();
         scopes.into_iter().map(|s| (f.node.clone(), FragmentRequest { may_split, ..s })).collect()
     }
 }

@@ -43,6 +43,7 @@ impl Querier {
         Box::pin(async move {
             let (selects, parts) = (run.plan.selects(), parts.filter(|_| !run.is_alone()));
             let needed = Vec::from_iter(selects.iter().filter(|select| is_needed(select.id)));
+            let begun_ns = self.clock.mono_ns();
             let fetches =
                 Vec::from_iter(needed.iter().map(|s| self.fetch(run, s, &wants[s.id], parts.as_deref())));
             let fetched: Vec<_> = stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect().await?;
@@ -59,6 +60,9 @@ impl Querier {
                     }
                 };
                 all.selects[select.id].series.overlap = run.setup.trace.overlap.clone();
+                if let Some(part) = &run.batch_part {
+                    part.record(select, &all.selects[select.id], self.clock.mono_ns() - begun_ns);
+                }
             }
             Ok(all)
         })

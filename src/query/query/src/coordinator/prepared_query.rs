@@ -90,7 +90,8 @@ impl RunningQuery {
         self.view.members.values().all(|m| m.name == self.view.me || !m.can_answer())
     }
 
-    /// Whether this many fetched series are evaluated in about the time of a change of thread. Blocks may wait for a disk.
+    /// Whether this many fetched series are evaluated in about the time of a change of thread. Chunks of blocks are in memory,
+    /// because their checksums were just verified.
     pub fn is_quick(&self, series: u64) -> bool {
         let QueryParams { start_ms, end_ms, step_ms, lookback_ms, .. } = self.params;
         let steps_in = |ms: i64| ms.checked_div(step_ms).unwrap_or(0).unsigned_abs() + 1;
@@ -101,7 +102,6 @@ impl RunningQuery {
             && series <= QUICK_SERIES_MAX
             && steps.saturating_mul(series + 1) <= QUICK_POINTS_MAX
             && trace.fetched_bytes().saturating_mul(steps.min(steps_in(window_ms))) <= QUICK_BYTES_MAX
-            && !trace.has_blocks()
     }
 }
 

@@ -138,6 +138,7 @@ pub struct Querier {
     pub(super) memory_queue: MemoryQueue,
     pub(super) tenancy: Option<Arc<Tenancy>>,
     pub(super) parsed_memory: Arc<koios_tenant::SharedCapacity>,
+    pub(super) open_batches: super::shared_selects::OpenBatches,
     pub(super) usage: koios_metric_usage::MetricUsage,
 }
 
@@ -162,6 +163,7 @@ impl Querier {
             memory_queue,
             tenancy: None,
             parsed_memory,
+            open_batches: Default::default(),
             usage: Default::default(),
         }
     }

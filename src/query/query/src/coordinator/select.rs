@@ -144,6 +144,7 @@ impl Coordinator {
             form,
             // In a small cluster a peer has about as much as this node. In a large one it may have nothing.
             is_small: view.members.len() > FACTOR_MAX
+                || !select.needed.is_empty()
                 || (view.members.len() > 1 && self.local_querier.is_small(&head, &select.matchers)),
             budget,
             left,

@@ -1,20 +1,21 @@
-//! Fetches the small selects of queries that begin together as one, as those of the rules of a group do.
+//! Fetches the small selects of queries that begin together as one, as those of the rule groups of a tick do.
 //!
-//! Selects of the same times have a **union**, which reads the series of any of them. If it is too large or fails, each of them is
-//! fetched alone, so limits, errors and pushdown are those of the single select.
+//! Selects of similar times have a **union**, which reads the series of any of them. A select is small if it was at the last
+//! evaluation of its query. If a union is too large or fails, each of its selects is fetched alone, so limits, errors and
+//! pushdown are those of the single select.
 
+mod readers;
 mod select_union;
 
-use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
+use hashbrown::HashMap;
 use koios_chunk::{Encoding, InternedList};
 use koios_model::Matcher;
-use koios_promql::{Select, SeriesSet};
-use koios_store::CatalogueView;
-use koios_tenant::STORED_LABEL;
+use koios_promql::{QueryPlan, Select, SeriesSet};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::coordinator::prepared_query::{PreparedQuery, RunningQuery};
 use crate::coordinator::pushdown::{SERIES_MIN, SMALL_SERIES_MAX};
@@ -27,55 +28,53 @@ use crate::request::missing_range::{MissingRange, Remedy};
 use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
 use crate::stats::count;
-use select_union::SelectUnion;
+use select_union::{Place, SIZE_MAX, SelectUnion, SmallSelect};
 
-/// Most series of a union in this node's head, and most values. Peers may have twice as many series.
-const SIZE_MAX: usize = SMALL_SERIES_MAX as usize / 2;
-/// A select that cannot have more series is not counted: sixteen such selects fit into a union.
-const FEW_SERIES: usize = SIZE_MAX / 16;
-/// A longer select costs more for its samples than for its requests, milliseconds.
-const RANGE_MAX_MS: u64 = 3_600_000;
-/// Most matchers of a select. Each is compared with all those of its union.
-const MATCHERS_MAX: usize = 32;
-/// Most unions of a batch. Each select is compared with all of them.
-const UNIONS_MAX: usize = 64;
+/// What a series adds to the size of a select beside its chunks, bytes. So a union has half of `SMALL_SERIES_MAX`.
+const SERIES_SIZE: u64 = 2 * SIZE_MAX / SMALL_SERIES_MAX;
+/// A union that has grown since the last evaluation is given up at this many bytes.
+const FETCHED_BYTES_MAX: u64 = 32 * SIZE_MAX;
+/// A select that took longer is fetched alone, so that it delays no other group. Nanoseconds.
+const SLOW_NS: u64 = 1_000_000_000;
+/// Most sizes that a group remembers. Templates can make a new query at each evaluation.
+const SIZES_MAX: usize = 16_384;
+/// A batch with this many selects takes no further query. Each select is compared with all unions.
+const SELECTS_MAX: usize = 512;
 
-/// Where queries of the same tenants and options meet.
+/// The sizes of the selects of a rule group that were small at their last evaluation, by a hash of their query.
 #[derive(Debug, Default)]
-pub struct SharedSelects(Mutex<Weak<Batch>>);
+pub struct SelectSizes(Mutex<HashMap<u64, u64>>);
+
+/// For each tenant, the batch that takes further queries.
+#[derive(Debug, Default)]
+pub(super) struct OpenBatches(Mutex<HashMap<Option<String>, Weak<Batch>>>);
 
 /// Queries that have begun together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Batch {
     query_id: String,
-    unions: Mutex<Vec<Union>>,
+    /// The plan, id and size of each small select.
+    selects: Mutex<Vec<(Arc<QueryPlan>, usize, u64)>>,
+    unions: std::sync::OnceLock<(Vec<Union>, Vec<Option<Place>>)>,
 }
 
-#[derive(Debug)]
-struct Union {
-    range: (i64, i64),
-    selects: SelectUnion,
-    /// Only a head is read for several selectors at once.
-    has_blocks: bool,
-    size: usize,
-    fetched: Arc<OnceCell<Option<FetchedUnion>>>,
-}
+type Union = (SelectUnion, OnceCell<Option<FetchedUnion>>);
 
 #[derive(Debug)]
 struct FetchedUnion {
     list: InternedList,
-    /// For each series, a bit for each member that matches it.
+    /// For each series, a bit for each selector that matches it.
     readers: Vec<u64>,
     gaps: Vec<MissingRange>,
-    cost: SourceCost,
 }
 
 /// The part of one query in a batch.
 #[derive(Debug)]
 pub(super) struct BatchPart {
     batch: Arc<Batch>,
-    /// For each select its union, and its position among the members of that.
-    places: Vec<Option<(usize, usize)>>,
+    sizes: Arc<SelectSizes>,
+    /// For each select its key in `sizes`, and its position in the batch.
+    selects: Vec<(u64, Option<usize>)>,
 }
 
 impl BatchPart {
@@ -83,74 +82,78 @@ impl BatchPart {
     pub(super) fn query_id(&self) -> &str {
         &self.batch.query_id
     }
-}
 
-impl Union {
-    /// Adds a select if it fits, and returns its position.
-    fn add(&mut self, select: &Select, size: usize) -> Option<usize> {
-        if self.range != (select.min_time_ms, select.max_time_ms) || self.size + size > SIZE_MAX {
-            return None;
+    /// Remembers a select that was fetched in this time, if it can be shared at the next evaluation.
+    pub(super) fn record(&self, select: &Select, fetched: &SelectResult, duration_ns: u64) {
+        let (here, elsewhere) = (fetched.series.size(), fetched.evaluated);
+        let (series, bytes) = (here.0.saturating_add(elsewhere.0), here.1.saturating_add(elsewhere.1));
+        let is_plain = fetched.content.resolution_ms == 0 && !has_damage(&fetched.gaps);
+        if is_plain && series < SERIES_MIN as u64 && bytes < SIZE_MAX && duration_ns < SLOW_NS {
+            let mut sizes = self.sizes.0.lock();
+            if sizes.len() == SIZES_MAX {
+                sizes.clear();
+            }
+            sizes.insert(self.selects[select.id].0, series * SERIES_SIZE + bytes);
         }
-        self.selects.add(&select.matchers, self.has_blocks).inspect(|_| self.size += size)
     }
 }
 
-impl Batch {
-    /// Adds a select if it is small. Returns its union, and its position there.
-    fn add(&self, select: &Select, size: usize, catalogue: &CatalogueView) -> Option<(usize, usize)> {
-        // Such a matcher changes those that are added for the tenant.
-        let names_mark = select.matchers.iter().any(|m| m.name == STORED_LABEL);
-        if names_mark
-            || select.matchers.len() > MATCHERS_MAX
-            || size >= SERIES_MIN
-            || select.max_time_ms.abs_diff(select.min_time_ms) > RANGE_MAX_MS
-        {
-            return None;
-        }
-        let mut unions = self.unions.lock();
-        let place =
-            unions.iter_mut().enumerate().find_map(|(at, union)| Some((at, union.add(select, size)?)));
-        if place.is_some() || unions.len() == UNIONS_MAX {
-            return place;
-        }
-        let (range, selects) = ((select.min_time_ms, select.max_time_ms), SelectUnion::new(&select.matchers));
-        let has_blocks = catalogue.blocks().values().any(|meta| meta.overlaps(range.0, range.1));
-        unions.push(Union { range, selects, has_blocks, size, fetched: Arc::default() });
-        Some((unions.len() - 1, 0))
-    }
+fn has_damage(gaps: &[MissingRange]) -> bool {
+    gaps.iter().any(|gap| gap.remedy == Remedy::RestoreBlock)
 }
 
 impl Querier {
-    /// Has a query share its selects with the others for which this task calls it at the same time.
-    pub async fn share_selects(&self, query: &mut PreparedQuery, shared: &SharedSelects) {
+    /// Has a query share its selects with the others of its tenants for which this is called at the same time. They must have
+    /// the same options.
+    pub async fn share_selects(&self, query: &mut PreparedQuery, sizes: &Arc<SelectSizes>) {
         let scope = query.request.options.tenants.as_ref();
         // What endpoints send, and which of them are missing, depends on the single select.
         if !self.coordinator.endpoints.is_empty() || scope.is_some_and(|scope| scope.selectors().is_some()) {
             return;
         }
-        let data = &self.coordinator.local_querier;
-        let size_of = |select: &Select| {
-            let mut stored = Cow::from(&select.matchers);
-            if let Some(scope) = scope {
-                scope.restrict(stored.to_mut());
-            }
-            let series = data.series_at_most(stored, FEW_SERIES + 1..);
-            let values = select.matchers.iter().filter_map(Matcher::named_values).map(<[String]>::len);
-            values.fold(series, usize::max)
-        };
+        let tenants = scope.map(ToString::to_string);
         let part = {
-            let mut open = shared.0.lock();
-            let new =
-                || Batch { query_id: self.id_for_several_selects(&self.view()), unions: Mutex::default() };
-            let batch = open.upgrade().unwrap_or_else(|| Arc::new(new()));
+            let mut all = self.open_batches.0.lock();
+            let open = all.entry(tenants.clone()).or_default();
+            let new = || Batch { query_id: self.id_for_several_selects(&self.view()), ..Batch::default() };
+            let batch = open.upgrade().filter(|batch| batch.selects.lock().len() < SELECTS_MAX);
+            let batch = batch.unwrap_or_else(|| Arc::new(new()));
             *open = Arc::downgrade(&batch);
-            let place = |select| batch.add(select, size_of(select), &data.catalogue.load());
-            BatchPart { places: query.plan.selects().iter().map(place).collect(), batch }
+            let text = xxh3_64_with_seed(query.request.query.as_bytes(), query.params.lookback_ms as u64);
+            let add = |select: &Select| {
+                let (key, mut small) = (text ^ select.id as u64, batch.selects.lock());
+                let size = sizes.0.lock().get(&key).copied().filter(|_| small.len() < 2 * SELECTS_MAX);
+                small.extend(size.map(|size| (query.plan.clone(), select.id, size)));
+                (key, size.map(|_| small.len() - 1))
+            };
+            BatchPart { selects: query.plan.selects().iter().map(add).collect(), batch, sizes: sizes.clone() }
         };
         // The others join meanwhile. None does once anything is read, so each sees all that was written before it began.
         tokio::task::yield_now().await;
-        *shared.0.lock() = Weak::new();
+        let mut all = self.open_batches.0.lock();
+        if all.get(&tenants).is_some_and(|open| open.as_ptr() == Arc::as_ptr(&part.batch)) {
+            all.remove(&tenants);
+        }
+        // A select that fails is not recorded again.
+        part.selects.iter().for_each(|(key, _)| _ = sizes.0.lock().remove(key));
         query.batch_part = Some(Arc::new(part));
+    }
+
+    /// The union of a select, and the position of its selector there.
+    fn union_of<'a>(&self, part: &'a BatchPart, select: &Select) -> Option<(&'a Union, usize)> {
+        let at = part.selects[select.id].1?;
+        let (unions, places) = part.batch.unions.get_or_init(|| {
+            let selects = std::mem::take(&mut *part.batch.selects.lock());
+            let catalogue = self.coordinator.local_querier.catalogue.load();
+            let (unions, places) =
+                select_union::plan(&Vec::from_iter(selects.iter().map(|(plan, id, size)| {
+                    let Select { matchers, min_time_ms, max_time_ms, .. } = &plan.selects()[*id];
+                    let has_blocks = catalogue.blocks_in(*min_time_ms, *max_time_ms).next().is_some();
+                    SmallSelect { matchers, range: (*min_time_ms, *max_time_ms), size: *size, has_blocks }
+                })));
+            (unions.into_iter().map(|union| (union, OnceCell::new())).collect(), places)
+        });
+        places[at].map(|place| (&unions[place.union], place.selector))
     }
 
     /// The series of a select from its union. `None` if it has to be fetched alone.
@@ -160,47 +163,54 @@ impl Querier {
         select: &Select,
         params: &SelectParams,
     ) -> Result<Option<SelectResult>, QueryError> {
-        let place = run.batch_part.as_ref().and_then(|part| Some((&part.batch, part.places[select.id]?)));
-        let Some((batch, (union, member))) = place else { return Ok(None) };
-        let cell = Some(&batch.unions.lock()[union])
-            .filter(|u| u.selects.members.len() > 1)
-            .map(|u| u.fetched.clone());
-        let Some((cell, of_tenant)) = cell.zip(params.matchers.strip_prefix(&select.matchers[..])) else {
+        let union = run.batch_part.as_ref().and_then(|part| self.union_of(part, select));
+        let Some((((union, cell), selector), of_tenant)) =
+            union.zip(params.matchers.strip_prefix(&select.matchers[..]))
+        else {
             return Ok(None);
         };
-        let fetch =
-            || Box::pin(self.fetch_union(run, params, batch.unions.lock()[union].selects.clone(), of_tenant));
-        let Some(FetchedUnion { list, readers, gaps, cost }) = cell.get_or_init(fetch).await else {
+        let fetch = || Box::pin(self.fetch_union(run, params, union, of_tenant));
+        let Some(FetchedUnion { list, readers, gaps }) = cell.get_or_init(fetch).await else {
             count(&self.coordinator.stats.share_failed);
             return Ok(None);
         };
         count(&self.coordinator.stats.shared);
-        let mut readers = readers.iter();
-        let own = list.filtered(|_| readers.next().is_some_and(|bits| bits >> member & 1 == 1));
+        let own = list.series.iter().zip(readers).filter(|(_, bits)| *bits >> selector & 1 == 1);
+        let own = list.within(own.map(|(series, _)| series), params.mint, params.maxt);
         let (series, bytes) = (own.series.len() as u64, own.chunk_bytes());
-        params.trace.add(&run.view.me, "shared", SourceCost { series, bytes, ..cost.clone() });
+        params.trace.add(&run.view.me, "shared", SourceCost { series, bytes, ..SourceCost::default() });
         let merged = self.coordinator.merge(vec![own], params, false).await?;
         params.check_size(merged.series.len() as u64, bytes)?;
-        Ok(Some(SelectResult { gaps: gaps.clone(), ..merged }))
+        let gaps = gaps.iter().filter_map(|gap| gap.within(params.mint, params.maxt)).collect();
+        Ok(Some(SelectResult { gaps, ..merged }))
     }
 
-    /// `params` are those of any member. `of_tenant` are the matchers that each of them gets beside its own.
+    /// `params` are those of any of its selects. `of_tenant` are the matchers that each of them gets beside its own.
     async fn fetch_union(
         &self,
         run: &RunningQuery,
         params: &SelectParams,
-        selects: SelectUnion,
+        union: &SelectUnion,
         of_tenant: &[Matcher],
     ) -> Option<FetchedUnion> {
-        let restricted = |matchers: &Vec<Matcher>| [matchers, of_tenant].concat();
+        // Nodes before 0.3.0 ignore `needed`, and would read all series of the tenant.
+        let version = &run.view.local_member()?.record.version;
+        if run.view.members.values().any(|m| m.is_alive() && m.record.version != *version) {
+            return None;
+        }
+        let (data, (mint, maxt)) = (&self.coordinator.local_querier, union.range);
+        let sources = 1 + data.catalogue.load().blocks_in(mint, maxt).count() as u64;
         let select = SelectParams {
-            matchers: restricted(&selects.covering()),
-            needed: selects.members.iter().filter(|_| !selects.is_exact).map(restricted).collect(),
-            series_max: params.series_max.min(SMALL_SERIES_MAX),
+            mint,
+            maxt,
+            matchers: of_tenant.to_vec(),
+            needed: union.selectors().map(|matchers| [matchers, of_tenant].concat()).collect(),
+            series_max: params.series_max.min(SMALL_SERIES_MAX * sources),
+            bytes_max: params.bytes_max.min(FETCHED_BYTES_MAX),
             trace: QueryTrace::default(),
             ..params.clone()
         };
-        let budget = FetchBudget::new(select.bytes_max, self.coordinator.local_querier.memory.request());
+        let budget = FetchBudget::new(select.bytes_max, data.memory.request());
         let fetched = self.coordinator.fetch_lists(&run.view, &select, SeriesForm::Chunks, &budget).await;
         let log =
             |e: &QueryError| tracing::debug!(query = run.query, err = %e, "selects are fetched one by one");
@@ -208,15 +218,14 @@ impl Querier {
         let mut list = InternedList::default();
         lists.into_iter().for_each(|more| list.append(more));
         // Damage may be in the series of one select only. Downsampled series need `finest_samples`.
-        if gaps.iter().any(|gap| gap.remedy == Remedy::RestoreBlock)
-            || list.chunks.iter().any(|chunk| chunk.encoding == Encoding::Aggregate)
-        {
+        if has_damage(&gaps) || list.chunks.iter().any(|chunk| chunk.encoding == Encoding::Aggregate) {
             return None;
         }
-        let is_slow = selects.own_matchers().any(|(matcher, _)| matcher.needs_automaton());
-        let divide = move || (selects.readers(&list), list);
-        let (readers, list) = if is_slow { self.run_on_pool(divide).await.ok()? } else { divide() };
-        let blocks = select.trace.sources().into_values().flat_map(|cost| cost.blocks).collect();
-        Some(FetchedUnion { list, readers, gaps, cost: SourceCost { blocks, ..SourceCost::default() } })
+        let (is_slow, added) = (union.selectors().flatten().any(Matcher::needs_automaton), of_tenant.len());
+        let divide = move || {
+            let selectors = select.needed.iter().map(|matchers| &matchers[..matchers.len() - added]);
+            FetchedUnion { readers: readers::of_series(selectors, &list), list, gaps }
+        };
+        if is_slow { self.run_on_pool(divide).await.ok() } else { Some(divide()) }
     }
 }

@@ -16,6 +16,7 @@ use crate::leaf::block_table::{BlockTable, TableBuilder};
 use crate::request::error::QueryError;
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, SHARDS_MAX, SeriesForm,
+    selectors,
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, SERIES_BYTES, chunk_memory_bytes};
 use crate::samples::interned_labels::edit_labels;
@@ -78,6 +79,8 @@ pub(crate) struct BlockRead {
     pub block: SharedBlock,
     /// Inclusive.
     pub range: (i64, i64),
+    /// Its position in `FragmentRequest::needed`. Each selector is read by itself, so that the index cache serves it in any company.
+    pub selector: usize,
     /// Set by `FragmentReader::find_series`: its matching series, and the positions of those that are wanted.
     pub table: Arc<BlockTable>,
     pub rows: Vec<u32>,
@@ -119,7 +122,7 @@ impl FragmentReader {
             None => Ok(InternedList::default()),
             Some(matchers) if self.form == SeriesForm::Chunks && scope.shard == FragmentShard::WHOLE => {
                 let needed = Vec::from_iter(
-                    scope.selectors(&matchers).filter_map(|m| match_external_labels(external, m)),
+                    selectors(&scope.needed, &matchers).filter_map(|m| match_external_labels(external, m)),
                 );
                 head.select(
                     &Vec::from_iter(needed.iter().map(AsRef::as_ref)),
@@ -176,12 +179,18 @@ impl FragmentReader {
         missing: &mut Vec<MissingPart>,
         stop: &CancelFlag,
     ) -> Result<(), StopReason> {
-        let (count, mut picked) = (blocks.len() as u64, 0);
+        let (count, mut picked, mut seen) = (blocks.len() as u64, 0, hashbrown::HashSet::new());
         for (read, number) in std::mem::take(blocks).into_iter().zip(1..) {
             match self.table_of(&read, stop) {
                 Ok(table) => {
                     picked += table.rows.len() as u64;
-                    blocks.push(BlockRead { rows: (0..table.rows.len() as u32).collect(), table, ..read });
+                    let mut rows = Vec::from_iter(0..table.rows.len() as u32);
+                    if self.scope.needed.len() > 1 {
+                        rows.retain(|at| {
+                            seen.insert((read.block.id(), read.range, table.rows[*at as usize].number))
+                        });
+                    }
+                    blocks.push(BlockRead { rows, table, ..read });
                 }
                 Err(FragmentReadError::Halt(halt)) => return Err(halt),
                 Err(FragmentReadError::Damage(e)) => {
@@ -195,7 +204,8 @@ impl FragmentReader {
 
     fn table_of(&self, read: &BlockRead, stop: &CancelFlag) -> Result<Arc<BlockTable>, FragmentReadError> {
         let (block, external) = (read.block.block(), read.block.external_labels(self.scope.label_mode));
-        let Some(matchers) = match_external_labels(&external, &self.matchers) else {
+        let matchers = self.scope.needed.get(read.selector).unwrap_or(&self.matchers);
+        let Some(matchers) = match_external_labels(&external, matchers) else {
             return Ok(Arc::default());
         };
         let start = |t: i64| t.saturating_sub(t.rem_euclid(TABLE_RANGE_MS));
@@ -237,7 +247,7 @@ impl FragmentReader {
         stop: &CancelFlag,
     ) -> Result<(), StopReason> {
         let (count, mut done) = (blocks.iter().map(|read| read.rows.len()).sum::<usize>(), 0);
-        for BlockRead { block, range, table, rows } in blocks {
+        for BlockRead { block, range, table, rows, .. } in blocks {
             let (part, block, list) = (DataPart::Block(block.id()), block.block(), &mut answer.series);
             let (before, mut refs) = ((list.series.len(), list.chunks.len(), size), Vec::new());
             let read = rows.iter().map(|at| &table.rows[*at as usize]).try_for_each(|row| {

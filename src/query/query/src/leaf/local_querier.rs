@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
 use futures::{StreamExt, stream};
-use koios_block::{BlockError, BlockMeta};
+use koios_block::BlockError;
 use koios_cluster::NodeProblems;
 use koios_model::{BlockId, HasErrorCode, Labels, Matcher, RequestMemory, TextSet};
 use koios_store::served_block::match_external_labels;
@@ -23,7 +23,7 @@ use crate::leaf::head_states::HeadStates;
 use crate::request::error::QueryError;
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, LabelValues, MissingPart, MissingReason,
-    SeriesForm,
+    SeriesForm, selectors,
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, STRING_BYTES, text_memory_bytes};
 use crate::stats::{ServedStats, count};
@@ -147,6 +147,8 @@ impl LocalQuerier {
             };
             answer = run_cancellable(&*self.pool, read).await??;
         }
+        answer.served.dedup();
+        answer.missing.dedup();
         self.add_ranges(&mut answer.missing);
         Ok(answer)
     }
@@ -188,9 +190,8 @@ impl LocalQuerier {
     }
 
     pub(crate) fn reads_blocks(&self, scope: &FragmentRequest) -> bool {
-        let in_range = |m: &Arc<BlockMeta>| m.min_time <= scope.maxt && m.max_time > scope.mint;
         !scope.blocks.is_empty()
-            || scope.whole_bucket && self.catalogue.load().blocks().values().any(in_range)
+            || scope.whole_bucket && self.catalogue.load().blocks_in(scope.mint, scope.maxt).next().is_some()
     }
 
     /// What a request needs, found without reading any series.
@@ -199,7 +200,8 @@ impl LocalQuerier {
             return RequestKind::Blocks;
         }
         let (external, few) = (self.head_labels(scope), SMALL_SERIES_MAX / scope.needed.len().max(1));
-        let selectors = scope.selectors(matchers).filter_map(|m| match_external_labels(&external, m));
+        let selectors =
+            selectors(&scope.needed, matchers).filter_map(|m| match_external_labels(&external, m));
         let mut sizes = selectors.map(|matchers| self.series_at_most(matchers, few + 1..=SMALL_SERIES_MAX));
         sizes.try_fold(SMALL_SERIES_MAX, usize::checked_sub).map_or(RequestKind::Head, |_| RequestKind::Small)
     }
@@ -298,16 +300,16 @@ impl LocalQuerier {
     fn block_ranges(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> BlockRanges {
         let (mint, maxt) = (scope.mint, scope.maxt);
         let mut wanted = if scope.whole_bucket {
-            self.catalogue.load().covering_block_ranges(mint, maxt, scope.max_resolution_ms)
+            let selectors = selectors(&scope.needed, matchers);
+            self.catalogue.load().matching_block_ranges((mint, maxt), scope.max_resolution_ms, selectors)
         } else {
             BlockRanges::new()
         };
-        wanted.retain(|id, _| !self.catalogue.load().is_of_other_tenant(*id, matchers));
         wanted.extend(scope.blocks.iter().map(|id| (*id, vec![(mint, maxt)])));
         wanted
     }
 
-    /// Opens blocks side by side, once for each time range to read. Those that are not open in time are missing.
+    /// Opens blocks side by side, once for each time range and selector to read. Those that are not open in time are missing.
     pub(super) async fn open_blocks(
         &self,
         wanted: BlockRanges,
@@ -325,12 +327,21 @@ impl LocalQuerier {
         let mut open = Vec::with_capacity(opened.len());
         for (id, ranges, found) in opened {
             match found {
-                Ok(block) => open.extend(ranges.into_iter().map(|range| BlockRead {
-                    block: block.clone(),
-                    range,
-                    table: Arc::default(),
-                    rows: Vec::new(),
-                })),
+                Ok(block) => {
+                    for range in ranges {
+                        let read = BlockRead {
+                            block: block.clone(),
+                            range,
+                            selector: 0,
+                            table: Arc::default(),
+                            rows: Vec::new(),
+                        };
+                        open.extend(
+                            (0..scope.needed.len().max(1))
+                                .map(|selector| BlockRead { selector, ..read.clone() }),
+                        );
+                    }
+                }
                 Err(e) => missing.push(missing_block(id, &e)),
             }
         }
@@ -359,8 +370,10 @@ impl LocalQuerier {
             return Ok(blocks);
         }
         let (scope, limits, count) = (&reader.scope, &*self.limits, blocks.len() as u64);
+        let matchers =
+            &Vec::from_iter(selectors(&scope.needed, &reader.matchers).map(Arc::<[Matcher]>::from));
         let request = &PrefetchRequest {
-            matchers: reader.matchers.as_slice().into(),
+            matchers: Arc::default(),
             label_mode: scope.label_mode,
             depth,
             only: None,
@@ -375,8 +388,10 @@ impl LocalQuerier {
         let one = |read: BlockRead| async move {
             let only = (!read.rows.is_empty())
                 .then(|| read.rows.iter().map(|at| read.table.rows[*at as usize].number).collect());
-            let (request, pool) =
-                (PrefetchRequest { only, ..request.clone() }, self.pool_of(read.block.id()));
+            let (request, pool) = (
+                PrefetchRequest { only, matchers: matchers[read.selector].clone(), ..request.clone() },
+                self.pool_of(read.block.id()),
+            );
             (pool.prefetch_until(&read.block, &request, read.range, until).await, read)
         };
         // Not in order: a block that is late does not delay others.
@@ -398,7 +413,9 @@ impl LocalQuerier {
             }
             size.check(scope, limits)?;
         }
-        here.sort_unstable_by_key(|read| (read.block.block().meta().min_time, read.block.id(), read.range));
+        here.sort_unstable_by_key(|read| {
+            (read.block.block().meta().min_time, read.block.id(), read.range, read.selector)
+        });
         Ok(here)
     }
 }

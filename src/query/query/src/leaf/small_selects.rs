@@ -21,7 +21,7 @@ use crate::leaf::local_querier::LocalQuerier;
 use crate::leaf::query_server::QueryServer;
 use crate::old_samples::OldSamples;
 use crate::request::error::QueryError;
-use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
+use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm, selectors};
 use crate::request::fragment_pb;
 use crate::traits::CpuPool;
 
@@ -75,7 +75,7 @@ impl LocalQuerier {
         let few = QUICK_SERIES_MAX / scope.needed.len().max(1);
         let take = |left: usize, matchers| left.checked_sub(self.count_quickly(matchers, few)?);
         scope.label_mode == ExternalLabelMode::WithoutClusterLabels
-            && scope.selectors(matchers).try_fold(QUICK_SERIES_MAX, take).is_some()
+            && selectors(&scope.needed, matchers).try_fold(QUICK_SERIES_MAX, take).is_some()
     }
 
     /// The number of matching series in the head, or an upper bound of at most `few`. `None` if they are not found quickly.
@@ -87,7 +87,7 @@ impl LocalQuerier {
     }
 
     /// An upper bound of the matching series in the head. If that by single matchers is within `unclear`, a closer one is tried.
-    pub(crate) fn series_at_most(
+    pub(super) fn series_at_most(
         &self,
         mut matchers: Cow<'_, [Matcher]>,
         unclear: impl RangeBounds<usize>,

@@ -30,8 +30,8 @@ pub struct FragmentRequest {
     pub samples_max: u64,
     /// Which of the series.
     pub shard: FragmentShard,
-    /// If there are any, only the series of these selectors are needed. They all satisfy the matchers of the request. Blocks, and nodes
-    /// before 0.3.0, send the other series too.
+    /// If there are any, only the series of these selectors are needed. They all satisfy the matchers of the request. Nodes before 0.3.0
+    /// send the other series too.
     pub needed: Arc<[Vec<Matcher>]>,
     /// The node may answer with a number of shards instead of data.
     pub may_split: bool,
@@ -46,12 +46,15 @@ pub struct FragmentRequest {
 /// Most selectors in `FragmentRequest::needed`.
 pub(crate) const NEEDED_MAX: usize = 64;
 
-impl FragmentRequest {
-    /// What is selected in the head for a request with these matchers.
-    pub(crate) fn selectors<'a>(&'a self, matchers: &'a [Matcher]) -> impl Iterator<Item = &'a [Matcher]> {
-        self.needed.iter().map(Vec::as_slice).chain(self.needed.is_empty().then_some(matchers))
-    }
+/// What is selected for a request with these matchers.
+pub(crate) fn selectors<'a>(
+    needed: &'a [Vec<Matcher>],
+    matchers: &'a [Matcher],
+) -> impl Iterator<Item = &'a [Matcher]> + Clone {
+    needed.iter().map(Vec::as_slice).chain(needed.is_empty().then_some(matchers))
+}
 
+impl FragmentRequest {
     /// Whether other requests with the same id must see the same state of the head.
     pub(crate) fn has_several_selects(&self) -> bool {
         self.query_id.contains('/')

@@ -56,6 +56,12 @@ pub struct MissingRange {
 }
 
 impl MissingRange {
+    /// Its part in `[mint, maxt]`.
+    pub(crate) fn within(&self, mint: i64, maxt: i64) -> Option<Self> {
+        let (from, until) = (self.from.max(mint), self.until.min(maxt));
+        (from <= until).then(|| Self { from, until, ..self.clone() })
+    }
+
     /// The warning for the user.
     pub fn to_warning(&self) -> String {
         format!(

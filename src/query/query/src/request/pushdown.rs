@@ -55,11 +55,11 @@ impl PushdownRequest {
         matchers: &[Matcher],
     ) -> Result<BlockRanges, Fallback> {
         let scope = &self.scope;
-        let mut blocks = catalogue.covering_block_ranges(scope.mint, scope.maxt, scope.max_resolution_ms);
+        let mut blocks =
+            catalogue.matching_block_ranges((scope.mint, scope.maxt), scope.max_resolution_ms, [matchers]);
         let is_asked = |head: &str| self.heads.iter().any(|asked| asked == head);
         blocks.retain(|id, _| {
             !catalogue.blocks()[id].copied_head().is_some_and(is_asked)
-                && !catalogue.is_of_other_tenant(*id, matchers)
                 && !self.taken.has_block(&catalogue.blocks()[id])
         });
         // What is read of such a block depends on what all nodes have beyond the range: see `finest_samples`.

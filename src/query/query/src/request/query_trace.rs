@@ -149,11 +149,6 @@ impl QueryTrace {
             .sum()
     }
 
-    /// Whether a block was read.
-    pub(crate) fn has_blocks(&self) -> bool {
-        self.shared.sources.lock().values().any(|cost| !cost.blocks.is_empty())
-    }
-
     /// Whether a source failed. The answer may be complete nevertheless, with the samples of another replica.
     pub fn has_failures(&self) -> bool {
         self.shared.sources.lock().values().any(|cost| cost.error.is_some())

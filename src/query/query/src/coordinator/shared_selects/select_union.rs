@@ -1,145 +1,135 @@
-//! One select for the series of several, and which of them needs which series. Pure.
+//! Which selects are fetched as one. Pure.
 
-use hashbrown::HashMap;
-use koios_chunk::InternedList;
+use std::cmp::Reverse;
+
 use koios_model::Matcher;
-use koios_model::label_table::NameFinder;
+use koios_tenant::STORED_LABEL;
 
 use crate::request::fragment::NEEDED_MAX;
 use crate::request::fragment_pb::MATCHERS_MAX;
 
-// Each select of a union has a bit.
-const _: () = assert!(NEEDED_MAX <= u64::BITS as usize);
+/// Largest size of a union with all its copies, bytes. The part of one head then fits into a small call.
+pub(super) const SIZE_MAX: u64 = 512 << 10;
+/// The range of a union is at most twice that of each selector, and this much longer: less than a usual chunk. Milliseconds.
+const FURTHER_MS: u64 = 600_000;
 
-/// The matchers of each select, of which there is at least one.
-#[derive(Clone, Debug)]
+/// A select that may be shared.
+pub(super) struct SmallSelect<'a> {
+    pub matchers: &'a [Matcher],
+    /// Inclusive.
+    pub range: (i64, i64),
+    pub size: u64,
+    /// A select without blocks must not wait for a bucket.
+    pub has_blocks: bool,
+}
+
+/// Where a select finds its series.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    pub union: usize,
+    pub selector: usize,
+}
+
+/// One select for the series of several.
+#[derive(Debug, Default)]
 pub(super) struct SelectUnion {
-    pub members: Vec<Vec<Matcher>>,
-    /// Whether they differ at most in the named values of one label. Then `covering` matches nothing else.
-    pub is_exact: bool,
-    /// The position of the matcher for that label.
-    differing: Option<usize>,
+    /// Inclusive.
+    pub range: (i64, i64),
+    selectors: Vec<Vec<Matcher>>,
+    has_blocks: bool,
+    size: u64,
+    /// Number of its selects, and of the matchers in its request.
+    selects: usize,
+    matchers: usize,
 }
 
 impl SelectUnion {
-    pub fn new(first: &[Matcher]) -> Self {
-        Self { members: vec![first.to_vec()], is_exact: true, differing: None }
+    pub fn selectors(&self) -> impl Iterator<Item = &[Matcher]> {
+        self.selectors.iter().map(Vec::as_slice)
     }
 
-    /// Adds a select if it fits, and returns its position.
-    pub fn add(&mut self, matchers: &[Matcher], must_be_exact: bool) -> Option<usize> {
-        let (first, mut differing) = (&self.members[0], self.differing);
-        let is_exact = self.is_exact
-            && first.len() == matchers.len()
-            && first.iter().zip(matchers).enumerate().filter(|(_, (a, b))| a != b).all(|(at, (a, b))| {
-                let are_named = a.name == b.name && a.named_values().is_some() && b.named_values().is_some();
-                are_named && *differing.get_or_insert(at) == at
-            });
-        // The members of an inexact union travel, each with one more matcher for its tenant.
-        let sent: usize = self.members.iter().map(Vec::len).chain([matchers.len()]).map(|own| own + 1).sum();
-        if self.members.len() == NEEDED_MAX || (!is_exact && (must_be_exact || sent > MATCHERS_MAX)) {
+    /// Adds a select if it fits, and returns the position of its selector. No earlier one may have a shorter range.
+    fn add(&mut self, select: &SmallSelect<'_>) -> Option<usize> {
+        let (own, length) = (select.range, |range: (i64, i64)| range.1.abs_diff(range.0));
+        let range = (self.range.0.min(own.0), self.range.1.max(own.1));
+        // Between two ranges there may be blocks.
+        if self.has_blocks != select.has_blocks || own.0 > self.range.1 || own.1 < self.range.0 {
             return None;
         }
-        (self.is_exact, self.differing) = (is_exact, differing);
-        self.members.push(matchers.to_vec());
-        Some(self.members.len() - 1)
-    }
-
-    fn is_common(&self, matcher: &Matcher) -> bool {
-        self.members.iter().all(|member| member.contains(matcher))
-    }
-
-    /// Matchers for the series of all members: those that they have in common, and all values of the labels for which each names some.
-    pub fn covering(&self) -> Vec<Matcher> {
-        let with_all_values = |name: &str| {
-            let mut values = Vec::new();
-            for member in &self.members {
-                let named = member.iter().filter(|m| m.name == name).find_map(Matcher::named_values)?;
-                values.extend(named.iter().map(String::as_str));
+        let is_similar = length(range) - length(own) <= length(own).saturating_add(FURTHER_MS);
+        // Each selector gets one more matcher for its tenant.
+        let (size, matchers) = (self.size + select.size, self.matchers + select.matchers.len() + 1);
+        let has_room = size <= SIZE_MAX && matchers <= MATCHERS_MAX && self.selectors.len() < NEEDED_MAX;
+        let known = self.selectors().position(|known| known.iter().rev().eq(select.matchers.iter().rev()));
+        match known {
+            Some(_) if is_similar || range == self.range => {}
+            None if is_similar && has_room => {
+                (self.size, self.matchers) = (size, matchers);
+                self.selectors.push(select.matchers.to_vec());
             }
-            // The pattern is a key of caches.
-            values.sort_unstable();
-            values.dedup();
-            Matcher::one_of(name, &values).ok()
-        };
-        let covering =
-            |m: &Matcher| if self.is_common(m) { Some(m.clone()) } else { with_all_values(&m.name) };
-        self.members[0].iter().filter_map(covering).collect()
-    }
-
-    /// The matchers that tell the members apart, each with the position of its member.
-    pub fn own_matchers(&self) -> impl Iterator<Item = (&Matcher, usize)> {
-        let common = Vec::from_iter(self.members[0].iter().filter(|m| self.is_common(m)));
-        let all = self.members.iter().zip(0..).flat_map(|(member, at)| member.iter().map(move |m| (m, at)));
-        all.filter(move |(m, _)| !common.contains(m))
-    }
-
-    /// For each series that `covering` has matched, a bit for each member that matches it.
-    pub fn readers(&self, list: &InternedList) -> Vec<u64> {
-        let (mut readers, mut own) = (vec![u64::MAX; list.series.len()], Vec::from_iter(self.own_matchers()));
-        own.sort_by_key(|(m, _)| &m.name);
-        for of_label in own.chunk_by(|a, b| a.0.name == b.0.name) {
-            let mut finders = vec![NameFinder::new(&of_label[0].0.name); list.tables.len()];
-            let mut refusals = HashMap::with_capacity(readers.len());
-            for (series, bits) in list.series.iter().zip(&mut readers) {
-                let (table, pairs) = list.pairs_of(series);
-                let value =
-                    finders[series.table as usize].find(table, pairs).map_or("", |id| table.text(id).1);
-                let refusing = of_label.iter().filter(|(m, _)| !m.matches(value));
-                *bits &= !*refusals
-                    .entry(value)
-                    .or_insert_with(|| refusing.fold(0, |all, (_, at)| all | 1u64 << at));
-            }
+            _ => return None,
         }
-        readers
+        (self.range, self.selects) = (range, self.selects + 1);
+        known.or(Some(self.selectors.len() - 1))
     }
+}
+
+/// The unions, and the place of each select that shares one with another.
+pub(super) fn plan(selects: &[SmallSelect<'_>]) -> (Vec<SelectUnion>, Vec<Option<Place>>) {
+    let (mut unions, mut places) = (Vec::<SelectUnion>::new(), vec![None; selects.len()]);
+    let mut order = Vec::from_iter(selects.iter().zip(&mut places));
+    // Such a matcher changes those that are added for the tenant.
+    order.retain(|(select, _)| select.matchers.iter().all(|m| m.name != STORED_LABEL));
+    order.sort_by_key(|(select, _)| Reverse(select.range.1.abs_diff(select.range.0)));
+    for (select, place) in order {
+        unions.push(SelectUnion {
+            range: select.range,
+            has_blocks: select.has_blocks,
+            ..SelectUnion::default()
+        });
+        *place =
+            (0..unions.len()).find_map(|union| Some(Place { union, selector: unions[union].add(select)? }));
+        unions.pop_if(|new| new.selects == 0);
+    }
+    places.iter_mut().for_each(|place| *place = place.filter(|place| unions[place.union].selects > 1));
+    (unions, places)
 }
 
 #[cfg(test)]
 mod tests {
-    use koios_chunk::SeriesChunks;
-    use koios_model::{Labels, MatchType};
-    use proptest::collection::{btree_map, vec};
-    use proptest::prelude::*;
-
     use super::*;
 
-    #[test]
-    fn a_union_has_no_more_matchers_than_a_peer_accepts() {
-        let members = |differing: usize| {
-            let select = |n: usize| {
-                Vec::from_iter((0..7).map(|at| {
-                    Matcher::equal(format!("l{at}"), if at < differing { n } else { 0 }.to_string())
-                }))
-            };
-            let mut union = SelectUnion::new(&select(0));
-            1 + (1..100).filter_map(|n| union.add(&select(n), false)).count()
-        };
-        assert_eq!([1, 2].map(members), [64, 32]);
+    /// The union of each select, from its metric, its minutes before now, and its size. Blocks end 100 minutes ago.
+    fn planned(selects: &[(u32, (i64, i64), u64)], matchers: usize) -> Vec<Option<usize>> {
+        let all =
+            Vec::from_iter(selects.iter().map(|s| vec![Matcher::equal("a", s.0.to_string()); matchers]));
+        let selects =
+            Vec::from_iter(selects.iter().zip(&all).map(|(&(_, (from, until), size), matchers)| {
+                SmallSelect {
+                    matchers,
+                    range: (-from * 60_000, -until * 60_000),
+                    size,
+                    has_blocks: from > 100,
+                }
+            }));
+        plan(&selects).1.into_iter().map(|place| Some(place?.union)).collect()
     }
 
-    proptest! {
-        /// As from a node that knows only the covering matchers.
-        #[test]
-        fn each_member_gets_exactly_its_series(
-            members in vec(vec((0..4usize, "[abc]", r"[xyz]?|[xy]\|[yz]?|\.\+?"), 1..4), 1..5),
-            series in vec(btree_map("[abc]", "[xyz]", 0..4), 0..40),
-        ) {
-            let matcher = |(kind, name, value): (usize, _, _)| Matcher::new(MatchType::ALL[kind], name, value).unwrap();
-            let members = Vec::from_iter(members.into_iter().map(|m| Vec::from_iter(m.into_iter().map(matcher))));
-            let mut union = SelectUnion::new(&members[0]);
-            members[1..].iter().for_each(|member| _ = union.add(member, false));
-            let matching = |matchers: &[Matcher]| {
-                let all = series.iter().map(Labels::from_pairs);
-                Vec::from_iter(all.filter(|labels| matchers.iter().all(|m| m.matches(labels.value(&m.name)))))
-            };
-            let covered = matching(&union.covering());
-            let copy = |labels| SeriesChunks { labels, slot: Default::default(), chunks: Vec::new() };
-            let readers = union.readers(&covered.iter().cloned().map(copy).collect());
-            for (at, member) in members.iter().enumerate() {
-                let own = covered.iter().zip(&readers).filter(|(_, bits)| *bits >> at & 1 == 1);
-                prop_assert_eq!(Vec::from_iter(own.map(|(labels, _)| labels.clone())), matching(member));
-            }
-        }
+    #[test]
+    fn a_select_joins_if_little_more_is_read_and_waits_for_no_block_that_it_does_not_need() {
+        let (first, second) = (Some(0), Some(1));
+        let windows = [5, 60, 360, 4320].map(|minutes| (1, (minutes, 0), SIZE_MAX));
+        assert_eq!(planned(&windows, 1), [second, second, first, first]);
+        let others = [(1, (1, 0), 0), (2, (6, 1), 0), (3, (60, 0), 0), (4, (8, 7), 0)];
+        assert_eq!(planned(&others, 1), [second, second, None, None]);
+    }
+
+    #[test]
+    fn a_union_is_no_larger_than_a_peer_accepts() {
+        let members = |(matchers, size)| {
+            let selects = Vec::from_iter((0..100).map(|n| (n, (5, 0), size)));
+            planned(&selects, matchers).into_iter().filter(|union| *union == Some(0)).count()
+        };
+        assert_eq!([(1, 0), (7, 0), (300, 0), (1, SIZE_MAX / 3)].map(members), [64, 32, 0, 3]);
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct Assigned {
 impl Asker<'_> {
     /// Until when this node has the blocks of a producer.
     fn reads_until(&self, producer: &Producer) -> Option<i64> {
-        let blocks = self.catalogue.active_blocks().filter(|meta| meta.max_time > self.select.mint);
+        let blocks = self.catalogue.blocks_in(self.select.mint, i64::MAX);
         let own = blocks.filter(|meta| has_labels(&labels_without_slot(meta), &producer.labels));
         own.map(|meta| meta.max_time - 1).max()
     }

@@ -104,9 +104,19 @@ impl HeadReader for Head {
         self.reading.store(false, Ordering::SeqCst);
         let wanted = |s: &&SeriesChunks| {
             selectors.iter().any(|matchers| matchers.iter().all(|m| m.matches(s.labels.value(&m.name))))
-                && s.chunks.iter().any(|c| c.overlaps(mint, maxt))
         };
-        Ok(self.series.iter().filter(wanted).take_while(|s| add(&s.chunks)).cloned().collect())
+        let in_range = |mut s: SeriesChunks| {
+            s.chunks.retain(|c| c.overlaps(mint, maxt));
+            (!s.chunks.is_empty()).then_some(s)
+        };
+        Ok(self
+            .series
+            .iter()
+            .filter(wanted)
+            .cloned()
+            .filter_map(in_range)
+            .take_while(|s| add(&s.chunks))
+            .collect())
     }
 
     fn matching_at_most(&self, matchers: &[Matcher]) -> usize {
@@ -321,6 +331,8 @@ impl Cluster {
                 memory: koios_model::RequestMemory::unlimited(),
                 peer_requests: RequestAdmission::new(8, 2, clock.clone()),
             };
+            let own_blocks = local_querier.block_pool.own_blocks().clone();
+            local_querier.catalogue.load().status().own_blocks.set(own_blocks).unwrap();
             let (addressee, calls) =
                 (Addressee { node: name.to_owned(), generation: 1 }, PeerCalls::default());
             let caught_up = tokio::sync::watch::channel(true).1;
