@@ -7,6 +7,7 @@
 //! Invariants: names ascend strictly by bytes; there are no empty values. Label sets are ordered label by label,
 //! name before value, like `labels.Compare` orders series in Prometheus.
 
+mod builder;
 mod parts;
 
 use std::cmp::Ordering;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh64::xxh64;
 
+pub use builder::LabelsBuilder;
 use parts::{push_len, push_part, take_part};
 
 /// The label that holds the metric name.
@@ -359,61 +361,6 @@ pub fn is_legacy_metric_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_' || b == b':')
         && bytes.all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b':')
-}
-
-/// Creates or changes a label set.
-#[derive(Clone, Debug, Default)]
-pub struct LabelsBuilder {
-    pairs: Vec<(String, String)>,
-}
-
-impl LabelsBuilder {
-    /// Starts empty.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Starts with an existing set.
-    pub fn from_labels(labels: &Labels) -> Self {
-        Self { pairs: labels.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect() }
-    }
-
-    /// Sets a label; an empty value removes it.
-    pub fn set(&mut self, name: &str, value: &str) -> &mut Self {
-        match self.find(name) {
-            Ok(i) if value.is_empty() => {
-                self.pairs.remove(i);
-            }
-            Ok(i) => value.clone_into(&mut self.pairs[i].1),
-            Err(_) if value.is_empty() => {}
-            Err(i) => self.pairs.insert(i, (name.to_owned(), value.to_owned())),
-        }
-        self
-    }
-
-    /// Removes a label.
-    pub fn del(&mut self, name: &str) -> &mut Self {
-        self.set(name, "")
-    }
-
-    /// The value set so far, empty when absent.
-    pub fn get(&self, name: &str) -> &str {
-        self.find(name).map_or("", |i| &self.pairs[i].1)
-    }
-
-    /// Pairs in ascending name order.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.pairs.iter().map(|(n, v)| (n.as_str(), v.as_str()))
-    }
-
-    /// Returns the finished set.
-    pub fn build(&self) -> Labels {
-        Labels::from_sorted(self.iter())
-    }
-
-    fn find(&self, name: &str) -> Result<usize, usize> {
-        self.pairs.binary_search_by(|(n, _)| n.as_str().cmp(name))
-    }
 }
 
 #[cfg(test)]

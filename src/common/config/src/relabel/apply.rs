@@ -37,17 +37,17 @@ fn apply(labels: &mut LabelsBuilder, rule: &RelabelRule) -> bool {
         A::Uppercase => _ = labels.set(target, &value.to_uppercase()),
         A::Replace => replace(labels, rule, &value),
         A::LabelMap => {
-            for (name, value) in owned(labels) {
-                if let Some(to) = rule.regex.expand(&name, &rule.replacement) {
-                    labels.set(&to, &value);
+            for (name, value) in &labels.build() {
+                if let Some(to) = rule.regex.expand(name, &rule.replacement) {
+                    labels.set(&to, value);
                 }
             }
         }
         A::LabelDrop | A::LabelKeep => {
             let drop_matching = rule.action == A::LabelDrop;
-            for (name, _) in owned(labels) {
-                if rule.regex.is_match(&name) == drop_matching {
-                    labels.del(&name);
+            for (name, _) in &labels.build() {
+                if rule.regex.is_match(name) == drop_matching {
+                    labels.del(name);
                 }
             }
         }
@@ -76,10 +76,6 @@ fn joined(labels: &LabelsBuilder, rule: &RelabelRule) -> String {
         out.push_str(labels.get(name));
     }
     out
-}
-
-fn owned(labels: &LabelsBuilder) -> Vec<(String, String)> {
-    labels.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect()
 }
 
 /// The last eight bytes of the MD5 of `value`, big endian, modulo `modulus`; 0 when `modulus` is 0.
