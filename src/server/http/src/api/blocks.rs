@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use super::cluster::coverage::number;
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
-use crate::codec::response::{ApiError, ResponseNotes, success};
+use crate::codec::response::{ApiError, ResponseNotes, json_response, success_body};
+use crate::tenants::compute;
 
 /// Default of `limit`.
 const LIMIT: i64 = 10_000;
@@ -35,6 +36,11 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         "loaded" => true,
         other => return Err(invalid("view", &format!("{other:?} is invalid; use `global` or `loaded`"))),
     };
+    // Ten thousand blocks with their sources take a good part of a second.
+    compute(move || list(&state, limit, loaded)).await.map(json_response)
+}
+
+fn list(state: &ApiState, limit: usize, loaded: bool) -> String {
     let local_querier = &state.querier.coordinator().local_querier;
     let (view, block_pool) = (local_querier.catalogue.load_full(), &local_querier.block_pool);
     let wanted = |id: &BlockId| !loaded || block_pool.is_loaded(*id);
@@ -48,26 +54,37 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let unreadable = |(id, _): &(&BlockId, &String)| !loaded && !view.blocks().contains_key(id);
     let unreadable: BTreeMap<String, &String> =
         view.damaged_blocks().iter().filter(unreadable).map(|(id, why)| (id.to_string(), why)).collect();
-    let data = json!({
+    let mut data = json!({
         "label": state.node_info.node,
-        "blocks": blocks,
+        "blocks": [],
         "total": ids.len(),
         "unreadable": unreadable,
         "refreshedAt": rfc3339(view.read_ms()),
         "err": (!view.was_read()).then_some("the bucket has not been read yet"),
     });
-    Ok(success(&data.to_string(), ResponseNotes::default()))
+    data["blocks"] = blocks.into();
+    success_body(&data.to_string(), ResponseNotes::default())
 }
 
 /// Answers `/api/v1/status/tsdb/blocks`, Prometheus' form: the meta.json of the blocks in use, oldest first.
-pub async fn in_use(state: web::Data<ApiState>) -> HttpResponse {
+///
+/// # Errors
+/// `internal` if the task panicked.
+pub async fn in_use(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> {
     let view = state.querier.coordinator().local_querier.catalogue.load_full();
+    compute(move || list_in_use(&view)).await.map(json_response)
+}
+
+fn list_in_use(view: &CatalogueView) -> String {
     let is_used =
         |id| !view.is_superseded(id) && view.marks(id).is_none_or(|marks| marks.deletion_ms.is_none());
     let mut blocks: Vec<_> =
         view.blocks().iter().filter(|(id, _)| is_used(**id)).map(|(_, meta)| &**meta).collect();
     blocks.sort_by_key(|meta| meta.min_time);
-    success(&json!({ "blocks": blocks }).to_string(), ResponseNotes::default())
+    success_body(
+        &serde_json::to_string(&BTreeMap::from([("blocks", blocks)])).unwrap_or_default(),
+        ResponseNotes::default(),
+    )
 }
 
 fn block(view: &CatalogueView, id: BlockId, open: bool, stores: &[Arc<Member>]) -> Option<Value> {
