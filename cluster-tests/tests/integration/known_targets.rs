@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
 use serde_json::Value;
 
@@ -220,4 +221,54 @@ async fn new_targets_begin_only_on_their_owners_also_if_just_one_node_gets_them(
     write("a", &[("all", 1), ("one", 1)]);
     reload(&nodes[0]).await;
     until("one slot for each target of one node", TIMEOUT, || have_slots(5 * SHOPS)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_share_a_file_and_each_dropped_target_is_listed_once_also_if_only_a_peer_has_it() {
+    let root = scratch();
+    let exporter = Exporter::start("shop", Behaviour::Series(1)).await;
+    let write_shops = |node: &str, shops: &[&str]| {
+        let groups = shops
+            .iter()
+            .map(|shop| serde_json::json!({ "targets": [exporter.addr], "labels": { "shop": shop } }));
+        std::fs::write(root.path().join(format!("{node}.json")), Value::from_iter(groups).to_string())
+            .expect("targets");
+    };
+    write_shops("both", &["x", "y"]);
+    let spec = |name: &str| {
+        let job = |shop| {
+            format!(
+                "{{job_name: {shop}, scrape_interval: 1s, file_sd_configs: [{{files: [both.json, {name}.json]}}], \
+                 relabel_configs: [{{action: keep, source_labels: [shop], regex: {shop}}}]}}"
+            )
+        };
+        let file = root.path().join(format!("{name}.yml"));
+        std::fs::write(&file, format!("scrape_configs: [{}, {}]", job("x"), job("y")))
+            .expect("configuration");
+        NodeSpec::new(name, root.path()).config(&file)
+    };
+    let first = spec("a");
+    let nodes = [first.start(), spec("b").join(&first).start()];
+    let api = nodes[0].api();
+    until("two ready nodes", TIMEOUT, || api.all_ready(2)).await;
+    let expect = async |params: &[(&str, &str)], active: &str, dropped: &str| {
+        until_equal([active, dropped].map(str::to_owned), async || {
+            let data = api.data("/api/v1/targets", params).await?;
+            let text =
+                |t: &Value| format!("{}:{}", t["scrapePool"], t["discoveredLabels"]["shop"]).replace('"', "");
+            Ok(["activeTargets", "droppedTargets"].map(|list| {
+                let mut all = Vec::from_iter(data[list].as_array().into_iter().flatten().map(text));
+                all.sort();
+                all.join(" ")
+            }))
+        })
+        .await;
+    };
+    expect(&[], "x:x y:y", "x:y y:x").await;
+    write_shops("b", &["z"]);
+    expect(&[], "x:x y:y", "x:y x:z y:x y:z").await;
+    expect(&[("state", "active")], "x:x y:y", "").await;
+    expect(&[("state", "dropped"), ("scrapePool", "y")], "", "y:x y:z").await;
+    write_shops("both", &["y"]);
+    expect(&[], "y:y", "x:y x:z y:z").await;
 }

@@ -51,8 +51,8 @@ pub struct NodeApiHandler {
 
 #[async_trait]
 impl NodeApi for NodeApiHandler {
-    fn targets(&self) -> String {
-        serde_json::to_string(&self.ingest.target_registry.list()).unwrap_or_default()
+    fn scrape_jobs(&self) -> std::collections::BTreeSet<String> {
+        self.ingest.target_registry.job_names()
     }
 
     fn config_yaml(&self) -> String {

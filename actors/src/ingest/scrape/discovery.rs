@@ -211,7 +211,7 @@ impl Discovery {
                 job.sources.poll(&self.setup.pool.target_registry.metrics, "job", &mut warnings)
             };
             if jobs.own.as_ref().is_some_and(|o| o.job_name == *name) {
-                found.lists.push(group_list([own_group(&view)]));
+                found.lists.push(group_list([own_group(&view)], &[]));
             }
             changed |= job.post(found, &self.setup.pool, &mut self.loopback, machines.as_ref());
         }

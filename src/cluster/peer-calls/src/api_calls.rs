@@ -14,12 +14,14 @@ use crate::finding::Finding;
 use crate::{Binary, Json};
 
 crate::peer_call! {
-    /// The targets of a node.
-    pub Targets = Read("targets", ()) -> Json<TargetList>;
+    /// All targets of a node as one JSON object, for nodes before 0.3.0.
+    pub Targets = Read("targets", ()) -> Binary;
+    /// Some of them. The dropped ones are not in the object, but follow it, a line for each.
+    pub SelectedTargets = Read("selected_targets", TargetSelection) -> Binary;
     /// The replica slots that a node scrapes.
     pub Slots = Read("slots", ()) -> Vec<ScrapedSlot>;
-    /// Targets that a node knows, no matter which node scrapes them.
-    pub Known = Read("known", KnownRequest) -> Json<Vec<TargetEntry>>;
+    /// Targets that a node knows, no matter which node scrapes them, as a JSON list.
+    pub Known = Read("known", KnownRequest) -> Binary;
     /// The labels after each relabel rule of a job. A node without the job has no answer.
     pub RelabelSteps = Read("relabel_steps", RelabelStepsRequest) -> Json<Vec<RelabelStep>>;
     /// The settings of a job, in the form of the configuration. A node without the job has no answer.
@@ -48,6 +50,19 @@ crate::peer_call! {
     pub DoctorChecks = Read("doctor_checks", ()) -> Json<Vec<Finding>>;
     /// Removes deleted samples from the blocks of a node.
     pub CleanTombstones = Action("clean_tombstones", ()) -> ();
+}
+
+/// The request of `SelectedTargets`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct TargetSelection {
+    /// Whether active targets are listed.
+    pub active: bool,
+    /// Whether dropped targets are listed.
+    pub dropped: bool,
+    /// Only those of this job.
+    pub job: Option<String>,
+    /// By job, the digest of the dropped targets that the caller has already.
+    pub known_digests: BTreeMap<String, u64>,
 }
 
 /// The request of `Known`.

@@ -2,40 +2,10 @@
 //!
 //! Names and order of the fields are those on the wire and in the HTTP API.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-/// The targets of a node.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TargetList {
-    /// One entry for each replica slot that the node scrapes.
-    pub active: Vec<TargetEntry>,
-    /// As `droppedTargets` of Prometheus.
-    pub dropped: Vec<Value>,
-    /// By job, including targets that are not listed.
-    pub dropped_counts: BTreeMap<String, usize>,
-    /// Problems of service discovery.
-    pub warnings: BTreeSet<String>,
-}
-
-/// An active target.
-#[derive(Serialize)]
-pub struct TargetEntry {
-    /// As in `activeTargets` of Prometheus.
-    #[serde(flatten)]
-    pub status: Value,
-    /// Hash of the target, hexadecimal.
-    pub key: String,
-    /// The replica slot, if the node scrapes the target.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub slot: Option<u8>,
-    /// Whether the node scrapes it only until the new owner does.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lingering: bool,
-}
 
 /// A replica slot that a node scrapes.
 #[derive(Clone, Default, Serialize, Deserialize)]

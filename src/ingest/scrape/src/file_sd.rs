@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use koios_config::{FileSd, ScrapeConfig, StaticGroup, expand_globs};
-use koios_model::{Labels, LabelsBuilder, read_text};
+use koios_model::{Labels, read_text};
 use notify::{RecommendedWatcher, RecursiveMode, Watcher};
 use serde::de::{Error, MapAccess, Visitor};
 
@@ -28,12 +28,10 @@ pub fn static_groups(job: &ScrapeConfig) -> Vec<TargetGroup> {
 
 /// Converts a group and adds the label that says where it was found.
 pub fn group(source: String, from: &StaticGroup, found: Option<(&str, &str)>) -> TargetGroup {
-    let mut labels = LabelsBuilder::from_labels(&from.labels);
-    if let Some((name, location)) = found {
-        labels.set(name, location);
-    }
+    let labels =
+        found.map_or_else(|| from.labels.clone(), |(name, location)| from.labels.with(name, location));
     let targets = from.targets.iter().map(|t| Labels::from_pairs([(ADDRESS, t.as_str())])).collect();
-    TargetGroup { source, labels: labels.build(), targets }
+    TargetGroup { source, labels, targets }
 }
 
 /// A file that cannot be used.
@@ -165,9 +163,7 @@ fn read(path: &Path, shown: &Path) -> Result<Vec<TargetGroup>, String> {
         koios_config::parse_target_groups(&text, &path.to_string_lossy()).map_err(|e| e.summary())?
     };
     let location = shown.to_string_lossy();
-    let named =
-        |(i, g): (usize, &StaticGroup)| group(format!("{location}:{i}"), g, Some((FILE_PATH, &location)));
-    Ok(groups.iter().enumerate().map(named).collect())
+    Ok(groups.iter().map(|g| group(location.to_string(), g, Some((FILE_PATH, &location)))).collect())
 }
 
 /// A target group as Go's JSON package reads it: the case of keys does not matter, and `null` is an empty value.

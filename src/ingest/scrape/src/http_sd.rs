@@ -85,8 +85,7 @@ impl HttpSdClient {
     pub fn targets(&self, groups: &[StaticGroup]) -> Vec<TargetGroup> {
         // Relabelling reads the label, and the source tells the groups of two URLs apart.
         let url = self.config.url.with_query();
-        let named = |(i, g): (usize, &StaticGroup)| group(format!("{url}:{i}"), g, Some((URL, &url)));
-        groups.iter().enumerate().map(named).collect()
+        groups.iter().map(|g| group(url.clone(), g, Some((URL, &url)))).collect()
     }
 }
 

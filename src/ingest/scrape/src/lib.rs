@@ -20,7 +20,7 @@ mod page;
 pub mod parse;
 pub mod schedule;
 pub mod target;
-mod target_cache;
+mod target_set;
 pub mod target_status;
 
 pub use fetcher::{FetchResult, Fetcher};
@@ -33,6 +33,6 @@ pub use ingest::{
 pub use native_histogram::NativeHistogram;
 pub use page::Page;
 pub use schedule::{due_after, next_due, start_time, timeout_when_late, write_time};
-pub use target::{Target, TargetGroup, TargetSet, populate_labels};
-pub use target_cache::{GroupList, TargetCache, group_list};
+pub use target::{Target, TargetGroup, populate_labels};
+pub use target_set::{GroupList, TargetCache, TargetSet, group_list};
 pub use target_status::{TargetHealth, TargetStatus};

@@ -3,7 +3,6 @@
 //! Invariants: labels that start with `__` are never public; `instance` and `job` are always set. The key depends only
 //! on job, public labels, URL and Unix socket, so every node computes the same.
 
-use std::collections::HashSet;
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -27,13 +26,10 @@ const NATIVE: &str = "__scrape_native_histograms__";
 const CONVERT_CLASSIC: &str = "__convert_classic_histograms_to_nhcb__";
 const KEEP_CLASSIC: &str = "__always_scrape_classic_histograms__";
 
-/// Default for the number of dropped targets that a job keeps for display.
-const DROPPED_MAX: usize = 100_000;
-
 /// Targets with common labels, as service discovery found them.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TargetGroup {
-    /// Source of the group. A later group with the same source replaces it.
+    /// Where it was found, for messages.
     pub source: String,
     /// Labels that all targets have.
     pub labels: Labels,
@@ -119,17 +115,10 @@ pub enum TargetError {
     BadLabel(String),
 }
 
-/// Labels before relabelling: those from service discovery, then those of the job.
-fn discovered(target: &Labels, group: &Labels, job: &ScrapeConfig) -> LabelsBuilder {
-    let mut b = LabelsBuilder::from_labels(target);
-    let mut default = |name: &str, value: &str| {
-        if b.get(name).is_empty() {
-            b.set(name, value);
-        }
-    };
-    for (name, value) in group {
-        default(name, value);
-    }
+/// The labels that a target gets from its job, unless it has them.
+pub(crate) fn job_labels(job: &ScrapeConfig) -> Labels {
+    let mut b = LabelsBuilder::new();
+    let mut default = |name: &str, value: &str| _ = b.set(name, value);
     default("job", &job.job_name);
     default(INTERVAL, &format_duration(job.scrape_interval_ms));
     default(TIMEOUT, &format_duration(job.scrape_timeout_ms));
@@ -143,15 +132,20 @@ fn discovered(target: &Labels, group: &Labels, job: &ScrapeConfig) -> LabelsBuil
             default(&format!("{PARAM}{name}"), first);
         }
     }
-    b
+    b.build()
+}
+
+/// Labels before relabelling: those of the target, then those of its group, then `job_labels`.
+pub(crate) fn discovered(target: &Labels, group: &Labels, job: &Labels) -> LabelsBuilder {
+    LabelsBuilder::from_first([target, group, job])
 }
 
 /// Discovered labels for display, without the password of an address.
-fn shown(discovered: &LabelsBuilder) -> Labels {
-    match mask_address(discovered.get(ADDRESS)) {
-        Some(masked) => LabelsBuilder::from_labels(&discovered.build()).set(ADDRESS, &masked).build(),
-        None => discovered.build(),
+pub(crate) fn shown(mut discovered: LabelsBuilder) -> Labels {
+    if let Some(masked) = mask_address(discovered.get(ADDRESS)) {
+        discovered.set(ADDRESS, &masked);
     }
+    discovered.build()
 }
 
 /// Converts one discovered label set to a target; `None` when relabelling drops it.
@@ -163,8 +157,15 @@ pub fn populate_labels(
     group: &Labels,
     job: &ScrapeConfig,
 ) -> Result<Option<Target>, TargetError> {
-    let mut b = discovered(target, group, job);
-    let discovered_labels = shown(&b);
+    relabel(&|| discovered(target, group, &job_labels(job)), job)
+}
+
+/// `populate_labels` for the labels that `discovered` makes.
+pub(crate) fn relabel(
+    discovered: &dyn Fn() -> LabelsBuilder,
+    job: &ScrapeConfig,
+) -> Result<Option<Target>, TargetError> {
+    let mut b = discovered();
     if !koios_config::relabel::process_builder(&mut b, &job.relabel_configs) {
         return Ok(None);
     }
@@ -207,7 +208,7 @@ pub fn populate_labels(
     };
     Ok(Some(Target {
         labels,
-        discovered_labels,
+        discovered_labels: shown(discovered()),
         url: MaskedUrl::new(url),
         job: job.job_name.clone(),
         interval_ms,
@@ -281,67 +282,10 @@ fn escape(out: &mut String, text: &str, keep: &[u8]) {
     }
 }
 
-/// The targets of one job, with those that are dropped or invalid.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct TargetSet {
-    /// Targets to scrape in discovery order, without duplicates.
-    pub active: Vec<Target>,
-    /// Discovered labels of targets that relabelling dropped, at most as many as the job keeps.
-    pub dropped: Vec<Labels>,
-    /// Number of dropped targets.
-    pub dropped_count: usize,
-    /// Targets that cannot be scraped, with the reason.
-    pub errors: Vec<(Labels, TargetError)>,
-    /// Error when the job has too many targets. Then none is scraped, and each shows this error.
-    pub limit_error: Option<String>,
-}
-
-impl TargetSet {
-    /// Converts all groups of a job to targets and removes duplicates.
-    pub fn from_groups(job: &ScrapeConfig, groups: &[TargetGroup]) -> Self {
-        let mut out = Self::default();
-        let mut seen = HashSet::new();
-        let keep = dropped_max(job);
-        for group in groups {
-            for target in &group.targets {
-                match populate_labels(target, &group.labels, job) {
-                    Ok(Some(target)) => {
-                        if seen.insert(target.key) {
-                            out.active.push(target);
-                        }
-                    }
-                    Ok(None) => {
-                        out.dropped_count += 1;
-                        if out.dropped.len() < keep {
-                            out.dropped.push(shown(&discovered(target, &group.labels, job)));
-                        }
-                    }
-                    Err(e) => out.errors.push((shown(&discovered(target, &group.labels, job)), e)),
-                }
-            }
-        }
-        out.check_limit(job);
-        out
-    }
-
-    pub(crate) fn check_limit(&mut self, job: &ScrapeConfig) {
-        let (count, limit) = (self.active.len() as u64, job.limits.targets);
-        self.limit_error = (limit > 0 && count > limit)
-            .then(|| format!("target_limit exceeded (number of targets: {count}, limit: {limit})"));
-    }
-}
-
-/// Number of dropped targets that a job keeps.
-pub(crate) fn dropped_max(job: &ScrapeConfig) -> usize {
-    match job.limits.keep_dropped_targets {
-        0 => DROPPED_MAX,
-        n => usize::try_from(n).unwrap_or(DROPPED_MAX).min(DROPPED_MAX),
-    }
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::TargetSet;
 
     pub fn job(lines: &str) -> ScrapeConfig {
         let body: String = lines.lines().map(|l| format!("  {l}\n")).collect();
@@ -385,7 +329,8 @@ pub(crate) mod tests {
         let groups =
             [TargetGroup { targets: vec![at("u:hunter2@h:1"), at("u:hunter2@h/x")], ..Default::default() }];
         for lines in ["", "relabel_configs: [{action: drop, source_labels: [job], regex: j}]"] {
-            let shown = format!("{:?}", TargetSet::from_groups(&job(lines), &groups));
+            let set = TargetSet::from_groups(&job(lines), &groups);
+            let shown = format!("{set:?} {:?}", Vec::from_iter(set.dropped()));
             assert!(shown.contains("u:<secret>@h") && !shown.contains("hunter2"), "{shown}");
         }
         let text = "scrape_configs: [{job_name: j, static_configs: [{targets: ['u:hunter2@h:1']}]}]";
@@ -481,7 +426,7 @@ pub(crate) mod tests {
         assert_eq!(set.limit_error.unwrap(), "target_limit exceeded (number of targets: 2, limit: 1)");
         let dropping = job("keep_dropped_targets: 1\nrelabel_configs: [{action: drop}]");
         let set = TargetSet::from_groups(&dropping, &groups);
-        assert_eq!((set.active.len(), set.dropped.len(), set.dropped_count), (0, 1, 3));
+        assert_eq!((set.active.len(), set.dropped().count(), set.dropped_count), (0, 1, 3));
     }
 
     #[test]

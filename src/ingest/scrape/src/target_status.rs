@@ -102,7 +102,11 @@ fn global_url(url: &str, external_host: &str) -> String {
     url.to_owned()
 }
 
-fn labels_map<S: Serializer>(labels: &Labels, serializer: S) -> Result<S::Ok, S::Error> {
+/// Writes labels as a map.
+///
+/// # Errors
+/// Those of the serializer.
+pub fn labels_map<S: Serializer>(labels: &Labels, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(labels)
 }
 

@@ -9,9 +9,9 @@ use koios_model::duration::format_duration;
 use koios_notifier::Notifier;
 use koios_peer_calls::api_calls::{
     AlertmanagerErrors, AlertmanagerList, Alertmanagers, FamilyMetadata, JobSettings, Known, RelabelStep,
-    RelabelSteps, Slots, TargetMetadata, TargetMetadataRequest, Targets,
+    RelabelSteps, SelectedTargets, Slots, TargetMetadata, TargetMetadataRequest, TargetSelection, Targets,
 };
-use koios_peer_calls::{CallRefusal, Json, PeerCalls};
+use koios_peer_calls::{Binary, CallRefusal, Json, PeerCalls};
 use serde_json::{Value, json};
 
 use crate::scrape_load::ScrapeLoad;
@@ -25,13 +25,20 @@ pub fn register(
     notifier: Arc<Notifier>,
 ) {
     let targets = registry.clone();
-    calls.register_blocking::<Targets>(move |()| Json::new(&targets.list()));
+    calls.register_blocking::<Targets>(move |()| {
+        let all = TargetSelection { active: true, dropped: true, ..TargetSelection::default() };
+        serde_json::to_vec(&targets.list(&all)).map(Binary).map_err(CallRefusal::failed)
+    });
+    let targets = registry.clone();
+    calls.register_blocking::<SelectedTargets>(move |wanted| {
+        targets.list(&wanted).into_lines().map(Binary).map_err(CallRefusal::failed)
+    });
     let targets = registry.clone();
     calls.register_blocking::<Slots>(move |()| Ok(targets.slots(|key, slot| load.previous_owner(key, slot))));
     let targets = registry.clone();
     calls.register_blocking::<Known>(move |request| {
         let keys = TargetKeys::parse(&request.keys).map_err(|_| CallRefusal::NoAnswer)?;
-        Json::new(&targets.known_entries(&keys))
+        serde_json::to_vec(&targets.known_entries(&keys)).map(Binary).map_err(CallRefusal::failed)
     });
     let targets = registry.clone();
     calls.register_blocking::<RelabelSteps>(move |request| {

@@ -19,6 +19,7 @@ pub mod scrape_metrics;
 pub mod scrape_writer;
 pub mod sources;
 pub mod target_knowledge;
+mod target_list;
 pub mod target_registry;
 
 pub use handover_notices::HandoverNotices;

@@ -13,7 +13,7 @@ use koios_config::ScrapeConfig;
 use koios_model::metadata::MetricMetadata;
 use koios_model::timestamp::rfc3339;
 use koios_model::{Matcher, ReplicaSlot};
-use koios_peer_calls::api_calls::{FamilyMetadata, ScrapedSlot, TargetEntry, TargetList};
+use koios_peer_calls::api_calls::{FamilyMetadata, ScrapedSlot, TargetSelection};
 use koios_scrape::{SharedFamilies, TargetHealth, TargetStatus};
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 
 use crate::job_targets::{ActiveTarget, JobTargets};
 use crate::scrape_metrics::ScrapeMetrics;
+use crate::target_list::{TargetEntry, TargetList};
 
 /// The different metadata entries of each family.
 pub type MetadataByFamily = BTreeMap<String, BTreeSet<MetricMetadata>>;
@@ -89,11 +90,11 @@ impl TargetRegistry {
 
     /// Entries as in `list` for those of the targets `keys` that this node knows, whichever node scrapes
     /// them.
-    pub fn known_entries(&self, keys: &TargetKeys) -> Vec<TargetEntry> {
+    pub(crate) fn known_entries(&self, keys: &TargetKeys) -> Vec<TargetEntry> {
         let jobs = self.jobs.lock();
         let targets = jobs.values().flat_map(|j| j.known.active.iter().map(|t| (t, &j.external_host)));
         let wanted = targets.filter(|(t, _)| keys.contains(t.key));
-        wanted.map(|(t, host)| entry(&TargetStatus::new(t, host), t.key)).collect()
+        wanted.map(|(t, host)| TargetEntry::new(TargetStatus::new(t, host), t.key)).collect()
     }
 
     /// Metadata of all targets by family, without duplicates, sorted. For one family or all; at most `limit`
@@ -103,7 +104,7 @@ impl TargetRegistry {
         for target in self.scraped() {
             for (name, family) in target.families.lock().select(metric) {
                 if let Some(entries) = out.get_mut(name) {
-                    if entries.len() < per_metric {
+                    if entries.len() < per_metric && !entries.contains(family) {
                         entries.insert(family.clone());
                     }
                 } else if out.len() < limit && per_metric > 0 {
@@ -212,31 +213,16 @@ impl TargetRegistry {
         (slots, jobs)
     }
 
-    /// `{"active":[…],"dropped":[…],"droppedCounts":{…},"warnings":[…]}`. Slots that are now assigned to
-    /// another node have `"lingering": true`.
-    pub fn list(&self) -> TargetList {
-        let jobs = self.jobs.lock().clone();
-        let (mut active, mut dropped, mut counts) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut warnings = self.warnings.lock().clone();
-        warnings.extend(jobs.values().filter_map(|job| job.config.discovery_warning()));
-        for (name, job) in jobs {
-            for (targets, lingering) in [(job.active, false), (job.lingering, true)] {
-                for target in targets {
-                    let entry = entry(&target.status.lock(), target.key);
-                    active.push(TargetEntry { slot: Some(target.slot.0), lingering, ..entry });
-                }
-            }
-            let entry = |labels| json!({ "discoveredLabels": Value::from_iter(labels), "scrapePool": name });
-            dropped.extend(job.known.dropped.iter().map(entry));
-            counts.insert(name, job.known.dropped_count);
-        }
-        TargetList { active, dropped, dropped_counts: counts, warnings }
+    /// The names of the jobs.
+    pub fn job_names(&self) -> BTreeSet<String> {
+        self.jobs.lock().keys().cloned().collect()
     }
-}
 
-fn entry(status: &TargetStatus, key: u64) -> TargetEntry {
-    let status = serde_json::to_value(status).unwrap_or_else(|_| json!({}));
-    TargetEntry { status, key: format!("{key:016x}"), slot: None, lingering: false }
+    pub(crate) fn list(&self, wanted: &TargetSelection) -> TargetList {
+        let jobs = self.jobs.lock().clone();
+        let warnings = self.warnings.lock().clone();
+        TargetList::new(jobs, warnings, wanted)
+    }
 }
 
 pub(crate) fn family_metadata(metadata: &MetricMetadata) -> FamilyMetadata {

@@ -5,13 +5,12 @@
 //! them. The HTTP API and the gRPC services both use this module. Invariant: if a node or an endpoint does
 //! not respond, a warning names it.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
 use koios_model::{Clock, METRIC_NAME, MatchType, Matcher};
-use koios_peer_calls::api_calls::{Exemplars, Metadata, Targets, Tsdb, TsdbRequest};
+use koios_peer_calls::api_calls::{Exemplars, Metadata, Tsdb, TsdbRequest};
 use koios_peer_calls::{Body, CallError, PeerCall, PeerCalls};
 use koios_proto::thanos::RulesRequest;
 use koios_query::coordinator::endpoint_resources::{
@@ -21,21 +20,21 @@ use koios_query::{MetadataRequest, MissingRange, Querier, QueryOptions};
 use koios_store::storeapi::WithWarnings;
 use koios_store::storeapi::api_resources::{ApiResource, ApiResourceRequest};
 use koios_tenant::{Selectors, TenantAccess, TenantScope};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
-use crate::api::scrape::{targets, unscraped};
+use crate::api::scrape::targets;
 use crate::api::{metadata, query_exemplars};
 use crate::api_state::NodeApi;
 use crate::codec::params::Params;
 use crate::rule_api::GroupDetail;
-use crate::tenants::restricted::{VisibleMetrics, retain_targets};
+use crate::tenants::restricted::VisibleMetrics;
 use crate::tenants::visible;
 use koios_query::thanos::rule_groups::{add_external_labels, each, merged_groups, pick_groups};
 
 /// Number of entries in each list of head statistics if the request has no limit.
 const TOP: i32 = 10;
 /// Timeout for a report. `koios_peer_calls::health_calls` detects a silent peer earlier.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// For clients with selectors, the series of this time stand for those in the heads. Milliseconds.
 const RECENT_MS: i64 = 7_200_000;
 
@@ -68,7 +67,7 @@ impl ClusterApiResources {
         self.access.as_ref().map(|access| &access.scope)
     }
 
-    fn selectors(&self) -> Option<&Selectors> {
+    pub(crate) fn selectors(&self) -> Option<&Selectors> {
         self.tenants()?.selectors()
     }
 
@@ -146,7 +145,7 @@ impl ClusterApiResources {
     }
 
     /// Gives a report of one of the cluster's nodes the labels that the client sees.
-    fn with_visible_labels(&self, resource: ApiResource, mut report: Value) -> Value {
+    pub(crate) fn with_visible_labels(&self, resource: ApiResource, mut report: Value) -> Value {
         if self.is_external {
             put_external_labels(
                 resource,
@@ -223,43 +222,6 @@ impl ClusterApiResources {
         })
     }
 
-    async fn targets(&self, resource: &ApiResourceRequest, via: &[String]) -> WithWarnings<Value> {
-        let reported = self.all_targets(resource, via).await;
-        let wanted = match resource {
-            ApiResourceRequest::Targets(r) if r.state == 1 => "active",
-            ApiResourceRequest::Targets(r) if r.state == 2 => "dropped",
-            _ => "any",
-        };
-        let data = targets::merge(&reported.found, wanted, None);
-        let found = json!({ "active": data["activeTargets"], "dropped": data["droppedTargets"] });
-        WithWarnings { found: vec![found], warnings: reported.warnings }
-    }
-
-    /// Targets of all nodes and external endpoints, with the node names. The name of an endpoint is empty.
-    pub async fn all_targets(
-        &self,
-        resource: &ApiResourceRequest,
-        via: &[String],
-    ) -> WithWarnings<(String, Value)> {
-        let nodes = self.reports::<Targets, _>(&(), Body::into_value);
-        let ((mut found, mut warnings), outside) = join(nodes, self.endpoint_resources(resource, via)).await;
-        let of_nodes = warnings.len();
-        let of_jobs = found.iter().filter_map(|(_, report)| report["warnings"].as_array()).flatten();
-        warnings.extend(of_jobs.filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>());
-        let (known, unscraped) = unscraped::report(self, &found).await;
-        found.push((String::new(), known));
-        for (_, report) in &mut found {
-            *report = self.with_visible_labels(ApiResource::Targets, report.take());
-        }
-        found.extend(outside.found.into_iter().map(|v| (String::new(), v)));
-        warnings.extend(unscraped.into_iter().chain(outside.warnings));
-        if let Some(selectors) = self.selectors() {
-            found.iter_mut().for_each(|(_, report)| retain_targets(selectors, report));
-            warnings.truncate(of_nodes);
-        }
-        WithWarnings { found, warnings }
-    }
-
     async fn head_sizes(
         &self,
         limit: i32,
@@ -296,7 +258,9 @@ impl ClusterApiResources {
                 let reported = self.rule_groups(r, &via, GroupDetail::Alerts).await?;
                 one(Value::Array(reported.found), reported.warnings)
             }
-            ApiResourceRequest::Targets(_) => self.targets(&resource, &via).await,
+            ApiResourceRequest::Targets(r) => {
+                targets::for_thanos(self, *r, &via).await.map_err(|e| e.message)?
+            }
             ApiResourceRequest::Metadata(r) => {
                 let limit = usize::try_from(r.limit).unwrap_or(metadata::FAMILIES_MAX);
                 let metric = Some(&r.metric).filter(|m| !m.is_empty());

@@ -63,8 +63,8 @@ pub struct NodeInfo {
 /// Functions of a node except queries. Returned texts are JSON unless their comment says otherwise.
 #[async_trait::async_trait]
 pub trait NodeApi: Send + Sync + 'static {
-    /// This node's `/api/v1/targets` data: `{"active":[…],"dropped":[…],"droppedCounts":{…}}`.
-    fn targets(&self) -> String;
+    /// The names of this node's scrape jobs.
+    fn scrape_jobs(&self) -> std::collections::BTreeSet<String>;
     /// The active configuration as YAML with masked secrets.
     fn config_yaml(&self) -> String;
     /// `data` of `/api/v1/status/tsdb`, with at most `limit` entries per list.

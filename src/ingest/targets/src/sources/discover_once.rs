@@ -31,7 +31,7 @@ pub async fn discover_once(
         let mechanism = client.labels("").into_iter().find(|(name, _)| *name == "mechanism");
         let lists = async move {
             let found = client.fetch("").await.map_err(|e| e.to_string())?;
-            Ok((vec![client.targets(&found.targets)], found.problem))
+            Ok((vec![client.targets(&found.targets, &GroupList::default())], found.problem))
         };
         sources.push((mechanism.unwrap_or_default().1, lists.boxed()));
     }

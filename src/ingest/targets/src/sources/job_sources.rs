@@ -1,16 +1,14 @@
 //! Collects the target groups of one scrape job or one set of Alertmanagers from all its sources.
-//!
-//! Target files are read at the next poll after a file watch reports a change, and in any case at their refresh
-//! interval. The other sources are shared between jobs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_config::ScrapeConfig;
 use koios_scrape::file_sd::FileProblem;
-use koios_scrape::{FileDiscovery, FileWatch, GroupList, group_list, source_key, static_groups};
+use koios_scrape::{GroupList, group_list, source_key, static_groups};
+use parking_lot::Mutex;
 
+use super::file_sources::TargetFiles;
 use super::kubernetes_sources::SharedView;
 use super::polled_client::provider_keys;
 use super::shared_sources::SharedSources;
@@ -52,13 +50,7 @@ pub struct JobSources {
     pub config: Arc<ScrapeConfig>,
     shared: Arc<SharedSources>,
     static_groups: GroupList,
-    files: FileDiscovery,
-    file_groups: GroupList,
-    /// The files that exist and could not be read last time.
-    file_problems: Vec<FileProblem>,
-    _watch: Option<FileWatch>,
-    touched: Arc<AtomicBool>,
-    next_read_ns: u64,
+    files: Option<Arc<Mutex<TargetFiles>>>,
     /// For each entry of `kubernetes_sd_configs`.
     kubernetes: Vec<Result<Vec<SharedView>, String>>,
 }
@@ -66,20 +58,9 @@ pub struct JobSources {
 impl JobSources {
     /// Starts to watch the files of the job, and opens its views of Kubernetes.
     pub fn new(config: Arc<ScrapeConfig>, shared: &Arc<SharedSources>) -> Self {
-        let files = FileDiscovery::new(&config.file_sd_configs);
-        let touched = Arc::new(AtomicBool::new(true));
-        let flag = touched.clone();
-        let watch = (!config.file_sd_configs.is_empty())
-            .then(|| files.watch(move || flag.store(true, Ordering::Release)));
-        if let Some(Err(err)) = &watch {
-            tracing::warn!(
-                job = config.job_name,
-                %err,
-                "cannot watch the target files for changes; reading them at every refresh_interval instead"
-            );
-        }
         Self {
-            static_groups: group_list(static_groups(&config)),
+            static_groups: group_list(static_groups(&config), &[]),
+            files: (!config.file_sd_configs.is_empty()).then(|| shared.files.open(&config)),
             kubernetes: config
                 .kubernetes_sd_configs
                 .iter()
@@ -87,12 +68,6 @@ impl JobSources {
                 .collect(),
             config,
             shared: shared.clone(),
-            files,
-            file_groups: GroupList::default(),
-            file_problems: Vec::new(),
-            _watch: watch.and_then(Result::ok),
-            touched,
-            next_read_ns: 0,
         }
     }
 
@@ -103,18 +78,17 @@ impl JobSources {
         kind: &str,
         warnings: &mut BTreeSet<String>,
     ) -> DiscoveredGroups {
-        if !self.config.file_sd_configs.is_empty() {
-            self.read_files(metrics);
-        }
         let (config, polled) = (&self.config, &self.shared.polled);
-        let mut found = DiscoveredGroups {
-            lists: vec![self.static_groups.clone(), self.file_groups.clone()],
-            ..DiscoveredGroups::default()
-        };
+        let mut found =
+            DiscoveredGroups { lists: vec![self.static_groups.clone()], ..DiscoveredGroups::default() };
         let name = &config.job_name;
-        warnings.extend(self.file_problems.iter().map(|FileProblem { path, cause }| {
-            format!("{kind} {name:?} keeps its last targets from the file {}: {cause}", path.display())
-        }));
+        if let Some(mut files) = self.files.as_deref().map(Mutex::lock) {
+            files.poll(metrics, self.shared.setup.clock.mono_ns());
+            found.lists.push(files.groups.clone());
+            warnings.extend(files.problems.iter().map(|FileProblem { path, cause }| {
+                format!("{kind} {name:?} keeps its last targets from the file {}: {cause}", path.display())
+            }));
+        }
         let mut add =
             |mechanism: &str, (list, error): (Option<GroupList>, Option<String>)| {
                 let result = if list.is_some() { "keeps its last" } else { "has no" };
@@ -140,20 +114,5 @@ impl JobSources {
             }
         }
         found
-    }
-
-    fn read_files(&mut self, metrics: &ScrapeMetrics) {
-        let now_ns = self.shared.setup.clock.mono_ns();
-        if !self.touched.swap(false, Ordering::AcqRel) && now_ns < self.next_read_ns {
-            return;
-        }
-        self.next_read_ns = now_ns + self.files.refresh_ms().max(1000) as u64 * 1_000_000;
-        let update = metrics.file_scan_seconds.time(|| self.files.poll());
-        // As in Prometheus, a file that does not exist is one without targets.
-        self.file_problems = update.problems.into_iter().filter(|problem| problem.path.exists()).collect();
-        metrics.file_errors.inc_by(self.file_problems.len() as u64);
-        if update.changed {
-            self.file_groups = group_list(update.groups);
-        }
     }
 }

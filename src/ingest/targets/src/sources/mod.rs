@@ -1,7 +1,8 @@
-//! Service discovery on a node: `job_sources` collects the targets of one job, from files and from `shared_sources`.
+//! Service discovery on a node: `job_sources` collects the targets of one job, from its configuration and from `shared_sources`.
 
 pub mod alertmanager_discovery;
 pub mod discover_once;
+mod file_sources;
 pub mod job_sources;
 pub mod kubernetes_sources;
 mod polled_client;

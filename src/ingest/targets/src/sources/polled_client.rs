@@ -85,11 +85,12 @@ impl PolledClient {
         }
     }
 
-    pub fn targets(&self, groups: &[StaticGroup]) -> GroupList {
+    pub fn targets(&self, groups: &[StaticGroup], last: &GroupList) -> GroupList {
         match self {
-            Self::Http(client) => group_list(client.targets(groups)),
+            Self::Http(client) => group_list(client.targets(groups), last),
             Self::Provider(p) => group_list(
                 groups.iter().map(|g| koios_scrape::file_sd::group(p.config().mechanism.to_owned(), g, None)),
+                last,
             ),
         }
     }

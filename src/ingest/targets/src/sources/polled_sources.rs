@@ -142,7 +142,7 @@ impl PolledSources {
         match std::fs::read_to_string(&path).map(|text| parse_json(&text)) {
             Ok(Ok(groups)) => {
                 list.update(&groups);
-                targets = source.targets(&groups);
+                targets = source.targets(&groups, &targets);
             }
             Ok(Err(err)) => {
                 tracing::warn!(path = %path.display(), %err, "saved target list is corrupted; starting without it");
@@ -252,7 +252,7 @@ impl PolledSources {
         if !entry.list.update(groups) {
             return;
         }
-        entry.targets = entry.source.targets(groups);
+        entry.targets = entry.source.targets(groups, &entry.targets);
         let (path, text) = (path(&self.setup.dir, key), entry.list.text().clone());
         // Not on the threads that serve the network. The order is kept, because there is one request at a
         // time.

@@ -1,20 +1,22 @@
-//! The sources of targets that jobs share, and that one node of each zone reads for the others.
+//! The sources of targets that jobs share. One node of each zone reads those on the network for the others.
 
 use std::sync::Arc;
 
 use koios_peer_calls::PeerCalls;
 use koios_telemetry::MetricWriter;
 
+use super::file_sources::FileSources;
 use super::kubernetes_sources::{KubernetesChanges, KubernetesSources};
 use super::polled_sources::{PolledSources, SourceTargets};
 use crate::sources::setup::SourcesSetup;
 
-/// The sources of targets that are read over the network.
+/// The sources of targets of all jobs.
 pub struct SharedSources {
     /// HTTP servers, DNS, clouds and registries.
     pub polled: Arc<PolledSources>,
     /// API servers.
     pub kubernetes: KubernetesSources,
+    pub(super) files: FileSources,
     pub(super) setup: Arc<SourcesSetup>,
 }
 
@@ -25,6 +27,7 @@ impl SharedSources {
         Arc::new(Self {
             polled: PolledSources::new(setup.clone()),
             kubernetes: KubernetesSources::new(setup.clone()),
+            files: FileSources::default(),
             setup,
         })
     }

@@ -7,7 +7,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::Value;
 
 use super::app;
-use crate::api::scrape::targets::fetch;
+use crate::api::scrape::targets::active;
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
 use crate::codec::response::ApiError;
@@ -24,10 +24,9 @@ pub async fn handle(
     if app::is_browser(&request) {
         return Ok(app::page(state).await);
     }
-    let (data, warnings) = fetch(&state, &params).await?;
-    let targets = data["activeTargets"].as_array().map_or(&[][..], Vec::as_slice);
+    let (targets, warnings) = &active(&state, &params).await?;
     let mut page = format!("Targets: {}\n", targets.len());
-    for warning in &warnings {
+    for warning in warnings {
         let _ = writeln!(page, "warning: {}", printable(warning));
     }
     let text = |target: &Value, field: &str| printable(target[field].as_str().unwrap_or_default());

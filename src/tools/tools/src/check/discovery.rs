@@ -39,9 +39,8 @@ pub(crate) async fn run(args: &DiscoveryArgs) -> ToolResult<bool> {
     let (groups, problems) = discover_once(&job, &SystemClock::shared(), args.timeout).await;
     drop(progress);
     let found = TargetSet::from_groups(&job, &groups);
-    let unscraped = |labels| json!({ "discoveredLabels": object(labels), "labels": {} });
-    let mut entries =
-        Vec::from_iter(found.active.iter().map(active).chain(found.dropped.iter().map(unscraped)));
+    let unscraped = |labels| json!({ "discoveredLabels": object(&labels), "labels": {} });
+    let mut entries = Vec::from_iter(found.active.iter().map(active).chain(found.dropped().map(unscraped)));
     for (labels, why) in &found.errors {
         entries.push(json!({ "discoveredLabels": object(labels), "labels": {}, "error": why.to_string() }));
     }

@@ -2,6 +2,7 @@
 
 pub mod scrape_jobs;
 pub mod scrape_pools;
+mod target_reports;
 pub mod targets;
 pub mod targets_metadata;
 pub mod unscraped;

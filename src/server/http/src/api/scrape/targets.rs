@@ -5,66 +5,119 @@
 //! not scraped has the health `unknown` and an error with the reason (`unscraped`). If a node or an endpoint
 //! does not report, a warning names it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::{HttpResponse, web};
+use koios_peer_calls::api_calls::TargetSelection;
 use koios_proto::thanos::TargetsRequest;
-use koios_store::storeapi::api_resources::ApiResourceRequest;
-use serde_json::{Map, Value, json};
+use koios_proto::thanos::targets_request::State;
+use koios_query::thanos::rule_groups::each;
+use koios_store::storeapi::WithWarnings;
+use serde_json::{Value, json};
 
+use super::target_reports::TargetReport;
+use crate::api_resources::ClusterApiResources;
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
-use crate::codec::response::{ApiError, ResponseNotes, success};
+use crate::codec::response::{ApiError, ResponseNotes, json_response, success_body};
+use crate::tenants::compute;
 
 /// Answers GET.
 ///
 /// # Errors
 /// `internal` if the task panicked. A node that does not respond results in a warning.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    let (data, warnings) = fetch(&state, &params).await?;
-    Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
+    let wanted = selection_of(&params);
+    let WithWarnings { found, warnings } = fetch(&state, &params, wanted.clone()).await?;
+    compute(move || success_body(&merge(found, &wanted), ResponseNotes::of(warnings)))
+        .await
+        .map(json_response)
 }
 
-/// `data` of the response, and the warnings.
-pub(crate) async fn fetch(state: &ApiState, params: &Params) -> Result<(Value, Vec<String>), ApiError> {
-    let resources = state.api_resources().for_request(params);
-    let resource = ApiResourceRequest::Targets(TargetsRequest::default());
-    let reported = state.on_network(async move { resources.all_targets(&resource, &[]).await }).await?;
-    let wanted = params.first("state").unwrap_or("any").to_ascii_lowercase();
-    let pool = params.first("scrapePool");
-    Ok((merge(&reported.found, &wanted, pool), reported.warnings))
+/// The active targets of a request, and the warnings.
+pub(crate) async fn active(state: &ApiState, params: &Params) -> Result<(Vec<Value>, Vec<String>), ApiError> {
+    let wanted = TargetSelection { dropped: false, ..selection_of(params) };
+    let WithWarnings { mut found, warnings } = fetch(state, params, wanted.clone()).await?;
+    compute(move || (merge_active(&mut found, &wanted), warnings)).await
 }
 
-/// Merges reports into `data` of the response. Each report has the name of its node, which is empty for an
-/// endpoint.
-pub(crate) fn merge(reports: &[(String, Value)], wanted: &str, pool: Option<&str>) -> Value {
-    let in_pool = |t: &Value| pool.is_none_or(|p| t["scrapePool"] == p);
+/// The answer of the Targets API.
+pub(crate) async fn for_thanos(
+    resources: &ClusterApiResources,
+    request: TargetsRequest,
+    via: &[String],
+) -> Result<WithWarnings<Value>, ApiError> {
+    let wanted = selection(request.state().as_str_name(), None);
+    let WithWarnings { found, warnings } = resources.all_targets(wanted.clone(), request, via).await;
+    compute(move || {
+        let mut data: Value = serde_json::from_str(&merge(found, &wanted)).unwrap_or_default();
+        let lists = ["active", "dropped"].map(|state| (state, data[format!("{state}Targets")].take()));
+        WithWarnings { found: vec![Value::from_iter(lists)], warnings }
+    })
+    .await
+}
+
+/// As in Prometheus, an unknown state gives empty lists.
+fn selection(state: &str, job: Option<&str>) -> TargetSelection {
+    let has = |list: &str| [list, "any"].iter().any(|word| state.eq_ignore_ascii_case(word));
+    TargetSelection {
+        active: has("active"),
+        dropped: has("dropped"),
+        job: job.map(str::to_owned),
+        ..Default::default()
+    }
+}
+
+fn selection_of(params: &Params) -> TargetSelection {
+    selection(params.first("state").unwrap_or("any"), params.first("scrapePool"))
+}
+
+async fn fetch(
+    state: &ApiState,
+    params: &Params,
+    wanted: TargetSelection,
+) -> Result<WithWarnings<TargetReport>, ApiError> {
+    let (resources, mut request) = (state.api_resources().for_request(params), TargetsRequest::default());
+    request.set_state(if wanted.dropped { State::Any } else { State::Active });
+    state.on_network(async move { resources.all_targets(wanted, request, &[]).await }).await
+}
+
+/// Takes the targets of the selected job from a list.
+fn take(list: Option<&mut Value>, wanted: &TargetSelection) -> impl Iterator<Item = Value> {
+    let all = list.into_iter().flat_map(each).map(Value::take);
+    all.filter(|target| wanted.job.as_ref().is_none_or(|job| target["scrapePool"] == *job))
+}
+
+fn merge_active(reports: &mut [TargetReport], wanted: &TargetSelection) -> Vec<Value> {
     let mut active: BTreeMap<String, Vec<(String, Value)>> = BTreeMap::new();
-    let mut dropped: BTreeMap<String, Value> = BTreeMap::new();
-    let mut counts: Map<String, Value> = Map::new();
-    for (node, report) in reports {
-        for t in report["active"].as_array().into_iter().flatten().filter(|t| in_pool(t)) {
+    for report in reports.iter_mut().filter(|_| wanted.active) {
+        for t in take(report.list.get_mut("active"), wanted) {
             let key = format!("{} {} {}", t["scrapePool"], t["labels"], t["scrapeUrl"]);
-            active.entry(key).or_default().push((node.clone(), t.clone()));
-        }
-        for t in report["dropped"].as_array().into_iter().flatten().filter(|t| in_pool(t)) {
-            dropped.insert(t.to_string(), t.clone());
-        }
-        for (job, n) in report["droppedCounts"].as_object().into_iter().flatten() {
-            let most = counts.get(job).and_then(Value::as_u64).unwrap_or(0).max(n.as_u64().unwrap_or(0));
-            counts.insert(job.clone(), Value::from(most));
+            active.entry(key).or_default().push((report.node.clone(), t));
         }
     }
-    let mut data = json!({ "activeTargets": [], "droppedTargets": [], "droppedTargetCounts": null });
-    // As in Prometheus, an unknown state gives empty lists.
-    if matches!(wanted, "any" | "active") {
-        data["activeTargets"] = active.into_values().map(one_entry).collect();
+    active.into_values().map(one_entry).collect()
+}
+
+/// `data` of the response.
+fn merge(mut reports: Vec<TargetReport>, wanted: &TargetSelection) -> String {
+    let active = serde_json::to_string(&merge_active(&mut reports, wanted)).unwrap_or_default();
+    reports.retain(|_| wanted.dropped);
+    let parsed = reports.iter_mut().flat_map(|report| take(report.list.get_mut("dropped"), wanted));
+    let parsed = Vec::from_iter(parsed.map(|target| target.to_string()));
+    let lines = reports.iter().flat_map(|report| report.dropped.lines());
+    let dropped = BTreeSet::from_iter(lines.chain(parsed.iter().map(String::as_str)));
+    let mut counts = BTreeMap::new();
+    for (job, count) in reports.iter().filter_map(|report| report.list["droppedCounts"].as_object()).flatten()
+    {
+        let most = counts.entry(job).or_insert(0);
+        *most = count.as_u64().unwrap_or(0).max(*most);
     }
-    if matches!(wanted, "any" | "dropped") {
-        data["droppedTargets"] = dropped.into_values().collect();
-        data["droppedTargetCounts"] = Value::Object(counts);
-    }
-    data
+    let counts = json!(wanted.dropped.then_some(counts)).to_string();
+    let mut parts = vec![r#"{"activeTargets":"#, &active, r#","droppedTargets":["#];
+    parts.extend(dropped.into_iter().flat_map(|target| [",", target]).skip(1));
+    parts.extend([r#"],"droppedTargetCounts":"#, &counts, "}"]);
+    parts.concat()
 }
 
 fn one_entry(mut scrapers: Vec<(String, Value)>) -> Value {
@@ -99,6 +152,27 @@ fn one_entry(mut scrapers: Vec<(String, Value)>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn merge(reports: &[(String, Value)], state: &str, job: Option<&str>) -> Value {
+        let reports =
+            reports.iter().cloned().map(|(node, list)| TargetReport { node, list, dropped: String::new() });
+        serde_json::from_str(&super::merge(reports.collect(), &selection(state, job))).unwrap()
+    }
+
+    #[test]
+    fn a_dropped_target_shows_once_whether_it_came_as_a_line_or_in_a_list() {
+        let target = |n: &str, job: &str| json!({ "discoveredLabels": { "n": n }, "scrapePool": job });
+        let (a, b, c) = (target("a", "j"), target("b\n\"", "j"), target("c", "j"));
+        let new = TargetReport { dropped: format!("{b}\n{a}"), ..TargetReport::default() };
+        let old =
+            TargetReport { list: json!({ "dropped": [c, b, target("d", "k")] }), ..TargetReport::default() };
+        let data: Value =
+            serde_json::from_str(&super::merge(vec![new, old], &selection("Dropped", Some("j")))).unwrap();
+        assert_eq!(
+            data,
+            json!({ "activeTargets": [], "droppedTargets": [a, b, c], "droppedTargetCounts": {} })
+        );
+    }
 
     #[test]
     fn a_target_shows_once_with_its_scrapers() {

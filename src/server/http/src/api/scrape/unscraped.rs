@@ -12,6 +12,7 @@ use koios_placement::scrape_handover::candidates;
 use koios_status::health::unscraped_cause;
 use serde_json::{Value, json};
 
+use super::target_reports::TargetReport;
 use crate::api_resources::ClusterApiResources;
 
 /// Maximum number of targets that are shown although no node scrapes them.
@@ -20,7 +21,7 @@ const SHOWN_MAX: usize = 10_000;
 /// A report with the known targets that `reports` do not contain, and warnings.
 pub(crate) async fn report(
     resources: &ClusterApiResources,
-    reports: &[(String, Value)],
+    reports: &[TargetReport],
 ) -> (Value, Vec<String>) {
     let view = resources.querier.view();
     let mut warnings: Vec<String> = view.known.unscraped().iter().map(unscraped_cause).collect();
@@ -41,7 +42,7 @@ pub(crate) async fn report(
     for mut entry in
         reported.into_iter().flat_map(|(_, v)| if let Value::Array(list) = v { list } else { Vec::new() })
     {
-        if let Some(key) = key(&entry).filter(|key| left.remove(key)) {
+        if let Some(key) = key(&entry["key"]).filter(|key| left.remove(key)) {
             entry["lastError"] = Value::from(why(&view, key));
             active.push(entry);
         }
@@ -49,13 +50,13 @@ pub(crate) async fn report(
     (json!({ "active": active }), warnings)
 }
 
-fn key(entry: &Value) -> Option<u64> {
-    u64::from_str_radix(entry["key"].as_str()?, 16).ok()
+fn key(text: &Value) -> Option<u64> {
+    u64::from_str_radix(text.as_str()?, 16).ok()
 }
 
-fn keys(reports: &[(String, Value)]) -> TargetKeys {
-    let active = reports.iter().filter_map(|(_, r)| r["active"].as_array()).flatten();
-    active.filter_map(key).collect()
+fn keys(reports: &[TargetReport]) -> TargetKeys {
+    let all = |field| reports.iter().filter_map(move |report| report.list[field].as_array()).flatten();
+    all("active").map(|entry| &entry["key"]).chain(all("unlistedKeys")).filter_map(key).collect()
 }
 
 /// Why no node scrapes a target.
@@ -79,11 +80,10 @@ mod tests {
 
     #[test]
     fn keys_of_reports_are_read_and_the_reason_names_who_knows() {
-        let reports = [
-            ("a".to_owned(), json!({ "active": [{ "key": "00ff" }, { "key": 3 }, {}] })),
-            (String::new(), json!(1)),
-        ];
-        assert_eq!(keys(&reports).iter().collect::<Vec<_>>(), [255]);
+        let lists =
+            [json!({ "active": [{ "key": "00ff" }, { "key": 3 }, {}], "unlistedKeys": ["01"] }), json!(1)];
+        let reports = lists.map(|list| TargetReport { list, ..TargetReport::default() });
+        assert_eq!(keys(&reports).iter().collect::<Vec<_>>(), [1, 255]);
         assert!(why(&ClusterView::default(), 1).starts_with("no node scrapes it"));
     }
 }

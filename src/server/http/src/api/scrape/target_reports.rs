@@ -1,0 +1,112 @@
+//! Collects the targets of all nodes and of external endpoints.
+//!
+//! There may be a hundred times more dropped targets than active ones, and most nodes have the same. So they stay text, and a peer
+//! sends only those of the jobs in which it differs from this node.
+
+use std::collections::BTreeSet;
+
+use futures::future::{join, join_all};
+use koios_cluster::Member;
+use koios_peer_calls::api_calls::{SelectedTargets, TargetSelection, Targets};
+use koios_peer_calls::{Binary, CallError};
+use koios_proto::thanos::TargetsRequest;
+use koios_store::storeapi::WithWarnings;
+use koios_store::storeapi::api_resources::{ApiResource, ApiResourceRequest};
+use serde_json::Value;
+
+use super::unscraped;
+use crate::api_resources::{ClusterApiResources, REPORT_TIMEOUT};
+use crate::tenants::restricted::retain_targets;
+
+/// The targets of one node or endpoint.
+#[derive(Default)]
+pub(crate) struct TargetReport {
+    /// Empty for an endpoint.
+    pub node: String,
+    /// `{"active":[…],"dropped":[…],"droppedCounts":{…}}`. It may have targets that were not selected.
+    pub list: Value,
+    /// Further dropped targets, a line of JSON for each.
+    pub dropped: String,
+}
+
+impl ClusterApiResources {
+    /// Reads the response of a node, away from the network threads.
+    async fn read_targets(&self, node: &str, Binary(body): Binary) -> Result<TargetReport, String> {
+        let (node, gets_labels) = (node.to_owned(), self.is_external);
+        let read = koios_scheduler::compute(move || {
+            let mut dropped = String::from_utf8(body).map_err(serde::de::Error::custom)?;
+            let end = dropped.find('\n').map_or(dropped.len(), |at| at + 1);
+            let mut list: Value = serde_json::from_str(dropped.drain(..end).as_str())?;
+            if let Some(Value::Array(parsed)) = list.get_mut("dropped").filter(|_| gets_labels) {
+                for line in std::mem::take(&mut dropped).lines() {
+                    parsed.push(serde_json::from_str(line)?);
+                }
+            }
+            serde_json::Result::Ok(TargetReport { node, list, dropped })
+        });
+        read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+    }
+
+    async fn targets_of_peer(&self, peer: &Member, wanted: &TargetSelection) -> Result<TargetReport, String> {
+        let peers = &self.querier.coordinator().peers;
+        let response = match peers.call::<SelectedTargets>(peer, wanted, REPORT_TIMEOUT).await {
+            Err(CallError::Unknown(_)) => peers.call::<Targets>(peer, &(), REPORT_TIMEOUT).await,
+            response => response,
+        };
+        self.read_targets(&peer.name, response.map_err(|e| e.to_string())?).await
+    }
+
+    async fn targets_of_nodes(&self, mut wanted: TargetSelection) -> WithWarnings<TargetReport> {
+        let own = match self.calls.call::<SelectedTargets>(&wanted).await {
+            Ok(response) => self.read_targets(&self.me, response).await,
+            Err(why) => Err(why.to_string()),
+        };
+        if let Ok(own) = &own {
+            wanted.known_digests =
+                serde_json::from_value(own.list["droppedDigests"].clone()).unwrap_or_default();
+        }
+        let view = self.querier.view();
+        let peers = Vec::from_iter(view.peers().filter(|peer| peer.can_answer()));
+        let reports =
+            join_all(Vec::from_iter(peers.iter().map(|peer| self.targets_of_peer(peer, &wanted)))).await;
+        let (mut found, mut warnings) = (Vec::new(), Vec::new());
+        for (name, report) in
+            [(&self.me, own)].into_iter().chain(peers.iter().map(|peer| &peer.name).zip(reports))
+        {
+            match report {
+                Ok(report) => found.push(report),
+                Err(why) => warnings.push(format!("no targets from node {name}: {why}")),
+            }
+        }
+        WithWarnings { found, warnings }
+    }
+
+    /// The reports of all nodes, and the responses of external endpoints to `request`.
+    pub(crate) async fn all_targets(
+        &self,
+        mut wanted: TargetSelection,
+        request: TargetsRequest,
+        via: &[String],
+    ) -> WithWarnings<TargetReport> {
+        wanted.dropped &= self.selectors().is_none();
+        let resource = ApiResourceRequest::Targets(request);
+        let (WithWarnings { mut found, mut warnings }, outside) =
+            join(self.targets_of_nodes(wanted), self.endpoint_resources(&resource, via)).await;
+        let of_nodes = warnings.len();
+        let of_jobs = found.iter().filter_map(|report| report.list["warnings"].as_array()).flatten();
+        warnings.extend(of_jobs.filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>());
+        let (known, unscraped) = unscraped::report(self, &found).await;
+        let unnamed = |list| TargetReport { list, ..TargetReport::default() };
+        found.push(unnamed(known));
+        for report in &mut found {
+            report.list = self.with_visible_labels(ApiResource::Targets, report.list.take());
+        }
+        found.extend(outside.found.into_iter().map(unnamed));
+        warnings.extend(unscraped.into_iter().chain(outside.warnings));
+        if let Some(selectors) = self.selectors() {
+            found.iter_mut().for_each(|report| retain_targets(selectors, &mut report.list));
+            warnings.truncate(of_nodes);
+        }
+        WithWarnings { found, warnings }
+    }
+}
