@@ -28,13 +28,13 @@ use crate::request::missing_range::{MissingRange, Remedy};
 use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
 use crate::stats::count;
-use select_union::{Place, SIZE_MAX, SelectUnion, SmallSelect};
+use select_union::{LastFetch, Place, SIZE_MAX, SelectUnion, SmallSelect};
 
 /// What a series adds to the size of a select beside its chunks, bytes. So a union has half of `SMALL_SERIES_MAX`.
 const SERIES_SIZE: u64 = 2 * SIZE_MAX / SMALL_SERIES_MAX;
 /// A union that has grown since the last evaluation is given up at this many bytes.
 const FETCHED_BYTES_MAX: u64 = 32 * SIZE_MAX;
-/// A select that took longer is fetched alone, so that it delays no other group. Nanoseconds.
+/// A select that took longer is shared only within its group, so that it delays no other. Nanoseconds.
 const SLOW_NS: u64 = 1_000_000_000;
 /// Most sizes that a group remembers. Templates can make a new query at each evaluation.
 const SIZES_MAX: usize = 16_384;
@@ -43,7 +43,7 @@ const SELECTS_MAX: usize = 512;
 
 /// The sizes of the selects of a rule group that were small at their last evaluation, by a hash of their query.
 #[derive(Debug, Default)]
-pub struct SelectSizes(Mutex<HashMap<u64, u64>>);
+pub struct SelectSizes(Mutex<HashMap<u64, LastFetch>>);
 
 /// For each tenant, the batch that takes further queries.
 #[derive(Debug, Default)]
@@ -53,8 +53,8 @@ pub(super) struct OpenBatches(Mutex<HashMap<Option<String>, Weak<Batch>>>);
 #[derive(Debug, Default)]
 struct Batch {
     query_id: String,
-    /// The plan, id and size of each small select.
-    selects: Mutex<Vec<(Arc<QueryPlan>, usize, u64)>>,
+    /// The plan and the id of each small select.
+    selects: Mutex<Vec<(Arc<QueryPlan>, usize, LastFetch)>>,
     unions: std::sync::OnceLock<(Vec<Union>, Vec<Option<Place>>)>,
 }
 
@@ -88,12 +88,16 @@ impl BatchPart {
         let (here, elsewhere) = (fetched.series.size(), fetched.evaluated);
         let (series, bytes) = (here.0.saturating_add(elsewhere.0), here.1.saturating_add(elsewhere.1));
         let is_plain = fetched.content.resolution_ms == 0 && !has_damage(&fetched.gaps);
-        if is_plain && series < SERIES_MIN as u64 && bytes < SIZE_MAX && duration_ns < SLOW_NS {
+        if is_plain && series < SERIES_MIN as u64 && bytes < SIZE_MAX {
             let mut sizes = self.sizes.0.lock();
             if sizes.len() == SIZES_MAX {
                 sizes.clear();
             }
-            sizes.insert(self.selects[select.id].0, series * SERIES_SIZE + bytes);
+            let slow_group = (duration_ns >= SLOW_NS).then(|| Arc::as_ptr(&self.sizes).addr());
+            sizes.insert(
+                self.selects[select.id].0,
+                LastFetch { size: series * SERIES_SIZE + bytes, slow_group },
+            );
         }
     }
 }
@@ -122,9 +126,9 @@ impl Querier {
             let text = xxh3_64_with_seed(query.request.query.as_bytes(), query.params.lookback_ms as u64);
             let add = |select: &Select| {
                 let (key, mut small) = (text ^ select.id as u64, batch.selects.lock());
-                let size = sizes.0.lock().get(&key).copied().filter(|_| small.len() < 2 * SELECTS_MAX);
-                small.extend(size.map(|size| (query.plan.clone(), select.id, size)));
-                (key, size.map(|_| small.len() - 1))
+                let last = sizes.0.lock().get(&key).copied().filter(|_| small.len() < 2 * SELECTS_MAX);
+                small.extend(last.map(|last| (query.plan.clone(), select.id, last)));
+                (key, last.map(|_| small.len() - 1))
             };
             BatchPart { selects: query.plan.selects().iter().map(add).collect(), batch, sizes: sizes.clone() }
         };
@@ -146,10 +150,10 @@ impl Querier {
             let selects = std::mem::take(&mut *part.batch.selects.lock());
             let catalogue = self.coordinator.local_querier.catalogue.load();
             let (unions, places) =
-                select_union::plan(&Vec::from_iter(selects.iter().map(|(plan, id, size)| {
+                select_union::plan(&Vec::from_iter(selects.iter().map(|(plan, id, last)| {
                     let Select { matchers, min_time_ms, max_time_ms, .. } = &plan.selects()[*id];
                     let has_blocks = catalogue.blocks_in(*min_time_ms, *max_time_ms).next().is_some();
-                    SmallSelect { matchers, range: (*min_time_ms, *max_time_ms), size: *size, has_blocks }
+                    SmallSelect { matchers, range: (*min_time_ms, *max_time_ms), last: *last, has_blocks }
                 })));
             (unions.into_iter().map(|union| (union, OnceCell::new())).collect(), places)
         });

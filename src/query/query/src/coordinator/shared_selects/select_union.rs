@@ -13,12 +13,20 @@ pub(super) const SIZE_MAX: u64 = 512 << 10;
 /// The range of a union is at most twice that of each selector, and this much longer: less than a usual chunk. Milliseconds.
 const FURTHER_MS: u64 = 600_000;
 
+/// A select at the last evaluation of its query.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastFetch {
+    pub size: u64,
+    /// Identifies its rule group if it was slow.
+    pub slow_group: Option<usize>,
+}
+
 /// A select that may be shared.
 pub(super) struct SmallSelect<'a> {
     pub matchers: &'a [Matcher],
     /// Inclusive.
     pub range: (i64, i64),
-    pub size: u64,
+    pub last: LastFetch,
     /// A select without blocks must not wait for a bucket.
     pub has_blocks: bool,
 }
@@ -37,6 +45,7 @@ pub(super) struct SelectUnion {
     pub range: (i64, i64),
     selectors: Vec<Vec<Matcher>>,
     has_blocks: bool,
+    slow_group: Option<usize>,
     size: u64,
     /// Number of its selects, and of the matchers in its request.
     selects: usize,
@@ -52,13 +61,14 @@ impl SelectUnion {
     fn add(&mut self, select: &SmallSelect<'_>) -> Option<usize> {
         let (own, length) = (select.range, |range: (i64, i64)| range.1.abs_diff(range.0));
         let range = (self.range.0.min(own.0), self.range.1.max(own.1));
+        let waits_alike = (self.has_blocks, self.slow_group) == (select.has_blocks, select.last.slow_group);
         // Between two ranges there may be blocks.
-        if self.has_blocks != select.has_blocks || own.0 > self.range.1 || own.1 < self.range.0 {
+        if !waits_alike || own.0 > self.range.1 || own.1 < self.range.0 {
             return None;
         }
         let is_similar = length(range) - length(own) <= length(own).saturating_add(FURTHER_MS);
         // Each selector gets one more matcher for its tenant.
-        let (size, matchers) = (self.size + select.size, self.matchers + select.matchers.len() + 1);
+        let (size, matchers) = (self.size + select.last.size, self.matchers + select.matchers.len() + 1);
         let has_room = size <= SIZE_MAX && matchers <= MATCHERS_MAX && self.selectors.len() < NEEDED_MAX;
         let known = self.selectors().position(|known| known.iter().rev().eq(select.matchers.iter().rev()));
         match known {
@@ -85,6 +95,7 @@ pub(super) fn plan(selects: &[SmallSelect<'_>]) -> (Vec<SelectUnion>, Vec<Option
         unions.push(SelectUnion {
             range: select.range,
             has_blocks: select.has_blocks,
+            slow_group: select.last.slow_group,
             ..SelectUnion::default()
         });
         *place =
@@ -108,7 +119,7 @@ mod tests {
                 SmallSelect {
                     matchers,
                     range: (-from * 60_000, -until * 60_000),
-                    size,
+                    last: LastFetch { size, slow_group: None },
                     has_blocks: from > 100,
                 }
             }));
@@ -122,6 +133,24 @@ mod tests {
         assert_eq!(planned(&windows, 1), [second, second, first, first]);
         let others = [(1, (1, 0), 0), (2, (6, 1), 0), (3, (60, 0), 0), (4, (8, 7), 0)];
         assert_eq!(planned(&others, 1), [second, second, None, None]);
+    }
+
+    #[test]
+    fn a_slow_select_delays_only_its_own_group() {
+        let select = |slow_group| SmallSelect {
+            matchers: &[],
+            range: (0, 1),
+            last: LastFetch { size: 0, slow_group },
+            has_blocks: false,
+        };
+        let (_, places) = plan(&[None, Some(1), None, Some(1), Some(2)].map(select));
+        assert!(places.into_iter().map(|place| Some(place?.union)).eq([
+            Some(0),
+            Some(1),
+            Some(0),
+            Some(1),
+            None
+        ]));
     }
 
     #[test]
