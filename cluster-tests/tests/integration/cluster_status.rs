@@ -117,6 +117,8 @@ async fn a_killed_node_is_seen_everywhere_within_seconds() {
     )
     .await;
     says("a node may stop", START, &api, "/-/safe-to-stop", &["yes: n1 can be stopped"]).await;
+    // The node that was ready first has scraped alone.
+    until("all data has two copies", 3 * START, || api.has_two_copies()).await;
     let stream = streamed(&c.nodes[0].spec, "n3 ready → dead").await;
     let killed = Instant::now();
     c.nodes[2].kill();
