@@ -60,6 +60,9 @@ pub struct Scope {
     /// If there are any, the asker needs only their series, which all satisfy the matchers of the request. A node may ignore them.
     #[prost(message, repeated, tag = "19")]
     pub needed: ::prost::alloc::vec::Vec<Selector>,
+    /// With labels_only: of the head and of each block, only this many matching series need to be read. 0 means all. A node may ignore it.
+    #[prost(uint64, tag = "20")]
+    pub series_limit: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Selector {
@@ -151,6 +154,9 @@ pub struct Trailer {
     /// Not 0: the answer would be too large for one and is left out; ask for this many shards instead.
     #[prost(uint32, tag = "9")]
     pub split_into: u32,
+    /// Series were left unread because of Scope.series_limit.
+    #[prost(bool, tag = "10")]
+    pub truncated: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Served {

@@ -47,6 +47,7 @@ pub async fn open_index(
         matchers: Arc::default(),
         label_mode: ExternalLabelMode::WithoutClusterLabels,
         depth: PrefetchDepth::Series,
+        series_limit: usize::MAX,
         picked_max: if only.is_some() { u64::MAX } else { 0 },
         only,
         series_max: u64::MAX,

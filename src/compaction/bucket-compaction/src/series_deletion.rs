@@ -294,6 +294,7 @@ async fn match_block(
             label_mode: ExternalLabelMode::WithoutClusterLabels,
             depth: PrefetchDepth::Series,
             only: None,
+            series_limit: usize::MAX,
             picked_max: u64::MAX,
             series_max: u64::MAX,
             bytes_max: u64::MAX,

@@ -29,19 +29,29 @@ const WORD: &str = "v";
 
 type MetadataResult<T> = Result<(T, Vec<MissingRange>), QueryError>;
 
+/// What a request lists.
+#[derive(Clone, Copy, Debug)]
+enum Listed<'a> {
+    /// Series, of which this many are enough.
+    Series(usize),
+    /// The values of a label, or label names if it is empty.
+    Values(&'a str),
+}
+
 impl Frontend {
-    /// Label sets of matching series, sorted.
+    /// Label sets of matching series, sorted: all, or at least `limit` of them.
     ///
     /// # Errors
     /// Those of the querier, and `Canceled` if somebody stopped it.
     pub fn series(
         &self,
         request: MetadataRequest,
+        limit: usize,
         caller: Caller,
     ) -> BoxFuture<'_, MetadataResult<Vec<Labels>>> {
         Box::pin(async move {
-            let read = |request| async move { self.querier.series(&request).await };
-            self.metadata(request, None, caller, read, |labels| labels).await
+            let read = |request| async move { self.querier.series(&request, limit).await };
+            self.metadata(request, Listed::Series(limit), caller, read, |labels| labels).await
         })
     }
 
@@ -57,7 +67,8 @@ impl Frontend {
     ) -> BoxFuture<'a, MetadataResult<TextSet>> {
         Box::pin(async move {
             let read = |request| async move { self.querier.label_values(&request, name).await };
-            self.metadata(request, Some(name), caller, read, |labels| labels.value(WORD).to_owned()).await
+            self.metadata(request, Listed::Values(name), caller, read, |labels| labels.value(WORD).to_owned())
+                .await
         })
     }
 
@@ -65,26 +76,28 @@ impl Frontend {
     async fn metadata<T, C: FromIterator<T>, F: Future<Output = MetadataResult<C>>>(
         &self,
         mut request: MetadataRequest,
-        name: Option<&str>,
+        listed: Listed<'_>,
         caller: Caller,
         read: impl FnOnce(MetadataRequest) -> F,
         from_cached: fn(Labels) -> T,
     ) -> MetadataResult<C> {
         request.partial = request.partial.or(self.settings.labels_partial);
         let mut arguments: Vec<String> = request.selectors.iter().map(|s| selector_text(s)).collect();
-        arguments.extend(name.filter(|name| !name.is_empty()).map(|name| format!("{name:?}")));
         // As Grafana writes them.
-        let (kind, function) = match name {
-            None => (QueryKind::Series, "series"),
-            Some("") => (QueryKind::Labels, "label_names"),
-            Some(_) => (QueryKind::Labels, "label_values"),
+        let (kind, function) = match listed {
+            Listed::Series(_) => (QueryKind::Series, "series"),
+            Listed::Values("") => (QueryKind::Labels, "label_names"),
+            Listed::Values(name) => {
+                arguments.push(format!("{name:?}"));
+                (QueryKind::Labels, "label_values")
+            }
         };
         let text = format!("{function}({})", arguments.join(", "));
         let middle = self
             .middle(&request)
             .filter(|_| !caller.no_store && request.options.stores.is_empty())
             .map(|range| {
-                let options = (range, &request.options, &self.querier.limits().replica_labels);
+                let options = (range, listed, &request.options, &self.querier.limits().replica_labels);
                 let (key, steps) = (
                     CacheKey::of(&caller.tenant, &format!("{options:?} {text}")),
                     Steps { start: 0, end: 0, step: 1 },
@@ -95,7 +108,7 @@ impl Frontend {
         let mut is_cached = false;
         let work = async {
             if let Some(middle) = &middle
-                && let Some(found) = self.read_split(&request, name, middle, &mut is_cached).await
+                && let Some(found) = self.read_split(&request, listed, middle, &mut is_cached).await
             {
                 return found.map(|(found, gaps)| (found.into_iter().map(from_cached).collect(), gaps));
             }
@@ -130,12 +143,14 @@ impl Frontend {
     async fn read_range(
         &self,
         request: &MetadataRequest,
-        name: Option<&str>,
+        listed: Listed<'_>,
         (mint, maxt): (i64, i64),
     ) -> MetadataResult<Vec<Labels>> {
         let request = MetadataRequest { mint, maxt, ..request.clone() };
-        let Some(name) = name else { return self.querier.series(&request).await };
-        let (words, gaps) = self.querier.label_values(&request, name).await?;
+        let (words, gaps) = match listed {
+            Listed::Series(limit) => return self.querier.series(&request, limit).await,
+            Listed::Values(name) => self.querier.label_values(&request, name).await?,
+        };
         Ok((words.iter().map(|word| Labels::from_sorted([(WORD, word)])).collect(), gaps))
     }
 
@@ -143,7 +158,7 @@ impl Frontend {
     async fn read_split(
         &self,
         request: &MetadataRequest,
-        name: Option<&str>,
+        listed: Listed<'_>,
         middle: &VersionRequest,
         is_cached: &mut bool,
     ) -> Option<MetadataResult<Vec<Labels>>> {
@@ -169,7 +184,7 @@ impl Frontend {
                 *is_cached = true;
                 return Ok((cached.extent.series.iter().map(|s| s.labels.clone()).collect(), Vec::new()));
             }
-            let (found, gaps) = self.read_range(request, name, middle.range).await?;
+            let (found, gaps) = self.read_range(request, listed, middle.range).await?;
             let series: Vec<_> =
                 found.iter().map(|l| MatrixSeries { labels: l.clone(), ..MatrixSeries::default() }).collect();
             if gaps.is_empty()
@@ -188,20 +203,22 @@ impl Frontend {
         };
         let first = async {
             if request.mint < from {
-                self.read_range(request, name, (request.mint, from - 1)).await
+                self.read_range(request, listed, (request.mint, from - 1)).await
             } else {
                 Ok(Default::default())
             }
         };
         let (a, b, c) =
-            match tokio::try_join!(first, inner, self.read_range(request, name, (until + 1, request.maxt))) {
+            match tokio::try_join!(first, inner, self.read_range(request, listed, (until + 1, request.maxt)))
+            {
                 Ok(parts) => parts,
                 Err(e) => return Some(Err(e)),
             };
         let mut all: Vec<Labels> = [a.0, b.0, c.0].into_iter().flatten().collect();
         all.sort();
         all.dedup();
-        let is_allowed = name.is_some() || all.len() as u64 <= self.querier.limits().engine.series_max;
+        let is_allowed = matches!(listed, Listed::Values(_))
+            || all.len() as u64 <= self.querier.limits().engine.series_max;
         is_allowed.then(|| Ok((all, join_ranges([a.1, b.1, c.1].concat()))))
     }
 }

@@ -23,11 +23,10 @@ pub mod traits;
 
 pub use coordinator::fragment_scheduler::FragmentScheduler;
 pub use coordinator::hedge::Hedger;
+pub use coordinator::metadata::MetadataRequest;
 pub use coordinator::prepared_query::{EvaluationSetup, PreparedQuery};
 pub use coordinator::pushdown::{FetchedInput, QueryInput};
-pub use coordinator::querier::{
-    MetadataRequest, Querier, QuerierLimits, QueryRequest, QueryResponse, QueryTimings,
-};
+pub use coordinator::querier::{Querier, QuerierLimits, QueryRequest, QueryResponse, QueryTimings};
 pub use coordinator::remote_read::ReadSelect;
 pub use coordinator::select::Coordinator;
 pub use coordinator::shared_selects::SelectSizes;

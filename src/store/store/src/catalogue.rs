@@ -173,13 +173,8 @@ impl CatalogueView {
         resolution_max: i64,
         selectors: impl IntoIterator<Item = &'a [Matcher]> + Clone,
     ) -> BlockRanges {
-        let own = self.status.own_blocks.get();
-        let is_wanted = |meta: &BlockMeta| {
-            selectors.clone().into_iter().any(|matchers| {
-                tenant_of(meta).is_none_or(|tenant| selects_tenant(matchers, tenant))
-                    && own.is_none_or(|own| own.may_match(meta, matchers))
-            })
-        };
+        let is_wanted =
+            |meta: &BlockMeta| selectors.clone().into_iter().any(|matchers| self.may_match(meta, matchers));
         let is_damaged = |m: &BlockMeta| m.resolution() > 0 && self.damaged_blocks.contains_key(&m.ulid);
         let coarser_until = |m: &BlockMeta| {
             let hidden = self.status.expired.get().and_then(|expired| expired.of(m)?.coarser_until);
@@ -187,6 +182,12 @@ impl CatalogueView {
         };
         let blocks = self.blocks_in(range.0, range.1);
         select_block_ranges(blocks, range, resolution_max, is_wanted, is_damaged, coarser_until)
+    }
+
+    /// Whether the tenant and the external labels of a block fit the matchers.
+    pub fn may_match(&self, meta: &BlockMeta, matchers: &[Matcher]) -> bool {
+        tenant_of(meta).is_none_or(|tenant| selects_tenant(matchers, tenant))
+            && self.status.own_blocks.get().is_none_or(|own| own.may_match(meta, matchers))
     }
 
     /// Blocks with time in `[mint, maxt]` that no other one supersedes, ascending by their end and then by id.

@@ -66,6 +66,8 @@ pub struct PrefetchRequest {
     /// The ascending numbers of the series of this block whose entries and chunks are wanted, instead of all that match.
     /// They must be among those.
     pub only: Option<Arc<[u32]>>,
+    /// Only the first series that match are wanted, as many as this.
+    pub series_limit: usize,
     /// If the postings contain more series than this, nothing but postings is fetched.
     pub picked_max: u64,
     /// Fetching stops when more series than this are wanted.
@@ -139,7 +141,7 @@ impl PrefetchPlan {
             (self.range.0.max(meta.min_time) / NEARBY_MS, self.range.1.min(meta.max_time) / NEARBY_MS)
         });
         let repairs = block.sparse().map(|sparse| sparse.repairs.load(Ordering::Relaxed));
-        (depth, only, nearby, repairs, self.is_external).hash(&mut hasher);
+        (depth, only, nearby, repairs, self.is_external, self.request.series_limit).hash(&mut hasher);
         self.matchers.iter().for_each(|m| (&m.name, m.kind as u8, &m.value).hash(&mut hasher));
         format!("{:x}", hasher.digest128())
     }
@@ -231,7 +233,10 @@ impl Prefetcher<'_> {
         }
         let numbers: Arc<[u32]> = match &request.only {
             Some(only) => only.clone(),
-            None => self.work(|b, plan| b.block().index().select(&plan.matchers)).await?.into(),
+            None => {
+                let all = self.work(|b, plan| b.block().index().select(&plan.matchers)).await?;
+                all[..all.len().min(request.series_limit)].into()
+            }
         };
         let mut found = Prefetched { picked: numbers.len() as u64, ..Prefetched::default() };
         if matches!(request.depth, PrefetchDepth::Values(_)) && !found.exceeds(request) {

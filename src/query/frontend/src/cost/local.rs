@@ -103,6 +103,7 @@ async fn read_postings(
         label_mode: ExternalLabelMode::WithoutClusterLabels,
         depth: PrefetchDepth::Series,
         only: None,
+        series_limit: usize::MAX,
         picked_max: 0,
         series_max: u64::MAX,
         bytes_max: u64::MAX,

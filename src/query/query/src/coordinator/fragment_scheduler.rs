@@ -44,6 +44,7 @@ impl SelectParams {
             samples_max: self.samples_max,
             shard: self.shard,
             needed: self.needed.clone(),
+            series_limit: self.series_limit,
             may_split: false,
             max_resolution_ms: self.max_resolution_ms,
             label_mode: self.label_mode,

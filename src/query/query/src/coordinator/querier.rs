@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use koios_cluster::ClusterView;
-use koios_model::{Clock, Labels, Matcher, Reloadable, TextSet};
+use koios_model::{Clock, Matcher, Reloadable};
 use koios_promql::{
     EngineOptions, EvalLimits, QueryControl, QueryOutput, QueryParams, QueryPlan, Select, SeriesSet,
     bare_notes, parse,
@@ -21,12 +21,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::coordinator::inputs::FetchedInputs;
-use crate::coordinator::prepared_query::RunningQuery;
+use crate::coordinator::prepared_query::{RunningQuery, is_alone};
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::coordinator::sites::Partitions;
 use crate::leaf::small_selects::ThisThread;
 use crate::request::error::QueryError;
-use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_options::{MaxResolution, QueryOptions};
 use crate::request::query_trace::QueryTrace;
@@ -110,21 +109,6 @@ pub struct QueryTimings {
     pub fetch_ns: u64,
     /// Evaluating and sorting the result, including the wait for the compute pool.
     pub eval_ns: u64,
-}
-
-/// A request for labels or series.
-#[derive(Clone, Debug)]
-pub struct MetadataRequest {
-    /// Any of these selectors; empty for all series.
-    pub selectors: Vec<Vec<Matcher>>,
-    /// Start of the time range, inclusive, milliseconds.
-    pub mint: i64,
-    /// End of the time range, inclusive, milliseconds.
-    pub maxt: i64,
-    /// Whether a partial response is accepted; `None` for the default policy.
-    pub partial: Option<bool>,
-    /// Replicas, and what is left out.
-    pub options: QueryOptions,
 }
 
 /// Answers queries over the whole cluster.
@@ -255,7 +239,7 @@ impl Querier {
             if push_down && !self.coordinator.endpoints.is_empty() {
                 sites = Box::pin(self.evaluate_at_sites(run, &mut wants)).await?.unwrap_or_default();
             }
-            let parts = (push_down && !run.is_alone()).then(|| run.plan.pushdown_parts());
+            let parts = (push_down && !is_alone(&run.view)).then(|| run.plan.pushdown_parts());
             let is_needed = |id: usize| sites.rows.is_empty() || sites.partitioning.is_outside[id];
             let inputs = self.fetch_inputs(run, &wants, &is_needed, parts).await?;
             Ok::<_, QueryError>((inputs, sites, wants))
@@ -378,56 +362,6 @@ impl Querier {
         selects.iter().map(select).collect()
     }
 
-    /// Label sets of matching series, sorted.
-    ///
-    /// # Errors
-    /// See `QueryError`.
-    pub async fn series(
-        &self,
-        request: &MetadataRequest,
-    ) -> Result<(Vec<Labels>, Vec<MissingRange>), QueryError> {
-        let (mut all, mut gaps) = (Vec::new(), Vec::new());
-        let (view, exclude_local) =
-            request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
-        for matchers in &request.selectors {
-            let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
-            let (list, more) = self.coordinator.select_list(&view, &select, SeriesForm::Labels).await?;
-            all.extend(list.series.into_iter().map(|s| s.labels));
-            gaps.extend(more);
-        }
-        all.sort();
-        all.dedup();
-        self.apply_partial_policy(all, gaps, request.partial)
-    }
-
-    /// Label names (with an empty `name`) or the values of label `name`, sorted.
-    ///
-    /// # Errors
-    /// See `QueryError`.
-    pub async fn label_values(
-        &self,
-        request: &MetadataRequest,
-        name: &str,
-    ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
-        let everything = [Vec::new()];
-        let selectors = if request.selectors.is_empty() { &everything[..] } else { &request.selectors };
-        let (mut all, mut gaps) = (Vec::new(), Vec::new());
-        let (view, exclude_local) =
-            request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
-        for matchers in selectors {
-            let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
-            let (words, more) = self.coordinator.label_values(&view, &select, name).await?;
-            all.push(words);
-            gaps.extend(more);
-        }
-        let mut all = TextSet::union_of(all);
-        // Only replica labels given in the request are removed: users search for values of the configured ones.
-        if let Some(replicas) = &request.options.replica_labels {
-            all.retain(|word| !replicas.iter().any(|r| if name.is_empty() { r == word } else { r == name }));
-        }
-        self.apply_partial_policy(all, gaps, request.partial)
-    }
-
     /// Runs a job on the compute pool.
     ///
     /// # Errors
@@ -437,22 +371,6 @@ impl Querier {
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, QueryError> {
         run_on_pool(&*self.coordinator.local_querier.pool, job).await
-    }
-
-    fn metadata_select(&self, request: &MetadataRequest, matchers: Vec<Matcher>) -> SelectParams {
-        let select = SelectParams {
-            // Any resolution will do: retention may have left only coarse blocks.
-            max_resolution_ms: i64::MAX,
-            reader: SampleReader {
-                keep_replicas: request.options.keep_replicas,
-                replica_labels: self.replica_labels(&request.options),
-                shard: request.options.shard.clone(),
-                ..SampleReader::default()
-            },
-            outside: request.options.endpoint_options(),
-            ..self.select_within_limits(self.query_id(), matchers, request.mint, request.maxt)
-        };
-        self.restricted(select, request.options.tenants.as_ref())
     }
 
     /// A select of raw samples with the limits of this node. It still has to pass `restricted`.

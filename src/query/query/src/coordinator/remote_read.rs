@@ -1,12 +1,21 @@
 //! Selects for clients that evaluate samples themselves: remote read and federation.
 
+mod external_labels;
+
+use std::sync::Arc;
+
 use koios_chunk::replicas::ReadOptions;
+use koios_cluster::ClusterView;
 use koios_model::{Labels, Matcher};
+use koios_promql::QueryParams;
 use koios_store::PREFER_RAW;
 use koios_tenant::TenantScope;
 
-use crate::coordinator::external_labels;
+use crate::coordinator::prepared_query::is_alone;
+use crate::coordinator::pushdown::{FetchedInput, QueryInput};
 use crate::coordinator::querier::Querier;
+use crate::coordinator::select::SelectResult;
+use crate::coordinator::tenants::check_select_length;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
@@ -53,6 +62,7 @@ impl Querier {
         // The counter aggregate has no resets to count.
         let func = if func == "resets" { "" } else { &func };
         let options = ReadOptions { range: (mint, maxt), ..read_options(func, range_ms, limits.lookback_ms) };
+        let selector = Vec::from_iter(asked.iter().map(Matcher::to_string)).join(",");
         let select = SelectParams {
             bytes_max: bytes_max.min(limits.fetch_bytes_max),
             max_resolution_ms: PREFER_RAW,
@@ -66,17 +76,42 @@ impl Querier {
         };
         let view = self.after_returns(self.view(), select.mint, select.maxt).await;
         let select = self.restricted(select, tenants.as_ref());
-        let mut work = std::pin::pin!(self.coordinator.select_list(&view, &select, SeriesForm::Chunks));
+        let mut work = std::pin::pin!(self.fetch_as_query(&view, &selector, &select));
         let worked = tokio::time::timeout(select.timeout, &mut work).await;
         let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;
-        let (list, gaps) = selected.inspect_err(|e| self.count_failure(e))?;
+        let SelectResult { series, gaps, .. } = selected.inspect_err(|e| self.count_failure(e))?;
         if !gaps.is_empty() {
             let stats = &self.coordinator.stats;
             count(if partial { &stats.partial } else { &stats.refused });
         }
         let (_, gaps) = self.apply_partial_policy(Vec::<()>::new(), gaps, Some(partial))?;
-        let external = external.clone();
-        let add_labels = move || external_labels::add_external_labels(list, &external, &shown);
-        Ok((self.run_on_pool(add_labels).await?, gaps))
+        let (external, memory) = (external.clone(), self.coordinator.local_querier.memory.request());
+        let add_labels = move |list| external_labels::add_external_labels(list, &external, &shown);
+        Ok((self.run_on_pool(move || series.into_list(&memory).map(add_labels)).await??, gaps))
+    }
+
+    /// Fetches a select as the range selector with the same samples, so that one copy of each series travels. `matchers` is the
+    /// text of those of the client. If PromQL has no such selector, the holders decline, and all copies are fetched.
+    async fn fetch_as_query(
+        &self,
+        view: &Arc<ClusterView>,
+        matchers: &str,
+        select: &SelectParams,
+    ) -> Result<SelectResult, QueryError> {
+        if !self.limits().push_down || is_alone(view) {
+            return self.coordinator.select(view, select, SeriesForm::Chunks).await;
+        }
+        select
+            .reader
+            .tenants
+            .iter()
+            .try_for_each(|scope| check_select_length(scope, select.mint, select.maxt))?;
+        let query = format!("{{{matchers}}}[{}ms]", select.maxt.abs_diff(select.mint).saturating_add(1));
+        let input =
+            QueryInput { query: &query, params: &QueryParams::instant(select.maxt), select: 0, part: None };
+        match Box::pin(self.coordinator.fetch_input(view, input, select)).await? {
+            FetchedInput::Series(selected) => Ok(selected),
+            FetchedInput::Rows(..) => Err(QueryError::Internal("rows were sent instead of chunks".into())),
+        }
     }
 }

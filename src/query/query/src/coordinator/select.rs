@@ -54,6 +54,8 @@ pub struct SelectResult {
     pub gaps: Vec<MissingRange>,
     /// Number of further series that were evaluated elsewhere, and the size of their chunks in bytes.
     pub evaluated: (u64, u64),
+    /// As in `FragmentResponse`.
+    pub is_truncated: bool,
 }
 
 impl SelectResult {
@@ -114,18 +116,20 @@ impl Coordinator {
     ) -> Result<SelectResult, QueryError> {
         self.check_selectors(select)?;
         let budget = &FetchBudget::new(select.bytes_max, self.local_querier.memory.request());
-        let (lists, gaps) = match select.by_selector() {
+        let (answers, gaps) = match select.by_selector() {
             None => self.fetch_lists(view, select, form, budget).await?,
             Some(parts) => {
                 let requests =
                     Vec::from_iter(parts.iter().map(|part| self.fetch_lists(view, part, form, budget)));
-                let (lists, gaps) = fetch_each(requests).await?;
-                (lists.into_iter().flatten().collect(), gaps)
+                let (answers, gaps) = fetch_each(requests).await?;
+                (answers.into_iter().flatten().collect(), gaps)
             }
         };
-        let merged = self.merge(lists, select, false).await?;
+        let is_truncated = answers.iter().any(|answer| answer.is_truncated);
+        let merged =
+            self.merge(answers.into_iter().map(|answer| answer.series).collect(), select, false).await?;
         select.check_size(merged.series.len() as u64, 0)?;
-        Ok(SelectResult { gaps, ..merged })
+        Ok(SelectResult { gaps, is_truncated, ..merged })
     }
 
     /// What each source has for the matchers of a select.
@@ -135,7 +139,7 @@ impl Coordinator {
         select: &SelectParams,
         form: SeriesForm,
         budget: &FetchBudget,
-    ) -> Result<(Vec<InternedList>, Vec<MissingRange>), QueryError> {
+    ) -> Result<(Vec<FragmentResponse>, Vec<MissingRange>), QueryError> {
         let left = &self.time_left(select);
         let head = select.fragment(true, Vec::new(), false);
         let fetch = &Fetch {
@@ -178,7 +182,7 @@ impl Coordinator {
         }
         answers.extend(beside);
         gaps.extend(missing);
-        Ok((answers.into_iter().map(|answer| answer.series).collect(), gaps))
+        Ok((answers, gaps))
     }
 
     /// The series of one fragment, in the cheapest way that is likely to work.
@@ -223,18 +227,6 @@ impl Coordinator {
         if size <= QUICK_CHUNKS_MAX { Ok(work()) } else { run_on_pool(pool, work).await }
     }
 
-    /// Like `select`, with all labels.
-    pub(super) async fn select_list(
-        &self,
-        view: &Arc<ClusterView>,
-        select: &SelectParams,
-        form: SeriesForm,
-    ) -> Result<(MergedList, Vec<MissingRange>), QueryError> {
-        let SelectResult { series, gaps, .. } = self.select(view, select, form).await?;
-        let memory = self.local_querier.memory.request();
-        Ok((run_on_pool(&*self.local_querier.pool, move || series.into_list(&memory)).await??, gaps))
-    }
-
     /// All matching series with replicas unmerged and chunks as they are stored: one entry for each label set and
     /// replica slot, in this order. `SelectParams::label_mode` says which labels they have. Duplicate chunks are
     /// removed.
@@ -249,8 +241,14 @@ impl Coordinator {
     ) -> Result<(Vec<SeriesChunks>, Vec<MissingRange>), QueryError> {
         let reader =
             SampleReader { plain: true, tenants: select.reader.tenants.clone(), ..SampleReader::default() };
-        let (list, gaps) = self.select_list(view, &SelectParams { reader, ..select.clone() }, form).await?;
-        Ok((list.series.into_iter().flat_map(MergedSeries::into_parts).collect(), gaps))
+        let SelectResult { series, gaps, .. } =
+            self.select(view, &SelectParams { reader, ..select.clone() }, form).await?;
+        let memory = self.local_querier.memory.request();
+        let parts = |list: MergedList| list.series.into_iter().flat_map(MergedSeries::into_parts).collect();
+        Ok((
+            run_on_pool(&*self.local_querier.pool, move || series.into_list(&memory).map(parts)).await??,
+            gaps,
+        ))
     }
 
     /// `label_values` as they are stored.

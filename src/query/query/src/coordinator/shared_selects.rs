@@ -144,16 +144,22 @@ impl Querier {
     }
 
     /// The union of a select, and the position of its selector there.
-    fn union_of<'a>(&self, part: &'a BatchPart, select: &Select) -> Option<(&'a Union, usize)> {
+    fn union_of<'a>(&self, run: &'a RunningQuery, select: &Select) -> Option<(&'a Union, usize)> {
+        let part = run.batch_part.as_ref()?;
         let at = part.selects[select.id].1?;
         let (unions, places) = part.batch.unions.get_or_init(|| {
             let selects = std::mem::take(&mut *part.batch.selects.lock());
             let catalogue = self.coordinator.local_querier.catalogue.load();
+            let of_tenant =
+                &self.restricted(SelectParams::default(), run.options.tenants.as_ref()).matchers[..];
             let (unions, places) =
                 select_union::plan(&Vec::from_iter(selects.iter().map(|(plan, id, last)| {
                     let Select { matchers, min_time_ms, max_time_ms, .. } = &plan.selects()[*id];
-                    let has_blocks = catalogue.blocks_in(*min_time_ms, *max_time_ms).next().is_some();
-                    SmallSelect { matchers, range: (*min_time_ms, *max_time_ms), last: *last, has_blocks }
+                    let range = (*min_time_ms, *max_time_ms);
+                    let sent = std::cell::LazyCell::new(|| [matchers, of_tenant].concat());
+                    let is_read = |meta: &Arc<_>| catalogue.may_match(meta, &sent);
+                    let has_blocks = catalogue.blocks_in(range.0, range.1).any(is_read);
+                    SmallSelect { matchers, range, last: *last, has_blocks }
                 })));
             (unions.into_iter().map(|union| (union, OnceCell::new())).collect(), places)
         });
@@ -167,7 +173,7 @@ impl Querier {
         select: &Select,
         params: &SelectParams,
     ) -> Result<Option<SelectResult>, QueryError> {
-        let union = run.batch_part.as_ref().and_then(|part| self.union_of(part, select));
+        let union = self.union_of(run, select);
         let Some((((union, cell), selector), of_tenant)) =
             union.zip(params.matchers.strip_prefix(&select.matchers[..]))
         else {
@@ -203,12 +209,15 @@ impl Querier {
             return None;
         }
         let (data, (mint, maxt)) = (&self.coordinator.local_querier, union.range);
-        let sources = 1 + data.catalogue.load().blocks_in(mint, maxt).count() as u64;
+        let needed: Arc<[_]> = union.selectors().map(|matchers| [matchers, of_tenant].concat()).collect();
+        let catalogue = data.catalogue.load_full();
+        let is_read = |meta: &&Arc<_>| needed.iter().any(|matchers| catalogue.may_match(meta, matchers));
+        let sources = 1 + catalogue.blocks_in(mint, maxt).filter(is_read).count() as u64;
         let select = SelectParams {
             mint,
             maxt,
             matchers: of_tenant.to_vec(),
-            needed: union.selectors().map(|matchers| [matchers, of_tenant].concat()).collect(),
+            needed,
             series_max: params.series_max.min(SMALL_SERIES_MAX * sources),
             bytes_max: params.bytes_max.min(FETCHED_BYTES_MAX),
             trace: QueryTrace::default(),
@@ -220,7 +229,7 @@ impl Querier {
             |e: &QueryError| tracing::debug!(query = run.query, err = %e, "selects are fetched one by one");
         let (lists, gaps) = fetched.inspect_err(log).ok()?;
         let mut list = InternedList::default();
-        lists.into_iter().for_each(|more| list.append(more));
+        lists.into_iter().for_each(|more| list.append(more.series));
         // Damage may be in the series of one select only. Downsampled series need `finest_samples`.
         if has_damage(&gaps) || list.chunks.iter().any(|chunk| chunk.encoding == Encoding::Aggregate) {
             return None;

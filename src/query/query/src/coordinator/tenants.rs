@@ -49,7 +49,7 @@ impl SelectParams {
 /// the usual windows and lookback. Milliseconds.
 const WINDOW_MS: u64 = 3_600_000;
 
-fn check_select_length(scope: &TenantScope, mint: i64, maxt: i64) -> Result<(), QueryError> {
+pub(super) fn check_select_length(scope: &TenantScope, mint: i64, maxt: i64) -> Result<(), QueryError> {
     check_length(scope, maxt.abs_diff(mint).saturating_sub(WINDOW_MS))
 }
 

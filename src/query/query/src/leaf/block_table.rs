@@ -21,6 +21,8 @@ use crate::request::fragment::FragmentShard;
 pub(crate) struct BlockTable {
     pub labels: Arc<LabelTable>,
     pub rows: Vec<BlockRow>,
+    /// As in `FragmentResponse`.
+    pub is_truncated: bool,
 }
 
 /// A series of a block, with the external labels.
@@ -180,8 +182,8 @@ impl<'a> TableBuilder<'a> {
         self.labels.copied_bytes() + size_of_val(&*self.rows)
     }
 
-    pub fn finish(mut self) -> BlockTable {
+    pub fn finish(mut self, is_truncated: bool) -> BlockTable {
         self.rows.shrink_to_fit();
-        BlockTable { labels: Arc::new(self.labels), rows: self.rows }
+        BlockTable { labels: Arc::new(self.labels), rows: self.rows, is_truncated }
     }
 }

@@ -137,11 +137,16 @@ impl FragmentReader {
                     &Window { mint: scope.mint, maxt: scope.maxt, newest_at: None },
                     &[],
                 );
-                let count = found.as_ref().map_or(0, |found| found.keys().len() as u64);
-                self.go_on(&FragmentSize::default(), SERIES_BYTES * count, stop)?;
+                let count = found.as_ref().map_or(0, |found| found.keys().len());
+                answer.is_truncated = count > scope.series_limit;
+                self.go_on(&FragmentSize::default(), SERIES_BYTES * count as u64, stop)?;
                 let has_chunks = self.form == SeriesForm::Chunks;
-                let read = found
-                    .and_then(|found| found.read(&|at| scope.shard.contains(found.keys()[at]), has_chunks));
+                let read = found.and_then(|found| {
+                    found.read(
+                        &|at| at < scope.series_limit && scope.shard.contains(found.keys()[at]),
+                        has_chunks,
+                    )
+                });
                 read.inspect(|list| _ = list.series.iter().all(|series| add(list.chunks_of(series))))
             }
         };
@@ -211,11 +216,13 @@ impl FragmentReader {
         let start = |t: i64| t.saturating_sub(t.rem_euclid(TABLE_RANGE_MS));
         let last = start(read.range.1).saturating_add(TABLE_RANGE_MS - 1).min(block.meta().max_time);
         let days = (start(read.range.0).max(block.meta().min_time), last);
-        let (names, shard) = (&self.names_beside_key(block.slot()), self.scope.shard);
+        let (names, shard, limit) =
+            (&self.names_beside_key(block.slot()), self.scope.shard, self.scope.series_limit);
         read.block.index_cache().decoded(
-            &format!("series {matchers:?} {external} {names:?} {days:?} {shard:?}"),
+            &format!("series {matchers:?} {external} {names:?} {days:?} {shard:?} {limit}"),
             || {
-                let numbers = block.select_series(&matchers, days.0, days.1)?;
+                let all = block.select_series(&matchers, days.0, days.1)?;
+                let numbers = &all[..all.len().min(limit)];
                 self.check_series(numbers.len() as u64, numbers.len() as u64)?;
                 let (mut builder, mut size) =
                     (TableBuilder::new(block, &external, names), FragmentSize::default());
@@ -233,7 +240,7 @@ impl FragmentReader {
                     let before = std::mem::replace(&mut bytes, builder.bytes());
                     self.go_on(&size, (bytes - before) as u64, stop)?;
                 }
-                Ok((builder.finish(), bytes))
+                Ok((builder.finish(all.len() > limit), bytes))
             },
         )
     }
@@ -248,6 +255,7 @@ impl FragmentReader {
     ) -> Result<(), StopReason> {
         let (count, mut done) = (blocks.iter().map(|read| read.rows.len()).sum::<usize>(), 0);
         for BlockRead { block, range, table, rows, .. } in blocks {
+            answer.is_truncated |= table.is_truncated;
             let (part, block, list) = (DataPart::Block(block.id()), block.block(), &mut answer.series);
             let (before, mut refs) = ((list.series.len(), list.chunks.len(), size), Vec::new());
             let read = rows.iter().map(|at| &table.rows[*at as usize]).try_for_each(|row| {

@@ -377,6 +377,7 @@ impl LocalQuerier {
             label_mode: scope.label_mode,
             depth,
             only: None,
+            series_limit: scope.series_limit,
             picked_max: if scope.may_split { limits.split_series } else { u64::MAX },
             series_max: scope.series_max.min(limits.series_max),
             bytes_max: if scope.may_split {

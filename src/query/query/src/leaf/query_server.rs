@@ -20,7 +20,7 @@ use tonic::{Request, Status, Streaming};
 
 use crate::leaf::head_server;
 use crate::leaf::local_querier::LocalQuerier;
-use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
+use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
 use crate::request::status::status;
 use crate::request::{fragment_pb, pushdown_pb};
 use crate::stats::count;
@@ -166,17 +166,17 @@ impl QueryService for QueryServer {
         let permit = self.admit(peer, self.local_querier.request_kind(&scope, &matchers), timeout).await?;
         scope.timeout = permit.time_left();
         let querier = self.querier_for(selected_mark(&matchers));
-        let response = querier.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
+        let LabelValues { values, served, missing, moved } =
+            querier.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
         let trailer =
-            fragment_pb::trailer_to_pb(&response.served, &response.missing, &response.moved, Vec::new());
-        Ok(pb::LabelsReply { values: response.values.to_vec(), trailer: Some(trailer) })
+            fragment_pb::trailer_to_pb(&FragmentResponse { served, missing, moved, ..Default::default() });
+        Ok(pb::LabelsReply { values: values.to_vec(), trailer: Some(trailer) })
     }
 }
 
 /// Splits a response into messages; the last one has the trailer.
 fn response_messages(answer: FragmentResponse, takes_list: bool) -> impl Iterator<Item = pb::SelectReply> {
-    let trailer = fragment_pb::trailer_to_pb(&answer.served, &answer.missing, &answer.moved, answer.warnings);
-    let (mut trailer, list) = (Some(pb::Trailer { split_into: answer.split, ..trailer }), answer.series);
+    let (mut trailer, list) = (Some(fragment_pb::trailer_to_pb(&answer)), answer.series);
     let mut next = 0;
     std::iter::from_fn(move || {
         trailer.as_ref()?;

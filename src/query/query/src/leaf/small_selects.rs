@@ -169,7 +169,7 @@ impl QueryServer {
 }
 
 fn to_reply(answer: FragmentResponse, takes_list: bool) -> pb::SmallSelectReply {
-    let trailer = fragment_pb::trailer_to_pb(&answer.served, &answer.missing, &answer.moved, answer.warnings);
+    let trailer = fragment_pb::trailer_to_pb(&answer);
     let series = fragment_pb::reply_to_pb(&answer.series, &answer.series.series, takes_list);
     pb::SmallSelectReply { reply: Some(pb::SelectReply { trailer: Some(trailer), ..series }) }
 }

@@ -33,6 +33,8 @@ pub struct FragmentRequest {
     /// If there are any, only the series of these selectors are needed. They all satisfy the matchers of the request. Nodes before 0.3.0
     /// send the other series too.
     pub needed: Arc<[Vec<Matcher>]>,
+    /// For labels: of the head and of each block, only this many matching series are read. Nodes before 0.3.0 read all.
+    pub series_limit: usize,
     /// The node may answer with a number of shards instead of data.
     pub may_split: bool,
     /// The preferred resolution with `whole_bucket`, as in `koios_store::block_ranges`.
@@ -179,6 +181,8 @@ pub struct FragmentResponse {
     pub moved: Vec<BlockId>,
     /// If not 0, nothing was served, and the fragment should be requested in this many shards.
     pub split: u32,
+    /// Whether series were left unread because of `FragmentRequest::series_limit`.
+    pub is_truncated: bool,
 }
 
 /// Label names or values, with the same information on served parts.

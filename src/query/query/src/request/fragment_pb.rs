@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use koios_chunk::{Chunk, Encoding, InternedList, InternedSeries, SeriesChunks};
 use koios_cluster::Member;
-use koios_model::{BlockId, Labels, MatchType, Matcher, ReplicaSlot};
+use koios_model::{Labels, MatchType, Matcher, ReplicaSlot};
 use koios_promql::{WireReader, WireWriter};
 use koios_proto::peer as pb;
 use koios_store::ExternalLabelMode;
@@ -48,6 +48,7 @@ pub(crate) fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, de
         // Nodes of older versions do not know shards, and are never asked for one.
         shard_count: if s.shard == FragmentShard::WHOLE { 0 } else { s.shard.count },
         needed: s.needed.iter().map(|matchers| pb::Selector { matchers: matchers_to_pb(matchers) }).collect(),
+        series_limit: if s.series_limit == usize::MAX { 0 } else { s.series_limit as u64 },
         may_split: s.may_split,
         max_resolution: s.max_resolution_ms,
         full_labels: s.label_mode == ExternalLabelMode::All,
@@ -88,6 +89,7 @@ pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
             .iter()
             .map(|selector| matchers_from_pb(&selector.matchers))
             .collect::<Result<_, _>>()?,
+        series_limit: s.series_limit.try_into().ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX),
         may_split: s.may_split,
         max_resolution_ms: s.max_resolution,
         label_mode: if s.full_labels {
@@ -190,12 +192,8 @@ fn series_from_pb(s: pb::Series) -> Result<SeriesChunks, String> {
 }
 
 /// Encodes which parts were served and which are missing.
-pub(crate) fn trailer_to_pb(
-    served: &[DataPart],
-    missing: &[MissingPart],
-    moved: &[BlockId],
-    warnings: Vec<String>,
-) -> pb::Trailer {
+pub(crate) fn trailer_to_pb(answer: &FragmentResponse) -> pb::Trailer {
+    let FragmentResponse { served, missing, moved, .. } = answer;
     let name = |p: &DataPart| match p {
         DataPart::NodeData => String::new(),
         DataPart::Block(id) => id.to_string(),
@@ -212,7 +210,9 @@ pub(crate) fn trailer_to_pb(
                 maxt: m.range.map(|r| r.1),
             })
             .collect(),
-        warnings,
+        warnings: answer.warnings.clone(),
+        split_into: answer.split,
+        truncated: answer.is_truncated,
         moved: moved.iter().map(ToString::to_string).collect(),
         ..pb::Trailer::default()
     }
@@ -246,6 +246,7 @@ pub(crate) fn merge_trailer(t: pb::Trailer, answer: &mut FragmentResponse) -> Re
         answer.moved.push(id.parse().map_err(|e| format!("{e}"))?);
     }
     answer.split = answer.split.max(t.split_into);
+    answer.is_truncated |= t.truncated;
     answer.warnings.extend(t.warnings);
     Ok(())
 }
@@ -254,7 +255,7 @@ pub(crate) fn merge_trailer(t: pb::Trailer, answer: &mut FragmentResponse) -> Re
 mod tests {
     use super::*;
     use crate::testing::member;
-    use koios_model::SampleColumns;
+    use koios_model::{BlockId, SampleColumns};
 
     #[test]
     fn the_account_of_an_answer_survives_the_wire() {
@@ -266,7 +267,13 @@ mod tests {
             detail: "x".into(),
         };
         let (served, missing) = ([DataPart::NodeData, DataPart::Block(id(1))], [gone]);
-        let sent = trailer_to_pb(&served, &missing, &[id(3)], vec!["w".into()]);
+        let sent = trailer_to_pb(&FragmentResponse {
+            served: served.to_vec(),
+            missing: missing.to_vec(),
+            moved: vec![id(3)],
+            warnings: vec!["w".into()],
+            ..Default::default()
+        });
         let mut got = FragmentResponse::default();
         merge_trailer(sent.clone(), &mut got).unwrap();
         assert_eq!(
@@ -291,6 +298,7 @@ mod tests {
             samples_max: 5,
             shard: FragmentShard { index: 1, count: 3 },
             needed: [vec![Matcher::equal("a", "1")], Vec::new()].into(),
+            series_limit: 7,
             may_split: true,
             max_resolution_ms: 300_000,
             label_mode: ExternalLabelMode::All,

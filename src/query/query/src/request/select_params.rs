@@ -31,6 +31,8 @@ pub struct SelectParams {
     pub shard: FragmentShard,
     /// As in `FragmentRequest`.
     pub needed: Arc<[Vec<Matcher>]>,
+    /// As in `FragmentRequest`.
+    pub series_limit: usize,
     /// Maximum number of series.
     pub series_max: u64,
     /// Maximum size of all chunks, bytes.
@@ -69,6 +71,7 @@ impl Default for SelectParams {
             selectors: None,
             shard: FragmentShard::WHOLE,
             needed: Arc::default(),
+            series_limit: usize::MAX,
             series_max: u64::MAX,
             bytes_max: u64::MAX,
             samples_max: u64::MAX,

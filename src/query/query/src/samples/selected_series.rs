@@ -140,6 +140,14 @@ impl SelectedSeries {
         })
     }
 
+    /// All labels of each series.
+    pub(crate) fn labels(&self) -> impl Iterator<Item = Labels> {
+        let mut maker = LabelMaker::new(&self.list, None);
+        (0..self.len())
+            .inspect(|_| cooperative::yield_now())
+            .map(move |at| maker.labels_of(self.first_copy(at)))
+    }
+
     /// The series with all their labels, sorted.
     ///
     /// # Errors

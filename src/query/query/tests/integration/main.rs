@@ -7,5 +7,7 @@ mod mixed_clusters;
 mod nodes;
 mod pushing;
 mod raw;
+mod remote_read;
+mod series_limit;
 mod shared_selects;
 mod symbols;

@@ -47,6 +47,7 @@ struct Hour<'a> {
     random: &'a mut Random,
     number: i64,
     resolution: i64,
+    sources: usize,
 }
 
 /// The sources belong to three tenants, two at a time.
@@ -101,7 +102,9 @@ impl Hour<'_> {
 
     /// Targets in two slots, some of which are handed over. Each hour has fewer targets and fewer series of each.
     fn scrape(&mut self, nodes: &mut [Vec<SeriesChunks>]) {
-        for (target, slot) in (self.number as usize..14).flat_map(|target| [(target, 0u8), (target, 1)]) {
+        for (target, slot) in
+            (self.number as usize..self.sources).flat_map(|target| [(target, 0u8), (target, 1)])
+        {
             let owner = target + usize::from(slot);
             let mut parts = vec![(owner, self.scrapes(6, Scrape::Failed))];
             if self.random.below(4) == 0 {
@@ -121,7 +124,7 @@ impl Hour<'_> {
 
     /// HA pairs with gaps. Each replica is on three nodes, which may have missed a write.
     fn push(&mut self, nodes: &mut [Vec<SeriesChunks>]) {
-        for source in self.number as usize..14 {
+        for source in self.number as usize..self.sources {
             for (replica, offset_ms, first) in [("a", 0, source), ("b", 70_000, source + source % 2)] {
                 let sent = self.scrapes(3, Scrape::Missing);
                 for node in first..first + 3 {
@@ -156,13 +159,17 @@ impl Hour<'_> {
 }
 
 pub async fn cluster(seed: u64) -> Cluster {
+    cluster_of(14, seed).await
+}
+
+pub async fn cluster_of(sources: usize, seed: u64) -> Cluster {
     let (dir, mut random) = (tempfile::tempdir().unwrap(), Random(seed << 32));
     let names = &NAMES[..if seed.is_multiple_of(2) { 3 } else { 5 }];
     let bucket = |node: usize| dir.path().join(if seed.is_multiple_of(3) { names[node] } else { "bucket" });
     let mut heads = Vec::new();
     for number in 0..3 {
         let resolution = if number == 0 && seed % 4 < 2 { FIVE_MINUTES } else { 0 };
-        let mut hour = Hour { random: &mut random, number, resolution };
+        let mut hour = Hour { random: &mut random, number, resolution, sources };
         let mut nodes = vec![Vec::new(); names.len()];
         hour.scrape(&mut nodes);
         hour.push(&mut nodes);

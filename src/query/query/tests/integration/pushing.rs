@@ -96,8 +96,12 @@ pub async fn answer_with(
     let (mut pushed, mut inputs, mut count) = (Vec::new(), Vec::<Box<dyn koios_promql::SeriesSet>>::new(), 0);
     for select in plan.selects() {
         let want = select_want(&plan, select.id, params, base);
-        let input =
-            QueryInput { query, params, select, part: parts.iter().find(|part| part.input == select.id) };
+        let input = QueryInput {
+            query,
+            params,
+            select: select.id,
+            part: parts.iter().find(|part| part.input == select.id),
+        };
         let fetched = match way {
             Way::AllCopies => None,
             Way::Pushdown => a.push_down(&view, input, &want, 600).await.unwrap(),
@@ -345,7 +349,7 @@ async fn is_pushed(
     let params = &QueryParams::instant(HOUR - 1);
     let plan = QueryPlan::new(&parse(query).unwrap(), params).unwrap();
     let (parts, select) = (plan.pushdown_parts(), select_want(&plan, 0, params, base));
-    let input = QueryInput { query, params, select: &plan.selects()[0], part: parts.first() };
+    let input = QueryInput { query, params, select: 0, part: parts.first() };
     Ok(a.push_down(&c.view("a"), input, &select, 600).await?.is_some())
 }
 

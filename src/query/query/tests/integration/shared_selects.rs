@@ -50,7 +50,7 @@ const QUERIES: [&str; 28] = [
 ];
 
 /// Rules wait for no permit.
-struct NoAdmission;
+pub struct NoAdmission;
 
 #[async_trait::async_trait]
 impl QueryAdmission for NoAdmission {
@@ -61,7 +61,7 @@ impl QueryAdmission for NoAdmission {
     fn record_answer(&self, _: u64, _: u64, _: u64) {}
 }
 
-fn querier(c: &Cluster, series_max: u64) -> Querier {
+pub fn querier(c: &Cluster, series_max: u64) -> Querier {
     c.nodes[0].head.tells_size.store(true, Ordering::SeqCst);
     let limits = QuerierLimits {
         timeout_ms: 120_000,

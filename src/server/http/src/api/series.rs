@@ -21,9 +21,11 @@ pub async fn handle(
         return Err(ApiError::bad_data("no match[] parameter provided".to_owned()));
     }
     let (request, limit) = super::metadata_request(&state, &params, |why| invalid("match[]", &why))?;
-    let frontend = state.frontend.clone();
+    // One more tells whether there are others.
+    let (frontend, wanted) =
+        (state.frontend.clone(), if limit > 0 { limit.saturating_add(1) } else { usize::MAX });
     let (mut series, gaps) =
-        state.run_on_network(async move { frontend.series(request, caller.0).await }).await?;
+        state.run_on_network(async move { frontend.series(request, wanted, caller.0).await }).await?;
     let mut notes = ResponseNotes::default().with_missing_ranges(&gaps);
     if limit > 0 && series.len() > limit {
         series.truncate(limit);

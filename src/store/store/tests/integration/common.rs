@@ -67,6 +67,7 @@ pub fn request(matchers: &[Matcher], depth: PrefetchDepth) -> PrefetchRequest {
         label_mode,
         depth,
         only: None,
+        series_limit: usize::MAX,
         picked_max,
         series_max,
         bytes_max,

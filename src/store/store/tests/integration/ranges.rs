@@ -145,7 +145,12 @@ async fn only_as_deep_as_the_question() {
     );
     assert_eq!(bytes(BlockPart::Postings) + bytes(BlockPart::Series), 0);
     let disk = vec![Matcher::equal("__name__", "disk")];
-    for depth in [PrefetchDepth::Labels, PrefetchDepth::Series] {
+    let first = PrefetchRequest { series_limit: 3, ..request(&disk, PrefetchDepth::Series) };
+    let (block, numbers) =
+        (prepared(&block_pool, &first, (0, DAY_MS)).await.unwrap(), local.index().select(&disk).unwrap());
+    let is_here = |at: usize| block.block().index().series(numbers[at]).is_ok();
+    assert_eq!([2, numbers.len() - 1].map(is_here), [true, false]);
+    for depth in [PrefetchDepth::Series, PrefetchDepth::Labels] {
         let block = prepared(&block_pool, &request(&disk, depth), (0, DAY_MS)).await.unwrap();
         assert_eq!(series_labels(block.block(), &disk).len(), SERIES as usize);
     }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_cluster::{ClusterView, Member};
 use koios_model::Matcher;
-use koios_promql::{PushdownParts, PushdownRows, QueryParams, Select, SeriesSet};
+use koios_promql::{PushdownParts, PushdownRows, QueryParams, SeriesSet};
 use koios_store::ExternalLabelMode;
 use koios_store::served_block::match_external_labels;
 use koios_tenant::Resource;
@@ -68,8 +68,8 @@ pub struct QueryInput<'a> {
     pub query: &'a str,
     /// Its times and options.
     pub params: &'a QueryParams,
-    /// The select in the plan.
-    pub select: &'a Select,
+    /// The id of the select in the plan.
+    pub select: usize,
     /// The parts of the plan that read the select and that other nodes can evaluate.
     pub part: Option<&'a PushdownParts>,
 }
@@ -84,9 +84,8 @@ pub enum FetchedInput {
 }
 
 impl QueryInput<'_> {
-    fn wants_rows(&self) -> bool {
-        let range = (self.select.min_time_ms, self.select.max_time_ms);
-        self.part.is_some_and(|part| has_small_rows(part.steps, range))
+    fn wants_rows(&self, select: &SelectParams) -> bool {
+        self.part.is_some_and(|part| has_small_rows(part.steps, (select.mint, select.maxt)))
     }
 
     /// The request for all holders. If it fails, there must be time left to fetch all copies.
@@ -103,7 +102,7 @@ impl QueryInput<'_> {
             what: self
                 .part
                 .cloned()
-                .unwrap_or(PushdownParts { input: self.select.id, ..PushdownParts::default() }),
+                .unwrap_or(PushdownParts { input: self.select, ..PushdownParts::default() }),
             reader: select.reader.clone(),
             heads: Arc::default(),
             taken: select.outside.taken.clone(),
@@ -143,7 +142,7 @@ impl Coordinator {
         let mut series = here * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
         let series_min = if holders.blocks.is_empty() { SERIES_MIN } else { SERIES_MIN_WITH_BLOCKS };
         let series_min = series_min.max(SERIES_PER_HOLDER_MIN * holders.others);
-        let is_old = holders.others == 0 && series == 0 && input.wants_rows();
+        let is_old = holders.others == 0 && series == 0 && input.wants_rows(select);
         let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
         let series_max = if is_old { OLD_SERIES_MAX } else { series_max };
         let small = SelectParams {
@@ -276,7 +275,7 @@ impl Coordinator {
     ) -> Option<ReadCopies> {
         let mut failure = Some(Fallback::Node.to_string());
         let (mut request, mut wants_rows, mut silent) =
-            (input.request(select), input.wants_rows(), Vec::new());
+            (input.request(select), input.wants_rows(select), Vec::new());
         let (timeout, first_us) = (request.scope.timeout, self.hedger.now_us());
         for _ in 0..ATTEMPTS_MAX {
             request.scope.timeout =

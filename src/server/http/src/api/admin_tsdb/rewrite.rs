@@ -62,7 +62,10 @@ async fn effect(
         let options = QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() };
         let (request, querier) =
             (MetadataRequest { selectors, mint, maxt, partial: Some(false), options }, state.querier.clone());
-        state.run_on_network(async move { querier.series(&request).await }).await.map(|(series, _)| series)
+        state
+            .run_on_network(async move { querier.series(&request, usize::MAX).await })
+            .await
+            .map(|(series, _)| series)
     };
     let text = params.required("relabel_configs")?.to_owned();
     if text.len() > RULES_BYTES_MAX {

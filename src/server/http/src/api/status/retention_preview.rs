@@ -86,7 +86,7 @@ async fn affected(
         partial: Some(true),
         options: QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() },
     };
-    let (series, _) = state.run_on_network(async move { querier.series(&request).await }).await?;
+    let (series, _) = state.run_on_network(async move { querier.series(&request, usize::MAX).await }).await?;
     let (rules, age_ms) = (Vec::from_iter(rules.iter().map(|(set, ms)| (set.to_vec(), *ms))), reader.age_ms);
     let too_short = tenants::compute(move || {
         let kept = |labels: &Labels| {

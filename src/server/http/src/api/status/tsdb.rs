@@ -32,7 +32,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         let resources = state.api_resources().for_request(&params);
         let work = async move {
             let request = resources.recent_series();
-            let (series, gaps) = resources.querier.series(&request).await?;
+            let (series, gaps) = resources.querier.series(&request, usize::MAX).await?;
             let count = move || (of_series(&series, (request.mint, request.maxt), limit), gaps);
             resources.querier.run_on_pool(count).await
         };
