@@ -60,13 +60,21 @@ fn ended() -> Status {
 }
 
 impl PeerCall {
-    /// Sends a step and returns its reply.
-    pub(super) async fn ask(&mut self, step: Vec<u8>, budget: &FetchBudget) -> Result<Vec<u8>, Status> {
+    /// Sends a step and returns its reply. The end of the requests goes with the last step, which saves waking the peer for it.
+    pub(super) async fn ask(
+        &mut self,
+        step: Vec<u8>,
+        is_last: bool,
+        budget: &FetchBudget,
+    ) -> Result<Vec<u8>, Status> {
         for (frame, last) in frames(step) {
             // The reply says why the peer has stopped reading.
             if self.requests.feed(pb::HeadsRequest { part: None, frame, last }).await.is_err() {
                 break;
             }
+        }
+        if is_last {
+            self.requests.close_channel();
         }
         self.receive(budget).await
     }

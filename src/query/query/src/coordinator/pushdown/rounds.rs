@@ -136,7 +136,7 @@ impl Attempt<'_> {
             link.own = held;
             reply
         } else {
-            self.ask_peer(at, link, step.encode()).await?
+            self.ask_peer(at, link, step).await?
         };
         // A node on another bucket answers for its blocks itself.
         let shares_bucket = self.view.local_member().is_some_and(|me| me.record.bucket == node.record.bucket);
@@ -150,11 +150,15 @@ impl Attempt<'_> {
         }
     }
 
-    async fn ask_peer(&self, at: usize, link: &mut Link, step: Vec<u8>) -> Result<CopyReply, Setback> {
+    async fn ask_peer(&self, at: usize, link: &mut Link, step: CopyStep) -> Result<CopyReply, Setback> {
+        let (is_last, step) = (matches!(step, CopyStep::Read(_)), step.encode());
         let ((node, request), coordinator) = (&self.holders.nodes[at], self.coordinator);
         let message = match &mut link.peer {
             Some(call) => {
-                coordinator.peers.send_once(node, request.scope.timeout, call.ask(step, &self.budget)).await
+                coordinator
+                    .peers
+                    .send_once(node, request.scope.timeout, call.ask(step, is_last, &self.budget))
+                    .await
             }
             None => {
                 let begun =
