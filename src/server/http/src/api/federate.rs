@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
+use futures::{StreamExt, TryStreamExt, stream};
 use koios_metric_usage::{Reader, Reads};
-use koios_model::{Labels, Matcher, SampleColumns, is_stale};
+use koios_model::{Labels, Matcher, MemoryUse, SampleColumns, is_stale};
+use koios_query::samples::merge::MergedList;
 use koios_query::{MissingRange, Querier, QueryError, ReadSelect};
 use koios_tenant::TenantScope;
 
@@ -22,6 +24,9 @@ use crate::codec::missing_header;
 use crate::codec::params::Params;
 use crate::codec::response::ApiError;
 use crate::lifecycle;
+
+/// Selectors that are read at the same time, as many as the selects of a query.
+const SELECTORS_IN_FLIGHT: usize = 4;
 
 /// Answers GET. Errors are plain text.
 pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpResponse {
@@ -72,9 +77,9 @@ async fn newest(
     let mint = now - querier.limits().lookback_ms + 1;
     let (mut points, mut missing) = (Vec::new(), Vec::new());
     let memory = Arc::new(querier.coordinator().local_querier.memory.request());
-    for matchers in selectors {
+    let external = &Labels::empty();
+    let read = |matchers: Vec<Matcher>| {
         querier.note_use(Reader::Federation, Reads::Samples, tenants, &matchers);
-        let memory = memory.clone();
         let question = ReadSelect {
             func: String::new(),
             range_ms: 0,
@@ -85,27 +90,17 @@ async fn newest(
             partial,
             tenants: tenants.cloned(),
         };
-        let (list, gaps) = querier.remote_read(question, &Labels::empty()).await?;
+        let memory = memory.clone();
+        async move {
+            let (list, gaps) = querier.remote_read(question, external).await?;
+            let found = querier.run_on_pool(move || last_samples(&list, (mint, now), &memory)).await??;
+            Ok::<_, ApiError>((found, gaps))
+        }
+    };
+    let mut reads = stream::iter(selectors).map(read).buffered(SELECTORS_IN_FLIGHT);
+    while let Some((found, gaps)) = reads.try_next().await? {
         missing.extend(gaps);
-        let found = querier.run_on_pool(move || {
-            let mut found = Vec::with_capacity(list.series.len());
-            for series in &list.series {
-                let mut samples = SampleColumns::default();
-                let looked = series.read_samples(&list.reader, mint, now, &mut samples);
-                looked.map_err(|e| ApiError::internal(&format!("{}: {e}", series.labels)))?;
-                let newest = last(series.labels.clone(), &samples);
-                let histogram = newest.as_ref().and_then(|s| s.histogram.as_ref());
-                let (lines, buckets) =
-                    histogram.map_or((1, 0), |h| (3 + h.custom_values.len(), h.memory_bytes()));
-                // The labels are there already. Their text is about as long, and copied when its buffer
-                // grows.
-                let bytes = size_of::<ExposedSample>() + 3 * (lines * series.labels.heap_bytes() + buckets);
-                memory.add(bytes as u64).map_err(|e| ApiError::unavailable(e.to_string()))?;
-                found.extend(newest);
-            }
-            Ok::<_, ApiError>(found)
-        });
-        points.extend(found.await??);
+        points.extend(found);
         if points.len() as u64 > querier.limits().engine.series_max {
             let max = querier.limits().engine.series_max;
             return Err(ApiError::bad_data(format!(
@@ -114,6 +109,28 @@ async fn newest(
         }
     }
     Ok((points, missing))
+}
+
+fn last_samples(
+    list: &MergedList,
+    (mint, maxt): (i64, i64),
+    memory: &MemoryUse,
+) -> Result<Vec<ExposedSample>, ApiError> {
+    let (mut found, mut samples) = (Vec::with_capacity(list.series.len()), SampleColumns::default());
+    for series in &list.series {
+        samples.clear();
+        let looked = series.read_samples(&list.reader, mint, maxt, &mut samples);
+        looked.map_err(|e| ApiError::internal(&format!("{}: {e}", series.labels)))?;
+        let newest = last(series.labels.clone(), &samples);
+        let histogram = newest.as_ref().and_then(|s| s.histogram.as_ref());
+        let (lines, buckets) = histogram.map_or((1, 0), |h| (3 + h.custom_values.len(), h.memory_bytes()));
+        // The labels are there already. Their text is about as long, and copied when its buffer
+        // grows.
+        let bytes = size_of::<ExposedSample>() + 3 * (lines * series.labels.heap_bytes() + buckets);
+        memory.add(bytes as u64).map_err(|e| ApiError::unavailable(e.to_string()))?;
+        found.extend(newest);
+    }
+    Ok(found)
 }
 
 /// The last sample, if it is not a staleness marker.

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use koios_model::format::{float_g, float_om};
+use koios_model::format::{escape_label_value, float_g, float_om};
 use koios_model::labels::{is_legacy_label_name, is_legacy_metric_name};
 use koios_model::{FloatHistogram, Labels, METRIC_NAME};
 
@@ -64,7 +64,7 @@ impl Exposition {
             let (name, kind) = family_of(&family[0]);
             let name = self.form.escape(name, true);
             if is_protobuf {
-                write_family(&mut out, &name, kind, family.iter().map(|p| (self.labels(p), p)))
+                write_family(&mut out, &name, kind, family.iter().map(|p| (self.labels(p).collect(), p)))
             } else {
                 self.text_family(&mut out, &name, family)
             }
@@ -75,21 +75,22 @@ impl Exposition {
         out
     }
 
-    fn labels<'a>(&'a self, point: &'a ExposedSample) -> Vec<LabelPair<'a>> {
+    fn labels<'a>(&'a self, point: &'a ExposedSample) -> impl Iterator<Item = LabelPair<'a>> {
         let own = point.labels.iter().filter(|(n, _)| *n != METRIC_NAME);
         let added = self.added.iter().map(|(n, v)| (n.as_str(), v.as_str()));
         let all = own.chain(added.filter(|(n, _)| point.labels.get(n).is_none()));
-        all.map(|(n, v)| (self.form.escape(n, false), v)).collect()
+        all.map(|(n, v)| (self.form.escape(n, false), v))
     }
 
     fn text_family(&self, out: &mut Vec<u8>, name: &str, family: &[ExposedSample]) {
-        let shown = if is_legacy_metric_name(name) { name.to_owned() } else { quoted(name) };
         let kind = match (&family[0].histogram, self.form.format) {
             (Some(_), _) => "histogram",
             (None, Format::OpenMetrics) => "unknown",
             (None, _) => "untyped",
         };
-        out.extend(format!("# TYPE {shown} {kind}\n").bytes());
+        out.extend(b"# TYPE ");
+        push_text(out, name, !is_legacy_metric_name(name));
+        out.extend(format!(" {kind}\n").bytes());
         for point in family {
             let Some(h) = &point.histogram else {
                 self.line(out, name, point, None, point.v);
@@ -108,14 +109,23 @@ impl Exposition {
             Format::OpenMetrics => (float_om, float_om(point.t as f64 / 1000.0)),
             _ => (float_g, point.t.to_string()),
         };
-        let (name, mut labels) =
-            if is_legacy_metric_name(name) { (name, Vec::new()) } else { ("", vec![quoted(name)]) };
-        for (n, v) in self.labels(point) {
-            let n = if is_legacy_label_name(&n) { n } else { quoted(&n).into() };
-            labels.push(format!("{n}={}", quoted(v)));
+        if is_legacy_metric_name(name) {
+            out.extend(name.as_bytes());
+            out.push(b'{');
+        } else {
+            out.push(b'{');
+            push_text(out, name, true);
+            out.push(b',');
         }
-        labels.extend(bound.map(|le| format!("le=\"{}\"", number(le))));
-        out.extend(format!("{name}{{{}}} {} {t}\n", labels.join(","), number(v)).bytes());
+        let bound = bound.map(number);
+        for (name, value) in self.labels(point).chain(bound.as_deref().map(|le| ("le".into(), le))) {
+            push_text(out, &name, !is_legacy_label_name(&name));
+            out.push(b'=');
+            push_text(out, value, true);
+            out.push(b',');
+        }
+        out.pop_if(|last| *last == b',');
+        ["} ", &number(v), " ", &t, "\n"].iter().for_each(|text| out.extend(text.as_bytes()));
     }
 }
 
@@ -129,9 +139,15 @@ pub(super) fn cumulative_buckets(h: &FloatHistogram) -> impl Iterator<Item = (f6
     finite.chain([(f64::INFINITY, h.count)])
 }
 
-/// A text in quotes. Only `\`, `"` and line breaks are escaped.
-fn quoted(text: &str) -> String {
-    format!("\"{}\"", koios_model::format::escape_label_value(text))
+/// Appends a text. In quotes, only `\`, `"` and line breaks are escaped.
+fn push_text(out: &mut Vec<u8>, text: &str, is_quoted: bool) {
+    if is_quoted {
+        out.push(b'"');
+        out.extend(escape_label_value(text).as_bytes());
+        out.push(b'"');
+    } else {
+        out.extend(text.as_bytes());
+    }
 }
 
 #[cfg(test)]
