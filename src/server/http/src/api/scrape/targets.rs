@@ -50,11 +50,12 @@ pub(crate) async fn for_thanos(
     let wanted = selection(request.state().as_str_name(), None);
     let WithWarnings { found, warnings } = resources.all_targets(wanted.clone(), request, via).await;
     compute(move || {
-        let mut data: Value = serde_json::from_str(&merge(found, &wanted)).unwrap_or_default();
+        let mut data: Value = serde_json::from_str(&merge(found, &wanted))
+            .map_err(|e| ApiError::internal(&format!("a node has sent invalid targets: {e}")))?;
         let lists = ["active", "dropped"].map(|state| (state, data[format!("{state}Targets")].take()));
-        WithWarnings { found: vec![Value::from_iter(lists)], warnings }
+        Ok(WithWarnings { found: vec![Value::from_iter(lists)], warnings })
     })
-    .await
+    .await?
 }
 
 /// As in Prometheus, an unknown state gives empty lists.
