@@ -129,8 +129,8 @@ def label_blocks(directory: Path, labels: dict[str, str]) -> None:
         path.write_text(json.dumps(meta | {"thanos": {"labels": labels, "downsample": downsample, "source": "sidecar"}}))
 
 
-def make_blocks(directory: Path, series: Iterable[str], labels: dict[str, str]) -> None:
-    """Creates a bucket of compacted and downsampled blocks from JSON lines of VictoriaMetrics."""
+def make_blocks(directory: Path, series: Iterable[str], labels: dict[str, str], is_long: bool = True) -> None:
+    """Creates a bucket of compacted blocks from JSON lines of VictoriaMetrics. Long data must also get downsampled ones."""
     with System() as node:
 
         def koios(*arguments: str) -> None:
@@ -145,7 +145,7 @@ def make_blocks(directory: Path, series: Iterable[str], labels: dict[str, str]) 
             shutil.copytree(path.parent, made / path.parent.name)
         label_blocks(made, labels)
         koios("bucket", "compact", "--once", "--consistency-delay=0s", "--delete-delay=0s", bucket_flag(made))
-        if not any(json.loads(path.read_text())["thanos"]["downsample"]["resolution"] for path in made.glob("*/meta.json")):
+        if is_long and not any(json.loads(path.read_text())["thanos"]["downsample"]["resolution"] for path in made.glob("*/meta.json")):
             sys.exit("no block was downsampled")
         shutil.rmtree(made / "_koios", ignore_errors=True)
         shutil.move(made, directory)

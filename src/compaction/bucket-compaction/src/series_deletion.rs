@@ -288,9 +288,9 @@ async fn match_block(
         return Ok((0, Tombstones::default()));
     }
     let mut block = block_pool.get(id).await?;
-    for set in deletion.matchers()? {
+    for set in &inside {
         let request = PrefetchRequest {
-            matchers: set.into(),
+            matchers: set[..].into(),
             label_mode: ExternalLabelMode::WithoutClusterLabels,
             depth: PrefetchDepth::Series,
             only: None,

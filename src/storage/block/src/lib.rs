@@ -51,7 +51,7 @@ pub use merge_writer::MergeBlockWriter;
 pub use meta::{BlockMeta, BlockMetaExtras};
 pub use mmap::{FileRegion, map_file};
 pub use needed_ranges::{ChunkSelection, FilePart, index_parts};
-pub use postings::{PostingsCache, PostingsSource, ValueTest, intersect, select_postings, subtract, union};
+pub use postings::{DecidingValues, PostingsCache, intersect, subtract, union};
 pub use segment::{RawChunk, SegmentReader, SegmentWriter, is_segment};
 pub use segment_sink::{SegmentSink, StreamedOutput};
 pub use sequential_reader::SequentialReader;

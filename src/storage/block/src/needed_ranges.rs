@@ -12,7 +12,7 @@ use koios_model::Matcher;
 use crate::block::Block;
 use crate::decoder::damaged;
 use crate::error::BlockError;
-use crate::index::{ChunkRef, HEADER_BYTES, INDEX_FILE, TOC_BYTES, Toc};
+use crate::index::{ChunkRef, HEADER_BYTES, INDEX_FILE, MatchPlan, TOC_BYTES, Toc};
 
 /// Size of the length prefix, encoding byte and checksum of a chunk.
 const CHUNK_FRAME_BYTES: u64 = 7;
@@ -113,10 +113,19 @@ impl Block {
     /// # Errors
     /// `BlockError` for a damaged postings table.
     pub fn needed_postings(&self, matchers: &[Matcher]) -> Result<Vec<FilePart>, BlockError> {
-        let mut lists = self.index().postings_ranges(matchers)?;
+        let mut lists = MatchPlan::new(self.index(), matchers)?.into_lists();
         lists.sort_by_key(|l| (l.start, l.end));
         lists.dedup_by_key(|l| l.start);
         Ok(lists.into_iter().map(FilePart::List).collect())
+    }
+
+    /// The entries that a select tests in place of further postings lists. If there are any, those of its result are among them.
+    /// `needed_postings` must be present.
+    ///
+    /// # Errors
+    /// `BlockError` for the first damaged part.
+    pub fn tested_series(&self, matchers: &[Matcher]) -> Result<Vec<FilePart>, BlockError> {
+        Ok(self.needed_series(&MatchPlan::new(self.index(), matchers)?.tested_series()?))
     }
 
     /// The postings lists in which `label_values` looks for the series with these numbers; `None` if it reads their

@@ -1,42 +1,34 @@
-//! Evaluates matchers on postings: set operations on sorted lists of series numbers.
+//! What the head and blocks share for evaluating matchers: which postings lists a matcher needs, and set operations on them.
 //!
-//! Owns the order of evaluation, for the head and for blocks. Equality matchers and the smallest lists come first.
-//! Matchers that accept the empty value are evaluated by subtraction. Regular expressions that are sets or have a
-//! prefix do not test every value. A `PostingsSource` provides the lists. Invariant: lists are strictly ascending.
+//! Invariant: lists are strictly ascending.
 
-use koios_model::{MatchType, Matcher, Regexp};
+use koios_model::{MatchType, Matcher};
 
 use crate::error::BlockError;
 
-/// A test for the values of a label.
-pub enum ValueTest<'a> {
-    /// Exactly these values.
-    Set(&'a [String]),
-    /// Values with this prefix for which the function returns true.
-    Prefix(&'a str, &'a dyn Fn(&str) -> bool),
-    /// All values for which the function returns true.
-    Any(&'a dyn Fn(&str) -> bool),
+/// Where the values are for which a matcher gives another result than for a missing label. Their series are those that it
+/// excludes if it accepts a missing label, and otherwise those that it selects.
+pub enum DecidingValues<'a> {
+    /// Exactly these.
+    Listed(&'a [String]),
+    /// Some of those with this prefix.
+    WithPrefix(&'a str),
 }
 
-/// Provides postings lists.
-pub trait PostingsSource {
-    /// Error of reading a list.
-    type Error;
-    /// All series, ascending.
-    ///
-    /// # Errors
-    /// Errors of the source.
-    fn all(&self) -> Result<Vec<u32>, Self::Error>;
-    /// Series with exactly this label pair, ascending.
-    ///
-    /// # Errors
-    /// Errors of the source.
-    fn equal(&self, name: &str, value: &str) -> Result<Vec<u32>, Self::Error>;
-    /// Series whose value of `name` passes the test, ascending.
-    ///
-    /// # Errors
-    /// Errors of the source.
-    fn any_of(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<u32>, Self::Error>;
+impl<'a> DecidingValues<'a> {
+    /// Those of a matcher.
+    pub fn of(m: &'a Matcher) -> Self {
+        let pattern_matches_empty =
+            m.matches_empty() == matches!(m.kind, MatchType::Equal | MatchType::Regex);
+        match m.regexp() {
+            Some(pattern) if pattern.matches_all() => Self::Listed(&[]),
+            _ if pattern_matches_empty => Self::WithPrefix(""),
+            Some(pattern) => {
+                pattern.literal_set().map_or_else(|| Self::WithPrefix(pattern.literal_prefix()), Self::Listed)
+            }
+            None => Self::Listed(std::slice::from_ref(&m.value)),
+        }
+    }
 }
 
 /// A cache for the series that matchers select in one block.
@@ -50,91 +42,6 @@ pub trait PostingsCache: std::fmt::Debug + Send + Sync {
         matchers: &[Matcher],
         work: &mut dyn FnMut() -> Result<Vec<u32>, BlockError>,
     ) -> Result<Vec<u32>, BlockError>;
-}
-
-/// Series that satisfy all matchers, ascending. Without matchers, all series.
-///
-/// # Errors
-/// Errors of the source.
-pub fn select_postings<S: PostingsSource>(source: &S, matchers: &[Matcher]) -> Result<Vec<u32>, S::Error> {
-    let (subtracting, mut adding): (Vec<_>, Vec<_>) = matchers.iter().partition(|m| m.matches_empty());
-    adding.sort_by_key(|m| m.kind != MatchType::Equal);
-    let mut lists = Vec::with_capacity(adding.len());
-    for m in adding {
-        let list = matching_postings(source, m)?;
-        if list.is_empty() {
-            return Ok(list);
-        }
-        lists.push(list);
-    }
-    lists.sort_by_key(Vec::len);
-    let mut lists = lists.into_iter();
-    let mut found = match lists.next() {
-        Some(first) => lists.fold(first, |a, b| intersect(&a, &b)),
-        None => source.all()?,
-    };
-    for m in subtracting {
-        if found.is_empty() {
-            break;
-        }
-        found = subtract(&found, &non_matching_postings(source, m)?);
-    }
-    Ok(found)
-}
-
-/// Requests the lists from `source` that `select_postings` would request, and perhaps some more.
-///
-/// # Errors
-/// Errors of the source.
-pub(crate) fn record_postings<S: PostingsSource>(source: &S, matchers: &[Matcher]) -> Result<(), S::Error> {
-    let (subtracting, mut adding): (Vec<_>, Vec<_>) = matchers.iter().partition(|m| m.matches_empty());
-    adding.sort_by_key(|m| m.kind != MatchType::Equal);
-    for m in &adding {
-        if matching_postings(source, m)?.is_empty() {
-            return Ok(());
-        }
-    }
-    if adding.is_empty() {
-        source.all()?;
-    }
-    subtracting.into_iter().try_for_each(|m| non_matching_postings(source, m).map(drop))
-}
-
-/// Series that have the label with a value that the matcher accepts.
-fn matching_postings<S: PostingsSource>(source: &S, m: &Matcher) -> Result<Vec<u32>, S::Error> {
-    match m.kind {
-        MatchType::Equal => source.equal(&m.name, &m.value),
-        MatchType::Regex => by_regex(source, m, &|v| m.matches(v)),
-        MatchType::NotEqual | MatchType::NotRegex => {
-            source.any_of(&m.name, &ValueTest::Any(&|v| m.matches(v)))
-        }
-    }
-}
-
-/// Series that have the label with a value that the matcher refuses.
-fn non_matching_postings<S: PostingsSource>(source: &S, m: &Matcher) -> Result<Vec<u32>, S::Error> {
-    match m.kind {
-        MatchType::NotEqual => source.equal(&m.name, &m.value),
-        MatchType::NotRegex => by_regex(source, m, &|v| !m.matches(v)),
-        MatchType::Regex if m.regexp().is_some_and(Regexp::matches_all) => Ok(Vec::new()),
-        MatchType::Equal | MatchType::Regex => source.any_of(&m.name, &ValueTest::Any(&|v| !m.matches(v))),
-    }
-}
-
-/// Series whose value passes `fits`. The pattern of `m` reduces the values that must be tested.
-fn by_regex<S: PostingsSource>(
-    source: &S,
-    m: &Matcher,
-    fits: &dyn Fn(&str) -> bool,
-) -> Result<Vec<u32>, S::Error> {
-    let Some(re) = m.regexp() else { unreachable!("BUG: regex matcher without a pattern") };
-    if let Some(set) = re.literal_set() {
-        return source.any_of(&m.name, &ValueTest::Set(set));
-    }
-    match re.literal_prefix() {
-        "" => source.any_of(&m.name, &ValueTest::Any(fits)),
-        prefix => source.any_of(&m.name, &ValueTest::Prefix(prefix, fits)),
-    }
 }
 
 /// `intersect` uses galloping search if the longer list has at least this many times as many elements.

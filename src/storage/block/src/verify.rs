@@ -8,7 +8,6 @@ use koios_model::{Labels, SampleColumns};
 use crate::block::Block;
 use crate::error::BlockError;
 use crate::index::{ChunkRef, INDEX_FILE};
-use crate::postings::PostingsSource as _;
 
 const OUTSIDE: &str = "a chunk lies outside of the block's time range";
 const OTHER_TIMES: &str = "a chunk's samples do not span the times the index says";

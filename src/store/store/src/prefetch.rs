@@ -68,7 +68,7 @@ pub struct PrefetchRequest {
     pub only: Option<Arc<[u32]>>,
     /// Only the first series that match are wanted, as many as this.
     pub series_limit: usize,
-    /// If the postings contain more series than this, nothing but postings is fetched.
+    /// If more series than this match, only what finds them is fetched.
     pub picked_max: u64,
     /// Fetching stops when more series than this are wanted.
     pub series_max: u64,
@@ -79,7 +79,7 @@ pub struct PrefetchRequest {
 /// Result of a prefetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PrefetchResult {
-    /// Number of series in the postings.
+    /// Number of matching series.
     pub picked: u64,
     /// Number of those that are wanted.
     pub series: u64,
@@ -223,13 +223,19 @@ impl Prefetcher<'_> {
     /// `has_entries` says that postings and index entries were checked before, `known` which chunks were.
     async fn run(
         &mut self,
-        has_entries: bool,
+        mut has_entries: bool,
         known: Option<ChunkSelection>,
     ) -> Result<Prefetched, StoreError> {
         let request = &self.plan.request;
         if !has_entries && request.only.is_none() {
             let find = |b: &Block, plan: &PrefetchPlan| Ok((b.needed_postings(&plan.matchers)?, ()));
             self.fetch(BlockPart::Postings, find).await?;
+            let find = |b: &Block, plan: &PrefetchPlan| {
+                let entries = b.tested_series(&plan.matchers)?;
+                let are_any = !entries.is_empty();
+                Ok((entries, are_any))
+            };
+            has_entries = self.fetch(BlockPart::Series, find).await?;
         }
         let numbers: Arc<[u32]> = match &request.only {
             Some(only) => only.clone(),

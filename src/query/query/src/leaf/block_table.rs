@@ -136,7 +136,7 @@ impl<'a> TableBuilder<'a> {
         if !shard.contains(hash) {
             return Ok(false);
         }
-        let key = if self.replica_labels.is_empty() {
+        let key = if self.replica_labels.iter().all(|name| texts.iter().all(|pair| pair.0 != name)) {
             hash
         } else {
             key_of(texts.iter().copied(), self.replica_labels)

@@ -11,8 +11,6 @@ use crate::error::BlockError;
 
 /// Reading an entry takes about as long as looking at this many numbers in postings lists.
 const NUMBERS_PER_ENTRY: u64 = 64;
-/// Size of a number in a postings list.
-const NUMBER_BYTES: u64 = 4;
 /// The lists of a label have at most this size for each series, which they have if no two series share a value.
 const LIST_BYTES_MAX: u64 = 16;
 
@@ -30,7 +28,7 @@ impl IndexReader {
         let Some((first, last)) = numbers.first().zip(numbers.last()).filter(|_| self.has_label(name)) else {
             return Ok(Some(lists));
         };
-        let all = self.table.all()?.map_or(0, |list| (list.end - list.start) / NUMBER_BYTES);
+        let all = self.series_estimate()?;
         let entries = self.offset(*first)..self.offset(*last);
         let is_cheaper = numbers.len() as u64 * NUMBERS_PER_ENTRY >= all
             && entries.end - entries.start > all.saturating_mul(LIST_BYTES_MAX);

@@ -6,12 +6,14 @@
 //! 16 (version 1: its offset, unaligned); postings are big-endian and ascending.
 
 mod matching_labels;
+mod matching_series;
 mod merge_writer;
 mod reader;
 mod spool;
 mod tables;
 mod writer;
 
+pub(crate) use matching_series::MatchPlan;
 pub use merge_writer::MergeIndexWriter;
 pub use reader::{IndexReader, SeriesEntry};
 pub use writer::IndexWriter;

@@ -1,24 +1,23 @@
 //! Reads an index file, which is usually mapped.
 //!
 //! `open` checks the table of contents, symbols and postings table. Series and postings lists are checked when they
-//! are read. Implements `PostingsSource`, so matchers are evaluated without reading series.
+//! are read.
 
-use std::cell::RefCell;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use koios_model::regexp::without_prefix;
 use koios_model::{Labels, MatchType, Matcher};
 
+use super::matching_series::MatchPlan;
 use super::tables::{PostingsTable, Symbols};
 use super::{ChunkRef, HEADER_BYTES, INDEX_FILE, MAGIC, SERIES_ALIGN, TOC_BYTES, Toc};
 use crate::byte_ranges::PresentRanges;
 use crate::decoder::{BlockDecoder, damaged};
 use crate::error::BlockError;
 use crate::mmap::FileBytes;
-use crate::postings::{PostingsCache, PostingsSource, ValueTest, record_postings, select_postings, union};
+use crate::postings::PostingsCache;
 
 /// The index entry of a series.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -138,13 +137,6 @@ impl IndexReader {
     /// Byte range of the series section.
     pub fn series_section(&self) -> Range<u64> {
         self.toc.series..self.toc.section_end(self.toc.series, self.bytes.len() as u64)
-    }
-
-    /// Byte ranges of the postings lists that `select` reads. The ends are estimates until a list is read.
-    pub(crate) fn postings_ranges(&self, matchers: &[Matcher]) -> Result<Vec<Range<u64>>, BlockError> {
-        let touched = PostingsRecorder { index: self, lists: RefCell::default() };
-        record_postings(&touched, matchers)?;
-        Ok(touched.lists.into_inner())
     }
 
     /// Checks a postings list like reading it does.
@@ -304,12 +296,13 @@ impl IndexReader {
     /// # Errors
     /// `BlockError::Damaged`.
     pub fn select(&self, matchers: &[Matcher]) -> Result<Vec<u32>, BlockError> {
+        let mut work = || MatchPlan::new(self, matchers)?.series();
         match &self.cache {
             // Reading a single list is as fast as a cache look-up.
             Some(cache) if !matches!(matchers, [] | [Matcher { kind: MatchType::Equal, .. }]) => {
-                cache.select(matchers, &mut || select_postings(self, matchers))
+                cache.select(matchers, &mut work)
             }
-            _ => select_postings(self, matchers),
+            _ => work(),
         }
     }
 
@@ -369,8 +362,13 @@ impl IndexReader {
         self.symbols.count
     }
 
-    fn list(&self, offset: u64) -> Result<Vec<u32>, BlockError> {
-        Ok(self.postings_list(offset)?.iter().map(|w| u32::from_be_bytes(*w)).collect())
+    /// Numbers of the series with a label pair, ascending.
+    ///
+    /// # Errors
+    /// `BlockError::Damaged`.
+    pub fn equal(&self, name: &str, value: &str) -> Result<Vec<u32>, BlockError> {
+        let Some(list) = self.table.find(name, value)? else { return Ok(Vec::new()) };
+        Ok(self.postings_list(list.start)?.iter().map(|w| u32::from_be_bytes(*w)).collect())
     }
 
     /// A postings list in the file, ascending.
@@ -386,76 +384,13 @@ impl IndexReader {
             return Err(d.damaged("postings list has another length than it says"));
         }
         let (words, _) = body.as_chunks::<4>();
-        if words.windows(2).any(|w| u32::from_be_bytes(w[0]) >= u32::from_be_bytes(w[1])) {
+        // Without an early exit, several numbers are compared at once.
+        let pairs = words.iter().zip(words.get(1..).unwrap_or_default());
+        if pairs.fold(false, |is_wrong, (a, b)| is_wrong | (u32::from_be_bytes(*a) >= u32::from_be_bytes(*b)))
+        {
             return Err(d.damaged("postings list is not ascending"));
         }
         Ok(words)
-    }
-
-    /// Byte ranges of the postings lists of the values that pass the test.
-    fn lists(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<Range<u64>>, BlockError> {
-        let mut lists = Vec::new();
-        let (prefix, fits) = match test {
-            ValueTest::Set(values) => {
-                return values.iter().filter_map(|value| self.table.find(name, value).transpose()).collect();
-            }
-            ValueTest::Prefix(prefix, fits) => (*prefix, fits),
-            ValueTest::Any(fits) => ("", fits),
-        };
-        self.table.scan(name, prefix, |value, list| {
-            let is_inside = without_prefix(value, prefix).is_some();
-            lists.extend((is_inside && fits(value)).then_some(list));
-            is_inside
-        })?;
-        Ok(lists)
-    }
-}
-
-impl PostingsSource for IndexReader {
-    type Error = BlockError;
-
-    fn all(&self) -> Result<Vec<u32>, BlockError> {
-        self.table.all()?.map_or(Ok(Vec::new()), |l| self.list(l.start))
-    }
-
-    fn equal(&self, name: &str, value: &str) -> Result<Vec<u32>, BlockError> {
-        self.table.find(name, value)?.map_or(Ok(Vec::new()), |l| self.list(l.start))
-    }
-
-    fn any_of(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<u32>, BlockError> {
-        let lists = self.lists(name, test)?;
-        Ok(union(lists.iter().map(|l| self.list(l.start)).collect::<Result<_, _>>()?))
-    }
-}
-
-/// Records which postings lists are read. Every existing list is treated as if it had one series.
-struct PostingsRecorder<'a> {
-    index: &'a IndexReader,
-    lists: RefCell<Vec<Range<u64>>>,
-}
-
-impl PostingsRecorder<'_> {
-    fn note(&self, lists: impl IntoIterator<Item = Range<u64>>) -> Vec<u32> {
-        let mut noted = self.lists.borrow_mut();
-        let before = noted.len();
-        noted.extend(lists);
-        vec![0; usize::from(noted.len() > before)]
-    }
-}
-
-impl PostingsSource for PostingsRecorder<'_> {
-    type Error = BlockError;
-
-    fn all(&self) -> Result<Vec<u32>, BlockError> {
-        Ok(self.note(self.index.table.all()?))
-    }
-
-    fn equal(&self, name: &str, value: &str) -> Result<Vec<u32>, BlockError> {
-        Ok(self.note(self.index.table.find(name, value)?))
-    }
-
-    fn any_of(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<u32>, BlockError> {
-        Ok(self.note(self.index.lists(name, test)?))
     }
 }
 

@@ -104,7 +104,7 @@ pub(crate) struct PostingsTable {
 type UnsortedPostings = BTreeMap<Box<str>, Vec<(Box<str>, u64)>>;
 
 /// A label value and the offset of its postings list.
-type ValuePostings<'a> = (&'a str, u64);
+type ValuePostings<'a> = (&'a [u8], u64);
 
 impl PostingsTable {
     pub(crate) fn open(
@@ -154,7 +154,7 @@ impl PostingsTable {
         let mut d = BlockDecoder::framed_u32(&self.bytes, INDEX_FILE, offset)?;
         let mut whole = UnsortedPostings::new();
         for _ in 0..d.be32()? {
-            let (name, (value, list)) = read_entry(&mut d)?;
+            let (name, (value, list)) = read_entry_with(&mut d, BlockDecoder::text)?;
             if name.is_empty() && value.is_empty() {
                 self.all = Some(list);
                 continue;
@@ -194,7 +194,7 @@ impl PostingsTable {
         let next = self.names.get(name.map_or(0, |i| i + 1));
         let Some(&at) = next.and_then(|n| n.samples.first()) else { return Ok(self.lists_end) };
         let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, at)?;
-        Ok(read_entry(&mut d)?.1.1)
+        Ok(read_entry(&mut d)?.1)
     }
 
     /// Estimated byte range of a list. It assumes that lists are in the order of the table, which the format does
@@ -236,14 +236,15 @@ impl PostingsTable {
         while high - low > 1 {
             let mid = (low + high) / 2;
             let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, range.samples[mid])?;
-            let (_, (value, _)) = read_entry(&mut d)?;
-            if value <= start { low = mid } else { high = mid }
+            if read_entry(&mut d)?.0 <= start.as_bytes() { low = mid } else { high = mid }
         }
         let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, range.samples[low])?;
-        let (_, mut entry) = read_entry(&mut d)?;
+        let mut entry = read_entry(&mut d)?;
         for i in low * STRIDE..range.count {
-            let next = if i + 1 < range.count { read_entry(&mut d)?.1 } else { ("", self.after(Some(at))?) };
-            if entry.0 >= start && !visit(entry.0, self.span(entry.1, next.1)) {
+            let next =
+                if i + 1 < range.count { read_entry(&mut d)? } else { (&[][..], self.after(Some(at))?) };
+            let value = || str::from_utf8(entry.0).map_err(|_| d.damaged("a label value is not UTF-8"));
+            if entry.0 >= start.as_bytes() && !visit(value()?, self.span(entry.1, next.1)) {
                 break;
             }
             entry = next;
@@ -252,8 +253,8 @@ impl PostingsTable {
     }
 }
 
-fn read_entry<'a>(d: &mut BlockDecoder<'a>) -> Result<(&'a str, ValuePostings<'a>), BlockError> {
-    read_entry_with(d, BlockDecoder::text)
+fn read_entry<'a>(d: &mut BlockDecoder<'a>) -> Result<ValuePostings<'a>, BlockError> {
+    Ok(read_entry_with(d, BlockDecoder::bytes)?.1)
 }
 
 fn read_entry_with<'a, T>(

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use koios_model::{Labels, MatchType, Matcher};
 use proptest::prelude::*;
 
-use super::{ChunkRef, IndexReader, IndexWriter};
+use super::{ChunkRef, IndexReader, IndexWriter, MatchPlan};
 
 fn write(series: &[(Labels, Vec<ChunkRef>)]) -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
@@ -256,11 +256,51 @@ proptest! {
     }
 }
 
+fn noise(a: u32, b: u32) -> u32 {
+    crate::crc32c(&(u64::from(a) * 1_000_003 + u64::from(b)).pow(2).to_le_bytes())
+}
+
+/// The index is large enough that matchers are also tested on entries.
+#[test]
+fn wide_matchers_select_what_a_scan_selects_and_need_the_same_lists_in_any_order() {
+    let labels = [("__name__", 150), ("Zone", 2), ("ns", 9), ("pod", 900), ("absent", 1)];
+    let value = |n: u32, salt: u32, count: u32| (noise(n, salt) % count).to_string().replace('0', "");
+    let series = |n| {
+        Labels::from_pairs(labels.iter().zip(0..).map(|((name, count), at)| (name, value(n, at, *count))))
+    };
+    let all = BTreeMap::from_iter((0..9000).map(|n| (series(n).with("job", "1"), vec![chunk(1, 2, 8)])));
+    let index = IndexReader::open(write(&Vec::from_iter(all.clone())).into()).unwrap();
+    let (patterns, mut tested) =
+        (["", "", "1", "1", ".*", ".+", "1.*", "1|2|35", "|1", ".*[1-5]", "[1-3]*"], 0);
+    for seed in 0..600 {
+        let matcher = |at: u32| {
+            let pick = |salt: u32, count: usize| noise(seed, 10 * at + salt) as usize % count;
+            let name = labels.get(pick(0, 7)).map_or("job", |label| label.0);
+            Matcher::new(MatchType::ALL[pick(1, 400) / 100], name, patterns[pick(2, patterns.len())]).unwrap()
+        };
+        let mut matchers = Vec::from_iter((1..2 + seed % 3).map(matcher));
+        matchers.extend((seed % 10 > 0).then(|| Matcher::equal("__name__", value(seed, 0, 150))));
+        let scan = index.all_series().unwrap().zip(all.keys());
+        let scan = scan.filter(|(_, labels)| matchers.iter().rev().all(|m| m.matches(labels.value(&m.name))));
+        let found = index.select(&matchers).unwrap();
+        assert_eq!(found, Vec::from_iter(scan.map(|(number, _)| number)), "{matchers:?}");
+        let [plan, reversed] = [(); 2].map(|()| {
+            matchers.reverse();
+            let plan = MatchPlan::new(&index, &matchers).unwrap();
+            (
+                plan.tested_series().unwrap(),
+                BTreeSet::from_iter(plan.into_lists().iter().map(|list| list.start)),
+            )
+        });
+        assert_eq!(plan, reversed, "{matchers:?}");
+        tested += usize::from(!found.is_empty() && plan.0.len() > found.len());
+    }
+    assert!(tested > 30, "{tested}");
+}
+
 /// Selections of every density, so that values come from entries and from postings lists.
 #[test]
 fn names_and_values_of_some_series_are_those_of_their_labels() {
-    let noise =
-        |a: u32, b: u32| crate::crc32c(&(u64::from(a) * 1_000_003 + u64::from(b)).pow(2).to_le_bytes());
     let labels = |n: u32| {
         let value =
             |salt: u32, values: u32| Some(noise(n, salt) % values).filter(|v| *v > 0).map(|v| v.to_string());
@@ -275,7 +315,7 @@ fn names_and_values_of_some_series_are_those_of_their_labels() {
     for (seed, one_in) in (0..).zip([1, 2, 5, 20, 50, 100, 400, u32::MAX].repeat(3)) {
         let series = index.all_series().unwrap().zip(all.keys());
         let (numbers, sets): (Vec<u32>, Vec<&Labels>) =
-            series.filter(|(n, _)| noise(*n, seed) % one_in == 0).unzip();
+            series.filter(|(n, _)| noise(*n, seed).is_multiple_of(one_in)).unzip();
         let sorted =
             |texts: Vec<&str>| Vec::from_iter(BTreeSet::from_iter(texts.into_iter().map(str::to_owned)));
         let names = sets.iter().flat_map(|labels| labels.iter()).map(|(name, _)| name).collect();

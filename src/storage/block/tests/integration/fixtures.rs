@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, IndexReader, PostingsSource, list_blocks};
+use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, IndexReader, list_blocks};
 use koios_chunk::{Coder, Encoding, HistogramAppender, HistogramIter, IntCoder, XorAppender, XorIter};
 use koios_model::{MatchType, Matcher, SampleColumns};
 use koios_testing::{data, shared};

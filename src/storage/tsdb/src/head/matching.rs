@@ -5,10 +5,9 @@
 //! as the tests would. So a query for a few series does not pay for the values of a label or for other tenants.
 
 use std::borrow::Cow;
-use std::cell::Cell;
 use std::ops::Bound;
 
-use koios_block::{PostingsSource, ValueTest, intersect, select_postings, union};
+use koios_block::{DecidingValues, intersect, subtract, union};
 use koios_model::label_table::NameFinder;
 use koios_model::regexp::without_prefix;
 use koios_model::{MatchType, Matcher};
@@ -46,12 +45,28 @@ impl HeadIndex {
 
     /// Those of `ordinals(within)` that satisfy the matcher.
     fn narrow(&self, within: Option<&[u32]>, m: &Matcher) -> Vec<u32> {
-        let cost_left = Cell::new(within.map_or(self.series.len(), <[u32]>::len) * SERIES_COST);
-        let postings = BoundedPostings { index: self, within, cost_left };
-        match (select_postings(&postings, std::slice::from_ref(m)), within) {
-            (Ok(found), Some(within)) if !m.matches_empty() => intersect(within, &found),
-            (Ok(found), _) => found,
-            (Err(TooCostly), _) => self.test_labels(self.ordinals(within), m),
+        let (cost_max, is_excluded) =
+            (within.map_or(self.series.len(), <[u32]>::len) * SERIES_COST, m.matches_empty());
+        let having = match DecidingValues::of(m) {
+            DecidingValues::Listed(values) => {
+                self.having_any(&mut values.iter().map(|v| self.find_pair(&m.name, v)), cost_max)
+            }
+            DecidingValues::WithPrefix("") if self.value_count(&m.name) * VALUE_COST > cost_max => None,
+            DecidingValues::WithPrefix(prefix) => {
+                let values = self
+                    .values(&m.name, Bound::Included(prefix))
+                    .take_while(|(v, _)| without_prefix(v, prefix).is_some());
+                self.having_any(
+                    &mut values.map(|(v, id)| (m.matches(v) != is_excluded).then_some(id)),
+                    cost_max,
+                )
+            }
+        };
+        match (having, within) {
+            (None, _) => self.test_labels(self.ordinals(within), m),
+            (Some(having), _) if is_excluded => subtract(&self.ordinals(within), &having),
+            (Some(having), Some(within)) => intersect(within, &having),
+            (Some(having), None) => having,
         }
     }
 
@@ -66,41 +81,29 @@ impl HeadIndex {
         });
         ordinals
     }
-}
-
-/// The postings of an index, for a limited cost.
-struct BoundedPostings<'a> {
-    index: &'a HeadIndex,
-    within: Option<&'a [u32]>,
-    cost_left: Cell<usize>,
-}
-
-struct TooCostly;
-
-impl BoundedPostings<'_> {
-    fn charge(&self, cost: usize) -> Result<(), TooCostly> {
-        self.cost_left.set(self.cost_left.get().checked_sub(cost).ok_or(TooCostly)?);
-        Ok(())
-    }
 
     /// Ordinals of the series that have any of some values of one label. `tested` has the pair of each value that
-    /// passed its test, and `None` for each other.
-    fn having_any(&self, tested: &mut dyn Iterator<Item = Option<PairId>>) -> Result<Vec<u32>, TooCostly> {
+    /// passed its test, and `None` for each other. `None` if that costs too much.
+    fn having_any(
+        &self,
+        tested: &mut dyn Iterator<Item = Option<PairId>>,
+        mut cost_left: usize,
+    ) -> Option<Vec<u32>> {
         let (mut lists, mut count) = (Vec::new(), 0);
         for pair in tested {
-            let list = pair.map(|id| self.index.postings(id));
+            let list = pair.map(|id| self.postings(id));
             let len = list.map_or(0, <[u32]>::len);
-            self.charge(VALUE_COST + len)?;
+            cost_left = cost_left.checked_sub(VALUE_COST + len)?;
             lists.extend(list);
             count += len;
         }
-        let words = self.index.series.len().div_ceil(64);
+        let words = self.series.len().div_ceil(64);
         // Few ordinals are sorted faster than a bit for each series is read.
         if lists.len() < 2 || count < words {
             let mut all = lists.concat();
             all.sort();
             all.dedup();
-            return Ok(all);
+            return Some(all);
         }
         let mut bits = vec![0u64; words];
         lists.into_iter().flatten().for_each(|o| bits[*o as usize / 64] |= 1 << (o % 64));
@@ -111,32 +114,6 @@ impl BoundedPostings<'_> {
                 word &= word - 1;
             }
         }
-        Ok(all)
-    }
-}
-
-impl PostingsSource for BoundedPostings<'_> {
-    type Error = TooCostly;
-
-    fn all(&self) -> Result<Vec<u32>, TooCostly> {
-        Ok(self.index.ordinals(self.within))
-    }
-
-    fn equal(&self, name: &str, value: &str) -> Result<Vec<u32>, TooCostly> {
-        let list = self.index.having(name, value);
-        self.charge(list.len()).map(|()| list.to_vec())
-    }
-
-    fn any_of(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<u32>, TooCostly> {
-        let index = self.index;
-        let (prefix, fits) = match *test {
-            ValueTest::Set(set) => return self.having_any(&mut set.iter().map(|v| index.find_pair(name, v))),
-            ValueTest::Prefix(prefix, fits) => (prefix, fits),
-            ValueTest::Any(fits) => ("", fits),
-        };
-        let values = index
-            .values(name, Bound::Included(prefix))
-            .take_while(|(v, _)| without_prefix(v, prefix).is_some());
-        self.having_any(&mut values.map(|(v, id)| fits(v).then_some(id)))
+        Some(all)
     }
 }

@@ -131,6 +131,41 @@ async fn little_more_is_fetched_than_is_needed_and_nothing_twice() {
     }
 }
 
+#[tokio::test]
+async fn the_long_lists_of_wide_matchers_are_not_fetched() {
+    let labels = |n: i64| {
+        let (name, pod) = (format!("m{:03}", n / 40), format!("p{:02}", n % 40));
+        Labels::from_pairs([
+            ("__name__", &*name),
+            ("job", "j"),
+            ("pod", &pod),
+            ("z", ["", "z"][usize::from(n % 40 < 30)]),
+        ])
+    };
+    let b = Bench::new().await;
+    let local = b.write(1, (0..8000).map(|n| (labels(n), encode_floats([(n, 1.0)], 120))));
+    b.upload(1).await.unwrap();
+    let matchers = [
+        Matcher::equal("job", "j"),
+        Matcher::equal("__name__", "m100"),
+        matcher(MatchType::NotEqual, "z", ""),
+    ];
+    for depth in [PrefetchDepth::Values("pod".into()), PrefetchDepth::Series, PrefetchDepth::Chunks] {
+        let block_pool = without_disk(&b);
+        let block = prepared(&block_pool, &request(&matchers, depth.clone()), (0, DAY_MS)).await.unwrap();
+        assert_eq!(block.block().label_values("pod", &matchers).unwrap().len(), 30);
+        if depth == PrefetchDepth::Chunks {
+            assert_eq!(
+                block.block().select(&matchers, 0, DAY_MS).unwrap(),
+                local.select(&matchers, 0, DAY_MS).unwrap()
+            );
+        }
+        let part = |kind| block_pool.fetch_stats().part(kind);
+        assert!(part(BlockPart::Postings).fetched_bytes.load(Ordering::Relaxed) < 200);
+        assert_eq!(part(BlockPart::Series).requests.load(Ordering::Relaxed), 1);
+    }
+}
+
 /// Queries without samples fetch no chunks, and label names only need the header.
 #[tokio::test]
 async fn only_as_deep_as_the_question() {
