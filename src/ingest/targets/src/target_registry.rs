@@ -4,7 +4,7 @@
 //! without a message to any actor.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -100,7 +100,7 @@ impl TargetRegistry {
     /// Metadata of all targets by family, without duplicates, sorted. For one family or all; at most `limit`
     /// families with `per_metric` entries each.
     pub fn metadata(&self, metric: Option<&str>, limit: usize, per_metric: usize) -> MetadataByFamily {
-        let mut out = HashMap::<String, BTreeSet<MetricMetadata>>::new();
+        let mut out = MetadataByFamily::new();
         for target in self.scraped() {
             for (name, family) in target.families.lock().select(metric) {
                 if let Some(entries) = out.get_mut(name) {
@@ -112,7 +112,7 @@ impl TargetRegistry {
                 }
             }
         }
-        out.into_iter().collect()
+        out
     }
 
     /// Labels and metric families of each target.
