@@ -16,8 +16,7 @@ use crate::postings::{DecidingValues, intersect, subtract, union};
 
 /// Size of a number in a postings list.
 const NUMBER_BYTES: u64 = 4;
-/// Costs are bytes that are read. Testing an entry and testing a value in the postings table count as this many more.
-const ENTRY_COST: u64 = 128;
+/// Costs are bytes that are read. Testing a value in the postings table counts as this many.
 const VALUE_COST: u64 = 64;
 /// Lists of up to this cost are always read: fetching them takes no longer than a round trip.
 const SMALL_COST: u64 = 16 << 10;
@@ -46,7 +45,7 @@ impl<'a> MatchPlan<'a> {
         let may_test = naming.iter().any(|m| m.name == METRIC_NAME) && index.has_numbered_symbols();
         let cost_max = match named.iter().flatten().map(bytes_of).min() {
             Some(bytes) if may_test => {
-                (bytes / NUMBER_BYTES).saturating_mul(index.entry_cost()?).max(SMALL_COST)
+                (bytes / NUMBER_BYTES).saturating_mul(index.entry_bytes()?).max(SMALL_COST)
             }
             _ => u64::MAX,
         };
@@ -141,10 +140,10 @@ impl IndexReader {
         Ok(self.table.all()?.map_or(0, |list| (list.end - list.start) / NUMBER_BYTES))
     }
 
-    /// The cost of testing an entry of the usual size.
-    fn entry_cost(&self) -> Result<u64, BlockError> {
+    /// The mean size of an entry.
+    fn entry_bytes(&self) -> Result<u64, BlockError> {
         let section = self.series_section();
-        Ok(ENTRY_COST + section.end.saturating_sub(section.start) / self.series_estimate()?.max(1))
+        Ok(section.end.saturating_sub(section.start) / self.series_estimate()?.max(1))
     }
 
     /// The lists of the `DecidingValues` of a matcher. `None` if the search for them was given up at this cost.

@@ -257,7 +257,7 @@ proptest! {
 }
 
 fn noise(a: u32, b: u32) -> u32 {
-    crate::crc32c(&(u64::from(a) * 1_000_003 + u64::from(b)).pow(2).to_le_bytes())
+    crate::crc32c(&(u64::from(a) * 1_000_003 + u64::from(b)).wrapping_pow(2).to_le_bytes())
 }
 
 /// The index is large enough that matchers are also tested on entries.
