@@ -331,6 +331,29 @@ async fn the_size_of_the_whole_query_decides_and_only_what_differs_travels() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn old_series_are_read_by_the_owner_of_their_block_unless_they_are_many_or_long() {
+    for (series, samples, at_ms, is_pushed) in
+        [(300, 60, 0, false), (1100, 60, 0, true), (300, 3600, 0, true), (300, 3600, HOUR, false)]
+    {
+        let chunks = koios_chunk::encode_floats((0..samples).map(|n| (n * HOUR / samples, 1.0)), 120);
+        let all = (0..series).map(|n| SeriesChunks { chunks: chunks.clone(), ..nodes::made(n, 0) }).collect();
+        let dir = tempfile::tempdir().unwrap();
+        nodes::write_series(
+            &dir.path().join("bucket"),
+            koios_model::BlockId::from_parts(1, 1),
+            0,
+            Default::default(),
+            all,
+        );
+        let mut c = Cluster::over(dir, FragmentLimits::default(), Vec::new(), &[]).await;
+        c.heads_from = Some(100 * HOUR);
+        let a = c.coordinator(0);
+        answer(&c, &a, "sum(m)", &QueryParams::range(at_ms, HOUR, HOUR / 4), Way::BySize).await;
+        assert_eq!(a.stats.pushed.load(Ordering::SeqCst) > 0, is_pushed, "{series} {samples} {at_ms}");
+    }
+}
+
 /// Three nodes with these series in their heads, and no blocks.
 async fn only_heads(heads: [Vec<SeriesChunks>; 3]) -> Cluster {
     let heads = heads.map(|series| Head { series, ..Head::default() });

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use koios_model::clock::SystemClock;
 use koios_model::{Labels, MatchType, Matcher, SampleColumns};
 use koios_query::{FragmentLimits, Querier, QuerierLimits, QueryError, ReadSelect};
-use koios_tenant::TenantScope;
 
 use crate::mixed_clusters::cluster_of;
+use crate::nodes::model::restrict;
 use crate::nodes::{Cluster, Found, HOUR, Head, Random, made};
 use crate::shared_selects::{NoAdmission, querier};
 
@@ -48,7 +48,7 @@ async fn random_reads_give_the_bits_of_all_copies() {
             let tenants = random.one_of(&[None, Some("t1"), Some("default|t2")]);
             let select = ReadSelect {
                 func: random.one_of(&["", "rate"]).to_owned(),
-                tenants: tenants.map(|names| TenantScope::new(names, "default")),
+                tenants: tenants.map(|names| restrict(names, &mut Vec::new()).as_ref().clone()),
                 ..select(vec![Matcher::equal(name, value)], (from * 60_000, until * 60_000))
             };
             let (got, right) = (read(&with, &select).await.unwrap(), read(&without, &select).await.unwrap());

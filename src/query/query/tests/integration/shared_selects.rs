@@ -13,9 +13,9 @@ use koios_query::{
 };
 use koios_scheduler::QueryClass;
 use koios_scheduler::request_queue::RequestKind;
-use koios_tenant::TenantScope;
 
 use crate::mixed_clusters::cluster;
+use crate::nodes::model::restrict;
 use crate::nodes::{Cluster, HOUR, Head, Random, made, want};
 
 const QUERIES: [&str; 28] = [
@@ -96,7 +96,8 @@ async fn compare(
     let sizes = Vec::from_iter(queries.iter().map(|_| Arc::new(SelectSizes::default())));
     let answer = async |at: usize| {
         let (query, t_ms) = (queries[at], t_ms + 40_000 * at as i64);
-        let tenants = tenants[at % tenants.len()].map(|tenant| TenantScope::new(tenant, "default"));
+        let tenants =
+            tenants[at % tenants.len()].map(|tenant| restrict(tenant, &mut Vec::new()).as_ref().clone());
         let request = QueryRequest {
             query: query.to_owned(),
             start_ms: t_ms,

@@ -96,6 +96,16 @@ impl Holders {
         Ok(Some(Self { nodes, absent: plan.absent, catalogue, blocks, others }))
     }
 
+    /// The most samples that an average series of one of the blocks has in the time of a select; at least 1.
+    pub(super) fn series_samples(&self, select: &SelectParams) -> u64 {
+        let samples = self.blocks.keys().map(|id| &self.catalogue.blocks()[id]).map(|meta| {
+            let share =
+                select.maxt.abs_diff(select.mint) as f64 / meta.max_time.abs_diff(meta.min_time) as f64;
+            (share.min(1.0) * meta.stats.num_samples as f64) as u64 / meta.stats.num_series.max(1)
+        });
+        samples.fold(1, u64::max)
+    }
+
     /// The positions of the nodes that can read the shared bucket. Empty if it has nothing to read.
     pub(super) fn block_readers(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|at| !self.nodes[*at].1.scope.blocks.is_empty()).collect()

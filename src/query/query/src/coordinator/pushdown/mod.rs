@@ -46,9 +46,10 @@ const SERIES_PER_HOLDER_MIN: usize = 25;
 const SERIES_MIN_WITH_BLOCKS: usize = 100;
 /// A select that seemed to be small is given up at this many series for each head and block, or more in a large cluster.
 pub(super) const SMALL_SERIES_MAX: u64 = 1000;
-/// The same, in all, for series that are only in blocks. They may have many samples, and have no copies to compare. But the owners
-/// of a block have it open, while other nodes would need three more round trips to the bucket.
+/// Series that are only in blocks have no copies to compare, and the owners of a block have it open, while each other node would fetch
+/// the same parts from the bucket. So they are small up to this many series, or up to `SMALL_SERIES_MAX` with about this many samples.
 const OLD_SERIES_MAX: u64 = 100;
+const OLD_SAMPLES_MAX: u64 = 500_000;
 /// Up to this many series are counted in the head without a change of thread.
 const QUICK_SERIES_MAX: usize = 20_000;
 /// Attempts before all copies are fetched.
@@ -144,7 +145,11 @@ impl Coordinator {
         let series_min = series_min.max(SERIES_PER_HOLDER_MIN * holders.others);
         let is_old = holders.others == 0 && series == 0 && input.wants_rows(select);
         let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
-        let series_max = if is_old { OLD_SERIES_MAX } else { series_max };
+        let series_max = if is_old {
+            (OLD_SAMPLES_MAX / holders.series_samples(select)).clamp(OLD_SERIES_MAX, SMALL_SERIES_MAX)
+        } else {
+            series_max
+        };
         let small = SelectParams {
             series_max: series_max.min(select.series_max),
             trace: QueryTrace::default(),
