@@ -93,7 +93,7 @@ impl ClosedChunk {
 
     /// Whether there is a sample at this time. A chunk that does not decode has none.
     pub(crate) fn has(&self, t: i64) -> bool {
-        self.overlaps(t, t) && self.samples().is_ok_and(|s| s.iter().any(|(own, _)| *own == t))
+        self.overlaps(t, t) && repack::has_sample(self.encoding, self.data(), t)
     }
 
     pub(crate) fn to_chunk(&self) -> Chunk {

@@ -5,7 +5,8 @@
 
 use std::num::NonZeroU64;
 
-use koios_chunk::{Chunk, ChunkError, Encoding, Window, XorIter};
+use koios_chunk::{Chunk, ChunkError, Encoding, Window, decode_xor};
+use koios_model::SampleColumns;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::isolation::VisibleBatches;
@@ -35,7 +36,9 @@ pub(super) fn of_open_chunk(chunk: &Chunk) -> Result<NonZeroU64, ChunkError> {
     if chunk.encoding != Encoding::Xor {
         return Ok(add_bytes(EMPTY, &chunk.data));
     }
-    XorIter::new(&chunk.data)?.try_fold(EMPTY, |before, sample| sample.map(|s| add_float(before, s.t, s.v)))
+    let mut samples = SampleColumns::default();
+    decode_xor(&chunk.data, &mut samples)?;
+    Ok(samples.times.iter().zip(&samples.values).fold(EMPTY, |before, (t, v)| add_float(before, *t, *v)))
 }
 
 /// Loads the closed chunks that `of_series` is likely to hash into the processor's cache.

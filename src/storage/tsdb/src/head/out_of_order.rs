@@ -41,6 +41,8 @@ pub(crate) struct OutOfOrderSamples {
     buffer: Vec<OutOfOrderSample>,
     packed: Vec<OutOfOrderChunk>,
     sorted: usize,
+    /// Samples that have come in order since the last of these.
+    pub(super) samples_since: u64,
 }
 
 /// The batch that is being added, and the newest batch that every running reader sees.
@@ -78,6 +80,7 @@ impl OutOfOrderSamples {
 
     /// Adds a sample. There must be none at its time.
     pub(crate) fn insert(&mut self, t: i64, v: HeadValue, who: BatchVisibility, rule: ChunkRule) {
+        self.samples_since = 0;
         let at = self.buffer.partition_point(|s| s.t < t);
         if self.buffer.len() == self.buffer.capacity() {
             self.buffer.reserve_exact(8);
@@ -146,6 +149,11 @@ impl OutOfOrderSamples {
         out.extend(open.map(|s| (s.t, s.v.clone())));
         out.sort_by_key(|(t, _)| *t);
         Ok(out)
+    }
+
+    pub(super) fn is_seen_by_all(&self, who: BatchVisibility) -> bool {
+        let mut batches = self.buffer.iter().map(|s| s.batch).chain(self.packed.iter().map(|p| p.batch));
+        batches.all(|batch| batch <= who.seen_by_all)
     }
 
     pub(crate) fn overlaps(&self, mint: i64, maxt: i64) -> bool {

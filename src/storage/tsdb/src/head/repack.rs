@@ -7,7 +7,8 @@
 
 use std::sync::Arc;
 
-use koios_chunk::{Chunk, ChunkError, Encoding, StoredSample, StoredValue, XorIter};
+use koios_chunk::{Chunk, ChunkError, Encoding, StoredSample, StoredValue, decode_xor, read_samples};
+use koios_model::SampleColumns;
 use koios_model::histogram::CounterReset;
 
 use super::open_chunk::OpenChunk;
@@ -28,9 +29,26 @@ fn without_reset_hint(reset_hint: CounterReset) -> CounterReset {
 /// `ChunkError` when the chunk does not decode; `Unsupported` for encodings that a head does not write.
 pub(crate) fn samples_of(encoding: Encoding, data: &[u8]) -> Result<Vec<TimedValue>, ChunkError> {
     match encoding {
-        Encoding::Xor => XorIter::new(data)?.map(|s| s.map(|s| (s.t, HeadValue::Float(s.v)))).collect(),
+        Encoding::Xor => {
+            let mut samples = SampleColumns::default();
+            decode_xor(data, &mut samples)?;
+            Ok(samples.times.into_iter().zip(samples.values.into_iter().map(HeadValue::Float)).collect())
+        }
         _ => Ok(StoredSample::decode(encoding, data)?.into_iter().map(timed_value).collect()),
     }
+}
+
+/// Whether a chunk has a sample at this time. One that does not decode has none.
+pub(crate) fn has_sample(encoding: Encoding, data: &[u8], t: i64) -> bool {
+    let mut samples = SampleColumns::default();
+    read_samples(encoding, data, (i64::MIN, i64::MAX), (t, t), &mut samples).is_ok() && !samples.is_empty()
+}
+
+/// Sorts samples by time. Of those with one time, the first stays.
+pub(crate) fn in_order(mut samples: Vec<TimedValue>) -> Vec<TimedValue> {
+    samples.sort_by_key(|(t, _)| *t);
+    samples.dedup_by_key(|(t, _)| *t);
+    samples
 }
 
 fn timed_value(sample: StoredSample) -> TimedValue {
@@ -91,10 +109,7 @@ pub(crate) fn merge(
         }
         let mut all = samples_of(chunk.encoding, &chunk.data)?;
         all.extend(inside);
-        // A stable sort: at the same time the chunk's sample comes first and stays.
-        all.sort_by_key(|(t, _)| *t);
-        all.dedup_by_key(|(t, _)| *t);
-        out.extend(encode_chunks(&all, rule));
+        out.extend(encode_chunks(&in_order(all), rule));
     }
     let rest: Vec<TimedValue> = late.collect();
     out.extend(encode_chunks(&rest, rule));

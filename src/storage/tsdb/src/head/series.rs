@@ -5,6 +5,8 @@
 //! strictly over all chunks; a series with samples has an open chunk, whose last sample is newer than all
 //! out-of-order samples; no chunk crosses a boundary of the block range.
 
+mod late_samples;
+
 use std::num::NonZeroU64;
 
 use koios_chunk::{Chunk, ChunkError, CopyTimes, Window};
@@ -15,7 +17,7 @@ use super::closed_chunk::{ClosedChunk, MappedFile, MappedRange};
 use super::digest;
 use super::isolation::VisibleBatches;
 use super::open_chunk::{OpenChunk, OpenChunkCopies, OpenSamples};
-use super::out_of_order::{BatchVisibility, OutOfOrderSamples};
+use super::out_of_order::OutOfOrderSamples;
 use super::regular::Regular;
 use super::repack;
 use crate::types::HeadValue;
@@ -204,26 +206,6 @@ impl SeriesState {
         self.closed.iter_mut().filter(|c| c.in_memory()).for_each(|c| c.move_to_mapped(there));
     }
 
-    /// Inserts a sample that is older than the newest one, unless there is one at its time already. Returns
-    /// whether it was inserted. `begin_batch` must have been called.
-    pub(crate) fn insert_out_of_order(
-        &mut self,
-        t: i64,
-        v: &HeadValue,
-        who: BatchVisibility,
-        rule: ChunkRule,
-    ) -> bool {
-        if self.last_time().is_none_or(|last| last < t) {
-            self.append_value(t, v, rule);
-            return true;
-        }
-        if self.has_in_order(t) || self.late.as_ref().is_some_and(|l| l.contains(t)) {
-            return false;
-        }
-        self.late.get_or_insert_default().insert(t, v.clone(), who, rule);
-        true
-    }
-
     /// Whether a chunk overlaps `mint..=maxt`.
     pub(crate) fn has_between(&self, mint: i64, maxt: i64) -> bool {
         self.open.as_ref().is_some_and(|o| o.min_time <= maxt && mint <= o.last_time())
@@ -289,29 +271,6 @@ impl SeriesState {
             self.late = None;
         }
         self.promote_out_of_order(rule)
-    }
-
-    /// Turns out-of-order samples into ordinary ones where they are now the newest of the series.
-    fn promote_out_of_order(&mut self, rule: ChunkRule) -> Result<(), ChunkError> {
-        let Some(late) = &mut self.late else { return Ok(()) };
-        let after = self.open.as_ref().map_or(i64::MIN, |o| o.last_time().saturating_add(1));
-        let youngest = late.read(after, i64::MAX, VisibleBatches::ALL)?;
-        if !youngest.is_empty() && !late.remove(after, i64::MAX, rule)? {
-            self.late = None;
-        }
-        youngest.iter().for_each(|(t, v)| {
-            self.append_value(*t, v, rule);
-        });
-        Ok(())
-    }
-
-    fn has_in_order(&self, t: i64) -> bool {
-        let at = self.closed.partition_point(|c| c.max_time() < t);
-        if self.closed.get(at).is_some_and(|c| c.has(t)) {
-            return true;
-        }
-        let open = self.open.as_ref().filter(|o| o.min_time <= t);
-        open.and_then(|o| ClosedChunk::new(o.to_chunk())).is_some_and(|c| c.has(t))
     }
 
     /// Chunks that overlap `mint..=maxt`, without samples of batches that are not visible, in time order and without

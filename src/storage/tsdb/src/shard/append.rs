@@ -5,6 +5,7 @@
 //! succeeded are new series added to the index and samples appended to chunks, which cannot fail.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 use koios_model::{Labels, ReplicaSlot};
 
@@ -12,6 +13,7 @@ use super::Shard;
 use super::out_of_order::StagedOutOfOrder;
 use super::series_table::{CellSample, SeriesAppendState, SeriesTable, series_hash};
 use crate::error::TsdbError;
+use crate::head::out_of_order::BatchVisibility;
 use crate::head::series::{ChunkRule, SeriesState};
 use crate::options::BATCH_ENTRIES_MAX;
 use crate::types::{AppendBatch, AppendResult, HeadValue, RejectReason, SampleEntry, SeriesKey, SeriesRef};
@@ -402,8 +404,9 @@ impl Shard {
         let isolation = &self.view.isolation;
         let (batch, oldest_reader) =
             open.map_or_else(|| isolation.begin(), |open| isolation.begin_part(open.0));
-        let (rule, closed) = (self.rule(), Vec::new());
-        let mut apply = BatchApplier { batch, oldest_reader, rule, min: i64::MAX, max: i64::MIN, closed };
+        let (rule, closed, merged) = (self.rule(), Vec::new(), Vec::new());
+        let mut apply =
+            BatchApplier { batch, oldest_reader, rule, min: i64::MAX, max: i64::MIN, closed, merged };
         let mut from = 0;
         for s in &self.staged.histograms {
             apply.floats(&self.table, &self.staged, from..s.after);
@@ -432,6 +435,10 @@ impl Shard {
             }
         }
         self.staged.histograms.clear();
+        for (cell, added_chunks) in apply.merged {
+            self.view.counters.chunks.fetch_add(added_chunks, Relaxed);
+            apply.closed.push(cell);
+        }
         self.spill_cells(&mut apply.closed);
     }
 }
@@ -445,6 +452,8 @@ struct BatchApplier {
     max: i64,
     /// For each chunk that was opened, its cell.
     closed: Vec<u32>,
+    /// Cells whose out-of-order samples were merged, each with the wrapping change of its number of chunks.
+    merged: Vec<(u32, u64)>,
 }
 
 impl BatchApplier {
@@ -468,6 +477,12 @@ impl BatchApplier {
         series.begin_batch(self.batch, self.oldest_reader);
         if append(series, self.rule) > 0 {
             self.closed.push(cell);
+        }
+        if series.has_out_of_order() {
+            let before = series.chunk_count() as u64;
+            if series.merge_out_of_order(BatchVisibility::new(self.batch, self.oldest_reader), self.rule) {
+                self.merged.push((cell, (series.chunk_count() as u64).wrapping_sub(before)));
+            }
         }
         (self.min, self.max) = (self.min.min(t), self.max.max(t));
     }

@@ -12,7 +12,7 @@ use common::{
 use koios_chunk::{Encoding, IntHistogram};
 use koios_model::Matcher;
 use koios_model::histogram::{BucketSpan, CounterReset, FloatHistogram};
-use koios_tsdb::{HeadValue, RejectReason, Shard};
+use koios_tsdb::{HeadState, HeadValue, RejectReason, Shard};
 use proptest::prelude::*;
 
 fn value(kind: u8, n: i64) -> HeadValue {
@@ -262,6 +262,49 @@ proptest! {
             }
             check(&shard, &want);
         }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..Default::default() })]
+    /// Some samples are delayed, while readers come and go and the shard restarts.
+    #[test]
+    fn in_the_end_a_series_has_the_chunks_of_one_that_got_all_in_order(
+        delays in proptest::collection::btree_map(0i64..200, prop_oneof![1i64..4, 1i64..30], 1..12),
+        events in proptest::collection::btree_map(0i64..260, 0u8..6, 0..20),
+    ) {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let options = |at: usize| koios_tsdb::ShardOptions { samples_per_chunk: 60, ..late_options(dirs[at].path(), 90_000) };
+        let open = |at| Shard::open(options(at), far_clock()).unwrap().0;
+        let (mut shard, mut in_order, mut want, mut reader) = (open(0), open(1), BTreeMap::new(), None);
+        let seen = |state: &HeadState| {
+            let mut list = Default::default();
+            state.select_into(&[&[]], (i64::MIN, i64::MAX), &mut list, &mut |_| true).unwrap();
+            common::collect(list.into_series(), i64::MIN, i64::MAX)
+        };
+        let mut order = Vec::from_iter(0..900);
+        order.sort_by_key(|n| (n + delays.get(n).unwrap_or(&0), -n));
+        for (at, n) in (0..).zip(order) {
+            shard.append(&batch([entry(0, n * 500, value(0, n))])).unwrap();
+            in_order.append(&batch([entry(0, at * 500, value(0, at))])).unwrap();
+            want.insert(n * 500, value(0, n));
+            let Some(event) = events.get(&at).or((at == 260).then_some(&2)) else { continue };
+            if let Some((state, before)) = reader.take() {
+                prop_assert_eq!(seen(&state), before);
+            }
+            match event {
+                0 => _ = shard.begin_checkpoint().unwrap().run().unwrap(),
+                1 => {
+                    drop(shard);
+                    shard = open(0);
+                }
+                2 => {}
+                _ => reader = Some((HeadState::of(shard.view()), everything(&shard.view()))),
+            }
+            check(&shard, std::slice::from_ref(&want));
+        }
+        let chunks = |shard: &Shard| (shard.view().select(&[], i64::MIN, i64::MAX).unwrap(), shard.view().stats().chunks);
+        prop_assert_eq!(chunks(&shard), chunks(&in_order));
     }
 }
 
