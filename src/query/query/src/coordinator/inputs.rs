@@ -4,7 +4,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use koios_promql::{PushdownParts, PushdownRows, QueryInputs, Select};
 
-use crate::coordinator::prepared_query::{RunningQuery, is_alone};
+use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::pushdown::{FetchedInput, QueryInput};
 use crate::coordinator::querier::Querier;
 use crate::coordinator::select::SelectResult;
@@ -41,7 +41,7 @@ impl Querier {
         parts: Option<Vec<PushdownParts>>,
     ) -> BoxFuture<'a, Result<FetchedInputs, QueryError>> {
         Box::pin(async move {
-            let (selects, parts) = (run.plan.selects(), parts.filter(|_| !is_alone(&run.view)));
+            let (selects, parts) = (run.plan.selects(), parts.filter(|_| !run.is_alone()));
             let needed = Vec::from_iter(selects.iter().filter(|select| is_needed(select.id)));
             let begun_ns = self.clock.mono_ns();
             let fetches =

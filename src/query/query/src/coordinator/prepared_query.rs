@@ -84,12 +84,12 @@ const QUICK_SERIES_MAX: u64 = 256;
 const QUICK_POINTS_MAX: u64 = 8192;
 const QUICK_BYTES_MAX: u64 = 128 << 10;
 
-/// Whether no other node can be asked.
-pub(super) fn is_alone(view: &ClusterView) -> bool {
-    view.members.values().all(|m| m.name == view.me || !m.can_answer())
-}
-
 impl RunningQuery {
+    /// Whether no other node can be asked.
+    pub fn is_alone(&self) -> bool {
+        self.view.members.values().all(|m| m.name == self.view.me || !m.can_answer())
+    }
+
     /// Whether this many fetched series are evaluated in about the time of a change of thread. Chunks of blocks are in memory,
     /// because their checksums were just verified.
     pub fn is_quick(&self, series: u64) -> bool {

@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::coordinator::inputs::FetchedInputs;
-use crate::coordinator::prepared_query::{RunningQuery, is_alone};
+use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::coordinator::sites::Partitions;
 use crate::leaf::small_selects::ThisThread;
@@ -239,7 +239,7 @@ impl Querier {
             if push_down && !self.coordinator.endpoints.is_empty() {
                 sites = Box::pin(self.evaluate_at_sites(run, &mut wants)).await?.unwrap_or_default();
             }
-            let parts = (push_down && !is_alone(&run.view)).then(|| run.plan.pushdown_parts());
+            let parts = (push_down && !run.is_alone()).then(|| run.plan.pushdown_parts());
             let is_needed = |id: usize| sites.rows.is_empty() || sites.partitioning.is_outside[id];
             let inputs = self.fetch_inputs(run, &wants, &is_needed, parts).await?;
             Ok::<_, QueryError>((inputs, sites, wants))

@@ -11,7 +11,6 @@ use koios_promql::QueryParams;
 use koios_store::PREFER_RAW;
 use koios_tenant::TenantScope;
 
-use crate::coordinator::prepared_query::is_alone;
 use crate::coordinator::pushdown::{FetchedInput, QueryInput};
 use crate::coordinator::querier::Querier;
 use crate::coordinator::select::SelectResult;
@@ -98,7 +97,11 @@ impl Querier {
         matchers: &str,
         select: &SelectParams,
     ) -> Result<SelectResult, QueryError> {
-        if !self.limits().push_down || is_alone(view) {
+        // Blocks of a shared bucket alone are better read by their owners: in a pushdown, each node fetches all of them.
+        let mut peers = view.peers().filter(|peer| peer.can_answer());
+        let has_copies =
+            peers.any(|peer| peer.record.may_hold_from().is_some_and(|from| from <= select.maxt));
+        if !has_copies || !self.limits().push_down {
             return self.coordinator.select(view, select, SeriesForm::Chunks).await;
         }
         select

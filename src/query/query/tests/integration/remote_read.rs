@@ -86,3 +86,14 @@ async fn any_matchers_and_times_are_read_and_the_limit_counts_one_copy() {
         assert_eq!(read(&with, &select).await.unwrap(), right, "{select:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_block_is_read_only_by_its_owners() {
+    let mut c = Cluster::start(1, 3100, FragmentLimits::default(), Vec::new()).await;
+    c.heads_from = Some(100 * HOUR);
+    let (found, _) =
+        read(&querier(&c, 10_000), &select(vec![Matcher::equal("__name__", "m")], (0, HOUR))).await.unwrap();
+    assert_eq!(found.len(), 3100);
+    // A hedged request may go to the second owner.
+    assert!(c.nodes.iter().any(|node| !node.local_querier.block_pool.is_loaded(c.blocks[0])));
+}
