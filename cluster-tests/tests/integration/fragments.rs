@@ -14,7 +14,8 @@ use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: i64 = 3_600_000;
-const SERIES: i64 = 40;
+/// The owner of a third of twelve blocks has more than 1,000, so they are pushed down.
+const SERIES: i64 = 260;
 
 /// Writes one block for each of `hours` hours.
 fn fill(bucket: &Path, hours: i64) {
@@ -103,7 +104,7 @@ async fn range(api: &Api, query: &str, hours: i64, step: &str) -> Value {
 #[tokio::test]
 async fn rows_parts_and_chunks_come_to_the_same() {
     let dir = scratch();
-    let small = "push_down: false, fragment_series: 7, fragment_bytes: 2KiB";
+    let small = "push_down: false, fragment_series: 45, fragment_bytes: 13KiB";
     let nodes = three(dir.path(), 12, ["push_down: true", small, small]).await;
     let (pushing, fetching) = (nodes[0].api().uncached(), nodes[1].api().uncached());
     range(&pushing, "sum(rate(made_total{n=\"3\"}[1h]))", 12, "600").await;

@@ -155,7 +155,7 @@ async fn pushdown_reads_only_the_tenants_series_of_a_mixed_block() {
     });
     // Few series would not be pushed down.
     let many = |(labels, samples): (Labels, koios_model::SampleColumns)| {
-        (100..250).map(move |n| (labels.with("n", &n.to_string()), samples.clone()))
+        (1000..2100).map(move |n| (labels.with("n", &n.to_string()), samples.clone()))
     };
     write_block(&dir.path().join("shared"), series.into_iter().flat_map(many));
     let nodes = cluster(dir.path(), 2, "", &[&shared_bucket(dir.path())]).await;

@@ -75,7 +75,7 @@ fn restart(mut shard: Shard, dir: &Path) -> Shard {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
     fn equal_digests_mean_equal_samples_also_after_a_restart(
@@ -85,6 +85,8 @@ proptest! {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let (mut a, mut b) = (open_late(dirs[0].path(), LATE_MS), open_late(dirs[1].path(), LATE_MS));
         let mut has_missed = false;
+        // After a restart, earlier out-of-order samples are merged at another moment, and chunks may begin at other times.
+        let has_late = changes.iter().take(restarts_at + 1).any(|(change, _)| matches!(change, Change::Append(1..)));
         for (step, (change, is_missed)) in changes.iter().enumerate() {
             let now = 10_000 + step as i64 * 100;
             apply(&mut a, change, now);
@@ -98,7 +100,11 @@ proptest! {
             for (from, to) in [(0, 0), (300, 0), (1500, 700), (9000, 0)] {
                 let window = Window { mint: now - from, maxt: now - to, newest_at: None };
                 let (of_a, of_b) = (copies(&a, window), copies(&b, window));
-                prop_assert!(has_missed || of_a == of_b, "step {step}, {window:?}");
+                let [in_a, in_b] = [&of_a, &of_b].map(|all| {
+                    Vec::from_iter(all.iter().flat_map(|(hash, copy)| copy.1.iter().map(move |sample| (hash, sample))))
+                });
+                let is_equal = if has_late && step > restarts_at { in_a == in_b } else { of_a == of_b };
+                prop_assert!(has_missed || is_equal, "step {step}, {window:?}");
                 for (hash, (digest, samples)) in &of_a {
                     let equal = of_b.get(hash).filter(|other| other.0 == *digest);
                     prop_assert!(equal.is_none_or(|other| other.1 == *samples), "step {step}, {window:?}");
