@@ -1,9 +1,10 @@
-//! The responses of `api_calls`. Label sets, and parts that the HTTP API shows as they are, are JSON values.
+//! The responses of `api_calls`. Small parts that the HTTP API shows as they are, are JSON values.
 //!
 //! Names and order of the fields are those on the wire and in the HTTP API.
 
 use std::collections::BTreeSet;
 
+use koios_model::Labels;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -45,30 +46,42 @@ pub struct RelabelStep {
 }
 
 /// Metadata of a metric family.
-#[derive(Serialize)]
+#[derive(Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
 pub struct FamilyMetadata {
     /// Its type, e.g. `counter`.
-    pub r#type: &'static str,
+    pub r#type: String,
     /// Its help text.
     pub help: String,
     /// Empty if it has none.
     pub unit: String,
     /// Labels of the target, in a list by target.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub target: Option<Value>,
+    pub target: Option<Labels>,
     /// Its name, in a list by target that may have several families.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metric: Option<String>,
 }
 
 /// The exemplars of a series.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SeriesExemplars {
     /// Labels of the series.
-    pub series_labels: Value,
-    /// Each with `labels`, `value` and `timestamp`, as in Prometheus.
-    pub exemplars: Vec<Value>,
+    pub series_labels: Labels,
+    /// In the order of time.
+    pub exemplars: Vec<ReportedExemplar>,
+}
+
+/// An exemplar.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub struct ReportedExemplar {
+    /// Its own labels.
+    pub labels: Labels,
+    /// The observed value.
+    pub value: String,
+    /// Unix seconds.
+    pub timestamp: f64,
 }
 
 /// Statistics of a head. Each list has the largest entries as `name` and `value`, as in Prometheus.

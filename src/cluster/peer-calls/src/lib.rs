@@ -46,6 +46,7 @@ pub mod peer_connector;
 pub mod protocol;
 mod registry;
 mod reports;
+pub mod rule_reports;
 mod server;
 pub mod tagged_stream;
 

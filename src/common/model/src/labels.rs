@@ -9,6 +9,7 @@
 
 mod builder;
 mod parts;
+mod serde_map;
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -3,7 +3,7 @@
 use koios_model::Labels;
 use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::ingest::ScrapeReport;
 use crate::target::Target;
@@ -26,10 +26,8 @@ pub enum TargetHealth {
 #[serde(rename_all = "camelCase")]
 pub struct TargetStatus {
     /// Labels before relabelling.
-    #[serde(serialize_with = "labels_map")]
     pub discovered_labels: Labels,
     /// Labels of its series.
-    #[serde(serialize_with = "labels_map")]
     pub labels: Labels,
     /// Name of the job.
     pub scrape_pool: String,
@@ -100,14 +98,6 @@ fn global_url(url: &str, external_host: &str) -> String {
         return format!("{scheme}://{external_host}{port}{tail}");
     }
     url.to_owned()
-}
-
-/// Writes labels as a map.
-///
-/// # Errors
-/// Those of the serializer.
-pub fn labels_map<S: Serializer>(labels: &Labels, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(labels)
 }
 
 #[cfg(test)]

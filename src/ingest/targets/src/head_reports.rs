@@ -6,7 +6,8 @@ use std::sync::Arc;
 use koios_heads::HeadViews;
 use koios_model::format;
 use koios_peer_calls::api_calls::{
-    Exemplars, ExemplarsRequest, FamilyMetadata, Metadata, MetadataRequest, SeriesExemplars, Tsdb, TsdbStatus,
+    Exemplars, ExemplarsRequest, FamilyMetadata, Metadata, MetadataRequest, ReportedExemplar,
+    SeriesExemplars, Tsdb, TsdbStatus,
 };
 use koios_peer_calls::{CallRefusal, Json, PeerCalls};
 use koios_tenant::names::split_name;
@@ -38,10 +39,12 @@ fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Option<Vec<Series
     let sets = request.selectors.iter().map(|text| koios_promql::parse_selector(text).ok());
     let found = heads.exemplars(&sets.collect::<Option<Vec<_>>>()?, request.start, request.end).ok()?;
     let series = found.into_iter().map(|series| {
-        let exemplars = series.exemplars.iter().map(|e| {
-            json!({ "labels": Value::from_iter(&e.labels), "value": format::float_f(e.v), "timestamp": e.t as f64 / 1000.0 })
+        let exemplars = series.exemplars.into_iter().map(|e| ReportedExemplar {
+            labels: e.labels,
+            value: format::float_f(e.v),
+            timestamp: e.t as f64 / 1000.0,
         });
-        SeriesExemplars { series_labels: Value::from_iter(&series.labels), exemplars: exemplars.collect() }
+        SeriesExemplars { series_labels: series.labels, exemplars: exemplars.collect() }
     });
     Some(series.collect())
 }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use koios_model::{Labels, cooperative};
 use koios_peer_calls::api_calls::TargetSelection;
 use koios_scrape::TargetStatus;
-use koios_scrape::target_status::labels_map;
 use serde::Serialize;
 
 use crate::job_targets::JobTargets;
@@ -45,7 +44,6 @@ pub(crate) struct TargetEntry {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct DroppedTarget {
-    #[serde(serialize_with = "labels_map")]
     discovered_labels: Labels,
     scrape_pool: String,
 }

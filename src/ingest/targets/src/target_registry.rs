@@ -100,9 +100,14 @@ impl TargetRegistry {
     /// Metadata of all targets by family, without duplicates, sorted. For one family or all; at most `limit`
     /// families with `per_metric` entries each.
     pub fn metadata(&self, metric: Option<&str>, limit: usize, per_metric: usize) -> MetadataByFamily {
-        let mut out = MetadataByFamily::new();
+        let (mut out, mut seen) = (MetadataByFamily::new(), BTreeSet::new());
         for target in self.scraped() {
-            for (name, family) in target.families.lock().select(metric) {
+            let mut families = target.families.lock();
+            // Most targets of a job have the same families.
+            if metric.is_none() && !seen.insert(families.digest()) {
+                continue;
+            }
+            for (name, family) in families.select(metric) {
                 if let Some(entries) = out.get_mut(name) {
                     if entries.len() < per_metric && !entries.contains(family) {
                         entries.insert(family.clone());
@@ -143,7 +148,7 @@ impl TargetRegistry {
             let families = target.families.lock();
             let sorted = BTreeMap::from_iter(families.select(metric));
             for (name, family) in sorted {
-                let target = Some(Value::from_iter(&labels));
+                let target = Some(labels.clone());
                 let metric = metric.is_none().then(|| name.to_string());
                 out.push(FamilyMetadata { target, metric, ..family_metadata(family) });
             }
@@ -227,7 +232,7 @@ impl TargetRegistry {
 
 pub(crate) fn family_metadata(metadata: &MetricMetadata) -> FamilyMetadata {
     let (help, unit) = (metadata.help.clone(), metadata.unit.clone());
-    FamilyMetadata { r#type: metadata.kind.as_str(), help, unit, target: None, metric: None }
+    FamilyMetadata { r#type: metadata.kind.as_str().to_owned(), help, unit, target: None, metric: None }
 }
 
 #[cfg(test)]

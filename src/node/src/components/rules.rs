@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use koios_actors::rules::start_rules;
 use koios_http::codec::response::ApiError;
-use koios_http::rule_api::{BackfillRequest, ClusterRules, GroupDetail, RuleApi};
+use koios_http::rule_api::{BackfillRequest, ClusterRules, GroupDetail, GroupReport, RuleApi, RuleSelection};
 use koios_remote_api::WriteBackend;
 use koios_ruler::{NodeRules, RuleApiError, RuleBackfill, RuleFileOptions, RuleSetup};
 use serde_json::Value;
@@ -51,8 +51,8 @@ impl RuleComponents {
 
 #[async_trait]
 impl RuleApi for RuleComponents {
-    async fn groups(&self, detail: GroupDetail) -> ClusterRules {
-        self.rules.groups(detail).await
+    async fn groups(&self, wanted: RuleSelection, detail: GroupDetail) -> ClusterRules<GroupReport> {
+        self.rules.groups(&wanted, detail).await
     }
 
     fn stored(&self) -> Value {

@@ -6,22 +6,24 @@ use std::time::Duration;
 
 use koios_cluster::Member;
 use koios_node_storage::StorageError;
+use koios_peer_calls::rule_reports::GroupReport;
 use koios_peer_calls::{CallError, CallRefusal, PeerCalls};
 use koios_query::QueryError;
 use koios_rules::RuleFailure;
-use koios_rules::api::{ClusterRules, GroupDetail};
+use koios_rules::api::{ClusterRules, GroupDetail, RuleSelection};
 use koios_rules::status::GroupStatus;
 use koios_rules::stored_rules::{RefusedGroup, StoredRules};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::assignment::RuleGroups;
+use crate::group_report::group_report;
 use crate::node_rules::NodeRules;
 use crate::stored::{StoreRules, StoreRulesError};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
-/// A page ends after the group with which it has this many rules and alerts.
+/// A page ends after the group with which it has this many groups, rules and alerts.
 const PAGE_ITEMS: usize = 2_000;
 
 /// Why a request to the API for rules failed.
@@ -65,6 +67,9 @@ pub struct StatusRequest {
     from: u64,
     rules: bool,
     alerts: bool,
+    /// Earlier versions neither send nor heed it.
+    #[serde(default)]
+    wanted: RuleSelection,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -76,7 +81,8 @@ struct ReportedGroup {
     key: Option<u64>,
     /// While a group moves, two nodes report it. The later evaluation counts, then the owner.
     rank: (Option<i64>, bool),
-    json: Value,
+    #[serde(rename = "json")]
+    report: GroupReport,
 }
 
 /// The response of `RuleStatus`.
@@ -85,16 +91,6 @@ pub struct StatusPage {
     groups: Vec<ReportedGroup>,
     errors: Vec<String>,
     next: Option<u64>,
-}
-
-fn group_json(status: &GroupStatus, detail: GroupDetail, node: Option<&String>) -> Value {
-    let group = &status.loaded.group;
-    match detail {
-        GroupDetail::Owner => {
-            json!({ "file": group.file, "name": group.name, "node": node, "missedEvaluations": status.iterations_missed })
-        }
-        _ => status.to_json(detail == GroupDetail::Alerts),
-    }
 }
 
 impl NodeRules {
@@ -113,28 +109,38 @@ impl NodeRules {
                 page.next = Some(*key);
                 break;
             }
-            let Some(assigned) = assigned.get(key) else { continue };
-            let status = group.status.borrow().clone();
-            items += status.rules.iter().map(|r| 1 + r.alerts.len()).sum::<usize>();
+            let Some(assigned) = assigned.get(key).filter(|a| request.wanted.has_group(&a.loaded.group))
+            else {
+                continue;
+            };
+            let status = group.status.borrow();
+            let mut report = group_report(&status, &request.wanted, detail, assigned.owner.as_ref());
+            items += report.rules.iter_mut().fold(1, |items, rule| items + 1 + rule.alerts_mut().count());
             let rank = (status.started_ms, group.stopped_ns.is_none());
             page.groups.push(ReportedGroup {
                 short_key: assigned.loaded.short_key,
                 key: Some(*key),
                 rank,
-                json: group_json(&status, detail, assigned.owner.as_ref()),
+                report,
             });
         }
         page
     }
 
     /// All pages of a node as one.
-    async fn status_of(&self, node: &Member, detail: GroupDetail) -> Result<StatusPage, CallError> {
+    async fn status_of(
+        &self,
+        node: &Member,
+        wanted: &RuleSelection,
+        detail: GroupDetail,
+    ) -> Result<StatusPage, CallError> {
         let mut all = StatusPage { next: Some(0), ..StatusPage::default() };
         while let Some(from) = all.next {
             let request = StatusRequest {
                 from,
                 rules: detail != GroupDetail::Owner,
                 alerts: detail == GroupDetail::Alerts,
+                wanted: wanted.clone(),
             };
             let page = if node.name == self.gossip.view().me {
                 self.status_page(&request)
@@ -148,8 +154,8 @@ impl NodeRules {
         Ok(all)
     }
 
-    /// The groups of all nodes. The future belongs on the network runtime.
-    pub async fn groups(&self, detail: GroupDetail) -> ClusterRules {
+    /// The groups of all nodes; at least those that are wanted. The future belongs on the network runtime.
+    pub async fn groups(&self, wanted: &RuleSelection, detail: GroupDetail) -> ClusterRules<GroupReport> {
         let view = self.gossip.view();
         let mut found = ClusterRules::default();
         let mut reported = Vec::new();
@@ -159,7 +165,7 @@ impl NodeRules {
             .filter(|m| m.name == view.me || (m.can_answer() && m.record.roles.has("rules")));
         let assigned = self.assigned.load_full();
         let by_short_key: BTreeMap<_, _> = assigned.values().map(|a| (a.loaded.short_key, a)).collect();
-        let calls = nodes.map(|node| async move { (&node.name, self.status_of(node, detail).await) });
+        let calls = nodes.map(|node| async move { (&node.name, self.status_of(node, wanted, detail).await) });
         for (node, status) in futures::future::join_all(Vec::from_iter(calls)).await {
             match status {
                 Ok(page) => {
@@ -179,11 +185,11 @@ impl NodeRules {
             }
         }
         reported.sort_by_key(|(_, group)| group.rank);
-        let mut groups: BTreeMap<u64, Value> = reported.into_iter().map(|(key, g)| (key, g.json)).collect();
-        for (key, a) in assigned.iter() {
-            groups
-                .entry(*key)
-                .or_insert_with(|| group_json(&GroupStatus::new(a.loaded.clone()), detail, a.owner.as_ref()));
+        let mut groups: BTreeMap<u64, _> = reported.into_iter().map(|(key, g)| (key, g.report)).collect();
+        for (key, a) in assigned.iter().filter(|(_, a)| wanted.has_group(&a.loaded.group)) {
+            groups.entry(*key).or_insert_with(|| {
+                group_report(&GroupStatus::new(a.loaded.clone()), wanted, detail, a.owner.as_ref())
+            });
         }
         ClusterRules {
             groups: groups.into_values().collect(),

@@ -7,6 +7,7 @@
 mod api;
 mod assignment;
 mod backfill;
+mod group_report;
 mod host;
 mod joined_writes;
 mod metrics;

@@ -10,26 +10,24 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use koios_model::{Clock, METRIC_NAME, MatchType, Matcher};
-use koios_peer_calls::api_calls::{Exemplars, Metadata, Tsdb, TsdbRequest};
+use koios_peer_calls::api_calls::{Tsdb, TsdbRequest};
 use koios_peer_calls::{Body, CallError, PeerCall, PeerCalls};
-use koios_proto::thanos::RulesRequest;
-use koios_query::coordinator::endpoint_resources::{
-    ResourceQuery, change_label_sets, put_external_labels, without_external_matchers,
-};
+use koios_query::coordinator::endpoint_resources::{ResourceQuery, without_external_matchers};
 use koios_query::{MetadataRequest, MissingRange, Querier, QueryOptions};
 use koios_store::storeapi::WithWarnings;
-use koios_store::storeapi::api_resources::{ApiResource, ApiResourceRequest};
+use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_tenant::{Selectors, TenantAccess, TenantScope};
-use serde_json::{Map, Value};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
 
 use crate::api::scrape::targets;
 use crate::api::{metadata, query_exemplars};
 use crate::api_state::NodeApi;
 use crate::codec::params::Params;
+use crate::codec::response::ApiError;
 use crate::rule_api::GroupDetail;
+use crate::tenants::compute;
 use crate::tenants::restricted::VisibleMetrics;
-use crate::tenants::visible;
-use koios_query::thanos::rule_groups::{add_external_labels, each, merged_groups, pick_groups};
 
 /// Number of entries in each list of head statistics if the request has no limit.
 const TOP: i32 = 10;
@@ -57,13 +55,21 @@ pub struct ClusterApiResources {
     pub clock: Arc<dyn Clock>,
 }
 
+/// Applies `read` away from the network threads.
+async fn convert<B: Send + 'static, T: Send + 'static>(
+    body: B,
+    read: fn(B) -> serde_json::Result<T>,
+) -> Result<T, String> {
+    compute(move || read(body)).await.map_err(|e| e.message)?.map_err(|e| e.to_string())
+}
+
 impl ClusterApiResources {
     /// The same for the tenants of a request.
     pub(crate) fn for_request(self, params: &Params) -> Self {
         Self { access: params.access().cloned().or(self.access), ..self }
     }
 
-    fn tenants(&self) -> Option<&TenantScope> {
+    pub(crate) fn tenants(&self) -> Option<&TenantScope> {
         self.access.as_ref().map(|access| &access.scope)
     }
 
@@ -96,18 +102,18 @@ impl ClusterApiResources {
     }
 
     /// Reports of all nodes with the node names, this node first. If a node does not report, a warning names
-    /// it. `read` converts each response.
-    pub async fn reports<C: PeerCall, T>(
+    /// it. `read` converts each response, away from the network threads.
+    pub async fn reports<C: PeerCall, T: Send + 'static>(
         &self,
         request: &C::Request,
         read: fn(C::Response) -> serde_json::Result<T>,
     ) -> (Vec<(String, T)>, Vec<String>) {
-        let own = self.calls.call::<C>(request).await.ok().and_then(|response| read(response).ok());
-        let mut reports = Vec::from_iter(own.map(|report| (self.me.clone(), report)));
-        let mut warnings = Vec::new();
+        let (own, others) = join(self.calls.call::<C>(request), self.peer_reports::<C>(request)).await;
+        let (mut reports, mut warnings) = (Vec::new(), Vec::new());
         let word = C::NAME.replace('_', " ");
-        for (name, report) in self.peer_reports::<C>(request).await {
-            match report.map_err(|e| e.to_string()).and_then(|body| read(body).map_err(|e| e.to_string())) {
+        for (name, report) in own.map(|own| (self.me.clone(), Ok(own))).into_iter().chain(others) {
+            let value = async { convert(report.map_err(|e| e.to_string())?, read).await };
+            match value.await {
                 Ok(value) => reports.push((name, value)),
                 Err(why) => warnings.push(format!("no {word} from node {name}: {why}")),
             }
@@ -144,82 +150,23 @@ impl ClusterApiResources {
         query.send(&self.querier.coordinator().endpoints).await
     }
 
-    /// Gives a report of one of the cluster's nodes the labels that the client sees.
-    pub(crate) fn with_visible_labels(&self, resource: ApiResource, mut report: Value) -> Value {
-        if self.is_external {
-            put_external_labels(
-                resource,
-                &mut report,
-                &self.querier.coordinator().local_querier.block_pool.own_labels(),
-            );
-        } else if resource == ApiResource::Exemplars {
-            let names = self.querier.limits().replica_labels.of_own_series();
-            change_label_sets(resource, &mut report, |labels| labels.retain(|name, _| !names.contains(name)));
-        }
-        report
-    }
-
-    /// The reports of all nodes and responses of the external endpoints to `resource`, without names.
-    pub async fn fetch_all<C: PeerCall>(
+    /// `endpoint_resources` in the form in which nodes report. Prometheus may write an empty list as `null`.
+    pub(crate) async fn endpoint_reports<T: DeserializeOwned + Send + 'static>(
         &self,
-        request: &C::Request,
         resource: &ApiResourceRequest,
         via: &[String],
-    ) -> WithWarnings<Value> {
-        let nodes = self.reports::<C, _>(request, Body::into_value);
-        let ((reports, mut warnings), outside) = join(nodes, self.endpoint_resources(resource, via)).await;
-        let shown = |(_, report)| match self.tenants() {
-            Some(scope) => visible::report(scope, resource, report),
-            None => vec![report],
-        };
-        let own = reports
-            .into_iter()
-            .flat_map(shown)
-            .map(|report| self.with_visible_labels(resource.resource(), report));
-        let mut found = Vec::from_iter(own.chain(outside.found));
-        if self.selectors().is_some() && resource.resource() == ApiResource::Metadata {
-            let metrics = self.visible_metrics(&mut warnings).await;
-            found.iter_mut().for_each(|report| metrics.retain_families(report));
+    ) -> WithWarnings<T> {
+        let WithWarnings { found: values, mut warnings } = self.endpoint_resources(resource, via).await;
+        let mut found = Vec::new();
+        for value in values {
+            match convert(value, serde_json::from_value::<Option<T>>).await {
+                Ok(report) => found.extend(report),
+                Err(why) => {
+                    warnings.push(format!("no {} from an endpoint: {why}", resource.resource().as_str()))
+                }
+            }
         }
-        warnings.extend(outside.warnings);
         WithWarnings { found, warnings }
-    }
-
-    /// The matching rule groups of all nodes and external endpoints.
-    ///
-    /// # Errors
-    /// A selector that does not parse.
-    pub(crate) async fn rule_groups(
-        &self,
-        resource: &RulesRequest,
-        via: &[String],
-        detail: GroupDetail,
-    ) -> Result<WithWarnings<Value>, String> {
-        let (rules, request) = (self.node.rules(), ApiResourceRequest::Rules(resource.clone()));
-        // Its alerts may be what makes a rule visible.
-        let detail = self.selectors().map_or(detail, |_| GroupDetail::Alerts);
-        let (mut own, mut outside) = join(rules.groups(detail), self.endpoint_resources(&request, via)).await;
-        if let Some(scope) = self.tenants() {
-            visible::retain_groups(scope, &mut own.groups);
-        }
-        if let Some(selectors) = self.selectors().cloned() {
-            let (metrics, mut groups) = (self.visible_metrics(&mut own.warnings).await, own.groups);
-            let work = move || {
-                metrics.retain_rules(&selectors, &mut groups);
-                groups
-            };
-            own.groups = crate::tenants::compute(work).await.map_err(|e| e.message)?;
-        }
-        if self.is_external {
-            add_external_labels(&mut own.groups, &own.external_labels);
-        }
-        outside.found.insert(0, Value::Array(own.groups));
-        let mut picked =
-            pick_groups(merged_groups(outside.found, &self.querier.limits().replica_labels.names), resource)?;
-        Ok(WithWarnings {
-            found: each(&mut picked).map(Value::take).collect(),
-            warnings: [own.warnings, outside.warnings].concat(),
-        })
     }
 
     async fn head_sizes(
@@ -251,43 +198,28 @@ impl ClusterApiResources {
         &self,
         resource: ApiResourceRequest,
         via: Vec<String>,
-    ) -> Result<WithWarnings<Value>, String> {
+    ) -> Result<WithWarnings<Value>, ApiError> {
         let one = |found, warnings| WithWarnings { found: vec![found], warnings };
         Ok(match &resource {
             ApiResourceRequest::Rules(r) => {
-                let reported = self.rule_groups(r, &via, GroupDetail::Alerts).await?;
-                one(Value::Array(reported.found), reported.warnings)
+                let groups = self.rule_groups(r, &via, GroupDetail::Alerts, false).await?;
+                compute(move || one(json!(groups.found), groups.warnings)).await?
             }
-            ApiResourceRequest::Targets(r) => {
-                targets::for_thanos(self, *r, &via).await.map_err(|e| e.message)?
-            }
+            ApiResourceRequest::Targets(r) => targets::for_thanos(self, *r, &via).await?,
             ApiResourceRequest::Metadata(r) => {
-                let limit = usize::try_from(r.limit).unwrap_or(metadata::FAMILIES_MAX);
-                let metric = Some(&r.metric).filter(|m| !m.is_empty());
-                let request = metadata::request(
-                    metric.map(String::as_str),
-                    limit,
-                    metadata::METADATA_PER_FAMILY_MAX,
-                    self.tenants(),
-                );
-                let reported = self.fetch_all::<Metadata>(&request, &resource, &via).await;
-                one(
-                    metadata::merge(&reported.found, limit, metadata::METADATA_PER_FAMILY_MAX),
-                    reported.warnings,
-                )
+                let (families, warnings) =
+                    self.metadata(r.clone(), metadata::METADATA_PER_FAMILY_MAX, &via).await?;
+                compute(move || one(json!(families), warnings)).await?
             }
             ApiResourceRequest::Exemplars(r) => {
                 let external = self.querier.coordinator().local_querier.block_pool.own_labels();
-                let reported =
-                    match without_external_matchers(&r.query, &external).map_err(|e| e.to_string())? {
-                        Some(query) => {
-                            let expr = koios_promql::parse(&query).map_err(|e| e.to_string())?;
-                            let request = query_exemplars::request(&expr, r.start, r.end, self.tenants());
-                            self.fetch_all::<Exemplars>(&request, &resource, &via).await
-                        }
-                        None => self.endpoint_resources(&resource, &via).await,
-                    };
-                one(query_exemplars::merge(&reported.found), reported.warnings)
+                let expr = without_external_matchers(&r.query, &external)
+                    .and_then(|query| query.as_deref().map(koios_promql::parse).transpose())
+                    .map_err(|e| ApiError::bad_data(e.to_string()))?;
+                let request =
+                    expr.map(|expr| query_exemplars::request(&expr, r.start, r.end, self.tenants()));
+                let series = self.exemplars(request, &resource, &via).await?;
+                compute(move || one(json!(series.found), series.warnings)).await?
             }
             ApiResourceRequest::Status(r) => {
                 let limit = if r.limit > 0 { r.limit } else { TOP };

@@ -20,7 +20,7 @@ impl ApiResourceSource for ClusterResourceSource {
         via: Vec<String>,
     ) -> Result<WithWarnings<Value>, Status> {
         let resources = ClusterApiResources { is_external: true, ..self.0.clone() };
-        resources.fetch(resource, via).await.map_err(Status::invalid_argument)
+        resources.fetch(resource, via).await.map_err(|e| Status::invalid_argument(e.message))
     }
 
     fn available(&self) -> Vec<ApiResource> {

@@ -1,6 +1,7 @@
 //! What the HTTP API needs from the rules of a node.
 
-pub use koios_rules::api::{BackfillRequest, ClusterRules, GroupDetail};
+pub use koios_peer_calls::rule_reports::GroupReport;
+pub use koios_rules::api::{BackfillRequest, ClusterRules, GroupDetail, RuleSelection};
 use serde_json::Value;
 
 use crate::codec::response::ApiError;
@@ -9,7 +10,7 @@ use crate::codec::response::ApiError;
 #[async_trait::async_trait]
 pub trait RuleApi: Send + Sync + 'static {
     /// Asks all nodes for their groups.
-    async fn groups(&self, detail: GroupDetail) -> ClusterRules;
+    async fn groups(&self, wanted: RuleSelection, detail: GroupDetail) -> ClusterRules<GroupReport>;
     /// The groups that were stored by `put`, as lists by namespace.
     fn stored(&self) -> Value;
     /// Whether a group that a node reports was stored by `put`.

@@ -197,7 +197,9 @@ impl PrometheusSource {
                 let (data, warnings) = prometheus.get("/api/v1/rules", &[]).await?;
                 let mut groups = data["groups"].clone();
                 put_external_labels(ApiResource::Rules, &mut groups, external);
-                (pick_groups(groups, &r)?, warnings)
+                let groups: Option<_> =
+                    serde_json::from_value(groups).map_err(|e| format!("/api/v1/rules: {e}"))?;
+                (json!(pick_groups(groups.unwrap_or_default(), &r)?), warnings)
             }
             ApiResourceRequest::Targets(r) => {
                 let state = ["any", "active", "dropped"].get(r.state as usize).copied().unwrap_or("any");

@@ -43,6 +43,8 @@ pub struct FamilyTable {
     /// Hash and family of each metadata line, for the previous scrape and the current one.
     lines: Vec<(u64, u32)>,
     next: Vec<(u64, u32)>,
+    /// `digest`, until a family changes.
+    digest: Option<u64>,
 }
 
 impl FamilyTable {
@@ -57,6 +59,7 @@ impl FamilyTable {
     }
 
     fn sweep(&mut self) {
+        let count = self.len();
         self.families.retain(|_, family| self.scrape.wrapping_sub(family.seen.0) <= KEEP_SCRAPES);
         self.by_name.retain(|_, [first, last]| {
             if self.families.get(*last).is_none() {
@@ -66,6 +69,7 @@ impl FamilyTable {
         });
         // The lines may refer to removed families.
         self.lines.clear();
+        self.digest = self.digest.filter(|_| self.len() == count);
     }
 
     /// Records a line that follows this many samples.
@@ -78,7 +82,7 @@ impl FamilyTable {
         }
         let (MetadataLine::Kind(name, _) | MetadataLine::Help(name, _) | MetadataLine::Unit(name, _)) =
             metadata;
-        let is_full = self.families.len() >= FAMILIES_MAX;
+        let (count, is_full) = (self.len(), self.len() >= FAMILIES_MAX);
         let has_ended = |family: &Family| family.seen.0 == self.scrape && family.seen.1 < samples;
         let index = match self.by_name.get_mut(name) {
             Some([first, last]) if has_ended(&self.families[*first]) => {
@@ -98,11 +102,12 @@ impl FamilyTable {
         };
         let Family { metadata: family, seen } = &mut self.families[index];
         *seen = (self.scrape, samples);
-        match metadata {
-            MetadataLine::Kind(_, kind) => family.kind = kind,
+        let is_changed = match metadata {
+            MetadataLine::Kind(_, kind) => std::mem::replace(&mut family.kind, kind) != kind,
             MetadataLine::Help(_, text) => assign(&mut family.help, text),
             MetadataLine::Unit(_, text) => assign(&mut family.unit, text),
-        }
+        };
+        self.digest = self.digest.filter(|_| !is_changed && self.len() == count);
         if self.next.len() < 4 * FAMILIES_MAX {
             self.next.push((hash, index));
         }
@@ -113,6 +118,17 @@ impl FamilyTable {
         let one = name.and_then(|name| self.by_name.get_key_value(name));
         let all = name.is_none().then_some(&self.by_name).into_iter().flatten();
         one.into_iter().chain(all).map(|(name, [_, last])| (name.as_str(), &self.families[*last].metadata))
+    }
+
+    /// A hash of all families that `select` returns.
+    pub fn digest(&mut self) -> u64 {
+        use MetadataLine::{Help, Kind, Unit};
+        let hashes = self.select(None).map(|(name, family)| {
+            let lines = [Kind(name, family.kind), Help(name, &family.help), Unit(name, &family.unit)];
+            xxh3_64(lines.map(|line| hash(line).to_le_bytes()).as_flattened())
+        });
+        let digest = self.digest.unwrap_or_else(|| hashes.fold(0, u64::wrapping_add));
+        *self.digest.insert(digest)
     }
 
     /// All families, also two with one name.
@@ -141,12 +157,12 @@ fn hash(metadata: MetadataLine<'_>) -> u64 {
     }
 }
 
-fn assign(to: &mut String, text: &str) {
-    let mut end = text.len().min(HELP_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].clone_into(to);
+/// Returns whether `to` was different.
+fn assign(to: &mut String, text: &str) -> bool {
+    let text = &text[..text.floor_char_boundary(HELP_MAX)];
+    let is_changed = to != text;
+    text.clone_into(to);
+    is_changed
 }
 
 #[cfg(test)]
@@ -154,6 +170,27 @@ mod tests {
     use koios_model::metadata::MetricKind::{Counter, Gauge};
 
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn the_digest_changes_exactly_when_the_families_do(
+            pages in proptest::collection::vec((proptest::collection::vec((0..4, "[xy]", "a?"), 0..4), 1..25), 1..6),
+        ) {
+            let (mut table, mut before) = (FamilyTable::default(), (Default::default(), 0));
+            for lines in pages.iter().flat_map(|(lines, scrapes)| (0..*scrapes).map(move |_| lines)) {
+                table.begin();
+                for ((form, name, text), samples) in lines.iter().zip(0..) {
+                    use MetadataLine::{Help, Kind, Unit};
+                    let forms = [Help(name, text), Unit(name, text), Kind(name, Gauge), Kind(name, Counter)];
+                    table.record(forms[*form as usize], samples / 2);
+                }
+                let all = table.select(None).map(|(name, family)| (name.to_owned(), family.clone()));
+                let now = (std::collections::BTreeMap::from_iter(all), table.digest());
+                assert_eq!(now.0 == before.0, now.1 == before.1);
+                before = now;
+            }
+        }
+    }
 
     #[test]
     fn two_families_with_one_name_are_kept_while_both_are_exposed() {

@@ -134,11 +134,7 @@ impl ResourceQuery<'_> {
 }
 
 /// Changes each label set in an answer that has the format which `ApiResourceRequest` documents.
-pub fn change_label_sets(
-    resource: ApiResource,
-    answer: &mut Value,
-    change: impl Fn(&mut Map<String, Value>),
-) {
+fn change_label_sets(resource: ApiResource, answer: &mut Value, change: impl Fn(&mut Map<String, Value>)) {
     fn each(list: Option<&mut Value>) -> impl Iterator<Item = &mut Value> {
         list.and_then(Value::as_array_mut).into_iter().flatten()
     }

@@ -4,20 +4,24 @@
 use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
-use koios_peer_calls::api_calls::{Metadata, MetadataRequest};
+use futures::future::join;
+use koios_peer_calls::api_calls::{FamilyMetadata, Metadata, MetadataRequest};
 use koios_proto::thanos::MetricMetadataRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
-use koios_tenant::TenantScope;
-use serde_json::{Map, Value, json};
 
+use crate::api_resources::ClusterApiResources;
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
-use crate::codec::response::{ApiError, success};
+use crate::codec::response::{ApiError, large_success};
+use crate::tenants::{compute, visible};
 
 /// Maximum number of metric families in a response if the request has no limit.
-pub(crate) const FAMILIES_MAX: usize = 100_000;
+const FAMILIES_MAX: usize = 100_000;
 /// Maximum number of metadata entries per family if the request has no limit.
 pub(crate) const METADATA_PER_FAMILY_MAX: usize = 1000;
+
+/// The different entries of each family.
+pub(crate) type Families = BTreeMap<String, Vec<FamilyMetadata>>;
 
 /// Answers GET.
 ///
@@ -30,37 +34,52 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         0 => METADATA_PER_FAMILY_MAX,
         given => given,
     };
-    let metric = params.first("metric");
-    let resource = ApiResourceRequest::Metadata(MetricMetadataRequest {
-        metric: metric.unwrap_or_default().to_owned(),
+    let request = MetricMetadataRequest {
+        metric: params.first("metric").unwrap_or_default().to_owned(),
         limit: i32::try_from(limit).unwrap_or(-1),
         ..MetricMetadataRequest::default()
-    });
-    let (reports, notes) = super::api_resource_reports::<Metadata>(
-        &state,
-        &params,
-        request(metric, limit, per_metric, params.tenants()),
-        resource,
-    )
-    .await?;
-    Ok(success(&merge(&reports, limit, per_metric).to_string(), notes))
+    };
+    let resources = state.api_resources().for_request(&params);
+    let (families, warnings) =
+        state.run_on_network(async move { resources.metadata(request, per_metric, &[]).await }).await?;
+    large_success(move || families, warnings).await
 }
 
-/// The request that each node gets.
-pub(crate) fn request(
-    metric: Option<&str>,
-    limit: usize,
-    per_metric: usize,
-    tenants: Option<&TenantScope>,
-) -> MetadataRequest {
-    // The marks of the tenants; `None` for the default tenant.
-    let marks = tenants.filter(|scope| scope.has_tenants()).map(|scope| {
-        let names = scope.names().into_iter().flatten();
-        names.map(|name| (name != scope.default_tenant()).then(|| name.to_owned())).collect()
-    });
-    // Hidden families must not count against the limit.
-    let limit = tenants.and_then(TenantScope::selectors).map_or(limit, |_| FAMILIES_MAX);
-    MetadataRequest { metric: metric.map(str::to_owned), limit, per_metric, tenants: marks }
+impl ClusterApiResources {
+    /// The visible families of all nodes and external endpoints, and warnings.
+    pub(crate) async fn metadata(
+        &self,
+        request: MetricMetadataRequest,
+        per_metric: usize,
+        via: &[String],
+    ) -> Result<(Families, Vec<String>), ApiError> {
+        let (limit, scope) =
+            (usize::try_from(request.limit).unwrap_or(FAMILIES_MAX), self.tenants().cloned());
+        let of_nodes = MetadataRequest {
+            metric: Some(request.metric.clone()).filter(|name| !name.is_empty()),
+            // Hidden families must not count against the limit.
+            limit: self.selectors().map_or(limit, |_| FAMILIES_MAX),
+            per_metric,
+            tenants: scope.as_ref().and_then(visible::marks),
+        };
+        let own = self.reports::<Metadata, _>(&of_nodes, |json| json.parse());
+        let ((own, mut warnings), outside) =
+            join(own, self.endpoint_reports::<Families>(&ApiResourceRequest::Metadata(request), via)).await;
+        let metrics =
+            if self.selectors().is_some() { Some(self.visible_metrics(&mut warnings).await) } else { None };
+        let families = compute(move || {
+            let own =
+                own.into_iter().flat_map(|(_, report)| report).filter_map(|(name, entries)| match &scope {
+                    Some(scope) => Some((scope.visible_name(&name)?.to_owned(), entries)),
+                    None => Some((name, entries)),
+                });
+            let all = own.chain(outside.found.into_iter().flatten()).filter(|(name, entries)| {
+                metrics.as_ref().is_none_or(|metrics| entries.iter().any(|e| metrics.has_family(name, e)))
+            });
+            merge(all, limit, per_metric)
+        });
+        Ok((families.await?, [warnings, outside.warnings].concat()))
+    }
 }
 
 /// Reads a limit. As in Prometheus, a negative number means no limit; the result is then `none`.
@@ -73,25 +92,34 @@ pub(super) fn number(params: &Params, name: &str, none: usize) -> Result<usize, 
 }
 
 /// Merges the metadata of several reports. Equal entries appear once.
-pub(crate) fn merge(reports: &[Value], limit: usize, per_metric: usize) -> Value {
-    let mut all: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
-    for (name, entries) in reports.iter().filter_map(Value::as_object).flatten() {
-        if !all.contains_key(name.as_str()) && all.len() >= limit {
+fn merge(
+    reported: impl Iterator<Item = (String, Vec<FamilyMetadata>)>,
+    limit: usize,
+    per_metric: usize,
+) -> Families {
+    let mut all = Families::new();
+    for (name, entries) in reported {
+        if all.len() >= limit && !all.contains_key(&name) {
             continue;
         }
         let have = all.entry(name).or_default();
-        for entry in entries.as_array().into_iter().flatten() {
+        for entry in entries {
             if have.len() < per_metric && !have.contains(&entry) {
                 have.push(entry);
             }
         }
     }
-    all.into_iter().map(|(name, entries)| (name.to_owned(), json!(entries))).collect::<Map<_, _>>().into()
+    all
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use serde_json::{Value, json};
+
+    fn merge(reports: &[Value], limit: usize, per_metric: usize) -> Value {
+        let read = |report: &Value| serde_json::from_value::<super::Families>(report.clone()).unwrap();
+        json!(super::merge(reports.iter().flat_map(read), limit, per_metric))
+    }
 
     #[test]
     fn entries_are_merged_within_limits() {

@@ -31,7 +31,6 @@ pub mod stores;
 use koios_metric_usage::{Reader, Reads};
 use koios_peer_calls::{Body, PeerCall};
 use koios_query::MetadataRequest;
-use koios_store::storeapi::api_resources::ApiResourceRequest;
 use serde_json::Value;
 
 use crate::api_state::ApiState;
@@ -75,20 +74,4 @@ pub(crate) async fn reports<C: PeerCall>(
         state.on_network(async move { resources.reports::<C, _>(&request, Body::into_value).await }).await?;
     let (reports, warnings) = reported;
     Ok((reports.into_iter().map(|(_, v)| v).collect(), ResponseNotes::of(warnings)))
-}
-
-/// Like `reports`, with the responses of external StoreAPI endpoints to `resource`.
-///
-/// # Errors
-/// `internal` if the task panicked.
-pub(crate) async fn api_resource_reports<C: PeerCall>(
-    state: &ApiState,
-    params: &Params,
-    request: C::Request,
-    resource: ApiResourceRequest,
-) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
-    let resources = state.api_resources().for_request(params);
-    let reported =
-        state.on_network(async move { resources.fetch_all::<C>(&request, &resource, &[]).await }).await?;
-    Ok((reported.found, ResponseNotes::of(reported.warnings)))
 }

@@ -4,19 +4,24 @@
 //! The replica slots of a target have the same exemplars. The response contains each of them once. If a node
 //! does not report, a warning names it.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
 
 use actix_web::{HttpResponse, web};
-use koios_peer_calls::api_calls::{self, Exemplars};
+use futures::future::{OptionFuture, join};
+use koios_model::format::parse_go_float;
+use koios_model::{Labels, LabelsBuilder, cooperative};
+use koios_peer_calls::api_calls::{self, Exemplars, ReportedExemplar, SeriesExemplars};
 use koios_proto::thanos::ExemplarsRequest;
+use koios_store::storeapi::WithWarnings;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_tenant::TenantScope;
-use serde_json::{Value, json};
 
 use super::admin_tsdb::selector_texts;
+use crate::api_resources::ClusterApiResources;
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
-use crate::codec::response::{ApiError, success};
+use crate::codec::response::{ApiError, large_success};
+use crate::tenants::compute;
 
 /// Answers GET and POST.
 ///
@@ -39,9 +44,10 @@ pub async fn handle(state: web::Data<ApiState>, mut params: Params) -> Result<Ht
     if of_nodes.selectors.is_empty() {
         return Ok(HttpResponse::NoContent().finish());
     }
-    let (reports, notes) =
-        super::api_resource_reports::<Exemplars>(&state, &params, of_nodes, of_endpoints).await?;
-    Ok(success(&merge(&reports).to_string(), notes))
+    let resources = state.api_resources().for_request(&params);
+    let series = async move { resources.exemplars(Some(of_nodes), &of_endpoints, &[]).await };
+    let WithWarnings { found, warnings } = state.run_on_network(series).await?;
+    large_success(move || found, warnings).await
 }
 
 /// The request that each node gets.
@@ -54,29 +60,90 @@ pub(crate) fn request(
     api_calls::ExemplarsRequest { selectors: selector_texts(&expr.selectors(), tenants), start, end }
 }
 
-/// Merges the reports. Each exemplar appears once, sorted by series and time.
-pub(crate) fn merge(reports: &[Value]) -> Value {
-    let mut all: BTreeMap<String, (Value, Vec<Value>)> = BTreeMap::new();
-    for series in reports.iter().filter_map(Value::as_array).flatten() {
-        let labels = series["seriesLabels"].clone();
-        let (_, exemplars) = all.entry(labels.to_string()).or_insert_with(|| (labels, Vec::new()));
-        for exemplar in series["exemplars"].as_array().into_iter().flatten() {
-            if !exemplars.contains(exemplar) {
-                exemplars.push(exemplar.clone());
-            }
-        }
+impl ClusterApiResources {
+    /// The exemplars of all nodes, if there is a request for them, and of external endpoints.
+    pub(crate) async fn exemplars(
+        &self,
+        of_nodes: Option<api_calls::ExemplarsRequest>,
+        of_endpoints: &ApiResourceRequest,
+        via: &[String],
+    ) -> Result<WithWarnings<SeriesExemplars>, ApiError> {
+        let own = OptionFuture::from(
+            of_nodes.as_ref().map(|r| self.reports::<Exemplars, _>(r, |json| json.parse())),
+        );
+        let (own, outside) =
+            join(own, self.endpoint_reports::<Vec<SeriesExemplars>>(of_endpoints, via)).await;
+        let ((own, warnings), resources) = (own.unwrap_or_default(), self.clone());
+        let found = compute(move || {
+            let own = own.into_iter().flat_map(|(_, report)| report).filter_map(|series| {
+                Some(SeriesExemplars {
+                    series_labels: resources.shown_labels(series.series_labels)?,
+                    ..series
+                })
+            });
+            merge(own.chain(outside.found.into_iter().flatten()).collect())
+        });
+        Ok(WithWarnings { found: found.await?, warnings: [warnings, outside.warnings].concat() })
     }
-    let series = all.into_values().map(|(labels, mut exemplars)| {
-        let time = |e: &Value| e["timestamp"].as_f64().unwrap_or(0.0);
-        exemplars.sort_by(|a, b| time(a).total_cmp(&time(b)));
-        json!({ "seriesLabels": labels, "exemplars": exemplars })
+
+    /// The labels with which the client sees a stored series, if it does.
+    fn shown_labels(&self, mut labels: Labels) -> Option<Labels> {
+        if let Some(scope) = self.tenants() {
+            let is_selected = scope.selectors().is_none_or(|selectors| selectors.matches(&labels));
+            labels = scope.visible_labels(&labels, false).filter(|_| is_selected)?;
+        }
+        Some(if self.is_external {
+            let external = self.querier.coordinator().local_querier.block_pool.own_labels();
+            LabelsBuilder::from_first([&external, &labels]).build()
+        } else {
+            labels.without(self.querier.limits().replica_labels.of_own_series())
+        })
+    }
+}
+
+/// By time, value and labels.
+fn order(a: &ReportedExemplar, b: &ReportedExemplar) -> Ordering {
+    let value = |e: &ReportedExemplar| parse_go_float(&e.value).unwrap_or(f64::NAN);
+    let by_value = || if a.value == b.value { Ordering::Equal } else { value(a).total_cmp(&value(b)) };
+    a.timestamp.total_cmp(&b.timestamp).then_with(by_value).then_with(|| a.labels.cmp(&b.labels))
+}
+
+/// Sorts series and exemplars, and leaves each once. Both come in sorted runs.
+fn merge(mut all: Vec<SeriesExemplars>) -> Vec<SeriesExemplars> {
+    all.sort_by(|a, b| a.series_labels.cmp(&b.series_labels));
+    all.dedup_by(|later, first| {
+        let is_same = later.series_labels == first.series_labels;
+        if is_same && later.exemplars != first.exemplars {
+            first.exemplars.append(&mut later.exemplars);
+        }
+        is_same
     });
-    series.collect()
+    for series in &mut all {
+        cooperative::yield_now();
+        series.exemplars.sort_by(order);
+        series.exemplars.dedup();
+    }
+    all
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use serde_json::{Value, json};
+
+    fn merge(reports: &[Value]) -> Value {
+        let read = |report: &Value| serde_json::from_value::<Vec<_>>(report.clone()).unwrap();
+        json!(super::merge(reports.iter().flat_map(read).collect()))
+    }
+
+    #[test]
+    fn exemplars_of_one_time_are_sorted_by_their_values_and_none_is_lost() {
+        let report = |all: &[(&str, &str)]| {
+            let all = all.iter().map(|(v, id)| json!({"labels": {"id": id}, "value": v, "timestamp": 1.5}));
+            json!([{"seriesLabels": {"a": "1"}, "exemplars": Value::from_iter(all)}])
+        };
+        let all = [("9", "b"), ("10", "a"), ("10", "b"), ("NaN", "a")];
+        assert_eq!(merge(&[report(&all[2..]), report(&all), report(&all[..2])]), report(&all));
+    }
 
     #[test]
     fn two_slots_bring_an_exemplar_once() {

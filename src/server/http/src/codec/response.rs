@@ -117,6 +117,16 @@ pub fn success(data: &str, notes: ResponseNotes) -> HttpResponse {
     json_response(success_body(data, notes))
 }
 
+/// `success` for data that may take long to make, write or free. All that is done away from the HTTP threads.
+pub(crate) async fn large_success<T: serde::Serialize>(
+    data: impl FnOnce() -> T + Send + 'static,
+    warnings: Vec<String>,
+) -> Result<HttpResponse, ApiError> {
+    let body =
+        move || serde_json::to_string(&data()).map(|data| success_body(&data, ResponseNotes::of(warnings)));
+    crate::tenants::compute(body).await?.map(json_response).map_err(|e| ApiError::internal(&e.to_string()))
+}
+
 /// The body of `success`, for large data that is copied on another thread.
 pub fn success_body(data: &str, notes: ResponseNotes) -> String {
     let mut body = String::with_capacity(data.len() + 64);

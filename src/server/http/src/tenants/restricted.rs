@@ -6,8 +6,10 @@
 use std::collections::BTreeSet;
 
 use koios_model::{Labels, METRIC_NAME, MatchType, Matcher};
-use koios_query::thanos::rule_groups::each;
+use koios_peer_calls::api_calls::FamilyMetadata;
+use koios_peer_calls::rule_reports::{GroupReport, RuleKind, RuleReport};
 use koios_tenant::{Selectors, TenantError};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
@@ -48,35 +50,17 @@ pub(super) fn check_route(state: &ApiState, route: &str) -> Result<(), TenantErr
     if is_allowed { Ok(()) } else { Err(TenantError::Denied(ONLY_UNRESTRICTED.to_owned())) }
 }
 
-pub(crate) fn labels_of(object: &Value) -> Labels {
-    Labels::from_pairs(
-        object.as_object().into_iter().flatten().filter_map(|(name, v)| Some((name, v.as_str()?))),
-    )
-}
-
-fn retain(list: Option<&mut Value>, keeps: impl FnMut(&mut Value) -> bool) {
-    if let Some(Value::Array(list)) = list {
-        list.retain_mut(keeps);
-    }
-}
-
-fn hide_messages(entry: &mut Value) {
-    for field in ["lastError", "lastWarning"] {
-        if let Some(message) = entry.get_mut(field).filter(|message| **message != "") {
-            *message = HIDDEN_MESSAGE.into();
-        }
-    }
-}
-
 /// Leaves in a node's report the active targets whose series `up` is visible.
 pub(crate) fn retain_targets(selectors: &Selectors, report: &mut Value) {
-    retain(report.get_mut("active"), |target| {
-        let labels = labels_of(&target["labels"]);
-        if !selectors.matches_all_with(&labels) {
-            hide_messages(target);
-        }
-        selectors.matches(&labels.with(METRIC_NAME, "up"))
-    });
+    if let Some(Value::Array(targets)) = report.get_mut("active") {
+        targets.retain_mut(|target| {
+            let Ok(labels) = Labels::deserialize(&target["labels"]) else { return false };
+            if !selectors.matches_all_with(&labels) && target["lastError"] != "" {
+                target["lastError"] = HIDDEN_MESSAGE.into();
+            }
+            selectors.matches(&labels.with(METRIC_NAME, "up"))
+        });
+    }
     *report = json!({ "active": report["active"].take() });
 }
 
@@ -85,37 +69,33 @@ pub(crate) struct VisibleMetrics(pub BTreeSet<String>);
 
 impl VisibleMetrics {
     /// Whether one of them belongs to the family with this name and metadata.
-    pub(crate) fn has_family(&self, name: &str, metadata: &Value) -> bool {
-        let suffixes: &[&str] = match metadata["type"].as_str() {
-            Some("counter") => &["", "_total"],
-            Some("histogram" | "gaugehistogram" | "summary") => &["", "_bucket", "_count", "_sum"],
-            Some("info") => &["", "_info"],
+    pub(crate) fn has_family(&self, name: &str, metadata: &FamilyMetadata) -> bool {
+        let suffixes: &[&str] = match metadata.r#type.as_str() {
+            "counter" => &["", "_total"],
+            "histogram" | "gaugehistogram" | "summary" => &["", "_bucket", "_count", "_sum"],
+            "info" => &["", "_info"],
             _ => &[""],
         };
         suffixes.iter().any(|suffix| self.0.contains(&format!("{name}{suffix}")))
     }
 
-    /// Leaves in a report of metadata the families of these metrics.
-    pub(crate) fn retain_families(&self, report: &mut Value) {
-        if let Some(families) = report.as_object_mut() {
-            families.retain(|name, entries| each(entries).any(|entry| self.has_family(name, entry)));
-        }
-    }
-
-    /// Leaves the visible rules and alerts, and the groups that have any.
-    pub(crate) fn retain_rules(&self, selectors: &Selectors, groups: &mut Vec<Value>) {
+    /// The groups that have visible rules, with only these and their visible alerts.
+    pub(crate) fn visible_groups(
+        &self,
+        selectors: &Selectors,
+        mut groups: Vec<GroupReport>,
+    ) -> Vec<GroupReport> {
         groups.retain_mut(|group| {
-            retain(group.get_mut("rules"), |rule| self.restrict_rule(selectors, rule));
-            group["rules"][0].is_object()
+            group.rules.retain_mut(|rule| self.restrict_rule(selectors, rule));
+            !group.rules.is_empty()
         });
+        groups
     }
 
     /// Removes from a rule what may tell of hidden series. Returns whether the rest is shown.
-    fn restrict_rule(&self, selectors: &Selectors, rule: &mut Value) -> bool {
-        let text = |field: &str| rule[field].as_str().unwrap_or_default().to_owned();
-        let (name, query) = (text("name"), text("query"));
+    fn restrict_rule(&self, selectors: &Selectors, rule: &mut RuleReport) -> bool {
         // A query of a node with other features may not parse here. `info` reads series that it does not name.
-        let expr = koios_promql::parse(&query).ok().filter(|_| !query.contains("info("));
+        let expr = koios_promql::parse(&rule.query).ok().filter(|_| !rule.query.contains("info("));
         let read = expr.as_ref().map(koios_promql::Expr::selectors).unwrap_or_default();
         let reads_visible = !read.is_empty() && read.iter().all(|matchers| selectors.covers(matchers));
         let is_metric =
@@ -123,37 +103,30 @@ impl VisibleMetrics {
         if expr.is_none()
             || !read.iter().all(|matchers| selectors.covers(matchers) || matchers.iter().all(is_metric))
         {
-            rule["query"] = "".into();
+            rule.query.clear();
         }
         if !reads_visible {
-            hide_messages(rule);
+            let messages = rule.last_error.iter_mut().chain(&mut rule.last_warning);
+            messages.filter(|text| !text.is_empty()).for_each(|text| *text = HIDDEN_MESSAGE.into());
         }
-        let own = labels_of(&rule["labels"]);
-        if rule["type"] != "alerting" {
-            return self.0.contains(&name) && selectors.matches_some_with(&own.with(METRIC_NAME, &name));
+        let own = Labels::from_pairs(&rule.labels);
+        if rule.r#type == RuleKind::Recording {
+            return self.0.contains(&rule.name)
+                && selectors.matches_some_with(&own.with(METRIC_NAME, &rule.name));
         }
         // A missing label is not enough: the alert may be about a sum that includes hidden series.
         let shows = |labels: &Labels| {
             selectors.matches_all_with(labels) || (reads_visible && selectors.matches_some_with(labels))
         };
-        let templates = labels_of(&rule["annotations"]);
-        let remove_queries = |entry: &mut Value| {
-            let asks = |name: &str| {
-                templates.value(name).split_once("{{").is_some_and(|(_, rest)| rest.contains("query"))
-            };
-            entry["annotations"]
-                .as_object_mut()
-                .into_iter()
-                .for_each(|all| all.retain(|name, _| !asks(name)));
-        };
-        retain(rule.get_mut("alerts"), |alert| shows(&labels_of(&alert["labels"])));
-        each(&mut rule["alerts"]).for_each(remove_queries);
-        remove_queries(rule);
-        let state = ["firing", "pending"]
-            .into_iter()
-            .find(|state| each(&mut rule["alerts"]).any(|alert| alert["state"] == *state));
-        if rule["state"] != "unknown" {
-            rule["state"] = state.unwrap_or("inactive").into();
+        let asks = |template: &str| template.split_once("{{").is_some_and(|(_, rest)| rest.contains("query"));
+        let removed = rule.annotations.get_or_insert_default().extract_if(.., |_, template| asks(template));
+        let removed = Vec::from_iter(removed.map(|(name, _)| name));
+        rule.alerts.iter_mut().flatten().for_each(|alerts| alerts.retain(|alert| shows(&alert.labels)));
+        rule.alerts_mut().for_each(|alert| alert.annotations.retain(|name, _| !removed.contains(name)));
+        let state =
+            ["firing", "pending"].into_iter().find(|state| rule.alerts_mut().any(|a| a.state == *state));
+        if rule.state.as_deref() != Some("unknown") {
+            rule.state = Some(state.unwrap_or("inactive").into());
         }
         state.is_some() || shows(&own.filtered(|name| !own.value(name).contains("{{")))
     }

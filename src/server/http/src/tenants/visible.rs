@@ -1,11 +1,9 @@
 //! What tenants see of the reports of nodes. These are filtered where the request arrives, because peers of older versions
 //! report everything.
 
-use koios_store::storeapi::api_resources::ApiResourceRequest;
+use koios_peer_calls::rule_reports::GroupReport;
 use koios_tenant::TenantScope;
-use serde_json::{Value, json};
-
-use koios_query::thanos::rule_groups::each;
+use serde_json::Value;
 
 /// The entries of an object that belong to the tenants, by their visible names.
 pub(crate) fn entries<'a>(
@@ -19,30 +17,18 @@ pub(crate) fn entries<'a>(
         .filter_map(|(name, v)| Some((scope.visible_name(name)?, v.clone())))
 }
 
-/// The visible parts of a node's report of metadata or exemplars, each in the form of a report.
-pub(crate) fn report(scope: &TenantScope, resource: &ApiResourceRequest, mut report: Value) -> Vec<Value> {
-    let series = |series: &mut Value| {
-        let stored = super::restricted::labels_of(series.get("seriesLabels")?);
-        let is_selected = scope.selectors().is_none_or(|selectors| selectors.matches(&stored));
-        let visible = scope.visible_labels(&stored, false).filter(|_| is_selected)?;
-        series["seriesLabels"] = Value::from_iter(&visible);
-        Some(series.take())
-    };
-    match resource {
-        // Several tenants may have a family of one name.
-        ApiResourceRequest::Metadata(_) => {
-            entries(scope, &report).map(|(name, v)| json!({ name: v })).collect()
-        }
-        ApiResourceRequest::Exemplars(_) => vec![each(&mut report).filter_map(series).collect()],
-        _ => Vec::new(),
-    }
+/// The marks that the data of the tenants may have, with `None` for data without one. `None` if it may have any.
+pub(crate) fn marks(scope: &TenantScope) -> Option<Vec<Option<String>>> {
+    let names = scope.names().filter(|_| scope.has_tenants())?;
+    Some(names.iter().cloned().map(Some).chain(scope.contains(None).then_some(None)).collect())
 }
 
 /// Keeps the rule groups of the tenants.
-pub(crate) fn retain_groups(scope: &TenantScope, groups: &mut Vec<Value>) {
+pub(crate) fn retain_groups(scope: &TenantScope, groups: &mut Vec<GroupReport>) {
     groups.retain_mut(|group| {
-        group["file"] = json!(group["file"].as_str().and_then(|file| scope.visible_name(file)));
-        group["file"].is_string()
+        let Some(file) = scope.visible_name(&group.file) else { return false };
+        group.file = file.to_owned();
+        true
     });
 }
 

@@ -12,19 +12,19 @@ use koios_frontend::{Caller, Frontend};
 use koios_model::duration::format_duration;
 use koios_model::format::parse_go_float;
 use koios_model::{METRIC_NAME, Matcher};
+use koios_peer_calls::rule_reports::{GroupReport, RuleReport};
 use koios_promql::QueryValue;
 use koios_proto::thanos::{RulesRequest, rules_request};
 use koios_query::{MaxResolution, MetadataRequest, MissingRange, QueryError, QueryRequest};
 use koios_rules::backtest::{Backtest, BacktestError, BacktestRange, BacktestRule};
 use koios_tenant::Resource;
-use serde_json::Value;
+use serde_json::Number;
 
 use crate::api_state::ApiState;
 use crate::codec::caller::RequestCaller;
 use crate::codec::params::{Params, invalid, read_duration};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::codec::thanos_params::query_options;
-use crate::rule_api::GroupDetail;
 use crate::tenants;
 
 /// Length of the range if the request has no start, milliseconds.
@@ -88,19 +88,17 @@ pub async fn handle(
     Ok(success(&data, ResponseNotes::of(warnings)))
 }
 
-/// The group and the rule that `rule` names, as `/api/v1/rules` has them. Both are null for a new rule.
-async fn loaded_rule(state: &ApiState, params: &Params) -> Result<(Value, Value), ApiError> {
+/// The group and the rule that `rule` names, as `/api/v1/rules` has them. Both are empty for a new rule.
+async fn loaded_rule(state: &ApiState, params: &Params) -> Result<(GroupReport, RuleReport), ApiError> {
     let Some(name) = params.first("rule") else { return Ok(Default::default()) };
     let wanted = RulesRequest {
         r#type: rules_request::Type::Alert.into(),
         rule_name: vec![name.to_owned()],
         ..RulesRequest::default()
     };
-    let (groups, _) = super::fetch(state, params, wanted, GroupDetail::Rules).await?;
-    let rules = Vec::from_iter(
-        groups.iter().flat_map(|g| g["rules"].as_array().into_iter().flatten().map(move |r| (g, r))),
-    );
-    let queries = BTreeSet::from_iter(rules.iter().filter_map(|(_, rule)| rule["query"].as_str()));
+    let (groups, _) = super::fetch(state, params, wanted).await?;
+    let rules = Vec::from_iter(groups.iter().flat_map(|g| g.rules.iter().map(move |r| (g, r))));
+    let queries = BTreeSet::from_iter(rules.iter().map(|(_, rule)| rule.query.as_str()));
     if queries.len() > 1 && params.first("query").is_none() {
         let all = Vec::from_iter(queries).join("; ");
         return Err(invalid(
@@ -108,7 +106,7 @@ async fn loaded_rule(state: &ApiState, params: &Params) -> Result<(Value, Value)
             &format!("several rules have this name. Also give the query of one: {all}"),
         ));
     }
-    let with_query = rules.iter().find(|(_, rule)| rule["query"].as_str() == params.first("query"));
+    let with_query = rules.iter().find(|(_, rule)| Some(rule.query.as_str()) == params.first("query"));
     match with_query.or(rules.first()) {
         Some((group, rule)) => Ok(((*group).clone(), (*rule).clone())),
         None if params.first("query").is_some() => Ok(Default::default()),
@@ -119,12 +117,12 @@ async fn loaded_rule(state: &ApiState, params: &Params) -> Result<(Value, Value)
     }
 }
 
-fn milliseconds(seconds: &Value) -> Option<i64> {
-    seconds.as_f64().map(|seconds| (seconds * 1000.0).round() as i64)
+fn milliseconds(seconds: Option<&Number>) -> Option<i64> {
+    seconds?.as_f64().map(|seconds| (seconds * 1000.0).round() as i64)
 }
 
 /// The value of the parameter `name` or else of the loaded rule, then the values of `name[]`.
-fn durations(params: &Params, name: &str, loaded: &Value) -> Result<Vec<i64>, ApiError> {
+fn durations(params: &Params, name: &str, loaded: Option<&Number>) -> Result<Vec<i64>, ApiError> {
     let read = |name: &str, text: &str| {
         let why = || invalid(name, &format!("{text:?} is not a duration like 0s or 5m"));
         read_duration(text).filter(|ms| *ms >= 0).ok_or_else(why)
@@ -140,17 +138,17 @@ fn durations(params: &Params, name: &str, loaded: &Value) -> Result<Vec<i64>, Ap
 fn rule(
     state: &ApiState,
     params: &Params,
-    group: &Value,
-    loaded: &Value,
+    group: &GroupReport,
+    loaded: &RuleReport,
     warnings: &mut Vec<String>,
 ) -> Result<BacktestRule, ApiError> {
-    let expr = params.first("query").or(loaded["query"].as_str());
+    let expr = params.first("query").or(params.first("rule").map(|_| loaded.query.as_str()));
     if expr == Some("") {
         return Err(invalid("rule", "these credentials may not see its query. Give a query too"));
     }
     let mut labels: BTreeMap<String, String> = match params.first("labels") {
         Some(_) => params.label_set()?,
-        None => serde_json::from_value(loaded["labels"].clone()).unwrap_or_default(),
+        None => loaded.labels.clone(),
     };
     let asks = |text: &str| {
         text.split("{{").skip(1).any(|rest| rest.split("}}").next().is_some_and(|a| a.contains("query ")))
@@ -168,14 +166,14 @@ fn rule(
             .ok_or_else(|| ApiError::bad_data("no rule or query parameter provided".to_owned()))?
             .to_owned(),
         labels,
-        limit: group["limit"].as_u64().unwrap_or(0),
+        limit: group.limit.as_ref().and_then(Number::as_u64).unwrap_or(0),
         thresholds: params
             .all("threshold[]")
             .filter(|text| !text.is_empty())
             .map(threshold)
             .collect::<Result<_, _>>()?,
-        for_ms: durations(params, "for", &loaded["duration"])?,
-        keep_firing_ms: durations(params, "keep_firing_for", &loaded["keepFiringFor"])?,
+        for_ms: durations(params, "for", loaded.duration.as_ref())?,
+        keep_firing_ms: durations(params, "keep_firing_for", loaded.keep_firing_for.as_ref())?,
         external: (state.node_info.external.get(), state.pages.external_url.clone()),
     })
 }
@@ -183,7 +181,7 @@ fn rule(
 fn range(
     state: &ApiState,
     params: &Params,
-    group: &Value,
+    group: &GroupReport,
     warnings: &mut Vec<String>,
 ) -> Result<BacktestRange, ApiError> {
     // The future has no samples, so every alert would seem to end there.
@@ -194,7 +192,7 @@ fn range(
     }
     let length_ms = end_ms.abs_diff(start_ms);
     let interval_ms =
-        milliseconds(&group["interval"]).unwrap_or(state.querier.limits().subquery_step_ms.get()).max(1);
+        milliseconds(group.interval.as_ref()).unwrap_or(state.querier.limits().subquery_step_ms.get()).max(1);
     let step_ms = match params.duration("step")? {
         Some(..=0) => return Err(invalid("step", "it must be greater than 0")),
         Some(given_ms) => given_ms,

@@ -3,19 +3,22 @@
 
 mod backfill;
 mod backtest;
+mod groups;
 pub mod stored;
 
+use std::collections::BTreeMap;
+
 use actix_web::{HttpResponse, web};
-use aws_lc_rs::digest::{SHA256, digest};
+use koios_peer_calls::rule_reports::{GroupReport, RuleKind};
 use koios_proto::thanos::RulesRequest;
 use koios_proto::thanos::rules_request::Type;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid, parse_bool};
-use crate::codec::response::{ApiError, ResponseNotes, success};
-use crate::rule_api::GroupDetail;
-use koios_query::thanos::rule_groups::{each, group_key};
+use crate::codec::response::{ApiError, ResponseNotes, large_success, success};
+use crate::rule_api::{GroupDetail, RuleSelection};
 
 /// Registers the routes of rules below `/api/v1`.
 pub fn configure(config: &mut web::ServiceConfig) {
@@ -27,18 +30,24 @@ pub fn configure(config: &mut web::ServiceConfig) {
         .service(web::resource("/backtest").get(backtest::handle).post(backtest::handle));
 }
 
-/// The matching groups of all nodes and endpoints that the tenant of a request may see.
+/// The matching groups of all nodes and endpoints that the tenant of a request may see, without their alerts.
 pub(super) async fn fetch(
     state: &ApiState,
     params: &Params,
-    resource: RulesRequest,
-    detail: GroupDetail,
-) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
+    request: RulesRequest,
+) -> Result<(Vec<GroupReport>, ResponseNotes), ApiError> {
     let resources = state.api_resources().for_request(params);
-    let found =
-        async move { resources.rule_groups(&resource, &[], detail).await.map_err(ApiError::bad_data) };
+    let found = async move { resources.rule_groups(&request, &[], GroupDetail::Rules, false).await };
     let found = state.run_on_network(found).await?;
     Ok((found.found, ResponseNotes::of(found.warnings)))
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RulePage {
+    groups: Vec<GroupReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group_next_token: Option<String>,
 }
 
 /// Answers `/rules`.
@@ -65,45 +74,34 @@ pub async fn rules(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
     // Prometheus takes this boolean in any case.
     let excludes = parse_bool(&params.first("exclude_alerts").unwrap_or("false").to_lowercase())
         .map_err(|why| invalid("exclude_alerts", &format!("error converting exclude_alerts: {why}")))?;
-    let (mut groups, notes) =
-        fetch(&state, &params, resource, if excludes { GroupDetail::Rules } else { GroupDetail::Alerts })
-            .await?;
-    groups.retain(|group| group["rules"][0].is_object());
-    let rules = groups.iter_mut().flat_map(|group| each(&mut group["rules"]));
-    for rule in rules.filter_map(Value::as_object_mut) {
-        // A node of version 0.1.0 leaves out the empty labels of a recording rule.
-        rule.entry("labels").or_insert_with(|| json!({}));
-        if let Some(alerts) = rule.get_mut("alerts").filter(|_| excludes) {
-            *alerts = Value::Null;
+    let detail = if excludes { GroupDetail::Rules } else { GroupDetail::Alerts };
+    let (resources, (limit, from)) = (state.api_resources().for_request(&params), page(&params)?);
+    let found = state.run_on_network(async move {
+        match limit {
+            Some(limit) => resources.rule_page(&resource, detail, from, limit + 1).await,
+            None => resources.rule_groups(&resource, &[], detail, false).await,
         }
-    }
-    Ok(success(&page(groups, &params)?.to_string(), notes))
+    });
+    let found = found.await?;
+    let (mut groups, limit) = (found.found, limit.unwrap_or(usize::MAX));
+    groups.retain(|group| !group.rules.is_empty());
+    let group_next_token = groups.get(limit).map(|group| groups::token(&group.key()));
+    groups.truncate(limit);
+    let rules = groups.iter_mut().filter(|_| excludes).flat_map(|group| &mut group.rules);
+    rules.filter(|rule| rule.r#type == RuleKind::Alerting).for_each(|rule| rule.alerts = Some(None));
+    large_success(move || RulePage { groups, group_next_token }, found.warnings).await
 }
 
-/// The token of the page that begins with a group, as Prometheus makes it.
-fn token(group: &Value) -> String {
-    let (file, name) = group_key(group);
-    digest(&SHA256, format!("{file};{name}").as_bytes()).as_ref().iter().map(|b| format!("{b:02x}")).collect()
-}
-
-fn page(mut groups: Vec<Value>, params: &Params) -> Result<Value, ApiError> {
+/// The number of groups on the page, and the token of the first.
+fn page(params: &Params) -> Result<(Option<usize>, Option<String>), ApiError> {
     let [limit, from] =
         ["group_limit", "group_next_token"].map(|name| params.first(name).filter(|v| !v.is_empty()));
-    let limit = match (limit.map(str::parse::<i32>), from) {
-        (None, None) => usize::MAX,
-        (Some(Ok(limit @ 1..)), _) => limit as usize,
-        (None, Some(_)) => return Err(invalid("group_next_token", "it needs group_limit")),
-        _ => return Err(invalid("group_limit", "it must be a whole number greater than 0")),
-    };
-    if let Some(from) = from {
-        let unknown = || {
-            invalid("group_next_token", "no group has it. If groups were changed, begin at the first page")
-        };
-        groups.drain(..groups.iter().position(|group| token(group) == from).ok_or_else(unknown)?);
+    match (limit.map(str::parse::<i32>), from) {
+        (None, None) => Ok((None, None)),
+        (Some(Ok(limit @ 1..)), _) => Ok((Some(limit as usize), from.map(str::to_owned))),
+        (None, Some(_)) => Err(invalid("group_next_token", "it needs group_limit")),
+        _ => Err(invalid("group_limit", "it must be a whole number greater than 0")),
     }
-    let next = groups.get(limit).map(|group| ("groupNextToken", token(group).into()));
-    groups.truncate(limit);
-    Ok([("groups", Value::Array(groups))].into_iter().chain(next).collect())
 }
 
 /// Answers `/alerts`.
@@ -112,10 +110,12 @@ fn page(mut groups: Vec<Value>, params: &Params) -> Result<Value, ApiError> {
 /// `internal` if the task panicked.
 pub async fn alerts(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let resource = RulesRequest { r#type: Type::Alert.into(), ..RulesRequest::default() };
-    let (mut groups, notes) = fetch(&state, &params, resource, GroupDetail::Alerts).await?;
-    let rules = groups.iter_mut().flat_map(|group| each(&mut group["rules"]));
-    let alerts: Value = rules.flat_map(|rule| each(&mut rule["alerts"])).map(Value::take).collect();
-    Ok(success(&format!("{{\"alerts\":{alerts}}}"), notes))
+    let resources = state.api_resources().for_request(&params);
+    let found = async move { resources.rule_groups(&resource, &[], GroupDetail::Alerts, true).await };
+    let found = state.run_on_network(found).await?;
+    let rules = found.found.into_iter().flat_map(|group| group.rules);
+    let alerts = rules.filter_map(|rule| rule.alerts?).flatten();
+    large_success(move || BTreeMap::from([("alerts", Vec::from_iter(alerts))]), found.warnings).await
 }
 
 /// Answers `/cluster/rules`: who evaluates each group, and which files could not be loaded.
@@ -124,12 +124,16 @@ pub async fn alerts(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 /// `internal` if the task panicked.
 pub async fn owners(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let rules = state.node.rules();
-    let mut found = state.on_network(async move { rules.groups(GroupDetail::Owner).await }).await?;
+    let mut found = state
+        .on_network(async move { rules.groups(RuleSelection::default(), GroupDetail::Owner).await })
+        .await?;
     if let Some(access) = params.access().filter(|access| !access.is_operator) {
         crate::tenants::visible::retain_groups(&access.scope, &mut found.groups);
         found.load_errors.clear();
     }
-    found.groups.sort_by_cached_key(group_key);
-    let data = json!({ "groups": found.groups, "loadErrors": found.load_errors });
+    found.groups.sort_by_cached_key(GroupReport::key);
+    let owner = |g: &GroupReport| json!({ "file": g.file, "name": g.name, "node": g.node, "missedEvaluations": g.missed_evaluations });
+    let groups = Value::from_iter(found.groups.iter().map(owner));
+    let data = json!({ "groups": groups, "loadErrors": found.load_errors });
     Ok(success(&data.to_string(), ResponseNotes::of(found.warnings)))
 }

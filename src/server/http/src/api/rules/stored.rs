@@ -7,14 +7,14 @@ use actix_web::http::header::USER_AGENT;
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_model::decode_text;
 use koios_model::duration::format_duration;
+use koios_peer_calls::rule_reports::{GroupReport, RuleKind, RuleReport};
 use koios_proto::thanos::RulesRequest;
 use koios_tenant::names::stored_name;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Number, Value, json};
 
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
 use crate::codec::response::ApiError;
-use crate::rule_api::GroupDetail;
 use crate::tenants::{self, visible};
 
 /// Largest group, bytes of YAML.
@@ -59,23 +59,23 @@ async fn read_only_groups(
     state: &ApiState,
     request: &HttpRequest,
     [namespace, group]: [Option<String>; 2],
-) -> Result<Vec<Value>, ApiError> {
+) -> Result<Vec<GroupReport>, ApiError> {
     let wanted = RulesRequest {
         file: Vec::from_iter(namespace),
         rule_group: Vec::from_iter(group),
         ..RulesRequest::default()
     };
-    let (mut groups, _) =
-        super::fetch(state, &Params::from_url(request)?, wanted, GroupDetail::Rules).await?;
-    let (rules, text) = (state.node.rules(), |value: &Value| value.as_str().unwrap_or_default().to_owned());
-    groups.retain(|g| !rules.is_stored(&stored_namespace(request, &text(&g["file"])), &text(&g["name"])));
+    let (mut groups, _) = super::fetch(state, &Params::from_url(request)?, wanted).await?;
+    let rules = state.node.rules();
+    groups.retain(|g| !rules.is_stored(&stored_namespace(request, &g.file), &g.name));
     Ok(groups)
 }
 
 /// A group of `/api/v1/rules` as a rule file has it.
-fn definition(group: &Value) -> Value {
-    let duration =
-        |seconds: &Value| json!(format_duration((seconds.as_f64().unwrap_or(0.0) * 1000.0).round() as i64));
+fn definition(group: &GroupReport) -> Value {
+    let duration = |seconds: &Option<Number>| {
+        Some(format_duration((seconds.as_ref()?.as_f64()? * 1000.0).round() as i64))
+    };
     let without_unset = |mut object: Value| {
         let is_set = |name: &str, v: &Value| {
             let is_duration = ["for", "keep_firing_for", "interval"].contains(&name);
@@ -84,16 +84,16 @@ fn definition(group: &Value) -> Value {
         object.as_object_mut().into_iter().for_each(|fields| fields.retain(|name, v| is_set(name, v)));
         object
     };
-    let rule = |rule: &Value| {
-        let kind = if rule["type"] == "alerting" { "alert" } else { "record" };
+    let rule = |rule: &RuleReport| {
+        let kind = if rule.r#type == RuleKind::Alerting { "alert" } else { "record" };
         without_unset(json!({
-            kind: rule["name"], "expr": rule["query"], "for": duration(&rule["duration"]),
-            "keep_firing_for": duration(&rule["keepFiringFor"]), "labels": rule["labels"], "annotations": rule["annotations"],
+            kind: rule.name, "expr": rule.query, "for": duration(&rule.duration),
+            "keep_firing_for": duration(&rule.keep_firing_for), "labels": rule.labels, "annotations": rule.annotations,
         }))
     };
-    let rules = Value::from_iter(group["rules"].as_array().into_iter().flatten().map(rule));
+    let rules = Value::from_iter(group.rules.iter().map(rule));
     without_unset(
-        json!({ "name": group["name"], "interval": duration(&group["interval"]), "limit": group["limit"], "rules": rules }),
+        json!({ "name": group.name, "interval": duration(&group.interval), "limit": group.limit, "rules": rules }),
     )
 }
 
@@ -118,7 +118,7 @@ async fn get(state: web::Data<ApiState>, request: HttpRequest) -> Result<HttpRes
     if is_grafana(&request)? && group.is_none() || find(&all).is_none() {
         let mut lists: Map<String, Value> = all.as_object_mut().map(std::mem::take).unwrap_or_default();
         for group in read_only_groups(&state, &request, names(&request)).await? {
-            let list = lists.entry(group["file"].as_str().unwrap_or_default()).or_insert(json!([]));
+            let list = lists.entry(&group.file).or_insert(json!([]));
             list.as_array_mut().into_iter().for_each(|list| list.push(definition(&group)));
         }
         all = lists.into();

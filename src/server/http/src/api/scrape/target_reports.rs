@@ -10,6 +10,7 @@ use koios_cluster::Member;
 use koios_peer_calls::api_calls::{SelectedTargets, TargetSelection, Targets};
 use koios_peer_calls::{Binary, CallError};
 use koios_proto::thanos::TargetsRequest;
+use koios_query::coordinator::endpoint_resources::put_external_labels;
 use koios_store::storeapi::WithWarnings;
 use koios_store::storeapi::api_resources::{ApiResource, ApiResourceRequest};
 use serde_json::Value;
@@ -98,8 +99,9 @@ impl ClusterApiResources {
         let (known, unscraped) = unscraped::report(self, &found).await;
         let unnamed = |list| TargetReport { list, ..TargetReport::default() };
         found.push(unnamed(known));
-        for report in &mut found {
-            report.list = self.with_visible_labels(ApiResource::Targets, report.list.take());
+        let external = self.querier.coordinator().local_querier.block_pool.own_labels();
+        for report in found.iter_mut().filter(|_| self.is_external) {
+            put_external_labels(ApiResource::Targets, &mut report.list, &external);
         }
         found.extend(outside.found.into_iter().map(unnamed));
         warnings.extend(unscraped.into_iter().chain(outside.warnings));

@@ -11,7 +11,6 @@ use actix_web::{HttpResponse, web};
 use koios_peer_calls::api_calls::TargetSelection;
 use koios_proto::thanos::TargetsRequest;
 use koios_proto::thanos::targets_request::State;
-use koios_query::thanos::rule_groups::each;
 use koios_store::storeapi::WithWarnings;
 use serde_json::{Value, json};
 
@@ -85,7 +84,7 @@ async fn fetch(
 
 /// Takes the targets of the selected job from a list.
 fn take(list: Option<&mut Value>, wanted: &TargetSelection) -> impl Iterator<Item = Value> {
-    let all = list.into_iter().flat_map(each).map(Value::take);
+    let all = list.and_then(Value::as_array_mut).into_iter().flatten().map(Value::take);
     all.filter(|target| wanted.job.as_ref().is_none_or(|job| target["scrapePool"] == *job))
 }
 

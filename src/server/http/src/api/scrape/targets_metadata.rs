@@ -1,16 +1,14 @@
 //! `/api/v1/targets/metadata`: metadata of metric families per target.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use actix_web::{HttpResponse, web};
 use koios_model::METRIC_NAME;
-use koios_peer_calls::api_calls::{TargetMetadata, TargetMetadataRequest};
-use serde_json::Value;
+use koios_peer_calls::api_calls::{FamilyMetadata, TargetMetadata, TargetMetadataRequest};
 
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid, with_non_empty_matcher};
-use crate::codec::response::{ApiError, success};
-use crate::tenants::restricted::labels_of;
+use crate::codec::response::{ApiError, large_success};
 
 /// A response gets no further target when it has this many entries.
 const LINES_MAX: usize = 100_000;
@@ -27,28 +25,40 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     }
     let metric = params.first("metric").map(str::to_owned);
     // Hidden entries must not count against the limit.
-    let request =
-        TargetMetadataRequest { target, metric, limit: params.visible().map_or(limit, |_| LINES_MAX) };
-    let (reports, mut notes) = crate::api::reports::<TargetMetadata>(&state, request).await?;
-    let mut seen = BTreeSet::new();
-    let lines =
-        reports.into_iter().filter_map(|r| if let Value::Array(lines) = r { Some(lines) } else { None });
-    let mut lines: Vec<Value> = lines.flatten().filter(|l| seen.insert(l.to_string())).collect();
-    if let Some(selectors) = params.visible() {
-        let resources = state.api_resources().for_request(&params);
-        let metrics;
-        (metrics, notes) = state
-            .on_network(async move { (resources.visible_metrics(&mut notes.warnings).await, notes) })
-            .await?;
-        lines.retain(|line| {
-            let name = line["metric"].as_str().or(params.first("metric")).unwrap_or_default();
+    let request = TargetMetadataRequest {
+        target,
+        metric: metric.clone(),
+        limit: params.visible().map_or(limit, |_| LINES_MAX),
+    };
+    let (resources, selectors) = (state.api_resources().for_request(&params), params.visible().cloned());
+    let fetched = state.on_network(async move {
+        let (reports, mut warnings) =
+            resources.reports::<TargetMetadata, _>(&request, |json| json.parse()).await;
+        let visible = match selectors {
+            Some(selectors) => Some((selectors, resources.visible_metrics(&mut warnings).await)),
+            None => None,
+        };
+        (reports, visible, warnings)
+    });
+    let (reports, visible, warnings) = fetched.await?;
+    let lines = reports.into_iter().flat_map(|(_, lines)| lines).filter(move |line| {
+        let name = line.metric.as_ref().or(metric.as_ref()).map_or("", String::as_str);
+        visible.as_ref().is_none_or(|(selectors, metrics)| {
             metrics.has_family(name, line)
-                && selectors.matches_all_with(&labels_of(&line["target"]).with(METRIC_NAME, name))
-        });
-    }
+                && selectors
+                    .matches_all_with(&line.target.clone().unwrap_or_default().with(METRIC_NAME, name))
+        })
+    });
+    large_success(move || merge(lines.collect(), limit), warnings).await
+}
+
+/// Leaves each line once.
+fn merge(mut lines: Vec<FamilyMetadata>, limit: usize) -> Vec<FamilyMetadata> {
+    let mut seen = HashSet::with_capacity(lines.len());
+    let mut is_new = Vec::from_iter(lines.iter().map(|line| seen.insert(line))).into_iter();
+    lines.retain(|_| is_new.next() == Some(true));
     // As in Prometheus, the target with which the limit is reached is complete.
-    let is_next_target = |at: &usize| *at == 0 || lines[*at]["target"] != lines[*at - 1]["target"];
-    let end = (limit..lines.len()).find(is_next_target).unwrap_or(lines.len());
-    lines.truncate(end);
-    Ok(success(&Value::Array(lines).to_string(), notes))
+    let is_next_target = |at: &usize| *at == 0 || lines[*at].target != lines[*at - 1].target;
+    lines.truncate((limit..lines.len()).find(is_next_target).unwrap_or(lines.len()));
+    lines
 }

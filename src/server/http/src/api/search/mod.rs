@@ -7,14 +7,12 @@ mod score;
 
 use actix_web::{HttpResponse, web};
 use koios_model::METRIC_NAME;
-use koios_peer_calls::api_calls::Metadata;
 use koios_proto::thanos::MetricMetadataRequest;
-use koios_store::storeapi::api_resources::ApiResourceRequest;
 use serde_json::{Value, json};
 
 use self::options::{Order, SearchOptions, flag};
 use super::cluster::HOUR_MS;
-use super::metadata;
+use super::metadata::Families;
 use crate::api_state::ApiState;
 use crate::codec::caller::RequestCaller;
 use crate::codec::params::Params;
@@ -53,14 +51,14 @@ pub async fn handle(
     let mut warnings = ResponseNotes::default().with_missing_ranges(&gaps).warnings;
     let found = rank(words.to_vec(), &options).await;
     let described =
-        if with_metadata { all_metadata(&state, &params, &mut warnings).await? } else { Value::Null };
+        if with_metadata { all_metadata(&state, &params, &mut warnings).await? } else { Families::new() };
     let result = |(word, score): &(String, f64)| {
         let mut result = json!({ field: word });
         if options.with_score {
             result["score"] = json!(score);
         }
         for (name, text) in
-            described[word][0].as_object().into_iter().flatten().filter(|(_, text)| *text != "")
+            json!(described.get(word))[0].as_object().into_iter().flatten().filter(|(_, text)| *text != "")
         {
             result[name] = text.clone();
         }
@@ -107,15 +105,11 @@ async fn all_metadata(
     state: &ApiState,
     params: &Params,
     warnings: &mut Vec<String>,
-) -> Result<Value, ApiError> {
-    let resource = ApiResourceRequest::Metadata(MetricMetadataRequest { limit: -1, ..Default::default() });
-    let (reports, notes) = super::api_resource_reports::<Metadata>(
-        state,
-        params,
-        metadata::request(None, metadata::FAMILIES_MAX, 1, params.tenants()),
-        resource,
-    )
-    .await?;
-    warnings.extend(notes.warnings);
-    Ok(metadata::merge(&reports, metadata::FAMILIES_MAX, 1))
+) -> Result<Families, ApiError> {
+    let request = MetricMetadataRequest { limit: -1, ..Default::default() };
+    let resources = state.api_resources().for_request(params);
+    let (families, more) =
+        state.run_on_network(async move { resources.metadata(request, 1, &[]).await }).await?;
+    warnings.extend(more);
+    Ok(families)
 }

@@ -17,7 +17,7 @@ use crate::api::admin_tsdb::selector_texts;
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes, success};
-use crate::rule_api::GroupDetail;
+use crate::rule_api::GroupReport;
 use crate::tenants;
 
 /// Each costs a request for series.
@@ -32,15 +32,15 @@ struct SelectorReader {
     selector: String,
 }
 
-fn rule_readers(group: &Value, now_ms: i64) -> Vec<SelectorReader> {
+fn rule_readers(group: &GroupReport, now_ms: i64) -> Vec<SelectorReader> {
     let mut readers = Vec::new();
-    for rule in group["rules"].as_array().into_iter().flatten() {
-        let Ok(expr) = koios_promql::parse(rule["query"].as_str().unwrap_or_default()) else { continue };
+    for rule in &group.rules {
+        let Ok(expr) = koios_promql::parse(&rule.query) else { continue };
         let Ok(plan) = QueryPlan::new(&expr, &QueryParams::instant(now_ms)) else { continue };
         readers.extend(plan.selects().iter().map(|select| SelectorReader {
             kind: "rule",
             age_ms: now_ms.saturating_sub(select.min_time_ms).saturating_add(1),
-            name: [group, rule].map(|of| of["name"].as_str().unwrap_or_default()).join("/"),
+            name: format!("{}/{}", group.name, rule.name),
             selector: selector_texts(&[&select.matchers], None).concat(),
         }));
     }
@@ -53,8 +53,7 @@ async fn readers(
     params: &Params,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<SelectorReader>, ApiError> {
-    let (groups, notes) =
-        crate::api::rules::fetch(state, params, RulesRequest::default(), GroupDetail::Rules).await?;
+    let (groups, notes) = crate::api::rules::fetch(state, params, RulesRequest::default()).await?;
     warnings.extend(notes.warnings);
     let (now_ms, tenant) = (state.clock.now_ms(), tenant_key(params.tenants()));
     let mut all =

@@ -7,6 +7,7 @@ use actix_web::{HttpResponse, web};
 use koios_frontend::UnusedRequest;
 use koios_metric_usage::{Reader, Reads, drop_rules};
 use koios_model::METRIC_NAME;
+use koios_peer_calls::rule_reports::{RuleKind, RuleReport};
 use koios_proto::thanos::RulesRequest;
 use koios_query::{Querier, QueryError};
 use serde_json::{Value, json};
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
-use crate::rule_api::GroupDetail;
 use crate::tenants;
 
 /// Default of `unused_for`, milliseconds.
@@ -37,11 +37,10 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     if request.unused_for_ms <= 0 {
         return Err(invalid("unused_for", "it must be greater than 0"));
     }
-    let (groups, of_rules) =
-        crate::api::rules::fetch(&state, &params, RulesRequest::default(), GroupDetail::Rules).await?;
+    let (groups, of_rules) = crate::api::rules::fetch(&state, &params, RulesRequest::default()).await?;
     let querier = state.querier.clone();
     let request = tenants::compute(move || {
-        groups.iter().flat_map(|g| list(&g["rules"])).for_each(|rule| add_rule(&querier, rule, &mut request));
+        groups.iter().flat_map(|g| &g.rules).for_each(|rule| add_rule(&querier, rule, &mut request));
         request
     });
     let (request, frontend) = (request.await?, state.frontend.clone());
@@ -67,19 +66,17 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// A loaded rule uses its metrics even if it was not evaluated here, and so does a template that runs only when its alert
 /// fires.
-fn add_rule(querier: &Querier, rule: &Value, request: &mut UnusedRequest) {
-    if let Ok(expr) = koios_promql::parse(rule["query"].as_str().unwrap_or_default()) {
+fn add_rule(querier: &Querier, rule: &RuleReport, request: &mut UnusedRequest) {
+    if let Ok(expr) = koios_promql::parse(&rule.query) {
         for matchers in expr.selectors() {
             querier.note_use(Reader::Query, Reads::Labels, request.tenant.as_ref(), matchers);
         }
     }
-    let templates =
-        ["labels", "annotations"].into_iter().filter_map(|field| rule[field].as_object()).flatten();
-    let with_query =
-        templates.filter_map(|(_, text)| text.as_str()).filter(|t| t.contains("{{") && t.contains("query"));
+    let templates = rule.labels.iter().chain(rule.annotations.iter().flatten());
+    let with_query = templates.map(|(_, text)| text).filter(|t| t.contains("{{") && t.contains("query"));
     let words = with_query.flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && !"_:.".contains(c)));
     request.mentioned.extend(words.map(str::to_owned));
-    request.recorded.extend(rule["name"].as_str().filter(|_| rule["type"] == "recording").map(str::to_owned));
+    request.recorded.extend((rule.r#type == RuleKind::Recording).then(|| rule.name.clone()));
 }
 
 /// Warnings about the places where the same series can be read without this cluster seeing it.
