@@ -27,6 +27,7 @@ QUERIES = {
 }
 NATIVE_QUERIES = {
     "quantile of native histograms": "histogram_quantile(0.9, sum by (namespace) (rate(native_seconds[5m])))",
+    "quantile of rarely used ones": "histogram_quantile(0.9, sum by (namespace) (rate(rare_seconds[5m])))",
     "count of native histograms": "sum(histogram_count(rate(native_seconds[5m])))",
 }
 
@@ -46,17 +47,20 @@ def encode_histogram(time_ms: int, counts: list[int]) -> bytes:
 def columns(first_second: int) -> dict[str, list[bytes]]:
     """Encoded samples for each metric, and for each bound of the classic histogram."""
     noise, found = random.Random(first_second % INTERVAL), dict[str, list[bytes]]()
-    cpu_ms, counts = 1_000_000, [100] * NATIVE_BUCKETS
+    cpu_ms, counts, rare = 1_000_000, [100] * NATIVE_BUCKETS, [1] * 2 * NATIVE_BUCKETS
     for n in range(SAMPLES):
         time_ms = (first_second + n * INTERVAL) * 1000
         cpu_ms += noise.randrange(3000)
         for _ in range(60):
             counts[int(noise.triangular(0, NATIVE_BUCKETS))] += 1
+        for _ in range(3):
+            rare[int(noise.triangular(0, len(rare)))] += 1
         values = {"pod_info": 1, "cpu_seconds_total": cpu_ms / 1000, "memory_bytes": (5000 + noise.randrange(64)) << 12}
         values |= {bound: sum(counts[: 4 * at + 4]) for at, bound in enumerate(BOUNDS)}
         for name, value in values.items():
             found.setdefault(name, []).append(encode_sample(time_ms, value))
         found.setdefault("native_seconds", []).append(encode_histogram(time_ms, counts))
+        found.setdefault("rare_seconds", []).append(encode_histogram(time_ms, rare))
     return found
 
 
@@ -67,6 +71,7 @@ def series_of(pod: int, name: str) -> Iterator[Labels]:
         yield labels | {"__name__": metric, "container": container, "image": f"example.org/{container}:1", "id": f"/kubepods/{name}"}
     if pod % 3 == 0:
         yield labels | {"__name__": "native_seconds"}
+        yield labels | {"__name__": "rare_seconds"}
         yield from (labels | {"__name__": "classic_seconds_bucket", "le": bound} for bound in BOUNDS)
 
 

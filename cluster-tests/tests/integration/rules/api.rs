@@ -52,6 +52,44 @@ async fn check_filters(node: &Node) {
 }
 
 #[tokio::test]
+async fn pages_have_each_matching_group_once_however_many_others_lie_between_them() {
+    let group = |n: usize| {
+        let kind = if n % 7 == 3 { "alert" } else { "record" };
+        format!(
+            "- {{name: g{n:02}, interval: 1h, rules: [{{{kind}: r{n}, expr: '1', labels: {{n: '{}'}}}}]}}\n",
+            n % 13
+        )
+    };
+    let (dir, groups) = (scratch(), String::from_iter((0..40).map(group)));
+    let nodes = cluster(&configure(dir.path(), &format!("groups:\n{groups}"), ""), 2).await;
+    let api = nodes[1].api();
+    let every = |first: usize, step| Vec::from_iter((first..40).step_by(step).map(|n| format!("r{n}")));
+    until_equal(every(0, 1).join(" "), async || names(&api, &[]).await).await;
+    for (filter, want) in [
+        (("type", ""), every(0, 1)),
+        (("type", "alert"), every(3, 7)),
+        (("match[]", "{n=\"0\"}"), every(0, 13)),
+        (("rule_name[]", "r39"), every(39, 1)),
+    ] {
+        for limit in [1, 4, 50] {
+            let mut token = String::new();
+            for page in want.chunks(limit) {
+                let params = [filter, ("group_limit", &limit.to_string()), ("group_next_token", &token)];
+                assert_eq!(names(&api, &params).await, Ok(page.join(" ")), "{params:?}");
+                let data = api.data("/api/v1/rules", &params).await.expect("a page");
+                token = data["groupNextToken"].as_str().unwrap_or_default().to_owned();
+            }
+            assert_eq!(token, "", "{filter:?} has no further page");
+        }
+    }
+    let first = api.data("/api/v1/rules", &[("group_limit", "1")]).await.expect("a page");
+    for token in [first["groupNextToken"].as_str().expect("a token"), "unknown"] {
+        let params = [("type", "alert"), ("group_limit", "1"), ("group_next_token", token)];
+        assert_eq!(api.get("/api/v1/rules", &params).await.expect("an answer").0, 400, "{token}");
+    }
+}
+
+#[tokio::test]
 async fn reloads_keep_alerts_end_series_and_survive_a_broken_file() {
     let dir = scratch();
     let mut nodes = cluster(&configure(dir.path(), RULES, ""), 2).await;

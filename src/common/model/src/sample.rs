@@ -59,6 +59,8 @@ pub struct SampleColumns {
     /// For how many raw samples each of the first samples stands: a window of downsampled data stands for several.
     /// Samples after the end of this column stand for one.
     pub weights: Vec<f64>,
+    /// Histograms that `clear` has removed and that nothing else refers to. A decoder can overwrite them.
+    pub spare_histograms: Vec<Arc<FloatHistogram>>,
 }
 
 impl SampleColumns {
@@ -142,7 +144,10 @@ impl SampleColumns {
     pub fn clear(&mut self) {
         self.times.clear();
         self.values.clear();
-        self.histograms = None;
+        if let Some(histograms) = self.histograms.take() {
+            self.spare_histograms =
+                histograms.into_iter().flatten().filter(|h| Arc::strong_count(h) == 1).collect();
+        }
         self.starts = None;
         self.weights.clear();
     }

@@ -67,9 +67,41 @@ impl Buckets {
     /// Removes empty buckets, and merges adjacent spans.
     pub(super) fn compact(&mut self) {
         let is_apart = |(at, span): (usize, &BucketSpan)| span.length > 0 && (at == 0 || span.offset > 0);
-        if self.counts.contains(&0.0) || !self.spans.iter().enumerate().all(is_apart) {
-            *self = Self::from_sorted(self.indexed());
+        let empty = self.counts.iter().filter(|count| **count == 0.0).count();
+        if empty == 0 && self.spans.iter().enumerate().all(is_apart) {
+            return;
         }
+        let left = self.counts.len() - empty;
+        let spans = Vec::with_capacity(left.min(self.spans.len() + empty));
+        let (mut out, mut next) = (Self { spans, counts: Vec::with_capacity(left) }, 0);
+        for (first, counts) in self.runs() {
+            (0..).zip(counts).for_each(|(at, count)| out.push(first.saturating_add(at), *count, &mut next));
+        }
+        *self = out;
+    }
+
+    /// Appends a bucket unless it is empty. `next` is the index after the last one, and 0 at first.
+    #[inline]
+    fn push(&mut self, index: i32, count: f64, next: &mut i32) {
+        if count == 0.0 {
+            return;
+        }
+        match self.spans.last_mut() {
+            Some(span) if *next == index => span.length += 1,
+            _ => self.spans.push(BucketSpan { offset: index.saturating_sub(*next), length: 1 }),
+        }
+        self.counts.push(count);
+        *next = index.saturating_add(1);
+    }
+
+    /// Replaces all buckets, in the same memory if that is not much too large.
+    #[inline]
+    pub fn assign(&mut self, spans: &[BucketSpan], counts: impl Iterator<Item = f64>) {
+        spans.clone_into(&mut self.spans);
+        self.counts.clear();
+        self.counts.extend(counts);
+        self.spans.shrink_to(2 * spans.len() + 4);
+        self.counts.shrink_to(2 * self.counts.len() + 4);
     }
 
     /// Adds `sign` times the buckets of `other`, and leaves no empty ones. The samples of a chunk all have the same spans.
@@ -86,19 +118,8 @@ impl Buckets {
     pub fn from_sorted(pairs: impl IntoIterator<Item = (i32, f64)>) -> Self {
         let pairs = pairs.into_iter();
         let mut out = Self { spans: Vec::new(), counts: Vec::with_capacity(pairs.size_hint().0) };
-        let mut next: Option<i32> = None;
-        for (index, count) in pairs {
-            if count == 0.0 {
-                continue;
-            }
-            match (next, out.spans.last_mut()) {
-                (Some(n), Some(span)) if n == index => span.length += 1,
-                (Some(n), _) => out.spans.push(BucketSpan { offset: index.saturating_sub(n), length: 1 }),
-                (None, _) => out.spans.push(BucketSpan { offset: index, length: 1 }),
-            }
-            out.counts.push(count);
-            next = Some(index.saturating_add(1));
-        }
+        let mut next = 0;
+        pairs.for_each(|(index, count)| out.push(index, count, &mut next));
         // Limits count the buckets that are left.
         out.counts.shrink_to(2 * out.counts.len());
         out

@@ -8,8 +8,8 @@ use koios_model::histogram::HistogramSum;
 
 use super::histogram_sums::HistogramSums;
 use super::sums::ExactSums;
-use crate::api::{Floats, WireReader, WireWriter};
-use crate::engine::{Annotations, CellRef, Column, Row};
+use crate::api::{Floats, MemoryCharge, WireReader, WireWriter};
+use crate::engine::{Annotations, CellRef, Column, Res, Row};
 use crate::syntax::ast::{AggOp, Span};
 
 /// State of one group.
@@ -24,6 +24,8 @@ pub(super) struct GroupAccumulator {
     sums: ExactSums,
     /// By step. Empty until there is a histogram.
     hists: Vec<Option<HistogramSums>>,
+    /// What these have on the heap.
+    hist_bytes: usize,
 }
 
 fn is_sum(op: AggOp) -> bool {
@@ -41,12 +43,26 @@ impl GroupAccumulator {
             means: unset(has_means),
             sums: ExactSums::new(if is_sum(op) { steps } else { 0 }),
             hists: Vec::new(),
+            hist_bytes: 0,
         }
     }
 
-    /// Floats in memory beyond the three for each step that every group is charged. Sums of very different terms have them.
-    pub fn more_floats(&self) -> u64 {
-        self.sums.floats().saturating_sub(2 * self.counts.len()) as u64
+    /// Makes a change, and charges the memory beyond the three floats for each step that every group is charged. Histograms and
+    /// sums of very different terms need more.
+    #[inline]
+    pub fn charged<T>(&mut self, charge: &mut MemoryCharge, change: impl FnOnce(&mut Self) -> T) -> Res<T> {
+        let size = |own: &Self| {
+            (
+                own.sums.floats().saturating_sub(2 * own.counts.len()),
+                own.hist_bytes + size_of_val(&*own.hists),
+            )
+        };
+        let (before, result, after) = (size(self), change(self), size(self));
+        if after != before {
+            charge.add((after.0 - before.0) as u64)?;
+            charge.add_bytes((after.1 - before.1) as u64)?;
+        }
+        Ok(result)
     }
 
     pub fn add(&mut self, row: &Row, notes: &Annotations, span: Span) {
@@ -61,7 +77,7 @@ impl GroupAccumulator {
         for (i, cell) in row.col.present() {
             match (self.op, cell) {
                 (AggOp::Count | AggOp::Group, _) => self.counts[i] += 1.0,
-                (_, CellRef::Hist(h)) if !ignored => self.hists_at(i).add(h, metric),
+                (_, CellRef::Hist(h)) if !ignored => self.hist_bytes += self.hists_at(i).add(h, metric),
                 (_, CellRef::Float(v)) => self.add_float(i, v),
                 _ => {}
             }
@@ -69,7 +85,9 @@ impl GroupAccumulator {
     }
 
     fn hists_at(&mut self, step: usize) -> &mut HistogramSums {
-        self.hists.resize(self.counts.len(), None);
+        if self.hists.is_empty() {
+            self.hists = vec![None; self.counts.len()];
+        }
         self.hists[step].get_or_insert_default()
     }
 
@@ -94,7 +112,7 @@ impl GroupAccumulator {
             self.sums.merge(&ExactSums::read(&mut r, steps)?, |step| step);
             while !r.is_empty() {
                 let step = r.number::<usize>().filter(|step| *step < steps)?;
-                self.hists_at(step).merge(&HistogramSums::read(&mut r)?);
+                self.hist_bytes += self.hists_at(step).merge(&mut r)?;
             }
         }
         match self.op {

@@ -5,19 +5,13 @@
 
 use std::cmp::Ordering;
 
-use koios_model::histogram::{Buckets, HistogramSum};
+use koios_model::histogram::HistogramSum;
 use koios_model::{CounterReset, FloatHistogram};
 
-use super::sums::ExactSums;
+use super::bucket_sums::BucketSums;
 use crate::api::{WireReader, WireWriter};
 use crate::engine::{Annotations, HistogramOperation};
 use crate::syntax::ast::Span;
-
-/// Sums before those of the buckets: the zero bucket, the count and the sum.
-const FIELDS: usize = 3;
-
-/// Whether a bucket is a negative one, and its index.
-type BucketIndex = (bool, i32);
 
 /// Histograms that were added.
 #[derive(Clone, Default)]
@@ -36,9 +30,16 @@ struct LayoutSums {
     layout: FloatHistogram,
     /// The least name of their metrics, for a warning.
     metric: String,
-    /// Ascending.
-    buckets: Vec<BucketIndex>,
-    sums: ExactSums,
+    sums: BucketSums,
+    /// Its size at the last call of `growth`, bytes.
+    counted: usize,
+}
+
+impl LayoutSums {
+    fn growth(&mut self) -> usize {
+        let bytes = size_of::<Self>() + self.metric.len() + self.sums.heap_bytes();
+        bytes.saturating_sub(std::mem::replace(&mut self.counted, bytes))
+    }
 }
 
 fn hint_bit(hint: CounterReset) -> u8 {
@@ -52,23 +53,13 @@ fn layout_order(a: &FloatHistogram, b: &FloatHistogram) -> Ordering {
 }
 
 impl HistogramSums {
-    pub fn add(&mut self, h: &FloatHistogram, metric: &str) {
+    /// Returns the bytes by which the sums have grown.
+    pub fn add(&mut self, h: &FloatHistogram, metric: &str) -> usize {
         self.count += 1;
         self.hints |= hint_bit(h.reset_hint);
         let own = self.layout_of(h, metric);
-        own.sums.add_row(0, &[h.zero_count, h.count, h.sum]);
-        own.add_side(false, &h.positive);
-        own.add_side(true, &h.negative);
-    }
-
-    pub fn merge(&mut self, other: &Self) {
-        self.count = self.count.saturating_add(other.count);
-        self.hints |= other.hints;
-        for more in &other.layouts {
-            let own = self.layout_of(&more.layout, &more.metric);
-            let positions = own.positions(&more.buckets);
-            own.sums.merge(&more.sums, |at| positions[at]);
-        }
+        own.sums.add(h);
+        own.growth()
     }
 
     fn layout_of(&mut self, h: &FloatHistogram, metric: &str) -> &mut LayoutSums {
@@ -77,9 +68,11 @@ impl HistogramSums {
                 (h.schema, h.zero_threshold, h.custom_values.clone());
             let layout =
                 FloatHistogram { schema, zero_threshold, custom_values, ..FloatHistogram::default() };
-            let sums = ExactSums::new(FIELDS);
-            self.layouts
-                .insert(at, LayoutSums { layout, metric: metric.to_owned(), buckets: Vec::new(), sums });
+            self.layouts.reserve_exact(1);
+            self.layouts.insert(
+                at,
+                LayoutSums { layout, metric: metric.to_owned(), sums: BucketSums::new(), counted: 0 },
+            );
             at
         });
         let own = &mut self.layouts[at];
@@ -113,9 +106,13 @@ impl HistogramSums {
         if has(CounterReset::Reset) && has(CounterReset::NotReset) {
             notes.reset_collision(span, HistogramOperation::Agg);
         }
-        let mut parts = self.layouts.iter().map(|own| own.histogram(is_mean.then_some(self.count as f64)));
-        let (mut total, mut is_reconciled) = (HistogramSum::new(&parts.next()?), false);
+        let mut parts = self
+            .layouts
+            .iter()
+            .map(|own| own.sums.histogram(&own.layout, is_mean.then_some(self.count as f64)));
+        let (first, mut total, mut is_reconciled) = (parts.next()?, None, false);
         for part in parts {
+            let total = total.get_or_insert_with(|| HistogramSum::new(&first));
             is_reconciled |= total.add(&part, 1.0).ok()?.bounds_reconciled;
         }
         if is_reconciled {
@@ -126,7 +123,7 @@ impl HistogramSums {
             1 => CounterReset::from_number(self.hints.trailing_zeros().into()),
             _ => CounterReset::Unknown,
         };
-        Some(FloatHistogram { reset_hint, ..total.finish() })
+        Some(FloatHistogram { reset_hint, ..total.map_or(first, HistogramSum::finish) })
     }
 
     pub fn write(&self, w: &mut WireWriter) {
@@ -135,92 +132,17 @@ impl HistogramSums {
         w.list(&self.layouts, |w, own| {
             w.histogram(&own.layout);
             w.bytes(own.metric.as_bytes());
-            w.list(&own.buckets, |w, (is_negative, index)| {
-                w.number(u64::from(*index as u32) << 1 | u64::from(*is_negative));
-            });
             own.sums.write(w);
         });
     }
 
-    /// Reads sums that may only be merged into others, which orders their layouts and buckets.
-    pub fn read(r: &mut WireReader<'_>) -> Option<Self> {
-        let (count, hints) = (r.number()?, r.number()?);
-        let layouts = r.list(|r| {
-            let (layout, metric) = (r.histogram()?, r.text()?);
-            let buckets = r.list(|r| r.number::<u64>().map(|n| (n & 1 == 1, (n >> 1) as i32)))?;
-            let sums = ExactSums::read(r, FIELDS + buckets.len())?;
-            Some(LayoutSums { layout, metric, buckets, sums })
-        })?;
-        Some(Self { count, hints, layouts })
+    /// Like `add`, for what `write` has written. `None` if it is malformed.
+    pub fn merge(&mut self, r: &mut WireReader<'_>) -> Option<usize> {
+        self.count = self.count.saturating_add(r.number()?);
+        self.hints |= r.number::<u8>()?;
+        (0..r.number::<u32>()?).try_fold(0, |growth, _| {
+            let own = self.layout_of(&r.histogram()?, &r.text()?);
+            own.sums.merge(r).map(|()| growth + own.growth())
+        })
     }
-}
-
-impl LayoutSums {
-    /// Adds a span at a time. From the first span with a new bucket on, it adds a bucket at a time.
-    fn add_side(&mut self, is_negative: bool, side: &Buckets) {
-        let (mut at, mut done) = (0, 0);
-        for (first, counts) in side.runs() {
-            at += self.buckets[at..].iter().take_while(|bucket| **bucket < (is_negative, first)).count();
-            let ends = [0, counts.len() - 1];
-            if ends
-                .iter()
-                .any(|n| self.buckets.get(at + n) != Some(&(is_negative, first.wrapping_add(*n as i32))))
-            {
-                let rest = &side.indexed()[done..];
-                let positions =
-                    self.positions(&Vec::from_iter(rest.iter().map(|(index, _)| (is_negative, *index))));
-                return positions[FIELDS..]
-                    .iter()
-                    .zip(rest)
-                    .for_each(|(at, (_, count))| self.sums.add(*at, *count));
-            }
-            self.sums.add_row(FIELDS + at, counts);
-            (at, done) = (at + counts.len(), done + counts.len());
-        }
-    }
-
-    /// The positions of the sums of the fields and of these buckets. Adds sums for buckets that are new.
-    fn positions(&mut self, buckets: &[BucketIndex]) -> Vec<usize> {
-        if let Some(positions) = positions_in(&self.buckets, buckets) {
-            return positions;
-        }
-        let mut all = [&self.buckets[..], buckets].concat();
-        all.sort();
-        all.dedup();
-        let positions = |some| positions_in(&all, some).expect("BUG: a bucket is not in the union");
-        let (moved, new) = (positions(&self.buckets), positions(buckets));
-        let mut sums = ExactSums::new(FIELDS + all.len());
-        sums.merge(&self.sums, |at| moved[at]);
-        (self.buckets, self.sums) = (all, sums);
-        new
-    }
-
-    /// The sum, or with a count the share of these histograms in a mean.
-    fn histogram(&self, count: Option<f64>) -> FloatHistogram {
-        let value = |at| count.map_or_else(|| self.sums.sum(at), |count| self.sums.mean(at, count));
-        let side = |is_negative: bool| {
-            let own = (FIELDS..).zip(&self.buckets).filter(|(_, bucket)| bucket.0 == is_negative);
-            Buckets::from_sorted(own.map(|(at, bucket)| (bucket.1, value(at))))
-        };
-        FloatHistogram {
-            zero_count: value(0),
-            count: value(1),
-            sum: value(2),
-            positive: side(false),
-            negative: side(true),
-            ..self.layout.clone()
-        }
-    }
-}
-
-/// The positions of the fields and of `some` buckets, in sums of `all`. `None` if one is missing.
-fn positions_in(all: &[BucketIndex], some: &[BucketIndex]) -> Option<Vec<usize>> {
-    let (mut positions, mut next) = (Vec::with_capacity(FIELDS + some.len()), 0);
-    positions.extend(0..FIELDS);
-    for bucket in some {
-        let at = if all.get(next) == Some(bucket) { next } else { all.binary_search(bucket).ok()? };
-        positions.push(FIELDS + at);
-        next = at + 1;
-    }
-    Some(positions)
 }

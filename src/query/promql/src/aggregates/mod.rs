@@ -4,6 +4,7 @@
 //! `bottomk` for groups with many rows. `limitk` and `quantile` collect the rows of their argument.
 
 mod accumulator;
+mod bucket_sums;
 mod count_values;
 mod histogram_sums;
 mod limit;
@@ -141,15 +142,12 @@ impl Ctx<'_> {
                 held.push((g, row));
                 return Ok(());
             }
-            let fold = &mut groups.list[g].2.1;
-            let before = fold.more_floats();
-            fold.add(&row, &self.notes, a.expr.span);
-            if fold.more_floats() > before { charge.add(fold.more_floats() - before) } else { Ok(()) }
+            groups.list[g].2.1.charged(charge, |fold| fold.add(&row, &self.notes, a.expr.span))
         })?;
         let longest = held.iter().map(|(_, row)| row.labels.heap_bytes()).max().unwrap_or(0);
         for (g, row) in sorted(held, longest, self.control, |a, b| a.1.labels.cmp(&b.1.labels))? {
             self.count_row_work(&row)?;
-            groups.list[g].2.1.add(&row, &self.notes, a.expr.span);
+            groups.list[g].2.1.charged(charge, |fold| fold.add(&row, &self.notes, a.expr.span))?;
         }
         groups.list = self.in_order(&a.expr, groups.list, |(_, _, (first, _))| *first)?;
         Ok(groups)

@@ -44,7 +44,8 @@ impl Ctx<'_> {
         for (row, encoded) in self.take_rows(given)? {
             self.count_work(row.labels.heap_bytes() + tl.n + encoded.len())?;
             let g = groups.group_of(&row, a, tl, charge)?;
-            let merged = groups.list[g].2.1.merge_partial(row.col.raw(), &encoded);
+            let merged =
+                groups.list[g].2.1.charged(charge, |fold| fold.merge_partial(row.col.raw(), &encoded))?;
             merged.ok_or_else(|| EvalError::unreadable("the partial sums of a node are malformed"))?;
         }
         Ok(groups)

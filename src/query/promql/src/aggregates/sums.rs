@@ -60,8 +60,9 @@ impl ExactSums {
         self.add_lanes(at, &[term]);
     }
 
+    /// `add_row` for a few terms.
     #[inline(always)]
-    fn add_lanes<const N: usize>(&mut self, at: usize, terms: &[f64; N]) {
+    pub fn add_lanes<const N: usize>(&mut self, at: usize, terms: &[f64; N]) {
         if terms.iter().fold(true, |all, term| all & (term.abs() < LARGE)) {
             return add_to_levels(&mut self.small, self.width, at, *terms);
         }
@@ -100,6 +101,34 @@ impl ExactSums {
             self.infinite.resize(self.width, 0.0);
             self.infinite[target(at)] += term;
         }
+    }
+
+    /// The same sums in a longer row. Each piece has the new position and the number of the next ones.
+    pub fn widened(&self, width: usize, pieces: impl Iterator<Item = (usize, usize)> + Clone) -> Self {
+        let [small, large, infinite] = self.levels().map(|levels| {
+            let mut wide = vec![0.0; levels.len() / self.width * width];
+            for (mut old, new) in levels.chunks(self.width).zip(wide.chunks_mut(width)) {
+                for (at, count) in pieces.clone() {
+                    new[at..][..count].copy_from_slice(&old[..count]);
+                    old = &old[count..];
+                }
+            }
+            wide
+        });
+        Self { width, small, large, infinite }
+    }
+
+    fn levels(&self) -> [&[f64]; 3] {
+        [&self.small, &self.large, &self.infinite]
+    }
+
+    /// For each sum whether it may be other than zero.
+    pub fn used(&self) -> Vec<bool> {
+        let mut used = vec![false; self.width];
+        for level in self.levels().into_iter().flat_map(|levels| levels.chunks(self.width)) {
+            used.iter_mut().zip(level).for_each(|(is_used, part)| *is_used |= *part != 0.0);
+        }
+        used
     }
 
     /// Number of floats in memory.
@@ -169,7 +198,17 @@ impl ExactSums {
     }
 
     pub fn write(&self, w: &mut WireWriter) {
-        [&self.small, &self.large, &self.infinite].into_iter().for_each(|floats| w.floats(floats));
+        self.levels().into_iter().for_each(|floats| w.floats(floats));
+    }
+
+    /// `write` for a row of only the wanted sums.
+    pub fn write_some(&self, wanted: &[bool], w: &mut WireWriter) {
+        let count = wanted.iter().filter(|is_wanted| **is_wanted).count();
+        for levels in self.levels() {
+            w.number((levels.len() / self.width * count) as u64);
+            let parts = levels.chunks(self.width).flat_map(|level| level.iter().zip(wanted));
+            parts.filter(|(_, is_wanted)| **is_wanted).for_each(|(part, _)| w.word(part.to_bits()));
+        }
     }
 
     /// Reads `width` sums, which must be at least one.

@@ -67,6 +67,7 @@ impl SeriesSamples {
     fn recycle(self, c: &mut SampleColumns) {
         c.times = self.times;
         c.values = self.values;
+        c.histograms = self.hists;
     }
 
     /// Creates samples from the result of a subquery. A sample may occur several times there, so counter reset

@@ -127,6 +127,25 @@ fn bounds_hold() {
 }
 
 #[test]
+fn sums_of_histograms_count_as_memory_of_the_query() {
+    let positive = koios_model::histogram::Buckets::from_sorted((0..100).map(|index| (index, 1.0)));
+    let mut columns = SampleColumns::default();
+    columns.push_histogram(
+        0,
+        koios_model::FloatHistogram { positive, count: 100.0, ..Default::default() }.into(),
+    );
+    let store = Vec::from_iter((0..50).map(|n| {
+        let labels = Labels::from_pairs([("__name__", "h"), ("pod", &n.to_string())]);
+        Arc::new(MemorySeries { labels, columns: columns.clone() })
+    }));
+    let mut p = QueryParams::range(0, 99, 1);
+    p.limits.bytes_max = 2 << 20;
+    assert!(run(&store, "histogram_quantile(0.5, sum(h))", &p).is_ok());
+    let refused = run(&store, "histogram_quantile(0.5, sum by (pod) (h))", &p).unwrap_err();
+    assert_eq!(refused, EvalError::TooManyBytes(2 << 20));
+}
+
+#[test]
 fn cancel_and_deadline_stop_it() {
     let store = two_metrics();
     let control = QueryControl::new();

@@ -5,7 +5,7 @@
 //! both encodings. Invariant: after the same samples, the state of a coder that wrote them equals that of one that
 //! read them.
 
-use koios_model::histogram::{Buckets, CounterReset, FloatHistogram};
+use koios_model::histogram::{CounterReset, FloatHistogram};
 
 use super::layout::Layout;
 use super::value::{IntHistogram, absolute, deltas};
@@ -60,13 +60,27 @@ pub trait Coder: Clone + Default + std::fmt::Debug {
     /// The last sample that was read.
     #[doc(hidden)]
     fn value(&self, layout: &Layout, reset_hint: CounterReset) -> Self::Value;
+    /// Gives `h` the counts and buckets of that sample.
     #[doc(hidden)]
-    fn to_float(v: Self::Value) -> FloatHistogram;
+    fn set_counts(&self, layout: &Layout, h: &mut FloatHistogram);
     #[doc(hidden)]
     fn heap_bytes(&self) -> usize;
     /// Calls `XorFloat::resume` for every float.
     #[doc(hidden)]
     fn resume(&mut self);
+}
+
+/// Makes `h` the last sample that a coder has read.
+#[inline]
+pub(super) fn overwrite(
+    coder: &impl Coder,
+    layout: &Layout,
+    reset_hint: CounterReset,
+    h: &mut FloatHistogram,
+) {
+    (h.reset_hint, h.schema, h.zero_threshold) = (reset_hint, layout.schema, layout.zero_threshold);
+    (h.sum, h.custom_values) = (coder.sum(), layout.custom.clone());
+    coder.set_counts(layout, h);
 }
 
 /// Coder for encoding 2.
@@ -201,8 +215,11 @@ impl Coder for IntCoder {
         }
     }
 
-    fn to_float(v: IntHistogram) -> FloatHistogram {
-        v.into_float()
+    fn set_counts(&self, layout: &Layout, h: &mut FloatHistogram) {
+        (h.zero_count, h.count) = (self.zero as f64, self.count as f64);
+        for (at, side) in [&mut h.positive, &mut h.negative].into_iter().enumerate() {
+            side.assign(&layout.spans[at], absolute(self.buckets[at].iter().map(|b| b.0)).map(|c| c as f64));
+        }
     }
 
     fn heap_bytes(&self) -> usize {
@@ -314,23 +331,16 @@ impl Coder for FloatCoder {
     }
 
     fn value(&self, layout: &Layout, reset_hint: CounterReset) -> FloatHistogram {
-        let [positive, negative] = self.counts();
-        let [positive_spans, negative_spans] = layout.spans.clone();
-        FloatHistogram {
-            reset_hint,
-            schema: layout.schema,
-            zero_threshold: layout.zero_threshold,
-            zero_count: self.zero.get(),
-            count: self.count.get(),
-            sum: self.sum.get(),
-            positive: Buckets { spans: positive_spans, counts: positive },
-            negative: Buckets { spans: negative_spans, counts: negative },
-            custom_values: layout.custom.clone(),
-        }
+        let mut h = FloatHistogram::default();
+        overwrite(self, layout, reset_hint, &mut h);
+        h
     }
 
-    fn to_float(v: FloatHistogram) -> FloatHistogram {
-        v
+    fn set_counts(&self, layout: &Layout, h: &mut FloatHistogram) {
+        (h.zero_count, h.count) = (self.zero.get(), self.count.get());
+        for (at, side) in [&mut h.positive, &mut h.negative].into_iter().enumerate() {
+            side.assign(&layout.spans[at], self.buckets[at].iter().map(|b| b.get()));
+        }
     }
 
     fn heap_bytes(&self) -> usize {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use koios_model::SampleColumns;
 use koios_model::histogram::{CounterReset, SCHEMA_MAX};
 
-use super::coder::{Coder, FloatCoder};
+use super::coder::{Coder, FloatCoder, overwrite};
 use super::layout::Layout;
 use crate::bits::BitReader;
 use crate::start_timestamps::StartCoder;
@@ -138,17 +138,21 @@ impl<'a, C: Coder> HistogramIter<'a, C> {
         self.starts.map_or(0, |s| s.start)
     }
 
-    /// The last decoded sample. Only the first sample of a chunk has an unknown counter reset hint.
-    pub(crate) fn value(&self) -> C::Value {
-        let reset_hint = match self.header {
+    /// That of the last decoded sample. Only the first sample of a chunk has an unknown one.
+    fn reset_hint(&self) -> CounterReset {
+        match self.header {
             CounterReset::Gauge => CounterReset::Gauge,
             _ if self.done > 1 => CounterReset::NotReset,
             _ => CounterReset::Unknown,
-        };
+        }
+    }
+
+    /// The last decoded sample.
+    pub(crate) fn value(&self) -> C::Value {
         if koios_model::is_stale(self.coder.sum()) {
             return stale::<C>(self.coder.sum());
         }
-        self.coder.value(&self.layout, reset_hint)
+        self.coder.value(&self.layout, self.reset_hint())
     }
 }
 
@@ -194,11 +198,16 @@ pub(crate) fn read<C: Coder>(
             break;
         }
         if it.t >= mint {
-            let mut h = C::to_float(it.value());
+            let mut sample = out.spare_histograms.pop().unwrap_or_default();
+            let h = Arc::make_mut(&mut sample);
+            overwrite(&it.coder, &it.layout, it.reset_hint(), h);
+            if h.is_stale() {
+                *h = stale::<FloatCoder>(h.sum);
+            }
             if REDUCIBLE_SCHEMAS.contains(&h.schema) {
                 h.reduce_to(SCHEMA_MAX);
             }
-            out.push_histogram(it.t, Arc::new(h));
+            out.push_histogram(it.t, sample);
             out.set_start(it.start());
         }
     }

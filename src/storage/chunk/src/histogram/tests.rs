@@ -182,6 +182,24 @@ proptest! {
         }
     }
 
+    #[test]
+    fn reused_columns_keep_nothing_of_earlier_series_and_change_no_histogram_that_is_in_use(
+        series in proptest::collection::vec(proptest::collection::vec(any_float(), 1..9), 2..5),
+    ) {
+        let (mut reused, mut in_use) = (SampleColumns::default(), Vec::new());
+        for histograms in series {
+            let (mut given, mut fresh) = (SampleColumns::default(), SampleColumns::default());
+            (0..).zip(histograms).for_each(|(t, h)| given.push_histogram(t, h.into()));
+            reused.clear();
+            for out in [&mut reused, &mut fresh] {
+                encode(&given, 7).iter().for_each(|chunk| chunk.read(0, 9, out).unwrap());
+            }
+            prop_assert_eq!(format!("{:?}", reused.histograms), format!("{:?}", fresh.histograms));
+            in_use.push((reused.histogram(0).cloned(), format!("{:?}", fresh.histogram(0))));
+        }
+        in_use.iter().for_each(|(h, before)| assert_eq!(format!("{h:?}"), *before));
+    }
+
     /// With any changed bytes, decoding ends and returns the valid samples.
     #[test]
     fn hostile_bytes_are_errors(

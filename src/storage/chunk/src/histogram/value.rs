@@ -65,13 +65,10 @@ impl IntHistogram {
 
     /// Converts to the form that queries use.
     pub fn to_float(&self) -> FloatHistogram {
-        self.clone().into_float()
-    }
-
-    /// Like `to_float`, in the same memory.
-    pub(crate) fn into_float(self) -> FloatHistogram {
-        let side =
-            |spans, deltas: Vec<i64>| Buckets { spans, counts: absolute(deltas).map(|c| c as f64).collect() };
+        let side = |spans: &[_], deltas: &[i64]| Buckets {
+            spans: spans.to_vec(),
+            counts: absolute(deltas).map(|c| c as f64).collect(),
+        };
         FloatHistogram {
             reset_hint: self.reset_hint,
             schema: self.schema,
@@ -79,9 +76,9 @@ impl IntHistogram {
             zero_count: self.zero_count as f64,
             count: self.count as f64,
             sum: self.sum,
-            positive: side(self.positive_spans, self.positive),
-            negative: side(self.negative_spans, self.negative),
-            custom_values: self.custom_values,
+            positive: side(&self.positive_spans, &self.positive),
+            negative: side(&self.negative_spans, &self.negative),
+            custom_values: self.custom_values.clone(),
         }
     }
 
