@@ -144,12 +144,18 @@ impl SampleColumns {
     pub fn clear(&mut self) {
         self.times.clear();
         self.values.clear();
-        if let Some(histograms) = self.histograms.take() {
-            self.spare_histograms =
-                histograms.into_iter().flatten().filter(|h| Arc::strong_count(h) == 1).collect();
+        if self.histograms.is_some() {
+            self.clear_histograms();
         }
         self.starts = None;
         self.weights.clear();
+    }
+
+    #[inline(never)]
+    fn clear_histograms(&mut self) {
+        let all = self.histograms.take().unwrap_or_default().into_iter().flatten();
+        self.spare_histograms.clear();
+        self.spare_histograms.extend(all.filter(|h| Arc::strong_count(h) == 1));
     }
 
     /// Samples in order; a histogram appears as its sum.

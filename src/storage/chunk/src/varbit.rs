@@ -10,20 +10,28 @@ use crate::bits::{BitReader, BitSink, BitWriter};
 /// Number of value bits in each class after the zero class.
 const WIDTHS: [u32; 8] = [3, 6, 9, 12, 18, 25, 56, 64];
 
-/// The most bits of a value in the first three classes.
-const SHORT_BITS: u32 = 9;
+/// Bits that are looked up in a table.
+const PREFIX_BITS: u32 = 11;
+/// The most bits that one entry of it stands for.
+const SHORT_BITS: u32 = 19;
 /// Valid bits of `BitReader::peek`.
 const PEEKED_BITS: u32 = 57;
-/// For the next `SHORT_BITS` bits, the signed value that they begin with and its bits. These are 0 for a longer one.
-static SHORT: [(i8, u8); 1 << SHORT_BITS] = {
-    let (mut table, mut next) = ([(0, 0); _], 0);
+/// For the next `PREFIX_BITS` bits: the number of zero values that they begin with, the mask of the value after these, and the
+/// bits up to its end. The bits are 0 if the first value is longer than `SHORT_BITS`.
+static SHORT: [(u8, u16, u8); 1 << PREFIX_BITS] = {
+    let (mut table, mut next) = ([(0, 0, 0); _], 0);
     while next < table.len() {
-        table[next] = match next >> 6 {
-            0b000..=0b011 => (0, 1),
-            0b100 | 0b101 => (signed((next as u64 >> 4) & 7, 3) as i8, 5),
-            0b110 => (signed(next as u64 & 63, 6) as i8, 9),
-            _ => (0, 0),
-        };
+        // With ones after them, a class that is cut off is too long.
+        let word = (next as u64) << (64 - PREFIX_BITS) | u64::MAX >> PREFIX_BITS;
+        let zeros = word.leading_zeros();
+        let ones = (word << zeros).leading_ones();
+        let width = if ones < 8 { WIDTHS[ones as usize - 1] } else { 64 };
+        let bits = zeros + ones + 1 + width;
+        if bits <= SHORT_BITS {
+            table[next] = (zeros as u8, (1 << width) - 1, bits as u8);
+        } else if zeros > 0 {
+            table[next] = (zeros as u8 - 1, 0, zeros as u8);
+        }
         next += 1;
     }
     table
@@ -66,23 +74,30 @@ pub(crate) fn take_int(r: &mut BitReader<'_>) -> i64 {
     take_class(r).map_or(0, |width| signed(r.take(width), width))
 }
 
-/// Reads a signed value for each item. Short ones come from one word and a table, because branches on their classes
-/// cannot be predicted.
+/// Reads a signed value for each item. `apply` may be left out for a zero. Short values come from one word and a table,
+/// because branches on their classes cannot be predicted.
 #[inline]
 pub(crate) fn take_ints<T>(r: &mut BitReader<'_>, items: &mut [T], apply: impl Fn(&mut T, i64)) {
-    let (mut word, mut used) = (r.peek(), 0);
-    for item in items {
-        let (value, bits) = SHORT[(word >> (64 - SHORT_BITS)) as usize];
-        if bits == 0 || used + SHORT_BITS > PEEKED_BITS {
-            r.skip(used);
-            apply(item, take_int(r));
-            (word, used) = (r.peek(), 0);
-        } else {
-            apply(item, value.into());
-            (word, used) = (word << bits, used + u32::from(bits));
+    let mut at = 0;
+    loop {
+        let (mut word, mut used) = (r.peek(), 0);
+        for _ in 0..PEEKED_BITS / SHORT_BITS {
+            let (zeros, mask, bits) = SHORT[(word >> (64 - PREFIX_BITS)) as usize];
+            let Some(item) = items.get_mut(at + usize::from(zeros)) else {
+                return r.skip(used + (items.len() - at) as u32);
+            };
+            at += usize::from(zeros) + 1;
+            if bits == 0 {
+                r.skip(std::mem::take(&mut used));
+                apply(item, take_int(r));
+                break;
+            }
+            (word, used) = (word.rotate_left(bits.into()), used + u32::from(bits));
+            // As `signed`: the least value is minus half of the mask.
+            apply(item, i64::from((word as u16).wrapping_add(mask / 2) & mask) - i64::from(mask / 2));
         }
+        r.skip(used);
     }
-    r.skip(used);
 }
 
 /// The value of `width` bits in a signed class.
@@ -137,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn many_values_are_read_like_one(bytes in proptest::collection::vec(any::<u8>(), 0..60), count in 0usize..200) {
+        fn many_values_are_read_like_one(bytes in proptest::collection::vec(prop_oneof![any::<u8>(), 0u8..4], 0..60), count in 0usize..200) {
             let (mut one, mut many, mut values) = (BitReader::new(&bytes), BitReader::new(&bytes), vec![0; count]);
             take_ints(&mut many, &mut values, |item, value| *item = value);
             prop_assert_eq!(values, Vec::from_iter((0..count).map(|_| take_int(&mut one))));

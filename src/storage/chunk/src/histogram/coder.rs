@@ -189,10 +189,8 @@ impl Coder for IntCoder {
             return Ok(());
         }
         for side in &mut self.buckets {
-            take_ints(r, side, |b, change| {
-                b.1 = b.1.wrapping_add(change);
-                b.0 = b.0.wrapping_add(b.1);
-            });
+            take_ints(r, side, |b, change| b.1 = b.1.wrapping_add(change));
+            side.iter_mut().for_each(|b| b.0 = b.0.wrapping_add(b.1));
         }
         Ok(())
     }
