@@ -3,6 +3,8 @@
 //! The length limit is OpenMetrics' (exemplars). Whether an exemplar may follow another one is decided by the
 //! storage, not here.
 
+use std::cmp::Ordering;
+
 use crate::Labels;
 
 /// Maximum number of characters in the names and values of an exemplar's labels together.
@@ -27,6 +29,12 @@ impl PartialEq for Exemplar {
 }
 
 impl Exemplar {
+    /// The order in which the storage takes all exemplars of one series.
+    pub fn order(&self, other: &Self) -> Ordering {
+        let by_labels = || self.labels.hash64().cmp(&other.labels.hash64());
+        self.t.cmp(&other.t).then(self.v.total_cmp(&other.v)).then_with(by_labels)
+    }
+
     /// Whether the labels are within `EXEMPLAR_CHARS_MAX`.
     pub fn is_short(&self) -> bool {
         let chars = |s: &str| s.chars().count();

@@ -4,9 +4,11 @@
 //! `strconv.Quote`, and `ParseFloat`. The digits come from the `zmij` crate (shortest round trip, ties broken like
 //! Go). `{}` is never used for a float that a user sees, because its output differs.
 
+mod bound_texts;
 mod fast_float;
 
 pub use crate::escapes::{escape_label_value, go_character, go_unescape, hex, push_quoted, unhex};
+pub use bound_texts::BoundTexts;
 pub use fast_float::{FLOAT_ROOM, put_json_float};
 
 /// Buffer size: the longest shortest-decimal representation, with some reserve.

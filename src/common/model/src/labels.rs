@@ -196,18 +196,28 @@ impl Labels {
 
     /// Sets one label; an empty value removes it.
     pub fn with(&self, name: &str, value: &str) -> Self {
+        self.with_each(name)(value)
+    }
+
+    /// `with` for many values of one label, whose place is found once.
+    pub fn with_each(&self, name: &str) -> impl FnMut(&str) -> Self {
         let (mut pairs, mut from, mut after) = (self.iter(), 0, self.packed());
         while let Some(order) = pairs.next().map(|label| label.0.cmp(name)).filter(|order| order.is_le()) {
             after = pairs.rest;
             from = if order.is_lt() { self.0.len() - after.len() } else { from };
         }
-        let mut text = String::with_capacity(self.0.len() + name.len() + value.len() + 8);
-        text.push_str(&self.0[..from]);
-        if !value.is_empty() {
-            push_part(&mut text, name);
-            push_part(&mut text, value);
+        let mut text = String::new();
+        move |value| {
+            text.clear();
+            text.reserve(self.0.len() + name.len() + value.len() + 8);
+            text.push_str(&self.0[..from]);
+            if !value.is_empty() {
+                push_part(&mut text, name);
+                push_part(&mut text, value);
+            }
+            text.push_str(after);
+            Self(text.as_str().into())
         }
-        Self((text + after).as_str().into())
     }
 
     /// Bytes on the heap, shared by all clones.

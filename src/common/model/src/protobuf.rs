@@ -145,7 +145,7 @@ impl<'a> FieldIter<'a> {
     /// # Errors
     /// When the message is damaged.
     #[expect(clippy::should_implement_trait, reason = "a damaged message ends the loop with `?`")]
-    #[inline]
+    #[inline(always)]
     pub fn next(&mut self) -> Result<Option<(u64, FieldValue<'a>)>, ProtobufError> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -169,12 +169,19 @@ impl<'a> FieldIter<'a> {
         };
         Ok(Some((key >> 3, value)))
     }
+
+    /// The fields that are not read yet.
+    #[inline]
+    pub fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
 }
 
 /// Calls `one` for each integer of a repeated field, packed or not.
 ///
 /// # Errors
 /// When the field has another wire type or is cut off.
+#[inline]
 pub fn each_uint(value: FieldValue<'_>, mut one: impl FnMut(u64)) -> Result<(), ProtobufError> {
     match value {
         FieldValue::Varint(v) => one(v),

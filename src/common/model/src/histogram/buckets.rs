@@ -3,8 +3,6 @@
 //! Invariant: `from_sorted` keeps no empty buckets and merges adjacent spans. Spans from other sources may be split
 //! or contain empty buckets, and all readers handle that.
 
-use super::InvalidHistogram;
-
 /// A run of consecutive buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BucketSpan {
@@ -110,8 +108,50 @@ impl Buckets {
             self.counts.iter_mut().zip(&other.counts).for_each(|(a, b)| *a += sign * b);
             return self.compact();
         }
+        // A total mostly has all buckets of what is added to it.
+        if other.pieces_in(&self.spans).all(|(at, _)| at.is_some()) {
+            for (at, counts) in other.pieces_in(&self.spans) {
+                let own = at.and_then(|at| self.counts.get_mut(at..)).unwrap_or_default();
+                own.iter_mut().zip(counts).for_each(|(a, b)| *a += sign * b);
+            }
+            return self.compact();
+        }
         let sum = merge_sorted(&self.indexed(), &other.indexed(), |a| a, |b| sign * b, |a, b| a + sign * b);
         *self = Self::from_sorted(sum);
+    }
+
+    /// Whether a bucket that was not empty `before` has a smaller count.
+    pub(super) fn has_shrunk(&self, before: &Self) -> bool {
+        before.pieces_in(&self.spans).any(|(at, counts)| match at.and_then(|at| self.counts.get(at..)) {
+            Some(now) => now.iter().zip(counts).any(|(now, count)| now < count && *count != 0.0),
+            None => counts.iter().any(|count| *count > 0.0),
+        })
+    }
+
+    /// All counts, in pieces that lie within one of `spans` or outside all. Those within have their position there.
+    #[inline]
+    fn pieces_in(&self, spans: &[BucketSpan]) -> impl Iterator<Item = (Option<usize>, &[f64])> {
+        let ranges = spans.iter().scan((0, 0), |(end, count), span| {
+            let (start, position) = (*end + i64::from(span.offset), *count);
+            (*end, *count) = (start + i64::from(span.length), position + span.length as usize);
+            Some((start, *end, position))
+        });
+        let (mut ranges, mut runs, mut index, mut rest) = (ranges.peekable(), self.runs(), 0, &[][..]);
+        std::iter::from_fn(move || {
+            if rest.is_empty() {
+                (index, rest) = runs.next().map(|(first, counts)| (i64::from(first), counts))?;
+            }
+            while ranges.next_if(|(_, end, _)| *end <= index).is_some() {}
+            let (at, len) = match ranges.peek() {
+                Some(&(start, end, position)) if start <= index => {
+                    (Some(position + (index - start) as usize), end - index)
+                }
+                next => (None, next.map_or(i64::MAX, |(start, ..)| start - index)),
+            };
+            let len = len.min(rest.len() as i64);
+            index += len;
+            Some((at, rest.split_off(..len as usize)?))
+        })
     }
 
     /// Creates buckets from ascending `(index, count)` pairs, without empty ones.
@@ -139,17 +179,6 @@ impl Buckets {
             b.indexed().into_iter().filter(|p| p.1 != 0.0).map(|(i, c)| (i, c.to_bits())).collect()
         };
         full(self) == full(other)
-    }
-
-    pub(super) fn validate(&self, side: &'static str) -> Result<(), InvalidHistogram> {
-        let need: u64 = self.spans.iter().map(|s| u64::from(s.length)).sum();
-        if need != self.counts.len() as u64 {
-            return Err(InvalidHistogram::BucketCount { side, need, have: self.counts.len() });
-        }
-        if self.spans.iter().skip(1).any(|s| s.offset < 0) {
-            return Err(InvalidHistogram::NegativeOffset(side));
-        }
-        Ok(())
     }
 }
 
@@ -183,4 +212,43 @@ pub(super) fn merge_sorted<A: Copy, T>(
         }
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// With split spans, empty spans and empty buckets.
+    fn buckets() -> impl Strategy<Value = Buckets> {
+        (-3..1, vec((0..3, vec(-1..4, 0..6)), 0..4)).prop_map(|(mut first, runs)| {
+            let mut all = Buckets::default();
+            for (gap, counts) in runs {
+                all.spans.push(BucketSpan {
+                    offset: gap + std::mem::take(&mut first),
+                    length: counts.len() as u32,
+                });
+                all.counts.extend(counts.into_iter().map(f64::from));
+            }
+            all
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn sums_and_comparisons_are_those_of_a_map(mut total in buckets(), others in vec(buckets(), 1..6)) {
+            let mut model = BTreeMap::from_iter(total.indexed());
+            for other in others {
+                let shrunk = other.indexed().iter().any(|(index, n)| *n != 0.0 && model.get(index).unwrap_or(&0.0) < n);
+                prop_assert_eq!(total.has_shrunk(&other), shrunk);
+                other.indexed().into_iter().for_each(|(index, n)| *model.entry(index).or_default() += 2.0 * n);
+                total.add(&other, 2.0);
+                prop_assert_eq!(&total, &Buckets::from_sorted(model.clone()));
+            }
+        }
+    }
 }

@@ -12,6 +12,7 @@ mod accumulate;
 mod arith;
 mod bounds;
 mod buckets;
+mod layout;
 mod reset;
 mod text;
 
@@ -21,6 +22,7 @@ pub use accumulate::HistogramSum;
 pub use arith::{CombineResult, IncompatibleBuckets};
 pub use bounds::{exponential_bound, go_exp2, go_log2};
 pub use buckets::{BucketSpan, Buckets, HistogramBucket};
+pub use layout::{HistogramLayout, read_deltas};
 
 /// The schema of histograms with explicit bounds.
 pub const CUSTOM_SCHEMA: i32 = -53;
@@ -130,18 +132,19 @@ impl FloatHistogram {
     /// # Errors
     /// The first rule that is broken.
     pub fn validate(&self) -> Result<(), InvalidHistogram> {
-        if self.uses_custom_buckets() {
-            if self.custom_values.windows(2).any(|w| w[0] >= w[1]) {
-                return Err(InvalidHistogram::UnorderedBounds);
-            }
-            if !self.negative.counts.is_empty() {
-                return Err(InvalidHistogram::NegativeCustomBuckets);
-            }
-        } else if !(SCHEMA_MIN..=SCHEMA_MAX).contains(&self.schema) {
-            return Err(InvalidHistogram::Schema(self.schema));
+        self.layout().validate()
+    }
+
+    /// All of it but the counts.
+    #[inline]
+    pub fn layout(&self) -> HistogramLayout<'_> {
+        HistogramLayout {
+            schema: self.schema,
+            zero_threshold: self.zero_threshold,
+            spans: [&self.positive.spans, &self.negative.spans],
+            buckets: [self.positive.counts.len(), self.negative.counts.len()],
+            custom_values: &self.custom_values,
         }
-        self.positive.validate("positive")?;
-        self.negative.validate("negative")
     }
 
     /// Size in memory, bytes.

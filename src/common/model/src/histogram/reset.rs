@@ -4,7 +4,7 @@
 //! and so is a finer schema or a smaller zero threshold. The sum is not used, because observations may be negative.
 
 use super::arith::{common_bounds, rebound_pairs};
-use super::{CounterReset, FloatHistogram};
+use super::{Buckets, CounterReset, FloatHistogram};
 
 impl FloatHistogram {
     /// Whether the counter was reset between `previous` and this sample.
@@ -28,33 +28,18 @@ impl FloatHistogram {
             return true;
         }
         [true, false].into_iter().any(|positive| {
-            let [now, mut before] = [self, previous]
-                .map(|h| h.reduced_outside_zero(positive, self.schema, self.zero_threshold).indexed());
-            before.retain(|(_, count)| *count != 0.0);
-            shrunk(&now, &before)
+            let [now, before] =
+                [self, previous].map(|h| h.reduced_outside_zero(positive, self.schema, self.zero_threshold));
+            now.has_shrunk(&before)
         })
     }
 
     fn custom_shrunk(&self, previous: &Self) -> bool {
         if self.custom_values == previous.custom_values {
-            return shrunk(&self.positive.indexed(), &previous.positive.indexed());
+            return self.positive.has_shrunk(&previous.positive);
         }
         let (bounds, _) = common_bounds(&self.custom_values, &previous.custom_values);
-        shrunk(
-            &rebound_pairs(&self.positive, &self.custom_values, &bounds),
-            &rebound_pairs(&previous.positive, &previous.custom_values, &bounds),
-        )
+        let moved = |h: &Self| Buckets::from_sorted(rebound_pairs(&h.positive, &h.custom_values, &bounds));
+        moved(self).has_shrunk(&moved(previous))
     }
-}
-
-/// Whether any bucket has a smaller count in `now` than in `before`.
-fn shrunk(now: &[(i32, f64)], before: &[(i32, f64)]) -> bool {
-    let mut i = 0;
-    before.iter().any(|&(index, count)| {
-        while i < now.len() && now[i].0 < index {
-            i += 1;
-        }
-        let current = now.get(i).filter(|p| p.0 == index).map_or(0.0, |p| p.1);
-        current < count
-    })
 }
