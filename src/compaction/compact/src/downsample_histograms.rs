@@ -9,7 +9,7 @@ use std::sync::Arc;
 use koios_chunk::replicas::{CounterTotals, window_end};
 use koios_chunk::{Aggregate, Chunk, ChunkError, Coder, FloatCoder, HistogramAppender, encode_floats};
 use koios_model::SampleColumns;
-use koios_model::histogram::{Buckets, CounterReset, FloatHistogram};
+use koios_model::histogram::{CounterReset, FloatHistogram};
 
 use crate::downsample::{batches, read_aggregate};
 
@@ -138,14 +138,9 @@ fn to_common_layout(all: &[Arc<FloatHistogram>]) -> Vec<FloatHistogram> {
     for h in &all[1..] {
         let _ = layout.add(h);
     }
-    let zero = FloatHistogram {
-        zero_count: 0.0,
-        count: 0.0,
-        sum: 0.0,
-        positive: Buckets::default(),
-        negative: Buckets::default(),
-        ..layout
-    };
+    let mut zero = FloatHistogram { zero_count: 0.0, count: 0.0, sum: 0.0, ..layout };
+    zero.positive.counts.fill(0.0);
+    zero.negative.counts.fill(0.0);
     all.iter()
         .map(|h| {
             let mut same = zero.clone();

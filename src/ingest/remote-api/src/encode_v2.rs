@@ -129,9 +129,7 @@ pub fn put_int_histogram(out: &mut Vec<u8>, h: &IntHistogram) {
     for (field, spans, deltas) in [(8, &h.negative_spans, &h.negative), (11, &h.positive_spans, &h.positive)]
     {
         put_spans(out, field, spans);
-        let mut packed = Vec::with_capacity(deltas.len());
-        deltas.iter().for_each(|d| put_uvarint(&mut packed, zigzag(*d)));
-        put_bytes(out, field + 1, &packed);
+        put_with(out, field + 1, |out| deltas.iter().for_each(|d| put_uvarint(out, zigzag(*d))));
     }
     put_int(out, 14, h.reset_hint as u64);
     put_custom(out, h.schema, &h.custom_values);
@@ -161,11 +159,22 @@ fn put_custom(out: &mut Vec<u8>, schema: i32, bounds: &[f64]) {
 
 fn put_spans(out: &mut Vec<u8>, field: u64, spans: &[BucketSpan]) {
     for s in spans {
-        let mut message = Vec::with_capacity(8);
-        put_int(&mut message, 1, zigzag(i64::from(s.offset)));
-        put_int(&mut message, 2, u64::from(s.length));
-        put_bytes(out, field, &message);
+        put_with(out, field, |out| {
+            put_int(out, 1, zigzag(i64::from(s.offset)));
+            put_int(out, 2, u64::from(s.length));
+        });
     }
+}
+
+/// `put_bytes` with what `content` appends.
+fn put_with(out: &mut Vec<u8>, field: u64, content: impl FnOnce(&mut Vec<u8>)) {
+    put_uvarint(out, field << 3 | 2);
+    let start = out.len();
+    content(out);
+    // The length is known only now, and moves before the content.
+    let length = out.len() - start;
+    put_uvarint(out, length as u64);
+    out[start..].rotate_left(length);
 }
 
 /// Appends a protobuf field with a varint.
@@ -194,6 +203,5 @@ fn put_doubles(out: &mut Vec<u8>, field: u64, values: &[f64]) {
     if values.is_empty() {
         return;
     }
-    let packed: Vec<u8> = values.iter().flat_map(|v| v.to_bits().to_le_bytes()).collect();
-    put_bytes(out, field, &packed);
+    put_with(out, field, |out| out.extend(values.iter().flat_map(|v| v.to_le_bytes())));
 }

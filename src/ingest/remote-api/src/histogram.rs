@@ -7,10 +7,13 @@
 use std::sync::Arc;
 
 use koios_chunk::{IntHistogram, REDUCIBLE_SCHEMAS};
-use koios_model::histogram::{BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram, SCHEMA_MAX};
+use koios_model::histogram::{
+    BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram, HistogramLayout, SCHEMA_MAX,
+    read_deltas,
+};
 
 use crate::batch::{PushSample, PushValue};
-use koios_model::protobuf::{FieldIter, FieldValue, ProtobufError, each_double, each_uint, unzigzag};
+use koios_model::protobuf::{FieldIter, FieldValue, ProtobufError, each_double};
 
 /// Fields of the positive or the negative buckets.
 #[derive(Default)]
@@ -62,10 +65,10 @@ pub(crate) fn read(message: &[u8], parts: &mut usize) -> Result<HistogramReadRes
             6 => (raw.zero_int, raw.zero_float) = (value.uint()?, None),
             7 => raw.zero_float = Some(value.double()?),
             8 => raw.negative.spans.push(span(value)?),
-            9 => each_uint(value, |v| raw.negative.deltas.push(unzigzag(v)))?,
+            9 => read_deltas(value, message, &raw.negative.spans, &mut raw.negative.deltas)?,
             10 => each_double(value, |v| raw.negative.counts.push(v))?,
             11 => raw.positive.spans.push(span(value)?),
-            12 => each_uint(value, |v| raw.positive.deltas.push(unzigzag(v)))?,
+            12 => read_deltas(value, message, &raw.positive.spans, &mut raw.positive.deltas)?,
             13 => each_double(value, |v| raw.positive.counts.push(v))?,
             14 => raw.hint = value.uint()?,
             15 => raw.t = value.int()?,
@@ -124,7 +127,8 @@ impl HistogramMessage {
     fn into_value(self) -> Result<PushValue, String> {
         let reset_hint = CounterReset::from_number(self.hint);
         let (schema, zero_threshold, sum) = (self.schema, self.zero_threshold, self.sum);
-        let custom_values: Arc<[f64]> = self.custom.into();
+        // An empty list from `default` is no allocation.
+        let custom_values = if self.custom.is_empty() { Arc::default() } else { self.custom.into() };
         if let Some(count) = self.count_float {
             if koios_model::is_stale(sum) {
                 let stale = FloatHistogram { sum, ..FloatHistogram::default() };
@@ -144,7 +148,7 @@ impl HistogramMessage {
             if !self.positive.deltas.is_empty() || !self.negative.deltas.is_empty() {
                 return Err("a histogram with float counts has buckets of integer counts".to_owned());
             }
-            check(&h)?;
+            check_float(&h)?;
             return Ok(PushValue::FloatHistogram(Arc::new(h)));
         }
         if koios_model::is_stale(sum) {
@@ -185,19 +189,24 @@ pub struct InconsistentHistogram(String);
 /// What contradicts what.
 pub fn check_histogram(h: &IntHistogram) -> Result<(), InconsistentHistogram> {
     h.validate().map_err(|e| InconsistentHistogram(e.to_string()))?;
-    check(&h.to_float()).and_then(|()| check_sum(h)).map_err(InconsistentHistogram)
+    check_layout(h.layout(), h.zero_count > 0).and_then(|()| check_sum(h)).map_err(InconsistentHistogram)
 }
 
-/// Checks that apply to integer and float histograms.
-fn check(h: &FloatHistogram) -> Result<(), String> {
+fn check_float(h: &FloatHistogram) -> Result<(), String> {
     h.validate()?;
     let counts = h.positive.counts.iter().chain(&h.negative.counts).chain([&h.zero_count, &h.count]);
     if counts.clone().any(|c| *c < 0.0) {
         return Err("a count of observations is negative".to_owned());
     }
-    check_indexes(&h.positive.spans)?;
-    check_indexes(&h.negative.spans)?;
-    if !h.uses_custom_buckets() {
+    check_layout(h.layout(), h.zero_count != 0.0)
+}
+
+/// Checks that apply to integer and float histograms.
+fn check_layout(h: HistogramLayout<'_>, has_zeros: bool) -> Result<(), String> {
+    let [positive, negative] = h.spans;
+    check_indexes(positive)?;
+    check_indexes(negative)?;
+    if h.schema != CUSTOM_SCHEMA {
         return if h.custom_values.is_empty() {
             Ok(())
         } else {
@@ -207,7 +216,7 @@ fn check(h: &FloatHistogram) -> Result<(), String> {
             ))
         };
     }
-    if h.zero_count != 0.0 || h.zero_threshold != 0.0 || !h.negative.spans.is_empty() {
+    if has_zeros || h.zero_threshold != 0.0 || !negative.is_empty() {
         return Err("a histogram with custom bounds has a zero bucket or negative buckets".to_owned());
     }
     if h.custom_values.iter().any(|b| b.is_nan())
@@ -215,7 +224,7 @@ fn check(h: &FloatHistogram) -> Result<(), String> {
     {
         return Err("custom bounds must be numbers, and the last one below +Inf".to_owned());
     }
-    let end = h.positive.spans.iter().try_fold(0i64, |at, s| {
+    let end = positive.iter().try_fold(0i64, |at, s| {
         let start = at + i64::from(s.offset);
         (start >= 0).then_some(start + i64::from(s.length))
     });

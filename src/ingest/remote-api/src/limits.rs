@@ -39,8 +39,11 @@ pub struct WriteLimits {
 impl WriteLimits {
     /// Whether a series is within the limits on labels.
     pub fn allows(&self, labels: &koios_model::Labels) -> bool {
-        labels.len() <= self.labels
-            && labels.iter().all(|(n, v)| n.len() <= self.name_bytes && v.len() <= self.value_bytes)
+        // Most sets are too short to exceed any limit: a label takes at least three bytes.
+        labels.packed().len() <= self.labels.saturating_mul(3).min(self.name_bytes).min(self.value_bytes)
+            || (0..).zip(labels).all(|(at, (n, v))| {
+                at < self.labels && n.len() <= self.name_bytes && v.len() <= self.value_bytes
+            })
     }
 }
 

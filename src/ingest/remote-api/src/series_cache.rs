@@ -91,7 +91,9 @@ impl SeriesCache {
         let hasher = self.hasher("stored labels");
         series
             .iter()
-            .map(|s| s.identity.map_or_else(|| hasher.of_value(s.labels()), |known| known.0))
+            .map(|s| {
+                s.identity.map_or_else(|| hasher.of_bytes(s.labels().packed().as_bytes()), |known| known.0)
+            })
             .collect()
     }
 

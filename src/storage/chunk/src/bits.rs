@@ -129,10 +129,12 @@ impl<'a> BitReader<'a> {
     /// Reads `n` bits, `n` in 1..=64.
     #[inline(always)]
     pub(crate) fn take(&mut self, n: u32) -> u64 {
-        if n > 56 {
-            let high = self.take(32);
-            return (high << (n - 32)) | self.take(n - 32);
-        }
+        if n > 56 { self.take_short(32) << (n - 32) | self.take_short(n - 32) } else { self.take_short(n) }
+    }
+
+    /// A function of its own, because a recursive one is not inlined.
+    #[inline(always)]
+    fn take_short(&mut self, n: u32) -> u64 {
         let bits = self.peek() >> (64 - n);
         self.skip(n);
         bits

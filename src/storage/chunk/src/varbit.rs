@@ -37,35 +37,61 @@ static SHORT: [(u8, u16, u8); 1 << PREFIX_BITS] = {
     table
 };
 
+/// For a value that needs so many bits: the prefix of its class, the length of that, and the width of the class.
+static CLASSES: [(u8, u8, u8); 65] = {
+    let (mut table, mut bits, mut class) = ([(0, 1, 0); _], 1, 0);
+    while bits < table.len() {
+        class += (bits > WIDTHS[class] as usize) as usize;
+        // The last class has eight ones and no closing zero.
+        let (prefix, len) = if class == 7 { (0xff, 8) } else { ((4u32 << class) - 2, class + 2) };
+        table[bits] = (prefix as u8, len as u8, WIDTHS[class] as u8);
+        bits += 1;
+    }
+    table
+};
+
+#[inline(always)]
+fn signed_class(v: i64) -> (u8, u8, u8) {
+    let shifted = v.wrapping_sub(1);
+    let bits = 65 - (shifted ^ shifted >> 63).leading_zeros();
+    CLASSES[bits as usize * usize::from(v != 0)]
+}
+
 /// Appends a signed value.
 pub(crate) fn put_int(w: &mut BitWriter, v: i64) {
-    if v == 0 {
-        return w.put(0, 1);
+    put_class(w, v as u64, signed_class(v));
+}
+
+/// Appends signed values. They are collected in a word without branches on their classes, which cannot be predicted.
+#[inline]
+pub(crate) fn put_ints(w: &mut BitWriter, values: impl Iterator<Item = i64>) {
+    let (mut word, mut used) = (0u64, 0u8);
+    for v in values {
+        let (prefix, len, width) = signed_class(v);
+        if used + len + width > 64 && used > 0 {
+            w.put(std::mem::take(&mut word), std::mem::take(&mut used).into());
+        }
+        if width == 64 {
+            put_int(w, v);
+        } else {
+            word = (word << len | u64::from(prefix)) << width | v as u64 & ((1 << width) - 1);
+            used += len + width;
+        }
     }
-    let fits = |n: u32| n == 64 || (-((1i64 << (n - 1)) - 1)..=1i64 << (n - 1)).contains(&v);
-    put_class(w, v as u64, fits);
+    if used > 0 {
+        w.put(word, used.into());
+    }
 }
 
 /// Appends an unsigned value.
 pub(crate) fn put_uint(w: &mut BitWriter, v: u64) {
-    if v == 0 {
-        return w.put(0, 1);
-    }
-    put_class(w, v, |n| n == 64 || v >> n == 0);
+    put_class(w, v, CLASSES[64 - v.leading_zeros() as usize]);
 }
 
-fn put_class(w: &mut BitWriter, v: u64, fits: impl Fn(u32) -> bool) {
-    for (class, &width) in WIDTHS.iter().enumerate() {
-        if !fits(width) {
-            continue;
-        }
-        // The last class has eight ones and no closing zero.
-        match class {
-            7 => w.put(0xff, 8),
-            c => w.put((1 << (c + 2)) - 2, c as u32 + 2),
-        }
-        let low = if width == 64 { v } else { v & ((1 << width) - 1) };
-        return w.put(low, width);
+fn put_class(w: &mut BitWriter, v: u64, (prefix, len, width): (u8, u8, u8)) {
+    w.put(prefix.into(), len.into());
+    if width > 0 {
+        w.put(v & u64::MAX >> (64 - width), width.into());
     }
 }
 
@@ -157,6 +183,14 @@ mod tests {
             take_ints(&mut many, &mut values, |item, value| *item = value);
             prop_assert_eq!(values, Vec::from_iter((0..count).map(|_| take_int(&mut one))));
             prop_assert_eq!((many.bytes_used(), many.free_bits()), (one.bytes_used(), one.free_bits()));
+        }
+
+        #[test]
+        fn many_values_are_written_like_one(values in proptest::collection::vec((any::<i64>(), prop_oneof![0u32..64, 60u32..64]), 0..80)) {
+            let (mut one, mut many) = (BitWriter::default(), BitWriter::default());
+            values.iter().for_each(|(v, shift)| put_int(&mut one, v >> shift));
+            put_ints(&mut many, values.iter().map(|(v, shift)| v >> shift));
+            prop_assert_eq!((many.bytes, many.free), (one.bytes, one.free));
         }
 
         #[test]

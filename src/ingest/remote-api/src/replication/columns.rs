@@ -96,14 +96,15 @@ fn put_float(out: &mut Vec<u8>, v: f64) {
 
 #[inline]
 fn put_value(out: &mut Vec<u8>, value: &PushValue) {
-    let mut message = Vec::new();
+    let start = out.len();
     match value {
         PushValue::Float(v) => return put_float(out, *v),
-        PushValue::Histogram(h) => put_int_histogram(&mut message, h),
-        PushValue::FloatHistogram(h) => put_float_histogram(&mut message, h),
+        PushValue::Histogram(h) => put_int_histogram(out, h),
+        PushValue::FloatHistogram(h) => put_float_histogram(out, h),
     }
-    put_kind(out, HISTOGRAM, message.len() as u64);
-    out.extend_from_slice(&message);
+    let length = out.len() - start;
+    put_kind(out, HISTOGRAM, length as u64);
+    out[start..].rotate_left(length);
 }
 
 /// Reads a value. The lists of a histogram count against `parts`.

@@ -6,12 +6,12 @@
 //! then have the counter reset hint. The rules and the resulting bytes are those of Prometheus
 //! (`tsdb/chunkenc/{histogram,float_histogram}.go`). Invariant: `to_bytes` returns a valid chunk.
 
-use koios_model::histogram::CounterReset;
+use koios_model::histogram::{BucketSpan, CounterReset};
 
 use super::coder::Coder;
 use super::layout::Layout;
 use super::reader::{HEADER_BYTES, HistogramIter, header_flags, stale};
-use super::spans::{BucketDifference, compare, expand, union};
+use super::spans::{BucketDifference, Expansion, compare, union};
 use crate::bits::BitWriter;
 use crate::start_timestamps::StartCoder;
 use crate::varbit::put_int;
@@ -194,61 +194,62 @@ impl<C: Coder> HistogramAppender<C> {
         let theirs = C::layout(v).spans;
         let forward = sides.iter().any(|s| s.forward);
         let backward = sides.iter().any(|s| s.backward);
-        let target = if !forward {
-            self.layout.spans.clone()
-        } else {
+        if forward {
             // A gauge that lacks a bucket on one side gets the union of buckets on both sides. A counter gets it
             // only on that side.
-            std::array::from_fn(|i| {
+            self.rewrite_with_spans(std::array::from_fn(|i| {
                 if sides[i].backward || (gauge && backward) {
-                    union(&self.layout.spans[i], &theirs[i])
+                    union(&self.layout.spans[i], theirs[i])
                 } else {
-                    theirs[i].clone()
+                    theirs[i].to_vec()
                 }
-            })
-        };
-        let counts = C::counts_of(v);
-        let counts = std::array::from_fn(|i| expand(&counts[i], &theirs[i], &target[i]));
-        let fitted = C::with_counts(v, counts);
-        if forward {
-            self.rewrite_with_spans(target);
+            }));
         }
-        self.put(t, &fitted, start);
+        self.put_expanded(t, v, start, &self.expansions(theirs));
         None
     }
 
+    /// From these spans to those of the chunk.
+    fn expansions(&self, from: [&[BucketSpan]; 2]) -> [Expansion; 2] {
+        std::array::from_fn(|i| Expansion::new(from[i], &self.layout.spans[i]))
+    }
+
     /// Encodes all samples again with additional buckets.
-    fn rewrite_with_spans(&mut self, spans: [Vec<koios_model::histogram::BucketSpan>; 2]) {
+    fn rewrite_with_spans(&mut self, spans: [Vec<BucketSpan>; 2]) {
         let old = std::mem::replace(self, Self::empty(self.header, self.starts.is_some()));
-        let bytes = old.to_bytes();
+        self.layout = Layout { spans, ..old.layout.clone() };
+        let (bytes, expansions) =
+            (old.to_bytes(), self.expansions(old.layout.spans.each_ref().map(Vec::as_slice)));
         let it = HistogramIter::<C>::with_encoding(old.encoding(), &bytes)
             .expect("BUG: an open chunk has a header");
         for sample in it.with_starts() {
             let (t, v, start) = sample.expect("BUG: an open chunk does not decode");
-            if koios_model::is_stale(C::sum_of(&v)) {
-                self.put(t, &v, start);
-                continue;
-            }
-            let counts = C::counts_of(&v);
-            let counts = std::array::from_fn(|i| expand(&counts[i], &old.layout.spans[i], &spans[i]));
-            let layout = Layout { spans: spans.clone(), ..old.layout.clone() };
-            self.put_as(t, &C::with_counts(&v, counts), start, layout);
+            self.put_expanded(t, &v, start, &expansions);
         }
     }
 
+    fn put_expanded(&mut self, t: i64, v: &C::Value, start: i64, expansions: &[Expansion; 2]) {
+        if koios_model::is_stale(C::sum_of(v)) {
+            return self.put(t, v, start);
+        }
+        let counts = std::array::from_fn(|i| expansions[i].apply(C::counts_of(v, i)));
+        self.encode(t, &C::with_counts(v, counts), start);
+    }
+
+    /// The first sample gives the chunk its layout.
     fn put(&mut self, t: i64, v: &C::Value, start: i64) {
-        if !koios_model::is_stale(C::sum_of(v)) {
-            let layout = if self.count == 0 { C::layout(v) } else { Layout::default() };
-            return self.put_as(t, v, start, layout);
+        let marker = koios_model::is_stale(C::sum_of(v)).then(|| stale::<C>(C::sum_of(v)));
+        let v = marker.as_ref().unwrap_or(v);
+        if self.count == 0 {
+            self.layout = Layout::of(C::layout(v));
         }
-        self.put_as(t, &stale::<C>(C::sum_of(v)), start, Layout::default());
+        self.encode(t, v, start);
     }
 
-    /// Encodes a sample. `layout` is only used for the first one.
-    fn put_as(&mut self, t: i64, v: &C::Value, start: i64, layout: Layout) {
+    /// Encodes a sample that has the buckets of the chunk.
+    fn encode(&mut self, t: i64, v: &C::Value, start: i64) {
         if self.count == 0 {
-            layout.put(&mut self.bits);
-            self.layout = layout;
+            self.layout.put(&mut self.bits);
             put_int(&mut self.bits, t);
         } else {
             let delta = t.wrapping_sub(self.t);
@@ -283,10 +284,10 @@ impl<C: Coder> HistogramAppender<C> {
         if theirs.schema != self.layout.schema || theirs.zero_threshold != self.layout.zero_threshold {
             return AppendFit::New(CounterReset::NotReset);
         }
-        if theirs.custom != self.layout.custom || self.coder.zero_shrunk(v) {
+        if *theirs.custom_values != self.layout.custom || self.coder.zero_shrunk(v) {
             return AppendFit::New(CounterReset::Reset);
         }
-        let sides = self.compare(v, &theirs);
+        let sides = self.compare(v);
         if sides.iter().any(|s| s.shrunk) {
             AppendFit::New(CounterReset::Reset)
         } else {
@@ -305,16 +306,12 @@ impl<C: Coder> HistogramAppender<C> {
         let theirs = C::layout(v);
         let same = theirs.schema == self.layout.schema
             && theirs.zero_threshold == self.layout.zero_threshold
-            && theirs.custom == self.layout.custom;
-        if !same || koios_model::is_stale(self.coder.sum()) {
-            new
-        } else {
-            AppendFit::Fits(self.compare(v, &theirs))
-        }
+            && *theirs.custom_values == self.layout.custom;
+        if !same || koios_model::is_stale(self.coder.sum()) { new } else { AppendFit::Fits(self.compare(v)) }
     }
 
-    fn compare(&self, v: &C::Value, theirs: &Layout) -> [BucketDifference; 2] {
-        let (own, new) = (self.coder.counts(), C::counts_of(v));
-        std::array::from_fn(|i| compare((&self.layout.spans[i], &own[i]), (&theirs.spans[i], &new[i])))
+    fn compare(&self, v: &C::Value) -> [BucketDifference; 2] {
+        let (own, theirs) = (&self.layout.spans, C::layout(v).spans);
+        std::array::from_fn(|i| compare((&own[i], self.coder.counts(i)), (theirs[i], C::counts_of(v, i))))
     }
 }

@@ -5,13 +5,13 @@
 //! both encodings. Invariant: after the same samples, the state of a coder that wrote them equals that of one that
 //! read them.
 
-use koios_model::histogram::{CounterReset, FloatHistogram};
+use koios_model::histogram::{CounterReset, FloatHistogram, HistogramLayout};
 
 use super::layout::Layout;
 use super::value::{IntHistogram, absolute, deltas};
 use crate::Encoding;
 use crate::bits::{BitReader, BitWriter};
-use crate::varbit::{put_int, put_uint, take_int, take_ints, take_uint};
+use crate::varbit::{put_int, put_ints, put_uint, take_int, take_ints, take_uint};
 use crate::xor_float::XorFloat;
 
 /// Encoding of one kind of histogram.
@@ -26,14 +26,15 @@ pub trait Coder: Clone + Default + std::fmt::Debug {
     const ENCODING_WITH_STARTS: Encoding;
 
     #[doc(hidden)]
-    fn layout(v: &Self::Value) -> Layout;
+    fn layout(v: &Self::Value) -> HistogramLayout<'_>;
     #[doc(hidden)]
     fn hint(v: &Self::Value) -> CounterReset;
     #[doc(hidden)]
     fn sum_of(v: &Self::Value) -> f64;
+    /// The bucket counts of the positive (0) or the negative side (1).
     #[doc(hidden)]
-    fn counts_of(v: &Self::Value) -> [Vec<Self::Count>; 2];
-    /// Returns the histogram with other bucket counts. The caller changes the spans.
+    fn counts_of(v: &Self::Value, side: usize) -> impl Iterator<Item = Self::Count>;
+    /// A histogram for `put`, with other bucket counts and without spans.
     #[doc(hidden)]
     fn with_counts(v: &Self::Value, counts: [Vec<Self::Count>; 2]) -> Self::Value;
     /// Whether the total count is smaller than in the last sample.
@@ -48,7 +49,7 @@ pub trait Coder: Clone + Default + std::fmt::Debug {
     #[doc(hidden)]
     fn set_sum(&mut self, sum: f64);
     #[doc(hidden)]
-    fn counts(&self) -> [Vec<Self::Count>; 2];
+    fn counts(&self, side: usize) -> impl Iterator<Item = Self::Count>;
     #[doc(hidden)]
     fn put(&mut self, w: &mut BitWriter, v: &Self::Value, first: bool);
     /// Reads a sample. `buckets` are the numbers of buckets of both sides.
@@ -101,13 +102,8 @@ impl Coder for IntCoder {
     const ENCODING: Encoding = Encoding::Histogram;
     const ENCODING_WITH_STARTS: Encoding = Encoding::HistogramSt;
 
-    fn layout(v: &IntHistogram) -> Layout {
-        Layout {
-            schema: v.schema,
-            zero_threshold: v.zero_threshold,
-            spans: [v.positive_spans.clone(), v.negative_spans.clone()],
-            custom: v.custom_values.clone(),
-        }
+    fn layout(v: &IntHistogram) -> HistogramLayout<'_> {
+        v.layout()
     }
 
     fn hint(v: &IntHistogram) -> CounterReset {
@@ -118,12 +114,13 @@ impl Coder for IntCoder {
         v.sum
     }
 
-    fn counts_of(v: &IntHistogram) -> [Vec<i64>; 2] {
-        [absolute(&v.positive).collect(), absolute(&v.negative).collect()]
+    fn counts_of(v: &IntHistogram, side: usize) -> impl Iterator<Item = i64> {
+        absolute([&v.positive, &v.negative][side])
     }
 
-    fn with_counts(v: &IntHistogram, [positive, negative]: [Vec<i64>; 2]) -> IntHistogram {
-        IntHistogram { positive: deltas(&positive), negative: deltas(&negative), ..v.clone() }
+    fn with_counts(v: &IntHistogram, counts: [Vec<i64>; 2]) -> IntHistogram {
+        let (&IntHistogram { count, zero_count, sum, .. }, [positive, negative]) = (v, counts.map(deltas));
+        IntHistogram { count, zero_count, sum, positive, negative, ..IntHistogram::default() }
     }
 
     fn count_shrunk(&self, v: &IntHistogram) -> bool {
@@ -142,8 +139,8 @@ impl Coder for IntCoder {
         self.sum.get()
     }
 
-    fn counts(&self) -> [Vec<i64>; 2] {
-        self.buckets.each_ref().map(|side| absolute(side.iter().map(|(delta, _)| delta)).collect())
+    fn counts(&self, side: usize) -> impl Iterator<Item = i64> {
+        absolute(self.buckets[side].iter().map(|b| b.0))
     }
 
     fn put(&mut self, w: &mut BitWriter, v: &IntHistogram, first: bool) {
@@ -153,7 +150,7 @@ impl Coder for IntCoder {
             put_uint(w, v.zero_count);
             self.sum.put_raw(w, v.sum);
             self.buckets = sides.map(|side| side.iter().map(|&b| (b, 0)).collect());
-            self.buckets.iter().flatten().for_each(|b| put_int(w, b.0));
+            put_ints(w, self.buckets.iter().flatten().map(|b| b.0));
         } else {
             let count_delta = v.count.wrapping_sub(self.count) as i64;
             let zero_delta = v.zero_count.wrapping_sub(self.zero) as i64;
@@ -162,11 +159,11 @@ impl Coder for IntCoder {
             put_int(w, if stale { 0 } else { zero_delta.wrapping_sub(self.zero_delta) });
             self.sum.put(w, v.sum);
             for (own, new) in self.buckets.iter_mut().zip(sides) {
-                for (b, &now) in own.iter_mut().zip(new) {
+                let changes = own.iter_mut().zip(new).map(|(b, &now)| {
                     let delta = now.wrapping_sub(b.0);
-                    put_int(w, delta.wrapping_sub(b.1));
-                    *b = (now, delta);
-                }
+                    delta.wrapping_sub(std::mem::replace(b, (now, delta)).1)
+                });
+                put_ints(w, changes);
             }
             (self.count_delta, self.zero_delta) = (count_delta, zero_delta);
         }
@@ -216,7 +213,7 @@ impl Coder for IntCoder {
     fn set_counts(&self, layout: &Layout, h: &mut FloatHistogram) {
         (h.zero_count, h.count) = (self.zero as f64, self.count as f64);
         for (at, side) in [&mut h.positive, &mut h.negative].into_iter().enumerate() {
-            side.assign(&layout.spans[at], absolute(self.buckets[at].iter().map(|b| b.0)).map(|c| c as f64));
+            side.assign(&layout.spans[at], self.counts(at).map(|c| c as f64));
         }
     }
 
@@ -244,13 +241,8 @@ impl Coder for FloatCoder {
     const ENCODING: Encoding = Encoding::FloatHistogram;
     const ENCODING_WITH_STARTS: Encoding = Encoding::FloatHistogramSt;
 
-    fn layout(v: &FloatHistogram) -> Layout {
-        Layout {
-            schema: v.schema,
-            zero_threshold: v.zero_threshold,
-            spans: [v.positive.spans.clone(), v.negative.spans.clone()],
-            custom: v.custom_values.clone(),
-        }
+    fn layout(v: &FloatHistogram) -> HistogramLayout<'_> {
+        v.layout()
     }
 
     fn hint(v: &FloatHistogram) -> CounterReset {
@@ -261,14 +253,15 @@ impl Coder for FloatCoder {
         v.sum
     }
 
-    fn counts_of(v: &FloatHistogram) -> [Vec<f64>; 2] {
-        [v.positive.counts.clone(), v.negative.counts.clone()]
+    fn counts_of(v: &FloatHistogram, side: usize) -> impl Iterator<Item = f64> {
+        [&v.positive, &v.negative][side].counts.iter().copied()
     }
 
-    fn with_counts(v: &FloatHistogram, [positive, negative]: [Vec<f64>; 2]) -> FloatHistogram {
-        let mut v = v.clone();
-        (v.positive.counts, v.negative.counts) = (positive, negative);
-        v
+    fn with_counts(v: &FloatHistogram, counts: [Vec<f64>; 2]) -> FloatHistogram {
+        let mut h =
+            FloatHistogram { count: v.count, zero_count: v.zero_count, sum: v.sum, ..Default::default() };
+        [h.positive.counts, h.negative.counts] = counts;
+        h
     }
 
     fn count_shrunk(&self, v: &FloatHistogram) -> bool {
@@ -287,8 +280,8 @@ impl Coder for FloatCoder {
         self.sum.get()
     }
 
-    fn counts(&self) -> [Vec<f64>; 2] {
-        self.buckets.each_ref().map(|s| s.iter().map(|b| b.get()).collect())
+    fn counts(&self, side: usize) -> impl Iterator<Item = f64> {
+        self.buckets[side].iter().map(|b| b.get())
     }
 
     fn put(&mut self, w: &mut BitWriter, v: &FloatHistogram, first: bool) {
@@ -337,7 +330,7 @@ impl Coder for FloatCoder {
     fn set_counts(&self, layout: &Layout, h: &mut FloatHistogram) {
         (h.zero_count, h.count) = (self.zero.get(), self.count.get());
         for (at, side) in [&mut h.positive, &mut h.negative].into_iter().enumerate() {
-            side.assign(&layout.spans[at], self.buckets[at].iter().map(|b| b.get()));
+            side.assign(&layout.spans[at], self.counts(at));
         }
     }
 

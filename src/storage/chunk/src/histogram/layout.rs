@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use koios_model::histogram::{BucketSpan, CUSTOM_SCHEMA};
+use koios_model::histogram::{BucketSpan, CUSTOM_SCHEMA, HistogramLayout};
 
 use crate::bits::{BitReader, BitSink, BitWriter};
 use crate::varbit::{put_int, put_uint, take_int, take_uint};
@@ -28,6 +28,12 @@ pub struct Layout {
 }
 
 impl Layout {
+    pub(crate) fn of(
+        HistogramLayout { schema, zero_threshold, spans, custom_values, .. }: HistogramLayout<'_>,
+    ) -> Self {
+        Self { schema, zero_threshold, spans: spans.map(Vec::from), custom: custom_values.clone() }
+    }
+
     pub(crate) fn put(&self, w: &mut BitWriter) {
         put_zero_threshold(w, self.zero_threshold);
         put_int(w, i64::from(self.schema));

@@ -40,9 +40,10 @@ fn coarser(spans: &[BucketSpan], deltas: &[i64], steps: i32) -> Vec<(i32, i64)> 
 
 /// Spans and bucket deltas for buckets in ascending order; empty buckets are left out.
 pub fn pack_buckets(buckets: impl IntoIterator<Item = (i32, i64)>) -> (Vec<BucketSpan>, Vec<i64>) {
-    let (mut spans, mut deltas): (Vec<BucketSpan>, Vec<i64>) = (Vec::new(), Vec::new());
+    let buckets = buckets.into_iter();
+    let (mut spans, mut deltas) = (Vec::<BucketSpan>::new(), Vec::with_capacity(buckets.size_hint().0));
     let (mut next, mut last) = (0i32, 0i64);
-    for (index, count) in buckets.into_iter().filter(|(_, n)| *n != 0) {
+    for (index, count) in buckets.filter(|(_, n)| *n != 0) {
         match spans.last_mut() {
             Some(span) if index == next => span.length += 1,
             _ => spans.push(BucketSpan { offset: index.wrapping_sub(next), length: 1 }),

@@ -7,6 +7,8 @@
 
 use koios_model::histogram::BucketSpan;
 
+use super::layout::count;
+
 /// Bucket indexes of spans, ascending if the spans are valid.
 pub(crate) fn indexes(spans: &[BucketSpan]) -> impl Iterator<Item = i32> + '_ {
     let mut end = 0i32;
@@ -30,12 +32,16 @@ pub(crate) struct BucketDifference {
 
 /// Compares the buckets of a chunk's last sample with those of the next one.
 pub(crate) fn compare<C: PartialOrd + Copy + Default>(
-    ours: (&[BucketSpan], &[C]),
-    theirs: (&[BucketSpan], &[C]),
+    ours: (&[BucketSpan], impl IntoIterator<Item = C>),
+    theirs: (&[BucketSpan], impl IntoIterator<Item = C>),
 ) -> BucketDifference {
     let mut out = BucketDifference::default();
-    let mut a = indexes(ours.0).zip(ours.1.iter().copied()).peekable();
-    let mut b = indexes(theirs.0).zip(theirs.1.iter().copied()).peekable();
+    if ours.0 == theirs.0 {
+        ours.1.into_iter().zip(theirs.1).for_each(|(before, now)| out.shrunk |= before > now);
+        return out;
+    }
+    let mut a = indexes(ours.0).zip(ours.1).peekable();
+    let mut b = indexes(theirs.0).zip(theirs.1).peekable();
     loop {
         match (a.peek().copied(), b.peek().copied()) {
             (None, None) => return out,
@@ -65,10 +71,25 @@ pub(crate) fn union(a: &[BucketSpan], b: &[BucketSpan]) -> Vec<BucketSpan> {
     super::pack_buckets(all.into_iter().map(|index| (index, 1))).0
 }
 
-/// Moves counts from the spans `from` to the spans `to`, which must contain all buckets of `from`.
-pub(crate) fn expand<C: Copy + Default>(counts: &[C], from: &[BucketSpan], to: &[BucketSpan]) -> Vec<C> {
-    let mut have = indexes(from).zip(counts.iter().copied()).peekable();
-    indexes(to).map(|i| have.next_if(|(x, _)| *x == i).map_or(C::default(), |(_, c)| c)).collect()
+/// Moves counts from some spans to others that contain all their buckets.
+pub(crate) struct Expansion {
+    /// The new position of each count.
+    positions: Vec<usize>,
+    len: usize,
+}
+
+impl Expansion {
+    pub(crate) fn new(from: &[BucketSpan], to: &[BucketSpan]) -> Self {
+        let (mut have, mut positions) = (indexes(from).peekable(), Vec::with_capacity(count(from)));
+        indexes(to).enumerate().for_each(|(at, index)| positions.extend(have.next_if_eq(&index).map(|_| at)));
+        Self { positions, len: count(to) }
+    }
+
+    pub(crate) fn apply<C: Copy + Default>(&self, counts: impl IntoIterator<Item = C>) -> Vec<C> {
+        let mut moved = vec![C::default(); self.len];
+        self.positions.iter().zip(counts).for_each(|(at, count)| moved[*at] = count);
+        moved
+    }
 }
 
 #[cfg(test)]
@@ -86,20 +107,21 @@ mod tests {
         assert_eq!(indexes(&b).collect::<Vec<_>>(), [-1, 2, 3]);
         let both = union(&a, &b);
         assert_eq!(both, spans(&[(-1, 6)]));
-        assert_eq!(expand(&[7, 8, 9], &a, &both), [0, 7, 8, 0, 0, 9]);
-        assert_eq!(expand(&[7, 8, 9], &b, &both), [7, 0, 0, 8, 9, 0]);
+        assert_eq!(Expansion::new(&a, &both).apply([7, 8, 9]), [0, 7, 8, 0, 0, 9]);
+        assert_eq!(Expansion::new(&b, &both).apply([7, 8, 9]), [7, 0, 0, 8, 9, 0]);
     }
 
     #[test]
     fn differences_say_what_must_change() {
         let (a, b) = (spans(&[(0, 3)]), spans(&[(0, 1), (1, 2)]));
-        let diff = |x: [i64; 3], y: [i64; 3]| compare((&a, &x), (&b, &y));
+        let diff = |x: [i64; 3], y: [i64; 3]| compare((&a, x), (&b, y));
         assert_eq!(
             diff([1, 0, 1], [1, 1, 9]),
             BucketDifference { forward: true, backward: true, shrunk: false }
         );
         assert!(diff([1, 1, 1], [1, 1, 9]).shrunk, "a full bucket vanished");
         assert!(diff([1, 0, 2], [1, 1, 9]).shrunk, "a bucket shrank");
-        assert_eq!(compare((&a, &[1, 2, 3]), (&a, &[1, 2, 4])), BucketDifference::default());
+        assert_eq!(compare((&a, [1, 2, 3]), (&a, [1, 2, 4])), BucketDifference::default());
+        assert!(compare((&a, [1, 2, 3]), (&a, [1, 1, 9])).shrunk, "with equal spans too");
     }
 }

@@ -99,7 +99,7 @@ fn new_and_missing_buckets_are_recoded() {
         counter(0, &[2, 1, 5, 0, 1]),
         IntHistogram {
             positive_spans: vec![BucketSpan { offset: 0, length: 3 }, BucketSpan { offset: 1, length: 2 }],
-            positive: value::deltas(&[2, 1, 6, 1, 1]),
+            positive: value::deltas([2, 1, 6, 1, 1]),
             ..counter(0, &[3, 1, 6, 0, 2])
         },
         IntHistogram::stale(),

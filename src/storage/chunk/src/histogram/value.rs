@@ -7,7 +7,7 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 
 use koios_model::histogram::{
-    BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram, InvalidHistogram,
+    BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram, HistogramLayout, InvalidHistogram,
 };
 
 /// A native histogram with integer counts.
@@ -90,10 +90,23 @@ impl IntHistogram {
         if self.is_stale() {
             return Ok(());
         }
-        if absolute(&self.positive).chain(absolute(&self.negative)).any(|c| c < 0) {
+        if absolute(&self.positive).chain(absolute(&self.negative)).fold(0, |signs, count| signs | count) < 0
+        {
             return Err(InvalidHistogram::NegativeCount);
         }
-        self.to_float().validate()
+        self.layout().validate()
+    }
+
+    /// All of it but the counts.
+    #[inline]
+    pub fn layout(&self) -> HistogramLayout<'_> {
+        HistogramLayout {
+            schema: self.schema,
+            zero_threshold: self.zero_threshold,
+            spans: [&self.positive_spans, &self.negative_spans],
+            buckets: [self.positive.len(), self.negative.len()],
+            custom_values: &self.custom_values,
+        }
     }
 
     /// Bytes on the heap.
@@ -114,7 +127,7 @@ pub(crate) fn absolute(deltas: impl IntoIterator<Item: Borrow<i64>>) -> impl Ite
 }
 
 /// Differences from absolute bucket counts.
-pub(crate) fn deltas(counts: &[i64]) -> Vec<i64> {
+pub(crate) fn deltas(counts: impl IntoIterator<Item: Borrow<i64>>) -> Vec<i64> {
     let mut last = 0i64;
-    counts.iter().map(|&c| c.wrapping_sub(std::mem::replace(&mut last, c))).collect()
+    counts.into_iter().map(|c| c.borrow().wrapping_sub(std::mem::replace(&mut last, *c.borrow()))).collect()
 }

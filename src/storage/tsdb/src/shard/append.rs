@@ -255,16 +255,17 @@ impl Shard {
             (HeadValue::Float(f), Some(last)) if koios_model::is_stale(*f) => last.stale_of_kind(),
             _ => v.clone(),
         };
-        let last = last.cloned().unwrap_or(HeadValue::Float(hot.last_v));
+        let last_float = HeadValue::Float(hot.last_v);
+        let last = last.unwrap_or(&last_float);
         if t <= hot.last_t {
             return match t.cmp(&hot.last_t) {
-                std::cmp::Ordering::Equal if v.is_same(&last) => Ok(hot.id),
+                std::cmp::Ordering::Equal if v.is_same(last) => Ok(hot.id),
                 std::cmp::Ordering::Equal => Err((hot.id, RejectReason::Duplicate)),
                 _ => self.stage_out_of_order(cell, t, &v, start, bounds),
             };
         }
         // The WAL groups records by kind. Where a series changes its kind, a new record keeps the order.
-        if hot.last_t > i64::MIN && std::mem::discriminant(&v) != std::mem::discriminant(&last) {
+        if hot.last_t > i64::MIN && std::mem::discriminant(&v) != std::mem::discriminant(last) {
             self.encode_staged();
         }
         self.staged.undo.push((cell, hot));

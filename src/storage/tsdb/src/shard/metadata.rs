@@ -31,14 +31,21 @@ fn size((name, m): (&str, &MetricMetadata)) -> u64 {
 
 /// Leaves out the families for which their tenant has no room. Data without tenants may take all.
 fn retain_within_shares(new: &mut BTreeMap<&str, MetricMetadata>, known: &BTreeMap<String, MetricMetadata>) {
+    let growth = |name: &str, m: &MetricMetadata| {
+        size((name, m)).saturating_sub(known.get(name).map_or(0, |old| size((name, old))))
+    };
+    // Senders with different help texts change a family with each request, which must not cost a pass over all others.
+    if new.iter().all(|(name, m)| growth(name, m) == 0) {
+        return;
+    }
     let mut used = BTreeMap::<Option<&str>, u64>::new();
-    for (name, m) in known.iter().filter(|_| !new.is_empty()) {
+    for (name, m) in known {
         *used.entry(split_name(name).0).or_default() += size((name, m));
     }
     let mut all: u64 = used.values().sum();
     new.retain(|&name, m| {
         let tenant = split_name(name).0;
-        let more = size((name, m)).saturating_sub(known.get(name).map_or(0, |old| size((name, old))));
+        let more = growth(name, m);
         let is_shared = tenant.is_some() || used.keys().any(Option::is_some);
         let own = used.entry(tenant).or_default();
         let fits =
