@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use koios_cluster_tests::api::{Api, now};
 use koios_cluster_tests::exporter::Behaviour;
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Exporter, Node, NodeSpec, free_ports, peers, scratch, until};
 use koios_testing::require;
 
@@ -27,8 +28,16 @@ const FAMILY: &[u8] = &[
     0x37, // the usual zero threshold, by which Prometheus 2.42 knows a native one
 ];
 
-const CLASSIC: &str = "# TYPE classic histogram\nclassic_bucket{le=\"1\"} 4\nclassic_bucket{le=\"2\"} 6\n\
-    classic_bucket{le=\"+Inf\"} 6\nclassic_sum 7\nclassic_count 6\n";
+const CLASSIC: &str = r#"# TYPE classic histogram
+classic_bucket{le="1"} 4 # {id="later"} 0.5 20
+classic_bucket{le="2"} 6 # {id="earlier"} 1.5 10
+classic_bucket{le="+Inf"} 6
+classic_sum 7
+classic_count 6
+classic_bucket{a="inconsistent",le="1"} 2
+classic_count{a="inconsistent"} 1
+# EOF
+"#;
 
 #[tokio::test]
 async fn native_and_converted_histograms_are_queried() {
@@ -38,6 +47,14 @@ async fn native_and_converted_histograms_are_queried() {
         node.api().get("/federate", &[("match[]", "classic"), ("match[]", "native")]).await.unwrap();
     assert!(text.starts_with("# TYPE classic histogram\n") && !text.contains("native"), "{text}");
     assert!(text.contains("le=\"1\"} 4 ") && text.contains("le=\"+Inf\"} 6 "), "{text}");
+    let api = node.api();
+    until_equal(Some(2), async || {
+        let series = api.data("/api/v1/query_exemplars", &[("query", "classic")]).await?;
+        Ok(series[0]["exemplars"].as_array().map(Vec::len))
+    })
+    .await;
+    let metrics = api.metrics().await.unwrap();
+    assert!(metrics.iter().any(|(series, n)| series.contains("inconsistent_histogram") && *n > 0.0));
 }
 
 /// A node that answers with the histograms of its targets.
@@ -45,7 +62,8 @@ async fn scraping_node(dir: &tempfile::TempDir) -> (Node, [Exporter; 2]) {
     let delimited =
         "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited";
     let native = Exporter::start("native", response(delimited, FAMILY)).await;
-    let classic = Exporter::start("classic", response("text/plain; version=0.0.4", CLASSIC.as_bytes())).await;
+    let classic =
+        Exporter::start("classic", response("application/openmetrics-text", CLASSIC.as_bytes())).await;
     let config = dir.path().join("prometheus.yml");
     let job = |name: &str, option: &str, e: &Exporter| {
         format!("- {{job_name: {name}, {option}: true, static_configs: [{{targets: ['{}']}}]}}\n", e.addr)

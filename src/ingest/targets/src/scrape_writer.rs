@@ -43,6 +43,11 @@ const EXPOSED_TWICE: DropReason = DropReason::rejected(
     "a series is twice in one scrape",
     "correct the target, or the metric_relabel_configs that make two series equal",
 );
+const INCONSISTENT: DropReason = DropReason::rejected(
+    "inconsistent_histogram",
+    "the buckets and the count of a classic histogram contradict each other",
+    "correct the target, or turn off convert_classic_histograms_to_nhcb for it",
+);
 const NOT_WRITTEN: DropReason =
     DropReason::rejected("write_failed", "the storage did not take them", "see the log of the node");
 
@@ -146,8 +151,8 @@ impl ScrapeWriter {
             let (back, written) = me.write(None).await?;
             (me, stored) = (back, stored.and(written));
         }
-        if stored.is_ok() {
-            me.write_exemplars().await;
+        if stored.is_ok() && me.write_exemplars().await {
+            me.state.set_exemplars_stored();
         }
         let refused = std::mem::take(&mut me.refused);
         Ok((me, ScrapeOutcome { report, seconds, stored, refused }))
@@ -159,6 +164,7 @@ impl ScrapeWriter {
         if report.up {
             self.count_dropped(RELABELLED, report.scraped - report.post_relabel, due);
             self.count_dropped(EXPOSED_TWICE, report.duplicates, due);
+            self.count_dropped(INCONSISTENT, report.inconsistent, due);
         } else {
             self.count_dropped(FAILED, report.scraped, due);
         }
@@ -310,8 +316,9 @@ impl ScrapeWriter {
         self.setup.account.count(received as u64, (batch.len() - written.rejected.len()) as u64, 0);
     }
 
-    /// Writes the exemplars of a scrape after its samples, because exemplars need existing series.
-    async fn write_exemplars(&self) {
+    /// Writes the exemplars of a scrape after its samples, because exemplars need existing series. Returns whether
+    /// the storage has got them.
+    async fn write_exemplars(&self) -> bool {
         let exemplars = self.state.exemplars().iter().cloned();
         let writes: Vec<_> = exemplars
             .map(|(series, exemplar, has_own_time)| ExemplarWrite {
@@ -321,12 +328,13 @@ impl ScrapeWriter {
             })
             .collect();
         if writes.is_empty() {
-            return;
+            return true;
         }
         let target = self.state.target();
-        match self.setup.router.write_exemplars(writes, self.affinity).await {
+        let result = self.setup.router.write_exemplars(writes, self.affinity).await;
+        match &result {
             Ok(written) if written.rejected.is_empty() => {}
-            // Exemplars are off, or the target exposes the same ones again. That is normal and not worth a message
+            // Exemplars are off, or the target exposes old ones. That is normal and not worth a message
             // per scrape.
             Ok(written) => {
                 let (refused, (_, why)) = (written.rejected.len(), written.rejected[0]);
@@ -334,5 +342,6 @@ impl ScrapeWriter {
             }
             Err(e) => tracing::warn!(%target, err = %e, "exemplars not stored"),
         }
+        result.is_ok()
     }
 }

@@ -12,6 +12,7 @@
 //! Invariants: after a failed scrape the output contains nothing from its body. A slot that the output refers to stays
 //! valid until the next call of `ingest`. Each slot gets one sample per scrape unless samples have timestamps.
 
+mod exemplars;
 mod labels;
 mod metadata;
 mod new_series;
@@ -30,6 +31,7 @@ use koios_config::{NameScheme, RelabelRule, ScrapeConfig, ScrapeLimits};
 use koios_model::metadata::REPORT_SERIES;
 use koios_model::{Exemplar, Labels, LabelsBuilder, METRIC_NAME, cooperative, stale_nan};
 
+use exemplars::ScrapedExemplars;
 use labels::Labeller;
 pub use metadata::{FamilyTable, SharedFamilies};
 use new_series::NewSeries;
@@ -37,13 +39,9 @@ pub use scrape_cache::CacheIndex;
 use scrape_cache::ScrapeCache;
 
 use crate::native_histogram::{HistogramResolution, NativeHistogram};
-use crate::parse::{
-    self, ExposedExemplar, ExpositionFormat, MetadataLine, ParseOptions, ParsedSample, SampleSink,
-};
+use crate::parse::{self, ExpositionFormat, MetadataLine, ParseOptions, ParsedSample, SampleSink};
 use crate::target::Target;
 
-/// Maximum number of exemplars kept per scrape. Others are dropped.
-const EXEMPLARS_MAX: usize = 10_000;
 /// Samples that are read before other work may come first: about a tenth of a millisecond, or one when all are new.
 const SAMPLES_UNYIELDING: u64 = 1024;
 
@@ -166,6 +164,8 @@ pub struct ScrapeReport {
     pub stale: u64,
     /// Number of samples dropped because their series occurred twice.
     pub duplicates: u64,
+    /// Number of classic histograms that could not be converted. They are not in `scraped`.
+    pub inconsistent: u64,
     /// Size of the body in bytes; -1 when it exceeds the limit, 0 after other failures.
     pub body_size: i64,
 }
@@ -177,7 +177,7 @@ pub struct ScrapeLoopState {
     families: SharedFamilies,
     /// The report series that were written so far, in the order of `REPORT_SERIES`.
     report_series: Vec<CacheIndex>,
-    exemplars: Vec<(CacheIndex, Exemplar, bool)>,
+    exemplars: ScrapedExemplars,
     new_series: NewSeries,
 }
 
@@ -319,9 +319,14 @@ impl ScrapeLoopState {
         }
     }
 
-    /// Exemplars of the last scrape, each with whether its timestamp was exposed. Otherwise it has that of its sample.
+    /// New exemplars of the last scrape, each with whether its timestamp was exposed. Otherwise it has that of its sample.
     pub fn exemplars(&self) -> &[(CacheIndex, Exemplar, bool)] {
-        &self.exemplars
+        &self.exemplars.new
+    }
+
+    /// Notes that the storage has got them, so that the next scrape leaves them out.
+    pub fn set_exemplars_stored(&mut self) {
+        self.exemplars.set_stored();
     }
 
     /// Stores the metadata in a table that others can read.
@@ -367,12 +372,13 @@ impl SampleSink for BodyReader<'_> {
             Ok(histogram) => self.out.push(ScrapedSample { series, t, v: sample.value, histogram, start }),
             Err(cause) => self.report.error = Some(cause),
         }
-        for exemplar in sample.exemplars {
-            // A native histogram has several, so only their times tell new ones from repeated ones.
-            if exemplar.timestamp_ms.is_some() || sample.histogram.is_none() {
-                self.exemplar(series, exemplar, t);
-            }
+        if !sample.exemplars.is_empty() {
+            self.state.exemplars.add(series, self.state.cache.reference(series), &sample, t);
         }
+    }
+
+    fn inconsistent_histogram(&mut self) {
+        self.report.inconsistent += 1;
     }
 }
 
@@ -425,18 +431,5 @@ impl BodyReader<'_> {
             }
         }
         None
-    }
-
-    fn exemplar(&mut self, series: CacheIndex, exposed: &ExposedExemplar, t: i64) {
-        if self.state.exemplars.len() < EXEMPLARS_MAX
-            && let Some(labels) = labels::exemplar_labels(&exposed.labels)
-        {
-            let t = exposed.timestamp_ms.unwrap_or(t);
-            self.state.exemplars.push((
-                series,
-                Exemplar { labels, t, v: exposed.value },
-                exposed.timestamp_ms.is_some(),
-            ));
-        }
     }
 }

@@ -165,6 +165,48 @@ fn a_converted_histogram_does_not_shift_the_line_that_ends_it() {
 }
 
 #[test]
+fn a_histogram_that_cannot_be_converted_is_counted() {
+    let page = "# TYPE h histogram\nh_bucket{le=\"1\"} 3\nh_count 2\nh_count{a=\"b\"} 1\n\
+                h_bucket{a=\"c\",le=\"1\"} 1\nh_bucket{a=\"c\",le=\"NaN\"} 1\n";
+    let (_, report) = ingest(&mut state("convert_classic_histograms_to_nhcb: true"), 1, page);
+    assert_eq!((report.up, report.scraped, report.inconsistent), (true, 1, 2));
+}
+
+/// The times of the new exemplars in a page, whose series then have references.
+fn exemplar_times(s: &mut ScrapeLoopState, page: &str, are_stored: bool) -> Vec<i64> {
+    ingest(s, 1, page)
+        .0
+        .iter()
+        .for_each(|sample| s.set_reference(sample.series, Some(sample.series.0.into())));
+    let times = s.exemplars().iter().map(|(_, exemplar, _)| exemplar.t / 1000).collect();
+    if are_stored {
+        s.set_exemplars_stored();
+    }
+    times
+}
+
+#[test]
+fn the_exemplars_of_a_histogram_come_by_time_until_they_are_stored() {
+    let s = &mut state("convert_classic_histograms_to_nhcb: true");
+    let line = |(le, t)| format!("h_bucket{{le=\"{le}\"}} 1 # {{id=\"{t}\"}} {le} {t}\n");
+    let page = |times: [i64; 3]| {
+        format!("# TYPE h histogram\n{}# EOF\n", String::from_iter((1..).zip(times).map(line)))
+    };
+    for are_stored in [true, false, true] {
+        assert_eq!(exemplar_times(s, &page([9, 7, 8]), are_stored), [7, 8, 9]);
+    }
+    assert_eq!(exemplar_times(s, &page([11, 7, 10]), true), [10, 11]);
+    assert!(exemplar_times(s, &page([11, 7, 10]), true).is_empty());
+}
+
+#[test]
+fn repeated_exemplars_leave_room_for_those_at_the_end_of_a_page() {
+    let page = String::from_iter((0..10_002).map(|n| format!("a{n} 1 # {{id=\"x\"}} 1 5\n"))) + "# EOF\n";
+    let s = &mut state("");
+    assert_eq!([(); 4].map(|()| exemplar_times(s, &page, true).len()), [10_000, 10_000, 2, 0]);
+}
+
+#[test]
 fn limits_fail_the_scrape_and_say_why() {
     for (job, body, cause, post) in [
         ("sample_limit: 2", "a 1\nb 1\nc 1\nd 1\n", "sample limit exceeded", 4),

@@ -1,41 +1,81 @@
-//! Converts classic histograms to native ones with custom buckets (`convert_classic_histograms_to_nhcb`).
+//! Collects the classic histograms of the text formats, for `convert_classic_histograms_to_nhcb`.
 //!
 //! This sink sits in front of another one. It collects the consecutive lines of one histogram and passes on one sample
-//! for them; everything else is passed on unchanged. It needs `TYPE histogram`. A family that also has exponential
-//! histograms is not converted. If the counts of the buckets do not ascend, there is no histogram and the lines are
-//! lost, as in Prometheus. Bound: the lines of one histogram.
+//! for them; everything else is passed on unchanged. It needs `TYPE histogram`. Bound: the lines of one histogram.
 
-use std::sync::Arc;
-
-use koios_chunk::{IntHistogram, pack_buckets};
-use koios_model::METRIC_NAME;
-use koios_model::histogram::{Buckets, CUSTOM_SCHEMA, FloatHistogram};
-
+use super::classic_histogram::ClassicHistogram;
 use super::number::parse_value;
-use super::protobuf::push_quoted;
-use super::series_text::labels_of_series;
-use super::{ExposedExemplar, Kind, MetadataLine, ParsedSample, SampleSink};
-use crate::native_histogram::NativeHistogram;
+use super::series_text::{Range, run, unquoted, walk};
+use super::{Kind, MetadataLine, ParsedSample, SampleSink};
 
 /// Kind of a histogram's line.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 enum ClassicLine {
     Bucket(f64),
     Count,
     Sum,
 }
 
-/// The lines of one histogram collected so far.
+/// Finds the histogram of a line.
 #[derive(Default)]
-struct ClassicHistogramLines {
-    /// Raw form of the histogram's own series; empty when nothing was collected.
+struct LineReader {
+    /// Raw form of the series of the last line's histogram.
     series: Vec<u8>,
-    buckets: Vec<(f64, f64)>,
-    count: Option<f64>,
-    sum: f64,
-    timestamp_ms: Option<i64>,
-    start_ms: Option<i64>,
-    exemplars: Vec<ExposedExemplar>,
+    /// The last line if it was a bucket, and the place of its bound. The next bucket differs only there.
+    bucket: Vec<u8>,
+    bound: Range,
+    /// Names and values in the last line.
+    labels: Vec<(Range, Range)>,
+}
+
+impl LineReader {
+    /// If `text` starts with another bucket of the last line's histogram: its bound, and the length of its series.
+    fn next_bucket<'t>(&self, text: &'t [u8]) -> Option<(&'t [u8], usize)> {
+        let after = self.bucket.get(self.bound.1..).filter(|after| !after.is_empty())?;
+        let rest = text.strip_prefix(&self.bucket[..self.bound.0])?;
+        let (bound, rest) = rest.split_at(run(rest, 0, |b| b != b'"' && b != b'\\'));
+        Some((bound, text.len() - rest.strip_prefix(after)?.len()))
+    }
+
+    /// The kind of a classic line. `series` is then that of its histogram.
+    fn read(&mut self, raw: &[u8]) -> Option<ClassicLine> {
+        if let Some((bound, _)) = self.next_bucket(raw) {
+            return parse_value(bound).map(ClassicLine::Bucket);
+        }
+        let text = |(from, to): Range| unquoted(&raw[from..to]);
+        let (mut metric, mut bound, mut bounds) = (&raw[..0], (0, 0), 0);
+        self.labels.clear();
+        self.bucket.clear();
+        walk(raw, 0, true, &mut |name, value| match value {
+            None => metric = text(name),
+            Some((from, to)) if from == to => {}
+            Some(value) if text(name) == b"le" => (bound, bounds) = (value, bounds + 1),
+            Some(value) => self.labels.push((name, value)),
+        })
+        .ok()
+        .filter(|_| bounds < 2)?;
+        let (base, suffix) = metric.split_at(metric.iter().rposition(|b| *b == b'_')?);
+        let line = match suffix {
+            b"_bucket" => ClassicLine::Bucket(parse_value(text(bound))?),
+            b"_count" => ClassicLine::Count,
+            b"_sum" => ClassicLine::Sum,
+            _ => return None,
+        };
+        if let ClassicLine::Bucket(_) = line {
+            self.bucket.extend_from_slice(raw);
+            self.bound = bound;
+        }
+        self.labels.sort_by_key(|(name, _)| text(*name));
+        self.series.clear();
+        let mut push = |parts: [&[u8]; 2]| parts.iter().for_each(|part| self.series.extend_from_slice(part));
+        push([b"{\"", base]);
+        for (name, value) in &self.labels {
+            push([b"\",\"", text(*name)]);
+            push([b"\"=\"", text(*value)]);
+        }
+        self.series.extend_from_slice(b"\"}");
+        Some(line)
+    }
 }
 
 /// Converts histograms for the sink behind it.
@@ -43,145 +83,65 @@ pub(super) struct ClassicHistogramConverter<'s, S: SampleSink> {
     sink: &'s mut S,
     /// Whether the classic series are passed on too.
     keep_classic: bool,
-    collected: ClassicHistogramLines,
-    /// Name of the last family with an exponential histogram.
-    exponential: String,
-    family: String,
+    lines: LineReader,
+    collected: ClassicHistogram,
+    /// Its raw series; empty when nothing was collected.
+    series: Vec<u8>,
+    /// Has its type and timestamps.
+    sample: ParsedSample<'static>,
 }
 
 impl<'s, S: SampleSink> ClassicHistogramConverter<'s, S> {
     pub(super) fn new(sink: &'s mut S, keep_classic: bool) -> Self {
-        Self {
-            sink,
-            keep_classic,
-            collected: ClassicHistogramLines::default(),
-            exponential: String::new(),
-            family: String::new(),
-        }
+        let (lines, collected, series, sample) = Default::default();
+        Self { sink, keep_classic, lines, collected, series, sample }
     }
 
     /// Passes on the collected histogram.
     pub(super) fn flush(&mut self) {
-        let c = std::mem::take(&mut self.collected);
-        if c.series.is_empty() || self.exponential == self.family {
-            return;
-        }
-        if let Some(histogram) = &c.histogram() {
-            self.sink.sample(ParsedSample {
-                series: &c.series,
-                histogram: Some(histogram),
-                timestamp_ms: c.timestamp_ms,
-                kind: Kind::Histogram,
-                start_ms: c.start_ms,
-                exemplars: &c.exemplars,
-                ..Default::default()
-            });
+        if !self.series.is_empty() {
+            self.collected.convert(ParsedSample { series: &self.series, ..self.sample }, self.sink);
+            self.collected.clear();
+            self.series.clear();
         }
     }
 
     fn collect(&mut self, sample: &ParsedSample<'_>) -> bool {
-        let Some((series, part)) = classify_line(sample) else { return false };
-        if series != self.collected.series || sample.timestamp_ms != self.collected.timestamp_ms {
+        let Some(line) = self.lines.read(sample.series) else { return false };
+        let &ParsedSample { kind, timestamp_ms, start_ms, value, .. } = sample;
+        if self.lines.series != self.series || timestamp_ms != self.sample.timestamp_ms {
             self.flush();
-            self.collected.series = series;
-            self.collected.timestamp_ms = sample.timestamp_ms;
-            self.collected.start_ms = sample.start_ms;
+            self.series.clone_from(&self.lines.series);
+            self.sample = ParsedSample { kind, timestamp_ms, start_ms, ..Default::default() };
         }
-        match part {
-            ClassicLine::Bucket(bound) => self.collected.buckets.push((bound, sample.value)),
-            ClassicLine::Count => self.collected.count = Some(sample.value),
-            ClassicLine::Sum => self.collected.sum = sample.value,
+        match line {
+            ClassicLine::Bucket(bound) => self.collected.buckets.push((bound, value)),
+            ClassicLine::Count => self.collected.count = Some(value),
+            ClassicLine::Sum => self.collected.sum = value,
         }
         self.collected.exemplars.extend_from_slice(sample.exemplars);
         true
     }
 }
 
-// It predicts no line: the histogram that a line ends is passed on first, and the sink then expects another series.
+// While a histogram is collected, the sink behind cannot predict: it may get the histogram before the line.
 impl<S: SampleSink> SampleSink for ClassicHistogramConverter<'_, S> {
-    fn sample(&mut self, sample: ParsedSample<'_>) {
-        if sample.histogram.is_some() {
-            self.exponential.clone_from(&self.family);
-        } else if sample.kind == Kind::Histogram && self.collect(&sample) && !self.keep_classic {
-            return;
+    fn predict(&self, text: &[u8]) -> Option<usize> {
+        if self.series.is_empty() { self.sink.predict(text) } else { Some(self.lines.next_bucket(text)?.1) }
+    }
+
+    fn sample(&mut self, mut sample: ParsedSample<'_>) {
+        sample.guessed &= self.series.is_empty();
+        if sample.kind != Kind::Histogram || !self.collect(&sample) || self.keep_classic {
+            self.sink.sample(sample);
         }
-        self.sink.sample(sample);
     }
 
     fn metadata(&mut self, metadata: MetadataLine<'_>) {
-        if let MetadataLine::Kind(name, _) = metadata {
+        if let MetadataLine::Kind(..) = metadata {
             self.flush();
-            name.clone_into(&mut self.family);
         }
         self.sink.metadata(metadata);
-    }
-}
-
-/// For a classic line: the series of its histogram, and the kind of the line.
-fn classify_line(sample: &ParsedSample<'_>) -> Option<(Vec<u8>, ClassicLine)> {
-    let labels = labels_of_series(sample.series, sample.kind).ok()?;
-    let name = labels.get(METRIC_NAME);
-    let (base, part) = if let Some(base) = name.strip_suffix("_bucket") {
-        (base, ClassicLine::Bucket(parse_value(labels.get("le").as_bytes())?))
-    } else if let Some(base) = name.strip_suffix("_count") {
-        (base, ClassicLine::Count)
-    } else {
-        (name.strip_suffix("_sum")?, ClassicLine::Sum)
-    };
-    let mut series = vec![b'{'];
-    push_quoted(&mut series, base);
-    for (name, value) in labels.build().iter().filter(|(n, _)| *n != METRIC_NAME && *n != "le") {
-        series.push(b',');
-        push_quoted(&mut series, name);
-        series.push(b'=');
-        push_quoted(&mut series, value);
-    }
-    series.push(b'}');
-    Some((series, part))
-}
-
-impl ClassicHistogramLines {
-    fn histogram(&self) -> Option<NativeHistogram> {
-        let mut buckets = self.buckets.clone();
-        buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
-        buckets.dedup_by(|a, b| a.0 == b.0);
-        let largest = buckets.last().copied();
-        let count = self.count.or(largest.map(|(_, n)| n))?;
-        if largest.is_none_or(|(bound, _)| bound != f64::INFINITY) {
-            buckets.push((f64::INFINITY, count));
-        }
-        let ascending = buckets.windows(2).all(|w| w[0].1 <= w[1].1);
-        let fits = buckets.last().is_some_and(|(_, n)| *n == count);
-        if !ascending || !fits || buckets[0].1 < 0.0 || buckets[0].0.is_nan() {
-            return None;
-        }
-        let mut below = 0.0;
-        let own = buckets.iter().map(|(_, n)| n - std::mem::replace(&mut below, *n));
-        let own: Vec<(i32, f64)> = own.enumerate().map(|(i, n)| (i as i32, n)).collect();
-        let custom_values: Arc<[f64]> =
-            buckets[..buckets.len() - 1].iter().map(|(bound, _)| *bound).collect();
-        let (schema, sum) = (CUSTOM_SCHEMA, self.sum);
-        let complete = |v: f64| v.fract() == 0.0 && v.abs() < (1u64 << 53) as f64;
-        let h = if complete(count) && own.iter().all(|(_, n)| complete(*n)) {
-            let (positive_spans, positive) = pack_buckets(own.iter().map(|(i, n)| (*i, *n as i64)));
-            let count = count as u64;
-            let h = IntHistogram {
-                schema,
-                count,
-                sum,
-                positive_spans,
-                positive,
-                custom_values,
-                ..Default::default()
-            };
-            NativeHistogram::Int(Arc::new(h))
-        } else {
-            let filled = own.into_iter().filter(|(_, n)| *n != 0.0);
-            let positive = Buckets::from_sorted(filled);
-            let h = FloatHistogram { schema, count, sum, positive, custom_values, ..Default::default() };
-            NativeHistogram::Float(Arc::new(h))
-        };
-        h.validate().ok().map(|()| h)
     }
 }
 
@@ -189,7 +149,7 @@ impl ClassicHistogramLines {
 mod tests {
     use koios_model::histogram::BucketSpan;
 
-    use super::*;
+    use crate::native_histogram::NativeHistogram;
     use crate::parse::tests::Seen;
     use crate::parse::{ExpositionFormat, ParseOptions};
 
@@ -222,6 +182,31 @@ mod tests {
         assert_eq!(h.positive_spans, [BucketSpan { offset: 1, length: 2 }]);
         let NativeHistogram::Float(f) = f else { panic!("{f:?}") };
         assert_eq!((f.count, f.positive.indexed()), (2.5, vec![(0, 1.5), (1, 1.0)]));
+    }
+
+    #[test]
+    fn the_lines_of_a_histogram_may_be_written_in_different_ways() {
+        let text = r#"# TYPE h histogram
+h_bucket{b="\"",le="1",a="x"} 1
+h_bucket{b="\"",le="2",a="x"} 2
+h_bucket{b="\"",le="\"",a="x"} 7
+h_bucket{b="\"",le="3",a="x",le="4"} 7
+{"a"="x","h_bucket",b="\"",c="","le"="3"} 4
+h_count{a="x",b="\"",} 5
+h_bucket{b="\"",le="1",a="y"} 1
+h_bucket{b="\"",le="2",a="z"} 1
+# EOF
+"#;
+        let seen = convert(text, false);
+        let native = seen.native.iter().map(|(series, h, ..)| match h {
+            NativeHistogram::Int(h) => {
+                format!("{} {:?} {}", series.replace('"', ""), h.custom_values, h.count)
+            }
+            other => panic!("{other:?}"),
+        });
+        let want = [r"{h,a=x,b=\} [1.0, 2.0, 3.0] 5", r"{h,a=y,b=\} [1.0] 1", r"{h,a=z,b=\} [2.0] 1"];
+        assert_eq!(Vec::from_iter(native), want);
+        assert_eq!(seen.classic.len(), 2, "the lines without one number as their bound");
     }
 
     #[test]

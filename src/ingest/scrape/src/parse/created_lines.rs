@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 use koios_model::cooperative;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::series_text::walk;
+use super::series_text::{unquoted, walk};
 use super::{ExpositionError, Kind, MetadataLine, ParsedSample, SampleSink, openmetrics};
 
 /// Lines of the first pass that are read before other work may come first.
@@ -47,10 +47,7 @@ impl CreatedLines {
         let (raw, family) = (sample.series, self.family.as_bytes());
         let (mut hash, mut suffix) = (xxh3_64(family), None);
         walk(raw, 0, true, &mut |(from, to), value| {
-            let name = match &raw[from..to] {
-                [b'"', inner @ .., b'"'] => inner,
-                plain => plain,
-            };
+            let name = unquoted(&raw[from..to]);
             match value {
                 None => suffix = name.strip_prefix(family),
                 Some(_) if name == bound => {}

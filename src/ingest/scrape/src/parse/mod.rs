@@ -4,15 +4,17 @@
 //! `io.prometheus.client.MetricFamily`) behind one function. A sample refers to the raw bytes of its series. Labels are
 //! built from them only when the caller asks, which it does when its cache has no entry.
 //!
-//! Invariants: no input makes a lexer panic, or allocate memory for a length that it only claims. Parsing ends at the
+//! Invariants: no input makes a lexer panic, or allocate more than a multiple of its length. Parsing ends at the
 //! first error, with line, column and cause (for protobuf: line 0, and the byte offset as column).
 
+mod classic_histogram;
 mod classic_to_native;
 mod created_lines;
 mod native_histogram;
 mod number;
 mod openmetrics;
 mod protobuf;
+mod protobuf_text;
 mod series_text;
 mod text;
 
@@ -138,6 +140,9 @@ pub trait SampleSink {
 
     /// Takes metadata of a metric family.
     fn metadata(&mut self, _metadata: MetadataLine<'_>) {}
+
+    /// Notes a classic histogram that cannot be converted, because its counts contradict each other.
+    fn inconsistent_histogram(&mut self) {}
 }
 
 impl<F: FnMut(ParsedSample<'_>)> SampleSink for F {
@@ -178,12 +183,12 @@ pub fn parse(
     options: ParseOptions,
     sink: &mut impl SampleSink,
 ) -> Result<(), ExpositionError> {
-    if !options.convert_classic {
+    // Protobuf has whole histograms, which its lexer converts.
+    if !options.convert_classic || format == ExpositionFormat::Protobuf {
         return lex(format, body, options, sink);
     }
     let mut converting = classic_to_native::ClassicHistogramConverter::new(sink, options.classic);
-    // The conversion needs all classic series.
-    let parsed = lex(format, body, ParseOptions { classic: true, ..options }, &mut converting);
+    let parsed = lex(format, body, options, &mut converting);
     converting.flush();
     parsed
 }

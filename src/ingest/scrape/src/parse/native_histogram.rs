@@ -1,13 +1,13 @@
 //! Parses the native part of a protobuf histogram: fields 4 to 16 of `io.prometheus.client.Histogram` (client_model).
 //!
-//! Repeated numbers may be packed or not. No memory is allocated for a claimed size: every bucket takes at least one
-//! byte of the body, and spans are checked against the buckets that exist.
+//! Repeated numbers may be packed or not. Memory is allocated for at most one bucket for each
+//! byte of the message, and spans are checked against the buckets that exist.
 
 use std::sync::Arc;
 
 use koios_chunk::IntHistogram;
-use koios_model::histogram::{BucketSpan, CounterReset, FloatHistogram};
-use koios_model::protobuf::{FieldIter, each_double, each_uint, unzigzag};
+use koios_model::histogram::{BucketSpan, CounterReset, FloatHistogram, read_deltas};
+use koios_model::protobuf::{FieldIter, each_double, unzigzag};
 
 use crate::native_histogram::NativeHistogram;
 
@@ -43,10 +43,10 @@ pub(super) fn read(content: &[u8], gauge: bool) -> Result<Option<NativeHistogram
             7 => int.zero_count = value.uint()?,
             8 => float.zero_count = value.double()?,
             9 => int.negative_spans.push(span(value.bytes()?)?),
-            10 => each_uint(value, |v| int.negative.push(unzigzag(v)))?,
+            10 => read_deltas(value, content, &int.negative_spans, &mut int.negative)?,
             11 => each_double(value, |v| float.negative.counts.push(v))?,
             12 => int.positive_spans.push(span(value.bytes()?)?),
-            13 => each_uint(value, |v| int.positive.push(unzigzag(v)))?,
+            13 => read_deltas(value, content, &int.positive_spans, &mut int.positive)?,
             14 => each_double(value, |v| float.positive.counts.push(v))?,
             _ => {}
         }
@@ -156,6 +156,34 @@ mod tests {
         assert_eq!((both.native.len(), both.classic.len()), (1, 0));
         let off = read(&body, false, false).unwrap();
         assert_eq!(off.classic, [r#"{"h_count"}"#, r#"{"h_sum"}"#, r#"{"h_bucket",le="+Inf"}"#]);
+    }
+
+    #[test]
+    fn each_histogram_of_a_family_is_native_or_converted_and_has_the_exemplars_of_its_buckets() {
+        let exemplar =
+            || pb().msg(1, pb().bytes(1, b"id").bytes(2, b"8")).double(2, 0.5).msg(3, pb().int(1, 6));
+        let bucket = || pb().int(1, 2).double(2, 1.0).msg(3, exemplar());
+        let classic = || pb().int(1, 3).msg(3, bucket()).msg(15, pb().int(1, 5));
+        let all =
+            [classic(), classic().msg(12, span(0, 1)).int(13, z(3)), whole().msg(3, bucket()), classic()];
+        let family =
+            all.into_iter().fold(pb().bytes(1, b"h").int(3, 4), |family, h| family.msg(4, pb().msg(7, h)));
+        let body = delimited(vec![family]);
+        for (classic, lines) in [(false, 0), (true, 17)] {
+            let options =
+                ParseOptions { native: true, convert_classic: true, classic, start_timestamps: true };
+            let seen = Seen::of(ExpositionFormat::Protobuf, &body, options).unwrap();
+            let native =
+                seen.native.iter().map(|(_, h, exemplars, start)| match (h, &exemplars[..], start) {
+                    (NativeHistogram::Int(h), [exemplar], Some(5000)) => {
+                        (h.schema, &h.positive[..], exemplar.value)
+                    }
+                    other => panic!("{other:?}"),
+                });
+            let converted = (-53, &[2, -1][..], 0.5);
+            assert_eq!(Vec::from_iter(native), [converted, (0, &[3], 0.5), (3, &[1, 2, -1], 1.5), converted]);
+            assert_eq!(seen.classic.len(), lines);
+        }
     }
 
     #[test]

@@ -5,11 +5,14 @@
 //! parts of histograms are read here: count, sum, buckets; `native_histogram` reads the rest if the job needs it. For a
 //! native histogram, the classic series are returned only to jobs that want both, and only if it has classic buckets.
 
+use koios_model::format::BoundTexts;
 use koios_model::is_stale;
 use koios_model::protobuf::{FieldIter, take, varint};
 use koios_model::sample::normal_nan;
 
+use super::classic_histogram::ClassicHistogram;
 use super::number::open_metrics_float;
+use super::protobuf_text::{push_escaped, push_pair, read_exemplar, read_time, utf8};
 use super::{
     ExposedExemplar, ExpositionError, Kind, MetadataLine, ParseOptions, ParsedSample, SampleSink,
     native_histogram,
@@ -21,7 +24,8 @@ pub(super) fn parse(
     sink: &mut impl SampleSink,
 ) -> Result<(), ExpositionError> {
     let mut rest = body;
-    let mut reader = Reader { options, sink, metric: Metric::default(), series: Vec::new() };
+    let ((metric, series, classic), bounds) = (Default::default(), BoundTexts::new(open_metrics_float));
+    let mut reader = Reader { options, sink, metric, series, classic, bounds };
     while !rest.is_empty() {
         let col = body.len() - rest.len();
         let fail =
@@ -37,6 +41,10 @@ pub(super) fn parse(
 #[derive(Default)]
 struct Metric<'a> {
     name: &'a str,
+    /// Where the name ends in the text form of a series.
+    name_end: usize,
+    /// Number of the bounds that were written.
+    bounds: usize,
     /// In their text form.
     labels: Vec<u8>,
     /// Has the type and the timestamps.
@@ -49,6 +57,8 @@ struct Reader<'a, S> {
     metric: Metric<'a>,
     /// The text form of the current series.
     series: Vec<u8>,
+    classic: ClassicHistogram,
+    bounds: BoundTexts,
 }
 
 impl<'a, S: SampleSink> Reader<'a, S> {
@@ -83,12 +93,15 @@ impl<'a, S: SampleSink> Reader<'a, S> {
         if let Some(unit) = unit {
             self.sink.metadata(MetadataLine::Unit(name, unit));
         }
-        self.metric.name = name;
+        self.series.splice(.., *b"{");
+        push_escaped(&mut self.series, name.as_bytes(), "a metric name")?;
+        (self.metric.name, self.metric.name_end) = (name, self.series.len());
         each_message(family, 4, |metric| self.read_metric(metric, kind, value_field))
     }
 
     fn read_metric(&mut self, metric: &[u8], kind: Kind, value_field: u64) -> Result<(), String> {
         self.metric.labels.clear();
+        self.metric.bounds = 0;
         self.metric.sample = ParsedSample { kind, ..Default::default() };
         let mut content = None;
         let mut fields = FieldIter::of(metric);
@@ -123,8 +136,8 @@ impl<'a, S: SampleSink> Reader<'a, S> {
         Ok(())
     }
 
-    /// Passes on the count and the sum of a summary or a histogram, and returns the count.
-    fn read_totals(&mut self, content: &[u8], start_field: u64) -> Result<f64, String> {
+    /// The count and the sum of a summary or a histogram.
+    fn read_totals(&mut self, content: &[u8], start_field: u64) -> Result<(f64, f64), String> {
         let (mut count, mut sum, mut float_count) = (0.0, 0.0, None);
         let mut fields = FieldIter::of(content);
         while let Some((number, field)) = fields.next()? {
@@ -136,14 +149,19 @@ impl<'a, S: SampleSink> Reader<'a, S> {
                 _ => {}
             }
         }
-        let count = float_count.unwrap_or(count);
+        Ok((float_count.unwrap_or(count), normalized(sum)))
+    }
+
+    /// Passes them on, and returns the count.
+    fn emit_totals(&mut self, content: &[u8], start_field: u64) -> Result<f64, String> {
+        let (count, sum) = self.read_totals(content, start_field)?;
         self.emit("_count", None, count, None);
         self.emit("_sum", None, sum, None);
         Ok(count)
     }
 
     fn read_summary(&mut self, content: &[u8]) -> Result<(), String> {
-        self.read_totals(content, 4)?;
+        self.emit_totals(content, 4)?;
         each_message(content, 3, |message| {
             let (mut quantile, mut value) = (0.0, 0.0);
             let mut fields = FieldIter::of(message);
@@ -160,23 +178,56 @@ impl<'a, S: SampleSink> Reader<'a, S> {
     }
 
     fn read_histogram(&mut self, content: &[u8]) -> Result<(), String> {
-        if self.options.native && !self.read_native(content)? {
+        if self.options.native && self.read_native(content)? {
             return Ok(());
         }
-        let count = self.read_totals(content, 15)?;
+        let converts = self.options.convert_classic && self.metric.sample.kind == Kind::Histogram;
+        if !converts || self.options.classic {
+            self.read_classic(content)?;
+        }
+        if converts { self.convert(content) } else { Ok(()) }
+    }
+
+    /// Reads the buckets and exemplars of a histogram into `classic`: its own exemplars, or else those of its buckets, as far
+    /// as they have a timestamp.
+    fn read_parts(&mut self, content: &[u8]) -> Result<(), String> {
+        self.classic.clear();
+        let ClassicHistogram { buckets, exemplars, .. } = &mut self.classic;
+        let (mut of_buckets, mut fields) = (Vec::new(), FieldIter::of(content));
+        while let Some((number, field)) = fields.next()? {
+            match number {
+                3 => {
+                    let (bound, cumulative, exemplar) = read_bucket(field.bytes()?)?;
+                    buckets.push((bound, cumulative));
+                    of_buckets.extend(exemplar);
+                }
+                15 => self.metric.sample.start_ms = Some(read_time(field.bytes()?)?),
+                16 => exemplars.push(read_exemplar(field.bytes()?)?),
+                _ => {}
+            }
+        }
+        if exemplars.is_empty() {
+            exemplars.append(&mut of_buckets);
+        }
+        exemplars.retain(|e| e.timestamp_ms.is_some());
+        Ok(())
+    }
+
+    /// Passes on a classic histogram as a native one.
+    fn convert(&mut self, content: &[u8]) -> Result<(), String> {
+        self.read_parts(content)?;
+        let (count, sum) = self.read_totals(content, 15)?;
+        (self.classic.count, self.classic.sum) = (Some(count), sum);
+        self.write_series("", None);
+        self.classic.convert(ParsedSample { series: &self.series, ..self.metric.sample }, self.sink);
+        Ok(())
+    }
+
+    fn read_classic(&mut self, content: &[u8]) -> Result<(), String> {
+        let count = self.emit_totals(content, 15)?;
         let mut infinite = false;
         each_message(content, 3, |bucket| {
-            let (mut cumulative, mut bound, mut exemplar) = (0.0, 0.0, None);
-            let mut fields = FieldIter::of(bucket);
-            while let Some((number, field)) = fields.next()? {
-                match number {
-                    1 => cumulative = field.uint()? as f64,
-                    2 => bound = field.double()?,
-                    3 => exemplar = Some(read_exemplar(field.bytes()?)?),
-                    4 if field.double()? > 0.0 => cumulative = field.double()?,
-                    _ => {}
-                }
-            }
+            let (bound, cumulative, exemplar) = read_bucket(bucket)?;
             infinite |= bound == f64::INFINITY;
             self.emit("_bucket", Some(("le", bound)), cumulative, exemplar);
             Ok(())
@@ -187,35 +238,24 @@ impl<'a, S: SampleSink> Reader<'a, S> {
         Ok(())
     }
 
-    /// Passes on the native part of a histogram, if it has one, with those exemplars that have a timestamp. Returns
-    /// whether the classic series follow.
+    /// Passes on a histogram that has a native part, and returns whether it has one.
     fn read_native(&mut self, content: &[u8]) -> Result<bool, String> {
         let histogram = native_histogram::read(content, self.metric.sample.kind == Kind::GaugeHistogram)
             .map_err(|cause| format!("histogram {:?}: {cause}", self.metric.name))?;
-        let Some(histogram) = &histogram else { return Ok(true) };
-        let (mut exemplars, mut has_buckets) = (Vec::new(), false);
-        let mut fields = FieldIter::of(content);
-        while let Some((number, field)) = fields.next()? {
-            match number {
-                3 => has_buckets = true,
-                15 => self.metric.sample.start_ms = Some(read_time(field.bytes()?)?),
-                16 => exemplars.push(read_exemplar(field.bytes()?)?),
-                _ => {}
-            }
-        }
-        exemplars.retain(|e| e.timestamp_ms.is_some());
+        let Some(histogram) = &histogram else { return Ok(false) };
+        self.read_parts(content)?;
         self.write_series("", None);
         let sample = ParsedSample { series: &self.series, histogram: Some(histogram), ..self.metric.sample };
-        self.sink.sample(ParsedSample { exemplars: &exemplars, ..sample });
-        Ok(self.options.classic && has_buckets)
+        self.sink.sample(ParsedSample { exemplars: &self.classic.exemplars, ..sample });
+        if self.options.classic && !self.classic.buckets.is_empty() {
+            self.read_classic(content)?;
+        }
+        Ok(true)
     }
 
     /// Writes `{"name<suffix>",labels…,bound}` to `series`.
     fn write_series(&mut self, suffix: &str, bound: Option<(&str, f64)>) {
-        self.series.clear();
-        self.series.push(b'{');
-        push_quoted(&mut self.series, self.metric.name);
-        self.series.pop();
+        self.series.truncate(self.metric.name_end);
         self.series.extend_from_slice(suffix.as_bytes());
         self.series.push(b'"');
         if !self.metric.labels.is_empty() {
@@ -223,7 +263,10 @@ impl<'a, S: SampleSink> Reader<'a, S> {
             self.series.extend_from_slice(&self.metric.labels);
         }
         if let Some((label, bound)) = bound {
-            self.series.extend_from_slice(format!(",{label}=\"{}\"", open_metrics_float(bound)).as_bytes());
+            for part in [",", label, "=\"", self.bounds.get(self.metric.bounds, bound), "\""] {
+                self.series.extend_from_slice(part.as_bytes());
+            }
+            self.metric.bounds += 1;
         }
         self.series.push(b'}');
     }
@@ -236,8 +279,7 @@ impl<'a, S: SampleSink> Reader<'a, S> {
         exemplar: Option<ExposedExemplar>,
     ) {
         self.write_series(suffix, bound);
-        let value = if value.is_nan() && !is_stale(value) { normal_nan() } else { value };
-        let exemplars = exemplar.as_slice();
+        let (value, exemplars) = (normalized(value), exemplar.as_slice());
         self.sink.sample(ParsedSample { series: &self.series, value, exemplars, ..self.metric.sample });
     }
 }
@@ -257,62 +299,24 @@ fn each_message(
     Ok(())
 }
 
-fn utf8<'a>(bytes: &'a [u8], what: &str) -> Result<&'a str, String> {
-    str::from_utf8(bytes).map_err(|_| format!("{what} is not valid UTF-8"))
-}
-
-pub(super) fn push_quoted(out: &mut Vec<u8>, text: &str) {
-    out.push(b'"');
-    out.extend_from_slice(koios_model::format::escape_label_value(text).as_bytes());
-    out.push(b'"');
-}
-
-fn push_pair(out: &mut Vec<u8>, pair: &[u8]) -> Result<(), String> {
-    let (mut name, mut value) = ("", "");
-    let mut fields = FieldIter::of(pair);
-    while let Some((number, field)) = fields.next()? {
-        match number {
-            1 => name = utf8(field.bytes()?, "a label name")?,
-            2 => value = utf8(field.bytes()?, "a label value")?,
-            _ => {}
-        }
-    }
-    if name.is_empty() {
-        return Err("a label without a name".into());
-    }
-    if !out.is_empty() {
-        out.push(b',');
-    }
-    push_quoted(out, name);
-    out.push(b'=');
-    push_quoted(out, value);
-    Ok(())
-}
-
-fn read_exemplar(message: &[u8]) -> Result<ExposedExemplar, String> {
-    let mut exemplar = ExposedExemplar::default();
+/// Upper bound, cumulative count and exemplar of a classic bucket.
+#[inline]
+fn read_bucket(message: &[u8]) -> Result<(f64, f64, Option<ExposedExemplar>), String> {
+    let (mut cumulative, mut bound, mut exemplar) = (0.0, 0.0, None);
     let mut fields = FieldIter::of(message);
     while let Some((number, field)) = fields.next()? {
         match number {
-            1 => push_pair(&mut exemplar.labels, field.bytes()?)?,
-            2 => exemplar.value = field.double()?,
-            3 => exemplar.timestamp_ms = Some(read_time(field.bytes()?)?),
+            1 => cumulative = field.uint()? as f64,
+            2 => bound = field.double()?,
+            3 => exemplar = Some(read_exemplar(field.bytes()?)?),
+            4 if field.double()? > 0.0 => cumulative = field.double()?,
             _ => {}
         }
     }
-    Ok(exemplar)
+    Ok((bound, cumulative, exemplar))
 }
 
-/// `google.protobuf.Timestamp` in milliseconds.
-fn read_time(message: &[u8]) -> Result<i64, String> {
-    let (mut seconds, mut nanos) = (0i64, 0i64);
-    let mut fields = FieldIter::of(message);
-    while let Some((number, field)) = fields.next()? {
-        match number {
-            1 => seconds = field.int()?,
-            2 => nanos = field.int()?,
-            _ => {}
-        }
-    }
-    Ok(seconds.saturating_mul(1000).saturating_add(nanos / 1_000_000))
+/// Every NaN but the staleness marker becomes the normal one.
+fn normalized(value: f64) -> f64 {
+    if value.is_nan() && !is_stale(value) { normal_nan() } else { value }
 }

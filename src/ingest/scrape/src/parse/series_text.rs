@@ -58,7 +58,12 @@ pub(super) fn family_name(line: &[u8], at: usize) -> Result<Option<(&[u8], usize
 }
 
 /// Start and end of a range of bytes.
-type Range = (usize, usize);
+pub(super) type Range = (usize, usize);
+
+/// A name without its quotes, if it has any.
+pub(super) fn unquoted(name: &[u8]) -> &[u8] {
+    if let [b'"', inner @ .., b'"'] = name { inner } else { name }
+}
 
 /// Walks a series that starts at `at` and calls `pair` with the ranges of each label name (with quotes) and its value
 /// (without quotes); the name is `None` for the metric name. Returns the end of the series. `blanks` allows white space
