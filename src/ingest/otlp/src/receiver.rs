@@ -298,7 +298,8 @@ fn read(
     now_ms: i64,
     budget: &mut Budget,
 ) -> Result<Translated, OtlpError> {
-    let mut translated = translate(&decode(body, format, budget)?, how, limits, now_ms, budget)?;
+    let mut translated =
+        decode(body, format, budget, |request, budget| translate(request, how, limits, now_ms, budget))?;
     if how.deltas != DeltaMode::Cumulative {
         translated.deltas = Vec::new();
     }

@@ -39,29 +39,34 @@ impl<'a> Tokens<'a> {
     }
 
     /// An error at the current position.
+    #[cold]
     pub fn invalid(&self, why: &str) -> OtlpError {
         OtlpError::Invalid(format!("the body is not an OTLP request in JSON: {why} at byte {}", self.at))
     }
 
     /// The next byte that is not white space.
+    #[inline(always)]
     pub fn peek(&mut self) -> Option<u8> {
-        let rest = self.text[self.at..].trim_ascii_start();
+        let rest = self.text.as_bytes()[self.at..].trim_ascii_start();
         self.at = self.text.len() - rest.len();
-        rest.bytes().next()
+        rest.first().copied()
     }
 
     /// Moves past `token` if it comes next.
+    #[inline(always)]
     pub fn skip(&mut self, token: &str) -> bool {
         let is_next = self.peek().is_some() && self.text[self.at..].starts_with(token);
         self.at += if is_next { token.len() } else { 0 };
         is_next
     }
 
+    #[inline(always)]
     fn expect(&mut self, token: &str) -> Result<(), OtlpError> {
         if self.skip(token) { Ok(()) } else { Err(self.invalid(&format!("expected `{token}`"))) }
     }
 
     /// Moves to the next item of a list or an object, which has these brackets. `false` at its end.
+    #[inline(always)]
     pub fn has_item(&mut self, [open, close]: [&str; 2], is_first: &mut bool) -> Result<bool, OtlpError> {
         if std::mem::take(is_first) {
             self.expect(open)?;

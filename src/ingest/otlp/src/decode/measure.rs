@@ -1,7 +1,8 @@
-//! Says how much memory a request will take once it is decoded, without taking any.
+//! Says how much memory a request would take if all of it were decoded, without taking any.
 
-use koios_model::protobuf::{FieldIter, FieldValue, ProtobufError};
+use koios_model::protobuf::{FieldIter, FieldValue};
 
+use super::parts::invalid;
 use super::schema::{FIELDS_MAX, Field, Kind, REQUEST};
 use super::{DEPTH_MAX, too_deep};
 use crate::budget::Budget;
@@ -14,17 +15,11 @@ const ATTRIBUTE_BYTES_MAX: usize = 2 << 20;
 /// What the allocator adds to each text, bytes.
 const ALLOCATION_BYTES: usize = 16;
 
-/// Bytes on the heap of the decoded request. Stops as soon as they exceed the budget.
+/// Bytes on the heap of the decoded request. Stops at the first item of a list with which they exceed the budget.
 pub(super) fn decoded_bytes(request: &[u8], budget: &Budget) -> Result<usize, OtlpError> {
     let mut bytes = 0;
     measure(request, REQUEST, 0, &mut bytes, budget)?;
     Ok(bytes)
-}
-
-pub(super) fn broken(why: ProtobufError) -> OtlpError {
-    OtlpError::Invalid(format!(
-        "the body is not an OTLP request with metrics in protobuf: {why}. Check Content-Type and Content-Encoding"
-    ))
 }
 
 /// How many items a `Vec` has room for after so many were added one by one.
@@ -43,7 +38,7 @@ fn measure(
         return Err(too_deep());
     }
     let (mut values, mut lengths, mut attribute_bytes) = (FieldIter::of(message), [0; FIELDS_MAX], 0);
-    while let Some((number, value)) = values.next().map_err(broken)? {
+    while let Some((number, value)) = values.next().map_err(invalid)? {
         let Some((field, length)) = fields.iter().zip(&mut lengths).find(|(f, _)| f.number == number) else {
             continue;
         };
@@ -64,7 +59,10 @@ fn measure(
                 _ => *bytes += content.len() + ALLOCATION_BYTES,
             }
         }
-        *bytes += (capacity(*length + items) - capacity(*length)) * field.item_bytes.unwrap_or(0);
+        if let Some(item_bytes) = field.item_bytes {
+            *bytes += (capacity(*length + items) - capacity(*length)) * item_bytes;
+            budget.check(*bytes)?;
+        }
         *length += items;
         if are_attributes && (*length > ATTRIBUTES_MAX || attribute_bytes > ATTRIBUTE_BYTES_MAX) {
             return Err(OtlpError::Invalid(format!(
@@ -72,7 +70,6 @@ fn measure(
                  {ATTRIBUTE_BYTES_MAX} bytes of them. Send fewer or shorter ones"
             )));
         }
-        budget.check(*bytes)?;
     }
     Ok(())
 }

@@ -1,19 +1,17 @@
-//! Reads a decompressed body into the messages of `opentelemetry-proto`.
+//! Reads a decompressed body into the messages of `opentelemetry-proto`, in `parts`.
 //!
 //! Two bytes of protobuf can become a message of 200 bytes, so `measure` first walks the bytes and says what the messages
-//! will take. JSON is rewritten as protobuf (`json`) and then takes the same way. The `serde` code of the messages is not used:
+//! can take. JSON is rewritten as protobuf (`json`) and then takes the same way. The `serde` code of the messages is not used:
 //! it has no limit, and it drops a metric without an error if that has `"NaN"` or the name of an enum value.
 
 mod json;
 mod json_tokens;
 mod measure;
+pub(crate) mod parts;
 mod repair;
 mod schema;
 #[cfg(test)]
 mod tests;
-
-use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
-use prost::Message;
 
 use crate::budget::Budget;
 use crate::response::OtlpError;
@@ -65,11 +63,13 @@ fn json_text(mut body: Vec<u8>, budget: &mut Budget) -> Result<String, OtlpError
     koios_model::decode_text(body).map_err(|e| OtlpError::Invalid(format!("the body is {e}")))
 }
 
-pub(crate) fn decode(
+/// Gives `read` the measured request as protobuf. If it finds that invalid, it gets it again with repaired texts.
+pub(crate) fn decode<T>(
     body: Vec<u8>,
     format: Format,
     budget: &mut Budget,
-) -> Result<ExportMetricsServiceRequest, OtlpError> {
+    read: impl Fn(&[u8], &mut Budget) -> Result<T, OtlpError>,
+) -> Result<T, OtlpError> {
     let message = match format {
         Format::Protobuf => body,
         Format::Json => {
@@ -82,14 +82,15 @@ pub(crate) fn decode(
     };
     let bytes = measure::decoded_bytes(&message, budget)?;
     budget.take(bytes)?;
-    if let Ok(request) = ExportMetricsServiceRequest::decode(&*message) {
-        return Ok(request);
+    match read(&message, budget) {
+        Err(OtlpError::Invalid(_)) => {}
+        done => return done,
     }
     budget.keep((1 + repair::GROWTH_MAX) * message.len())?;
     let mut repaired = Vec::with_capacity(message.len());
-    repair::copy_with_valid_texts(&message, schema::REQUEST, &mut repaired).map_err(measure::broken)?;
+    repair::copy_with_valid_texts(&message, schema::REQUEST, &mut repaired).map_err(parts::invalid)?;
     drop(message);
     budget.keep(repaired.capacity())?;
     budget.take(measure::decoded_bytes(&repaired, budget)?)?;
-    ExportMetricsServiceRequest::decode(&*repaired).map_err(|e| OtlpError::Invalid(e.to_string()))
+    read(&repaired, budget)
 }

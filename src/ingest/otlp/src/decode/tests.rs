@@ -1,7 +1,9 @@
 //! Decoding in both formats, and what it refuses.
 
+use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::number_data_point::Value;
+use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::schema::{FIELDS_MAX, Field, Kind, REQUEST};
@@ -10,7 +12,9 @@ use super::*;
 const MAX: u64 = 16 << 20;
 
 fn read(body: impl Into<Vec<u8>>, format: Format) -> Result<ExportMetricsServiceRequest, OtlpError> {
-    decode(body.into(), format, &mut Budget::new(None, MAX))
+    decode(body.into(), format, &mut Budget::new(None, MAX), |message, _| {
+        Message::decode(message).map_err(parts::invalid)
+    })
 }
 
 fn refusal(body: impl Into<Vec<u8>>, format: Format) -> String {

@@ -6,13 +6,17 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use koios_model::format::float_json;
+use koios_model::protobuf::FieldIter;
 use koios_model::{Exemplar, Labels};
+use opentelemetry_proto::tonic::common::v1::AnyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
-use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use opentelemetry_proto::tonic::metrics::v1 as otlp;
+use prost::Message;
 
 use super::names::label_name;
 use super::output::{Fault, quoted};
+use crate::decode::parts::{self, invalid};
+use crate::response::OtlpError;
 use crate::settings::Translation;
 
 const SERVICE_NAME: &str = "service.name";
@@ -24,7 +28,34 @@ pub(super) const IDENTIFYING: [&str; 3] = [SERVICE_NAME, SERVICE_NAMESPACE, SERV
 /// Labels by name. Those with empty values are not stored.
 pub(super) type Pairs<'a> = BTreeMap<Cow<'a, str>, Cow<'a, str>>;
 
-pub(super) fn to_labels(pairs: &Pairs<'_>) -> Labels {
+/// An attribute of a resource or a data point.
+pub(super) struct Attribute<'a> {
+    pub key: &'a str,
+    pub value: Cow<'a, str>,
+}
+
+impl<'a> Attribute<'a> {
+    /// Reads a `KeyValue`. A value that is text stays in the message.
+    #[inline]
+    pub fn read(message: &'a [u8]) -> Result<Self, OtlpError> {
+        let (mut key, mut value, mut fields) = ("", &message[..0], FieldIter::of(message));
+        while let Some((number, field)) = fields.next().map_err(invalid)? {
+            match number {
+                1 => key = parts::text(field)?,
+                2 => value = field.bytes().map_err(invalid)?,
+                _ => {}
+            }
+        }
+        let mut kinds = FieldIter::of(value);
+        let value = match kinds.next() {
+            Ok(Some((1, field))) if kinds.rest().is_empty() => parts::text(field)?.into(),
+            _ => text(Some(&AnyValue::decode(value).map_err(invalid)?)).into_owned().into(),
+        };
+        Ok(Self { key, value })
+    }
+}
+
+fn to_labels(pairs: &Pairs<'_>) -> Labels {
     Labels::from_sorted(
         pairs.iter().map(|(name, value)| (&**name, &**value)).filter(|pair| !pair.1.is_empty()),
     )
@@ -83,33 +114,14 @@ fn push_json(out: &mut String, value: Option<&AnyValue>) -> Option<()> {
     Some(())
 }
 
-fn name_of<'a>(key: &'a str, how: &Translation) -> Result<Cow<'a, str>, Fault> {
+pub(super) fn name_of<'a>(key: &'a str, how: &Translation) -> Result<Cow<'a, str>, Fault> {
     label_name(key, how)
         .ok_or_else(|| Fault::Point(format!("the attribute {} gives no label name", quoted(key))))
 }
 
-/// Attributes whose keys become the same name are joined with `;`, in the order of their keys.
-pub(super) fn attribute_labels<'a>(
-    attributes: impl Iterator<Item = &'a KeyValue>,
-    how: &Translation,
-) -> Result<Pairs<'a>, Fault> {
-    let (mut sorted, mut pairs) = (Vec::from_iter(attributes), Pairs::new());
-    sorted.sort_by(|a, b| a.key.cmp(&b.key));
-    for attribute in sorted {
-        let (joined, value) =
-            (pairs.entry(name_of(&attribute.key, how)?).or_default(), text(attribute.value.as_ref()));
-        if joined.is_empty() {
-            *joined = value;
-        } else {
-            joined.to_mut().extend([";", &value]);
-        }
-    }
-    Ok(pairs)
-}
-
 /// `job` and `instance` of a resource, as far as it has them.
-pub(super) fn identity(resource: &[KeyValue]) -> Pairs<'_> {
-    let get = |key: &str| resource.iter().find(|a| a.key == key).map(|a| text(a.value.as_ref()));
+pub(super) fn identity<'a>(resource: &[Attribute<'a>]) -> Pairs<'a> {
+    let get = |key: &str| resource.iter().find(|a| a.key == key).map(|a| a.value.clone());
     let job = get(SERVICE_NAME).map(|name| match get(SERVICE_NAMESPACE) {
         Some(namespace) => format!("{namespace}/{name}").into(),
         None => name,
@@ -119,9 +131,9 @@ pub(super) fn identity(resource: &[KeyValue]) -> Pairs<'_> {
 }
 
 /// The attributes of a resource that all its series get.
-pub(super) fn promoted<'a>(resource: &'a [KeyValue], how: &Translation) -> Result<Pairs<'a>, Fault> {
-    let promoted = resource.iter().filter(|attribute| how.promotes(&attribute.key));
-    promoted.map(|attribute| Ok((name_of(&attribute.key, how)?, text(attribute.value.as_ref())))).collect()
+pub(super) fn promoted<'a>(resource: &[Attribute<'a>], how: &Translation) -> Result<Pairs<'a>, Fault> {
+    let promoted = resource.iter().filter(|attribute| how.promotes(attribute.key));
+    promoted.map(|attribute| Ok((name_of(attribute.key, how)?, attribute.value.clone()))).collect()
 }
 
 /// The `otel_scope_*` labels, if they are wanted.

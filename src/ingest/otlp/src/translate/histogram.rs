@@ -38,7 +38,9 @@ fn side(offset: i32, counts: &[u64]) -> Result<Side, String> {
     if counts.len() > BUCKETS_MAX {
         return Err(format!("a histogram has more than {BUCKETS_MAX} buckets"));
     }
-    Ok((i64::from(offset)..).zip(counts.iter().copied()).filter(|(_, count)| *count > 0).collect())
+    let mut side = Side::with_capacity(counts.iter().filter(|count| **count > 0).count());
+    side.extend((i64::from(offset)..).zip(counts.iter().copied()).filter(|(_, count)| *count > 0));
+    Ok(side)
 }
 
 /// Makes one bucket of neighbours with the same index.
@@ -183,10 +185,10 @@ fn to_spans(side: &[(i64, u64)], shift: i64) -> Option<(Vec<BucketSpan>, Vec<i64
         if empty != gap || spans.is_empty() {
             spans.push(BucketSpan { offset: gap.try_into().ok()?, length: 0 });
         }
-        for count in (0..empty).map(|_| 0).chain([i64::try_from(count).ok()?]) {
-            differences.push(count - std::mem::replace(&mut last, count));
-            spans.last_mut()?.length += 1;
-        }
+        let mut push = |count: i64| differences.push(count - std::mem::replace(&mut last, count));
+        (0..empty).for_each(|_| push(0));
+        push(count.try_into().ok()?);
+        spans.last_mut()?.length += empty as u32 + 1;
         end = index + shift + 1;
     }
     Some((spans, differences))

@@ -5,6 +5,8 @@
 
 mod attributes;
 pub(crate) mod histogram;
+mod labeller;
+mod metric;
 mod names;
 mod output;
 mod points;
@@ -12,24 +14,23 @@ mod points;
 mod tests;
 mod translated;
 
-use std::collections::HashSet;
+use std::rc::Rc;
 
+use hashbrown::{HashMap, HashSet};
 use koios_model::METRIC_NAME;
-use koios_model::metadata::{MetricKind, MetricMetadata};
+use koios_model::metadata::MetricKind;
 use koios_remote_api::{PushSample, PushValue, WriteLimits};
-use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
-use opentelemetry_proto::tonic::common::v1::KeyValue;
-use opentelemetry_proto::tonic::metrics::v1::metric::Data;
-use opentelemetry_proto::tonic::metrics::v1::{self as otlp, AggregationTemporality, DataPointFlags};
+use opentelemetry_proto::tonic::metrics::v1::ScopeMetrics;
+use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message;
 use xxhash_rust::xxh64::xxh64;
 
-use self::attributes::{IDENTIFYING, Pairs, attribute_labels, to_labels};
-use self::histogram::SparseHistogram;
-use self::output::{Fault, Output, quoted};
-use self::points::PointWriter;
+use self::attributes::{Attribute, IDENTIFYING, Pairs};
+use self::labeller::{Labeller, borrowed, overlay};
+use self::output::{Fault, Output};
 pub(crate) use self::translated::{INVALID_POINT, Translated};
 use crate::budget::Budget;
+use crate::decode::parts::{decode_except, invalid};
 use crate::response::OtlpError;
 use crate::settings::{DeltaMode, Translation};
 
@@ -38,25 +39,26 @@ use crate::settings::{DeltaMode, Translation};
 pub(crate) const AHEAD_MAX_MS: i64 = 600_000;
 /// Most samples of `target_info` for one resource of a request: the newest.
 const INFO_SAMPLES_MAX: i64 = 1000;
-/// Longest name and unit of a metric together, bytes. The parts of a name take much more memory than its text.
-const NAME_BYTES_MAX: usize = 64 << 10;
 const TARGET_INFO: &str = "target_info";
-const NO_DELTAS: &str = "it has delta temporality. Set OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE=cumulative in the \
-    sender, or start all nodes with --enable-feature=otlp-deltatocumulative";
 
+/// `request` is an `ExportMetricsServiceRequest`.
 pub(crate) fn translate(
-    request: &ExportMetricsServiceRequest,
+    request: &[u8],
     how: &Translation,
     limits: &WriteLimits,
     now_ms: i64,
     budget: &mut Budget,
 ) -> Result<Translated, OtlpError> {
     let output = Output::new(limits, budget);
-    let mut translator = Translator { how, output, now_ms, info_samples: HashSet::new() };
-    request.resource_metrics.iter().try_for_each(|resource| translator.resource(resource))?;
+    let (info_samples, attributes, labeller, metric_names) = Default::default();
+    let mut translator = Translator { how, output, now_ms, info_samples, attributes, labeller, metric_names };
+    decode_except::<()>(request, 1, |resource| translator.resource(resource))?;
     translator.output.done.join_deltas();
     Ok(translator.output.done)
 }
+
+/// Name, unit and suffix of a metric as it is sent.
+type SentName<'a> = (&'a str, &'a str, Option<&'a str>);
 
 struct Translator<'a> {
     how: &'a Translation,
@@ -64,66 +66,48 @@ struct Translator<'a> {
     now_ms: i64,
     /// Hash of the labels and time of each sample of `target_info`. A Collector repeats a resource in one request.
     info_samples: HashSet<(u64, i64)>,
+    /// Those of the current data point.
+    attributes: Vec<Attribute<'a>>,
+    labeller: Labeller<'a>,
+    /// Translated names and units. The resources of a request mostly have the same metrics.
+    metric_names: HashMap<SentName<'a>, Option<Rc<[String; 2]>>>,
 }
 
 /// The labels that the metrics of a scope share.
 struct ScopeLabels<'a> {
-    promoted: &'a Pairs<'a>,
-    identity: &'a Pairs<'a>,
-    scope: Pairs<'a>,
+    promoted: &'a [(&'a str, &'a str)],
+    /// `job`, `instance` and those of the scope.
+    fixed: Vec<(&'a str, &'a str)>,
     /// Hash of the resource and the scope, if deltas are added.
     origin: u64,
 }
 
-/// What the data points of a metric share.
-struct Family<'a> {
-    shared: &'a ScopeLabels<'a>,
-    name: String,
-    metadata: MetricMetadata,
-    /// `None` unless its data points are deltas.
-    deltas: Option<DeltaMode>,
-}
-
-/// The fields that data points of all kinds have.
-struct Point<'a> {
-    attributes: &'a [KeyValue],
-    start_ns: u64,
-    t_ns: u64,
-    flags: u32,
-}
-
-macro_rules! point {
-    ($p:ident) => {
-        Point {
-            attributes: &$p.attributes,
-            start_ns: $p.start_time_unix_nano,
-            t_ns: $p.time_unix_nano,
-            flags: $p.flags,
-        }
-    };
-}
-
-impl Translator<'_> {
-    fn resource(&mut self, resource: &otlp::ResourceMetrics) -> Result<(), OtlpError> {
-        let attributes = resource.resource.as_ref().map_or(&[][..], |resource| &resource.attributes);
+impl<'a> Translator<'a> {
+    /// Translates a `ResourceMetrics`.
+    fn resource(&mut self, message: &'a [u8]) -> Result<(), OtlpError> {
+        let (mut attributes, mut origin) = (Vec::new(), 0);
+        decode_except::<()>(message, 1, |resource| {
+            if self.how.deltas == DeltaMode::Cumulative {
+                origin = self.origin(Some(&Resource::decode(resource).map_err(invalid)?), 0);
+            }
+            decode_except(resource, 1, |attribute| Attribute::read(attribute).map(|a| attributes.push(a)))
+        })?;
         let (identity, promoted) =
-            (attributes::identity(attributes), attributes::promoted(attributes, self.how));
+            (attributes::identity(&attributes), attributes::promoted(&attributes, self.how));
+        let promoted = promoted.as_ref().map(|pairs| Vec::from_iter(borrowed(pairs)));
         let first = self.output.done.points.len();
-        let origin = self.origin(resource.resource.as_ref(), 0);
-        for scope in &resource.scope_metrics {
-            let shared = promoted.as_ref().map_err(Fault::clone).and_then(|promoted| {
-                Ok(ScopeLabels {
-                    promoted,
-                    identity: &identity,
-                    scope: attributes::scope_labels(scope, self.how)?,
-                    origin: self.origin(scope.scope.as_ref(), origin),
-                })
+        decode_except::<()>(message, 2, |metrics| {
+            let scope: ScopeMetrics = decode_except(metrics, 2, |_| Ok(()))?;
+            let labels = attributes::scope_labels(&scope, self.how);
+            let shared = promoted.as_ref().map_err(|fault| *fault).and_then(|promoted| {
+                let fixed = overlay(borrowed(&identity), borrowed(labels.as_ref()?)).collect();
+                Ok(ScopeLabels { promoted, fixed, origin: self.origin(scope.scope.as_ref(), origin) })
             });
-            scope.metrics.iter().try_for_each(|metric| self.metric(metric, shared.as_ref()))?;
-        }
+            decode_except(metrics, 2, |metric| self.metric(metric, shared.as_ref().map_err(|fault| *fault)))
+        })?;
         let times = || self.output.done.batch.samples[first..].iter().map(|sample| sample.t);
         let Some(range) = times().min().zip(times().max()) else { return Ok(()) };
-        match self.target_info(attributes, identity, range) {
+        match self.target_info(attributes, &identity, range) {
             Err(Fault::Request(error)) => return Err(error),
             Err(Fault::Point(why)) => {
                 self.output.done.drop_point(None, range.1, || format!("{TARGET_INFO} is not stored: {why}"))
@@ -141,20 +125,19 @@ impl Translator<'_> {
     /// Writes `target_info` so that a query finds it at each time from `oldest` to `newest`.
     fn target_info(
         &mut self,
-        attributes: &[KeyValue],
-        identity: Pairs<'_>,
+        attributes: Vec<Attribute<'a>>,
+        identity: &Pairs<'_>,
         (oldest, newest): (i64, i64),
     ) -> Result<(), Fault> {
         let config = &self.how.config;
-        let describes = |attribute: &&KeyValue| !IDENTIFYING.contains(&&*attribute.key);
-        if config.disable_target_info || !attributes.iter().any(|attribute| describes(&attribute)) {
+        let describes = |attribute: &Attribute<'_>| !IDENTIFYING.contains(&attribute.key);
+        if config.disable_target_info || !attributes.iter().any(describes) {
             return Ok(());
         }
-        let kept = attributes.iter().filter(|a| config.keep_identifying_resource_attributes || describes(a));
-        let mut pairs = attribute_labels(kept, self.how)?;
-        pairs.extend(identity);
-        pairs.insert(METRIC_NAME.into(), TARGET_INFO.into());
-        let labels = to_labels(&pairs);
+        let kept =
+            attributes.into_iter().filter(|a| config.keep_identifying_resource_attributes || describes(a));
+        let fixed = Vec::from_iter(overlay(borrowed(identity), [(METRIC_NAME, TARGET_INFO)]));
+        let labels = self.labeller.labels(kept, [&[], &fixed], self.how)?;
         if labels.get("job").or(labels.get("instance")).is_none() {
             return Ok(());
         }
@@ -169,160 +152,7 @@ impl Translator<'_> {
                 )?;
             }
         }
-        let metadata = MetricMetadata {
-            kind: MetricKind::Gauge,
-            help: "Target metadata".to_owned(),
-            unit: String::new(),
-        };
-        self.output.describe(TARGET_INFO, metadata);
+        self.output.describe(TARGET_INFO, MetricKind::Gauge, "Target metadata", "");
         Ok(())
-    }
-
-    fn metric(
-        &mut self,
-        metric: &otlp::Metric,
-        shared: Result<&ScopeLabels<'_>, &Fault>,
-    ) -> Result<(), OtlpError> {
-        let Some(data) = &metric.data else { return Ok(()) };
-        let family = shared.map_err(Fault::clone).and_then(|shared| self.family(metric, data, shared));
-        let (first, is_native) = (self.output.done.points.len(), self.how.config.convert_histograms_to_nhcb);
-        let mut add = |point: Point<'_>, write: &dyn Fn(&mut PointWriter<'_, '_>) -> Result<(), Fault>| {
-            let (number, samples) = (self.output.done.refusals.sent, self.output.done.points.len());
-            self.output.done.refusals.sent += 1;
-            let written = family
-                .as_ref()
-                .map_err(Fault::clone)
-                .and_then(|f| write(&mut self.writer(number, f, &point)?));
-            match written {
-                Err(Fault::Request(error)) => return Err(error),
-                Err(Fault::Point(why)) => {
-                    self.output.truncate(samples);
-                    let t = (point.t_ns / 1_000_000) as i64;
-                    self.output
-                        .done
-                        .drop_point(Some(number), t, || format!("metric {}: {why}", quoted(&metric.name)));
-                }
-                Ok(()) => {}
-            }
-            Ok(())
-        };
-        match data {
-            Data::Gauge(gauge) => {
-                gauge.data_points.iter().try_for_each(|p| add(point!(p), &|w| w.number(p, false)))
-            }
-            Data::Sum(sum) => sum.data_points.iter().try_for_each(|p| add(point!(p), &|w| w.number(p, true))),
-            Data::Summary(summary) => {
-                summary.data_points.iter().try_for_each(|p| add(point!(p), &|w| w.summary(p)))
-            }
-            Data::Histogram(histogram) if is_native => histogram.data_points.iter().try_for_each(|p| {
-                add(point!(p), &|w| {
-                    w.native_histogram(|| SparseHistogram::explicit(p), &p.explicit_bounds, &p.exemplars)
-                })
-            }),
-            Data::Histogram(histogram) => {
-                histogram.data_points.iter().try_for_each(|p| add(point!(p), &|w| w.classic_histogram(p)))
-            }
-            Data::ExponentialHistogram(histogram) => histogram.data_points.iter().try_for_each(|p| {
-                add(point!(p), &|w| w.native_histogram(|| SparseHistogram::exponential(p), &[], &p.exemplars))
-            }),
-        }?;
-        if let Some(family) = family.ok().filter(|_| self.output.done.points.len() > first) {
-            self.output.describe(&family.name, family.metadata);
-        }
-        Ok(())
-    }
-
-    fn family<'f>(
-        &self,
-        metric: &otlp::Metric,
-        data: &Data,
-        shared: &'f ScopeLabels<'f>,
-    ) -> Result<Family<'f>, Fault> {
-        let cumulative = AggregationTemporality::Cumulative;
-        let (kind, suffix, temporality) = match data {
-            Data::Gauge(_) => (MetricKind::Gauge, (metric.unit == "1").then_some("ratio"), cumulative),
-            Data::Sum(sum) if sum.is_monotonic => {
-                (MetricKind::Counter, Some("total"), sum.aggregation_temporality())
-            }
-            Data::Sum(sum) => (MetricKind::Gauge, None, sum.aggregation_temporality()),
-            Data::Histogram(histogram) => (MetricKind::Histogram, None, histogram.aggregation_temporality()),
-            Data::ExponentialHistogram(histogram) => {
-                (MetricKind::Histogram, None, histogram.aggregation_temporality())
-            }
-            Data::Summary(_) => (MetricKind::Summary, None, cumulative),
-        };
-        let refuse = |why: &str| Fault::Point(why.to_owned());
-        let deltas = match (temporality, self.how.delta_mode()) {
-            (AggregationTemporality::Cumulative, _) => None,
-            (AggregationTemporality::Delta, DeltaMode::Refuse) => return Err(refuse(NO_DELTAS)),
-            (AggregationTemporality::Delta, mode) => Some(mode),
-            (AggregationTemporality::Unspecified, _) => {
-                return Err(refuse("it has no aggregation temporality"));
-            }
-        };
-        if metric.name.len() + metric.unit.len() > NAME_BYTES_MAX {
-            return Err(Fault::Point(format!("its name and unit have more than {NAME_BYTES_MAX} bytes")));
-        }
-        let name = names::metric_name(&metric.name, &metric.unit, suffix, self.how);
-        let name = name.ok_or_else(|| refuse("its name has no letter or digit"))?;
-        // Functions for counters and histograms do not apply to raw deltas.
-        let kind = if deltas == Some(DeltaMode::Native) { MetricKind::Unknown } else { kind };
-        let metadata =
-            MetricMetadata { kind, help: metric.description.clone(), unit: names::unit_name(&metric.unit) };
-        Ok(Family { shared, name, metadata, deltas })
-    }
-}
-
-impl<'a> Translator<'a> {
-    /// Checks the time of a data point, and makes its labels.
-    fn writer(
-        &mut self,
-        number: u32,
-        family: &Family<'_>,
-        point: &Point<'_>,
-    ) -> Result<PointWriter<'_, 'a>, Fault> {
-        let &Point { attributes, start_ns, t_ns, flags } = point;
-        let t = (t_ns / 1_000_000) as i64;
-        if t == 0 {
-            return Err(Fault::Point(
-                "a data point has no time. Set time_unix_nano, in nanoseconds".to_owned(),
-            ));
-        } else if t > self.now_ms.saturating_add(AHEAD_MAX_MS) {
-            let time = koios_model::timestamp::rfc3339(t);
-            return Err(Fault::Point(format!(
-                "{time} is too far in the future. Check the clock of the sender"
-            )));
-        }
-        let ScopeLabels { promoted, identity, scope, origin } = family.shared;
-        let mut pairs = attribute_labels(attributes.iter(), self.how)?;
-        for (name, value) in promoted.iter() {
-            let own = pairs.entry((&**name).into()).or_default();
-            if own.is_empty() {
-                *own = (&**value).into();
-            }
-        }
-        pairs.extend(identity.iter().chain(scope).map(|(name, value)| ((&**name).into(), (&**value).into())));
-        if self.how.type_and_unit_labels {
-            let MetricMetadata { kind, unit, .. } = &family.metadata;
-            let kind = if *kind == MetricKind::Unknown { "" } else { kind.as_str() };
-            let labels = [("__type__", kind), ("__unit__", unit.as_str())].into_iter();
-            pairs.extend(
-                labels.filter(|label| !label.1.is_empty()).map(|(name, value)| (name.into(), value.into())),
-            );
-        }
-        pairs.insert(METRIC_NAME.into(), family.name.as_str().into());
-        let labels = to_labels(&pairs);
-        self.output.count_work(labels.heap_bytes(), pairs.len())?;
-        let is_stale = flags & DataPointFlags::NoRecordedValueMask as u32 != 0;
-        Ok(PointWriter {
-            output: &mut self.output,
-            number,
-            labels,
-            start_ns,
-            t_ns,
-            origin: *origin,
-            is_stale,
-            deltas: family.deltas,
-        })
     }
 }

@@ -2,6 +2,7 @@
 //! Compatibility").
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
 
 use crate::settings::Translation;
 
@@ -11,6 +12,10 @@ const UNITS: &str = "d:days h:hours min:minutes s:seconds ms:milliseconds us:mic
     m:meters V:volts A:amperes J:joules W:watts g:grams Cel:celsius Hz:hertz 1: %:percent";
 /// The same after a slash.
 const PER_UNITS: &str = "s:second m:minute h:hour d:day w:week mo:month y:year";
+/// The pairs of both.
+static WORDS: LazyLock<[Vec<(&str, &str)>; 2]> = LazyLock::new(|| {
+    [UNITS, PER_UNITS].map(|table| table.split(' ').filter_map(|entry| entry.split_once(':')).collect())
+});
 
 fn is_name_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == ':'
@@ -18,15 +23,15 @@ fn is_name_character(c: char) -> bool {
 
 /// The words for a unit and for what it is divided by: `bytes` and `per_second` for `By/s`. Annotations in braces have none.
 fn unit_words(unit: &str) -> (String, String) {
-    let word = |part: &str, table: &str| {
+    let word = |part: &str, table: &[(&str, &str)]| {
         let part = part.trim();
-        let known =
-            table.split(' ').find_map(|entry| entry.split_once(':').filter(|(short, _)| *short == part));
+        let known = table.iter().find(|(short, _)| *short == part);
         known.map_or(if part.contains(['{', '}']) { "" } else { part }, |(_, word)| word).to_owned()
     };
     let (main, per) = unit.split_once('/').unwrap_or((unit, ""));
-    let per = word(per, PER_UNITS);
-    (word(main, UNITS), if per.is_empty() { per } else { format!("per_{per}") })
+    let [units, per_units] = &*WORDS;
+    let per = word(per, per_units);
+    (word(main, units), if per.is_empty() { per } else { format!("per_{per}") })
 }
 
 /// Replaces each run of other characters with one underscore.

@@ -1,8 +1,8 @@
 //! The batch of a request while it grows, and its limits.
 
-use std::collections::HashSet;
-
-use koios_model::metadata::MetricMetadata;
+use hashbrown::HashSet;
+use koios_model::format::{BoundTexts, float_f};
+use koios_model::metadata::{MetricKind, MetricMetadata};
 use koios_model::{Exemplar, Labels};
 use koios_remote_api::{PushExemplar, PushSample, PushSeries, PushValue, WriteLimits};
 
@@ -44,6 +44,7 @@ pub(super) struct Output<'a> {
     pub done: Translated,
     pub limits: &'a WriteLimits,
     pub budget: &'a mut Budget,
+    pub bound_texts: BoundTexts,
     label_bytes: usize,
     /// What `count_work` has counted; at most twice the limit on the bytes of labels.
     work: usize,
@@ -57,6 +58,7 @@ impl<'a> Output<'a> {
             done: Translated::default(),
             limits,
             budget,
+            bound_texts: BoundTexts::new(float_f),
             label_bytes: 0,
             work: 0,
             buckets: 0,
@@ -120,7 +122,7 @@ impl<'a> Output<'a> {
     /// Adds exemplars to the last sample. Those beyond the limit are left out.
     pub fn push_exemplars(&mut self, mut exemplars: Vec<Exemplar>) {
         let batch = &mut self.done.batch;
-        exemplars.sort_by_key(|exemplar| exemplar.t);
+        exemplars.sort_by(Exemplar::order);
         exemplars.truncate(self.limits.exemplars - batch.exemplars.len());
         let series = batch.series.len() as u32 - 1;
         batch.exemplars.extend(exemplars.into_iter().map(|exemplar| PushExemplar { series, exemplar }));
@@ -138,12 +140,15 @@ impl<'a> Output<'a> {
     }
 
     /// Adds the metadata of a family. Only its first entry counts, and one that exceeds a limit is left out.
-    pub fn describe(&mut self, family: &str, metadata: MetricMetadata) {
+    pub fn describe(&mut self, family: &str, kind: MetricKind, help: &str, unit: &str) {
         let (limits, all) = (self.limits, &mut self.done.batch.metadata);
-        let is_short = family.len() <= limits.name_bytes
-            && metadata.help.len().max(metadata.unit.len()) <= limits.help_bytes;
-        if is_short && all.len() < limits.families && self.families.insert(family.to_owned()) {
-            all.push((family.to_owned(), metadata));
+        let is_short = family.len() <= limits.name_bytes && help.len().max(unit.len()) <= limits.help_bytes;
+        if is_short && all.len() < limits.families && !self.families.contains(family) {
+            self.families.insert(family.to_owned());
+            all.push((
+                family.to_owned(),
+                MetricMetadata { kind, help: help.to_owned(), unit: unit.to_owned() },
+            ));
         }
     }
 }

@@ -6,7 +6,6 @@ use koios_chunk::IntHistogram;
 use koios_model::format::float_f;
 use koios_model::{CounterReset, Exemplar, Labels, METRIC_NAME, stale_nan};
 use koios_remote_api::{PushSample, PushValue};
-use koios_tenant::names::with_label;
 use opentelemetry_proto::tonic::metrics::v1 as otlp;
 
 use super::attributes::exemplar;
@@ -63,7 +62,7 @@ impl PointWriter<'_, '_> {
     }
 
     fn with_suffix(&self, suffix: &str) -> Labels {
-        with_label(&self.labels, METRIC_NAME, &format!("{}{suffix}", self.labels.metric_name()))
+        self.labels.with(METRIC_NAME, &[self.labels.metric_name(), suffix].concat())
     }
 
     fn exemplars(&mut self, sent: &[otlp::Exemplar]) -> Vec<Exemplar> {
@@ -90,7 +89,7 @@ impl PointWriter<'_, '_> {
         self.float(self.with_suffix("_sum"), point.sum)?;
         self.float(self.with_suffix("_count"), point.count as f64)?;
         for quantile in &point.quantile_values {
-            self.float(with_label(&self.labels, "quantile", &float_f(quantile.quantile)), quantile.value)?;
+            self.float(self.labels.with("quantile", &float_f(quantile.quantile)), quantile.value)?;
         }
         Ok(())
     }
@@ -103,17 +102,18 @@ impl PointWriter<'_, '_> {
         self.float(self.with_suffix("_count"), point.count as f64)?;
         let (labels, mut exemplars) = (self.with_suffix("_bucket"), self.exemplars(&point.exemplars));
         exemplars.sort_by(|a, b| b.v.total_cmp(&a.v));
-        let mut below = 0u64;
-        for (&bound, count) in point.explicit_bounds.iter().zip(&point.bucket_counts) {
+        let (mut below, mut with_bound) = (0u64, labels.with_each("le"));
+        for (at, (&bound, count)) in point.explicit_bounds.iter().zip(&point.bucket_counts).enumerate() {
             below = below.saturating_add(*count);
             if bound != f64::INFINITY {
-                self.float(with_label(&labels, "le", &float_f(bound)), below as f64)?;
+                let bucket = with_bound(self.output.bound_texts.get(at, bound));
+                self.float(bucket, below as f64)?;
                 self.output.share_labels(&labels, bound);
                 self.output
                     .push_exemplars(std::iter::from_fn(|| exemplars.pop_if(|e| e.v <= bound)).collect());
             }
         }
-        self.float(with_label(&labels, "le", "+Inf"), point.count as f64)?;
+        self.float(with_bound("+Inf"), point.count as f64)?;
         self.output.push_exemplars(exemplars);
         Ok(())
     }

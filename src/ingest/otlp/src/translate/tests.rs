@@ -28,8 +28,10 @@ fn run(how: &Translation, resource: &str, metrics: &str) -> Result<Translated, O
         attributes(resource)
     );
     let (limits, budget) = (WriteLimits::default(), &mut Budget::new(None, 256 << 20));
-    let request = decode(format!(r#"{{"resourceMetrics":[{{{resource}}}]}}"#).into(), Format::Json, budget)?;
-    translate(&request, how, &limits, NOW_MS, budget)
+    let body = format!(r#"{{"resourceMetrics":[{{{resource}}}]}}"#);
+    decode(body.into(), Format::Json, budget, |request, budget| {
+        translate(request, how, &limits, NOW_MS, budget)
+    })
 }
 
 /// Labels and value of each sample.
@@ -166,6 +168,32 @@ fn histograms_and_summaries() {
 }
 
 #[test]
+fn exemplars_of_one_time_come_in_the_order_that_the_storage_takes() {
+    let sum = of_kind("sum", 2, r#""exemplars":[{"asInt":3},{"asInt":1},{"asInt":2}]"#);
+    let exemplars = run(&how(""), "", &sum).unwrap().batch.exemplars;
+    assert_eq!(Vec::from_iter(exemplars.iter().map(|e| e.exemplar.v)), [1.0, 2.0, 3.0]);
+}
+
+#[test]
+fn fields_may_come_in_any_order_and_texts_are_repaired() {
+    let point = format!(r#"{{{},"asInt":7,{},{TIME}}}"#, attributes("b=~"), attributes("a~=1"));
+    let metric = format!(
+        r#"{{"sum":{{"dataPoints":[{point}],"isMonotonic":true,"aggregationTemporality":2}},"name":"m"}}"#
+    );
+    let resource = format!(
+        r#"{{"scopeMetrics":[{{"metrics":[{metric}]}}],"resource":{{{}}}}}"#,
+        attributes("service.name=j")
+    );
+    let (json, budget) = (format!(r#"{{"resourceMetrics":[{resource}]}}"#), &mut Budget::new(None, 1 << 20));
+    let mut body = decode(json.into(), Format::Json, budget, |request, _| Ok(request.to_vec())).unwrap();
+    body.iter_mut().filter(|byte| **byte == b'~').for_each(|byte| *byte = 0xff);
+    let batch = crate::read_batch(&body, Format::Protobuf, &how(""), NOW_MS).unwrap();
+    let want = [(METRIC_NAME, "m_total"), ("a_", "1"), ("b", "\u{fffd}"), ("job", "j")];
+    assert_eq!(Vec::from_iter(batch.series[0].labels()), want);
+    assert_eq!(batch.samples, [PushSample { t: NOW_MS, v: PushValue::Float(7.0), start: 0 }]);
+}
+
+#[test]
 fn a_data_point_that_is_refused_costs_only_itself() {
     let many = String::from_iter((0..127).map(|n| format!("a{n}=1 ")));
     for (bad, why) in [
@@ -178,7 +206,7 @@ fn a_data_point_that_is_refused_costs_only_itself() {
         (gauge("m", r#""timeUnixNano":0"#), "has no time"),
         (gauge("m", &attributes("=1")), "the attribute \"\" gives no label name"),
         (gauge("", &attributes("")), "its name"),
-        (gauge(&"a.".repeat(NAME_BYTES_MAX), &attributes("")), "its name and unit"),
+        (gauge(&"a.".repeat(metric::NAME_BYTES_MAX), &attributes("")), "its name and unit"),
         (of_kind("histogram", 2, &attributes(&many)), "129 labels"),
         (of_kind("exponentialHistogram", 2, r#""scale":-5"#), "scale -5"),
         (of_kind("exponentialHistogram", 2, r#""count":1"#), "the count says 1"),

@@ -8,7 +8,6 @@ use koios_model::Labels;
 use koios_model::format::float_f;
 use koios_remote_api::rejections::display_labels;
 use koios_remote_api::{DropReason, PushBatch, PushSample, PushSeries, PushValue, SampleAccount};
-use koios_tenant::names::with_label;
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsPartialSuccess, ExportMetricsServiceResponse,
 };
@@ -117,7 +116,7 @@ impl Translated {
     pub fn labels(&self, sample: u32) -> Labels {
         let labels = self.batch.series[sample as usize].labels();
         self.bounds[sample as usize]
-            .map_or_else(|| labels.clone(), |bound| with_label(labels, "le", &float_f(bound)))
+            .map_or_else(|| labels.clone(), |bound| labels.with("le", &float_f(bound)))
     }
 
     /// Its memory, with that of one part.
@@ -221,7 +220,7 @@ impl Translated {
         self.points = kept.iter().map(|at| self.points[*at]).collect();
         self.bounds = kept.iter().map(|at| self.bounds[*at]).collect();
         exemplars.retain_mut(|e| numbers[e.series as usize].inspect(|number| e.series = *number).is_some());
-        exemplars.sort_by_key(|e| (e.series, e.exemplar.t));
+        exemplars.sort_by(|a, b| a.series.cmp(&b.series).then_with(|| a.exemplar.order(&b.exemplar)));
         numbers
     }
 
