@@ -158,3 +158,28 @@ async fn parameters_mean_what_they_mean_in_prometheus() {
     let active = api.data("/api/v1/targets", &[("state", "active")]).await.expect("targets");
     assert_eq!(active.get("droppedTargetCounts"), Some(&Value::Null));
 }
+
+#[tokio::test]
+async fn metadata_that_reaches_its_bound_has_a_warning() {
+    let (dir, page) = (scratch(), String::from_iter((0..100_001).map(|n| format!("# TYPE m{n} gauge\n"))));
+    let raw = format!(
+        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {}\r\n\r\n{page}",
+        page.len()
+    );
+    let target = Exporter::start("j", Behaviour::Raw(raw.into_bytes())).await;
+    let config = format!(
+        "scrape_configs: [{{job_name: j, scrape_interval: 5s, static_configs: [{{targets: ['{}']}}]}}]",
+        target.addr
+    );
+    std::fs::write(dir.path().join("config.yml"), config).expect("configuration");
+    let node = NodeSpec::new("n", dir.path()).config(&dir.path().join("config.yml")).start();
+    let api = node.api();
+    until_equal(1.0, async || api.number("up", now()).await).await;
+    for path in ["/api/v1/metadata", "/api/v1/targets/metadata"] {
+        for metric in ["", "m7"] {
+            let (_, body) = api.get(path, &[("metric", metric)]).await.expect("an answer");
+            assert!(body.contains("gauge"), "{path}, {metric}");
+            assert_eq!(body.contains("entries may be missing"), metric.is_empty(), "{path}");
+        }
+    }
+}

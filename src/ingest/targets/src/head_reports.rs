@@ -19,25 +19,24 @@ use crate::target_registry::{TargetRegistry, family_metadata};
 /// Maximum number of entries per list in the statistics for a peer.
 const TSDB_ENTRIES_MAX: usize = 10_000;
 
-/// Registers the handlers. There is no answer to an invalid selector, or while a shard is not open.
+/// Registers the handlers. They fail for an invalid selector, and while a shard is not open.
 pub fn register(calls: &PeerCalls, views: &Arc<HeadViews>, targets: Arc<TargetRegistry>) {
     let heads = views.clone();
     calls.register_blocking::<Tsdb>(move |request| {
         Json::new(&tsdb(&heads, request.limit.min(TSDB_ENTRIES_MAX)))
     });
     let heads = views.clone();
-    calls.register_blocking::<Exemplars>(move |request| {
-        Json::new(&exemplars(&heads, &request).ok_or(CallRefusal::NoAnswer)?)
-    });
+    calls.register_blocking::<Exemplars>(move |request| Json::new(&exemplars(&heads, &request)?));
     let heads = views.clone();
-    calls.register_blocking::<Metadata>(move |request| {
-        Json::new(&metadata(&heads, &targets, &request).ok_or(CallRefusal::NoAnswer)?)
-    });
+    calls.register_blocking::<Metadata>(move |request| Json::new(&metadata(&heads, &targets, &request)?));
 }
 
-fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Option<Vec<SeriesExemplars>> {
-    let sets = request.selectors.iter().map(|text| koios_promql::parse_selector(text).ok());
-    let found = heads.exemplars(&sets.collect::<Option<Vec<_>>>()?, request.start, request.end).ok()?;
+fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Result<Vec<SeriesExemplars>, CallRefusal> {
+    let sets =
+        request.selectors.iter().map(|text| koios_promql::parse_selector(text).map_err(CallRefusal::failed));
+    let found = heads
+        .exemplars(&sets.collect::<Result<Vec<_>, _>>()?, request.start, request.end)
+        .map_err(CallRefusal::failed)?;
     let series = found.into_iter().map(|series| {
         let exemplars = series.exemplars.into_iter().map(|e| ReportedExemplar {
             labels: e.labels,
@@ -46,21 +45,21 @@ fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Option<Vec<Series
         });
         SeriesExemplars { series_labels: series.labels, exemplars: exemplars.collect() }
     });
-    Some(series.collect())
+    Ok(series.collect())
 }
 
 fn metadata(
     heads: &HeadViews,
     targets: &TargetRegistry,
     request: &MetadataRequest,
-) -> Option<BTreeMap<String, Vec<FamilyMetadata>>> {
+) -> Result<BTreeMap<String, Vec<FamilyMetadata>>, CallRefusal> {
     let MetadataRequest { limit, per_metric, ref tenants, .. } = *request;
     let metric = request.metric.as_deref();
     let has_tenant =
         |mark: Option<&str>| tenants.as_ref().is_none_or(|all| all.iter().any(|m| m.as_deref() == mark));
     let mut all =
         if has_tenant(None) { targets.metadata(metric, limit, per_metric) } else { Default::default() };
-    for (name, pushed) in heads.metadata(metric.filter(|_| tenants.is_none())).ok()? {
+    for (name, pushed) in heads.metadata(metric.filter(|_| tenants.is_none())).map_err(CallRefusal::failed)? {
         let (mark, family) = split_name(&name);
         if !has_tenant(mark) || metric.is_some_and(|metric| metric != family) {
             continue;
@@ -73,11 +72,7 @@ fn metadata(
             all.insert(name, [pushed].into());
         }
     }
-    Some(
-        all.into_iter()
-            .map(|(name, entries)| (name, entries.iter().map(family_metadata).collect()))
-            .collect(),
-    )
+    Ok(all.into_iter().map(|(name, entries)| (name, entries.iter().map(family_metadata).collect())).collect())
 }
 
 /// The statistics of the head, with `limit` entries in each list.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use koios_model::{Clock, METRIC_NAME, MatchType, Matcher};
 use koios_peer_calls::api_calls::{Tsdb, TsdbRequest};
-use koios_peer_calls::{Body, CallError, PeerCall, PeerCalls};
+use koios_peer_calls::{Body, CallError, CallRefusal, PeerCall, PeerCalls};
 use koios_query::coordinator::endpoint_resources::{ResourceQuery, without_external_matchers};
 use koios_query::{MetadataRequest, MissingRange, Querier, QueryOptions};
 use koios_store::storeapi::WithWarnings;
@@ -111,7 +111,9 @@ impl ClusterApiResources {
         let (own, others) = join(self.calls.call::<C>(request), self.peer_reports::<C>(request)).await;
         let (mut reports, mut warnings) = (Vec::new(), Vec::new());
         let word = C::NAME.replace('_', " ");
-        for (name, report) in own.map(|own| (self.me.clone(), Ok(own))).into_iter().chain(others) {
+        let own = Some(own).filter(|own| !matches!(own, Err(CallRefusal::NoAnswer)));
+        let own = own.map(|own| (self.me.clone(), own.map_err(|e| CallError::Refused(e.to_string()))));
+        for (name, report) in own.into_iter().chain(others) {
             let value = async { convert(report.map_err(|e| e.to_string())?, read).await };
             match value.await {
                 Ok(value) => reports.push((name, value)),

@@ -15,8 +15,8 @@ use crate::codec::params::Params;
 use crate::codec::response::{ApiError, large_success};
 use crate::tenants::{compute, visible};
 
-/// Maximum number of metric families in a response if the request has no limit.
-const FAMILIES_MAX: usize = 100_000;
+/// Most metric families in a response. For those of targets, the last target is completed.
+pub(super) const FAMILIES_MAX: usize = 100_000;
 /// Maximum number of metadata entries per family if the request has no limit.
 pub(crate) const METADATA_PER_FAMILY_MAX: usize = 1000;
 
@@ -67,6 +67,7 @@ impl ClusterApiResources {
             join(own, self.endpoint_reports::<Families>(&ApiResourceRequest::Metadata(request), via)).await;
         let metrics =
             if self.selectors().is_some() { Some(self.visible_metrics(&mut warnings).await) } else { None };
+        let longest = own.iter().map(|(_, report)| report.len()).max().unwrap_or(0);
         let families = compute(move || {
             let own =
                 own.into_iter().flat_map(|(_, report)| report).filter_map(|(name, entries)| match &scope {
@@ -78,8 +79,17 @@ impl ClusterApiResources {
             });
             merge(all, limit, per_metric)
         });
-        Ok((families.await?, [warnings, outside.warnings].concat()))
+        let families = families.await?;
+        warnings.extend(limit_warning(longest.max(families.len()), "`metric`"));
+        Ok((families, [warnings, outside.warnings].concat()))
     }
+}
+
+/// The warning for a response, or for the report of a node, that has this many entries.
+pub(super) fn limit_warning(entries: usize, filters: &str) -> Option<String> {
+    (entries >= FAMILIES_MAX).then(|| {
+        format!("entries may be missing, because a list ends at {FAMILIES_MAX}. Select fewer with {filters}")
+    })
 }
 
 /// Reads a limit. As in Prometheus, a negative number means no limit; the result is then `none`.

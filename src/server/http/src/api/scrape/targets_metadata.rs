@@ -6,19 +6,18 @@ use actix_web::{HttpResponse, web};
 use koios_model::METRIC_NAME;
 use koios_peer_calls::api_calls::{FamilyMetadata, TargetMetadata, TargetMetadataRequest};
 
+use crate::api::metadata::{FAMILIES_MAX, limit_warning, number};
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid, with_non_empty_matcher};
 use crate::codec::response::{ApiError, large_success};
-
-/// A response gets no further target when it has this many entries.
-const LINES_MAX: usize = 100_000;
+use crate::tenants::compute;
 
 /// Answers GET.
 ///
 /// # Errors
 /// `bad_data` if the selector or the limit is not valid.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    let limit = crate::api::metadata::number(&params, "limit", LINES_MAX)?;
+    let limit = number(&params, "limit", FAMILIES_MAX)?;
     let target = params.first("match_target").and_then(|text| with_non_empty_matcher(text, "instance"));
     if let Some(text) = &target {
         koios_promql::parse_selector(text).map_err(|e| invalid("match_target", &e.to_string()))?;
@@ -28,7 +27,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let request = TargetMetadataRequest {
         target,
         metric: metric.clone(),
-        limit: params.visible().map_or(limit, |_| LINES_MAX),
+        limit: params.visible().map_or(limit, |_| FAMILIES_MAX),
     };
     let (resources, selectors) = (state.api_resources().for_request(&params), params.visible().cloned());
     let fetched = state.on_network(async move {
@@ -40,7 +39,8 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         };
         (reports, visible, warnings)
     });
-    let (reports, visible, warnings) = fetched.await?;
+    let (reports, visible, mut warnings) = fetched.await?;
+    let longest = reports.iter().map(|(_, lines)| lines.len()).max().unwrap_or(0);
     let lines = reports.into_iter().flat_map(|(_, lines)| lines).filter(move |line| {
         let name = line.metric.as_ref().or(metric.as_ref()).map_or("", String::as_str);
         visible.as_ref().is_none_or(|(selectors, metrics)| {
@@ -49,7 +49,9 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
                     .matches_all_with(&line.target.clone().unwrap_or_default().with(METRIC_NAME, name))
         })
     });
-    large_success(move || merge(lines.collect(), limit), warnings).await
+    let lines = compute(move || merge(lines.collect(), limit)).await?;
+    warnings.extend(limit_warning(longest.max(lines.len()), "`match_target` or `metric`"));
+    large_success(move || lines, warnings).await
 }
 
 /// Leaves each line once.
