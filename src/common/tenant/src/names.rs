@@ -38,13 +38,6 @@ pub fn selected_mark(matchers: &[Matcher]) -> Option<&str> {
     matchers.iter().rfind(is_restriction).map(|m| m.value.as_str()).filter(|mark| !mark.is_empty())
 }
 
-/// Sets a label. `value` must not be empty.
-pub fn with_label(labels: &Labels, name: &str, value: &str) -> Labels {
-    let (before, after) =
-        (labels.iter().take_while(|l| l.0 < name), labels.iter().skip_while(|l| l.0 <= name));
-    Labels::from_sorted(before.chain([(name, value)]).chain(after))
-}
-
 /// The labels with which a series from outside is stored. `None` is the default tenant. A `STORED_LABEL` that it brings
 /// is renamed, like a scraped label that collides with one of the target.
 pub fn stored_labels(mut labels: Labels, tenant: Option<&str>) -> Labels {
@@ -53,7 +46,7 @@ pub fn stored_labels(mut labels: Labels, tenant: Option<&str>) -> Labels {
         labels = LabelsBuilder::from_labels(&labels).del(STORED_LABEL).set(&exported, value).build();
     }
     match tenant {
-        Some(tenant) => with_label(&labels, STORED_LABEL, tenant),
+        Some(tenant) => labels.with(STORED_LABEL, tenant),
         None => labels,
     }
 }

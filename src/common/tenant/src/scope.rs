@@ -6,7 +6,7 @@ use std::fmt;
 use koios_model::{Labels, MatchType, Matcher};
 
 use crate::limits::{Limit, Resource};
-use crate::names::{BLOCK_LABEL, FEDERATION_LABEL, STORED_LABEL, renamed, split_name, with_label};
+use crate::names::{BLOCK_LABEL, FEDERATION_LABEL, STORED_LABEL, renamed, split_name};
 use crate::selectors::Selectors;
 
 /// The tenants of a request, with their limits. Its `Debug` form is part of the keys of cached results.
@@ -154,9 +154,9 @@ impl TenantScope {
         let tenant = tenant.unwrap_or(&self.default);
         // As in Mimir. Otherwise series that differ only in this label would become one.
         if let Some(own) = stored.get(shown).filter(|own| *own != tenant) {
-            labels = with_label(&labels, &format!("original_{shown}"), own);
+            labels = labels.with(&format!("original_{shown}"), own);
         }
-        Some(with_label(&labels, shown, tenant))
+        Some(labels.with(shown, tenant))
     }
 
     /// The names of the labels that `visible_labels` looks at or changes.

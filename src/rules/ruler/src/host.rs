@@ -7,7 +7,7 @@ use koios_rules::alert_state::Notification;
 use koios_rules::group_task::RuleHost;
 use koios_rules::status::GroupStatus;
 use koios_rules::{Rule, RuleBackend, RuleGroup};
-use koios_tenant::names::{BLOCK_LABEL, split_name, with_label};
+use koios_tenant::names::{BLOCK_LABEL, split_name};
 
 use crate::metrics::RuleMetrics;
 use crate::query::RuleStorage;
@@ -35,7 +35,7 @@ impl RuleHost for NodeRuleHost {
         let (tenant, _) = split_name(&group.file);
         let alert = |Notification { labels, annotations, starts_at_ms, ends_at_ms }| Alert {
             // Alertmanagers are shared: this keeps equal alerts of tenants apart, and lets routes choose.
-            labels: tenant.map(|tenant| with_label(&labels, BLOCK_LABEL, tenant)).unwrap_or(labels),
+            labels: tenant.map(|tenant| labels.with(BLOCK_LABEL, tenant)).unwrap_or(labels),
             annotations,
             starts_at_ms,
             ends_at_ms,

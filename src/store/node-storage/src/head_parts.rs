@@ -7,7 +7,6 @@ use koios_block::BlockMetaExtras;
 use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
 use koios_model::{Labels, Matcher, ReplicaSlot};
 use koios_store::served_block::REPLICA_LABEL;
-use koios_tenant::names::with_label;
 use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 use koios_tsdb::{CutSeries, HeadView};
 
@@ -46,7 +45,7 @@ impl HeadPart {
 
     /// The Thanos section of its block in a cluster with these external labels.
     pub fn extras(&self, external: &Labels) -> BlockMetaExtras {
-        let labels = self.tenant.as_ref().map(|tenant| with_label(external, BLOCK_LABEL, tenant));
+        let labels = self.tenant.as_ref().map(|tenant| external.with(BLOCK_LABEL, tenant));
         block_meta_extras(labels.as_ref().unwrap_or(external), self.slot)
     }
 }

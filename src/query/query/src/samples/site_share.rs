@@ -5,7 +5,7 @@
 use koios_model::{Labels, Matcher};
 use koios_promql::{WireReader, WireWriter};
 use koios_tenant::TenantScope;
-use koios_tenant::names::{BLOCK_LABEL, STORED_LABEL, renamed, with_label};
+use koios_tenant::names::{BLOCK_LABEL, STORED_LABEL, renamed};
 
 /// See the module documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl SiteShare {
     pub(crate) fn shown(&self, labels: &Labels) -> Option<Labels> {
         let labels = labels.filtered(|name| self.hidden.get(name).is_none());
         let Some(scope) = &self.tenants else { return Some(labels) };
-        let marked = labels.get(BLOCK_LABEL).map(|tenant| with_label(&labels, STORED_LABEL, tenant));
+        let marked = labels.get(BLOCK_LABEL).map(|tenant| labels.with(STORED_LABEL, tenant));
         scope.visible_labels(marked.as_ref().unwrap_or(&labels), false)
     }
 

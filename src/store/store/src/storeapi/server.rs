@@ -13,7 +13,6 @@ use koios_chunk::{Aggregate, SeriesChunks};
 use koios_model::Matcher;
 use koios_proto::thanos as pb;
 use koios_proto::thanos::store_server::{Store, StoreServer};
-use koios_tenant::names::with_label;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
@@ -178,7 +177,7 @@ impl SeriesResponseOptions {
     fn encode_series(&self, s: SeriesChunks) -> Result<Vec<pb::Series>, Status> {
         let mut labels = s.labels;
         if self.keeps_slots && !s.slot.is_foreign() {
-            labels = with_label(&labels, STORED_SLOT_LABEL, &s.slot.to_string());
+            labels = labels.with(STORED_SLOT_LABEL, &s.slot.to_string());
         }
         let chunks = s.chunks.iter().map(|c| chunk_to_pb(c, &self.wanted)).collect::<Result<Vec<_>, _>>();
         let chunks = chunks.map_err(|e| Status::data_loss(format!("{labels}: {e}")))?;

@@ -10,7 +10,7 @@ use koios_store::CatalogueView;
 use koios_store::endpoints::{Endpoint, EndpointSet};
 use koios_store::storeapi::client::{EndpointClient, EndpointInfo, ResponseLimits};
 use koios_store::storeapi::{SeriesRequest, WithWarnings};
-use koios_tenant::names::{BLOCK_LABEL, STORED_LABEL, with_label};
+use koios_tenant::names::{BLOCK_LABEL, STORED_LABEL};
 
 use super::{Absence, EndpointRequest, EndpointRequests, hide_message, names_tenants, timeout_for};
 use crate::coordinator::endpoint_copies::EndpointCopies;
@@ -165,7 +165,7 @@ impl Coordinator {
             a.partly.hide(&mut series);
             if select.reader.tenants.is_some() && names_tenants(&a.endpoint) {
                 for s in series.iter_mut().filter(|s| s.labels.get(BLOCK_LABEL).is_some()) {
-                    s.labels = with_label(&s.labels, STORED_LABEL, s.labels.value(BLOCK_LABEL));
+                    s.labels = s.labels.with(STORED_LABEL, s.labels.value(BLOCK_LABEL));
                 }
             }
             // Not every server applies all matchers.
