@@ -38,6 +38,18 @@ def wait_for(system: System, query: str, value: float, pause: float = 0.5, **par
     until(f"{query} of {value}", lambda: summary(ask(system, "query", query=query, **params)) == (1, value), pause)
 
 
+def print_table(title: str, rows: dict[str, dict[str, float]], ratios: dict[str, tuple[str, list[str]]]) -> None:
+    """Each row has a figure for each system. A ratio divides a system by the best of some others."""
+    systems = next(iter(rows.values()))
+    print(f"| {' | '.join([title, *systems, *ratios])} |\n{'|---' * (1 + len(systems) + len(ratios))}|")
+    for row, figures in rows.items():
+        cells = ["none" if math.isinf(x) else f"{x:,.0f}" if x >= 100 else f"{x:.3g}" for x in figures.values()]
+        for own, others in ratios.values():
+            ratio = figures[own] / (min(figures[name] for name in others) or math.nan)
+            cells.append(f"{ratio:.2f}" if 0 < ratio < math.inf else "")
+        print(f"| {row} | {' | '.join(cells)} |")
+
+
 class Comparison:
     def __init__(self, systems: dict[str, System]) -> None:
         self.systems = systems
@@ -83,12 +95,6 @@ class Comparison:
             self.problems.append(f"{row}: the answers are empty or differ (series, sum): {list(answers.values())}")
 
     def finish(self, title: str, ratios: dict[str, tuple[str, list[str]]]) -> None:
-        """Prints the table and exits. A ratio divides a system by the best of some others."""
-        print(f"| {' | '.join([title, *self.systems, *ratios])} |\n{'|---' * (1 + len(self.systems) + len(ratios))}|")
-        for row, figures in self.rows.items():
-            cells = ["none" if math.isinf(x) else f"{x:,.0f}" if x >= 100 else f"{x:.3g}" for x in figures.values()]
-            for own, others in ratios.values():
-                ratio = figures[own] / (min(figures[name] for name in others) or math.nan)
-                cells.append(f"{ratio:.2f}" if 0 < ratio < math.inf else "")
-            print(f"| {row} | {' | '.join(cells)} |")
+        """Prints the table and exits."""
+        print_table(title, self.rows, ratios)
         sys.exit("\n".join(self.problems) or 0)
