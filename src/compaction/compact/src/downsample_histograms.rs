@@ -30,7 +30,8 @@ pub(crate) fn downsample_raw(all: &SampleColumns, to: i64, out: &mut Vec<Chunk>)
             let windows = Windows { to, maxt: times[times.len() - 1] };
             let mut totals = vec![values[0].clone()];
             for pair in values.windows(2) {
-                totals.push(grown(&totals[totals.len() - 1], &pair[0], &pair[1]));
+                let total = totals[totals.len() - 1].grown(&pair[0], &pair[1]);
+                totals.push(total.expect("BUG: histograms of one layout do not combine"));
             }
             let counter = windows.counter(times, totals, values.last().cloned());
             out.push(windows.chunk(times.iter().map(|t| (*t, 1.0)), times, values, counter));
@@ -56,17 +57,6 @@ pub(crate) fn downsample_further(chunks: &[Chunk], to: i64, out: &mut Vec<Chunk>
     let counter = windows.counter(&total_times, totals, last_raw);
     out.push(windows.chunk(counts.iter().map(|s| (s.t, s.v)), &times, to_common_layout(&sums), counter));
     Ok(())
-}
-
-/// The counter's total after `h`, which follows `last`.
-fn grown(total: &FloatHistogram, last: &FloatHistogram, h: &FloatHistogram) -> FloatHistogram {
-    let (mut total, mut step) = (total.clone(), h.clone());
-    if h.reset_hint == CounterReset::Gauge || !h.detect_reset(last) {
-        // Of one layout, so neither can fail.
-        let _ = step.sub(last);
-    }
-    let _ = total.add(&step);
-    FloatHistogram { reset_hint: h.reset_hint, ..total }
 }
 
 /// The windows of one chunk, with a length of `to`. The last one ends at `maxt`.

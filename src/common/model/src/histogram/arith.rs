@@ -29,7 +29,7 @@ impl FloatHistogram {
     /// # Errors
     /// `IncompatibleBuckets`; `self` is then unchanged.
     pub fn add(&mut self, other: &Self) -> Result<CombineResult, IncompatibleBuckets> {
-        self.combine(other, 1.0)
+        self.combine(other, 1.0).inspect(|_| self.compact())
     }
 
     /// Subtracts `other`; the result is a gauge.
@@ -38,10 +38,26 @@ impl FloatHistogram {
     /// `IncompatibleBuckets`; `self` is then unchanged.
     pub fn sub(&mut self, other: &Self) -> Result<CombineResult, IncompatibleBuckets> {
         let merged = self.combine(other, -1.0)?;
+        self.compact();
         self.reset_hint = CounterReset::Gauge;
         Ok(merged)
     }
 
+    /// This total of a counter, plus the increase between two of its samples. After a reset, that is all of `to`.
+    ///
+    /// # Errors
+    /// `IncompatibleBuckets`.
+    pub fn grown(&self, from: &Self, to: &Self) -> Result<Self, IncompatibleBuckets> {
+        let (mut total, mut step, is_gauge) =
+            (self.clone(), to.clone(), to.reset_hint == CounterReset::Gauge);
+        if is_gauge || !to.detect_reset(from) {
+            step.combine(from, -1.0)?;
+        }
+        total.add(&step)?;
+        Ok(Self { reset_hint: if is_gauge { CounterReset::Gauge } else { CounterReset::Unknown }, ..total })
+    }
+
+    /// Empty buckets may stay.
     fn combine(&mut self, other: &Self, sign: f64) -> Result<CombineResult, IncompatibleBuckets> {
         if self.uses_custom_buckets() != other.uses_custom_buckets() {
             return Err(IncompatibleBuckets);

@@ -102,28 +102,30 @@ impl Buckets {
         self.counts.shrink_to(2 * self.counts.len() + 4);
     }
 
-    /// Adds `sign` times the buckets of `other`, and leaves no empty ones. The samples of a chunk all have the same spans.
+    /// Adds `sign` times the buckets of `other`. Empty ones may stay. The samples of a chunk all have the same spans.
     pub(super) fn add(&mut self, other: &Self, sign: f64) {
         if self.spans == other.spans {
             self.counts.iter_mut().zip(&other.counts).for_each(|(a, b)| *a += sign * b);
-            return self.compact();
+            return;
         }
         // A total mostly has all buckets of what is added to it.
-        if other.pieces_in(&self.spans).all(|(at, _)| at.is_some()) {
+        if other.pieces_in(&self.spans).all(|(at, counts)| at.is_some() || counts.iter().all(|n| *n == 0.0)) {
             for (at, counts) in other.pieces_in(&self.spans) {
                 let own = at.and_then(|at| self.counts.get_mut(at..)).unwrap_or_default();
                 own.iter_mut().zip(counts).for_each(|(a, b)| *a += sign * b);
             }
-            return self.compact();
+            return;
         }
         let sum = merge_sorted(&self.indexed(), &other.indexed(), |a| a, |b| sign * b, |a, b| a + sign * b);
         *self = Self::from_sorted(sum);
     }
 
-    /// Whether a bucket that was not empty `before` has a smaller count.
-    pub(super) fn has_shrunk(&self, before: &Self) -> bool {
+    /// Whether a bucket has a smaller count than `before`. One that was empty counts only `with_empty`.
+    pub(super) fn has_shrunk(&self, before: &Self, with_empty: bool) -> bool {
         before.pieces_in(&self.spans).any(|(at, counts)| match at.and_then(|at| self.counts.get(at..)) {
-            Some(now) => now.iter().zip(counts).any(|(now, count)| now < count && *count != 0.0),
+            Some(now) => {
+                now.iter().zip(counts).any(|(now, count)| now < count && (with_empty || *count != 0.0))
+            }
             None => counts.iter().any(|count| *count > 0.0),
         })
     }
@@ -240,14 +242,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_and_comparisons_are_those_of_a_map(mut total in buckets(), others in vec(buckets(), 1..6)) {
+        fn sums_and_comparisons_are_those_of_a_map(mut total in buckets(), others in vec(buckets(), 1..6), with_empty: bool) {
             let mut model = BTreeMap::from_iter(total.indexed());
             for other in others {
-                let shrunk = other.indexed().iter().any(|(index, n)| *n != 0.0 && model.get(index).unwrap_or(&0.0) < n);
-                prop_assert_eq!(total.has_shrunk(&other), shrunk);
+                let shrunk = other.indexed().iter().any(|(index, n)| (with_empty || *n != 0.0) && model.get(index).unwrap_or(&0.0) < n);
+                prop_assert_eq!(total.has_shrunk(&other, with_empty), shrunk);
                 other.indexed().into_iter().for_each(|(index, n)| *model.entry(index).or_default() += 2.0 * n);
                 total.add(&other, 2.0);
-                prop_assert_eq!(&total, &Buckets::from_sorted(model.clone()));
+                prop_assert_eq!(Buckets::from_sorted(total.indexed()), Buckets::from_sorted(model.clone()));
             }
         }
     }

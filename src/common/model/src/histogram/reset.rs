@@ -4,7 +4,8 @@
 //! and so is a finer schema or a smaller zero threshold. The sum is not used, because observations may be negative.
 
 use super::arith::{common_bounds, rebound_pairs};
-use super::{Buckets, CounterReset, FloatHistogram};
+use super::buckets::merge_sorted;
+use super::{CounterReset, FloatHistogram};
 
 impl FloatHistogram {
     /// Whether the counter was reset between `previous` and this sample.
@@ -30,16 +31,18 @@ impl FloatHistogram {
         [true, false].into_iter().any(|positive| {
             let [now, before] =
                 [self, previous].map(|h| h.reduced_outside_zero(positive, self.schema, self.zero_threshold));
-            now.has_shrunk(&before)
+            now.has_shrunk(&before, false)
         })
     }
 
     fn custom_shrunk(&self, previous: &Self) -> bool {
         if self.custom_values == previous.custom_values {
-            return self.positive.has_shrunk(&previous.positive);
+            return self.positive.has_shrunk(&previous.positive, true);
         }
         let (bounds, _) = common_bounds(&self.custom_values, &previous.custom_values);
-        let moved = |h: &Self| Buckets::from_sorted(rebound_pairs(&h.positive, &h.custom_values, &bounds));
-        moved(self).has_shrunk(&moved(previous))
+        let [now, before] = [self, previous].map(|h| rebound_pairs(&h.positive, &h.custom_values, &bounds));
+        merge_sorted(&now, &before, |_| false, |before| before > 0.0, |now, before| now < before)
+            .iter()
+            .any(|(_, shrunk)| *shrunk)
     }
 }

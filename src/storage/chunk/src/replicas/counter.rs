@@ -51,20 +51,12 @@ impl Value {
 
     /// This total plus the increase from `from` to `to`. Where the values have different kinds, the total starts anew.
     pub(super) fn grown(&self, from: &Self, to: &Self) -> Self {
-        let has_reset = to.is_below(from);
         match (self, from, to) {
             (Self::Float(total), Self::Float(from), Self::Float(to)) => {
-                Self::Float(total + if has_reset { *to } else { to - from })
+                Self::Float(total + if to < from { *to } else { to - from })
             }
             (Self::Histogram(total), Self::Histogram(from), Self::Histogram(h)) => {
-                let mut step = (**h).clone();
-                let mut total = (**total).clone();
-                if (!has_reset && step.sub(from).is_err()) || total.add(&step).is_err() {
-                    return to.clone();
-                }
-                let is_gauge = h.reset_hint == CounterReset::Gauge;
-                total.reset_hint = if is_gauge { CounterReset::Gauge } else { CounterReset::Unknown };
-                Self::Histogram(Arc::new(total))
+                total.grown(from, h).map_or_else(|_| to.clone(), |total| Self::Histogram(Arc::new(total)))
             }
             _ => to.clone(),
         }
