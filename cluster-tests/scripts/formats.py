@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures storing OTLP, native histograms and scraped protobuf on one node and on three, beside one Prometheus. Takes about four minutes.
+"""Measures storing OTLP, native histograms and scraped protobuf on one node and on three, beside one Prometheus. Takes about seven minutes.
 
 KOIOS and PROMETHEUS name the programs. VictoriaMetrics gets the pushed floats too, if VICTORIA_METRICS names it. The exit status is
 not 0 if a server refuses samples or lacks series.
@@ -109,8 +109,9 @@ def scrape(port: int, kind: str, families: int, lines: int) -> dict[str, float]:
         table = Comparison({name: stack.enter_context(System()) for name in [*NODES, "Prometheus"]})
         for name, system in table.systems.items():
             start(system, name, [job | options])
+        # A new cluster first hands over targets.
         for system in table.systems.values():
-            wait_for(system, "count(sum_over_time(up[1m]) > 2)", TARGETS)
+            wait_for(system, "count(sum_over_time(up[1m]) > 30)", TARGETS)
         table.scraping(kind, series, 1, SECONDS)
         for system in table.systems.values():
             wait_for(system, f"count({ALL})", series)
