@@ -27,6 +27,19 @@ fn capacity(items: usize) -> usize {
     if items == 0 { 0 } else { items.next_power_of_two().max(4) }
 }
 
+/// Checked here, because not all fields are decoded later. Lists of numbers may be packed.
+fn has_wire_type(field: &Field, value: FieldValue<'_>) -> bool {
+    let is_bytes = matches!(value, FieldValue::Bytes(_));
+    match field.kind {
+        Kind::Message(_) | Kind::AnyValue | Kind::Text | Kind::Bytes | Kind::Id(_) => is_bytes,
+        _ if is_bytes => field.item_bytes.is_some(),
+        Kind::Fixed | Kind::SignedFixed | Kind::Double => matches!(value, FieldValue::Fixed64(_)),
+        Kind::Bool | Kind::Int | Kind::Uint | Kind::Zigzag | Kind::Temporality => {
+            matches!(value, FieldValue::Varint(_))
+        }
+    }
+}
+
 fn measure(
     message: &[u8],
     fields: &[Field],
@@ -42,6 +55,9 @@ fn measure(
         let Some((field, length)) = fields.iter().zip(&mut lengths).find(|(f, _)| f.number == number) else {
             continue;
         };
+        if !has_wire_type(field, value) {
+            return Err(invalid(format_args!("`{}` has the wrong wire type", field.name)));
+        }
         let (mut items, are_attributes) = (1, field.name.ends_with("attributes"));
         if let FieldValue::Bytes(content) = value {
             attribute_bytes += if are_attributes { content.len() } else { 0 };

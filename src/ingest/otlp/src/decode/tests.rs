@@ -167,3 +167,15 @@ fn text_that_is_not_utf8_gets_replacement_characters() {
         assert_eq!(read(body, format).unwrap().resource_metrics[0].scope_metrics[0].metrics[0].name, want);
     }
 }
+
+#[test]
+fn a_wrong_wire_type_is_refused_also_in_a_field_that_is_not_used() {
+    for body in [
+        inside(&[1], vec![3 << 3, 1]),
+        inside(&[1, 1, 2], Vec::new()),
+        inside(&[1, 2, 2, 12], vec![1 << 3, 1]),
+    ] {
+        let why = crate::read_batch(&body, Format::Protobuf, &Default::default(), 0).unwrap_err().to_string();
+        assert!(why.contains("wrong wire type"), "{why}");
+    }
+}
