@@ -172,6 +172,15 @@ fn a_histogram_that_cannot_be_converted_is_counted() {
     assert_eq!((report.up, report.scraped, report.inconsistent), (true, 1, 2));
 }
 
+#[test]
+fn a_repeated_label_fails_a_scrape_also_in_a_histogram_that_cannot_be_converted() {
+    for labels in [r#"a="1",a="2""#, r#"__name__="x""#] {
+        let page = format!("# TYPE h histogram\nh_sum{{{labels}}} 1\n");
+        let (_, report) = ingest(&mut state("convert_classic_histograms_to_nhcb: true"), 1, &page);
+        assert!(report.error.unwrap().contains("not unique"));
+    }
+}
+
 /// The times of the new exemplars in a page, whose series then have references.
 fn exemplar_times(s: &mut ScrapeLoopState, page: &str, are_stored: bool) -> Vec<i64> {
     ingest(s, 1, page)

@@ -3,6 +3,8 @@
 //! This sink sits in front of another one. It collects the consecutive lines of one histogram and passes on one sample
 //! for them; everything else is passed on unchanged. It needs `TYPE histogram`. Bound: the lines of one histogram.
 
+use koios_model::METRIC_NAME;
+
 use super::classic_histogram::ClassicHistogram;
 use super::number::parse_value;
 use super::series_text::{Range, run, unquoted, walk};
@@ -54,6 +56,15 @@ impl LineReader {
         })
         .ok()
         .filter(|_| bounds < 2)?;
+        self.labels.sort_by_key(|(name, _)| text(*name));
+        // An invalid line is passed on, so that it fails the scrape.
+        let names = self.labels.iter().map(|(name, _)| text(*name));
+        if !names.clone().is_sorted_by(|a, b| a != b)
+            || names.clone().any(|name| name == METRIC_NAME.as_bytes())
+            || str::from_utf8(raw).is_err()
+        {
+            return None;
+        }
         let (base, suffix) = metric.split_at(metric.iter().rposition(|b| *b == b'_')?);
         let line = match suffix {
             b"_bucket" => ClassicLine::Bucket(parse_value(text(bound))?),
@@ -65,7 +76,6 @@ impl LineReader {
             self.bucket.extend_from_slice(raw);
             self.bound = bound;
         }
-        self.labels.sort_by_key(|(name, _)| text(*name));
         self.series.clear();
         let mut push = |parts: [&[u8]; 2]| parts.iter().for_each(|part| self.series.extend_from_slice(part));
         push([b"{\"", base]);
