@@ -188,7 +188,8 @@ pub struct InconsistentHistogram(String);
 /// # Errors
 /// What contradicts what.
 pub fn check_histogram(h: &IntHistogram) -> Result<(), InconsistentHistogram> {
-    h.validate().map_err(|e| InconsistentHistogram(e.to_string()))?;
+    // `validate` takes anything whose sum is the staleness marker, and OTLP can send that sum.
+    h.validate().and(h.layout().validate()).map_err(|e| InconsistentHistogram(e.to_string()))?;
     check_layout(h.layout(), h.zero_count > 0).and_then(|()| check_sum(h)).map_err(InconsistentHistogram)
 }
 

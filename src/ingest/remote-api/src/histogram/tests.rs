@@ -150,3 +150,8 @@ fn schemas_9_to_52_are_reduced_to_8() {
         assert!(run(&sent).unwrap_err().contains("spans need 3 buckets"));
     }
 }
+
+#[test]
+fn the_sum_of_a_staleness_marker_does_not_excuse_a_wrong_layout() {
+    assert!(check_histogram(&IntHistogram { schema: 99, ..IntHistogram::stale() }).is_err());
+}
