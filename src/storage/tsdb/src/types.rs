@@ -199,7 +199,7 @@ pub enum ExemplarRejectReason {
     /// Label names and values have more than 128 characters in total.
     #[error("label length for exemplar exceeds maximum of 128 UTF-8 characters")]
     LabelsTooLong,
-    /// Older than the newest exemplar of the series.
+    /// Too far before the newest exemplar of the series.
     #[error("out of order exemplar")]
     OutOfOrder,
     /// The series does not exist.

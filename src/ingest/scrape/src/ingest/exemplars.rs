@@ -41,8 +41,7 @@ impl ScrapedExemplars {
 
     /// Adds those of a sample at the time `t`. Without a storage `reference` the series may yet be refused.
     pub fn add(&mut self, series: CacheIndex, reference: Option<u64>, sample: &ParsedSample<'_>, t: i64) {
-        let (first, has_room) =
-            (self.new.len(), self.new.len() + sample.exemplars.len().min(EXEMPLARS_MAX) <= EXEMPLARS_MAX);
+        let has_room = self.new.len() + sample.exemplars.len().min(EXEMPLARS_MAX) <= EXEMPLARS_MAX;
         // A native histogram has several, so only their times tell new ones from repeated ones.
         let usable =
             sample.exemplars.iter().filter(|e| e.timestamp_ms.is_some() || sample.histogram.is_none());
@@ -57,7 +56,5 @@ impl ScrapedExemplars {
                 self.current.insert(hash);
             }
         }
-        // Histograms expose them in the order of their values.
-        self.new[first..].sort_by(|a, b| a.1.order(&b.1));
     }
 }

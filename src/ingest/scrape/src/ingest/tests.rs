@@ -174,7 +174,8 @@ fn a_histogram_that_cannot_be_converted_is_counted() {
 
 #[test]
 fn a_repeated_label_fails_a_scrape_also_in_a_histogram_that_cannot_be_converted() {
-    for labels in [r#"a="1",a="2""#, r#"__name__="x""#] {
+    for labels in [r#"a="1",a="2""#, r#"a="1",a="""#, r#"le="1",le="""#, r#"__name__="""#, r#"__name__="x""#]
+    {
         let page = format!("# TYPE h histogram\nh_sum{{{labels}}} 1\n");
         let (_, report) = ingest(&mut state("convert_classic_histograms_to_nhcb: true"), 1, &page);
         assert!(report.error.unwrap().contains("not unique"));
@@ -195,16 +196,16 @@ fn exemplar_times(s: &mut ScrapeLoopState, page: &str, are_stored: bool) -> Vec<
 }
 
 #[test]
-fn the_exemplars_of_a_histogram_come_by_time_until_they_are_stored() {
+fn the_exemplars_of_a_histogram_are_new_until_they_are_stored() {
     let s = &mut state("convert_classic_histograms_to_nhcb: true");
     let line = |(le, t)| format!("h_bucket{{le=\"{le}\"}} 1 # {{id=\"{t}\"}} {le} {t}\n");
     let page = |times: [i64; 3]| {
         format!("# TYPE h histogram\n{}# EOF\n", String::from_iter((1..).zip(times).map(line)))
     };
     for are_stored in [true, false, true] {
-        assert_eq!(exemplar_times(s, &page([9, 7, 8]), are_stored), [7, 8, 9]);
+        assert_eq!(exemplar_times(s, &page([9, 7, 8]), are_stored), [9, 7, 8]);
     }
-    assert_eq!(exemplar_times(s, &page([11, 7, 10]), true), [10, 11]);
+    assert_eq!(exemplar_times(s, &page([11, 7, 10]), true), [11, 10]);
     assert!(exemplar_times(s, &page([11, 7, 10]), true).is_empty());
 }
 

@@ -1,10 +1,10 @@
 //! Exemplars of one shard: a ring buffer of bounded length over all series, so that the newest ones stay.
 //! With tenants, the oldest exemplar of a tenant that has more than an equal share makes room.
 //!
-//! The rules are Prometheus' (`tsdb/exemplar.go`). Within a series, exemplars must be ordered by time, value
-//! and label hash. An exact repetition is ignored. Label texts are limited. Exemplars outlive their series in
-//! the head, so the ring keeps the labels. Invariants: the exemplars of a series are in the order of the ring;
-//! a series without exemplars is removed.
+//! As in Prometheus (`tsdb/exemplar.go`), an exemplar may be older than the newest one of its series by less than the
+//! out-of-order window, an exact repetition is ignored, and label texts are limited. Exemplars outlive their series in
+//! the head, so the ring keeps the labels. Invariants: the exemplars of a series are in `Exemplar::order`, and leave in
+//! that order; a series without exemplars is removed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,10 +14,23 @@ use koios_tenant::STORED_LABEL;
 
 use crate::types::{ExemplarRejectReason, ExemplarStats, SeriesExemplars};
 
+/// Most exemplars of its series that may follow a late one. They are moved for it.
+const NEWER_MAX: usize = 4096;
+
 struct ExemplarSeries {
     slot: ReplicaSlot,
     labels: Labels,
     exemplars: VecDeque<Exemplar>,
+}
+
+impl ExemplarSeries {
+    /// Where an exemplar is, or else where it belongs.
+    fn search(&self, e: &Exemplar) -> Result<usize, usize> {
+        if self.exemplars.back().is_none_or(|last| last.t < e.t) {
+            return Err(self.exemplars.len());
+        }
+        self.exemplars.binary_search_by(|stored| stored.order(e))
+    }
 }
 
 /// Called with one part of the ring: its series by reference, and its exemplars.
@@ -39,28 +52,21 @@ impl ExemplarRing {
         Self { max, order, len: 0, owners, appended, out_of_order }
     }
 
-    /// Whether an exemplar may be added to a series. Returns `Ok(false)` when it is there already. `last` is
-    /// the exemplar before it in the same batch, which is not in the ring yet.
-    pub(crate) fn check(
-        &self,
-        id: u64,
-        last: Option<&Exemplar>,
-        e: &Exemplar,
-    ) -> Result<bool, ExemplarRejectReason> {
+    /// Whether an exemplar may be added to a series, with this out-of-order window. `Ok(false)` when it is there already.
+    pub(crate) fn check(&self, id: u64, e: &Exemplar, window_ms: i64) -> Result<bool, ExemplarRejectReason> {
         if self.max == 0 {
             return Err(ExemplarRejectReason::Disabled);
         }
         if !e.is_short() {
             return Err(ExemplarRejectReason::LabelsTooLong);
         }
-        let order = last.or_else(|| self.newest(id)).map_or(Ok(true), |last| follows(last, e));
-        if order.is_err() && self.contains(id, e) { Ok(false) } else { order }
-    }
-
-    fn contains(&self, id: u64, e: &Exemplar) -> bool {
-        let Some(ExemplarSeries { exemplars, .. }) = self.owners.get(&id) else { return false };
-        let first = exemplars.partition_point(|stored| stored.t < e.t);
-        exemplars.range(first..).take_while(|stored| stored.t == e.t).any(|stored| stored == e)
+        let Some(series) = self.owners.get(&id) else { return Ok(true) };
+        let Err(at) = series.search(e) else { return Ok(false) };
+        let late_ms = series.exemplars.back().map_or(0, |last| last.t.saturating_sub(e.t));
+        if late_ms >= window_ms.max(1) || series.exemplars.len() - at > NEWER_MAX {
+            return Err(ExemplarRejectReason::OutOfOrder);
+        }
+        Ok(true)
     }
 
     /// The last exemplar of a series.
@@ -79,7 +85,8 @@ impl ExemplarRing {
             let (slot, labels) = who();
             ExemplarSeries { slot, labels, exemplars: VecDeque::new() }
         });
-        owner.exemplars.push_back(e);
+        let (Ok(at) | Err(at)) = owner.search(&e);
+        owner.exemplars.insert(at, e);
         let (tenant, share) = (owner.labels.value(STORED_LABEL), self.max / self.order.len().max(1));
         let own = match self.order.get_mut(tenant) {
             Some(own) => own,
@@ -178,20 +185,6 @@ impl ExemplarRing {
     }
 }
 
-/// Whether `e` may come after `last`: ordered by time, then value, then label hash, because a histogram has
-/// several exemplars at one time.
-fn follows(last: &Exemplar, e: &Exemplar) -> Result<bool, ExemplarRejectReason> {
-    if last == e {
-        return Ok(false);
-    }
-    let later = match e.t.cmp(&last.t) {
-        std::cmp::Ordering::Equal if e.v == last.v => e.labels.hash64() >= last.labels.hash64(),
-        std::cmp::Ordering::Equal => e.v.partial_cmp(&last.v) != Some(std::cmp::Ordering::Less),
-        other => other.is_gt(),
-    };
-    if later { Ok(true) } else { Err(ExemplarRejectReason::OutOfOrder) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,7 +194,7 @@ mod tests {
     }
 
     fn add(ring: &mut ExemplarRing, id: u64, e: Exemplar) -> Result<bool, ExemplarRejectReason> {
-        let taken = ring.check(id, None, &e)?;
+        let taken = ring.check(id, &e, 0)?;
         if taken {
             let job = format!("j{}", id % 10);
             ring.push(id, e, || (ReplicaSlot(0), Labels::from_pairs([("job", job.as_str())])));
@@ -215,12 +208,22 @@ mod tests {
         assert_eq!(add(&mut ring, 1, e(10, 1.0, "a")), Ok(true));
         assert_eq!(add(&mut ring, 1, e(10, 1.0, "a")), Ok(false));
         assert_eq!(add(&mut ring, 1, e(9, 1.0, "b")), Err(ExemplarRejectReason::OutOfOrder));
-        assert_eq!(add(&mut ring, 1, e(10, 0.5, "b")), Err(ExemplarRejectReason::OutOfOrder));
+        assert_eq!(add(&mut ring, 1, e(10, 0.5, "b")), Ok(true), "values have no order");
         assert_eq!(add(&mut ring, 1, e(10, 2.0, "b")), Ok(true));
         assert_eq!(add(&mut ring, 1, e(10, 1.0, "a")), Ok(false), "not only the newest may be repeated");
         assert_eq!(add(&mut ring, 2, e(1, 2.0, "b")), Ok(true), "series do not disturb each other");
         assert_eq!(add(&mut ring, 1, e(11, 0.0, &"x".repeat(124))), Err(ExemplarRejectReason::LabelsTooLong));
         assert_eq!(add(&mut ExemplarRing::new(0), 1, e(10, 1.0, "a")), Err(ExemplarRejectReason::Disabled));
+    }
+
+    #[test]
+    fn a_late_exemplar_moves_a_bounded_number_of_others() {
+        let mut ring = ExemplarRing::new(10_000);
+        for t in 0..=NEWER_MAX as i64 {
+            add(&mut ring, 1, e(t * 2, 0.0, "x")).unwrap();
+        }
+        let checked = [1, -1].map(|t| ring.check(1, &e(t, 0.0, "x"), i64::MAX));
+        assert_eq!(checked, [Ok(true), Err(ExemplarRejectReason::OutOfOrder)]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::wal::exemplars;
 use crate::wal::segment::put_frame;
 
 impl Shard {
-    /// Appends exemplars. They are readable when this returns, and durable once the syncer reports the returned
+    /// Appends exemplars in any order. They are readable when this returns, and durable once the syncer reports the returned
     /// position. Repetitions are ignored and not reported.
     ///
     /// # Errors
@@ -29,7 +29,10 @@ impl Shard {
         // The last exemplar of each series in this batch, which the next one is checked against.
         let mut staged: Vec<(u64, u32, &Exemplar)> = Vec::new();
         let mut newest: HashMap<u64, &Exemplar> = HashMap::new();
-        for (at, entry) in entries.iter().enumerate() {
+        // Histograms list theirs by value.
+        let mut sorted = Vec::from_iter(entries.iter().enumerate());
+        sorted.sort_by(|a, b| a.1.exemplar.order(&b.1.exemplar));
+        for (at, entry) in sorted {
             match self.check_exemplar(entry, &newest) {
                 Ok(Some((id, ordinal))) => {
                     staged.push((id, ordinal, &entry.exemplar));
@@ -52,8 +55,7 @@ impl Shard {
             ring.push(id, exemplar.clone(), || (series.slot, index.labels(series)));
         }
         drop((ring, index));
-        // One that seemed out of order may repeat an earlier one of this batch, which the ring has by now.
-        answer.rejected.retain(|(at, _)| self.check_exemplar(&entries[*at], &HashMap::new()) != Ok(None));
+        answer.rejected.sort_unstable_by_key(|(at, _)| *at);
         let out_of_order = answer.rejected.iter().filter(|(_, why)| *why == ExemplarRejectReason::OutOfOrder);
         out_of_order.for_each(|_| self.view.exemplars.write().note_out_of_order());
         Ok(answer)
@@ -73,10 +75,10 @@ impl Shard {
         let ring = self.view.exemplars.read();
         let (last, new) = (newest.get(&hot.id).copied().or_else(|| ring.newest(hot.id)), &entry.exemplar);
         let is_same = |last: &Exemplar| last.v.to_bits() == new.v.to_bits() && last.labels == new.labels;
-        if !entry.has_own_time && last.is_some_and(is_same) {
+        if last.is_some_and(|last| is_same(last) && (last.t == new.t || !entry.has_own_time)) {
             return Ok(None);
         }
-        let taken = ring.check(hot.id, last, new)?;
+        let taken = ring.check(hot.id, new, self.opts.out_of_order_window_ms)?;
         Ok(taken.then_some((hot.id, hot.ordinal)))
     }
 }

@@ -258,14 +258,14 @@ impl WalReplay {
         });
     }
 
-    /// Restores an exemplar, if its series is known. One that the checkpoint already has is a repetition or too old.
+    /// Restores an exemplar, if its series is known. One that the checkpoint already has is a repetition.
     fn exemplar(&mut self, id: u64, e: Exemplar) {
         let shard = &mut self.shard;
         let Some(cell) = shard.table.cell_of(id) else { return };
         let hot = &shard.table.hot[cell as usize];
         let index = shard.view.index.read();
         let mut ring = shard.view.exemplars.write();
-        if ring.check(hot.id, None, &e) == Ok(true) {
+        if ring.check(hot.id, &e, i64::MAX) == Ok(true) {
             let series = &index.series[hot.ordinal as usize];
             ring.push(hot.id, e, || (series.slot, index.labels(series)));
         }

@@ -179,7 +179,7 @@ impl WalReplay {
         for (id, e) in exemplars {
             let at = series.binary_search_by_key(&id, |s| s.id);
             if let Ok(at) = at
-                && ring.check(id, None, &e) == Ok(true)
+                && ring.check(id, &e, i64::MAX) == Ok(true)
             {
                 ring.push(id, e, || (series[at].slot, series[at].labels.clone()));
             }

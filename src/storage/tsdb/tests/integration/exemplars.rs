@@ -59,6 +59,7 @@ fn rules_and_matching() {
     let mut shard = open(dir.path(), 100);
     let refs = shard.append(&batch((0..4).map(|n| new_entry(n, 10, 1.0)))).unwrap().refs;
     let by_ref = |r, e| ExemplarEntry { series: SeriesKey::Ref(r), exemplar: e, has_own_time: true };
+    assert_eq!(shard.append_exemplars(&vec![of(0, exemplar(10, "a")); 2]).unwrap().stored, 1);
     let before = shard.lsn();
     let done = shard
         .append_exemplars(&[
@@ -77,7 +78,7 @@ fn rules_and_matching() {
         (5, ExemplarRejectReason::UnknownSeries),
         (6, ExemplarRejectReason::LabelsTooLong),
     ];
-    assert_eq!((done.stored, done.rejected.as_slice(), done.lsn > before), (2, why.as_slice(), true));
+    assert_eq!((done.stored, done.rejected.as_slice(), done.lsn > before), (1, why.as_slice(), true));
     let again = shard.append_exemplars(&[by_ref(refs[0], exemplar(10, "a"))]).unwrap();
     assert_eq!(
         (again.stored, again.rejected.len(), again.lsn),
@@ -97,6 +98,27 @@ fn rules_and_matching() {
     shard.append(&batch([new_entry(0, 10, 1.0)])).unwrap();
     let done = shard.append_exemplars(&[of(0, exemplar(10, "a"))]).unwrap();
     assert_eq!(done.rejected, [(0, ExemplarRejectReason::Disabled)]);
+}
+
+#[test]
+fn unsorted_and_late_exemplars_are_stored_also_after_a_restart_without_a_window() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut shard = open(dir.path(), 100);
+    shard.append(&batch([new_entry(0, 10, 1.0)])).unwrap();
+    let rejected = |shard: &mut Shard, times: [i64; 4]| {
+        shard.append_exemplars(&times.map(|t| of(0, exemplar(t, "x")))).unwrap().rejected
+    };
+    assert_eq!(rejected(&mut shard, [90, 10, 70, 10]), []);
+    shard.set_limits(50, 100).unwrap();
+    assert_eq!(rejected(&mut shard, [80, 40, 41, 70]), [(1, ExemplarRejectReason::OutOfOrder)]);
+    for has_checkpoint in [false, true, false] {
+        assert_eq!(Vec::from_iter(all(&shard.view()).into_iter().map(|(_, t)| t)), [10, 41, 70, 80, 90]);
+        if has_checkpoint {
+            shard.begin_checkpoint().unwrap().run().unwrap();
+        }
+        drop(shard);
+        shard = open(dir.path(), 100);
+    }
 }
 
 /// The exemplars are the same after a restart from the WAL, from a checkpoint, from both, and when the series was
