@@ -37,7 +37,8 @@ impl HistogramLayout<'_> {
             return Err(InvalidHistogram::Schema(self.schema));
         }
         for (at, side) in ["positive", "negative"].into_iter().enumerate() {
-            let (need, have) = (bucket_count(self.spans[at]), self.buckets[at]);
+            let (need, have) =
+                (self.spans[at].iter().map(|s| u64::from(s.length)).sum::<u64>(), self.buckets[at]);
             if need != have as u64 {
                 return Err(InvalidHistogram::BucketCount { side, need, have });
             }
@@ -49,24 +50,15 @@ impl HistogramLayout<'_> {
     }
 }
 
-fn bucket_count(spans: &[BucketSpan]) -> u64 {
-    spans.iter().map(|s| u64::from(s.length)).sum()
-}
-
-/// Appends the differences between bucket counts that a field of a protobuf `message` has. The first call makes room for
-/// the buckets of `spans`, as far as the message can hold them.
+/// Appends the differences between bucket counts that a field of a protobuf message has. Memory is allocated only for
+/// those that are there, not for what the spans claim.
 ///
 /// # Errors
 /// When the field has another wire type or is cut off.
 #[inline]
-pub fn read_deltas(
-    field: FieldValue<'_>,
-    message: &[u8],
-    spans: &[BucketSpan],
-    deltas: &mut Vec<i64>,
-) -> Result<(), ProtobufError> {
-    if deltas.capacity() == 0 && field != FieldValue::Bytes(&[]) {
-        deltas.reserve_exact(bucket_count(spans).min(message.len() as u64) as usize);
+pub fn read_deltas(field: FieldValue<'_>, deltas: &mut Vec<i64>) -> Result<(), ProtobufError> {
+    if let FieldValue::Bytes(packed) = field {
+        deltas.reserve(packed.iter().filter(|byte| **byte < 0x80).count());
     }
     each_uint(field, |v| deltas.push(unzigzag(v)))
 }

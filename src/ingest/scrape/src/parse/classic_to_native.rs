@@ -45,26 +45,25 @@ impl LineReader {
             return parse_value(bound).map(ClassicLine::Bucket);
         }
         let text = |(from, to): Range| unquoted(&raw[from..to]);
-        let (mut metric, mut bound, mut bounds) = (&raw[..0], (0, 0), 0);
+        let is_empty = |(from, to): Range| from == to;
+        let mut metric = &raw[..0];
         self.labels.clear();
         self.bucket.clear();
         walk(raw, 0, true, &mut |name, value| match value {
             None => metric = text(name),
-            Some((from, to)) if from == to => {}
-            Some(value) if text(name) == b"le" => (bound, bounds) = (value, bounds + 1),
             Some(value) => self.labels.push((name, value)),
         })
-        .ok()
-        .filter(|_| bounds < 2)?;
+        .ok()?;
         self.labels.sort_by_key(|(name, _)| text(*name));
         // An invalid line is passed on, so that it fails the scrape.
-        let names = self.labels.iter().map(|(name, _)| text(*name));
-        if !names.clone().is_sorted_by(|a, b| a != b)
-            || names.clone().any(|name| name == METRIC_NAME.as_bytes())
+        if self.labels.windows(2).any(|w| text(w[0].0) == text(w[1].0) && !is_empty(w[0].1))
+            || self.labels.iter().any(|(name, _)| text(*name) == METRIC_NAME.as_bytes())
             || str::from_utf8(raw).is_err()
         {
             return None;
         }
+        let bound = self.labels.iter().rfind(|(name, _)| text(*name) == b"le").map_or((0, 0), |le| le.1);
+        self.labels.retain(|(name, value)| text(*name) != b"le" && !is_empty(*value));
         let (base, suffix) = metric.split_at(metric.iter().rposition(|b| *b == b'_')?);
         let line = match suffix {
             b"_bucket" => ClassicLine::Bucket(parse_value(text(bound))?),

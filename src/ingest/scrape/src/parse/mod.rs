@@ -4,7 +4,7 @@
 //! `io.prometheus.client.MetricFamily`) behind one function. A sample refers to the raw bytes of its series. Labels are
 //! built from them only when the caller asks, which it does when its cache has no entry.
 //!
-//! Invariants: no input makes a lexer panic, or allocate more than a multiple of its length. Parsing ends at the
+//! Invariants: no input makes a lexer panic, or allocate memory for a length that it only claims. Parsing ends at the
 //! first error, with line, column and cause (for protobuf: line 0, and the byte offset as column).
 
 mod classic_histogram;

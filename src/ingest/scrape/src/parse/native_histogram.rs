@@ -1,7 +1,7 @@
 //! Parses the native part of a protobuf histogram: fields 4 to 16 of `io.prometheus.client.Histogram` (client_model).
 //!
-//! Repeated numbers may be packed or not. Memory is allocated for at most one bucket for each
-//! byte of the message, and spans are checked against the buckets that exist.
+//! Repeated numbers may be packed or not. No memory is allocated for a claimed size: every bucket takes at least one
+//! byte of the body, and spans are checked against the buckets that exist.
 
 use std::sync::Arc;
 
@@ -43,10 +43,10 @@ pub(super) fn read(content: &[u8], gauge: bool) -> Result<Option<NativeHistogram
             7 => int.zero_count = value.uint()?,
             8 => float.zero_count = value.double()?,
             9 => int.negative_spans.push(span(value.bytes()?)?),
-            10 => read_deltas(value, content, &int.negative_spans, &mut int.negative)?,
+            10 => read_deltas(value, &mut int.negative)?,
             11 => each_double(value, |v| float.negative.counts.push(v))?,
             12 => int.positive_spans.push(span(value.bytes()?)?),
-            13 => read_deltas(value, content, &int.positive_spans, &mut int.positive)?,
+            13 => read_deltas(value, &mut int.positive)?,
             14 => each_double(value, |v| float.positive.counts.push(v))?,
             _ => {}
         }

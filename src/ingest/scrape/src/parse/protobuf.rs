@@ -47,6 +47,8 @@ struct Metric<'a> {
     bounds: usize,
     /// In their text form.
     labels: Vec<u8>,
+    /// Whether one of them is `le`. Its buckets then have that label twice, which fails the scrape.
+    has_le: bool,
     /// Has the type and the timestamps.
     sample: ParsedSample<'static>,
 }
@@ -101,13 +103,16 @@ impl<'a, S: SampleSink> Reader<'a, S> {
 
     fn read_metric(&mut self, metric: &[u8], kind: Kind, value_field: u64) -> Result<(), String> {
         self.metric.labels.clear();
-        self.metric.bounds = 0;
+        (self.metric.bounds, self.metric.has_le) = (0, false);
         self.metric.sample = ParsedSample { kind, ..Default::default() };
         let mut content = None;
         let mut fields = FieldIter::of(metric);
         while let Some((number, value)) = fields.next()? {
             match number {
-                1 => push_pair(&mut self.metric.labels, value.bytes()?)?,
+                1 => {
+                    let label = push_pair(&mut self.metric.labels, value.bytes()?)?;
+                    self.metric.has_le |= matches!(label, (b"le", [_, ..]));
+                }
                 6 => self.metric.sample.timestamp_ms = Some(value.int()?).filter(|t| *t != 0),
                 n if n == value_field => content = Some(value.bytes()?),
                 _ => {}
@@ -182,7 +187,7 @@ impl<'a, S: SampleSink> Reader<'a, S> {
             return Ok(());
         }
         let converts = self.options.convert_classic && self.metric.sample.kind == Kind::Histogram;
-        if !converts || self.options.classic {
+        if !converts || self.options.classic || self.metric.has_le {
             self.read_classic(content)?;
         }
         if converts { self.convert(content) } else { Ok(()) }

@@ -31,7 +31,8 @@ pub(super) fn push_escaped(out: &mut Vec<u8>, text: &[u8], what: &str) -> Result
     Ok(())
 }
 
-pub(super) fn push_pair(out: &mut Vec<u8>, pair: &[u8]) -> Result<(), String> {
+/// Appends a label, and returns its name and value.
+pub(super) fn push_pair<'a>(out: &mut Vec<u8>, pair: &'a [u8]) -> Result<(&'a [u8], &'a [u8]), String> {
     let (mut name, mut value) = (&pair[..0], &pair[..0]);
     let mut fields = FieldIter::of(pair);
     while let Some((number, field)) = fields.next()? {
@@ -51,7 +52,7 @@ pub(super) fn push_pair(out: &mut Vec<u8>, pair: &[u8]) -> Result<(), String> {
     out.extend_from_slice(b"\"=");
     push_escaped(out, value, "a label value")?;
     out.push(b'"');
-    Ok(())
+    Ok((name, value))
 }
 
 pub(super) fn read_exemplar(message: &[u8]) -> Result<ExposedExemplar, String> {
@@ -59,7 +60,7 @@ pub(super) fn read_exemplar(message: &[u8]) -> Result<ExposedExemplar, String> {
     let mut fields = FieldIter::of(message);
     while let Some((number, field)) = fields.next()? {
         match number {
-            1 => push_pair(&mut exemplar.labels, field.bytes()?)?,
+            1 => _ = push_pair(&mut exemplar.labels, field.bytes()?)?,
             2 => exemplar.value = field.double()?,
             3 => exemplar.timestamp_ms = Some(read_time(field.bytes()?)?),
             _ => {}

@@ -256,6 +256,16 @@ fn protobuf_samples() {
 }
 
 #[test]
+fn a_converted_histogram_with_its_own_le_label_has_an_invalid_series() {
+    let metric = pb().msg(1, pair("le", "1")).msg(7, pb().int(1, 1));
+    let body = delimited(vec![pb().bytes(1, b"h").int(3, 4).msg(4, metric)]);
+    let options = ParseOptions { convert_classic: true, ..Default::default() };
+    let bucket = Seen::of(ExpositionFormat::Protobuf, &body, options).unwrap().classic.pop().unwrap();
+    let failure = labels_of_series(bucket.as_bytes(), Kind::Histogram).err().unwrap();
+    assert!(failure.cause.contains("not unique"));
+}
+
+#[test]
 fn protobuf_mistakes() {
     let whole = proto_body();
     for cut in 1..whole.len() {
