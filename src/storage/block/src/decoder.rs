@@ -121,6 +121,17 @@ impl<'a> BlockDecoder<'a> {
         self.take(len)
     }
 
+    /// Skips length-prefixed texts.
+    #[inline]
+    pub(crate) fn skip_texts(&mut self, count: usize) -> Result<(), BlockError> {
+        let skip = |mut rest: &'a [u8], _| {
+            let len = usize::try_from(varint::get_uvarint(&mut rest)?).ok()?;
+            rest.get(len..)
+        };
+        self.rest = (0..count).try_fold(self.rest, skip).ok_or_else(|| self.damaged("ends too early"))?;
+        Ok(())
+    }
+
     /// A length-prefixed UTF-8 text.
     #[inline]
     pub(crate) fn text(&mut self) -> Result<&'a str, BlockError> {

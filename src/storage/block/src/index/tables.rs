@@ -72,9 +72,7 @@ impl Symbols {
             return Err(damaged(INDEX_FILE, 0, "a series names a symbol that does not exist"));
         };
         let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, self.samples[n / SYMBOL_STRIDE])?;
-        for _ in 0..n % SYMBOL_STRIDE {
-            d.bytes()?;
-        }
+        d.skip_texts(n % SYMBOL_STRIDE)?;
         d.text()
     }
 }
