@@ -19,7 +19,7 @@ pub use shard_routing::{
 };
 
 pub use error::IngestError;
-pub use head_views::HeadViews;
+pub use head_views::{HeadViews, ShardNotOpen};
 pub use limits::write_limits;
 pub use local_push::LocalPush;
 pub use pending_copies::PendingCopies;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use koios_heads::HeadViews;
+use koios_heads::{HeadViews, ShardNotOpen};
 use koios_model::format;
 use koios_peer_calls::api_calls::{
     Exemplars, ExemplarsRequest, FamilyMetadata, Metadata, MetadataRequest, ReportedExemplar,
@@ -23,7 +23,7 @@ const TSDB_ENTRIES_MAX: usize = 10_000;
 pub fn register(calls: &PeerCalls, views: &Arc<HeadViews>, targets: Arc<TargetRegistry>) {
     let heads = views.clone();
     calls.register_blocking::<Tsdb>(move |request| {
-        Json::new(&tsdb(&heads, request.limit.min(TSDB_ENTRIES_MAX)))
+        Json::new(&tsdb(&heads, request.limit.min(TSDB_ENTRIES_MAX)).map_err(CallRefusal::failed)?)
     });
     let heads = views.clone();
     calls.register_blocking::<Exemplars>(move |request| Json::new(&exemplars(&heads, &request)?));
@@ -76,11 +76,14 @@ fn metadata(
 }
 
 /// The statistics of the head, with `limit` entries in each list.
-pub fn tsdb(heads: &HeadViews, limit: usize) -> TsdbStatus {
+///
+/// # Errors
+/// While a shard is not open.
+pub fn tsdb(heads: &HeadViews, limit: usize) -> Result<TsdbStatus, ShardNotOpen> {
     // Counting takes up to 40 bytes for each label pair. The head leaves room for that once.
     static COUNTING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _alone = COUNTING.lock();
-    let found = Cardinality::of(&heads.all().unwrap_or_default(), limit);
+    let found = Cardinality::of(&heads.all()?, limit);
     let top = |list: &[(String, u64)]| -> Value {
         list.iter().map(|(name, value)| json!({ "name": name, "value": value })).collect()
     };
@@ -88,11 +91,11 @@ pub fn tsdb(heads: &HeadViews, limit: usize) -> TsdbStatus {
     let empty = stats.is_none_or(|s| s.min_time > s.max_time);
     let (series, chunks) = stats.map_or((0, 0), |s| (s.series, s.chunks));
     let (min, max) = stats.filter(|_| !empty).map_or((i64::MAX, i64::MIN), |s| (s.min_time, s.max_time));
-    TsdbStatus {
+    Ok(TsdbStatus {
         head_stats: json!({ "numSeries": series, "numLabelPairs": found.label_pairs, "chunkCount": chunks, "minTime": min, "maxTime": max }),
         series_count_by_metric_name: top(&found.series_by_metric),
         label_value_count_by_label_name: top(&found.values_by_label),
         memory_in_bytes_by_label_name: top(&found.bytes_by_label),
         series_count_by_label_value_pair: top(&found.series_by_pair),
-    }
+    })
 }

@@ -68,7 +68,10 @@ pub trait NodeApi: Send + Sync + 'static {
     /// The active configuration as YAML with masked secrets.
     fn config_yaml(&self) -> String;
     /// `data` of `/api/v1/status/tsdb`, with at most `limit` entries per list.
-    fn tsdb_status(&self, limit: usize) -> String;
+    ///
+    /// # Errors
+    /// Why the head cannot be read now.
+    fn tsdb_status(&self, limit: usize) -> Result<String, String>;
     /// Values for `/api/v1/status/runtimeinfo`.
     fn runtime(&self) -> RuntimeInfo;
     /// The rules of the cluster.

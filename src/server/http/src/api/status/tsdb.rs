@@ -19,7 +19,7 @@ const ENTRIES_MAX: usize = 10_000;
 /// Answers GET.
 ///
 /// # Errors
-/// `bad_data` for a limit outside 1 to 10,000.
+/// `bad_data` for a limit outside 1 to 10,000, `unavailable` while a shard is not open.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let limit = match params.first("limit") {
         None => ENTRIES,
@@ -39,7 +39,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         let (data, gaps) = state.run_on_network(work).await?;
         return Ok(success(&data.to_string(), ResponseNotes::default().with_missing_ranges(&gaps)));
     }
-    let own = state.node.tsdb_status(limit);
+    let own = state.node.tsdb_status(limit).map_err(ApiError::unavailable)?;
     let is_empty =
         || serde_json::from_str::<Value>(&own).is_ok_and(|head| head["headStats"]["numSeries"] == 0);
     if state.querier.coordinator().endpoints.is_empty() || !is_empty() {
