@@ -16,6 +16,8 @@ pub(crate) const XOR_HEADER_BYTES: usize = 2;
 const SAMPLE_BYTES_MAX: usize = 20;
 /// Room that an append needs: `BitWriter` writes up to 8 bytes after those of the sample.
 const APPEND_BYTES_MAX: usize = SAMPLE_BYTES_MAX + 8;
+/// What glibc adds to an allocation before it rounds it up to a multiple of 16.
+const MALLOC_HEADER_BYTES: usize = 8;
 /// Bits of a delta of deltas after a prefix of one, two, three and four ones.
 pub(crate) const DOD_WIDTHS: [u32; 4] = [14, 17, 20, 64];
 
@@ -79,8 +81,8 @@ fn dod_class(dod: i64, ones: u32) -> Option<Prefix> {
 /// million open chunks must not each use twice the memory that they need.
 #[inline]
 fn capacity_to_append(len: usize) -> usize {
-    let needed = len + APPEND_BYTES_MAX;
-    needed.next_multiple_of((needed.next_power_of_two() / 8).max(16))
+    let needed = len + APPEND_BYTES_MAX + MALLOC_HEADER_BYTES;
+    needed.next_multiple_of((needed.next_power_of_two() / 8).max(16)) - MALLOC_HEADER_BYTES
 }
 
 /// An open XOR chunk.
@@ -99,7 +101,7 @@ impl Default for XorAppender {
 impl XorAppender {
     /// Creates an empty chunk.
     pub fn new() -> Self {
-        Self::with_capacity(32)
+        Self::with_capacity(capacity_to_append(XOR_HEADER_BYTES + SAMPLE_BYTES_MAX))
     }
 
     /// Creates an empty chunk with this capacity, for chunks that are closed soon.

@@ -137,6 +137,7 @@ impl SeriesState {
     /// Loads the memory that the next float is written to into the processor's cache.
     #[inline]
     pub(crate) fn prefetch(&self) {
+        std::hint::black_box((self.last_batch, self.regular, self.late.is_some()));
         if let Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) = &self.open {
             open.prefetch();
         }
