@@ -102,7 +102,7 @@ impl TargetRegistry {
     pub fn metadata(&self, metric: Option<&str>, limit: usize, per_metric: usize) -> MetadataByFamily {
         let (mut out, mut seen) = (MetadataByFamily::new(), BTreeSet::new());
         for target in self.scraped() {
-            let mut families = target.families.lock();
+            let families = target.families.lock();
             // Most targets of a job have the same families.
             if metric.is_none() && !seen.insert(families.digest()) {
                 continue;

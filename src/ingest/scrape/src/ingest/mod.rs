@@ -16,6 +16,8 @@ mod exemplars;
 mod labels;
 mod metadata;
 mod new_series;
+mod page_families;
+mod pieces;
 mod rows;
 mod scrape_cache;
 mod slab;
@@ -35,6 +37,7 @@ use exemplars::ScrapedExemplars;
 use labels::Labeller;
 pub use metadata::{FamilyTable, SharedFamilies};
 use new_series::NewSeries;
+use page_families::{MetadataHash, PageFamilies};
 pub use scrape_cache::CacheIndex;
 use scrape_cache::ScrapeCache;
 
@@ -236,12 +239,13 @@ impl ScrapeLoopState {
         match outcome {
             Ok(body) => {
                 report.body_size = i64::try_from(body.bytes.len()).unwrap_or(i64::MAX);
-                self.families.lock().begin();
-                let options = self.settings().histograms;
-                let mut reader = BodyReader { state: self, scheduled_ms, out, report: &mut report };
+                let (options, metadata) = (self.settings().histograms, &mut MetadataHash::default());
+                let mut reader = BodyReader { state: self, scheduled_ms, out, report: &mut report, metadata };
                 if let Err(e) = parse::parse(body.format, body.bytes, options, &mut reader) {
                     report.error.get_or_insert(e.to_string());
                 }
+                let families = PageFamilies::of(metadata, body, options);
+                self.families.lock().update(families);
             }
             Err(failed) => {
                 report.body_size = if failed.too_big { -1 } else { 0 };
@@ -351,6 +355,7 @@ struct BodyReader<'a> {
     scheduled_ms: i64,
     out: &'a mut Vec<ScrapedSample>,
     report: &'a mut ScrapeReport,
+    metadata: &'a mut MetadataHash,
 }
 
 impl SampleSink for BodyReader<'_> {
@@ -360,7 +365,7 @@ impl SampleSink for BodyReader<'_> {
     }
 
     fn metadata(&mut self, metadata: MetadataLine<'_>) {
-        self.state.families.lock().record(metadata, self.report.scraped);
+        self.metadata.add(metadata, self.report.scraped);
     }
 
     #[inline]

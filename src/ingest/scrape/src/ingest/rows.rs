@@ -11,6 +11,7 @@ use std::hash::BuildHasher;
 use hashbrown::{DefaultHashBuilder, HashTable};
 
 use super::CacheIndex;
+use super::pieces::Pieces;
 use super::slab::{NONE, Slab};
 use crate::parse::Kind;
 
@@ -33,8 +34,7 @@ struct Row {
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     hasher: DefaultHashBuilder,
-    pieces: Slab<Box<[u8]>>,
-    pieces_by_text: HashTable<u32>,
+    pieces: Pieces,
     rows: Slab<Row>,
     rows_by_pieces: HashTable<u32>,
     /// The first row of the last body, and the row that is expected next. Hints, like `Row::next`.
@@ -70,7 +70,7 @@ impl Rows {
     pub fn predict(&self, text: &[u8]) -> Option<usize> {
         let mut rest = text;
         for piece in self.rows.get(self.predicted)?.pieces {
-            rest = rest.strip_prefix(&*self.pieces[piece])?;
+            rest = rest.strip_prefix(self.pieces.text(piece))?;
         }
         Some(text.len() - rest.len())
     }
@@ -92,7 +92,7 @@ impl Rows {
         }
         let found = || {
             let [name, middle, last] = cut(raw);
-            let pieces = [self.piece(name)?, self.piece(middle)?, self.piece(last)?];
+            let pieces = [self.pieces.find(name)?, self.pieces.find(middle)?, self.pieces.find(last)?];
             self.rows_by_pieces
                 .find(self.hasher.hash_one(pieces), |row| self.rows[*row].pieces == pieces)
                 .copied()
@@ -102,7 +102,7 @@ impl Rows {
 
     /// Adds a row, makes it the predicted one, and returns its index.
     pub fn insert(&mut self, raw: &[u8], kind: Kind, series: Option<CacheIndex>) -> u32 {
-        let pieces = cut(raw).map(|text| self.piece(text).unwrap_or_else(|| self.insert_piece(text)));
+        let pieces = cut(raw).map(|text| self.pieces.intern(text));
         let slot = series.map_or(NONE, |series| series.0);
         let row =
             self.rows.insert(Row { pieces, slot, next: self.predicted, kind, seen: false, kept: false });
@@ -121,21 +121,10 @@ impl Rows {
         self.predicted = row;
     }
 
-    fn piece(&self, text: &[u8]) -> Option<u32> {
-        self.pieces_by_text.find(self.hasher.hash_one(text), |piece| *self.pieces[*piece] == *text).copied()
-    }
-
-    fn insert_piece(&mut self, text: &[u8]) -> u32 {
-        let piece = self.pieces.insert(text.into());
-        let hash = |piece: &u32| self.hasher.hash_one(&*self.pieces[*piece]);
-        self.pieces_by_text.insert_unique(hash(&piece), piece, hash);
-        piece
-    }
-
     /// The raw series of a row, and the type of its family.
     pub fn text(&self, row: u32) -> (Vec<u8>, Kind) {
         let row = &self.rows[row];
-        (row.pieces.map(|piece| &*self.pieces[piece]).concat(), row.kind)
+        (row.pieces.map(|piece| self.pieces.text(piece)).concat(), row.kind)
     }
 
     /// Ends a body. Returns the number of rows of the last successful one.
@@ -170,8 +159,7 @@ impl Rows {
             row.kept
         });
         self.rows_by_pieces.retain(|row| self.rows.get(*row).is_some());
-        self.pieces.retain(|piece, _| is_used[piece as usize]);
-        self.pieces_by_text.retain(|piece| is_used[*piece as usize]);
+        self.pieces.retain(&is_used);
     }
 }
 

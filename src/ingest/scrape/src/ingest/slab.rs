@@ -54,11 +54,15 @@ impl<T> Slab<T> {
         }
     }
 
-    /// Returns spare capacity, except for an eighth, so that a slab that grows slowly is not copied each time.
     pub fn trim(&mut self) {
-        if self.items.capacity() > self.items.len() + self.items.len() / 4 {
-            self.items.shrink_to(self.items.len() + self.items.len() / 8);
-        }
+        trim(&mut self.items);
+    }
+}
+
+/// Returns spare capacity, except for an eighth, so that a vector that grows slowly is not copied each time.
+pub(super) fn trim<T>(items: &mut Vec<T>) {
+    if items.capacity() > items.len() + items.len() / 4 {
+        items.shrink_to(items.len() + items.len() / 8);
     }
 }
 

@@ -17,12 +17,21 @@ const USUAL_LABELS: usize = 20;
 /// A syntax error: byte position and message.
 pub(super) type SeriesTextError = (usize, String);
 
-fn is_name_start(b: u8) -> bool {
+const fn is_name_start(b: u8) -> bool {
     b.is_ascii_alphabetic() || b == b'_' || b == b':'
 }
 
 fn is_name(b: u8) -> bool {
-    is_name_start(b) || b.is_ascii_digit()
+    // Comparisons would be mispredicted at each underscore and digit.
+    static IS_NAME: [bool; 256] = {
+        let (mut table, mut b) = ([false; _], 0u8);
+        while b.is_ascii() {
+            table[b as usize] = is_name_start(b) || b.is_ascii_digit();
+            b += 1;
+        }
+        table
+    };
+    IS_NAME[usize::from(b)]
 }
 
 pub(super) fn is_blank(b: u8) -> bool {
@@ -126,7 +135,7 @@ fn label_name(body: &[u8], at: usize) -> Result<Range, SeriesTextError> {
     match body.get(at) {
         Some(b'"') => Ok((at, quoted(body, at)?)),
         Some(b) if b.is_ascii_alphabetic() || *b == b'_' => {
-            Ok((at, run(body, at, |b| b.is_ascii_alphanumeric() || b == b'_')))
+            Ok((at, run(body, at, |b| is_name(b) && b != b':')))
         }
         _ => {
             Err((at, format!("expected a label name or `}}`, got {}", excerpt(&body[at.min(body.len())..]))))
@@ -160,7 +169,7 @@ pub(super) fn scan_labels(body: &[u8], at: usize) -> Result<usize, SeriesTextErr
 
 /// Resolves the escapes `\\`, `\"` and `\n`; others stay as written.
 pub(super) fn unescape(raw: &str) -> Cow<'_, str> {
-    if !raw.contains('\\') {
+    if memchr::memchr(b'\\', raw.as_bytes()).is_none() {
         return Cow::Borrowed(raw);
     }
     let mut out = String::with_capacity(raw.len());
