@@ -59,8 +59,9 @@ impl NodeApi for NodeApiHandler {
         self.configuration.redacted_yaml()
     }
 
-    fn tsdb_status(&self, limit: usize) -> Result<String, String> {
-        let status = head_reports::tsdb(&self.ingest.heads, limit).map_err(|e| e.to_string())?;
+    fn tsdb_status(&self, limit: usize) -> Result<String, ApiError> {
+        let status = head_reports::tsdb(&self.ingest.heads, limit)
+            .map_err(|e| ApiError::unavailable(e.to_string()))?;
         Ok(serde_json::to_string(&status).unwrap_or_default())
     }
 

@@ -70,8 +70,8 @@ pub trait NodeApi: Send + Sync + 'static {
     /// `data` of `/api/v1/status/tsdb`, with at most `limit` entries per list.
     ///
     /// # Errors
-    /// Why the head cannot be read now.
-    fn tsdb_status(&self, limit: usize) -> Result<String, String>;
+    /// `unavailable` while a shard is not open.
+    fn tsdb_status(&self, limit: usize) -> Result<String, ApiError>;
     /// Values for `/api/v1/status/runtimeinfo`.
     fn runtime(&self) -> RuntimeInfo;
     /// The rules of the cluster.
