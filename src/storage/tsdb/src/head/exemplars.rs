@@ -63,7 +63,8 @@ impl ExemplarRing {
         let Some(series) = self.owners.get(&id) else { return Ok(true) };
         let Err(at) = series.search(e) else { return Ok(false) };
         let late_ms = series.exemplars.back().map_or(0, |last| last.t.saturating_sub(e.t));
-        if late_ms >= window_ms.max(1) || series.exemplars.len() - at > NEWER_MAX {
+        let newer = series.exemplars.len() - at;
+        if (newer > 0 && late_ms >= window_ms) || newer > NEWER_MAX {
             return Err(ExemplarRejectReason::OutOfOrder);
         }
         Ok(true)
@@ -208,7 +209,8 @@ mod tests {
         assert_eq!(add(&mut ring, 1, e(10, 1.0, "a")), Ok(true));
         assert_eq!(add(&mut ring, 1, e(10, 1.0, "a")), Ok(false));
         assert_eq!(add(&mut ring, 1, e(9, 1.0, "b")), Err(ExemplarRejectReason::OutOfOrder));
-        assert_eq!(add(&mut ring, 1, e(10, 0.5, "b")), Ok(true), "values have no order");
+        assert_eq!(add(&mut ring, 1, e(10, 0.5, "b")), Err(ExemplarRejectReason::OutOfOrder));
+        assert_eq!(ring.check(1, &e(10, 0.5, "b"), 1), Ok(true), "with a window");
         assert_eq!(add(&mut ring, 1, e(10, 2.0, "b")), Ok(true));
         assert_eq!(add(&mut ring, 1, e(10, 1.0, "a")), Ok(false), "not only the newest may be repeated");
         assert_eq!(add(&mut ring, 2, e(1, 2.0, "b")), Ok(true), "series do not disturb each other");
