@@ -19,11 +19,12 @@ use koios_tls::ClientTls;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{
-    Client, ClientBuilder, Identity, NoProxy, Proxy, Request, RequestBuilder, Response, Url, redirect, retry,
-    tls,
+    Client, ClientBuilder, Identity, NoProxy, Proxy, RequestBuilder, Response, Url, redirect, retry, tls,
 };
 
 use crate::credentials::CredentialCache;
+pub use crate::transport_error::reason;
+use crate::transport_error::{is_closed_connection, is_not_begun};
 use crate::{oauth2, server_name};
 
 /// Maximum size of a secret or certificate file, in bytes.
@@ -32,8 +33,10 @@ const FILE_MAX: u64 = 1 << 20;
 const REDIRECTS_MAX: usize = 10;
 /// Time limit to connect; the caller's deadline is usually shorter.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of idle connections per host.
-const IDLE_PER_HOST: usize = 2;
+/// Maximum number of idle connections per host, as in Prometheus. The one used last is taken first, so those that only a
+/// burst has needed expire.
+const IDLE_PER_HOST: usize = 1000;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// With `server_name`, each host has a client. So many are kept, while they have been used within this time.
 const CLIENTS_MAX: usize = 4096;
 const CLIENT_IDLE_NS: u64 = 300_000_000_000;
@@ -84,6 +87,8 @@ struct ClientKey {
     keeps_method: bool,
     /// Host and port to connect to, if the URL has `server_name` in their place.
     address: Option<String>,
+    /// Otherwise each request opens a connection.
+    reuses_connections: bool,
 }
 
 /// An HTTP client with its configuration. Share it, because it pools connections.
@@ -156,26 +161,68 @@ impl HttpClient {
     pub async fn request(&self, method: reqwest::Method, url: &str) -> Result<RequestBuilder, HttpError> {
         let invalid = |e| HttpError::Config(format!("{:?}: {e}", MaskedUrl::new(url).to_string()));
         let mut parsed = Url::parse(url).map_err(invalid)?;
-        let keeps_method = !method.is_safe();
         let differs = |name: &&str| parsed.scheme() == "https" && parsed.host_str() != Some(name);
         let Some(name) = self.config.tls.server_name.as_deref().filter(differs) else {
-            let client = self.client(ClientKey { keeps_method, address: None }, &parsed)?;
+            let client = self.client(&method, &parsed, None, true)?;
             return self.authorize(client.request(method, parsed)).await;
         };
         // TLS verifies the host of the URL, so that becomes `server_name`, and the header `Host` keeps the real one.
         let host = parsed[url::Position::BeforeHost..url::Position::AfterPort].to_owned();
-        let address = if parsed.port().is_some() { host.clone() } else { format!("{host}:443") };
         if !name.parse().is_ok_and(|ip| parsed.set_ip_host(ip).is_ok()) {
             parsed
                 .set_host(Some(name))
                 .map_err(|e| HttpError::Config(format!("server_name {name:?}: {e}")))?;
         }
-        let key = ClientKey { keeps_method, address: self.unix_socket.is_none().then_some(address) };
-        let client = self.client(key, &parsed)?;
+        let client = self.client(&method, &parsed, Some(&host), true)?;
         self.authorize(client.request(method, parsed).header(HOST, host)).await
     }
 
-    fn client(&self, key: ClientKey, url: &Url) -> Result<Client, HttpError> {
+    /// Sends a request of this client. If the server closes the connection before the response begins, a GET is repeated
+    /// once on a new connection, because all other idle ones may be dead too.
+    ///
+    /// # Errors
+    /// There is no response.
+    pub async fn send(&self, request: RequestBuilder) -> reqwest::Result<Response> {
+        self.execute(request, false).await
+    }
+
+    /// Like `send`, for a request with any method that does no harm if it arrives twice.
+    ///
+    /// # Errors
+    /// There is no response.
+    pub async fn send_repeatable(&self, request: RequestBuilder) -> reqwest::Result<Response> {
+        self.execute(request, true).await
+    }
+
+    async fn execute(&self, request: RequestBuilder, is_repeatable: bool) -> reqwest::Result<Response> {
+        let (client, request) = request.build_split();
+        let request = request?;
+        let copy = if is_repeatable || request.method().is_safe() { request.try_clone() } else { None };
+        let (error, copy) = match (client.execute(request).await, copy) {
+            (Err(error), Some(copy)) if is_closed_connection(&error) => (error, copy),
+            (result, _) => return result,
+        };
+        // Only the header that `request` has made. Configured ones are marked as sensitive.
+        let real_host = copy.headers().get(HOST).filter(|host| !host.is_sensitive());
+        let real_host =
+            self.config.tls.server_name.as_ref().and(real_host).and_then(|host| host.to_str().ok());
+        // If a certificate file has become unusable, the next request reports that.
+        let client = self.client(copy.method(), copy.url(), real_host, false).map_err(|_| error)?;
+        client.execute(copy).await
+    }
+
+    /// With `real_host`, the URL has `server_name` in its place.
+    fn client(
+        &self,
+        method: &reqwest::Method,
+        url: &Url,
+        real_host: Option<&str>,
+        reuses_connections: bool,
+    ) -> Result<Client, HttpError> {
+        let with_port =
+            |host: &str| if url.port().is_some() { host.to_owned() } else { format!("{host}:443") };
+        let address = real_host.filter(|_| self.unix_socket.is_none()).map(with_port);
+        let key = ClientKey { keeps_method: !method.is_safe(), address, reuses_connections };
         let (stamp, now_ns) = (stamp(&self.config.tls), self.clock.mono_ns());
         if let Some((client, _, used_ns)) = self.built.lock().get_mut(&key).filter(|built| built.1 == stamp) {
             *used_ns = now_ns;
@@ -187,6 +234,9 @@ impl HttpClient {
         let redirects = RedirectRules { keeps_method: key.keeps_method, ..RedirectRules::of(&config) };
         let mut b =
             (self.settings)(builder(&config.tls, &config.proxy, &config)?.redirect(redirects.policy()));
+        if !reuses_connections {
+            b = b.pool_max_idle_per_host(0);
+        }
         if let Some(path) = &self.unix_socket {
             b = b.unix_socket(path.as_path());
         }
@@ -241,8 +291,7 @@ impl HttpClient {
     }
 }
 
-/// Repeats a GET whose connection turns out to be closed before the first byte of the response, as Go's client does.
-/// Each request of a chain of redirects is repeated by itself.
+/// Repeats any request that the server has not begun.
 fn retries() -> retry::Builder {
     struct AnyHost;
     impl PartialEq<&str> for AnyHost {
@@ -250,102 +299,9 @@ fn retries() -> retry::Builder {
             true
         }
     }
-    // The texts of h2 for requests that the server has not begun.
-    const NOT_BEGUN: [&str; 2] = ["connection error received: not a result of an error", "refused stream"];
-    // One more attempt than there are idle connections, so the last one opens a new connection.
-    retry::for_host(AnyHost).no_budget().max_retries_per_request(IDLE_PER_HOST as u32).classify_fn(
-        |attempt| {
-            let why = attempt.error().map(innermost).unwrap_or_default();
-            let may_repeat = NOT_BEGUN.iter().any(|text| why.contains(text))
-                || (is_closed_connection(&why) && attempt.method() == reqwest::Method::GET);
-            if may_repeat { attempt.retryable() } else { attempt.success() }
-        },
-    )
-}
-
-/// Whether the text of an error says that the server has closed the connection.
-pub fn is_closed_connection(why: &str) -> bool {
-    // The texts of hyper, of rustls and of the operating system.
-    const CLOSED: [&str; 4] = [
-        "connection closed before message completed",
-        "peer closed connection without sending tls close_notify",
-        "connection reset by peer",
-        "broken pipe",
-    ];
-    let why = why.to_ascii_lowercase();
-    CLOSED.iter().any(|text| why.contains(text))
-}
-
-/// Sends a request that does no harm if it arrives twice. Whatever its method, it is repeated at once like a GET if its
-/// connection turns out to be closed.
-///
-/// # Errors
-/// There is no response.
-pub async fn execute_repeatable(client: &Client, request: Request) -> reqwest::Result<Response> {
-    let repeats = if request.method() == reqwest::Method::GET { 0 } else { IDLE_PER_HOST };
-    for _ in 0..repeats {
-        let Some(copy) = request.try_clone() else { break };
-        match client.execute(copy).await {
-            Err(error) if is_closed_connection(&innermost(&error)) => {}
-            result => return result,
-        }
-    }
-    client.execute(request).await
-}
-
-fn innermost(mut at: &(dyn std::error::Error + 'static)) -> String {
-    while let Some(inner) = at.source() {
-        at = inner;
-    }
-    at.to_string()
-}
-
-/// What texts of the TLS and HTTP libraries mean for users.
-const EXPLAINED: [(&str, &str); 11] = [
-    (
-        "received corrupt message of type InvalidContentType",
-        "server gave an HTTP response to an HTTPS client: the target speaks plain HTTP, so set `scheme: http`",
-    ),
-    (
-        "invalid HTTP version parsed",
-        "invalid HTTP version: the server does not speak HTTP/1. Check the port, and whether the target needs `scheme: https`",
-    ),
-    ("received fatal alert: ProtocolVersion", "the server supports no TLS version from 1.2 to 1.3"),
-    ("received fatal alert: HandshakeFailure", "the server supports none of the offered TLS ciphers"),
-    (
-        "received fatal alert: CertificateRequired",
-        "the server requires a client certificate: set `cert_file` and `key_file`",
-    ),
-    ("UnknownIssuer", "certificate signed by unknown authority: set `ca_file`"),
-    ("certificate not valid for name", "the certificate is for another name: set `server_name`"),
-    ("CaUsedAsEndEntity", "certificate signed by unknown authority: set `ca_file` to it or to its issuer"),
-    (
-        "BadSignature",
-        "the certificate is not signed by the key in `ca_file`, or an RSA key has fewer than 2048 bits",
-    ),
-    (
-        "UnsupportedCertVersion",
-        "the certificate has no subject alternative name (X.509 version 1): issue a new one",
-    ),
-    (
-        "UnsupportedSignatureAlgorithm",
-        "the certificate is signed with an unsupported algorithm such as SHA-1: issue a new one",
-    ),
-];
-
-/// The innermost cause of a transport error, without the URL.
-pub fn reason(error: &reqwest::Error) -> String {
-    let text = innermost(error);
-    if let Some((_, meaning)) = EXPLAINED.iter().find(|(part, _)| text.contains(part)) {
-        return (*meaning).to_owned();
-    }
-    // Like Go: without the error number, and in lower case.
-    let text = text.split(" (os error").next().unwrap_or(&text).trim();
-    let mut chars = text.chars();
-    match chars.next() {
-        Some(first) => format!("{}{}", first.to_lowercase(), chars.as_str()),
-        None => "unknown transport error".to_owned(),
-    }
+    retry::for_host(AnyHost).no_budget().max_retries_per_request(2).classify_fn(|attempt| {
+        if attempt.error().is_some_and(is_not_begun) { attempt.retryable() } else { attempt.success() }
+    })
 }
 
 fn sensitive(text: &str) -> Result<HeaderValue, HttpError> {
@@ -407,6 +363,7 @@ pub(crate) fn builder(
         .no_gzip()
         .connect_timeout(CONNECT_TIMEOUT)
         .pool_max_idle_per_host(IDLE_PER_HOST)
+        .pool_idle_timeout(IDLE_TIMEOUT)
         .tls_backend_rustls();
     b = b.redirect(RedirectRules::of(c).policy()).retry(retries());
     if !c.enable_http2 {
@@ -534,9 +491,8 @@ mod tests {
         let http = HttpClient::new(HttpClientConfig::default(), koios_model::ManualClock::at(0));
         let requests = async {
             for _ in 0..3 {
-                let (client, request) =
-                    http.request(reqwest::Method::POST, &url).await.unwrap().build_split();
-                assert_eq!(execute_repeatable(&client, request.unwrap()).await.unwrap().status(), 204);
+                let request = http.request(reqwest::Method::POST, &url).await.unwrap();
+                assert_eq!(http.send_repeatable(request).await.unwrap().status(), 204);
                 // Lets the connection return to the pool.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }

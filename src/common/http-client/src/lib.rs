@@ -17,6 +17,7 @@ pub mod http_client;
 pub mod oauth2;
 mod server_name;
 pub mod tokens;
+mod transport_error;
 
 pub use api::ApiError;
 pub use http_client::{HttpClient, HttpError};

@@ -10,7 +10,7 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use http::header::{ACCEPT, HeaderMap, HeaderValue, USER_AGENT};
 use koios_config::{HttpClientConfig, KubernetesConnection, KubernetesRole, KubernetesSd, SecretSource};
 use koios_http_client::HttpClient;
-use koios_http_client::http_client::{is_closed_connection, reason};
+use koios_http_client::http_client::reason;
 use koios_model::Clock;
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -77,12 +77,7 @@ impl ApiClient {
 
     /// The body of a successful response, as it arrives.
     pub(crate) async fn open(&self, path: &str) -> Result<ResponseBody, RequestError> {
-        let mut response = in_time(self.send(path)).await;
-        if response.as_ref().is_err_and(|why| is_closed_connection(why)) {
-            // A new client has no idle connections.
-            self.forget_files().await;
-            response = in_time(self.send(path)).await;
-        }
+        let response = in_time(self.send(path)).await;
         let status = response.as_ref().ok().map(|(status, ..)| *status);
         *self.metrics.requests.lock().entry(status).or_default() += 1;
         if matches!(status, None | Some(401)) {
@@ -110,8 +105,10 @@ impl ApiClient {
             HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
         let (endpoint, client) = &*self.connect().await?;
         let request = client.request(http::Method::GET, &format!("{}{path}", endpoint.url)).await;
-        let response =
-            request.map_err(|e| e.to_string())?.headers(headers).send().await.map_err(|e| reason(&e))?;
+        let response = client
+            .send(request.map_err(|e| e.to_string())?.headers(headers))
+            .await
+            .map_err(|e| reason(&e))?;
         let (status, has_audit_id) = (response.status().as_u16(), response.headers().contains_key(AUDIT_ID));
         Ok((status, has_audit_id, response.bytes_stream().map_err(|e| reason(&e)).boxed()))
     }

@@ -111,17 +111,15 @@ impl Fetcher {
             return Ok(Page { bytes: text.await?, format: ExpositionFormat::Text });
         }
         let transport = |why: String| format!("Get {:?}: {why}", target.url.with_query());
-        let request = self
-            .client(target)
-            .request(Method::GET, target.url.reveal())
-            .await
-            .map_err(|e| transport(e.to_string()))?;
+        let client = self.client(target);
+        let request =
+            client.request(Method::GET, target.url.reveal()).await.map_err(|e| transport(e.to_string()))?;
         let request = request
             .header(ACCEPT, &self.accept)
             .header(ACCEPT_ENCODING, self.accept_encoding)
             .header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))
             .header(TIMEOUT_HEADER, (target.timeout_ms as f64 / 1000.0).to_string());
-        let response = request.send().await.map_err(|e| transport(reason(&e)))?;
+        let response = client.send(request).await.map_err(|e| transport(reason(&e)))?;
         if response.status() != reqwest::StatusCode::OK {
             return Err(format!("server returned HTTP status {}", response.status()).into());
         }

@@ -1,6 +1,6 @@
 //! Lets the targets of one host take turns on its open connections.
 //!
-//! The scrapes of a tick begin together. Each would open a connection, and the client keeps only `CONNECTIONS` of them.
+//! The scrapes of a tick begin together. Each would open a connection and keep its buffers.
 //! The wait for a permit is limited, so slow targets do not hold up others. Bound: one entry for each host with a request.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Idle connections that `HttpClient` keeps for each host.
+/// Requests to a host that begin without waiting.
 const CONNECTIONS: usize = 2;
 
 /// The hosts that have requests running or waiting.

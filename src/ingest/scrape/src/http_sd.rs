@@ -68,7 +68,7 @@ impl HttpSdClient {
             .header(ACCEPT_ENCODING, "gzip")
             .header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))
             .header(REFRESH_HEADER, (self.config.refresh_ms as f64 / 1000.0).to_string());
-        let response = request.send().await?;
+        let response = self.client.send(request).await?;
         if response.status() != StatusCode::OK {
             return Err(format!("server returned HTTP status {}", response.status()).into());
         }

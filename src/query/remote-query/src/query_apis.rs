@@ -16,7 +16,7 @@ use koios_config::{
 use koios_dns::{Address, AddressBook};
 use koios_http_client::HttpClient;
 use koios_http_client::body::read_body;
-use koios_http_client::http_client::{execute_repeatable, reason};
+use koios_http_client::http_client::reason;
 use koios_model::{Clock, read_text};
 use koios_rules::backend::query_response::read_query_response;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleFailure, RuleQuery};
@@ -232,8 +232,7 @@ impl QueryApis {
             post.map(|post| post.header("Content-Type", "application/x-www-form-urlencoded").body(form))
         };
         let request = request.map_err(|e| RuleFailure::Unavailable(e.to_string()))?.timeout(self.timeout);
-        let (client, request) = request.build_split();
-        let response = async { execute_repeatable(&client, request?).await };
+        let response = client.send_repeatable(request);
         let response = response.await.map_err(|e| RuleFailure::Unavailable(reason(&e)))?;
         let status = response.status();
         let body = read_body(response, RESPONSE_BYTES_MAX)

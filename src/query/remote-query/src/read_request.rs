@@ -5,7 +5,7 @@
 
 use koios_chunk::SeriesChunks;
 use koios_http_client::body::{BodyError, read_body};
-use koios_http_client::http_client::{execute_repeatable, reason};
+use koios_http_client::http_client::{HttpClient, reason};
 use koios_model::protobuf::varint;
 use koios_remote_api::SampleAccount;
 use koios_remote_api::read::chunked_response::CONTENT_TYPE;
@@ -75,19 +75,19 @@ impl ReadError {
 /// # Errors
 /// See `ReadError`.
 pub async fn read_series(
+    client: &HttpClient,
     request: RequestBuilder,
     query: &ReadQuery,
     limits: &ReadLimits<'_>,
 ) -> Result<WithWarnings<SeriesChunks>, ReadError> {
-    let (client, request) = request
+    let request = request
         .header("Content-Type", "application/x-protobuf")
         .header("Content-Encoding", "snappy")
         .header("Accept-Encoding", "snappy")
         .header("User-Agent", concat!("Koios/", env!("CARGO_PKG_VERSION")))
         .header("X-Prometheus-Remote-Read-Version", "0.1.0")
-        .body(encode_request(query, ResponseType::Chunks))
-        .build_split();
-    let response = execute_repeatable(&client, request?).await?;
+        .body(encode_request(query, ResponseType::Chunks));
+    let response = client.send_repeatable(request).await?;
     let status = response.status();
     if !status.is_success() {
         let page = read_body(response, ERROR_BYTES_MAX).await.unwrap_or_default();

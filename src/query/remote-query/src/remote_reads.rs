@@ -173,7 +173,7 @@ impl RemoteServer {
             take: limits.take,
             account: Some(account.clone()),
         };
-        let WithWarnings { found, mut warnings } = read_series(post, &query, &limits).await?;
+        let WithWarnings { found, mut warnings } = read_series(&self.client, post, &query, &limits).await?;
         let check = move || {
             let mut kept = Vec::with_capacity(found.len());
             for SeriesChunks { labels, chunks, .. } in found {

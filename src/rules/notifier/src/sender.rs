@@ -11,12 +11,12 @@ use koios_config::AlertmanagerConfig;
 use koios_http_client::HttpClient;
 use koios_http_client::aws::Signer;
 use koios_http_client::body::read_body;
-use koios_http_client::http_client::{execute_repeatable, reason};
+use koios_http_client::http_client::reason;
 use koios_model::Clock;
 use koios_runtime::Backoff;
 use parking_lot::Mutex;
-use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, USER_AGENT};
+use reqwest::{Method, RequestBuilder};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -74,8 +74,8 @@ impl AlertClient {
             // The default service of Prometheus: Amazon's managed one.
             signer.sign(&mut request, "aps").await.map_err(|e| SendError::Temporary(e.to_string()))?;
         }
-        let response =
-            execute_repeatable(&client, request).await.map_err(|e| SendError::Temporary(reason(&e)))?;
+        let response = self.http.send_repeatable(RequestBuilder::from_parts(client, request)).await;
+        let response = response.map_err(|e| SendError::Temporary(reason(&e)))?;
         let status = response.status();
         let text = read_body(response, RESPONSE_MAX).await.unwrap_or_default();
         let why = || format!("HTTP status {status} {}", String::from_utf8_lossy(&text).trim());

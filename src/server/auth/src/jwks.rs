@@ -136,7 +136,7 @@ impl ProviderKeys {
     async fn get(&self, url: &str) -> Result<Value, String> {
         let get = async {
             let request = self.client.request(reqwest::Method::GET, url).await.map_err(|e| e.to_string())?;
-            let response = request.timeout(TIMEOUT).send().await.map_err(|e| reason(&e))?;
+            let response = self.client.send(request.timeout(TIMEOUT)).await.map_err(|e| reason(&e))?;
             if !response.status().is_success() {
                 return Err(format!("status {}", response.status()));
             }

@@ -119,7 +119,7 @@ impl Server {
 
     /// Sends a request. Each status but success is an error.
     pub async fn send(&self, request: RequestBuilder) -> Result<Response> {
-        let response = self.wait(request.send()).await?.map_err(|e| {
+        let response = self.wait(self.client.send(request)).await?.map_err(|e| {
             let why = reason(&e);
             let is_permanent = e.is_builder() || WRONG_SETTINGS.iter().any(|words| why.contains(words));
             self.error(if is_permanent { Fault::Permanent } else { Fault::Temporary }, why)

@@ -131,7 +131,7 @@ impl ToolClient {
         let url = url.map_err(|e| failed(e.to_string()))?;
         let request =
             self.0.request(method, url.as_str()).await.map_err(|e| format!("--http.config.file: {e}"))?;
-        let response = request.timeout(timeout).send().await.map_err(|e| failed(reason(&e)))?;
+        let response = self.0.send(request.timeout(timeout)).await.map_err(|e| failed(reason(&e)))?;
         let status = response.status();
         let body = Vec::from(response.bytes().await.map_err(|e| failed(reason(&e)))?);
         if status == StatusCode::UNAUTHORIZED || body.starts_with(b"Forbidden: ") {

@@ -91,7 +91,7 @@ impl PrometheusClient {
         let _permit = self.permits.acquire().await.map_err(|e| e.to_string())?;
         let limits =
             ReadLimits { response: limits, frame_bytes: FRAME_BYTES_MAX, take: &|_| true, account: None };
-        let read = read_series(request.timeout(RESPONSE_TIMEOUT), query, &limits).await;
+        let read = read_series(&self.client, request.timeout(RESPONSE_TIMEOUT), query, &limits).await;
         read.map(|response| response.found).map_err(|e| e.to_string())
     }
 
@@ -115,7 +115,7 @@ impl PrometheusClient {
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, String> {
-        request.timeout(RESPONSE_TIMEOUT).send().await.map_err(error_text)
+        self.client.send(request.timeout(RESPONSE_TIMEOUT)).await.map_err(error_text)
     }
 }
 

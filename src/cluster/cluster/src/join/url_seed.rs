@@ -32,7 +32,7 @@ pub(super) async fn cluster_address(seed: &str) -> Result<String, String> {
     let route = format!("{}/api/v1/cluster", seed.trim_end_matches('/').trim_end_matches("/cluster"));
     let client = HttpClient::new(Default::default(), SystemClock::shared());
     let request = client.request(Method::GET, &route).await.map_err(|e| e.to_string())?;
-    match request.timeout(TIMEOUT).send().await {
+    match client.send(request.timeout(TIMEOUT)).await {
         Ok(response) if response.status().is_client_error() => address(DEFAULT_PORT),
         Ok(response) => address(own_port(response).await.ok_or("it does not tell its cluster port")?),
         Err(e) if e.is_connect() || e.is_timeout() => Err(reason(&e)),

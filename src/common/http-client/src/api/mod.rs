@@ -17,7 +17,6 @@ use url::{Url, form_urlencoded};
 
 use crate::body::read_body;
 use crate::document::Document;
-use crate::http_client::execute_repeatable;
 use crate::{HttpClient, Result};
 
 pub use error::ApiError;
@@ -164,8 +163,8 @@ impl<'a> Api<'a> {
         let request = request?;
         let url = request.url();
         let place = format!("{} {}{}", request.method(), url.origin().ascii_serialization(), url.path());
-        let response =
-            execute_repeatable(&client, request).await.map_err(|e| ApiError::from(e).context(&place))?;
+        let response = self.client.send_repeatable(RequestBuilder::from_parts(client, request)).await;
+        let response = response.map_err(|e| ApiError::from(e).context(&place))?;
         let (status, headers) = (response.status(), response.headers().clone());
         let body = read_body(response, ANSWER_MAX).await.map_err(|e| ApiError::from(e).context(&place))?;
         if self.received.fetch_add(body.len() as u64, Ordering::Relaxed) + body.len() as u64 > RECEIVED_MAX {

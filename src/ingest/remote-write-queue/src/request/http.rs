@@ -11,7 +11,7 @@ use koios_config::{
 };
 use koios_http_client::aws::Signer;
 use koios_http_client::credentials::{CredentialCache, Token};
-use koios_http_client::http_client::{execute_repeatable, read_secret, reason};
+use koios_http_client::http_client::{read_secret, reason};
 use koios_http_client::tokens::TokenClient;
 use koios_http_client::{ApiError, HttpClient, azure};
 use koios_model::Clock;
@@ -19,7 +19,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::{
     AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER, USER_AGENT,
 };
-use reqwest::{Client, Method, Request};
+use reqwest::{Method, RequestBuilder};
 
 use super::{PostError, Receiver, Response};
 
@@ -83,7 +83,7 @@ impl HttpReceiver {
         Duration::from_millis(self.config.remote_timeout_ms.unsigned_abs())
     }
 
-    async fn request(&self, body: Bytes, attempt: u32) -> Result<(Client, Request), ApiError> {
+    async fn request(&self, body: Bytes, attempt: u32) -> Result<RequestBuilder, ApiError> {
         let (content_type, version) = match self.config.protocol {
             RemoteWriteProtocol::V1 => ("application/x-protobuf", "0.1.0"),
             RemoteWriteProtocol::V2 => {
@@ -114,7 +114,7 @@ impl HttpReceiver {
             // The default service of Prometheus: Amazon's managed one.
             signer.sign(&mut request, "aps").await?;
         }
-        Ok((client, request))
+        Ok(RequestBuilder::from_parts(client, request))
     }
 
     async fn log_in(&self) -> Result<Token, ApiError> {
@@ -127,10 +127,9 @@ impl HttpReceiver {
     }
 
     async fn exchange(&self, body: Bytes, attempt: u32) -> Result<Response, PostError> {
-        let (client, request) =
-            self.request(body, attempt).await.map_err(|e| PostError::Login(e.to_string()))?;
+        let request = self.request(body, attempt).await.map_err(|e| PostError::Login(e.to_string()))?;
         let mut response =
-            execute_repeatable(&client, request).await.map_err(|e| PostError::Transport(reason(&e)))?;
+            self.http.send_repeatable(request).await.map_err(|e| PostError::Transport(reason(&e)))?;
         let (status, mut text) = (response.status().as_u16(), Vec::new());
         while text.len() < TEXT_MAX
             && let Ok(Some(chunk)) = response.chunk().await

@@ -165,3 +165,33 @@ async fn a_server_name_is_only_in_the_handshake_and_the_connection_is_kept() {
         assert!(wanted.iter().all(|text| seen.contains(text)) && !seen.contains("host: exporter"), "{seen}");
     }
 }
+
+#[tokio::test]
+async fn a_repeated_request_goes_to_the_same_address_whatever_names_it_has() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    issue(dir, "root", None, Kind::Authority);
+    for (name, host) in [("exporter.test", None), ("127.0.0.1", Some("127.0.0.1:0"))] {
+        let (listener, config) =
+            (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(server_config(dir, &["root"])));
+        let address = listener.local_addr().unwrap().to_string();
+        let server = std::thread::spawn(move || {
+            [Vec::new(), response(TEXT, b"a 1\n")].map(|answer| {
+                let tls = ServerConnection::new(config.clone()).unwrap();
+                exchange(&mut StreamOwned::new(tls, listener.accept().unwrap().0), &answer)
+            })
+        });
+        let mut job = job(&format!(
+            "scheme: https\ntls_config: {{ca_file: {}/root.pem, server_name: {name}}}",
+            dir.display()
+        ));
+        // The tools can set this header.
+        job.http.headers.extend(host.map(|host| koios_config::HttpHeader {
+            name: "host".into(),
+            values: vec![koios_config::SecretSource::Inline(koios_config::Secret::new(host.to_owned()))],
+        }));
+        assert_eq!(scrape(&job, &address).await.error, None);
+        let [first, second] = server.join().unwrap();
+        assert_eq!(first, second);
+    }
+}

@@ -1,6 +1,8 @@
 //! Ways to reach a target (Unix socket, SOCKS proxy, a token for a JWT), and odd servers that Prometheus scrapes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -10,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
 
-use crate::hostile::{TEXT, job, response, scrape, serve, serve_bytes};
+use crate::hostile::{TEXT, head, job, response, scrape, serve, serve_bytes, target};
 
 #[tokio::test]
 async fn targets_with_one_url_are_read_from_their_own_sockets() {
@@ -130,4 +132,42 @@ async fn a_redirect_is_followed_when_the_server_closes_each_connection_unannounc
     .await;
     let report = scrape(&job(""), &server).await;
     assert_eq!((report.error, report.scraped), (None, 1));
+}
+
+#[tokio::test]
+async fn a_slow_host_keeps_its_connections_and_closed_ones_cost_one_more_request() {
+    const TARGETS: usize = 20;
+    // Connections, requests, and the number below which connections close at their next request.
+    let counts = Arc::new([0; 3].map(AtomicUsize::new));
+    let shared = (counts.clone(), Arc::new(tokio::sync::Barrier::new(TARGETS)));
+    let server = serve(move |mut stream, mut request| {
+        let (counts, all_targets) = shared.clone();
+        async move {
+            let [connections, requests, closed_below] = &*counts;
+            let number = connections.fetch_add(1, SeqCst);
+            while !request.is_empty() {
+                requests.fetch_add(1, SeqCst);
+                match closed_below.load(SeqCst) {
+                    0 => _ = all_targets.wait().await,
+                    below if number < below => return,
+                    _ => {}
+                }
+                stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+                request = head(&mut stream).await;
+            }
+        }
+    })
+    .await;
+    let ([connections, requests, closed_below], job) = (&*counts, job(""));
+    let (fetcher, target) = (Fetcher::new(&job, SystemClock::shared()), target(&job, &server));
+    let is_up = async || fetcher.fetch(&target, 60_000).await.body.is_ok();
+    for _ in 0..5 {
+        assert_eq!(futures::future::join_all((0..TARGETS).map(|_| is_up())).await, [true; TARGETS]);
+    }
+    assert_eq!(connections.load(SeqCst), TARGETS);
+    for (below, wanted) in [(TARGETS, true), (usize::MAX, false)] {
+        closed_below.store(below, SeqCst);
+        requests.store(0, SeqCst);
+        assert_eq!((is_up().await, requests.load(SeqCst)), (wanted, 2));
+    }
 }

@@ -25,7 +25,7 @@ pub fn job(lines: &str) -> ScrapeConfig {
 }
 
 /// Reads the request head and returns it.
-async fn head(stream: &mut TcpStream) -> String {
+pub async fn head(stream: &mut TcpStream) -> String {
     let mut got = Vec::new();
     let mut part = [0; 1024];
     while !got.windows(4).any(|w| w == b"\r\n\r\n") {

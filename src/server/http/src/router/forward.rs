@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use koios_cluster::ownership::replica_placement::quorum;
-use koios_http_client::http_client::{execute_repeatable, reason};
+use koios_http_client::http_client::reason;
 use koios_model::Labels;
 use prost::Message;
 use prost::bytes::Bytes;
@@ -124,8 +124,8 @@ impl Router {
         let call = self.client.request(Method::POST, &url).await.map_err(|e| e.to_string())?;
         let call = request.headers.iter().fold(call, |call, (name, value)| call.header(name, &**value));
         let call = call.header("content-type", "application/grpc").header("te", "trailers");
-        let (client, call) = call.timeout(TIMEOUT).body(request.frame.clone()).build_split();
-        let response = async { execute_repeatable(&client, call?).await }.await.map_err(|e| reason(&e))?;
+        let call = call.timeout(TIMEOUT).body(request.frame.clone());
+        let response = self.client.send_repeatable(call).await.map_err(|e| reason(&e))?;
         if let Some(status) = Status::from_header_map(response.headers()) {
             return match status.code() {
                 Code::InvalidArgument => Ok(RoutedReply::refusal(400, status.message())),
