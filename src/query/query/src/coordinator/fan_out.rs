@@ -153,7 +153,7 @@ impl<T: Send> FanOut<'_, '_, T> {
             let answer = self.send_patiently(&node, &scope).await;
             return vec![(node, scope, answer)];
         }
-        self.hedger.record_sent();
+        self.hedger.record_sent(self.nodes);
         let class = self.class(&scope);
         let first = self.send_timed(class, node.clone(), scope.clone());
         let mut first = std::pin::pin!(first);

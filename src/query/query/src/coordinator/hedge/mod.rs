@@ -84,6 +84,8 @@ struct PeerLatency {
     late: u32,
     slow_until: u64,
     full_until: u64,
+    /// Until then it counts as answering, if late.
+    answers_until: u64,
 }
 
 /// The decisions, without clock and network. All times are milliseconds, except response times.
@@ -91,6 +93,8 @@ struct PeerLatency {
 pub struct HedgePolicy {
     times: [LatencyHistogram; 3],
     peers: HashMap<String, PeerLatency>,
+    /// Number of nodes at the last request.
+    nodes: usize,
     hedges: RetryBudget,
     retries: RetryBudget,
 }
@@ -100,6 +104,7 @@ impl Default for HedgePolicy {
         Self {
             times: Default::default(),
             peers: HashMap::new(),
+            nodes: 0,
             hedges: RetryBudget::new(HEDGE_PERCENT, HEDGE_BURST),
             retries: RetryBudget::new(RETRY_PERCENT, RETRY_BURST),
         }
@@ -107,19 +112,21 @@ impl Default for HedgePolicy {
 }
 
 impl HedgePolicy {
-    /// Records a request.
-    pub fn record_sent(&mut self) {
+    /// Records a request in a cluster of so many nodes.
+    pub fn record_sent(&mut self, nodes: usize) {
+        self.nodes = nodes;
         self.hedges.deposit();
         self.retries.deposit();
     }
 
     /// Records a response after `us` microseconds.
-    pub fn record_latency(&mut self, peer: &str, class: RequestClass, us: u64) {
+    pub fn record_latency(&mut self, peer: &str, class: RequestClass, us: u64, now_ms: u64) {
         self.times[class as usize].record(us);
-        if us <= self.hedge_delay_ms(class) * 1000
-            && let Some(p) = self.peers.get_mut(peer)
-        {
-            (p.late, p.slow_until) = (0, 0);
+        let is_late = us > self.hedge_delay_ms(class) * 1000;
+        match self.peers.get_mut(peer) {
+            Some(p) if is_late => p.answers_until = now_ms + MARK_MS,
+            Some(p) => (p.late, p.slow_until, p.answers_until) = (0, 0, 0),
+            None => {}
         }
     }
 
@@ -158,9 +165,15 @@ impl HedgePolicy {
         (self.hedge_delay_ms(RequestClass::Head) * HEAD_FACTOR).max(HEAD_FLOOR_MS)
     }
 
-    /// Whether a node should be avoided.
+    /// Whether a node should be avoided. If most peers answer late, the cause is in the requests or the bucket, and other
+    /// nodes would only have to fetch again what these have cached by now.
     pub fn should_avoid(&self, peer: &str, now_ms: u64) -> bool {
-        self.peers.get(peer).is_some_and(|p| p.slow_until > now_ms || p.full_until > now_ms)
+        let answers_late = |p: &&PeerLatency| p.slow_until.min(p.answers_until) > now_ms;
+        let is_usual =
+            || self.peers.values().filter(answers_late).count() > 1.max(self.nodes.saturating_sub(1) / 2);
+        self.peers.get(peer).is_some_and(|p| {
+            p.full_until > now_ms || (p.slow_until > now_ms && !(answers_late(&p) && is_usual()))
+        })
     }
 
     /// Takes a hedged request from the budget; `nodes` is the number of nodes.
@@ -225,13 +238,13 @@ impl Hedger {
         self.clock.mono_ns() / 1000
     }
 
-    pub(crate) fn record_sent(&self) {
-        self.judge.lock().record_sent();
+    pub(crate) fn record_sent(&self, nodes: usize) {
+        self.judge.lock().record_sent(nodes);
     }
 
     pub(crate) fn record_latency(&self, peer: &str, class: RequestClass, asked_us: u64) {
         let took = self.now_us().saturating_sub(asked_us);
-        self.judge.lock().record_latency(peer, class, took);
+        self.judge.lock().record_latency(peer, class, took, self.now_ms());
     }
 
     pub(crate) fn record_late(&self, peer: &str) {

@@ -7,12 +7,12 @@ use proptest::prelude::*;
 fn a_holder_is_late_after_what_most_take_within_bounds() {
     let mut j = HedgePolicy::default();
     assert_eq!(j.hedge_delay_ms(RequestClass::Blocks), LATE_UNKNOWN_MS);
-    (0..100).for_each(|_| j.record_latency("a", RequestClass::Blocks, 400));
+    (0..100).for_each(|_| j.record_latency("a", RequestClass::Blocks, 400, 0));
     assert_eq!(j.hedge_delay_ms(RequestClass::Blocks), LATE_FLOOR_MS);
     assert_eq!(j.hedge_delay_ms(RequestClass::Head), LATE_UNKNOWN_MS, "classes are apart");
-    (0..100).for_each(|_| j.record_latency("a", RequestClass::Blocks, 100_000));
+    (0..100).for_each(|_| j.record_latency("a", RequestClass::Blocks, 100_000, 0));
     assert!((100..130).contains(&j.hedge_delay_ms(RequestClass::Blocks)));
-    (0..2000).for_each(|_| j.record_latency("a", RequestClass::Blocks, 60_000_000));
+    (0..2000).for_each(|_| j.record_latency("a", RequestClass::Blocks, 60_000_000, 0));
     assert_eq!(j.hedge_delay_ms(RequestClass::Blocks), LATE_CAP_MS);
     assert_eq!(j.head_timeout_ms(), LATE_UNKNOWN_MS * HEAD_FACTOR);
 }
@@ -25,7 +25,7 @@ fn a_node_that_is_late_again_and_again_is_asked_last_for_a_while() {
     assert!(!j.should_avoid("a", 0));
     j.record_late("a", 5);
     assert!(j.should_avoid("a", 5) && !j.should_avoid("b", 5) && !j.should_avoid("a", 5 + MARK_MS));
-    j.record_latency("a", RequestClass::Blocks, 1000);
+    j.record_latency("a", RequestClass::Blocks, 1000, 0);
     assert!(!j.should_avoid("a", 5), "one good answer is enough");
     j.record_overloaded("b", 7);
     assert!(j.should_avoid("b", 7) && !j.should_avoid("b", 7 + MARK_MS));
@@ -46,6 +46,25 @@ fn one_slow_node_is_hedged_around_and_many_are_not() {
 }
 
 #[test]
+fn when_most_nodes_answer_late_only_silent_ones_are_avoided() {
+    let mut j = HedgePolicy::default();
+    let avoided = |j: &HedgePolicy, now| ["a", "b", "c", "d"].map(|peer| j.should_avoid(peer, now));
+    let all_late =
+        |j: &mut HedgePolicy, now| ["a", "b", "c", "d"].repeat(3).iter().for_each(|p| j.record_late(p, now));
+    j.record_sent(5);
+    all_late(&mut j, 0);
+    for peer in ["a", "b", "c"] {
+        assert_eq!(avoided(&j, 900), [true; 4]);
+        j.record_latency(peer, RequestClass::Blocks, 900_000, 900);
+    }
+    assert_eq!(avoided(&j, 900), [false, false, false, true]);
+    j.record_overloaded("a", 900);
+    assert_eq!(avoided(&j, 900), [true, false, false, true]);
+    all_late(&mut j, MARK_MS);
+    assert_eq!(avoided(&j, 900 + MARK_MS), [true; 4], "they have stopped answering");
+}
+
+#[test]
 fn what_is_remembered_is_bounded() {
     let mut j = HedgePolicy::default();
     (0..3 * PEERS_MAX).for_each(|i| j.record_late(&i.to_string(), 0));
@@ -61,8 +80,8 @@ proptest! {
         for (now, (event, peer)) in events.into_iter().enumerate() {
             let (now, peer) = (now as u64 * 50, format!("n{peer}"));
             match event {
-                0 | 1 => { j.record_sent(); sent += 1; }
-                2 => j.record_latency(&peer, RequestClass::Blocks, now % 70_000),
+                0 | 1 => { j.record_sent(5); sent += 1; }
+                2 => j.record_latency(&peer, RequestClass::Blocks, now % 70_000, now),
                 3 => j.record_late(&peer, now),
                 4 => hedged += u64::from(j.try_hedge(5, now).is_ok()),
                 _ => { j.record_overloaded(&peer, now); retried += u64::from(j.try_retry()); }
