@@ -22,6 +22,7 @@ LOOKBACK = 20
 DAY = 86_400
 LABELS = {"region": "eu"}
 KILLED = "three nodes after a kill"
+NO_BUCKET = "three nodes without a bucket"
 PEERS = "two Prometheus with Thanos"
 
 
@@ -50,7 +51,7 @@ def add_history(systems: dict[str, System], targets: int) -> int:
 
 
 def blocks(system: System) -> set[Path]:
-    return set(system.root.glob("bucket/*/meta.json"))
+    return set(system.root.glob("bucket/*/meta.json" if (system.root / "bucket").exists() else "n0/bucket/*/meta.json"))
 
 
 def main() -> None:
@@ -60,11 +61,14 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=120, help="how long scraping is measured")
     parser.add_argument("--six", action="store_true", help="also measure six nodes")
     parser.add_argument("--kill", action="store_true", help="also measure three nodes of which one was away within the graphs")
-    parser.add_argument("--day-later", action="store_true", help="also measure graphs over two days of compacted and downsampled blocks")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--no-bucket", action="store_true", help="also measure three nodes that keep their blocks on their own disks")
+    choice.add_argument("--day-later", action="store_true", help="also measure graphs over two days of compacted and downsampled blocks")
     given = parser.parse_args()
     count = max(1, (given.series or (10_000 if given.day_later else 100_000)) // pod_load.TARGET_SERIES)
     series, targets = count * pod_load.TARGET_SERIES, pod_load.Targets(count)
     sizes = {"one node": 1, "three nodes": 3} | ({"six nodes": 6} if given.six else {}) | ({KILLED: 3} if given.kill else {})
+    sizes |= {NO_BUCKET: 3} if given.no_bucket else {}
     with contextlib.ExitStack() as stack:
         systems = {name: stack.enter_context(System()) for name in [*sizes, *([PEERS] if THANOS else [])]}
         history = add_history(systems, count) if given.day_later else None
@@ -74,7 +78,7 @@ def main() -> None:
         if THANOS:
             start_peers(systems[PEERS], targets.jobs(INTERVAL), given.block)
         for name, nodes in sizes.items():
-            systems[name].start_koios(nodes, config, bucket_flag(systems[name].root / "bucket"))
+            systems[name].start_koios(nodes, config, *([] if name == NO_BUCKET else [bucket_flag(systems[name].root / "bucket")]))
         for system in systems.values():
             wait_for(system, "count(count_over_time(up[1m]) > 4)", count)
 

@@ -10,7 +10,7 @@ use crate::request::copies::{CopyBits, CopyGroups, GroupSummary, ListedCopy};
 use crate::request::copy_groups::Grouping;
 
 /// Memory that listing a copy takes, bytes.
-const LISTED_BYTES: u64 = 3 * size_of::<ListedCopy>() as u64 + 8;
+const LISTED_BYTES: u64 = 3 * size_of::<ListedCopy>() as u64 + 16;
 /// Pushed series are all in the first slot. Series count as scraped if more than one in this many are not.
 const SCRAPED_SHARE: usize = 16;
 
@@ -49,20 +49,25 @@ impl BlockRead {
 }
 
 impl HeldCopies {
-    /// Calls `visit` with the position and the description of each wanted copy that has samples.
+    /// Calls `visit` with the position, the start of the block if any, and the description of each wanted copy that has samples.
     fn describe(
         &self,
         wanted: &dyn Fn(usize) -> bool,
         detail: CopyDetail,
-        mut visit: impl FnMut(usize, ListedCopy),
+        mut visit: impl FnMut(usize, i64, ListedCopy),
     ) -> Result<(), StopReason> {
         let keys = self.found.keys();
         self.found.describe(wanted, detail, &mut |at, copy| {
-            visit(at, ListedCopy { key: keys[at], is_in_blocks: false, copy })
+            visit(at, 0, ListedCopy { key: keys[at], is_in_blocks: false, copy })
         });
         self.blocks_by_position().try_for_each(|(first, read)| {
+            let start = read.block.block().meta().min_time;
             read.describe(&|at| wanted(first + at), detail, &mut |at, copy| {
-                visit(first + at, ListedCopy { key: read.table.rows[at].key, is_in_blocks: true, copy });
+                visit(
+                    first + at,
+                    start,
+                    ListedCopy { key: read.table.rows[at].key, is_in_blocks: true, copy },
+                );
             })
         })
     }
@@ -102,7 +107,7 @@ impl HeldCopies {
         let mut positions = vec![0u16; 1 + usize::from(groups.iter().copied().max().unwrap_or(0))];
         let detail = CopyDetail { times: by_target, samples: !by_target };
         let mut decoded = HashMap::new();
-        self.describe(&|_| true, detail, |at, ListedCopy { copy, .. }| {
+        self.describe(&|_| true, detail, |at, _, ListedCopy { copy, .. }| {
             if copy.times.grid.is_some_and(|grid| !grid.is_full) {
                 decoded.insert(at, copy.times);
             }
@@ -142,24 +147,27 @@ impl HeldCopies {
             self.describe(
                 &wanted,
                 CopyDetail { times: detail.times && !is_decoded, ..detail },
-                |at, mut listed| {
+                |at, start, mut listed| {
                     listed.copy.times = *self.decoded.get(&at).unwrap_or(&listed.copy.times);
-                    all.push((listed, at as u32));
+                    all.push((listed, at as u32, start));
                 },
             )?;
         }
-        let entry = |(listed, _): &(ListedCopy, u32)| (listed.key, listed.is_in_blocks, listed.copy.slot);
+        // Blocks of other times stay apart, so that a gap in one does not make the chunks of all travel.
+        let entry = |(listed, _, start): &(ListedCopy, u32, i64)| {
+            (listed.key, listed.is_in_blocks, listed.copy.slot, *start)
+        };
         all.sort_unstable_by_key(entry);
         self.listed.clear();
         for parts in all.chunk_by(|a, b| entry(a) == entry(b)) {
             let (mut sum, add) =
                 (parts[0].0, |a: u64, b: u64| if a == 0 || b == 0 { 0 } else { a.wrapping_add(b) });
-            for (ListedCopy { copy, .. }, _) in &parts[1..] {
+            for (ListedCopy { copy, .. }, ..) in &parts[1..] {
                 sum.copy.times =
                     CopyTimes { digest: add(sum.copy.times.digest, copy.times.digest), grid: None };
                 sum.copy.samples = add(sum.copy.samples, copy.samples);
             }
-            self.listed.extend(parts.iter().map(|(_, at)| (*at, list.len() as u32)));
+            self.listed.extend(parts.iter().map(|(_, at, _)| (*at, list.len() as u32)));
             list.push(sum);
         }
         Ok(list)

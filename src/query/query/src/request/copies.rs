@@ -123,7 +123,7 @@ pub(crate) struct GroupSummary {
     pub slot: Option<ReplicaSlot>,
 }
 
-/// One copy. Its digests are the sums of those of its replicas and blocks.
+/// One copy. Its digests are the sums of those of its replicas, and of blocks that begin at the same time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListedCopy {
     pub key: u64,

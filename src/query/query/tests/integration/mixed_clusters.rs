@@ -245,3 +245,33 @@ async fn a_pushdown_is_taken_and_gives_the_bits_of_all_copies() {
     let with_rows = futures::future::join_all(checks).await;
     assert!(with_rows.iter().all(|queries| *queries >= ROUNDS / 4), "{with_rows:?}");
 }
+
+/// `b` and `c` scrape for six hours. In one of them, `a` has the slot of `b` for a while.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn without_a_shared_bucket_only_the_blocks_of_a_handover_travel() {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random(1));
+    for number in 0..6 {
+        let mut hour = Hour { random: &mut random, number, resolution: 0, sources: 1 };
+        let handover = if number == 2 { 3 } else { 0 };
+        let parts = [("a", 0, 0..handover), ("b", 0, handover..STEPS), ("c", 1, 0..STEPS)];
+        for (node, slot, good) in parts.into_iter().filter(|part| !part.2.is_empty()) {
+            let mut scrapes = [Scrape::Missing; STEPS];
+            scrapes[good].fill(Scrape::Good);
+            let series =
+                (0..10).map(|n| hour.series(labels("m", "scraped", 0, n), slot, 0, &scrapes)).collect();
+            let thanos = ThanosMeta::new("koios", [("replica", slot.to_string().as_str())]);
+            hour.write(&dir.path().join(node), thanos, series);
+        }
+    }
+    let mut c = Cluster::over(dir, FragmentLimits::default(), Vec::new(), &[]).await;
+    c.wait_for_all_heads();
+    let (a, params, select) = (c.coordinator(0), QueryParams::range(HOUR, 6 * HOUR, HOUR), want(6));
+    let query = "sum(sum_over_time(m[1h]))";
+    let (right, ..) = answer_with(&c, &a, query, &params, Way::AllCopies, &want(6)).await;
+    assert_eq!(answer_with(&c, &a, query, &params, Way::Pushdown, &select).await, (right, 1, 1));
+    let sent = select.trace.sources().into_iter().filter(|((_, kind), _)| *kind != "pushdown");
+    assert_eq!(
+        Vec::from_iter(sent.map(|((node, _), cost)| format!("{node} {}", cost.series))),
+        ["a 10", "c 10"]
+    );
+}

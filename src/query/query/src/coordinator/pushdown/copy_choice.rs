@@ -42,6 +42,20 @@ pub(super) struct CopyChoice {
 /// A listed copy, its holder, and its position in the list of that.
 type Candidate<'a> = (&'a ListedCopy, usize, usize);
 
+/// Sets `needed` to the runs of equal copies of a series that no other copy covers.
+fn find_needed<'a, 'b>(copies: &'a mut [Candidate<'b>], needed: &mut Vec<&'a [Candidate<'b>]>) {
+    let times = |(listed, ..): &Candidate<'_>| listed.is_in_blocks.then_some(listed.copy.times.digest);
+    let content = |(listed, ..): &Candidate<'_>| (listed.copy.slot, listed.copy.samples);
+    copies.sort_unstable_by_key(|copy| (times(copy), content(copy)));
+    needed.clear();
+    for comparable in copies.chunk_by(|a, b| times(a) == times(b)) {
+        // There may be hundreds of blocks. Only the lowest slot with the same times covers one.
+        let covering = if comparable[0].0.is_in_blocks { &comparable[..1] } else { comparable };
+        let runs = comparable.chunk_by(|a, b| content(a) == content(b) && content(a).1 != 0);
+        needed.extend(runs.filter(|equal| !covering.iter().any(|c| c.0.copy.covers(&equal[0].0.copy))));
+    }
+}
+
 impl CopyChoice {
     /// Decides on the copies that were listed.
     pub(super) fn new(lists: &[Vec<ListedCopy>], wishes: &Wishes) -> Self {
@@ -52,32 +66,40 @@ impl CopyChoice {
         }
         // The lists are sorted, so this only merges them.
         all.sort_by_key(|copy| copy.0.key);
-        all.chunk_by_mut(|a, b| a.0.key == b.0.key).for_each(|copies| choice.add(copies, wishes));
+        let (mut needed, mut held) = (Vec::new(), vec![(0, 0); lists.len()]);
+        for copies in all.chunk_by_mut(|a, b| a.0.key == b.0.key) {
+            cooperative::yield_now();
+            let key = copies[0].0.key;
+            find_needed(copies, &mut needed);
+            choice.add(key, &needed, &mut held, wishes);
+        }
         choice
     }
 
-    /// Decides on all copies of one series.
-    fn add(&mut self, copies: &mut [Candidate<'_>], wishes: &Wishes) {
-        cooperative::yield_now();
-        let content = |(listed, ..): &Candidate<'_>| (listed.copy.slot, listed.copy.samples);
-        copies.sort_unstable_by_key(content);
-        let is_needed = |equal: &&[Candidate<'_>]| !copies.iter().any(|c| c.0.copy.covers(&equal[0].0.copy));
-        let needed =
-            || copies.chunk_by(|a, b| content(a) == content(b) && content(a).1 != 0).filter(is_needed);
-        // What is probably largest stays where it is: blocks, or else the copy on which most holders agree.
-        // Of others, that of the coordinator stays: what is sent passes through it anyway.
-        let has_preferred = |equal: &[Candidate<'_>]| {
-            equal.iter().any(|c| Some(c.1) == wishes.preferred && wishes.evaluators.contains(&c.1))
+    /// Decides on one series. `held` has zeros for each holder, before and after.
+    fn add(&mut self, key: u64, needed: &[&[Candidate<'_>]], held: &mut [(u32, u32)], wishes: &Wishes) {
+        let all = || needed.iter().copied().flatten();
+        for (listed, holder, _) in all().filter(|copy| wishes.evaluators.binary_search(&copy.1).is_ok()) {
+            let (in_blocks, in_head) = &mut held[*holder];
+            *if listed.is_in_blocks { in_blocks } else { in_head } += 1;
+        }
+        // The holder with the most needed blocks, or else slots, keeps them. Among those, the copy on which most holders agree
+        // stays, or else that of the coordinator: what is sent passes through it anyway.
+        let most = all().map(|copy| held[copy.1]).max();
+        let has_most = |holder: &usize| Some(held[*holder]) == most;
+        let rank = |equal: &&[Candidate<'_>]| {
+            let mut best = equal.iter().map(|copy| copy.1).filter(has_most);
+            (best.clone().count(), best.any(|holder| Some(holder) == wishes.preferred))
         };
-        let largest = needed()
-            .max_by_key(|equal| (equal[0].0.is_in_blocks, equal.len(), has_preferred(equal)))
-            .unwrap_or_default();
+        let staying = needed.iter().copied().max_by_key(rank).unwrap_or_default();
         // The low bits of the key choose the share of blocks, and the high ones the group.
-        let (key, number) = (copies[0].0.key, (copies[0].0.key >> 16) as u16);
+        let number = (key >> 16) as u16;
         let any = || wishes.evaluators[usize::from(number) % wishes.evaluators.len()];
-        let evaluator = wishes.pick(largest.iter().map(|copy| copy.1), number).unwrap_or_else(any);
+        let evaluator =
+            wishes.pick(staying.iter().map(|copy| copy.1).filter(has_most), number).unwrap_or_else(any);
         self.evaluators.push((key, evaluator));
-        for equal in needed() {
+        all().for_each(|copy| held[copy.1] = (0, 0));
+        for equal in needed {
             match equal.iter().find(|copy| copy.1 == evaluator) {
                 Some(&(_, holder, at)) => self.read[holder].set(at),
                 None => self.send[equal[0].1].set(equal[0].2),
