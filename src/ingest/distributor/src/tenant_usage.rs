@@ -134,7 +134,8 @@ impl UsageExchange {
 /// Writes the metrics. A tenant may read those that begin with `koios_tenant_` and have its name.
 pub fn export(e: &mut MetricWriter, tenancy: &Tenancy, heads: &HeadViews) {
     let mut series = BTreeMap::<String, u64>::new();
-    for view in heads.all().unwrap_or_default() {
+    let views = heads.all().ok();
+    for view in views.iter().flatten() {
         let marked = view.series_by_value(STORED_LABEL, usize::MAX);
         let others = view.stats().series.saturating_sub(marked.iter().map(|(_, count)| count).sum());
         for (tenant, count) in marked.into_iter().chain([(tenancy.default_tenant.clone(), others)]) {
@@ -147,12 +148,15 @@ pub fn export(e: &mut MetricWriter, tenancy: &Tenancy, heads: &HeadViews) {
         let label = ("tenant", tenant.as_str());
         let mut usage = usages.get(tenant).cloned().unwrap_or_default();
         let count = series.get(tenant).copied().unwrap_or(0);
-        e.gauge(
-            "koios_tenant_head_series",
-            "Series of a tenant in the head of this node.",
-            &[label],
-            count as f64,
-        );
+        // While a shard is replayed, 0 would be wrong.
+        if views.is_some() {
+            e.gauge(
+                "koios_tenant_head_series",
+                "Series of a tenant in the head of this node.",
+                &[label],
+                count as f64,
+            );
+        }
         for (name, help, count) in [
             ("koios_tenant_received_samples_total", "Samples in admitted write requests.", usage.samples),
             (
