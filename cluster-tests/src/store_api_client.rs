@@ -2,7 +2,7 @@
 
 use koios_proto::thanos as pb;
 use koios_proto::thanos::store_client::StoreClient;
-use koios_store::storeapi::series_frames::labels_from_pb;
+use koios_store::storeapi::series_frames::frame_labels;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -79,5 +79,5 @@ pub fn matcher(kind: pb::label_matcher::Type, name: &str, value: &str) -> pb::La
 
 /// The label sets as text.
 pub fn shown(series: &[pb::Series]) -> Vec<String> {
-    series.iter().map(|s| labels_from_pb(&s.labels).to_string()).collect()
+    series.iter().map(|s| frame_labels(s).expect("labels").to_string()).collect()
 }

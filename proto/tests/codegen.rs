@@ -24,13 +24,19 @@ const FILES: [&str; 14] = [
 #[test]
 fn checked_in_code_is_current() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let descriptors = protox::compile(FILES, [root]).expect("proto files compile");
+    let mut descriptors = protox::compile(FILES, [root]).expect("proto files compile");
     let out = tempfile::tempdir().unwrap();
     std::fs::write(out.path().join("descriptors.bin"), descriptors.encode_to_vec()).unwrap();
+    // The labels of the StoreAPI's series stay encoded: a string for each name and value would take a third of a query's time.
+    let thanos = descriptors.file.iter_mut().filter(|file| file.package() == "thanos");
+    let series = thanos.flat_map(|file| &mut file.message_type).find(|m| m.name() == "Series").unwrap();
+    series.field[0].set_type(prost_types::field_descriptor_proto::Type::Bytes);
+    series.field[0].type_name = None;
     tonic_prost_build::configure()
         .out_dir(out.path())
         .bytes(".koios.peer.v1.Chunk.data")
         .bytes(".thanos.Chunk.data")
+        .bytes(".thanos.Series.labels")
         .compile_fds(descriptors)
         .expect("code generates");
     for entry in std::fs::read_dir(out.path()).unwrap() {

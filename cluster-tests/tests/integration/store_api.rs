@@ -18,7 +18,7 @@ use koios_proto::thanos::info::info_client::InfoClient;
 use koios_proto::thanos::query_client::QueryClient;
 use koios_proto::thanos::store_client::StoreClient;
 use koios_store::SeriesShard;
-use koios_store::storeapi::series_frames::labels_from_pb;
+use koios_store::storeapi::series_frames::{frame_labels, labels_from_pb};
 use koios_testing::shared;
 use pb::label_matcher::Type;
 use tonic::Code;
@@ -72,14 +72,14 @@ impl Served {
 async fn rules_of_series() {
     let s = served().await;
     let all = s.series(ask(up())).await.expect("series").series;
-    let sets: Vec<_> = all.iter().map(|s| labels_from_pb(&s.labels)).collect();
+    let sets: Vec<_> = all.iter().map(|s| frame_labels(s).unwrap()).collect();
 
     // 1: series are sorted by labels, their chunks by time; a long series may need several frames.
     assert!(sets.windows(2).all(|w| w[0] <= w[1]), "sorted");
     let distinct: BTreeSet<_> = sets.iter().cloned().collect();
     assert_eq!(distinct.len(), 8, "four instances, two replicas: {:?}", shown(&all));
     for labels in &distinct {
-        let frames = all.iter().filter(|s| labels_from_pb(&s.labels) == *labels);
+        let frames = all.iter().filter(|s| frame_labels(s).unwrap() == *labels);
         let times: Vec<i64> = frames.flat_map(|s| s.chunks.iter().map(|c| c.min_time)).collect();
         assert!(times.windows(2).all(|w| w[0] <= w[1]) && times.len() > 100, "{labels}");
     }
@@ -104,7 +104,7 @@ async fn rules_of_series() {
     // 4: replica labels are removed before sorting; the replicas are all returned.
     let bare = pb::SeriesRequest { without_replica_labels: vec!["replica".into()], ..ask(up()) };
     let bare = s.series(bare).await.expect("series").series;
-    let sets: Vec<_> = bare.iter().map(|s| labels_from_pb(&s.labels)).collect();
+    let sets: Vec<_> = bare.iter().map(|s| frame_labels(s).unwrap()).collect();
     assert!(bare.len() == all.len() && sets.windows(2).all(|w| w[0] <= w[1]), "{:?}", shown(&bare));
     assert!(sets.iter().all(|l| l.get("replica").is_none()));
     // 5: no chunks if the client skips them; limits.
@@ -195,7 +195,7 @@ async fn rule_7_shards() {
             };
             let got = s.series(request).await.expect("series").series;
             let shard = SeriesShard { index: index as u64, count: 3, by, labels: labels.clone() };
-            assert!(got.iter().all(|s| shard.contains(&labels_from_pb(&s.labels))));
+            assert!(got.iter().all(|s| shard.contains(&frame_labels(s).unwrap())));
             let pairs = shown(&got).chunks(2).all(|p| p.len() == 2 && p[0] == p[1]);
             assert!(pairs, "replicas are in one shard");
             all.extend(got);

@@ -140,8 +140,8 @@ pub struct AggrChunk {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Series {
-    #[prost(message, repeated, tag = "1")]
-    pub labels: ::prost::alloc::vec::Vec<Label>,
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(message, repeated, tag = "2")]
     pub chunks: ::prost::alloc::vec::Vec<AggrChunk>,
 }

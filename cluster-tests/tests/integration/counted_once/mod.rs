@@ -19,7 +19,7 @@ use koios_model::{ReplicaSlot, SampleColumns};
 use koios_proto::thanos::query_client::QueryClient;
 use koios_proto::{prometheus as wire, thanos as pb};
 use koios_simulator::rng::Rng;
-use koios_store::storeapi::series_frames::{chunk_from_pb, labels_from_pb};
+use koios_store::storeapi::series_frames::{chunk_from_pb, frame_labels};
 use prost::Message;
 
 use layout::{Case, END_MS, INTERVAL_MS, Layout, STEP_MAX};
@@ -124,7 +124,7 @@ async fn count_over_store_api(node: &Node, max_resolution_window: i64) -> Values
     };
     let mut counts = Values::new();
     for one in StoreApiClient::to(node).await.series(request).await.unwrap().series {
-        let labels = labels_from_pb(&one.labels);
+        let labels = frame_labels(&one).unwrap();
         assert!(
             one.chunks.windows(2).all(|pair| pair[0].max_time < pair[1].min_time),
             "{labels}: chunks overlap"

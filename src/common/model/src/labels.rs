@@ -36,11 +36,19 @@ impl Labels {
 
     /// Creates a set from pairs in any order. The last value of a repeated name wins; empty values are left out.
     pub fn from_pairs<N: AsRef<str>, V: AsRef<str>>(pairs: impl IntoIterator<Item = (N, V)>) -> Self {
-        let mut b = LabelsBuilder::new();
+        let mut packed = String::with_capacity(USUAL_BYTES);
         for (n, v) in pairs {
-            b.set(n.as_ref(), v.as_ref());
+            push_part(&mut packed, n.as_ref());
+            push_part(&mut packed, v.as_ref());
         }
-        b.build()
+        Self::from_packed_pairs(&packed)
+    }
+
+    /// As `from_pairs`. Other programs send their labels sorted.
+    fn from_packed_pairs(packed: &str) -> Self {
+        Self::from_packed(packed.as_bytes()).unwrap_or_else(|| {
+            Iter { rest: packed }.fold(&mut LabelsBuilder::new(), |builder, (n, v)| builder.set(n, v)).build()
+        })
     }
 
     /// Creates a set from pairs that must be sorted, unique and without empty values.

@@ -177,6 +177,36 @@ impl<'a> FieldIter<'a> {
     }
 }
 
+/// The first byte of the name in a `Label`.
+pub const NAME_KEY: u8 = 0x0a;
+/// The first byte of its value.
+pub const TEXT_KEY: u8 = 0x12;
+
+/// Name and value of a `Label` message of Prometheus or Thanos.
+///
+/// # Errors
+/// When the message is damaged.
+#[inline]
+pub fn read_label(message: &[u8]) -> Result<(&[u8], &[u8]), ProtobufError> {
+    if let [NAME_KEY, length @ 0..0x80, rest @ ..] = message
+        && let Some((name, [TEXT_KEY, length @ 0..0x80, text @ ..])) =
+            rest.split_at_checked(usize::from(*length))
+        && usize::from(*length) == text.len()
+    {
+        return Ok((name, text));
+    }
+    let (mut name, mut text): (&[u8], &[u8]) = (&[], &[]);
+    let mut fields = FieldIter::of(message);
+    while let Some((number, value)) = fields.next()? {
+        match number {
+            1 => name = value.bytes()?,
+            2 => text = value.bytes()?,
+            _ => {}
+        }
+    }
+    Ok((name, text))
+}
+
 /// Calls `one` for each integer of a repeated field, packed or not.
 ///
 /// # Errors

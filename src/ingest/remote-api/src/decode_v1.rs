@@ -17,13 +17,10 @@ use crate::labels::LabelReader;
 use crate::limits::WriteLimits;
 use crate::request_body::RequestBody;
 use crate::series_cache::{CachedSeries, SeriesCache};
-use koios_model::protobuf::{FieldIter, ProtobufError, take, varint};
+use koios_model::protobuf::{FieldIter, ProtobufError, read_label, take, varint};
 
 /// The first byte of a label in a `TimeSeries`: field 1, with a length.
 pub(crate) const LABEL_KEY: u8 = 0x0a;
-/// The first bytes of the name and of the value in a `Label`.
-pub(crate) const NAME_KEY: u8 = 0x0a;
-pub(crate) const TEXT_KEY: u8 = 0x12;
 /// The first byte of a float sample in a `TimeSeries`.
 const SAMPLE_KEY: u8 = 0x12;
 /// Series that are looked up in the cache together.
@@ -194,28 +191,6 @@ pub(crate) fn label_pairs(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], &[u8
         bytes = bytes.strip_prefix(&[LABEL_KEY])?;
         read_label(varint(&mut bytes).and_then(|length| take(&mut bytes, length)).ok()?).ok()
     })
-}
-
-/// Name and value of a `Label`.
-#[inline]
-pub(crate) fn read_label(message: &[u8]) -> Result<(&[u8], &[u8]), ProtobufError> {
-    if let [NAME_KEY, length @ 0..0x80, rest @ ..] = message
-        && let Some((name, [TEXT_KEY, length @ 0..0x80, text @ ..])) =
-            rest.split_at_checked(usize::from(*length))
-        && usize::from(*length) == text.len()
-    {
-        return Ok((name, text));
-    }
-    let (mut name, mut text): (&[u8], &[u8]) = (&[], &[]);
-    let mut fields = FieldIter::of(message);
-    while let Some((number, value)) = fields.next()? {
-        match number {
-            1 => name = value.bytes()?,
-            2 => text = value.bytes()?,
-            _ => {}
-        }
-    }
-    Ok((name, text))
 }
 
 #[inline]

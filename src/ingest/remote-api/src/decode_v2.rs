@@ -15,14 +15,14 @@ use koios_model::METRIC_NAME;
 
 use crate::batch::PushSeries;
 use crate::batch_builder::{BatchBuilder, DecodeError, DecodeStop, DecodedWrite, InvalidSeriesPolicy};
-use crate::decode_v1::{LABEL_KEY, NAME_KEY, TEXT_KEY};
+use crate::decode_v1::LABEL_KEY;
 use crate::fingerprint::Fingerprint;
 use crate::labels::LabelReader;
 use crate::limits::WriteLimits;
 use crate::rejections::PushRejectReason;
 use crate::request_body::RequestBody;
 use crate::series_cache::{CachedSeries, SeriesCache};
-use koios_model::protobuf::{FieldIter, FieldValue, each_uint};
+use koios_model::protobuf::{FieldIter, FieldValue, NAME_KEY, TEXT_KEY, each_uint};
 
 /// Metric types whose series have other names than their family, by number, with the suffixes.
 const SUFFIXES: [(u64, &[&str]); 3] =

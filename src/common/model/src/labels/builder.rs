@@ -112,6 +112,12 @@ mod tests {
         }
 
         #[test]
+        fn pairs_are_read_like_a_map(pairs in proptest::collection::vec(("[aé]{0,2}", "x?|y{70}"), 0..4)) {
+            let model = BTreeMap::from_iter(pairs.iter().map(|(n, v)| (&**n, &**v)));
+            prop_assert!(Labels::from_pairs(pairs.clone()).iter().eq(model.into_iter().filter(|(_, v)| !v.is_empty())));
+        }
+
+        #[test]
         fn it_is_a_map_whose_buffer_does_not_grow_with_changes(
             changes in proptest::collection::vec(("[aé]{0,2}", "[xü]?", 1..500usize), 0..200),
         ) {

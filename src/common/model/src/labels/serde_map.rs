@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Iter, Labels, USUAL_BYTES, push_part};
+use super::{Labels, USUAL_BYTES, push_part};
 
 impl Serialize for Labels {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -41,8 +41,7 @@ impl<'de> Visitor<'de> for LabelsVisitor {
             push_part(&mut packed, &name);
             push_part(&mut packed, &value);
         }
-        Ok(Labels::from_packed(packed.as_bytes())
-            .unwrap_or_else(|| Labels::from_pairs(Iter { rest: &packed })))
+        Ok(Labels::from_packed_pairs(&packed))
     }
 }
 

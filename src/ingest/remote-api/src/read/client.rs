@@ -21,11 +21,10 @@ use super::request::{ReadQuery, ResponseType};
 use crate::SampleAccount;
 use crate::batch::PushValue;
 use crate::batch_builder::read_sample;
-use crate::decode_v1::read_label;
 use crate::decompress::decompress_snappy;
 use crate::encode_v2::{put_bytes, put_int};
 use crate::histogram;
-use koios_model::protobuf::{FieldIter, FieldValue, ProtobufError, varint};
+use koios_model::protobuf::{FieldIter, FieldValue, ProtobufError, read_label, varint};
 
 /// Maximum length of a frame, in bytes. Prometheus sends frames of 1 MiB, and longer ones only for a single long chunk.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;

@@ -30,7 +30,7 @@ use crate::endpoints::remote_source::RemoteSource;
 use crate::endpoints::site::SiteInfo;
 use crate::served_block::REPLICA_LABEL;
 use crate::storeapi::api_resources::ApiResource;
-use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, labels_from_pb};
+use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, frame_labels, labels_from_pb};
 use crate::storeapi::{
     PeerAccess, RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest,
     SidecarSource, VIA_HEADER, WithWarnings, matchers_to_pb,
@@ -362,7 +362,9 @@ impl EndpointClient {
             Some(Part::Hints(_)) | None => return Ok(()),
         };
         for frame in frames {
-            let (labels, slot) = extract_replica_slot(labels_from_pb(&frame.labels), info.slot_label);
+            let labels =
+                frame_labels(&frame).map_err(|e| Status::internal(format!("a series is damaged: {e}")))?;
+            let (labels, slot) = extract_replica_slot(labels, info.slot_label);
             let mut chunks = Vec::with_capacity(frame.chunks.len());
             for chunk in frame.chunks {
                 let read = chunk_from_pb(chunk).map_err(|e| Status::data_loss(format!("{labels}: {e}")))?;

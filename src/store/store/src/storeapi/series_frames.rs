@@ -5,8 +5,11 @@
 //! several. Received bytes are checked, not trusted. Chunks of the encodings 4 to 6 are received as they are, but sent
 //! without start timestamps, because a client cannot say that it knows them.
 
+use bytes::Bytes;
 use koios_chunk::{Aggregate, Chunk, ChunkError, Encoding};
 use koios_model::Labels;
+use koios_model::protobuf::{NAME_KEY, ProtobufError, TEXT_KEY, read_label};
+use koios_proto::prost::encoding::encode_varint;
 use koios_proto::thanos as pb;
 use xxhash_rust::xxh64::xxh64;
 
@@ -132,13 +135,45 @@ pub fn labels_from_pb(labels: &[pb::Label]) -> Labels {
     Labels::from_pairs(labels.iter().map(|l| (l.name.as_str(), l.value.as_str())))
 }
 
+/// The labels of a frame, each as an encoded `Label`.
+fn encoded_labels(labels: &Labels) -> Vec<Bytes> {
+    let count = labels.len();
+    let (mut all, mut ranges) =
+        (Vec::with_capacity(labels.packed().len() + 2 * count), Vec::with_capacity(count));
+    for (name, value) in labels {
+        let start = all.len();
+        for (key, text) in [(NAME_KEY, name), (TEXT_KEY, value)] {
+            all.push(key);
+            encode_varint(text.len() as u64, &mut all);
+            all.extend_from_slice(text.as_bytes());
+        }
+        ranges.push(start..all.len());
+    }
+    let all = Bytes::from(all);
+    ranges.into_iter().map(|range| all.slice(range)).collect()
+}
+
+/// The labels of a frame.
+///
+/// # Errors
+/// When one is damaged.
+pub fn frame_labels(frame: &pb::Series) -> Result<Labels, ProtobufError> {
+    let text = |bytes| str::from_utf8(bytes).map_err(|_| "a label is not UTF-8");
+    let mut pairs = Vec::with_capacity(frame.labels.len());
+    for label in &frame.labels {
+        let (name, value) = read_label(label)?;
+        pairs.push((text(name)?, text(value)?));
+    }
+    Ok(Labels::from_pairs(pairs))
+}
+
 /// The frames of one series: at least one, each with a limited number of bytes.
 pub fn frames(labels: &Labels, chunks: Vec<pb::AggrChunk>) -> Vec<pb::Series> {
     let size = |c: &pb::AggrChunk| {
         let parts = [&c.raw, &c.count, &c.sum, &c.min, &c.max, &c.counter];
         parts.into_iter().flatten().map(|p| p.data.len() + 16).sum::<usize>()
     };
-    let labels = labels_to_pb(labels);
+    let labels = encoded_labels(labels);
     let (mut out, mut frame, mut bytes) = (Vec::new(), Vec::new(), 0);
     for chunk in chunks {
         if bytes >= FRAME_BYTES {
@@ -155,6 +190,21 @@ pub fn frames(labels: &Labels, chunks: Vec<pb::AggrChunk>) -> Vec<pb::Series> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_labels_of_a_frame_are_encoded_like_other_labels() {
+        use koios_proto::prost::Message;
+        let labels = Labels::from_pairs([("a", "é"), ("b", &"x".repeat(20_000))]);
+        let (mut frame, set) =
+            (frames(&labels, Vec::new()).remove(0), pb::LabelSet { labels: labels_to_pb(&labels) });
+        assert_eq!(frame.encode_to_vec(), set.encode_to_vec());
+        frame.labels.reverse();
+        assert_eq!(frame_labels(&frame), Ok(labels));
+        for damaged in [&b"\x0a\x01a\x12\x01\xff"[..], b"\x0a\x05a", b"\x08\x01"] {
+            frame.labels[0] = damaged.into();
+            assert!(frame_labels(&frame).is_err());
+        }
+    }
 
     #[test]
     fn xor2_is_received_as_it_is_and_sent_as_xor() {

@@ -16,7 +16,7 @@ use koios_proto::thanos::series_response::Result as Part;
 use koios_proto::thanos::store_client::StoreClient;
 use koios_remote_api::read::checked_chunks::count_damaged;
 use koios_store::storeapi::matchers_to_pb;
-use koios_store::storeapi::series_frames::{chunk_from_pb, labels_from_pb};
+use koios_store::storeapi::series_frames::{chunk_from_pb, frame_labels};
 use tonic::{Code, Status, Streaming};
 
 use super::Collector;
@@ -85,7 +85,8 @@ impl StoreApi {
         let mut stream = self.request(server, matchers, range, 0).await?;
         while let Some(all) = next_series(server, &mut stream).await? {
             for series in all {
-                let (labels, mut chunks) = (labels_from_pb(&series.labels), Vec::new());
+                let damaged = |e| failure(server, &Status::internal(format!("a series is damaged: {e}")));
+                let (labels, mut chunks) = (frame_labels(&series).map_err(damaged)?, Vec::new());
                 for chunk in series.chunks {
                     let times = (chunk.min_time, chunk.max_time);
                     match chunk_from_pb(chunk) {
