@@ -218,7 +218,7 @@ impl<T: Send> FanOut<'_, '_, T> {
         node: Arc<Member>,
         scope: FragmentRequest,
     ) -> FragmentResult<T> {
-        let begun = self.hedger.now_us();
+        let (begun, delay) = (self.hedger.now_us(), self.hedger.hedge_delay(class));
         let name = node.name.as_str();
         let span = koios_telemetry::child_span!(
             "fragment",
@@ -228,7 +228,7 @@ impl<T: Send> FanOut<'_, '_, T> {
         );
         let answer = self.send_patiently(&node, &scope).instrument(span).await;
         if answer.is_ok() {
-            self.hedger.record_latency(name, class, begun);
+            self.hedger.record_latency(name, class, begun, delay);
         }
         answer
     }

@@ -119,10 +119,13 @@ impl HedgePolicy {
         self.retries.deposit();
     }
 
-    /// Records a response after `us` microseconds.
-    pub fn record_latency(&mut self, peer: &str, class: RequestClass, us: u64, now_ms: u64) {
+    /// Records the time of a response, microseconds.
+    pub fn record_latency(&mut self, class: RequestClass, us: u64) {
         self.times[class as usize].record(us);
-        let is_late = us > self.hedge_delay_ms(class) * 1000;
+    }
+
+    /// Records that a node has answered.
+    pub fn record_response(&mut self, peer: &str, is_late: bool, now_ms: u64) {
         match self.peers.get_mut(peer) {
             Some(p) if is_late => p.answers_until = now_ms + MARK_MS,
             Some(p) => (p.late, p.slow_until, p.answers_until) = (0, 0, 0),
@@ -242,9 +245,12 @@ impl Hedger {
         self.judge.lock().record_sent(nodes);
     }
 
-    pub(crate) fn record_latency(&self, peer: &str, class: RequestClass, asked_us: u64) {
+    /// `delay` is the `hedge_delay` when the request was sent. Late responses raise it, but the first of them are late too.
+    pub(crate) fn record_latency(&self, peer: &str, class: RequestClass, asked_us: u64, delay: Duration) {
         let took = self.now_us().saturating_sub(asked_us);
-        self.judge.lock().record_latency(peer, class, took, self.now_ms());
+        let (now, mut judge) = (self.now_ms(), self.judge.lock());
+        judge.record_latency(class, took);
+        judge.record_response(peer, Duration::from_micros(took) > delay, now);
     }
 
     pub(crate) fn record_late(&self, peer: &str) {

@@ -7,12 +7,12 @@ use proptest::prelude::*;
 fn a_holder_is_late_after_what_most_take_within_bounds() {
     let mut j = HedgePolicy::default();
     assert_eq!(j.hedge_delay_ms(RequestClass::Blocks), LATE_UNKNOWN_MS);
-    (0..100).for_each(|_| j.record_latency("a", RequestClass::Blocks, 400, 0));
+    (0..100).for_each(|_| j.record_latency(RequestClass::Blocks, 400));
     assert_eq!(j.hedge_delay_ms(RequestClass::Blocks), LATE_FLOOR_MS);
     assert_eq!(j.hedge_delay_ms(RequestClass::Head), LATE_UNKNOWN_MS, "classes are apart");
-    (0..100).for_each(|_| j.record_latency("a", RequestClass::Blocks, 100_000, 0));
+    (0..100).for_each(|_| j.record_latency(RequestClass::Blocks, 100_000));
     assert!((100..130).contains(&j.hedge_delay_ms(RequestClass::Blocks)));
-    (0..2000).for_each(|_| j.record_latency("a", RequestClass::Blocks, 60_000_000, 0));
+    (0..2000).for_each(|_| j.record_latency(RequestClass::Blocks, 60_000_000));
     assert_eq!(j.hedge_delay_ms(RequestClass::Blocks), LATE_CAP_MS);
     assert_eq!(j.head_timeout_ms(), LATE_UNKNOWN_MS * HEAD_FACTOR);
 }
@@ -25,7 +25,7 @@ fn a_node_that_is_late_again_and_again_is_asked_last_for_a_while() {
     assert!(!j.should_avoid("a", 0));
     j.record_late("a", 5);
     assert!(j.should_avoid("a", 5) && !j.should_avoid("b", 5) && !j.should_avoid("a", 5 + MARK_MS));
-    j.record_latency("a", RequestClass::Blocks, 1000, 0);
+    j.record_response("a", false, 5);
     assert!(!j.should_avoid("a", 5), "one good answer is enough");
     j.record_overloaded("b", 7);
     assert!(j.should_avoid("b", 7) && !j.should_avoid("b", 7 + MARK_MS));
@@ -55,13 +55,29 @@ fn when_most_nodes_answer_late_only_silent_ones_are_avoided() {
     all_late(&mut j, 0);
     for peer in ["a", "b", "c"] {
         assert_eq!(avoided(&j, 900), [true; 4]);
-        j.record_latency(peer, RequestClass::Blocks, 900_000, 900);
+        j.record_response(peer, true, 900);
     }
     assert_eq!(avoided(&j, 900), [false, false, false, true]);
     j.record_overloaded("a", 900);
     assert_eq!(avoided(&j, 900), [true, false, false, true]);
     all_late(&mut j, MARK_MS);
     assert_eq!(avoided(&j, 900 + MARK_MS), [true; 4], "they have stopped answering");
+}
+
+#[test]
+fn a_cold_query_leaves_no_node_avoided_although_it_raises_the_delay() {
+    let (clock, class) = (koios_model::ManualClock::at(0), RequestClass::Blocks);
+    let hedger = Hedger::new(clock.clone(), true);
+    let (begun, delay) = (hedger.now_us(), hedger.hedge_delay(class));
+    hedger.record_sent(3);
+    ["a", "b"].repeat(20).iter().for_each(|peer| hedger.record_late(peer));
+    for peer in ["a", "b"] {
+        clock.advance_ms(1000);
+        (0..20).for_each(|_| hedger.record_latency(peer, class, begun, delay));
+    }
+    assert!(!hedger.should_avoid("a") && !hedger.should_avoid("b"));
+    hedger.record_latency("a", class, hedger.now_us(), delay);
+    assert!(!hedger.should_avoid("a") && hedger.should_avoid("b"), "now it alone is late");
 }
 
 #[test]
@@ -81,7 +97,7 @@ proptest! {
             let (now, peer) = (now as u64 * 50, format!("n{peer}"));
             match event {
                 0 | 1 => { j.record_sent(5); sent += 1; }
-                2 => j.record_latency(&peer, RequestClass::Blocks, now % 70_000, now),
+                2 => { j.record_latency(RequestClass::Blocks, now % 70_000); j.record_response(&peer, now % 3 == 0, now); }
                 3 => j.record_late(&peer, now),
                 4 => hedged += u64::from(j.try_hedge(5, now).is_ok()),
                 _ => { j.record_overloaded(&peer, now); retried += u64::from(j.try_retry()); }
