@@ -3,7 +3,7 @@
 //!
 //! Messages: `RoundDue` every second, `ViewChanged`, `LoadFinished` and `OwnerResponded`. It loads the blocks owned
 //! by this node, four at a time. After a start `WarmupState` says that the node is loading, until that is
-//! done (`koios_placement::block_warmup`). It closes unused blocks of other owners when membership has been
+//! done (`koios_placement::block_warmup`). It closes open blocks of other owners when membership has been
 //! unchanged for some time and the owners have confirmed that they have the blocks loaded
 //! (`koios_placement::block_unload`). Any node can still serve any block on request. Downloaded data stays in
 //! the disk cache while there is room, so it is not downloaded again when a block comes back.
@@ -56,8 +56,6 @@ pub struct BlockLoaderSetup {
     pub ownership_view: watch::Receiver<Arc<ClusterView>>,
     /// Shared with membership.
     pub warmup_state: Arc<WarmupState>,
-    /// How long a block of other owners stays open after a query has read it, nanoseconds.
-    pub unused_ns: u64,
     /// Calls the other owners of blocks.
     pub peers: Arc<PeerClients>,
 }
@@ -143,9 +141,7 @@ impl BlockLoader {
 
     fn unload(&mut self, me: &str, stores: &[Arc<Member>], ctx: &mut Context<Self>) {
         let settled = self.setup.warmup_state.settled.load(Ordering::Relaxed);
-        let uses = self.setup.storage.block_pool.open_blocks();
-        self.unload.keep_used(&uses, self.setup.storage.clock.mono_ns().saturating_add(self.setup.unused_ns));
-        let loaded = uses.into_keys().collect();
+        let loaded = self.setup.storage.block_pool.open_blocks();
         let owners = |id| block_owners(stores, id);
         for step in self.unload.update(self.setup.storage.clock.mono_ns(), me, &loaded, settled, &owners) {
             match step {

@@ -354,7 +354,7 @@ impl RunningNode {
         self.opened.follow(&components.runtime.tasks, gossip, &components.blocks.storage.catalogue);
         components.check_bucket(settings);
         tenants::start(settings, components, gossip, &api.peers, &api.registry);
-        components.blocks.open_store(settings, &components.cluster, gossip, &api.peers);
+        components.blocks.open_store(&components.cluster, gossip, &api.peers);
         Ok(DrainContext {
             runtime: components.runtime.clone(),
             router: components.ingest.router.clone(),

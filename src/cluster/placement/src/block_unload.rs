@@ -2,9 +2,8 @@
 //!
 //! Two conditions: the view is settled (`OwnershipFreeze::is_settled`), and every new owner reported recently that it
 //! has loaded the block. After `OWNERS_TIMEOUT_NS` one of them is enough, so that an owner that cannot load it does not
-//! block this for ever. A block that this node owns again stays, and so does one that pushdowns keep reading here.
-//! Nothing is unloaded because *this* node looks dead to itself or others.
-//! Bound: at most a twentieth of the loaded blocks (at least one) per `BATCH_INTERVAL_NS`.
+//! block this for ever. A block that this node owns again stays. Nothing is unloaded because *this* node looks dead to
+//! itself or others. Bound: at most a twentieth of the loaded blocks (at least one) per `BATCH_INTERVAL_NS`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,18 +45,9 @@ pub struct BlockUnload {
     leaving: BTreeMap<BlockId, LeavingBlock>,
     /// Start of the current batch, and how many more blocks it may unload.
     portion: Option<(u64, usize)>,
-    /// The number of the last use of each block, and until when it stays for that.
-    uses: BTreeMap<BlockId, (u64, u64)>,
 }
 
 impl BlockUnload {
-    /// Takes all blocks loaded here, each with a number that changes when it is read. Those that were read since the last
-    /// call stay until this time.
-    pub fn keep_used(&mut self, uses: &BTreeMap<BlockId, u64>, until_ns: u64) {
-        let known = |id, number| self.uses.get(&id).copied().filter(|known| known.0 == number);
-        self.uses = uses.iter().map(|(&id, &n)| (id, known(id, n).unwrap_or((n, until_ns)))).collect();
-    }
-
     /// Takes all blocks loaded here. `owners` gives the owners of a block in the view that decides ownership; `settled`
     /// comes from `OwnershipFreeze`. Call it every few seconds.
     pub fn update(
@@ -82,9 +72,6 @@ impl BlockUnload {
             }
             let new = || LeavingBlock { since_ns: now_ns, ..LeavingBlock::default() };
             let leaving = self.leaving.entry(*id).or_insert_with(new);
-            if self.uses.get(id).is_some_and(|(_, until_ns)| now_ns < *until_ns) {
-                continue;
-            }
             if settled && left > 0 && leaving.is_loaded_elsewhere(now_ns, &owners) {
                 left -= 1;
                 steps.push(UnloadAction::Unload(*id));
@@ -177,18 +164,6 @@ mod tests {
         assert_eq!(drops(&look(&mut u, OWNERS_TIMEOUT_NS - 1)), []);
         assert_eq!(drops(&look(&mut u, OWNERS_TIMEOUT_NS)).len(), 2, "a twentieth");
         assert_eq!(drops(&look(&mut u, OWNERS_TIMEOUT_NS + S)).len(), 0);
-    }
-
-    #[test]
-    fn a_block_stays_while_it_is_read() {
-        let mut u = BlockUnload::default();
-        let is_unloaded = |second: &u64| {
-            // It is read every 30 s for ten minutes.
-            u.keep_used(&[(id(1), (second / 30).min(20))].into(), (second + 120) * S);
-            u.record_loaded(second * S, "a", 1, &[id(1)]);
-            !drops(&u.update(second * S, "me", &[id(1)].into(), true, &|_| owners(&["a"]))).is_empty()
-        };
-        assert_eq!((0..1000).find(is_unloaded), Some(720));
     }
 
     #[test]

@@ -154,13 +154,7 @@ impl BlockComponents {
     }
 
     /// Starts to load this node's blocks before queries need them, to scrub them, and to share the listing with peers.
-    pub fn open_store(
-        &self,
-        settings: &Settings,
-        cluster: &ClusterComponents,
-        gossip: &Arc<Gossip>,
-        peers: &Arc<PeerClients>,
-    ) {
+    pub fn open_store(&self, cluster: &ClusterComponents, gossip: &Arc<Gossip>, peers: &Arc<PeerClients>) {
         let listing = SharedListing {
             storage: self.storage.blocks.clone(),
             gossip: gossip.clone(),
@@ -171,7 +165,6 @@ impl BlockComponents {
             ownership_view: cluster.ownership_view.subscribe(),
             storage: self.storage.blocks.clone(),
             warmup_state: self.warmup_state.clone(),
-            unused_ns: settings.config.koios.store.rebalance_delay_ms.max(0) as u64 * 1_000_000,
             peers: peers.clone(),
         };
         BlockLoader::start(&self.runtime, setup);

@@ -50,7 +50,7 @@ impl SelectBound {
     fn read_shares(&mut self, pool: &BlockPool) {
         let share_in = |meta: &BlockMeta| {
             cooperative::yield_now();
-            let block = pool.peek(meta.ulid)?;
+            let block = pool.get_if_open(meta.ulid)?;
             let series = block.block().index().matching_at_most(&block.split_matchers(&self.matchers)?)?;
             Some((series as f64 / meta.stats.num_series.max(1) as f64).min(1.0))
         };

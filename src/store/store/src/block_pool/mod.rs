@@ -14,7 +14,7 @@ mod block_scrub;
 pub mod expired_samples;
 mod tombstone_tokens;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -287,19 +287,14 @@ impl BlockPool {
         self.fetch_stats().loads.dropped.fetch_add(blocks as u64, Ordering::Relaxed);
     }
 
-    /// The open blocks, each with a number that grows when it is used.
-    pub fn open_blocks(&self) -> BTreeMap<BlockId, u64> {
-        self.open.lock().iter().map(|(id, open)| (*id, open.used)).collect()
+    /// Ids of the open blocks.
+    pub fn open_blocks(&self) -> BTreeSet<BlockId> {
+        self.open.lock().keys().copied().collect()
     }
 
     /// Whether the block is open. This does not count as a use.
     pub fn is_loaded(&self, id: BlockId) -> bool {
         self.open.lock().contains_key(&id)
-    }
-
-    /// Like `get_if_open`, but does not count as a use.
-    pub fn peek(&self, id: BlockId) -> Option<SharedBlock> {
-        self.open.lock().get(&id).map(|open| open.block.clone())
     }
 
     /// Returns the block if it is open.
