@@ -28,7 +28,9 @@ const PAUSE_NS: u64 = 10_000_000_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the addresses of the servers are kept.
 const RESOLVED_NS: u64 = 60_000_000_000;
-/// Most requests to one server at a time. Each has a connection, which stays open.
+/// Most idle connections to one server.
+const IDLE_MAX: usize = 8;
+/// Most requests to one server at a time. Each has a connection.
 const REQUESTS_MAX: usize = 32;
 const FIX: &str = "check the server and --query-range.response-cache-config";
 
@@ -279,7 +281,7 @@ impl RemoteCache {
                 }
             };
             let mut idle = server.idle.lock();
-            if idle.len() < REQUESTS_MAX {
+            if idle.len() < IDLE_MAX {
                 idle.push(connection);
             }
             return Ok(answer);
