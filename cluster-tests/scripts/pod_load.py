@@ -127,6 +127,8 @@ class Targets(http.server.ThreadingHTTPServer):
             return name + "{" + ",".join(f'{key}="{text}"' for key, text in labels.items()) + "} %a\n"
 
         self.templates = ["".join(line(*one) for one in series(target)).encode() for target in range(count)]
+        # All servers get the same page within a second. Making it for each would overload this one.
+        self.page = functools.lru_cache(2 * count)(lambda target, second: self.templates[target] % values(target % VARIANTS, second))
         self.is_on = True
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -145,8 +147,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     server: Targets
 
     def do_GET(self) -> None:
-        target = int(self.path[1:])
-        body = self.server.templates[target] % values(target % VARIANTS, int(time.time())) if self.server.is_on else b""
+        body = self.server.page(int(self.path[1:]), int(time.time())) if self.server.is_on else b""
         self.send_response(200)
         self.send_header("Content-Type", "text/plain; version=0.0.4")
         self.send_header("Content-Length", str(len(body)))
