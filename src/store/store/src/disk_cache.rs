@@ -100,8 +100,8 @@ impl BlockFileCache {
 
     /// Removes all blocks for which `keep` is false.
     pub(crate) fn retain(&self, keep: impl Fn(BlockId) -> bool) {
-        let gone: Vec<BlockId> = self.with(|held| held.keys().copied().filter(|id| !keep(*id)).collect());
-        gone.into_iter().for_each(|id| self.remove(id));
+        // Under the lock, so that no block is opened between the decision and its removal.
+        self.with(|held| held.extract_if(.., |id, _| !keep(*id)).for_each(|(id, _)| self.remove_files(id)));
     }
 
     /// Renames the directory first, so that a partly deleted block never has the name of a block.

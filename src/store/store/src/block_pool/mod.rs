@@ -53,6 +53,12 @@ struct PooledBlock {
     used: u64,
 }
 
+impl PooledBlock {
+    fn is_read(&self) -> bool {
+        Arc::strong_count(&self.block) > 1
+    }
+}
+
 struct DamageRecord {
     why: String,
     /// Earliest time to fetch the block again, monotonic nanoseconds.
@@ -266,8 +272,7 @@ impl BlockPool {
     /// stays on disk while there is space.
     pub fn close_if_unused(&self, id: BlockId) -> bool {
         let mut open = self.open.lock();
-        let is_read = open.get(&id).is_some_and(|s| Arc::strong_count(&s.block) > 1);
-        if is_read || self.is_opening(id) {
+        if open.get(&id).is_some_and(PooledBlock::is_read) || self.is_opening(id) {
             return false;
         }
         self.dropped(usize::from(open.remove(&id).is_some()));
@@ -305,18 +310,19 @@ impl BlockPool {
         Some(slot.block.clone())
     }
 
-    /// Closes blocks that are no longer in the bucket, and removes their fetched data.
+    /// Closes blocks that are no longer in the bucket, and removes their fetched data. Those that a query reads stay until
+    /// a later call, because it may still fetch parts of them.
     pub fn retain(&self, keep: impl Fn(BlockId) -> bool) {
         let mut open = self.open.lock();
         let before = open.len();
-        open.retain(|id, _| keep(*id));
+        open.retain(|id, s| keep(*id) || s.is_read());
         self.dropped(before - open.len());
         drop(open);
         self.damaged.lock().retain(|id, _| keep(*id));
         self.silent.retain(&keep);
         self.deletions.lock().retain(|id, _| keep(*id));
         if self.fetcher.bucket.local_root().is_none() {
-            self.cache.retain(|id| keep(id) || self.is_opening(id));
+            self.cache.retain(|id| keep(id) || !self.close_if_unused(id));
         }
     }
 
@@ -389,6 +395,7 @@ mod tests {
             r#"{cluster="eu1", region="r"}"#
         );
         assert_eq!(block_pool.len(), 1);
+        drop(block);
         block_pool.retain(|_| false);
         assert!(block_pool.is_empty());
     }

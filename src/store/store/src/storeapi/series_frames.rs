@@ -6,10 +6,10 @@
 //! without start timestamps, because a client cannot say that it knows them.
 
 use bytes::Bytes;
+use koios_chunk::varint::put_bytes;
 use koios_chunk::{Aggregate, Chunk, ChunkError, Encoding};
 use koios_model::Labels;
 use koios_model::protobuf::{NAME_KEY, ProtobufError, TEXT_KEY, read_label};
-use koios_proto::prost::encoding::encode_varint;
 use koios_proto::thanos as pb;
 use xxhash_rust::xxh64::xxh64;
 
@@ -144,8 +144,7 @@ fn encoded_labels(labels: &Labels) -> Vec<Bytes> {
         let start = all.len();
         for (key, text) in [(NAME_KEY, name), (TEXT_KEY, value)] {
             all.push(key);
-            encode_varint(text.len() as u64, &mut all);
-            all.extend_from_slice(text.as_bytes());
+            put_bytes(&mut all, text.as_bytes());
         }
         ranges.push(start..all.len());
     }

@@ -11,9 +11,9 @@ use koios_faulty_store::StoreFault;
 use koios_model::{BlockId, Labels, ManualClock, SystemClock};
 use koios_objstore::block_transfer::{self, delete_block, upload_block};
 use koios_objstore::{Bucket, BucketConfig, ObjstoreError};
-use koios_store::{BlockPool, Catalogue, StoreError, VisibilityDelays};
+use koios_store::{BlockPool, Catalogue, PrefetchDepth, StoreError, VisibilityDelays};
 
-use crate::common::{Bench, id, whole};
+use crate::common::{Bench, id, request, whole};
 
 /// More attempts than a fault rate of 30 % can defeat.
 const TRIES: usize = 200;
@@ -321,6 +321,19 @@ async fn fetched_blocks_make_room_for_others() {
     assert_eq!(again.cached_bytes(), 2 * one, "an earlier run's are counted");
     whole(&again, 5).await.unwrap();
     assert_eq!([1, 4, 5].map(there), [false, false, true]);
+}
+
+/// Compaction replaces a block between its opening and the fetching of its chunks.
+#[tokio::test]
+async fn a_query_goes_on_with_a_block_that_has_left_the_catalogue() {
+    let (_bench, Reader { block_pool, .. }) = with_blocks(1).await;
+    let held = block_pool.get(id(1)).await.unwrap();
+    block_pool.retain(|_| false);
+    block_pool.prefetch(&held, &request(&[], PrefetchDepth::Chunks), (0, i64::MAX)).await.unwrap();
+    assert_eq!(held.block().select(&[], 0, i64::MAX).unwrap().len(), 1);
+    drop(held);
+    block_pool.retain(|_| false);
+    assert_eq!((block_pool.len(), block_pool.cached_bytes()), (0, 0));
 }
 
 /// Meta files that were read are not read again after a restart, unless they changed.
