@@ -16,6 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const QUIET: Duration = Duration::from_secs(2);
 /// Time between two looks at the free memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Each refusal makes a query wait one such interval longer, up to this many. A peer's memory cannot be looked at.
+const PAUSE_INTERVALS_MAX: u32 = 8;
 
 /// Queries that run, and the one that tries again.
 pub struct MemoryQueue {
@@ -31,6 +33,7 @@ pub struct MemoryWaiter {
     until_ns: Option<u64>,
     /// How long it has waited while no other query ran.
     quiet: Duration,
+    refusals: u32,
 }
 
 /// Counts a running query.
@@ -74,10 +77,12 @@ impl MemoryQueue {
                 _ => return false,
             }
         }
+        waiter.refusals += 1;
+        let pause = CHECK_INTERVAL * waiter.refusals.min(PAUSE_INTERVALS_MAX);
         while !left().is_zero() && waiter.quiet < self.quiet {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            tokio::time::sleep(pause.min(left())).await;
             let is_alone = self.running.load(Relaxed) == 0;
-            waiter.quiet = if is_alone { waiter.quiet + CHECK_INTERVAL } else { Duration::ZERO };
+            waiter.quiet = if is_alone { waiter.quiet + pause } else { Duration::ZERO };
             if memory.available() >= refused.needed {
                 return true;
             }

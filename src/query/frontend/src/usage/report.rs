@@ -181,24 +181,25 @@ impl Frontend {
                 partial: true,
                 tenants: tenant.cloned(),
             };
-            match (self.querier.remote_read(select, &Labels::empty()).await, names) {
-                (Ok((list, gaps)), _) => {
+            match self.querier.remote_read(select, &Labels::empty()).await {
+                Ok((list, gaps)) => {
                     warnings.extend(gaps.iter().map(MissingRange::to_warning));
                     let reader = reader.clone();
                     costs.extend(self.querier.run_on_pool(move || reader.measure(&list)).await??);
                 }
-                (
-                    Err(error @ (QueryError::Limit(_) | QueryError::Eval(_) | QueryError::NoMemory(_))),
-                    [name],
-                ) => {
-                    warnings.insert(format!(
-                        "{name} is not used by name, but it is too large to be measured: {error}"
-                    ));
+                Err(error)
+                    if matches!(error, QueryError::Limit(_) | QueryError::Eval(_))
+                        || error.no_memory().is_some() =>
+                {
+                    if let [name] = names {
+                        warnings.insert(format!(
+                            "{name} is not used by name, but it is too large to be measured: {error}"
+                        ));
+                    } else {
+                        left.extend(names.chunks(names.len().div_ceil(2)));
+                    }
                 }
-                (Err(QueryError::Limit(_) | QueryError::Eval(_) | QueryError::NoMemory(_)), _) => {
-                    left.extend(names.chunks(names.len().div_ceil(2)));
-                }
-                (Err(error), _) => return Err(error),
+                Err(error) => return Err(error),
             }
         }
         Ok(costs)

@@ -94,6 +94,8 @@ impl<T: Send> FanOut<'_, '_, T> {
             tokio::select! {
                 biased;
                 next = answers.next() => match next {
+                    // The select fails, and must free its memory: overloaded nodes may be waiting for that.
+                    Some((_, more)) if more.iter().any(|reply| matches!(reply.2, Err(CallError::NoMemory(_)))) => return more,
                     Some((i, more)) => {
                         waiting.remove(&i);
                         replies.extend(more);

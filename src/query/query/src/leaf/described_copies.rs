@@ -8,6 +8,7 @@ use crate::leaf::fragment_reader::{BlockRead, StopReason};
 use crate::leaf::head_copies::{HeldCopies, declined};
 use crate::request::copies::{CopyBits, CopyGroups, GroupSummary, ListedCopy};
 use crate::request::copy_groups::Grouping;
+use crate::request::error::QueryError;
 
 /// Memory that listing a copy takes, bytes.
 const LISTED_BYTES: u64 = 3 * size_of::<ListedCopy>() as u64 + 16;
@@ -125,7 +126,7 @@ impl HeldCopies {
             summary.slot = summary.slot.filter(|of_others| *of_others == slot && digest != 0);
             summarized[at] = Some(group);
         })?;
-        self.reader.memory.add(decoded.allocation_size() as u64).map_err(declined)?;
+        self.reader.memory.add(decoded.allocation_size() as u64).map_err(QueryError::from)?;
         (self.groups, self.decoded) = (summarized, decoded);
         Ok(CopyGroups { by_target, groups: summaries })
     }
@@ -139,7 +140,7 @@ impl HeldCopies {
     /// Lists the copies of some groups.
     pub(super) fn list(&mut self, groups: &CopyBits, times: bool) -> Result<Vec<ListedCopy>, StopReason> {
         let count = (0..self.groups.len()).filter(|at| self.is_in(groups, *at)).count();
-        self.reader.memory.add(LISTED_BYTES * count as u64).map_err(declined)?;
+        self.reader.memory.add(LISTED_BYTES * count as u64).map_err(QueryError::from)?;
         let (mut all, mut list) = (Vec::with_capacity(count), Vec::new());
         let detail = CopyDetail { times: times && !self.sample_reader.keep_replicas, samples: true };
         for is_decoded in [false, true] {

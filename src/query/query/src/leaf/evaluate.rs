@@ -7,6 +7,7 @@ use koios_promql::SeriesSet;
 use crate::leaf::fragment_reader::{BlockRead, StopReason, add_external_labels};
 use crate::leaf::head_copies::{HeldCopies, check_whole, declined};
 use crate::request::copies::{CopyAnswer, CopyBits, HolderRows, ReadOrder};
+use crate::request::error::QueryError;
 use crate::request::fragment::FragmentResponse;
 use crate::request::fragment_limits::{FragmentSize, SERIES_BYTES, chunk_memory_bytes};
 use crate::samples::selected_series::SelectedSeries;
@@ -68,8 +69,10 @@ impl HeldCopies {
             return Ok(CopyAnswer::Rows(size));
         }
         let (control, overlap) = (stop.control(self.reader.memory.clone()), series.overlap.clone());
-        let rows =
-            self.plan.evaluate_parts(&self.request.what, Box::new(series), &control).map_err(declined)?;
+        let rows = self
+            .plan
+            .evaluate_parts(&self.request.what, Box::new(series), &control)
+            .map_err(QueryError::from)?;
         let size = HolderRows { overlap_ms: overlap.get(), ..size };
         Ok(rows.map_or(CopyAnswer::Indivisible, |rows| CopyAnswer::Rows(HolderRows { rows, ..size })))
     }

@@ -1,8 +1,8 @@
 //! A holder's side of a pushdown: which copies of series it has in its head and in a bucket of its own.
 //!
 //! What was found is kept until the last step, which is in `evaluate`. A head drops samples only when they are in a
-//! block. So after each step the node checks that the blocks it answers for are still those that it has read, and names
-//! the blocks that were cut lately. Any failure is answered with `CopyAnswer::Declined`.
+//! block. So after each step the node checks that the blocks it answers for have got no further samples, and names
+//! the blocks that were cut lately. A failure is an answer too.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use koios_chunk::{CopyTimes, Window};
 use koios_model::Matcher;
 use koios_promql::{QueryPlan, Select, parse};
 use koios_store::served_block::match_external_labels;
-use koios_store::{BlockRanges, PrefetchDepth};
+use koios_store::{BlockRanges, CatalogueView, PrefetchDepth};
 
 use crate::leaf::fragment_reader::{BlockRead, FragmentReader, StopReason};
 use crate::leaf::local_querier::{FETCH_SHARE, LocalQuerier, deadline};
@@ -38,14 +38,42 @@ pub(crate) struct HeldCopies {
     pub(super) grouping: Grouping,
     pub(super) found: Box<dyn FoundSeries>,
     pub(super) in_blocks: Vec<BlockRead>,
-    /// The blocks that these were found in.
-    blocks: BlockRanges,
+    /// What these were found in.
+    catalogue: Arc<CatalogueView>,
     /// The group of each copy that has samples.
     pub(super) groups: Vec<Option<u16>>,
     /// The irregular times that the summary has decoded, by position.
     pub(super) decoded: HashMap<usize, CopyTimes>,
     /// The positions of the copies that were listed, each with that of its entry in the list.
     pub(super) listed: Vec<(u32, u32)>,
+}
+
+impl HeldCopies {
+    /// Whether a new block may have samples that a head has dropped meanwhile. One that merges known blocks has none.
+    fn is_outdated(&self, now: &CatalogueView) -> Result<bool, StopReason> {
+        let known = self.catalogue.blocks();
+        let blocks = own_blocks(now, &self.request, &self.reader)?;
+        let mut new =
+            blocks.keys().filter(|id| !known.contains_key(id)).map(|id| &now.blocks()[id].compaction.parents);
+        Ok(new.any(|parents| parents.is_empty() || parents.iter().any(|p| !known.contains_key(&p.ulid))))
+    }
+}
+
+/// The blocks that only this node reads for a request.
+fn own_blocks(
+    catalogue: &CatalogueView,
+    request: &PushdownRequest,
+    reader: &FragmentReader,
+) -> Result<BlockRanges, StopReason> {
+    let scope = &request.scope;
+    if !catalogue.status().former_ranges(scope.mint, scope.maxt, scope.max_resolution_ms).is_empty() {
+        return Err(declined("some of it is in a former bucket"));
+    }
+    if scope.whole_bucket {
+        request.blocks(catalogue, &reader.matchers).map_err(declined)
+    } else {
+        Ok(BlockRanges::new())
+    }
 }
 
 /// The error for a request that this node does not take part in.
@@ -78,20 +106,20 @@ impl LocalQuerier {
                 let (answer, held) = work(stop)?;
                 if let CopyAnswer::Series(list) = &answer {
                     // Encoding copies all chunks, also those in mapped files.
-                    held.reader.memory.add(list.chunk_bytes()).map_err(declined)?;
+                    held.reader.memory.add(list.chunk_bytes()).map_err(QueryError::from)?;
                 }
-                if querier.own_blocks(&held.request, &held.reader)? != held.blocks {
-                    return Err(declined("a block appeared"));
-                }
+                let answer =
+                    if held.is_outdated(&querier.catalogue.load())? { CopyAnswer::Outdated } else { answer };
                 let moved = querier.recently_cut_blocks(&held.request.scope);
                 Ok(((!is_last).then_some(held), finish(CopyReply { answer, moved })))
             };
             run_cancellable(&*self.pool, job).await?
         };
-        answered.await.unwrap_or_else(|halt| {
-            let why =
-                if let StopReason::LimitExceeded(e) = halt { e.to_string() } else { "stopped".to_owned() };
-            (None, finish(CopyReply { answer: CopyAnswer::Declined(why), moved: Vec::new() }))
+        answered.await.unwrap_or_else(|halt: StopReason| {
+            let e = QueryError::from(halt);
+            let answer =
+                e.no_memory().map_or_else(|| CopyAnswer::Declined(e.to_string()), CopyAnswer::NoMemory);
+            (None, finish(CopyReply { answer, moved: Vec::new() }))
         })
     }
 
@@ -163,8 +191,9 @@ impl LocalQuerier {
             params.lookback_ms,
             scope.max_resolution_ms,
         );
+        // If the bucket is late, the coordinator needs time for a result without those blocks.
         let reader = self.reader(
-            FragmentRequest { series_max: u64::MAX, ..scope.clone() },
+            FragmentRequest { series_max: u64::MAX, timeout: scope.timeout / 2, ..scope.clone() },
             matchers,
             SeriesForm::Chunks,
         );
@@ -176,8 +205,8 @@ impl LocalQuerier {
         let newest_at = (select.hints.range_ms == 0 && !has_replicas)
             .then(|| scope.mint.saturating_add(params.lookback_ms - 1));
         let window = Window { mint: scope.mint, maxt: scope.maxt, newest_at };
-        let blocks = self.own_blocks(request, &reader)?;
-        let in_blocks = self.fetch_chosen(&reader, blocks.clone(), |_| ()).await?;
+        let catalogue = self.catalogue.load_full();
+        let in_blocks = self.fetch_chosen(&reader, own_blocks(&catalogue, request, &reader)?, |_| ()).await?;
         let (head, request) = (self.head_states.head_for(&self.head, scope), request.clone());
         Ok(Box::new(move |_| {
             let stored = match_external_labels(&reader.external, &reader.matchers)
@@ -185,7 +214,7 @@ impl LocalQuerier {
             let found = head
                 .find(&stored, &window, &reader.names_beside_key(Default::default()))
                 .map_err(declined)?;
-            reader.memory.add(FOUND_BYTES * found.keys().len() as u64).map_err(declined)?;
+            reader.memory.add(FOUND_BYTES * found.keys().len() as u64).map_err(QueryError::from)?;
             let (groups, decoded, listed) = Default::default();
             let mut held = HeldCopies {
                 request,
@@ -195,30 +224,13 @@ impl LocalQuerier {
                 grouping,
                 found,
                 in_blocks,
-                blocks,
+                catalogue,
                 groups,
                 decoded,
                 listed,
             };
             Ok((CopyAnswer::Groups(held.summarize()?), held))
         }))
-    }
-
-    /// The blocks that only this node reads for a request.
-    fn own_blocks(
-        &self,
-        request: &PushdownRequest,
-        reader: &FragmentReader,
-    ) -> Result<BlockRanges, StopReason> {
-        let (catalogue, scope) = (self.catalogue.load(), &request.scope);
-        if !catalogue.status().former_ranges(scope.mint, scope.maxt, scope.max_resolution_ms).is_empty() {
-            return Err(declined("some of it is in a former bucket"));
-        }
-        if scope.whole_bucket {
-            request.blocks(&catalogue, &reader.matchers).map_err(declined)
-        } else {
-            Ok(BlockRanges::new())
-        }
     }
 
     /// Opens blocks, and fetches the chunks of the series that `choose` keeps.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
+use koios_model::NoMemory;
 use koios_peer_calls::protocol::overloaded_status;
 use koios_proto::peer as pb;
 use koios_scheduler::request_admission::RequestPermit;
@@ -11,7 +12,7 @@ use tracing::Instrument;
 
 use crate::leaf::head_copies::HeldCopies;
 use crate::leaf::local_querier::LocalQuerier;
-use crate::request::copies::{CopyReply, CopyStep};
+use crate::request::copies::{CopyAnswer, CopyReply, CopyStep};
 use crate::request::copies_wire::frames;
 use crate::request::pushdown::PushdownRequest;
 
@@ -59,8 +60,14 @@ impl Call {
                 let waited = self.permit.pause_during(receive(&mut self.requests, &self.querier)).await;
                 let (permit, message) = waited.map_err(|why| overloaded_status(why.to_string()))?;
                 self.permit = permit;
-                let Some(message) = message? else { return Ok(None) };
-                message
+                match message? {
+                    Some(Ok(message)) => message,
+                    Some(Err(e)) => {
+                        let reply = CopyReply { answer: CopyAnswer::NoMemory(e), moved: Vec::new() };
+                        return Ok(Some((reply.encode(), Self { held: None, ..self })));
+                    }
+                    None => return Ok(None),
+                }
             }
         };
         let step =
@@ -77,16 +84,18 @@ impl Call {
 async fn receive(
     requests: &mut Streaming<pb::HeadsRequest>,
     querier: &LocalQuerier,
-) -> Result<Option<Vec<u8>>, Status> {
+) -> Result<Option<Result<Vec<u8>, NoMemory>>, Status> {
     let (mut message, memory) = (Vec::new(), querier.memory.request());
     while let Some(pb::HeadsRequest { frame: data, last: is_last, .. }) = requests.message().await? {
-        memory.add(data.len() as u64).map_err(|e| overloaded_status(e.to_string()))?;
+        if let Err(e) = memory.add(data.len() as u64) {
+            return Ok(Some(Err(e)));
+        }
         message.extend_from_slice(&data);
         if message.len() as u64 > querier.limits.bytes_max {
             return Err(Status::resource_exhausted("a step is larger than koios.query.fragment_max_bytes"));
         }
         if is_last {
-            return Ok(Some(message));
+            return Ok(Some(Ok(message)));
         }
     }
     Ok(None)

@@ -5,7 +5,7 @@
 //! together. A **group** is some series that are compared together: those of a target, or pushed ones (`copy_groups`).
 
 use koios_chunk::{InternedList, SeriesCopy};
-use koios_model::{BlockId, Matcher, ReplicaSlot};
+use koios_model::{BlockId, Matcher, NoMemory, ReplicaSlot};
 use koios_promql::PushdownRows;
 
 use crate::request::copy_groups::Grouping;
@@ -99,6 +99,10 @@ pub(crate) enum CopyAnswer {
     Rows(HolderRows),
     /// The rows of these series cannot be combined with those of others.
     Indivisible,
+    /// A block with further samples has appeared since the first step.
+    Outdated,
+    /// Fetching all copies would need even more.
+    NoMemory(NoMemory),
     /// Why this node does not take part.
     Declined(String),
 }

@@ -1,7 +1,7 @@
 //! The steps of `copies` and their replies as bytes. What a peer sends is checked.
 
 use koios_chunk::{CopyTimes, SeriesCopy, TimeGrid};
-use koios_model::{BlockId, ReplicaSlot};
+use koios_model::{BlockId, NoMemory, ReplicaSlot};
 use koios_promql::{PushdownRows, WireReader, WireWriter};
 use koios_proto::peer as pb;
 use tonic::codegen::Bytes;
@@ -132,6 +132,8 @@ impl CopyReply {
                 w.list(rows, |w, part| part.write(w));
             }
             CopyAnswer::Indivisible => w.number(6),
+            CopyAnswer::Outdated => w.number(8),
+            CopyAnswer::NoMemory(e) => [9, e.needed, e.available].into_iter().for_each(|n| w.number(n)),
             CopyAnswer::Declined(why) => {
                 w.number(7);
                 w.bytes(why.as_bytes());
@@ -170,6 +172,8 @@ impl CopyReply {
             }
             6 => CopyAnswer::Indivisible,
             7 => CopyAnswer::Declined(r.text()?),
+            8 => CopyAnswer::Outdated,
+            9 => CopyAnswer::NoMemory(NoMemory { needed: r.number()?, available: r.number()? }),
             _ => return None,
         };
         Some(Self { answer, moved })
@@ -303,6 +307,8 @@ mod tests {
                 overlap_ms: i64::MAX,
             }),
             CopyAnswer::Indivisible,
+            CopyAnswer::Outdated,
+            CopyAnswer::NoMemory(NoMemory { needed: u64::MAX, available: 3 }),
             CopyAnswer::Declined("no".into()),
         ] {
             let reply = CopyReply { answer, moved: vec![BlockId::from_parts(3, 4)] };

@@ -36,6 +36,9 @@ pub enum QueryError {
     /// This node has no memory left for the request.
     #[error(transparent)]
     NoMemory(#[from] NoMemory),
+    /// The same for another node, without which the result would be incomplete.
+    #[error("{0}: {1}")]
+    NoMemoryOnPeer(String, NoMemory),
     /// A bug.
     #[error("{0}")]
     Internal(String),
@@ -70,6 +73,8 @@ impl QueryError {
     pub fn no_memory(&self) -> Option<NoMemory> {
         match self {
             QueryError::NoMemory(e) | QueryError::Eval(EvalError::NoMemory(e)) => Some(*e),
+            // The memory of this node does not tell when to try again.
+            QueryError::NoMemoryOnPeer(_, e) => Some(NoMemory { needed: 0, ..*e }),
             _ => None,
         }
     }
@@ -80,9 +85,10 @@ impl HasErrorCode for QueryError {
         match self {
             QueryError::Parse(_) | QueryError::BadData(_) => ErrorCode::BadData,
             QueryError::Eval(e) => e.code(),
-            QueryError::Incomplete(_) | QueryError::Overloaded(_) | QueryError::NoMemory(_) => {
-                ErrorCode::Unavailable
-            }
+            QueryError::Incomplete(_)
+            | QueryError::Overloaded(_)
+            | QueryError::NoMemory(_)
+            | QueryError::NoMemoryOnPeer(..) => ErrorCode::Unavailable,
             QueryError::Timeout | QueryError::TimeoutWaiting(_) => ErrorCode::Timeout,
             QueryError::Limit(_) => ErrorCode::Execution,
             QueryError::Internal(_) => ErrorCode::Internal,

@@ -355,7 +355,7 @@ async fn old_series_are_read_by_the_owner_of_their_block_unless_they_are_many_or
 }
 
 /// Three nodes with these series in their heads, and no blocks.
-async fn only_heads(heads: [Vec<SeriesChunks>; 3]) -> Cluster {
+pub async fn only_heads(heads: [Vec<SeriesChunks>; 3]) -> Cluster {
     let heads = heads.map(|series| Head { series, ..Head::default() });
     let mut c = Cluster::start(0, 0, FragmentLimits::default(), heads.into()).await;
     c.wait_for_all_heads();
@@ -363,7 +363,7 @@ async fn only_heads(heads: [Vec<SeriesChunks>; 3]) -> Cluster {
 }
 
 /// Whether the only select of a query at the end of the first hour is read by pushdown.
-async fn is_pushed(
+pub async fn is_pushed(
     c: &Cluster,
     a: &Coordinator,
     query: &str,

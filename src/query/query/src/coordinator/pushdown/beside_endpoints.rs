@@ -53,10 +53,14 @@ impl Querier {
         }
         let budget =
             FetchBudget::new(select.limit(Resource::QueryBytes, select.bytes_max), data.memory.request());
-        let read = async { coordinator.read_once(view, input, &inside, series).await.ok_or(()) };
+        let read =
+            async { coordinator.read_once(view, input, &inside, series).await.map_err(Some)?.ok_or(None) };
         let outside =
             async { Ok(coordinator.endpoint_series(view, select, SeriesForm::Chunks, &budget).await) };
-        let Ok((mut read, (answers, gaps))) = tokio::try_join!(read, outside) else { return Ok(None) };
+        let (mut read, (answers, gaps)) = match tokio::try_join!(read, outside) {
+            Ok(both) => both,
+            Err(error) => return error.map_or(Ok(None), Err),
+        };
         budget.no_memory().map_or(Ok(()), Err)?;
         let lists: Vec<InternedList> =
             answers.into_iter().map(|answer| answer.series).chain(read.series.drain(..)).collect();

@@ -18,6 +18,7 @@ use crate::request::copies::{
 };
 use crate::request::copy_groups::Grouping;
 use crate::request::fragment::FragmentShard;
+use crate::request::pushdown::Fallback;
 use crate::request::query_trace::SourceCost;
 use crate::traits::run_on_pool;
 
@@ -60,7 +61,11 @@ impl Attempt<'_> {
     /// Reads each series once. `series` is an estimate of their number.
     pub(super) async fn read(&self, series: usize, wants_rows: bool) -> Result<ReadCopies, Setback> {
         let links = &mut Vec::from_iter(self.holders.nodes.iter().map(|_| Link::default()));
-        let (groups, choice) = self.compare(links, series, wants_rows).await?;
+        // If a holder hangs, there must be time left for a result without it. The evaluation may take all the time,
+        // because fetching all copies would take longer.
+        let half = self.holders.nodes[0].1.scope.timeout / 2;
+        let compared = tokio::time::timeout(half, self.compare(links, series, wants_rows)).await;
+        let (groups, choice) = compared.map_err(|_| Setback::declined(Fallback::Node))??;
         let steps = choice.send.iter().map(|bits| (!bits.is_empty()).then(|| CopyStep::Send(bits.clone())));
         let mut sent = self.collect(self.round(links, steps.collect(), false).await?, false)?.series;
         let orders = self.orders(groups, &choice);

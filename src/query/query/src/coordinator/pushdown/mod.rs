@@ -3,7 +3,8 @@
 //! Owns the conditions, and what happens after a setback. The select must be large,
 //! and `holders` must find nodes that together have all data. `koios_promql` says which parts of a query can be evaluated
 //! elsewhere; of other selects the chunks of one copy are fetched. A holder that is silent is left out of the next
-//! attempt. After any other failure all copies are fetched, as for a small select.
+//! attempt, and a new block is read in it. Without memory the query waits. After any other failure
+//! all copies are fetched, as for a small select.
 
 mod beside_endpoints;
 mod copy_choice;
@@ -89,11 +90,10 @@ impl QueryInput<'_> {
         self.part.is_some_and(|part| has_small_rows(part.steps, (select.mint, select.maxt)))
     }
 
-    /// The request for all holders. If it fails, there must be time left to fetch all copies.
+    /// The request for all holders.
     fn request(&self, select: &SelectParams) -> PushdownRequest {
         PushdownRequest {
             scope: FragmentRequest {
-                timeout: select.timeout / 2,
                 series_max: select.limit(Resource::QuerySeries, select.series_max),
                 bytes_max: select.limit(Resource::QueryBytes, select.bytes_max),
                 ..select.fragment(true, Vec::new(), false)
@@ -243,7 +243,7 @@ impl Coordinator {
     /// copies have to be fetched.
     ///
     /// # Errors
-    /// When the series exceed a limit.
+    /// When the series exceed a limit, or a node that is needed has no memory for them.
     pub async fn push_down(
         &self,
         view: &Arc<ClusterView>,
@@ -259,7 +259,7 @@ impl Coordinator {
         let reads = Vec::from_iter(parts.iter().map(|part| self.read_once(view, input, part, series)));
         let mut all = ReadCopies::default();
         for read in futures::future::join_all(reads).await {
-            let Some(read) = read else { return Ok(None) };
+            let Some(read) = read? else { return Ok(None) };
             all.rows.extend(read.rows);
             all.series.extend(read.series);
         }
@@ -277,7 +277,7 @@ impl Coordinator {
         input: QueryInput<'_>,
         select: &SelectParams,
         series: usize,
-    ) -> Option<ReadCopies> {
+    ) -> Result<Option<ReadCopies>, QueryError> {
         let mut failure = Some(Fallback::Node.to_string());
         let (mut request, mut wants_rows, mut silent) =
             (input.request(select), input.wants_rows(select), Vec::new());
@@ -300,21 +300,23 @@ impl Coordinator {
             };
             let read = attempt.read(series, wants_rows);
             match tokio::time::timeout(request.scope.timeout, read).await {
-                // A new block may have samples that a head has dropped meanwhile.
-                Ok(Ok(_)) if !self.has_same_blocks(&holders, select) => {}
                 Ok(Ok(read)) => {
                     trace_silent(select, &silent);
                     if wants_rows {
                         count(&self.stats.pushed);
                     }
-                    return Some(read);
+                    return Ok(Some(read));
                 }
                 Ok(Err(Setback::Silent(nodes, why))) => {
                     count(&self.stats.unanswered);
                     tracing::debug!(err = why, "a node did not take part in a pushdown");
                     silent.extend(nodes);
                 }
+                Ok(Err(Setback::NoMemory(e))) => return Err(e),
                 Ok(Err(Setback::Indivisible)) => wants_rows = false,
+                Ok(Err(Setback::Outdated)) => {
+                    failure = Some("new blocks appeared during the query".to_owned())
+                }
                 Ok(Err(Setback::Declined(why))) => {
                     tracing::debug!(reason = why, "pushdown not possible; fetching chunks instead");
                     failure = Some(why);
@@ -325,13 +327,7 @@ impl Coordinator {
         }
         count(&self.stats.push_declined);
         failure.into_iter().for_each(|why| self.record_fallback(select, Fallback::Node, why));
-        None
-    }
-
-    fn has_same_blocks(&self, holders: &Holders, select: &SelectParams) -> bool {
-        let now = self.local_querier.catalogue.load_full();
-        Arc::ptr_eq(&now, &holders.catalogue)
-            || holders.nodes[0].1.blocks(&now, &select.matchers).is_ok_and(|blocks| blocks == holders.blocks)
+        Ok(None)
     }
 
     /// Applies the limits to what all holders have read.
@@ -365,7 +361,7 @@ impl Coordinator {
 /// A result without some nodes is complete, but may have the samples of other slots. So it must not be cached.
 fn trace_silent(select: &SelectParams, silent: &[Arc<Member>]) {
     for node in silent {
-        let error = Some(format!("{}: does not respond", node.name));
+        let error = Some(format!("{}: does not respond, or is short of memory", node.name));
         select.trace.add(&node.name, "pushdown", SourceCost { error, ..SourceCost::default() });
     }
 }

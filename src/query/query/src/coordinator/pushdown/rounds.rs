@@ -1,7 +1,8 @@
 //! Sends one step to all holders of a pushdown, and waits for their replies.
 //!
-//! Owns the calls, and when a holder counts as silent: when its call fails, or when it is late and the result is
-//! complete without it. Limits: all replies together are as large as the chunks of a select may be.
+//! Owns the calls, and when a holder counts as silent: when its call fails, or when it is late or short of memory
+//! and the result is complete without it.
+//! Limits: all replies together are as large as the chunks of a select may be.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use koios_cluster::{ClusterView, Member};
+use koios_model::NoMemory;
 use koios_peer_calls::CallError;
+use koios_store::CatalogueView;
 
 use super::head_client::PeerCall;
 use super::holders::Holders;
@@ -18,6 +21,7 @@ use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::{Coordinator, FRAGMENT_TIMEOUT};
 use crate::leaf::head_copies::HeldCopies;
 use crate::request::copies::{CopyAnswer, CopyReply, CopyStep};
+use crate::request::error::QueryError;
 use crate::request::select_params::SelectParams;
 use crate::traits::run_on_pool;
 
@@ -31,6 +35,10 @@ pub(super) enum Setback {
     Silent(Vec<Arc<Member>>, String),
     /// The rows of the holders cannot be combined.
     Indivisible,
+    /// Samples may have moved to a block that the next attempt would read.
+    Outdated,
+    /// The query has to wait for memory, or fail.
+    NoMemory(QueryError),
     /// Another attempt would end in the same way.
     Declined(String),
 }
@@ -114,17 +122,28 @@ impl Attempt<'_> {
         let nodes = self.holders.nodes.iter().zip(is_waiting);
         let late: Vec<Arc<Member>> =
             nodes.filter(|(_, waits)| **waits).map(|((node, _), _)| node.clone()).collect();
-        let why = "did not respond in time";
-        let mut absent = self.holders.absent.clone();
-        absent
-            .extend(late.iter().map(|m| AbsentNode::from_member(self.view, m, why, &self.holders.catalogue)));
-        let is_needed = late.iter().any(|m| m.name == self.view.me)
-            || !missing_ranges(&absent, self.select.mint, self.select.maxt).is_empty();
-        if late.is_empty() || is_needed {
+        if late.is_empty() || self.needs(&late) {
             return Ok(());
         }
         late.iter().for_each(|m| self.coordinator.hedger.record_late(&m.name));
-        Err(Setback::Silent(late, why.to_owned()))
+        Err(Setback::Silent(late, "did not respond in time".to_owned()))
+    }
+
+    /// Whether the result may be incomplete without these nodes.
+    fn needs(&self, nodes: &[Arc<Member>]) -> bool {
+        let mut absent = self.holders.absent.clone();
+        absent
+            .extend(nodes.iter().map(|m| AbsentNode::from_member(self.view, m, "", &self.holders.catalogue)));
+        nodes.iter().any(|m| m.name == self.view.me)
+            || !missing_ranges(&absent, self.select.mint, self.select.maxt).is_empty()
+    }
+
+    fn without_memory(&self, node: &Arc<Member>, e: NoMemory) -> Setback {
+        if node.name == self.view.me {
+            return Setback::NoMemory(e.into());
+        }
+        let (nodes, e) = (vec![node.clone()], QueryError::NoMemoryOnPeer(node.name.clone(), e));
+        if self.needs(&nodes) { Setback::NoMemory(e) } else { Setback::Silent(nodes, e.to_string()) }
     }
 
     async fn ask(&self, at: usize, link: &mut Link, step: CopyStep) -> Result<CopyAnswer, Setback> {
@@ -140,12 +159,19 @@ impl Attempt<'_> {
         };
         // A node on another bucket answers for its blocks itself.
         let shares_bucket = self.view.local_member().is_some_and(|me| me.record.bucket == node.record.bucket);
-        if shares_bucket && !moved.iter().all(|id| self.holders.catalogue.contains_samples_of(*id)) {
-            return Err(Setback::declined("a head was cut into a block that this node has not seen"));
+        let shows_all = |catalogue: &CatalogueView| moved.iter().all(|id| catalogue.contains_samples_of(*id));
+        if shares_bucket && !shows_all(&self.holders.catalogue) {
+            return Err(if shows_all(&self.coordinator.local_querier.catalogue.load()) {
+                Setback::Outdated
+            } else {
+                Setback::declined("a head was cut into a block that this node has not seen")
+            });
         }
         match answer {
             CopyAnswer::Declined(why) => Err(Setback::Declined(format!("{}: {why}", node.name))),
             CopyAnswer::Indivisible => Err(Setback::Indivisible),
+            CopyAnswer::Outdated => Err(Setback::Outdated),
+            CopyAnswer::NoMemory(e) => Err(self.without_memory(node, e)),
             answer => Ok(answer),
         }
     }
@@ -169,7 +195,8 @@ impl Attempt<'_> {
                 })
             }
         };
-        let message = message.map_err(|e| match e {
+        let message = message.map_err(|e| match self.budget.no_memory().map_or(e, CallError::NoMemory) {
+            CallError::NoMemory(e) => Setback::NoMemory(e.into()),
             CallError::Unreachable(why) => Setback::Silent(vec![node.clone()], why),
             other => Setback::declined(other),
         })?;

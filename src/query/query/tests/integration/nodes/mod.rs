@@ -18,7 +18,7 @@ use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter};
 use koios_chunk::{Chunk, InternedList, SeriesChunks, Window, encode_xor};
 use koios_cluster::{ClusterView, KeyRing, Member, Reachability, TimeRange};
 use koios_model::clock::SystemClock;
-use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
+use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, RequestMemory, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig};
 use koios_peer_calls::{Addressee, CallStreams, PeerCalls};
 use koios_peer_calls::{PeerClients, PeerService};
@@ -33,6 +33,7 @@ use koios_query::{
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::EndpointSet;
 use koios_store::{BlockPool, CatalogueView};
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 /// The external label of the cluster.
@@ -74,6 +75,8 @@ impl CpuPool for Pool {
     }
 }
 
+pub type CutBlocks = dyn FnOnce() -> Vec<BlockId> + Send;
+
 /// A head with a list of series. Bent to be endless, it reads on until nobody wants anything.
 #[derive(Default)]
 pub struct Head {
@@ -82,6 +85,9 @@ pub struct Head {
     pub reading: AtomicBool,
     /// Whether it tells how many series match at most, so that selects count as small.
     pub tells_size: AtomicBool,
+    /// Runs within the next pushdown, and returns the blocks that the head names as cut from then on.
+    pub on_find: Mutex<Option<Box<CutBlocks>>>,
+    pub cut: Mutex<Vec<BlockId>>,
 }
 
 impl HeadReader for Head {
@@ -129,6 +135,7 @@ impl HeadReader for Head {
         window: &Window,
         replica_labels: &[String],
     ) -> Result<Box<dyn FoundSeries>, HeadError> {
+        self.cut.lock().extend(self.on_find.lock().take().into_iter().flat_map(|cut| cut()));
         found::find(self, matchers, window, replica_labels)
     }
 
@@ -222,6 +229,7 @@ pub struct TestNode {
     bucket: &'static str,
     pub pool: Arc<Pool>,
     pub head: Arc<Head>,
+    pub free_bytes: Arc<AtomicU64>,
     pub local_querier: LocalQuerier,
 }
 
@@ -254,7 +262,7 @@ pub fn made(n: usize, hour: i64) -> SeriesChunks {
     SeriesChunks { labels: labels(n), slot: ReplicaSlot(0), chunks: encode_xor(&columns, 25) }
 }
 
-fn write_block(dir: &Path, hour: i64, slot: u8, series: usize) -> BlockId {
+pub fn write_block(dir: &Path, hour: i64, slot: u8, series: usize) -> BlockId {
     let id = BlockId::from_parts(hour as u64 + 1, u128::from(slot));
     let thanos =
         ThanosMeta { labels: [("replica".to_owned(), slot.to_string())].into(), ..ThanosMeta::default() };
@@ -318,17 +326,19 @@ impl Cluster {
                 Bucket::open(&BucketConfig::directory(root.clone()), BlockId::from_parts(9, 9)).await;
             let cache = dir.path().join(format!("cache-{name}"));
             let (pool, head) = (Arc::new(Pool::default()), Arc::new(head));
+            let free_bytes = Arc::new(AtomicU64::new(u64::MAX));
+            let (cut_head, free) = (head.clone(), free_bytes.clone());
             let local_querier = LocalQuerier {
                 head_states: Arc::default(),
                 head: head.clone(),
                 block_pool: Arc::new(BlockPool::new(bucket.unwrap(), cache, Labels::from_pairs([OWN_LABEL]))),
                 catalogue: Arc::new(arc_swap::ArcSwap::from(catalogue_of(&root))),
                 pool: pool.clone(),
-                recently_cut_blocks: Arc::new(|_, _| Vec::new()),
+                recently_cut_blocks: Arc::new(move |_, _| cut_head.cut.lock().clone()),
                 limits: Arc::new(limits.clone()),
                 served: Arc::default(),
                 problems: Arc::default(),
-                memory: koios_model::RequestMemory::unlimited(),
+                memory: RequestMemory::new(Box::new(move || free.load(Ordering::SeqCst)), clock.clone()),
                 peer_requests: RequestAdmission::new(8, 2, clock.clone()),
             };
             let own_blocks = local_querier.block_pool.own_blocks().clone();
@@ -355,7 +365,7 @@ impl Cluster {
             } else {
                 tokio::spawn(server.add_service(service.into_server()).serve_with_incoming(incoming));
             }
-            nodes.push(TestNode { name, addr, bucket: folder, pool, head, local_querier });
+            nodes.push(TestNode { name, addr, bucket: folder, pool, head, free_bytes, local_querier });
         }
         let (blocks, unreplicated) = (Vec::new(), Vec::new());
         Self { nodes, blocks, unreplicated, heads_from: None, warming: None, ring, clock, _dir: dir }

@@ -1,0 +1,71 @@
+//! Pushdowns that are short of time or memory.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use koios_promql::QueryParams;
+use koios_query::request::fragment::SeriesForm;
+use koios_query::{QueryError, SelectParams};
+
+use crate::nodes::{Cluster, HOUR, made, want};
+use crate::pushing::{Way, answer_with, is_pushed, only_heads};
+
+/// Each head has so many series. Thousands need more memory than a request gets in any case.
+async fn with_series(counts: [usize; 3]) -> Cluster {
+    only_heads(counts.map(|count| Vec::from_iter((0..count).map(|n| made(n, 0))))).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_evaluation_may_take_more_than_half_of_the_time() {
+    let c = with_series([0, 5, 0]).await;
+    let pool = c.nodes[1].pool.clone();
+    *c.nodes[1].head.on_find.lock() = Some(Box::new(move || {
+        pool.delay_ms.store(5100, SeqCst);
+        Vec::new()
+    }));
+    let select = SelectParams { timeout: Duration::from_secs(10), ..want(1) };
+    assert!(is_pushed(&c, &c.coordinator(0), "sum(m)", &select).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_holder_that_hangs_leaves_time_for_a_result_without_it() {
+    let c = with_series([300, 400, 500]).await;
+    c.nodes[2].pool.delay_ms.store(600_000, SeqCst);
+    let (select, now) =
+        (SelectParams { timeout: Duration::from_secs(6), ..want(1) }, QueryParams::instant(HOUR - 1));
+    let (got, ..) = answer_with(&c, &c.coordinator(0), "count(m)", &now, Way::BySize, &select).await;
+    assert!(got.contains("400.0"), "{got}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_holder_without_memory_is_named_or_left_out() {
+    let mut c = with_series([0, 8000, 8000]).await;
+    let (a, query) = (c.coordinator(0), "sum(count_over_time(m[1h]))");
+    c.nodes[2].free_bytes.store(0, SeqCst);
+    let refused = is_pushed(&c, &a, query, &want(1)).await.unwrap_err();
+    assert!(
+        refused.no_memory().is_some() && refused.to_string().starts_with("c: not enough memory"),
+        "{refused}"
+    );
+
+    c.unreplicated.pop();
+    let (got, ..) =
+        answer_with(&c, &a, query, &QueryParams::instant(HOUR - 1), Way::Pushdown, &want(1)).await;
+    assert!(got.contains("480000.0"), "{got}");
+    assert!(a.stats.fallbacks().all(|(_, n)| n == 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_coordinator_without_memory_does_not_wait_for_its_peers() {
+    let c = with_series([8000, 0, 0]).await;
+    let (a, view) = (c.coordinator(0), c.view("a"));
+    c.nodes[0].free_bytes.store(0, SeqCst);
+    let refused = is_pushed(&c, &a, "sum(rate(m[1h]))", &want(1)).await;
+    assert!(matches!(refused, Err(QueryError::NoMemory(_))), "{refused:?}");
+
+    c.nodes[1].pool.full.store(true, SeqCst);
+    let select = SelectParams { timeout: Duration::from_secs(600), ..want(1) };
+    let refused =
+        tokio::time::timeout(Duration::from_secs(60), a.select(&view, &select, SeriesForm::Chunks)).await;
+    assert!(matches!(refused, Ok(Err(QueryError::NoMemory(_)))));
+}
