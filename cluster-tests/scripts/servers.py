@@ -52,6 +52,11 @@ def bucket_flag(directory: Path) -> str:
     return "--objstore.config=" + json.dumps({"type": "FILESYSTEM", "config": {"directory": str(directory)}})
 
 
+def process_memory(pid: int, field: str) -> int:
+    """A field of /proc/PID/status, bytes."""
+    return int(Path(f"/proc/{pid}/status").read_text().split(f"{field}:")[1].split()[0]) << 10
+
+
 class System(contextlib.ExitStack):
     """Processes with a temporary directory. The last one answers queries."""
 
@@ -116,9 +121,7 @@ class System(contextlib.ExitStack):
         return sum(time.clock_gettime(~process.pid << 3 | 2) for process in self.processes)
 
     def memory(self, field: str = "RssAnon") -> int:
-        """The sum of a field of /proc/PID/status, bytes."""
-        texts = (Path(f"/proc/{process.pid}/status").read_text() for process in self.processes)
-        return sum(int(text.split(f"{field}:")[1].split()[0]) << 10 for text in texts)
+        return sum(process_memory(process.pid, field) for process in self.processes)
 
 
 def label_blocks(directory: Path, labels: dict[str, str]) -> None:
