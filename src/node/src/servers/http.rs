@@ -13,7 +13,7 @@ use actix_server::Server;
 use actix_service::{Service, ServiceFactory, fn_factory, fn_service, map_config};
 use actix_web::dev::{AppConfig, Extensions, ServerHandle};
 use actix_web::middleware::from_fn;
-use actix_web::{App, middleware, web};
+use actix_web::{App, web};
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use koios_http::api::remote_write::only_writes;
@@ -78,7 +78,7 @@ pub fn start(
             .wrap(from_fn(authenticate))
             .wrap(from_fn(move |request, next| only_writes(is_write_port, request, next)))
             .wrap(from_fn(restore_query))
-            .wrap(middleware::Compress::default())
+            .wrap(from_fn(koios_http::compression::compress))
             .wrap(from_fn(request_metrics::measure))
             .wrap(from_fn(mark_busy))
             .wrap(from_fn(koios_http::request_ids::identify))

@@ -11,6 +11,7 @@ pub mod api;
 pub mod api_resources;
 pub mod api_state;
 pub mod codec;
+pub mod compression;
 pub mod debug;
 pub mod downstream;
 pub mod drain;

@@ -111,7 +111,7 @@ fn open_partial(path: &Path, checkpoint: &mut Checkpoint) -> io::Result<File> {
 /// The writer of one window.
 enum Window {
     Plain(BufWriter<File>),
-    Compressed(BufWriter<GzEncoder<File>>),
+    Compressed(BufWriter<Box<GzEncoder<File>>>),
 }
 
 struct Output {
@@ -131,7 +131,8 @@ impl Output {
             none => {
                 let file = self.file.try_clone().map_err(TransferError::io(&self.name))?;
                 none.insert(if self.is_compressed {
-                    let encoder = GzEncoder::new(file, Compression::fast());
+                    // At level 1 a file would be a third larger.
+                    let encoder = Box::new(GzEncoder::new(file, Compression::new(2)));
                     Window::Compressed(BufWriter::with_capacity(BUFFER_BYTES, encoder))
                 } else {
                     Window::Plain(BufWriter::with_capacity(BUFFER_BYTES, file))
