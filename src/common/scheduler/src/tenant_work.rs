@@ -4,12 +4,14 @@
 //! way, each poll of its futures is a computation that waits for its turn. So whatever it makes the node parse, plan or
 //! copy holds no network thread.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use koios_model::cooperative::with_cpu_permit;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -47,9 +49,22 @@ pub async fn compute<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static
     match TenantWork::current() {
         Some(work) => work.pool.run_unbounded(Some(work.tenant), job).await,
         None => {
-            let span = Span::current();
-            tokio::task::spawn_blocking(move || span.in_scope(job)).await.map_err(|_| ComputeError::Panicked)
+            let (span, (sender, result)) = (Span::current(), tokio::sync::oneshot::channel());
+            start_blocking(Box::new(move || drop(sender.send(span.in_scope(job)))));
+            result.await.map_err(|_| ComputeError::Panicked)
         }
+    }
+}
+
+/// Tokio panics if a runtime has no blocking thread and the system refuses one, as under a resource limit. The job then runs here.
+fn start_blocking(job: Box<dyn FnOnce() + Send>) {
+    let job = Arc::new(Mutex::new(Some(job)));
+    let run = move || {
+        let taken = job.lock().take();
+        taken.map(|job| job())
+    };
+    if catch_unwind(AssertUnwindSafe(|| tokio::task::spawn_blocking(run.clone()))).is_err() {
+        run();
     }
 }
 
@@ -188,5 +203,15 @@ mod tests {
         }
         let panicked = tokio::spawn(busy.run(async { panic!("planned") })).await;
         assert!(panicked.unwrap_err().is_panic() && pool.has_free_processor());
+    }
+
+    #[test]
+    fn a_job_is_done_although_no_thread_can_start() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().thread_stack_size(usize::MAX >> 1).build().unwrap();
+        assert_eq!(
+            runtime.block_on(compute(|| std::thread::current().id())),
+            Ok(std::thread::current().id())
+        );
     }
 }
