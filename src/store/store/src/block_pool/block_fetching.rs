@@ -146,7 +146,9 @@ impl BlockPool {
             return 0;
         }
         let is_old = |s: &PooledBlock| {
-            s.used < tick && !s.is_read() && s.block.sparse().is_some_and(|s| !s.is_on_disk())
+            s.used < tick
+                && Arc::strong_count(&s.block) == 1
+                && s.block.sparse().is_some_and(|s| !s.is_on_disk())
         };
         let mut open = self.open.lock();
         let before = open.len();

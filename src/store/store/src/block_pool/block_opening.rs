@@ -22,7 +22,7 @@ use crate::error::{StoreError, blocking, joined};
 use crate::served_block::{ServedBlock, SharedBlock};
 use crate::sparse_block::{BlockListing, SparseBlock};
 
-/// How long a query waits for a block for which the store was silent before.
+/// How long a query waits for a block whose last read failed.
 const SILENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of opening a block, for all who wait for it.
@@ -53,8 +53,7 @@ impl BlockPool {
         self.opening(id).await.map_err(|e| e.duplicate())
     }
 
-    /// Like `get`, but waits at most until this time, and only briefly if the store did not answer for the block
-    /// before.
+    /// Like `get`, but waits at most until this time, and only briefly if the last read of the block failed.
     ///
     /// # Errors
     /// `ObjstoreError::Late` after that time, or as `get`.

@@ -35,7 +35,7 @@ use crate::fetch_stats::FetchStats;
 use crate::index_cache::{INDEX_CACHE_BYTES, IndexCache};
 use crate::own_blocks::OwnBlocks;
 use crate::range_fetcher::RangeFetcher;
-use crate::served_block::SharedBlock;
+use crate::served_block::{ServedBlock, SharedBlock};
 use crate::silent_blocks::SilentBlocks;
 use crate::sparse_block;
 
@@ -51,12 +51,6 @@ const QUARANTINE_NS: u64 = 60_000_000_000;
 struct PooledBlock {
     block: SharedBlock,
     used: u64,
-}
-
-impl PooledBlock {
-    fn is_read(&self) -> bool {
-        Arc::strong_count(&self.block) > 1
-    }
 }
 
 struct DamageRecord {
@@ -75,6 +69,8 @@ pub struct BlockPool {
     index_cache: Arc<IndexCache>,
     own: Arc<OwnBlocks>,
     open: Arc<Mutex<HashMap<BlockId, PooledBlock>>>,
+    /// Each version of a block that was opened. A query may still read one that is closed. Locked after `open`.
+    versions: Arc<Mutex<HashMap<BlockId, Vec<Weak<ServedBlock>>>>>,
     opening: Arc<OpeningBlocks>,
     damaged: Arc<Mutex<BTreeMap<BlockId, DamageRecord>>>,
     silent: Arc<SilentBlocks>,
@@ -98,6 +94,7 @@ impl BlockPool {
             index_cache: IndexCache::new(INDEX_CACHE_BYTES),
             own: Arc::new(OwnBlocks::none(own_labels)),
             open: Arc::default(),
+            versions: Arc::default(),
             opening: Arc::default(),
             damaged: Arc::default(),
             silent: Arc::default(),
@@ -272,7 +269,8 @@ impl BlockPool {
     /// stays on disk while there is space.
     pub fn close_if_unused(&self, id: BlockId) -> bool {
         let mut open = self.open.lock();
-        if open.get(&id).is_some_and(PooledBlock::is_read) || self.is_opening(id) {
+        let users: usize = self.versions.lock().get(&id).into_iter().flatten().map(Weak::strong_count).sum();
+        if users > usize::from(open.contains_key(&id)) || self.is_opening(id) {
             return false;
         }
         self.dropped(usize::from(open.remove(&id).is_some()));
@@ -310,14 +308,15 @@ impl BlockPool {
         Some(slot.block.clone())
     }
 
-    /// Closes blocks that are no longer in the bucket, and removes their fetched data. Those that a query reads stay until
-    /// a later call, because it may still fetch parts of them.
+    /// Closes blocks that are no longer in the bucket, and removes their fetched data. If a query reads a block, its data stays until
+    /// a later call, because the query may still fetch parts of it.
     pub fn retain(&self, keep: impl Fn(BlockId) -> bool) {
         let mut open = self.open.lock();
         let before = open.len();
-        open.retain(|id, s| keep(*id) || s.is_read());
+        open.retain(|id, _| keep(*id));
         self.dropped(before - open.len());
         drop(open);
+        self.versions.lock().retain(|_, versions| versions.iter().any(|block| block.strong_count() > 0));
         self.damaged.lock().retain(|id, _| keep(*id));
         self.silent.retain(&keep);
         self.deletions.lock().retain(|id, _| keep(*id));
@@ -347,6 +346,10 @@ impl BlockPool {
             let oldest = open.iter().min_by_key(|(_, s)| s.used).map(|(id, _)| *id);
             self.dropped(usize::from(oldest.and_then(|id| open.remove(&id)).is_some()));
         }
+        let mut all = self.versions.lock();
+        let versions = all.entry(id).or_default();
+        versions.retain(|block| block.strong_count() > 0);
+        versions.push(Arc::downgrade(&block));
         open.insert(id, PooledBlock { block, used: self.next_tick() });
     }
 
@@ -395,7 +398,6 @@ mod tests {
             r#"{cluster="eu1", region="r"}"#
         );
         assert_eq!(block_pool.len(), 1);
-        drop(block);
         block_pool.retain(|_| false);
         assert!(block_pool.is_empty());
     }

@@ -323,11 +323,13 @@ async fn fetched_blocks_make_room_for_others() {
     assert_eq!([1, 4, 5].map(there), [false, false, true]);
 }
 
-/// Compaction replaces a block between its opening and the fetching of its chunks.
+/// A block gets tombstones and is replaced, between its opening and the fetching of its chunks.
 #[tokio::test]
 async fn a_query_goes_on_with_a_block_that_has_left_the_catalogue() {
     let (_bench, Reader { block_pool, .. }) = with_blocks(1).await;
     let held = block_pool.get(id(1)).await.unwrap();
+    block_pool.close_for_reload(id(1));
+    block_pool.get(id(1)).await.unwrap();
     block_pool.retain(|_| false);
     block_pool.prefetch(&held, &request(&[], PrefetchDepth::Chunks), (0, i64::MAX)).await.unwrap();
     assert_eq!(held.block().select(&[], 0, i64::MAX).unwrap().len(), 1);
