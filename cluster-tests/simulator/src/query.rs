@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 
 use koios_chunk::{SeriesChunks, encode_xor};
 use koios_model::{BlockId, ReplicaSlot, SampleColumns, is_stale};
@@ -49,7 +48,6 @@ impl Process {
             series_max: u64::MAX,
             bytes_max: u64::MAX,
             samples_max: u64::MAX,
-            timeout: Duration::from_secs(5),
             ..SelectParams::default()
         };
         let ejected = |m: &koios_cluster::Member| self.reach.is_ejected(&m.name, m.generation);

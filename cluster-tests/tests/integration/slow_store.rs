@@ -9,10 +9,13 @@ use koios_block::{BlockMetaExtras, BlockWriter};
 use koios_chunk::encode_xor;
 use koios_cluster_tests::peers::{PeerProcess, S3_SECRET, s3_yaml};
 use koios_cluster_tests::recorded::on_object_store;
+use koios_cluster_tests::store_api_client::{StoreApiClient, matcher};
 use koios_cluster_tests::store_proxy::{StoreBehaviour, StoreProxy};
 use koios_cluster_tests::{Node, peers, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig, block_transfer};
+use koios_proto::thanos::SeriesRequest;
+use koios_proto::thanos::label_matcher::Type;
 use koios_testing::require;
 use serde_json::Value;
 
@@ -98,6 +101,45 @@ async fn blocks_of_a_query_are_opened_side_by_side() {
     b.proxy.set(StoreBehaviour { hangs: Some("/koios".to_owned()), ..StoreBehaviour::default() });
     assert_eq!(b.count(&[]).await.1, Some((40 * SAMPLES) as f64), "nothing is read twice");
     drop(b.dir);
+}
+
+#[tokio::test]
+#[ignore = "needs moto_server"]
+async fn queries_that_wait_for_the_store_leave_slots_to_others() {
+    require(&["moto_server"]);
+    let b = Bench::start(2, &[]).await;
+    // Not long enough to count as silence, so opening a block takes several times as long.
+    b.proxy.set(StoreBehaviour { delay: Duration::from_secs(8), ..StoreBehaviour::default() });
+    let (api, mut panels) = (b.node.api(), tokio::task::JoinSet::new());
+    for api in vec![api.clone(); 30] {
+        panels.spawn(async move { api.number("count(load)", end(2)).await });
+    }
+    until("the slots are taken", Duration::from_secs(10), || async {
+        let running = api.data("/api/v1/cluster/queries", &[]).await?.to_string();
+        if running.matches("\"state\":\"running\"").count() >= 18 { Ok(()) } else { Err(running) }
+    })
+    .await;
+    for _ in 0..10 {
+        api.data("/api/v1/query", &[("query", "load"), ("timeout", "5")]).await.expect("an answer");
+    }
+    assert!(panels.try_join_next().is_none());
+}
+
+/// As from two Queriers of Thanos with their default limits.
+#[tokio::test]
+#[ignore = "needs moto_server"]
+async fn requests_of_the_store_api_wait_for_their_turn_but_heads_not_for_blocks() {
+    require(&["moto_server"]);
+    let b = Bench::start(1, &[]).await;
+    b.proxy.set(StoreBehaviour { delay: Duration::from_secs(3), ..StoreBehaviour::default() });
+    let (client, mut requests) =
+        (std::sync::Arc::new(StoreApiClient::to(&b.node).await), tokio::task::JoinSet::new());
+    for min_time in [START_MS; 160].into_iter().chain([koios_cluster_tests::push::ms()]) {
+        let (client, matchers) = (client.clone(), vec![matcher(Type::Eq, "__name__", "load")]);
+        let request = SeriesRequest { min_time, max_time: i64::MAX, matchers, ..Default::default() };
+        requests.spawn(async move { client.series(request).await.expect("an answer").series.len() });
+    }
+    assert_eq!(requests.join_all().await, [&[0][..], &[1; 160]].concat(), "in the order of the answers");
 }
 
 #[tokio::test]

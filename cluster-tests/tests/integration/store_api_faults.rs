@@ -99,6 +99,31 @@ async fn rule_8_what_is_missing_is_a_warning_or_the_end() {
     assert_eq!(store.values(values).await.expect_err("refused").code(), Code::Aborted);
 }
 
+/// Only some selects of a query are fetched at a time.
+#[tokio::test]
+async fn later_selects_wait_for_an_endpoint_only_as_long_as_the_query_has_time() {
+    let roots = [scratch(), scratch()];
+    let endpoint = serving(roots[0].path(), &roots[0].path().join("bucket"), "");
+    let other = [(Labels::from_pairs([("__name__", "m")]), samples(10, |k| k as f64))];
+    write_foreign_block(&roots[0].path().join("bucket"), &[("cluster", "other")], other);
+    let endpoint = endpoint.start();
+    endpoint.ready().await;
+    let (node, _) = started(
+        roots[1].path(),
+        "",
+        &[format!("--endpoint-strict={}:{}", endpoint.spec.ip, endpoint.spec.ports[1])],
+    )
+    .await;
+    let (api, at) = (node.api(), (START_MS / 1000 + 60) as f64);
+    until("the endpoint", TIMEOUT, || api.number("count(m{cluster=\"other\"})", at)).await;
+    endpoint.signal("-STOP");
+    let query = Vec::from_iter((0..5).map(|n| format!("count(m{{x!=\"{n}\"}})"))).join(" + ");
+    let params =
+        [("query", &*query), ("time", &at.to_string()), ("timeout", "4"), ("partial_response", "true")];
+    let (status, body) = api.get("/api/v1/query", &params).await.expect("an answer");
+    assert!(status == 200 && body.contains("\"15\"") && body.contains("incomplete result"), "{body}");
+}
+
 #[tokio::test]
 async fn rule_10_more_than_the_limits_allow_is_exhausted() {
     let root = scratch();

@@ -1,7 +1,8 @@
 //! Decides which waiting query runs next. Pure.
 //!
 //! Tenants take turns, and so do the callers of a tenant: next is who has the fewest running queries, then who was
-//! served longest ago. Heavy queries leave a quarter of the slots to others, and so does each tenant.
+//! served longest ago. Heavy queries leave a quarter of the slots to others, and so does each tenant. Queries of
+//! old data leave an eighth, also of the slots of their tenant, because all of them may wait for a bucket.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -21,6 +22,8 @@ pub struct QueryClass {
     pub tenant_max: Option<usize>,
     /// For a heavy query: most running heavy queries of the caller.
     pub heavy_max: Option<usize>,
+    /// Whether it may need more than heads.
+    pub reads_old_data: bool,
 }
 
 /// What a tenant or a caller has got.
@@ -28,6 +31,7 @@ pub struct QueryClass {
 struct SlotUse {
     running: usize,
     heavy: usize,
+    reading_old_data: usize,
     last_start: u64,
 }
 
@@ -87,8 +91,11 @@ impl<T> FairQueue<T> {
         let [all, tenant, caller] =
             users(class).map(|user| self.uses.get(&user).copied().unwrap_or_default());
         let share = self.slots - self.slots / 4;
-        let may_run = all.running < self.slots
-            && class.tenant_max.is_none_or(|most| tenant.running < most.min(share))
+        let has_room = |used: SlotUse, slots: usize| {
+            used.running < slots && (!class.reads_old_data || used.reading_old_data < slots - slots / 8)
+        };
+        let may_run = has_room(all, self.slots)
+            && class.tenant_max.is_none_or(|most| has_room(tenant, most.min(share)))
             && class.heavy_max.is_none_or(|most| caller.heavy < most && all.heavy < share);
         may_run.then_some((tenant.running, tenant.last_start, caller.running, caller.last_start))
     }
@@ -117,6 +124,7 @@ impl<T> FairQueue<T> {
             let used = self.uses.entry(user).or_default();
             used.running += 1;
             used.heavy += usize::from(class.heavy_max.is_some());
+            used.reading_old_data += usize::from(class.reads_old_data);
             used.last_start = self.starts;
         }
     }
@@ -127,6 +135,7 @@ impl<T> FairQueue<T> {
             self.uses.entry(user).and_modify(|used| {
                 used.running -= 1;
                 used.heavy -= usize::from(class.heavy_max.is_some());
+                used.reading_old_data -= usize::from(class.reads_old_data);
             });
         }
         if self.waiting.is_empty() || self.uses.len() > 4 * WAITERS_MAX {
@@ -168,6 +177,20 @@ mod tests {
             queue.release(&class);
         }
         assert_eq!(order, "axbxaxbab");
+    }
+
+    #[test]
+    fn queries_of_old_data_leave_slots_to_those_of_heads() {
+        for (tenant_max, of_old_data, of_heads) in [(None, 18, 2), (Some(usize::MAX), 14, 1), (Some(1), 1, 0)]
+        {
+            let mut queue = FairQueue::<()>::new(20);
+            let classes =
+                [true, false].map(|reads_old_data| QueryClass { tenant_max, reads_old_data, ..class(1, 1) });
+            let started = classes.map(|class| (0..30).filter(|_| queue.try_start(&class)).count());
+            assert_eq!(started, [of_old_data, of_heads]);
+            queue.release(&classes[0]);
+            assert!(queue.try_start(&classes[0]));
+        }
     }
 
     #[test]

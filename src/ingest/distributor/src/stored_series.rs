@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_config::RelabelRule;
-use koios_model::{Labels, MatchType, Matcher};
+use koios_model::{Labels, MatchType, Matcher, SystemClock};
 use koios_query::request::fragment::SeriesForm;
-use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
+use koios_query::{Deadline, EndpointOptions, Querier, QueryError, SelectParams};
 use koios_remote_api::PushError;
 use koios_remote_api::read::series_reader::{SeriesLookup, SeriesReader, StoredChunks};
 use koios_tenant::STORED_LABEL;
@@ -71,7 +71,7 @@ impl SeriesReader for ClusterSeries {
             maxt: lookup.times.1,
             matchers,
             bytes_max: SELECT_BYTES_MAX,
-            timeout: TIMEOUT,
+            deadline: Deadline::after(SystemClock::shared(), TIMEOUT),
             outside: EndpointOptions { skips_all: true, ..EndpointOptions::default() },
             ..SelectParams::default()
         };

@@ -117,7 +117,9 @@ pub fn start(
         }))
         .add_service(services.peer)
         .add_service(services.otlp)
-        .add_service(SnappyService(StoreService::new(services.sources.clone()).into_server()))
+        .add_service(SnappyService(
+            StoreService::new(services.sources.clone(), runtime.clock.clone()).into_server(),
+        ))
         .add_service(SnappyService(InfoService::new(services.sources, services.site).into_server()))
         .add_service(SnappyService(resources.rules()))
         .add_service(SnappyService(resources.targets()))

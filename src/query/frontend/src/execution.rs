@@ -134,8 +134,9 @@ impl<'a> Execution<'a> {
         self.estimate().await.work * share
     }
 
-    /// Waits for a slot for this share of the query's work, and decides how many processors it gets.
-    pub async fn admit(&mut self, share: f64) -> Result<(), QueryError> {
+    /// Waits for a slot for this share of the query's work, and decides how many processors it gets. The steps before
+    /// `first_step` are cached.
+    pub async fn admit(&mut self, share: f64, first_step: usize) -> Result<(), QueryError> {
         let Frontend { querier, clock, settings, recent, .. } = self.frontend;
         self.permit = None;
         let work = self.notable_work(share).await;
@@ -153,6 +154,7 @@ impl<'a> Execution<'a> {
             caller: caller.id(),
             tenant_max: limit.map(|limit| limit.value as usize).or(querier.tenancy().map(|_| usize::MAX)),
             heavy_max: self.is_heavy.then_some(usize::MAX),
+            reads_old_data: querier.reads_old_data(self.query, first_step),
         };
         if !self.setup.is_parallel {
             // Not for all of its time: the one before it may wait for a bucket and use no processor.

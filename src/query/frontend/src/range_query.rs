@@ -55,7 +55,7 @@ impl Execution<'_> {
             Ok(plan) => plan,
             Err(why) => {
                 self.work.cache.bypassed = Some(why);
-                self.admit(1.0).await?;
+                self.admit(1.0, 0).await?;
                 return self.evaluate_whole().await;
             }
         };
@@ -88,7 +88,8 @@ impl Execution<'_> {
         let cached = cached.filter(|cached| cached.count < count);
         let length = |steps: usize| steps as f64 * self.steps.step as f64 + plan.window_ms() as f64;
         let share = length(count - cached.as_ref().map_or(0, |cached| cached.count)) / length(count);
-        self.admit(share).await?;
+        let first_step = cached.as_ref().and_then(|cached| cached.is_cached.iter().position(|is| !is));
+        self.admit(share, first_step.unwrap_or(0)).await?;
         let (response, notes) = match self.answer_in_parts(plan, cached.as_ref()).await? {
             Some(joined) => joined,
             None => {

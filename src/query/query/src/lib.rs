@@ -35,6 +35,7 @@ pub use leaf::head_states::HeadStates;
 pub use leaf::local_querier::LocalQuerier;
 pub use leaf::query_server::QueryServer;
 pub use old_samples::OldSamples;
+pub use request::deadline::Deadline;
 pub use request::error::QueryError;
 pub use request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart, MissingReason};
 pub use request::fragment_limits::FragmentLimits;

@@ -310,7 +310,7 @@ pub(super) fn forward_path(endpoints: &EndpointSet, via: &[String]) -> Option<Ve
 
 /// Shorter than the query's timeout: an endpoint that is late is missing, and the query goes on without it.
 pub(crate) fn timeout_for(select: &SelectParams) -> Duration {
-    select.timeout.mul_f64(0.9)
+    select.deadline.time_left().mul_f64(0.9)
 }
 
 /// The messages of endpoints may quote any labels, so a client with access by label gets none.

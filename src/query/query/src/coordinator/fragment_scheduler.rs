@@ -48,7 +48,7 @@ impl SelectParams {
             may_split: false,
             max_resolution_ms: self.max_resolution_ms,
             label_mode: self.label_mode,
-            timeout: self.timeout,
+            timeout: self.deadline.time_left(),
         }
     }
 

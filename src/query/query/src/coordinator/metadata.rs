@@ -1,7 +1,5 @@
 //! Requests for series, label names and label values.
 
-use std::time::Duration;
-
 use koios_model::{Labels, Matcher, TextSet};
 use koios_promql::SeriesSet;
 
@@ -54,14 +52,14 @@ impl Querier {
                 ..self.metadata_select(request, matchers.clone())
             };
             let found = loop {
-                let begun_ns = self.clock.mono_ns();
                 let found = self.coordinator.select(&view, &select, SeriesForm::Labels).await?;
                 if !found.is_truncated || found.series.len() >= limit || select.series_limit == usize::MAX {
                     break found;
                 }
                 select.series_limit = select.series_limit.saturating_mul(SERIES_LIMIT_FACTOR);
-                let spent = Duration::from_nanos(self.clock.mono_ns().saturating_sub(begun_ns));
-                select.timeout = select.timeout.checked_sub(spent).ok_or(QueryError::Timeout)?;
+                if select.deadline.time_left().is_zero() {
+                    return Err(QueryError::Timeout);
+                }
             };
             gaps.extend(found.gaps);
             let memory = self.coordinator.local_querier.memory.request();

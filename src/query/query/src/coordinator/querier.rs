@@ -21,10 +21,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::coordinator::inputs::FetchedInputs;
-use crate::coordinator::prepared_query::RunningQuery;
+use crate::coordinator::prepared_query::{PreparedQuery, RunningQuery};
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::coordinator::sites::Partitions;
 use crate::leaf::small_selects::ThisThread;
+use crate::request::deadline::Deadline;
 use crate::request::error::QueryError;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_options::{MaxResolution, QueryOptions};
@@ -203,6 +204,24 @@ impl Querier {
         &self.limits
     }
 
+    /// Whether reading these times may have to wait for a bucket: that of this node, or one behind an endpoint.
+    pub(crate) fn is_old_data(&self, mint: i64, maxt: i64) -> bool {
+        /// What the head of a Prometheus holds at most.
+        const RECENT_MS: i64 = 3 * 3_600_000;
+        mint < self.clock.now_ms() - RECENT_MS
+            || self.coordinator.local_querier.catalogue.load().blocks_in(mint, maxt).next().is_some()
+    }
+
+    /// Whether a query may have to wait for a bucket, from this step on.
+    pub fn reads_old_data(&self, query: &PreparedQuery, first_step: usize) -> bool {
+        let skipped_ms = query.params.step_ms.saturating_mul(first_step as i64);
+        query.plan.selects().iter().any(|s| {
+            // The times of a selector with `@` do not follow the steps.
+            let mint = s.min_time_ms.saturating_add(skipped_ms).min(s.max_time_ms);
+            self.is_old_data(mint, s.max_time_ms)
+        })
+    }
+
     /// Parses, fetches and evaluates a query.
     ///
     /// # Errors
@@ -211,7 +230,8 @@ impl Querier {
         let query = self.prepare(request).await?;
         let asked_ns = self.clock.mono_ns();
         let timeout_ms = query.deadline_ns.saturating_sub(asked_ns).div_ceil(1_000_000);
-        let _permit = self.admission.admit(QueryClass::default(), timeout_ms).await?;
+        let class = QueryClass { reads_old_data: self.reads_old_data(&query, 0), ..QueryClass::default() };
+        let _permit = self.admission.admit(class, timeout_ms).await?;
         let queue_ns = self.clock.mono_ns().saturating_sub(asked_ns);
         let range = (query.params.start_ms, query.params.end_ms);
         let QueryResponse { output, gaps, timings } =
@@ -333,7 +353,6 @@ impl Querier {
 
     /// The selects of a query. They still have to pass `restricted`.
     pub(super) fn unrestricted_selects(&self, run: &RunningQuery) -> Vec<SelectParams> {
-        let timeout = Duration::from_nanos(run.deadline_ns.saturating_sub(self.clock.mono_ns()));
         let selects = run.plan.selects();
         let replica_labels = self.replica_labels(&run.options);
         let label_mode =
@@ -341,7 +360,7 @@ impl Querier {
         let select = |s: &Select| {
             let max_resolution_ms = resolution_of(s, run.resolution_ms);
             SelectParams {
-                timeout,
+                deadline: Deadline { clock: self.clock.clone(), at_ns: run.deadline_ns },
                 max_resolution_ms,
                 label_mode,
                 reader: SampleReader {
@@ -389,7 +408,7 @@ impl Querier {
             series_max: self.limits.engine.series_max,
             bytes_max: self.limits.fetch_bytes_max,
             samples_max: self.limits.fetch_samples_max,
-            timeout: Duration::from_millis(self.limits.timeout_ms),
+            deadline: Deadline::after(self.clock.clone(), Duration::from_millis(self.limits.timeout_ms)),
             ..SelectParams::default()
         }
     }

@@ -76,7 +76,7 @@ impl Querier {
         let view = self.after_returns(self.view(), select.mint, select.maxt).await;
         let select = self.restricted(select, tenants.as_ref());
         let mut work = std::pin::pin!(self.fetch_as_query(&view, &selector, &select));
-        let worked = tokio::time::timeout(select.timeout, &mut work).await;
+        let worked = tokio::time::timeout(select.deadline.time_left(), &mut work).await;
         let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;
         let SelectResult { series, gaps, .. } = selected.inspect_err(|e| self.count_failure(e))?;
         if !gaps.is_empty() {

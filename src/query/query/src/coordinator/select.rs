@@ -23,6 +23,7 @@ use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::selectors::fetch_each;
 use crate::leaf::local_querier::LocalQuerier;
 use crate::old_samples::OldSamples;
+use crate::request::deadline::Deadline;
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
 use crate::request::fragment_limits::text_memory_bytes;
@@ -140,7 +141,7 @@ impl Coordinator {
         form: SeriesForm,
         budget: &FetchBudget,
     ) -> Result<(Vec<FragmentResponse>, Vec<MissingRange>), QueryError> {
-        let left = &self.time_left(select);
+        let left = &Self::time_left(select);
         let head = select.fragment(true, Vec::new(), false);
         let fetch = &Fetch {
             view,
@@ -271,7 +272,7 @@ impl Coordinator {
         select: &SelectParams,
         name: &str,
     ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
-        let (left, ring_hash) = (&self.time_left(select), view.ring_hash());
+        let (left, ring_hash) = (&Self::time_left(select), view.ring_hash());
         let send_fragment =
             |node: Arc<Member>, mut scope: FragmentRequest| -> BoxFuture<'_, FragmentResult<LabelValues>> {
                 Box::pin(async move {
@@ -312,10 +313,9 @@ impl Coordinator {
     }
 
     /// Returns how much time is left for all rounds together.
-    fn time_left(&self, select: &SelectParams) -> impl Fn() -> Duration + Send + Sync + use<'_> {
-        let all = u64::try_from(endpoints::timeout_for(select).as_micros()).unwrap_or(u64::MAX);
-        let until_us = self.hedger.now_us().saturating_add(all);
-        move || Duration::from_micros(until_us.saturating_sub(self.hedger.now_us()))
+    fn time_left(select: &SelectParams) -> impl Fn() -> Duration + Send + Sync + use<> {
+        let deadline = Deadline::after(select.deadline.clock.clone(), endpoints::timeout_for(select));
+        move || deadline.time_left()
     }
 
     /// Whether a node should be avoided.
@@ -338,7 +338,7 @@ impl Coordinator {
         let hedger = &*self.hedger;
         let avoid = |m: &Member| self.should_avoid(m);
         let catalogue = || self.local_querier.catalogue.load_full();
-        let left = &self.time_left(select);
+        let left = &Self::time_left(select);
         let fan_out =
             FanOut { send_fragment, hedger, me: &view.me, nodes: view.members.len(), is_for_labels, left };
         let (mut rounds, mut questions) = FragmentScheduler::new(view, select, catalogue(), &avoid);

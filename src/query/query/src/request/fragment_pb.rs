@@ -13,7 +13,7 @@ use tonic::codegen::Bytes;
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, MissingReason, NEEDED_MAX,
 };
-use crate::request::select_params::SelectParams;
+use crate::request::select_params::DEFAULT_TIMEOUT;
 use crate::request::series_wire::{read_series, write_series};
 
 /// Maximum number of matchers in the select of a request, and in all its `needed` selectors together.
@@ -98,7 +98,7 @@ pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
             ExternalLabelMode::WithoutClusterLabels
         },
         timeout: match s.deadline_ms {
-            0 => SelectParams::default().timeout,
+            0 => DEFAULT_TIMEOUT,
             ms => Duration::from_millis(ms),
         },
     })

@@ -3,16 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_model::Matcher;
+use koios_model::{Matcher, SystemClock};
 use koios_promql::SelectHints;
 use koios_store::ExternalLabelMode;
 use koios_tenant::Selectors;
 
+use crate::request::deadline::Deadline;
 use crate::request::fragment::FragmentShard;
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::EndpointOptions;
 use crate::request::query_trace::QueryTrace;
 use crate::samples::sample_reader::SampleReader;
+
+/// For a select or a request that names none.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The data that one select reads from all nodes together.
 #[derive(Clone, Debug)]
@@ -40,7 +44,7 @@ pub struct SelectParams {
     /// Maximum number of samples.
     pub samples_max: u64,
     /// Time limit for all requests together.
-    pub timeout: Duration,
+    pub deadline: Deadline,
     /// The preferred resolution, as in `koios_store::block_ranges`; 0 for raw data only.
     pub max_resolution_ms: i64,
     /// Which external labels the series get.
@@ -75,7 +79,7 @@ impl Default for SelectParams {
             series_max: u64::MAX,
             bytes_max: u64::MAX,
             samples_max: u64::MAX,
-            timeout: Duration::from_secs(120),
+            deadline: Deadline::after(SystemClock::shared(), DEFAULT_TIMEOUT),
             max_resolution_ms: 0,
             label_mode: ExternalLabelMode::WithoutClusterLabels,
             reader: SampleReader::default(),

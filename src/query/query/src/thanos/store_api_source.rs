@@ -168,6 +168,10 @@ impl ClusterSource for StoreApiSource {
         with_warnings(found.map(|(values, gaps)| (values.to_vec(), gaps)))
     }
 
+    fn is_old_data(&self, mint: i64, maxt: i64) -> bool {
+        self.querier.is_old_data(mint, maxt)
+    }
+
     fn slot_label(&self) -> Option<&str> {
         Some(&self.querier.limits().replica_labels.slot_label)
     }

@@ -3,7 +3,6 @@
 //! The first hour is in blocks that may be downsampled, the second in raw blocks, and the third in the heads.
 
 use std::path::Path;
-use std::time::Duration;
 
 use koios_block::meta::ThanosMeta;
 use koios_chunk::replicas::FIVE_MINUTES;
@@ -14,7 +13,7 @@ use koios_query::{FragmentLimits, QueryTrace, ReplicaLabels, SampleReader, Selec
 use koios_tenant::STORED_LABEL;
 
 use crate::nodes::model::restrict;
-use crate::nodes::{Cluster, HOUR, Head, NAMES, Random, want, write_series};
+use crate::nodes::{Cluster, HOUR, Head, NAMES, Random, in_seconds, want, write_series};
 use crate::pushing::{Way, answer_with};
 
 const SEEDS: u64 = 12;
@@ -207,7 +206,7 @@ fn random_select(random: &mut Random) -> SelectParams {
         tenants: tenants.map(|tenants| restrict(tenants, &mut Vec::new())),
         ..SampleReader::default()
     };
-    SelectParams { reader, max_resolution_ms: FIVE_MINUTES, timeout: Duration::from_secs(120), ..want(3) }
+    SelectParams { reader, max_resolution_ms: FIVE_MINUTES, deadline: in_seconds(120), ..want(3) }
 }
 
 /// Returns the number of queries for which other nodes have sent rows.

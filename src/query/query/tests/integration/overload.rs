@@ -7,7 +7,7 @@ use koios_promql::QueryParams;
 use koios_query::request::fragment::SeriesForm;
 use koios_query::{QueryError, SelectParams};
 
-use crate::nodes::{Cluster, HOUR, made, want};
+use crate::nodes::{Cluster, HOUR, in_seconds, made, want};
 use crate::pushing::{Way, answer_with, is_pushed, only_heads};
 
 /// Each head has so many series. Thousands need more memory than a request gets in any case.
@@ -23,7 +23,7 @@ async fn an_evaluation_may_take_more_than_half_of_the_time() {
         pool.delay_ms.store(5100, SeqCst);
         Vec::new()
     }));
-    let select = SelectParams { timeout: Duration::from_secs(10), ..want(1) };
+    let select = SelectParams { deadline: in_seconds(10), ..want(1) };
     assert!(is_pushed(&c, &c.coordinator(0), "sum(m)", &select).await.unwrap());
 }
 
@@ -31,8 +31,7 @@ async fn an_evaluation_may_take_more_than_half_of_the_time() {
 async fn a_holder_that_hangs_leaves_time_for_a_result_without_it() {
     let c = with_series([300, 400, 500]).await;
     c.nodes[2].pool.delay_ms.store(600_000, SeqCst);
-    let (select, now) =
-        (SelectParams { timeout: Duration::from_secs(6), ..want(1) }, QueryParams::instant(HOUR - 1));
+    let (select, now) = (SelectParams { deadline: in_seconds(6), ..want(1) }, QueryParams::instant(HOUR - 1));
     let (got, ..) = answer_with(&c, &c.coordinator(0), "count(m)", &now, Way::BySize, &select).await;
     assert!(got.contains("400.0"), "{got}");
 }
@@ -49,8 +48,10 @@ async fn a_holder_without_memory_is_named_or_left_out() {
     );
 
     c.unreplicated.pop();
-    let (got, ..) =
-        answer_with(&c, &a, query, &QueryParams::instant(HOUR - 1), Way::Pushdown, &want(1)).await;
+    let select = want(1);
+    let (got, ..) = answer_with(&c, &a, query, &QueryParams::instant(HOUR - 1), Way::Pushdown, &select).await;
+    let sources = format!("{:?}", select.trace.sources());
+    assert!(sources.contains("c: not enough memory"), "{sources}");
     assert!(got.contains("480000.0"), "{got}");
     assert!(a.stats.fallbacks().all(|(_, n)| n == 0));
 }
@@ -64,7 +65,7 @@ async fn a_coordinator_without_memory_does_not_wait_for_its_peers() {
     assert!(matches!(refused, Err(QueryError::NoMemory(_))), "{refused:?}");
 
     c.nodes[1].pool.full.store(true, SeqCst);
-    let select = SelectParams { timeout: Duration::from_secs(600), ..want(1) };
+    let select = SelectParams { deadline: in_seconds(600), ..want(1) };
     let refused =
         tokio::time::timeout(Duration::from_secs(60), a.select(&view, &select, SeriesForm::Chunks)).await;
     assert!(matches!(refused, Ok(Err(QueryError::NoMemory(_)))));

@@ -121,6 +121,11 @@ pub trait ClusterSource: Send + Sync + 'static {
     /// External labels and time range of each producer.
     fn tsdb_infos(&self) -> Vec<TsdbInfo>;
 
+    /// Whether a request for these times may have to wait for a bucket.
+    fn is_old_data(&self, _mint: i64, _maxt: i64) -> bool {
+        false
+    }
+
     /// Name of the label that only `series` knows: it shows the slot of Koios' own series.
     fn slot_label(&self) -> Option<&str> {
         None

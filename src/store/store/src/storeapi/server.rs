@@ -7,13 +7,15 @@
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::Stream;
 use koios_chunk::{Aggregate, SeriesChunks};
-use koios_model::Matcher;
+use koios_model::{Clock, Matcher};
 use koios_proto::thanos as pb;
 use koios_proto::thanos::store_server::{Store, StoreServer};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use koios_scheduler::request_admission::{RequestAdmission, RequestPermit};
+use koios_scheduler::request_queue::RequestKind;
 use tonic::{Request, Response, Status};
 
 use crate::block_ranges::PREFER_RAW;
@@ -24,8 +26,10 @@ use crate::storeapi::{
     matchers_from_pb, visited_clusters,
 };
 
-/// Maximum number of concurrent requests.
-pub const REQUESTS_MAX: usize = 64;
+/// Maximum number of concurrent requests. Others wait: a single Querier of Thanos sends up to 80.
+const REQUESTS_MAX: usize = 64;
+/// The default timeout of a Querier. A request whose client gives up leaves the queue at once.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum number of matchers in a request.
 const MATCHERS_MAX: usize = 1000;
 /// Maximum size of a request, in bytes.
@@ -36,15 +40,17 @@ const BATCH_MAX: usize = 1000;
 /// Serves the StoreAPI for the cluster.
 pub struct StoreService {
     sources: ApiSources,
-    permits: Arc<Semaphore>,
+    /// Not that for peers, because these requests wait for those.
+    admission: Arc<RequestAdmission>,
 }
 
 type SeriesResponseStream = Pin<Box<dyn Stream<Item = Result<pb::SeriesResponse, Status>> + Send>>;
 
 impl StoreService {
     /// A service for these sources.
-    pub fn new(sources: ApiSources) -> Self {
-        Self { sources, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) }
+    pub fn new(sources: ApiSources, clock: Arc<dyn Clock>) -> Self {
+        // Requests mostly wait for other nodes, so the number of processors does not limit them.
+        Self { sources, admission: RequestAdmission::new(REQUESTS_MAX, usize::MAX, clock) }
     }
 
     /// The service for a gRPC server.
@@ -55,19 +61,27 @@ impl StoreService {
     }
 
     /// Admits a request, selects its source, and reads the parts that all calls have in common.
-    fn admit<T>(
+    async fn admit<T: Sync>(
         &self,
         call: &Request<T>,
         matchers: &[pb::LabelMatcher],
-    ) -> Result<(OwnedSemaphorePermit, ApiSource, SeriesRequest), Status> {
-        let full =
-            |_| Status::resource_exhausted(format!("overloaded: {REQUESTS_MAX} requests are in progress"));
-        let (permit, source) =
-            (self.permits.clone().try_acquire_owned().map_err(full)?, self.sources.of(call)?);
+        (mint, maxt): (i64, i64),
+    ) -> Result<(RequestPermit, ApiSource, SeriesRequest), Status> {
+        let source = self.sources.of(call)?;
+        let kind = match &source {
+            // Requests for the cluster wait for these, and must leave slots to them.
+            ApiSource::Sidecar(_) => RequestKind::Small,
+            ApiSource::Cluster(cluster, _) if cluster.is_old_data(mint, maxt) => RequestKind::Blocks,
+            ApiSource::Cluster(..) => RequestKind::Head,
+        };
         if matchers.len() > MATCHERS_MAX {
             return Err(Status::invalid_argument(format!("more than {MATCHERS_MAX} matchers")));
         }
+        let permit = self.admission.admit(koios_peer_calls::sender(call), kind, TIMEOUT).await;
+        let permit = permit.map_err(|why| Status::resource_exhausted(format!("overloaded: {why}")))?;
         let request = SeriesRequest {
+            mint,
+            maxt,
             matchers: matchers_from_pb(matchers)?,
             // Any resolution will do for labels.
             max_resolution_ms: i64::MAX,
@@ -190,7 +204,7 @@ fn responses(
     series: Vec<SeriesChunks>,
     options: SeriesResponseOptions,
     warnings: Vec<String>,
-    permit: OwnedSemaphorePermit,
+    permit: RequestPermit,
 ) -> SeriesResponseStream {
     use pb::series_response::Result as Part;
     let mut series = series.into_iter();
@@ -224,7 +238,8 @@ impl Store for StoreService {
         &self,
         call: Request<pb::SeriesRequest>,
     ) -> Result<Response<SeriesResponseStream>, Status> {
-        let (permit, source, request) = self.admit(&call, &call.get_ref().matchers)?;
+        let r = call.get_ref();
+        let (permit, source, request) = self.admit(&call, &r.matchers, (r.min_time, r.max_time)).await?;
         let (source, r) = (source.source(), call.into_inner());
         let abort = is_abort_strategy(r.partial_response_disabled, r.partial_response_strategy());
         has_inner(source, &request.matchers)?;
@@ -239,8 +254,6 @@ impl Store for StoreService {
         // A client that names no aggregate may be unable to read downsampled chunks.
         let reads_aggregates = r.skip_chunks || r.aggregates.iter().any(|a| *a != pb::Aggr::Raw as i32);
         let request = SeriesRequest {
-            mint: r.min_time,
-            maxt: r.max_time,
             max_resolution_ms: r.max_resolution_window.max(if reads_aggregates { PREFER_RAW } else { 0 }),
             labels_only: r.skip_chunks,
             without_labels: r.without_replica_labels,
@@ -256,11 +269,11 @@ impl Store for StoreService {
         &self,
         call: Request<pb::LabelNamesRequest>,
     ) -> Result<Response<pb::LabelNamesResponse>, Status> {
-        let (_permit, source, request) = self.admit(&call, &call.get_ref().matchers)?;
+        let r = call.get_ref();
+        let (_permit, source, request) = self.admit(&call, &r.matchers, (r.start, r.end)).await?;
         let (source, r) = (source.source(), call.into_inner());
         let abort = is_abort_strategy(r.partial_response_disabled, r.partial_response_strategy());
-        let mut fetched =
-            label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..request }, "").await?;
+        let mut fetched = label_values(source, request, "").await?;
         check_warnings(&fetched.warnings, abort)?;
         fetched.found.retain(|n| !r.without_replica_labels.contains(n));
         let names = sort_dedup_limit(fetched.found, r.limit);
@@ -271,7 +284,8 @@ impl Store for StoreService {
         &self,
         call: Request<pb::LabelValuesRequest>,
     ) -> Result<Response<pb::LabelValuesResponse>, Status> {
-        let (_permit, source, request) = self.admit(&call, &call.get_ref().matchers)?;
+        let r = call.get_ref();
+        let (_permit, source, request) = self.admit(&call, &r.matchers, (r.start, r.end)).await?;
         let (source, r) = (source.source(), call.into_inner());
         if r.label.is_empty() {
             return Err(Status::invalid_argument("label name parameter cannot be empty"));
@@ -280,8 +294,7 @@ impl Store for StoreService {
         if r.without_replica_labels.contains(&r.label) {
             return Ok(Response::new(pb::LabelValuesResponse::default()));
         }
-        let fetched =
-            label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..request }, &r.label).await?;
+        let fetched = label_values(source, request, &r.label).await?;
         check_warnings(&fetched.warnings, abort)?;
         let values = sort_dedup_limit(fetched.found, r.limit);
         Ok(Response::new(pb::LabelValuesResponse { values, warnings: fetched.warnings, hints: None }))

@@ -1,7 +1,5 @@
 //! Examples of the rounds of a query.
 
-use std::time::Duration;
-
 use super::*;
 use crate::request::fragment::MissingReason;
 use crate::testing::{member, view};
@@ -15,7 +13,6 @@ fn want() -> SelectParams {
         series_max: 1,
         bytes_max: 1,
         samples_max: 1,
-        timeout: Duration::from_secs(1),
         ..SelectParams::default()
     }
 }

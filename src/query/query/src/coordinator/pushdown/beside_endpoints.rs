@@ -3,6 +3,7 @@
 
 use koios_chunk::InternedList;
 use koios_model::Labels;
+use koios_promql::EvalError;
 use koios_tenant::{BLOCK_LABEL, Resource};
 
 use super::{FetchedInput, QueryInput, SERIES_MIN};
@@ -79,12 +80,11 @@ impl Querier {
         all.add(chunks);
         select.check_size(all.evaluated.0, all.evaluated.1)?;
         let _stop = CancelQueryOnDrop(control.clone());
-        let Ok(Some(more)) =
-            self.run_on_pool(move || plan.evaluate_parts(&what, Box::new(series), &control)).await?
-        else {
-            return Ok(None);
-        };
-        rows.push(more);
+        match self.run_on_pool(move || plan.evaluate_parts(&what, Box::new(series), &control)).await? {
+            Ok(Some(more)) => rows.push(more),
+            Err(EvalError::NoMemory(e)) => return Err(e.into()),
+            _ => return Ok(None),
+        }
         Ok(Some(FetchedInput::Rows(part, rows, all)))
     }
 }

@@ -14,8 +14,8 @@ mod heads;
 mod holders;
 mod rounds;
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_cluster::{ClusterView, Member};
@@ -131,7 +131,6 @@ impl Coordinator {
         input: QueryInput<'_>,
         select: &SelectParams,
     ) -> Result<FetchedInput, QueryError> {
-        let begun_us = self.hedger.now_us();
         let fetch = |select| self.select(view, select, SeriesForm::Chunks);
         let Some(holders) = self.holders(view, &input.request(select), select, &mut Vec::new()) else {
             return fetch(select).await.map(FetchedInput::Series);
@@ -169,10 +168,7 @@ impl Coordinator {
         if let Some(fetched) = Box::pin(self.push_down(view, input, select, series)).await? {
             return Ok(fetched);
         }
-        // A select that knows its time goes on without what is late, instead of failing.
-        let timeout = select.timeout.saturating_sub(Duration::from_micros(self.micros_since(begun_us)));
-        let rest = SelectParams { timeout, ..select.clone() };
-        self.select(view, &rest, SeriesForm::Chunks).await.map(FetchedInput::Series)
+        fetch(select).await.map(FetchedInput::Series)
     }
 
     /// About how many series of this node's head match.
@@ -281,10 +277,9 @@ impl Coordinator {
         let mut failure = Some(Fallback::Node.to_string());
         let (mut request, mut wants_rows, mut silent) =
             (input.request(select), input.wants_rows(select), Vec::new());
-        let (timeout, first_us) = (request.scope.timeout, self.hedger.now_us());
+        let mut reasons = HashMap::new();
         for _ in 0..ATTEMPTS_MAX {
-            request.scope.timeout =
-                timeout.saturating_sub(Duration::from_micros(self.micros_since(first_us)));
+            request.scope.timeout = select.deadline.time_left();
             let Some(holders) = self.holders(view, &request, select, &mut silent) else {
                 failure = None;
                 break;
@@ -301,7 +296,7 @@ impl Coordinator {
             let read = attempt.read(series, wants_rows);
             match tokio::time::timeout(request.scope.timeout, read).await {
                 Ok(Ok(read)) => {
-                    trace_silent(select, &silent);
+                    trace_silent(select, &silent, &reasons);
                     if wants_rows {
                         count(&self.stats.pushed);
                     }
@@ -310,6 +305,7 @@ impl Coordinator {
                 Ok(Err(Setback::Silent(nodes, why))) => {
                     count(&self.stats.unanswered);
                     tracing::debug!(err = why, "a node did not take part in a pushdown");
+                    reasons.extend(nodes.iter().map(|node| (node.name.clone(), why.clone())));
                     silent.extend(nodes);
                 }
                 Ok(Err(Setback::NoMemory(e))) => return Err(e),
@@ -359,9 +355,10 @@ impl Coordinator {
 }
 
 /// A result without some nodes is complete, but may have the samples of other slots. So it must not be cached.
-fn trace_silent(select: &SelectParams, silent: &[Arc<Member>]) {
+fn trace_silent(select: &SelectParams, silent: &[Arc<Member>], reasons: &HashMap<String, String>) {
     for node in silent {
-        let error = Some(format!("{}: does not respond, or is short of memory", node.name));
+        let error =
+            reasons.get(&node.name).cloned().or_else(|| Some(format!("{}: does not respond", node.name)));
         select.trace.add(&node.name, "pushdown", SourceCost { error, ..SourceCost::default() });
     }
 }

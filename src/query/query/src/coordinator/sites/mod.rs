@@ -15,7 +15,6 @@ pub mod site_wire;
 pub mod sources;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -116,7 +115,7 @@ impl Rounds {
 }
 
 impl Querier {
-    /// `None` if all series have to be fetched. Notes in `wants` which sites have failed, and how much time is left.
+    /// `None` if all series have to be fetched. Notes in `wants` which sites have failed.
     pub(super) async fn evaluate_at_sites(
         &self,
         run: &RunningQuery,
@@ -137,7 +136,6 @@ impl Querier {
             }
             let rest = self.round(run, wants, &shares, &mut rounds, &budget).await;
             for want in wants.iter_mut() {
-                want.timeout = Duration::from_nanos(run.deadline_ns.saturating_sub(self.clock.mono_ns()));
                 want.outside.lost.clone_from(&rounds.lost);
             }
             let explain = |why: String| self.coordinator.record_fallback(&wants[0], Fallback::Endpoints, why);

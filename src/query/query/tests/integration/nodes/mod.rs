@@ -28,7 +28,7 @@ use koios_query::QueryServer;
 use koios_query::request::fragment::SeriesForm;
 use koios_query::traits::{CpuPool, FoundSeries, HeadError, HeadReader};
 use koios_query::{
-    Coordinator, FragmentLimits, Hedger, LocalQuerier, MissingRange, QueryError, SelectParams,
+    Coordinator, Deadline, FragmentLimits, Hedger, LocalQuerier, MissingRange, QueryError, SelectParams,
 };
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::EndpointSet;
@@ -460,7 +460,7 @@ pub fn want(hours: i64) -> SelectParams {
         series_max: 1_000_000,
         bytes_max: 1 << 30,
         samples_max: u64::MAX,
-        timeout: Duration::from_secs(20),
+        deadline: in_seconds(20),
         ..SelectParams::default()
     }
 }
@@ -470,4 +470,8 @@ pub fn member(name: &str, zone: &str, rpc: SocketAddr) -> Member {
     let mut member = koios_test_members::member(name, zone, 1);
     (member.record.bucket, member.record.rpc) = ("B".into(), rpc);
     member
+}
+
+pub fn in_seconds(seconds: u64) -> Deadline {
+    Deadline::after(SystemClock::shared(), Duration::from_secs(seconds))
 }
