@@ -20,10 +20,10 @@ LONG_QUERY = 3
 TOLERANCE = 0.05
 
 
-def ask(system: System, path: str, **params: object) -> Any:
-    """The `data` of an answer that comes from no result cache."""
-    url = f"{system.url}/api/v1/{path}?{urllib.parse.urlencode(params | {'nocache': 1, 'partial_response': 'false'})}"
-    return json.loads(get(urllib.request.Request(url, headers={"Cache-Control": "no-store"})))["data"]
+def ask(system: System, path: str, process: int = -1, /, **params: object) -> Any:
+    """The `data` of an answer that comes from no result cache. It is compressed, as for Grafana."""
+    url = f"{system.urls[process]}/api/v1/{path}?{urllib.parse.urlencode(params | {'nocache': 1, 'partial_response': 'false'})}"
+    return json.loads(get(urllib.request.Request(url, headers={"Cache-Control": "no-store", "Accept-Encoding": "gzip"})))["data"]
 
 
 def summary(data: Any) -> tuple[int, float]:

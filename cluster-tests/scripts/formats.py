@@ -7,15 +7,13 @@ not 0 if a server refuses samples or lacks series.
 
 import contextlib
 import http.client
-import http.server
 import math
 import os
-import threading
 import time
 from collections.abc import Callable
 
 import format_load
-import pod_load
+import page_server
 import remote_write
 from comparison import Comparison, print_table, wait_for
 from format_load import native, otlp
@@ -50,19 +48,9 @@ SCRAPED = {
 BEGAN = int(time.time())
 
 
-class Target(pod_load.Handler):
-    def do_GET(self) -> None:
-        (_, kind, families), second = self.path.split("/"), int(time.time())
-        body = format_load.page(kind, int(families), second - BEGAN, second)
-        media = b"application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited"
-        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: %s\r\nContent-Length: %d\r\n\r\n%s" % (media, len(body), body))
-
-
-class Targets(http.server.ThreadingHTTPServer):
-    request_queue_size = 1024
-
-    def handle_error(self, *_: object) -> None:
-        """Servers are killed in the middle of a scrape."""
+def protobuf_page(path: str, second: int) -> bytes:
+    _, kind, families = path.split("/")
+    return format_load.page(kind, int(families), second - BEGAN, second)
 
 
 def start(system: System, name: str, jobs: list[object]) -> None:
@@ -99,9 +87,9 @@ def push(name: str, is_otlp: bool, requests: Callable[[int, int], list[bytes]], 
     return (cpu[1] - cpu[0]) * 1e9 / series / (STEPS - FIRST_STEPS)
 
 
-def scrape(port: int, kind: str, families: int, lines: int) -> dict[str, float]:
+def scrape(address: str, kind: str, families: int, lines: int) -> dict[str, float]:
     """CPU nanoseconds for a sample, of systems that run at once."""
-    groups = [{"targets": [f"127.0.0.1:{port}"], "labels": {"instance": f"pod-{n}"}} for n in range(TARGETS)]
+    groups = [{"targets": [address], "labels": {"instance": f"pod-{n}"}} for n in range(TARGETS)]
     job = {"job_name": "apps", "scrape_interval": "1s", "metrics_path": f"/{kind}/{families}", "static_configs": groups}
     options = {"scrape_native_histograms": True, "convert_classic_histograms_to_nhcb": kind == "converted"}
     series = TARGETS * families * format_load.ROUTES * lines
@@ -120,13 +108,13 @@ def scrape(port: int, kind: str, families: int, lines: int) -> dict[str, float]:
 
 def main() -> None:
     peers = ["Prometheus", *[VICTORIA] * bool(os.environ.get("VICTORIA_METRICS"))]
-    server, rows = Targets(("127.0.0.1", 0), Target), {}
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    content_type = "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited"
+    address, rows = page_server.serve(protobuf_page, content_type), {}
     missing = dict.fromkeys([*NODES, *peers], math.inf)
     for row, load in PUSHED.items():
         rows[row] = missing | {name: push(name, "OTLP" in row, *load) for name in missing if name != VICTORIA or "native" not in row}
     for row, page in SCRAPED.items():
-        rows[row] = missing | scrape(server.server_port, *page)
+        rows[row] = missing | scrape(address, *page)
     print_table("CPU ns a sample", rows, {f"{name} / better peer": (name, peers) for name in NODES})
 
 

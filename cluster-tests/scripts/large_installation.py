@@ -8,17 +8,15 @@ of Thanos. KOIOS, PROMETHEUS and THANOS name the programs. The exit status is 1 
 
 import argparse
 import contextlib
-import http.server
 import json
 import os
 import random
 import shutil
-import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-import pod_load
+import page_server
 from comparison import Comparison, wait_for
 from servers import System, bucket_flag, get, make_blocks
 
@@ -31,10 +29,8 @@ DAY = 86_400
 SOURCES = 168
 
 
-class Pod(pod_load.Handler):
-    def do_GET(self) -> None:
-        body = "".join(f"# TYPE m{n}_total counter\nm{n}_total {int(time.time())}\n" for n in range(30)).encode()
-        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+def pod_page(_path: str, second: int) -> bytes:
+    return "".join(f"# TYPE m{n}_total counter\nm{n}_total {second}\n" for n in range(30)).encode()
 
 
 def measure_minute(table: Comparison, row: str, every_five_seconds: Callable[[int], object] = int) -> None:
@@ -58,13 +54,11 @@ def list_targets(table: Comparison, query: str, count: int) -> None:
 
 
 def jobs(table: Comparison, root: Path) -> None:
-    http.server.ThreadingHTTPServer.request_queue_size = 1024
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Pod)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    address = page_server.serve(pod_page)
 
     def write_pods(first: int) -> None:
         pods = ({f"__meta_{i}": f"value-{n}-{i}" for i in range(25)} | {"instance": f"p{n}", "app": f"a{n % JOBS}"} for n in range(first, first + PODS))
-        (root / "new").write_text(json.dumps([{"targets": [f"127.0.0.1:{server.server_port}"], "labels": labels} for labels in pods]))
+        (root / "new").write_text(json.dumps([{"targets": [address], "labels": labels} for labels in pods]))
         (root / "new").rename(root / "pods.json")
 
     write_pods(0)

@@ -5,14 +5,12 @@ KOIOS and PROMETHEUS name the programs. The exit status is 1 if an answer has th
 """
 
 import contextlib
-import http.server
 import struct
-import threading
 import time
 import urllib.request
 from collections.abc import Iterator
 
-import pod_load
+import page_server
 import remote_write
 from comparison import Comparison, wait_for
 from remote_write import encode_labels, encode_sample, field, varint
@@ -37,11 +35,9 @@ REQUESTS = {
 }
 
 
-class Target(pod_load.Handler):
-    def do_GET(self) -> None:
-        names = (f"{self.path[1:]}_metric_{n}" for n in range(FAMILIES))
-        body = "".join(f"# HELP {name} What {name} counts, in one sentence.\n# TYPE {name} gauge\n{name} 1\n" for name in names).encode()
-        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+def page(path: str, _second: int) -> bytes:
+    names = (f"{path[1:]}_metric_{n}" for n in range(FAMILIES))
+    return "".join(f"# HELP {name} What {name} counts, in one sentence.\n# TYPE {name} gauge\n{name} 1\n" for name in names).encode()
 
 
 def rule_group(n: int) -> object:
@@ -71,10 +67,9 @@ def measure(table: Comparison, row: str, path: str, text: bytes, count: int) -> 
 
 
 def main() -> None:
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Target)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    address = page_server.serve(page)
     labels = ({"instance": f"p{n}", "__metrics_path__": f"/app{n % 10}"} for n in range(TARGETS))
-    job = {"job_name": "apps", "static_configs": [{"targets": [f"127.0.0.1:{server.server_port}"], "labels": own} for own in labels]}
+    job = {"job_name": "apps", "static_configs": [{"targets": [address], "labels": own} for own in labels]}
     config = {"global": {"scrape_interval": "1m", "evaluation_interval": "1m"}, "scrape_configs": [job], "rule_files": ["rules.yml"]}
     with contextlib.ExitStack() as stack:
         table = Comparison({name: stack.enter_context(System()) for name in ["one node", "three nodes", "Prometheus"]})

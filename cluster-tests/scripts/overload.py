@@ -5,18 +5,15 @@ KOIOS names the program. Each query goes to the next node. The exit status is 1 
 """
 
 import argparse
-import json
 import resource
 import sys
 import time
 import urllib.error
-import urllib.parse
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import pod_load
-from comparison import print_table, summary
-from servers import System, get, process_memory
+from comparison import ask, print_table, summary
+from servers import System, process_memory
 
 # Seconds of samples, and between two of them.
 LENGTH = 3000
@@ -28,13 +25,12 @@ RESERVED_MIB = 100
 FREE_MIB = 90
 
 
-def graph(url: str, number: int, end: int, timeout: float) -> tuple[int, float] | str:
+def graph(system: System, number: int, end: int, timeout: float) -> tuple[int, float] | str:
     """The summary of an answer, or the error. `number` makes the query differ from the others."""
     query = f'sum({{__name__=~"pod_.+",other!="{number}"}})'
-    params = {"query": query, "start": end - LENGTH + 300, "end": end, "step": 20, "timeout": round(timeout, 3), "partial_response": "false"}
-    request = urllib.request.Request(f"{url}/api/v1/query_range?{urllib.parse.urlencode(params)}", headers={"Cache-Control": "no-store"})
+    params = {"query": query, "start": end - LENGTH + 300, "end": end, "step": 20, "timeout": round(timeout, 3)}
     try:
-        return summary(json.loads(get(request))["data"])
+        return summary(ask(system, "query_range", number % len(system.urls), **params))
     except urllib.error.HTTPError as error:
         return error.read(300).decode()
 
@@ -44,11 +40,11 @@ def measure(nodes: int, targets: int, queries: int, problems: set[str]) -> dict[
     with System() as system, ThreadPoolExecutor(queries) as clients:
         system.start_koios(nodes, {"scrape_configs": [], "koios": {"node": {"reserved_memory": f"{RESERVED_MIB}MiB"}}})
         pod_load.push([system.url], targets, range(end - LENGTH, end, INTERVAL), 50)
-        expected = graph(system.url, queries, end, 120)
+        expected = graph(system, queries, end, 120)
 
         def run(row: str, timeout: float) -> float:
             began, before = time.monotonic(), system.cpu()
-            answers = list(clients.map(lambda n: graph(system.urls[n % nodes], n, end, timeout), range(queries)))
+            answers = list(clients.map(lambda n: graph(system, n, end, timeout), range(queries)))
             failed = [answer for answer in answers if answer != expected or isinstance(answer, str)]
             problems.update(f"{row}: {answer}" for answer in failed)
             seconds = time.monotonic() - began

@@ -4,15 +4,14 @@ A value depends only on its series and its second, so all servers get the same d
 """
 
 import functools
-import http.server
 import json
 import random
-import threading
 import time
 import urllib.request
 import zlib
 from collections.abc import Iterator
 
+import page_server
 import remote_write
 from servers import get
 
@@ -115,44 +114,20 @@ def push(urls: list[str], targets: int, seconds: range, at_once: int = 20) -> No
                 get(urllib.request.Request(f"{url}/api/v1/write", body, remote_write.HEADERS))
 
 
-class Targets(http.server.ThreadingHTTPServer):
+class Targets:
     """Serves target N at /N, until `is_on` is false. Then the responses are empty."""
 
-    request_queue_size = 1024
-
     def __init__(self, count: int) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-
         def line(name: str, labels: dict[str, str]) -> str:
             return name + "{" + ",".join(f'{key}="{text}"' for key, text in labels.items()) + "} %a\n"
 
         self.templates = ["".join(line(*one) for one in series(target)).encode() for target in range(count)]
-        # All servers get the same page within a second. Making it for each would overload this one.
-        self.page = functools.lru_cache(2 * count)(lambda target, second: self.templates[target] % values(target % VARIANTS, second))
         self.is_on = True
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        self.address = page_server.serve(lambda path, second: self.page(int(path[1:]), second))
+
+    def page(self, target: int, second: int) -> bytes:
+        return self.templates[target] % values(target % VARIANTS, second) if self.is_on else b""
 
     def jobs(self, interval: int) -> list[object]:
-        address = [f"127.0.0.1:{self.server_port}"]
-        groups = [{"targets": address, "labels": target_labels(n) | {"__metrics_path__": f"/{n}"}} for n in range(len(self.templates))]
+        groups = [{"targets": [self.address], "labels": target_labels(n) | {"__metrics_path__": f"/{n}"}} for n in range(len(self.templates))]
         return [{"job_name": "kubelet", "scrape_interval": f"{interval}s", "static_configs": groups}]
-
-    def handle_error(self, *_: object) -> None:
-        """Servers are killed in the middle of a scrape."""
-
-
-class Handler(http.server.BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True
-    server: Targets
-
-    def do_GET(self) -> None:
-        body = self.server.page(int(self.path[1:]), int(time.time())) if self.server.is_on else b""
-        self.send_response(200)
-        self.send_header("Content-Type", "text/plain; version=0.0.4")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_: object) -> None:
-        pass

@@ -1,6 +1,7 @@
 """Starts Koios and its peers on loopback for benchmarks. KOIOS, PROMETHEUS, THANOS and VICTORIA_METRICS name the programs."""
 
 import contextlib
+import gzip
 import json
 import os
 import shutil
@@ -34,7 +35,8 @@ def free_address() -> str:
 
 def get(url: str | urllib.request.Request, body: bytes | None = None) -> bytes:
     with OPENER.open(url, body, timeout=300) as response:
-        return bytes(response.read())
+        content = bytes(response.read())
+        return gzip.decompress(content) if response.headers["Content-Encoding"] == "gzip" else content
 
 
 def until(what: str, condition: Callable[[], object], pause: float = 0.02) -> None:
