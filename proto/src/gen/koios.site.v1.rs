@@ -30,6 +30,9 @@ pub struct SiteQuery {
     /// For a client with access by label: each is a `koios.peer.v1.SelectRequest` with only matchers.
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The query may have to wait for a bucket, as far as the caller can tell.
+    #[prost(bool, tag = "7")]
+    pub reads_old_data: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SiteReply {

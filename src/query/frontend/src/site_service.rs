@@ -18,18 +18,21 @@ use crate::version::VersionRequest;
 
 /// Further requests wait until their time is over.
 const REQUESTS_MAX: usize = 32;
+/// Those for old data leave an eighth, because all of them may wait for the bucket.
+const OLD_REQUESTS_MAX: usize = REQUESTS_MAX - REQUESTS_MAX / 8;
 
 /// See the module documentation.
 pub struct SiteService {
     frontend: Arc<Frontend>,
     permits: Semaphore,
+    old_permits: Semaphore,
 }
 
 impl SiteService {
     /// The service for a gRPC server.
     pub fn server(frontend: Arc<Frontend>) -> SiteServer<Self> {
-        SiteServer::new(Self { frontend, permits: Semaphore::new(REQUESTS_MAX) })
-            .max_encoding_message_size(usize::MAX)
+        let [permits, old_permits] = [REQUESTS_MAX, OLD_REQUESTS_MAX].map(Semaphore::new);
+        SiteServer::new(Self { frontend, permits, old_permits }).max_encoding_message_size(usize::MAX)
     }
 
     /// As `SiteReply::versions`.
@@ -54,6 +57,8 @@ impl Site for SiteService {
         if cluster != (querier.coordinator().endpoints.cluster)() {
             return Err(Status::invalid_argument("this node belongs to another cluster"));
         }
+        let is_old = query.as_ref().is_some_and(|query| query.reads_old_data);
+        let _old_permit = if is_old { self.old_permits.acquire().await.ok() } else { None };
         let _permit = self.permits.acquire().await;
         let is_valid = |asked: &VersionRequest| asked.steps.is_valid() && asked.windows.len() <= WINDOWS_MAX;
         let asked = VersionRequest::of_site(&version).filter(is_valid);

@@ -136,6 +136,7 @@ impl Querier {
             request: request_to_pb(&request, scope).encode_to_vec(),
             names: partitioning.names.clone(),
             parts: Vec::new(),
+            reads_old_data: run.plan.selects().iter().any(|s| self.is_old_data(s.min_time_ms, s.max_time_ms)),
             wants_digest: share.sites.len() > 1,
             // Credentials without any selector see nothing, and ask no site.
             selectors: selectors.map(|matchers| selector(matchers).encode_to_vec()).collect(),
