@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use actix_web::http::header::ContentType;
 use actix_web::web::Bytes;
 use actix_web::{HttpResponse, web};
+use futures::{FutureExt, StreamExt, stream};
 use koios_query::{QueryRequest, QueryResponse};
 
 use crate::api_state::ApiState;
@@ -96,6 +97,7 @@ fn streamed(mut body: QueryResultBody) -> HttpResponse {
     if body.is_done() {
         return response.body(first);
     }
-    let pieces = std::iter::once(first).chain(body).map(|piece| Ok::<_, Infallible>(Bytes::from(piece)));
-    response.streaming(futures::stream::iter(pieces))
+    // Otherwise a client that reads quickly keeps the worker from its other connections.
+    let rest = stream::iter(body).then(|piece| tokio::task::yield_now().map(|()| piece));
+    response.streaming(stream::iter([first]).chain(rest).map(|piece| Ok::<_, Infallible>(Bytes::from(piece))))
 }
