@@ -1,7 +1,7 @@
 //! Queries for which there was no memory wait here, and then run one after the other: each may have had room
 //! alone.
 //!
-//! Limits: a query waits at most `TIMEOUT`, and only `QUIET` while no other query runs. Then it fails.
+//! Limits: a query waits at most `TIMEOUT`, and only `QUIET` while no other query runs, of this node or for a peer. Then it fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use koios_model::{Clock, NoMemory, RequestMemory};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::request_admission::RequestAdmission;
 
 /// Longest wait for memory.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -22,6 +24,7 @@ const PAUSE_INTERVALS_MAX: u32 = 8;
 /// Queries that run, and the one that tries again.
 pub struct MemoryQueue {
     running: AtomicUsize,
+    peer_requests: Arc<RequestAdmission>,
     first: Arc<Semaphore>,
     quiet: Duration,
 }
@@ -45,13 +48,12 @@ impl Drop for Running<'_> {
     }
 }
 
-impl Default for MemoryQueue {
-    fn default() -> Self {
-        Self { running: AtomicUsize::new(0), first: Arc::new(Semaphore::new(1)), quiet: QUIET }
-    }
-}
-
 impl MemoryQueue {
+    /// For a node whose memory these requests take too.
+    pub fn new(peer_requests: Arc<RequestAdmission>) -> Self {
+        Self { running: AtomicUsize::new(0), peer_requests, first: Arc::new(Semaphore::new(1)), quiet: QUIET }
+    }
+
     /// Counts a query until the returned value is dropped.
     pub fn begin(&self) -> Running<'_> {
         self.running.fetch_add(1, Relaxed);
@@ -81,7 +83,7 @@ impl MemoryQueue {
         let pause = CHECK_INTERVAL * waiter.refusals.min(PAUSE_INTERVALS_MAX);
         while !left().is_zero() && waiter.quiet < self.quiet {
             tokio::time::sleep(pause.min(left())).await;
-            let is_alone = self.running.load(Relaxed) == 0;
+            let is_alone = self.running.load(Relaxed) == 0 && !self.peer_requests.has_large();
             waiter.quiet = if is_alone { waiter.quiet + pause } else { Duration::ZERO };
             if memory.available() >= refused.needed {
                 return true;
@@ -98,17 +100,24 @@ mod tests {
     use koios_model::SystemClock;
 
     use super::*;
+    use crate::request_queue::RequestKind;
 
     #[tokio::test]
     async fn one_after_the_other_and_not_for_ever() {
         let (free, clock) = (Arc::new(AtomicU64::new(10)), SystemClock::shared());
         let measured = free.clone();
         let memory = RequestMemory::new(Box::new(move || measured.load(Relaxed)), clock.clone());
-        let queue = MemoryQueue { quiet: CHECK_INTERVAL * 2, ..MemoryQueue::default() };
+        let peers = RequestAdmission::new(8, 1, clock.clone());
+        let queue = MemoryQueue { quiet: CHECK_INTERVAL * 2, ..MemoryQueue::new(peers.clone()) };
         let refused = NoMemory { needed: 50, available: 10 };
         let wait =
             async |waiter: &mut MemoryWaiter| queue.wait(waiter, refused, &memory, &*clock, u64::MAX).await;
         assert!(!wait(&mut MemoryWaiter::default()).await, "nobody else runs, so it will never have room");
+        for (kind, goes_on_waiting) in [(RequestKind::Small, false), (RequestKind::Head, true)] {
+            let _permit = peers.admit(([127, 0, 0, 1], 1).into(), kind, TIMEOUT).await.unwrap();
+            let waited = tokio::time::timeout(QUIET, wait(&mut MemoryWaiter::default())).await;
+            assert_eq!(waited.is_err(), goes_on_waiting, "{kind:?}");
+        }
         let (other, mut first) = (queue.begin(), MemoryWaiter::default());
         let freed = async {
             tokio::time::sleep(CHECK_INTERVAL * 6).await;

@@ -85,6 +85,11 @@ impl RequestAdmission {
         permit.wait(started).await
     }
 
+    /// Whether a request runs or waits that is not small.
+    pub(crate) fn has_large(&self) -> bool {
+        self.state.lock().queue.has_large()
+    }
+
     /// How many requests wait now, and how long.
     pub fn length(&self) -> QueueLength {
         self.state.lock().queue.length(self.clock.mono_ns())

@@ -183,6 +183,11 @@ impl RequestQueue {
         }
     }
 
+    /// Whether there is a request that is not small, in any state.
+    pub fn has_large(&self) -> bool {
+        self.requests.values().any(|request| request.kind != RequestKind::Small)
+    }
+
     /// Starts the next request if there is a free slot for it, and returns its id.
     pub fn start_next(&mut self) -> Option<u64> {
         RequestKind::ALL.into_iter().find_map(|kind| self.start(kind))

@@ -136,7 +136,7 @@ impl Querier {
         clock: Arc<dyn Clock>,
         limits: QuerierLimits,
     ) -> Self {
-        let (next_id, memory_queue) = (AtomicU64::new(1), Default::default());
+        let memory_queue = MemoryQueue::new(coordinator.local_querier.peer_requests.clone());
         let parsed_memory = koios_tenant::SharedCapacity::new(super::prepared_query::PARSED_BYTES_MAX);
         Self {
             coordinator,
@@ -144,7 +144,7 @@ impl Querier {
             admission,
             clock,
             limits,
-            next_id,
+            next_id: AtomicU64::new(1),
             memory_queue,
             tenancy: None,
             parsed_memory,
