@@ -11,7 +11,7 @@ import urllib.request
 from collections.abc import Callable
 from typing import Any
 
-from servers import System, get, until
+from servers import System, get, read, until
 
 RUNS = 3
 # A query that takes more CPU seconds is not repeated.
@@ -83,7 +83,7 @@ class Comparison:
                 try:
                     data = ask(system, path, **params)
                 except urllib.error.HTTPError as error:
-                    self.problems.append(f"{row}: {error.read(300)!r}")
+                    self.problems.append(f"{row}: {read(error)[:300]!r}")
                     return math.inf
                 costs.append(system.cpu() - before)
                 answers[system] = summary(data)

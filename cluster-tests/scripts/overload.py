@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pod_load
 from comparison import ask, print_table, summary
-from servers import System, process_memory
+from servers import System, process_memory, read
 
 # Seconds of samples, and between two of them.
 LENGTH = 3000
@@ -32,7 +32,7 @@ def graph(system: System, number: int, end: int, timeout: float) -> tuple[int, f
     try:
         return summary(ask(system, "query_range", number % len(system.urls), **params))
     except urllib.error.HTTPError as error:
-        return error.read(300).decode()
+        return read(error).decode()[:300]
 
 
 def measure(nodes: int, targets: int, queries: int, problems: set[str]) -> dict[str, float]:

@@ -12,7 +12,9 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterable
+from http.client import HTTPResponse
 from pathlib import Path
+from urllib.error import HTTPError
 
 
 def program(variable: str, default: str) -> str:
@@ -33,10 +35,13 @@ def free_address() -> str:
         return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
+def read(response: HTTPResponse | HTTPError) -> bytes:
+    return gzip.decompress(response.read()) if response.headers["Content-Encoding"] == "gzip" else response.read()
+
+
 def get(url: str | urllib.request.Request, body: bytes | None = None) -> bytes:
     with OPENER.open(url, body, timeout=300) as response:
-        content = bytes(response.read())
-        return gzip.decompress(content) if response.headers["Content-Encoding"] == "gzip" else content
+        return read(response)
 
 
 def until(what: str, condition: Callable[[], object], pause: float = 0.02) -> None:
@@ -85,7 +90,8 @@ class System(contextlib.ExitStack):
     def launch(self, command: list[str]) -> None:
         log = self.root / f"{len(self.processes)}.log"
         with log.open("w") as out:
-            process = self.enter_context(subprocess.Popen(command, cwd=self.root, stdout=out, stderr=out))
+            # Real targets and stores have machines of their own, so those of the scripts must not wait for a processor.
+            process = self.enter_context(subprocess.Popen(["nice", *command], cwd=self.root, stdout=out, stderr=out))
         self.callback(process.kill)
         self.processes.append(process)
         self.last_command = command
