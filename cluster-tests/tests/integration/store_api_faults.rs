@@ -99,7 +99,7 @@ async fn rule_8_what_is_missing_is_a_warning_or_the_end() {
     assert_eq!(store.values(values).await.expect_err("refused").code(), Code::Aborted);
 }
 
-/// Only some selects of a query are fetched at a time.
+/// Only some selects of a query are fetched at a time. Without a pushdown the endpoint is asked as one of Thanos is.
 #[tokio::test]
 async fn later_selects_wait_for_an_endpoint_only_as_long_as_the_query_has_time() {
     let roots = [scratch(), scratch()];
@@ -110,7 +110,7 @@ async fn later_selects_wait_for_an_endpoint_only_as_long_as_the_query_has_time()
     endpoint.ready().await;
     let (node, _) = started(
         roots[1].path(),
-        "",
+        "query: {push_down: false}",
         &[format!("--endpoint-strict={}:{}", endpoint.spec.ip, endpoint.spec.ports[1])],
     )
     .await;
