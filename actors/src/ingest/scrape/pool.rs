@@ -79,7 +79,7 @@ impl ScrapePool {
     }
 
     fn reconcile(&mut self) {
-        let Some((config, runtime, set)) = self.job.clone() else { return };
+        let Some((_, runtime, set)) = self.job.clone() else { return };
         let view = self.setup.views.borrow().clone();
         (self.ring_hash, self.known) = (Some(view.ring_hash()), view.known.clone());
         let wanted: Vec<HandoverTarget> =
@@ -96,7 +96,7 @@ impl ScrapePool {
             }
         }
         self.stop_and_notify(steps);
-        self.publish(config, set);
+        self.publish();
     }
 
     /// Whether the assignment of targets to nodes may have changed.
@@ -196,7 +196,8 @@ impl ScrapePool {
         ScrapeLoop { target, mailbox, supervisor, active, known_stored: i64::MIN }
     }
 
-    fn publish(&self, config: Arc<ScrapeConfig>, known: Arc<TargetSet>) {
+    fn publish(&self) {
+        let Some((config, _, known)) = self.job.clone() else { return };
         let targets = self.loops.values().map(|l| l.active.clone());
         let (lingering, active) = targets.partition(|t| self.handover.is_lingering(t.key, t.slot));
         let external_host = self.setup.external_host.clone();
@@ -230,8 +231,11 @@ impl Actor for ScrapePool {
 fn follow(ctx: &mut Context<ScrapePool>) {
     ctx.run_later(until_tick(FOLLOW), |me, ctx| {
         me.report_load();
-        if me.apply_handover() || me.is_outdated() {
+        let has_stopped_one = me.apply_handover();
+        if me.is_outdated() {
             me.reconcile();
+        } else if has_stopped_one {
+            me.publish();
         }
         follow(ctx);
     });
