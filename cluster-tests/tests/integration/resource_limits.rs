@@ -131,7 +131,7 @@ async fn lists_for_which_there_is_no_memory_are_refused() {
     first.kill();
     let node = node(dir.path(), None, "{node: {reserved_memory: 100TB}}").start();
     node.ready().await;
-    for path in ["/api/v1/series", "/api/v1/label/user/values"] {
+    for path in ["/api/v1/series", "/api/v1/label/user/values", "/federate"] {
         let (status, body) = node.api().get(path, &[("match[]", "logins_total")]).await.expect("an answer");
         assert!(status == 503 && body.contains("not enough memory"), "{path} {status}: {body:.300}");
     }

@@ -63,6 +63,12 @@ pub struct Scope {
     /// With labels_only: of the head and of each block, only this many matching series need to be read. 0 means all. A node may ignore it.
     #[prost(uint64, tag = "20")]
     pub series_limit: u64,
+    /// For the order in which requests are served: 1 light query, 2 heavy query, 3 rule, 4 other. 0 means that it is not known.
+    #[prost(uint32, tag = "21")]
+    pub purpose: u32,
+    /// For the same: a hash of who has sent the query.
+    #[prost(fixed64, tag = "22")]
+    pub caller: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Selector {

@@ -192,10 +192,11 @@ impl Peer for PeerService {
         let Some(replica_writer) = &self.replica_writer else {
             return not_now("does not accept remote write: its role `receive` is off".to_owned());
         };
-        let _permit = match self.writes.admit(peer, RequestKind::Small, WRITE_TIMEOUT).await {
-            Ok(permit) => permit,
-            Err(why) => return not_now(format!("overloaded: {why}")),
-        };
+        let _permit =
+            match self.writes.admit((peer, Default::default()), RequestKind::Small, WRITE_TIMEOUT).await {
+                Ok(permit) => permit,
+                Err(why) => return not_now(format!("overloaded: {why}")),
+            };
         match replica_writer.write(request.batch, request.one_zone).await {
             Ok(outcome) => Ok(Response::new(pb::WriteReply { outcome, not_now: String::new() })),
             Err(refusal) => not_now(refusal.to_string()),

@@ -1,5 +1,5 @@
 //! Queries for which there was no memory wait here, and then run one after the other: each may have had room
-//! alone.
+//! alone. Other reads of clients count as queries.
 //!
 //! Limits: a query waits at most `TIMEOUT`, and only `QUIET` while no other query runs, of this node or for a peer. Then it fails.
 
@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use koios_model::{Clock, NoMemory, RequestMemory};
+use koios_model::{NoMemory, RequestMemory};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::deadline::Deadline;
 use crate::request_admission::RequestAdmission;
 
 /// Longest wait for memory.
@@ -33,7 +34,7 @@ pub struct MemoryQueue {
 #[derive(Default)]
 pub struct MemoryWaiter {
     permit: Option<OwnedSemaphorePermit>,
-    until_ns: Option<u64>,
+    until: Option<Deadline>,
     /// How long it has waited while no other query ran.
     quiet: Duration,
     refusals: u32,
@@ -61,33 +62,32 @@ impl MemoryQueue {
     }
 
     /// Waits until a query that was refused may try again. Returns false when it has waited long enough, or
-    /// when `deadline_ns` has passed. Call it while the query does not count as running.
+    /// when `deadline` has passed. Call it while the query does not count as running.
     pub async fn wait(
         &self,
         waiter: &mut MemoryWaiter,
         refused: NoMemory,
         memory: &RequestMemory,
-        clock: &dyn Clock,
-        deadline_ns: u64,
+        deadline: &Deadline,
     ) -> bool {
-        let timeout = clock.mono_ns().saturating_add(TIMEOUT.as_nanos() as u64);
-        let until_ns = *waiter.until_ns.get_or_insert(timeout.min(deadline_ns));
-        let left = || Duration::from_nanos(until_ns.saturating_sub(clock.mono_ns()));
-        if waiter.permit.is_none() {
-            match tokio::time::timeout(left(), self.first.clone().acquire_owned()).await {
-                Ok(Ok(permit)) => waiter.permit = Some(permit),
-                _ => return false,
-            }
-        }
+        let until = waiter.until.get_or_insert_with(|| deadline.within(TIMEOUT));
         waiter.refusals += 1;
         let pause = CHECK_INTERVAL * waiter.refusals.min(PAUSE_INTERVALS_MAX);
-        while !left().is_zero() && waiter.quiet < self.quiet {
-            tokio::time::sleep(pause.min(left())).await;
+        while !until.time_left().is_zero() && waiter.quiet < self.quiet {
+            if waiter.permit.is_none() {
+                match tokio::time::timeout(until.time_left(), self.first.clone().acquire_owned()).await {
+                    Ok(Ok(permit)) => waiter.permit = Some(permit),
+                    _ => return false,
+                }
+            }
+            tokio::time::sleep(pause.min(until.time_left())).await;
             let is_alone = self.running.load(Relaxed) == 0 && !self.peer_requests.has_large();
             waiter.quiet = if is_alone { waiter.quiet + pause } else { Duration::ZERO };
             if memory.available() >= refused.needed {
                 return true;
             }
+            // It may never fit, and the next one may need less.
+            waiter.permit = None;
         }
         false
     }
@@ -110,11 +110,12 @@ mod tests {
         let peers = RequestAdmission::new(8, 1, clock.clone());
         let queue = MemoryQueue { quiet: CHECK_INTERVAL * 2, ..MemoryQueue::new(peers.clone()) };
         let refused = NoMemory { needed: 50, available: 10 };
-        let wait =
-            async |waiter: &mut MemoryWaiter| queue.wait(waiter, refused, &memory, &*clock, u64::MAX).await;
+        let deadline = Deadline::after(clock, Duration::MAX);
+        let wait = async |waiter: &mut MemoryWaiter| queue.wait(waiter, refused, &memory, &deadline).await;
         assert!(!wait(&mut MemoryWaiter::default()).await, "nobody else runs, so it will never have room");
         for (kind, goes_on_waiting) in [(RequestKind::Small, false), (RequestKind::Head, true)] {
-            let _permit = peers.admit(([127, 0, 0, 1], 1).into(), kind, TIMEOUT).await.unwrap();
+            let _permit =
+                peers.admit((([127, 0, 0, 1], 1).into(), Default::default()), kind, TIMEOUT).await.unwrap();
             let waited = tokio::time::timeout(QUIET, wait(&mut MemoryWaiter::default())).await;
             assert_eq!(waited.is_err(), goes_on_waiting, "{kind:?}");
         }
@@ -128,5 +129,14 @@ mod tests {
         assert!(tokio::time::timeout(CHECK_INTERVAL, wait(&mut second)).await.is_err(), "not its turn");
         drop((first, other));
         assert!(wait(&mut second).await);
+        drop(second);
+
+        let (_other, (mut large, mut small)) = (queue.begin(), Default::default());
+        let too_much = NoMemory { needed: 61, ..refused };
+        tokio::select! {
+            biased;
+            _ = queue.wait(&mut large, too_much, &memory, &deadline) => panic!("the small one has waited behind it"),
+            has_room = wait(&mut small) => assert!(has_room),
+        }
     }
 }

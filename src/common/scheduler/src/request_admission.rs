@@ -4,16 +4,15 @@
 //! time that it gave is over, the request leaves the queue.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::QueueLength;
+use crate::{Deadline, QueueLength};
 use koios_model::Clock;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::request_queue::{QueueFull, RequestKind, RequestQueue};
+use crate::request_queue::{QueueFull, RequestKind, RequestQueue, Sender};
 
 /// The part of its time that a request may wait. Afterwards an answer would hardly come in time.
 const WAIT_SHARE: f64 = 0.9;
@@ -54,8 +53,8 @@ pub struct RequestAdmission {
 pub struct RequestPermit {
     admission: Arc<RequestAdmission>,
     id: u64,
-    /// When the peer stops waiting, monotonic nanoseconds.
-    until_ns: u64,
+    /// When the peer stops waiting.
+    deadline: Deadline,
 }
 
 impl RequestAdmission {
@@ -65,22 +64,21 @@ impl RequestAdmission {
         Arc::new(Self { clock, state: Mutex::new(state) })
     }
 
-    /// Waits for a permit. `peer` is the address from which the request came, and `timeout` the time that it gives.
+    /// Waits for a permit. `timeout` is the time that the sender gives.
     ///
     /// # Errors
     /// When the queue is full or the time is over.
     pub async fn admit(
         self: &Arc<Self>,
-        peer: SocketAddr,
+        sender: Sender,
         kind: RequestKind,
         timeout: Duration,
     ) -> Result<RequestPermit, NotAdmitted> {
-        let now_ns = self.clock.mono_ns();
-        let until_ns = now_ns.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
+        let (now_ns, deadline) = (self.clock.mono_ns(), Deadline::after(self.clock.clone(), timeout));
         let (permit, started) = {
             let mut state = self.state.lock();
-            let id = state.queue.push(peer, kind, now_ns).map_err(NotAdmitted::Full)?;
-            (RequestPermit { admission: self.clone(), id, until_ns }, state.wait_for(id))
+            let id = state.queue.push(sender, kind, now_ns).map_err(NotAdmitted::Full)?;
+            (RequestPermit { admission: self.clone(), id, deadline }, state.wait_for(id))
         };
         permit.wait(started).await
     }
@@ -99,7 +97,7 @@ impl RequestAdmission {
 impl RequestPermit {
     /// How long the peer still waits.
     pub fn time_left(&self) -> Duration {
-        Duration::from_nanos(self.until_ns.saturating_sub(self.admission.clock.mono_ns()))
+        self.deadline.time_left()
     }
 
     async fn wait(self, started: oneshot::Receiver<()>) -> Result<Self, NotAdmitted> {
@@ -167,13 +165,14 @@ mod tests {
     use futures::FutureExt;
     use koios_model::ManualClock;
 
-    const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
     const LONG: Duration = Duration::from_secs(60);
 
     #[tokio::test]
     async fn the_next_waits_for_its_turn_and_not_for_ever() {
         let admission = RequestAdmission::new(1, 1, ManualClock::at(0));
-        let admit = |timeout| admission.admit(PEER, RequestKind::Small, timeout);
+        let admit = |timeout| {
+            admission.admit((([127, 0, 0, 1], 1).into(), Default::default()), RequestKind::Small, timeout)
+        };
         let first = admit(LONG).await.ok().unwrap();
         let mut second = Box::pin(admit(LONG));
         let mut third = Box::pin(admit(LONG));

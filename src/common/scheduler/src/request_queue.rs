@@ -2,12 +2,21 @@
 //!
 //! A fixed number of requests is served at a time, the others wait. Small requests go first. Each kind can take only a
 //! part of the slots while others need some: a bucket that hangs does not stop the reading of heads, and neither of
-//! them stops small requests. Among the nodes that ask, the one with the fewest requests in progress is next.
+//! them stops small requests.
 //!
-//! Bound: about `WAITING_MAX` waiting requests. From there on, a node is refused that already has its share of them.
+//! The requests with one tenant and purpose are a group. Groups take turns, and so do the senders of a group: next is who
+//! has the fewest requests in progress, then who was served longest ago. The last quarter of the slots of a kind is for groups that
+//! have fewer than are free. So a rule or a light query need not wait for the end of a heavy one.
+//!
+//! Bound: about `WAITING_MAX` waiting requests. From there on, a sender is refused that already has its share of them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
+
+use crate::requester::Requester;
+
+/// The connection on which a request came, and for whom.
+pub type Sender = (SocketAddr, Requester);
 
 /// Waiting requests from which on peers are refused.
 pub const WAITING_MAX: usize = 4096;
@@ -64,14 +73,14 @@ enum RequestState {
 }
 
 struct QueuedRequest {
-    peer: SocketAddr,
+    peer: Sender,
     kind: RequestKind,
     /// When it began to wait.
     since_ns: u64,
     state: RequestState,
 }
 
-/// Requests of one peer, identified by its connection.
+/// Requests of one sender.
 #[derive(Default)]
 struct PeerRequests {
     /// Requests of any state.
@@ -89,6 +98,14 @@ impl PeerRequests {
     }
 }
 
+/// Requests of one group. The fields are as for a sender, but `running` is by `RequestKind`.
+#[derive(Default)]
+struct GroupRequests {
+    all: usize,
+    running: [usize; 3],
+    last_start: u64,
+}
+
 /// All requests of peers.
 pub struct RequestQueue {
     slots: usize,
@@ -97,7 +114,8 @@ pub struct RequestQueue {
     next_id: u64,
     starts: u64,
     requests: HashMap<u64, QueuedRequest>,
-    peers: HashMap<SocketAddr, PeerRequests>,
+    peers: HashMap<Sender, PeerRequests>,
+    groups: HashMap<Requester, GroupRequests>,
     /// Number of requests in progress, by `RequestKind`.
     running: [usize; 3],
 }
@@ -112,6 +130,7 @@ impl RequestQueue {
             starts: 0,
             requests: HashMap::new(),
             peers: HashMap::new(),
+            groups: HashMap::new(),
             running: [0; 3],
         }
     }
@@ -120,7 +139,7 @@ impl RequestQueue {
     ///
     /// # Errors
     /// When too many wait, and this peer has its share of them.
-    pub fn push(&mut self, peer: SocketAddr, kind: RequestKind, now_ns: u64) -> Result<u64, QueueFull> {
+    pub fn push(&mut self, peer: Sender, kind: RequestKind, now_ns: u64) -> Result<u64, QueueFull> {
         let waiting = self.waiting();
         let own = self.peers.get(&peer).map_or(0, PeerRequests::count_waiting);
         if waiting >= WAITING_MAX && own * self.peers.len() >= WAITING_MAX {
@@ -130,6 +149,7 @@ impl RequestQueue {
         self.next_id += 1;
         self.requests
             .insert(id, QueuedRequest { peer, kind, since_ns: now_ns, state: RequestState::Waiting });
+        self.groups.entry(peer.1.group()).or_default().all += 1;
         let peer = self.peers.entry(peer).or_default();
         peer.all += 1;
         peer.waiting[kind as usize].insert(id);
@@ -153,10 +173,12 @@ impl RequestQueue {
     fn set_state(&mut self, id: u64, state: RequestState) {
         let Some(request) = self.requests.get_mut(&id) else { return };
         let Some(peer) = self.peers.get_mut(&request.peer) else { return };
+        let Some(group) = self.groups.get_mut(&request.peer.1.group()) else { return };
         let kind = request.kind as usize;
         match std::mem::replace(&mut request.state, state) {
             RequestState::Running => {
                 peer.running -= 1;
+                group.running[kind] -= 1;
                 self.running[kind] -= 1;
             }
             RequestState::Waiting => _ = peer.waiting[kind].remove(&id),
@@ -164,7 +186,10 @@ impl RequestQueue {
         }
         match state {
             RequestState::Running => {
+                self.starts += 1;
+                (peer.last_start, group.last_start) = (self.starts, self.starts);
                 peer.running += 1;
+                group.running[kind] += 1;
                 self.running[kind] += 1;
             }
             RequestState::Waiting => _ = peer.waiting[kind].insert(id),
@@ -177,6 +202,11 @@ impl RequestQueue {
         self.set_state(id, RequestState::Paused);
         let Some(request) = self.requests.remove(&id) else { return };
         let Some(peer) = self.peers.get_mut(&request.peer) else { return };
+        let Some(group) = self.groups.get_mut(&request.peer.1.group()) else { return };
+        group.all -= 1;
+        if group.all == 0 {
+            self.groups.remove(&request.peer.1.group());
+        }
         peer.all -= 1;
         if peer.all == 0 {
             self.peers.remove(&request.peer);
@@ -194,15 +224,18 @@ impl RequestQueue {
     }
 
     fn start(&mut self, kind: RequestKind) -> Option<u64> {
-        if self.running.iter().sum::<usize>() >= self.slots || self.running[kind as usize] >= self.most(kind)
-        {
+        let (most, kind) = (self.most(kind), kind as usize);
+        let free = most.saturating_sub(self.running[kind]);
+        if free == 0 || self.running.iter().sum::<usize>() >= self.slots {
             return None;
         }
-        let waiting = self.peers.values_mut().filter(|p| !p.waiting[kind as usize].is_empty());
-        let peer = waiting.min_by_key(|p| (p.running, p.last_start))?;
-        let id = *peer.waiting[kind as usize].first()?;
-        self.starts += 1;
-        peer.last_start = self.starts;
+        let firsts = self.peers.iter().filter_map(|((_, requester), peer)| {
+            let (id, group) = (*peer.waiting[kind].first()?, &self.groups[&requester.group()]);
+            // Where no request says whose it is, there is nobody to keep slots for.
+            let may_run = free > most / 4 || group.running[kind] < free || *requester == Requester::default();
+            may_run.then_some((group.running[kind], group.last_start, peer.running, peer.last_start, id))
+        });
+        let (.., id) = firsts.min()?;
         self.set_state(id, RequestState::Running);
         Some(id)
     }
@@ -234,10 +267,13 @@ impl RequestQueue {
 mod tests {
     use super::RequestKind::{Blocks, Head, Small};
     use super::*;
+    use crate::Purpose;
     use proptest::prelude::*;
 
-    fn peer(n: u16) -> SocketAddr {
-        ([10, 0, 0, 1], n).into()
+    /// The digits are the tenant, the purpose, the caller and the node.
+    fn peer(n: u16) -> Sender {
+        let requester = Requester::new(Purpose::from_number((n / 100 % 10).into()), (n / 10 % 10).into());
+        (([10, 0, 0, 1], n % 10).into(), requester.of_tenant((n >= 1000).then_some("t")))
     }
 
     /// The ids that start now.
@@ -284,6 +320,21 @@ mod tests {
     }
 
     #[test]
+    fn no_group_takes_all_slots_and_its_callers_take_turns() {
+        let mut queue = RequestQueue::new(64, 2);
+        let heavy = push(&mut queue, 50, 211, Head);
+        assert_eq!(started(&mut queue), heavy[..12]);
+        let of_other_caller = push(&mut queue, 50, 221, Head);
+        assert!(started(&mut queue).is_empty());
+        queue.remove(heavy[0]);
+        assert_eq!(started(&mut queue), of_other_caller[..1]);
+        for (from, count, who) in [(1211, 2, "a tenant"), (111, 1, "a light query"), (301, 1, "a rule")] {
+            let ids = push(&mut queue, 50, from, Head);
+            assert_eq!(started(&mut queue), ids[..count], "{who}");
+        }
+    }
+
+    #[test]
     fn a_paused_request_frees_its_slot_and_comes_before_later_ones() {
         let mut queue = RequestQueue::new(1, 1);
         let ids = push(&mut queue, 3, 1, Head);
@@ -314,13 +365,14 @@ mod tests {
         #[test]
         fn slots_are_used_and_freed(
             slots in 1usize..12,
+            spread in proptest::sample::select(vec![1, 110, 1101]),
             events in proptest::collection::vec((0usize..6, 0u16..3, any::<u16>()), 0..300),
         ) {
             let mut queue = RequestQueue::new(slots, slots);
             let (mut all, mut running) = (Vec::new(), BTreeSet::new());
             for (event, from, at) in events {
                 match RequestKind::ALL.get(event) {
-                    Some(kind) => all.push(queue.push(peer(from), *kind, 0).unwrap()),
+                    Some(kind) => all.push(queue.push(peer(from * spread), *kind, 0).unwrap()),
                     None if !all.is_empty() => {
                         let id = all.swap_remove(at as usize % all.len());
                         queue.remove(id);
@@ -331,9 +383,12 @@ mod tests {
                 running.extend(started(&mut queue));
                 let waiting = queue.length(0).waiting;
                 prop_assert!(running.len() <= slots && running.len() + waiting == all.len());
-                prop_assert!(waiting == 0 || running.len() >= (slots * 3 / 8).max(1));
+                let least = (slots * 3 / 8).max(1);
+                let kept = if spread == 1 { 0 } else { least / 4 };
+            prop_assert!(waiting == 0 || running.len() >= least - kept);
             }
             all.into_iter().for_each(|id| queue.remove(id));
+            prop_assert!(queue.groups.is_empty());
             prop_assert!(queue.peers.is_empty() && queue.requests.is_empty() && queue.running == [0; 3]);
         }
     }

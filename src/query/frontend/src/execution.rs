@@ -10,8 +10,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use koios_promql::{EvalError, MatrixSeries, QueryOutput, QueryValue};
 use koios_query::{EvaluationSetup, PreparedQuery, QueryError, QueryPermit, QueryResponse};
-use koios_scheduler::LightQuery;
-use koios_scheduler::QueryClass;
+use koios_scheduler::{LightQuery, Purpose, QueryClass, Requester};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cost::QueryCost;
@@ -72,6 +71,7 @@ impl<'a> Execution<'a> {
 
     pub async fn run(&mut self, normalized: &str) -> Result<QueryResponse, QueryError> {
         if self.running.kind == QueryKind::Rule {
+            self.setup.requester.purpose = Purpose::Rule;
             return self.evaluate_whole().await;
         }
         if self.limits.needs_estimate() {
@@ -103,7 +103,7 @@ impl<'a> Execution<'a> {
     }
 
     pub fn time_left(&self) -> Duration {
-        Duration::from_nanos(self.query.deadline_ns.saturating_sub(self.frontend.clock.mono_ns()))
+        self.query.deadline.time_left()
     }
 
     /// How long to wait for something without which the query can be answered too.
@@ -144,6 +144,8 @@ impl<'a> Execution<'a> {
         let (caller, pool, queued_ns) =
             (&self.running.caller, &querier.coordinator().local_querier.pool, clock.mono_ns());
         self.is_heavy = work >= HEAVY_WORK;
+        self.setup.requester =
+            Requester::new(if self.is_heavy { Purpose::Heavy } else { Purpose::Light }, caller.id());
         self.setup.is_parallel = !(self.is_heavy && recent.has_other_than(caller.id(), queued_ns));
         // A query over several tenants takes a turn and a slot of one of them, and gets none of its own.
         let limit = self.limits.concurrency();

@@ -10,6 +10,7 @@ use futures::stream::FuturesUnordered;
 use koios_cluster::Member;
 use koios_peer_calls::{Binary, Body, CallError, CallKind, CallRefusal, PeerCall, PeerCalls};
 use koios_query::QueryServer;
+use koios_scheduler::Deadline;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -105,15 +106,15 @@ impl Frontend {
         request: &PeerRequest,
         timeout: Duration,
     ) -> Result<T, String> {
-        let (coordinator, begun_ns) = (self.querier.coordinator(), self.clock.mono_ns());
+        let (coordinator, deadline) =
+            (self.querier.coordinator(), Deadline::after(self.clock.clone(), timeout));
         if matches!(request, PeerRequest::Version(_)) {
             let batched = coordinator.streams.call::<FrontendCall<T>>(node, request, timeout).await;
             if let Some(body) = batched.map_err(|e| e.to_string())? {
                 return Ok(body);
             }
         }
-        let left = timeout.saturating_sub(Duration::from_nanos(self.clock.mono_ns() - begun_ns));
-        match coordinator.peers.call::<FrontendCall<T>>(node, request, left).await {
+        match coordinator.peers.call::<FrontendCall<T>>(node, request, deadline.time_left()).await {
             Ok(body) => Ok(body),
             Err(CallError::Unknown(_)) => Err(format!("{} runs an earlier version of Koios", node.name)),
             Err(e) => Err(e.to_string()),

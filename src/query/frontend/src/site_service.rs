@@ -1,38 +1,34 @@
 //! Serves other Koios clusters that have this one as a site: rows of a query, and the version of the data below them.
 //!
-//! Both come in one reply, so that a refresh of a dashboard takes one round trip. Bound: `REQUESTS_MAX` at a time.
+//! Both come in one reply, so that a refresh of a dashboard takes one round trip. `ClientAdmission` bounds them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use koios_proto::site::site_server::{Site, SiteServer};
 use koios_proto::site::{SiteReply, SiteRequest};
 use koios_query::coordinator::sites::site_wire::encode_versions;
+use koios_scheduler::request_queue::RequestKind;
+use koios_store::storeapi::client_admission::ClientAdmission;
 use koios_store::storeapi::visited_clusters;
 use koios_tenant::TenantAccess;
-use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use crate::frontend::{Frontend, PEER_TIMEOUT};
 use crate::range_query::WINDOWS_MAX;
 use crate::version::VersionRequest;
 
-/// Further requests wait until their time is over.
-const REQUESTS_MAX: usize = 32;
-/// Those for old data leave an eighth, because all of them may wait for the bucket.
-const OLD_REQUESTS_MAX: usize = REQUESTS_MAX - REQUESTS_MAX / 8;
-
 /// See the module documentation.
 pub struct SiteService {
     frontend: Arc<Frontend>,
-    permits: Semaphore,
-    old_permits: Semaphore,
+    admission: ClientAdmission,
 }
 
 impl SiteService {
     /// The service for a gRPC server.
     pub fn server(frontend: Arc<Frontend>) -> SiteServer<Self> {
-        let [permits, old_permits] = [REQUESTS_MAX, OLD_REQUESTS_MAX].map(Semaphore::new);
-        SiteServer::new(Self { frontend, permits, old_permits }).max_encoding_message_size(usize::MAX)
+        let admission = ClientAdmission::new(frontend.clock.clone());
+        SiteServer::new(Self { frontend, admission }).max_encoding_message_size(usize::MAX)
     }
 
     /// As `SiteReply::versions`.
@@ -53,13 +49,17 @@ impl Site for SiteService {
     async fn evaluate(&self, request: Request<SiteRequest>) -> Result<Response<SiteReply>, Status> {
         let (querier, via) = (&self.frontend.querier, visited_clusters(request.metadata()));
         let tenants = request.extensions().get::<TenantAccess>().map(|access| access.scope.clone());
-        let SiteRequest { cluster, query, version } = request.into_inner();
-        if cluster != (querier.coordinator().endpoints.cluster)() {
+        if request.get_ref().cluster != (querier.coordinator().endpoints.cluster)() {
             return Err(Status::invalid_argument("this node belongs to another cluster"));
         }
-        let is_old = query.as_ref().is_some_and(|query| query.reads_old_data);
-        let _old_permit = if is_old { self.old_permits.acquire().await.ok() } else { None };
-        let _permit = self.permits.acquire().await;
+        let kind = match &request.get_ref().query {
+            None => RequestKind::Small,
+            Some(query) if query.reads_old_data => RequestKind::Blocks,
+            Some(_) => RequestKind::Head,
+        };
+        // The caller ends the request when its time is over.
+        let _permit = self.admission.admit(&request, kind, Duration::MAX).await?;
+        let SiteRequest { query, version, .. } = request.into_inner();
         let is_valid = |asked: &VersionRequest| asked.steps.is_valid() && asked.windows.len() <= WINDOWS_MAX;
         let asked = VersionRequest::of_site(&version).filter(is_valid);
         let before = self.versions(asked.as_ref()).await.unwrap_or_default();

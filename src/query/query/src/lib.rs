@@ -30,12 +30,12 @@ pub use coordinator::querier::{Querier, QuerierLimits, QueryRequest, QueryRespon
 pub use coordinator::remote_read::ReadSelect;
 pub use coordinator::select::Coordinator;
 pub use coordinator::shared_selects::SelectSizes;
+pub use koios_scheduler::Deadline;
 pub use koios_store::SeriesShard;
 pub use leaf::head_states::HeadStates;
 pub use leaf::local_querier::LocalQuerier;
 pub use leaf::query_server::QueryServer;
 pub use old_samples::OldSamples;
-pub use request::deadline::Deadline;
 pub use request::error::QueryError;
 pub use request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart, MissingReason};
 pub use request::fragment_limits::FragmentLimits;

@@ -51,6 +51,7 @@ pub use error::StoreError;
 pub use meta_cache::{bucket_of_cache_file, recall_blocks};
 pub use own_blocks::OwnBlocks;
 pub use prefetch::{PrefetchDepth, PrefetchRequest, PrefetchResult};
+pub use range_fetcher::FetchTurn;
 pub use series_shard::SeriesShard;
 pub use served_block::{ExternalLabelMode, ServedBlock};
 pub use streaming_block_reader::{READ_WINDOWS_BYTES, StreamingBlockReader};

@@ -2,6 +2,7 @@
 //!
 //! Bounds: `REQUESTS_MAX` requests at a time, fewer of large ones, two attempts each. A request that is late makes room
 //! for others, so that blocks whose reads hang do not delay them; up to `LATE_MAX` late ones run in addition.
+//! Selects take turns (`FetchTurn`).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use koios_objstore::{Bucket, ObjstoreError};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
 use crate::block_memory::{self, MemoryLimit};
 use crate::disk_room::DiskRoom;
@@ -25,6 +26,26 @@ const LATE_MAX: usize = 192;
 const LATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts per request.
 const TRIES: usize = 2;
+
+tokio::task_local! {
+    static TURN: FetchTurn;
+}
+
+/// Requests that have one place in the queue together. So a select of a few ranges does not wait behind the thousands of another.
+#[derive(Clone, Default)]
+pub struct FetchTurn(Arc<Mutex<()>>);
+
+impl FetchTurn {
+    /// That of the current task, or a new one.
+    pub(crate) fn current() -> Self {
+        TURN.try_with(Self::clone).unwrap_or_default()
+    }
+
+    /// Runs a future whose requests to the bucket belong to this turn.
+    pub fn scope<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+        TURN.scope(self.clone(), future)
+    }
+}
 
 /// Access to the bucket and to the places for fetched data, shared by several blocks.
 #[derive(Clone, Debug)]
@@ -53,7 +74,9 @@ impl RangeFetcher {
     /// Runs a request for about this many bytes when there is room for it.
     pub(crate) async fn run<T>(&self, bytes: u64, request: impl Future<Output = T>) -> T {
         let units = bytes.div_ceil(REQUEST_UNIT_BYTES).clamp(1, REQUESTS_MAX as u64) as u32;
+        let first = FetchTurn::current().0.lock_owned().await;
         let room = self.requests.acquire_many(units).await.expect("BUG: nobody closes it");
+        drop(first);
         let mut request = std::pin::pin!(request);
         if let Ok(done) = tokio::time::timeout(LATE_TIMEOUT, &mut request).await {
             return done;
@@ -86,5 +109,28 @@ impl RangeFetcher {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use futures::future::join_all;
+    use koios_faulty_store::FaultyStore;
+    use koios_model::BlockId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_does_not_wait_for_all_of_another_select() {
+        let store = Arc::new(FaultyStore::in_memory(1));
+        let bucket = Bucket::from_store(store, None, BlockId::from_parts(1, 1)).await.unwrap();
+        let (fetcher, begun) = (RangeFetcher::new(bucket, DiskRoom::unlimited()), AtomicUsize::new(0));
+        let request = || fetcher.run(u64::MAX, async { begun.fetch_add(1, Relaxed) });
+        let select = |count| FetchTurn::default().scope(join_all((0..count).map(|_| request())));
+        let full = fetcher.requests.acquire().await;
+        let (_, small, ()) = futures::join!(select(20), select(2), async { drop(full) });
+        assert_eq!(small, [1, 3]);
     }
 }

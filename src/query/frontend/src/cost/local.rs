@@ -15,7 +15,7 @@ use koios_model::Matcher;
 use koios_query::traits::run_cancellable;
 use koios_query::{HeadReader, LocalQuerier};
 use koios_store::served_block::match_external_labels;
-use koios_store::{ExternalLabelMode, PrefetchDepth, PrefetchRequest};
+use koios_store::{ExternalLabelMode, FetchTurn, PrefetchDepth, PrefetchRequest};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -152,7 +152,7 @@ impl CostRequest {
         let largest =
             groups.clone().filter_map(|group| group.iter().max_by_key(|meta| meta.stats.num_samples));
         let reads: Vec<_> = largest.map(|meta| read_postings(data, meta, matchers.clone(), until)).collect();
-        for (found, group) in join_all(reads).await.into_iter().zip(groups) {
+        for (found, group) in FetchTurn::default().scope(join_all(reads)).await.into_iter().zip(groups) {
             cost.is_complete &= found.is_some();
             let (share, bytes) = found.unwrap_or_default();
             for meta in group {

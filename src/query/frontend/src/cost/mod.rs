@@ -18,7 +18,7 @@ use koios_model::{BlockId, METRIC_NAME, MatchType, Matcher};
 use koios_promql::Select;
 use koios_query::coordinator::fragment_plan::plan_fragments;
 use koios_query::samples::sample_reader::resolution_of;
-use koios_query::{PreparedQuery, QueryError, QueryRequest, SelectParams};
+use koios_query::{Deadline, PreparedQuery, QueryError, QueryRequest, SelectParams};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -145,10 +145,10 @@ impl Frontend {
         query: &PreparedQuery,
         timeout: Duration,
     ) -> QueryCost {
-        let (mut cost, begun_ns) =
-            (QueryCost { complete: true, ..QueryCost::default() }, self.clock.mono_ns());
+        let mut cost = QueryCost { complete: true, ..QueryCost::default() };
+        let deadline = Deadline::after(self.clock.clone(), timeout);
         for selects in query.plan.selects().chunks(SELECTORS_AT_ONCE) {
-            let left = timeout.saturating_sub(Duration::from_nanos(self.clock.mono_ns() - begun_ns));
+            let left = deadline.time_left();
             if left.is_zero() {
                 cost.complete = false;
                 break;

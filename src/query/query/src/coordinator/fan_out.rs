@@ -26,6 +26,7 @@ use crate::coordinator::select::FRAGMENT_TIMEOUT;
 use crate::request::fragment::{FragmentRequest, MissingPart};
 use crate::stats::count;
 use koios_peer_calls::CallError;
+use koios_scheduler::Deadline;
 
 /// Maximum number of requests that run at a time.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 128;
@@ -62,8 +63,8 @@ pub(crate) struct FanOut<'a, 'b, T> {
     pub nodes: usize,
     /// Whether label values are requested, not series.
     pub is_for_labels: bool,
-    /// How much time is left for all rounds.
-    pub left: &'a (dyn Fn() -> Duration + Sync),
+    /// For all rounds together.
+    pub deadline: Deadline,
 }
 
 impl<T: Send> FanOut<'_, '_, T> {
@@ -240,7 +241,8 @@ impl<T: Send> FanOut<'_, '_, T> {
         let mut pause = RETRY_PAUSE;
         loop {
             let answer = (self.send_fragment)(node.clone(), scope.clone()).await;
-            if !scope.own || !matches!(answer, Err(CallError::Full(_))) || (self.left)() <= pause {
+            if !scope.own || !matches!(answer, Err(CallError::Full(_))) || self.deadline.time_left() <= pause
+            {
                 return answer;
             }
             self.hedger.record_overloaded(&node.name, false);

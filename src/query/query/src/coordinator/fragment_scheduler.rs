@@ -34,6 +34,7 @@ impl SelectParams {
     pub fn fragment(&self, own: bool, blocks: Vec<BlockId>, whole_bucket: bool) -> FragmentRequest {
         FragmentRequest {
             query_id: self.query_id.clone(),
+            requester: self.requester,
             mint: self.mint,
             maxt: self.maxt,
             own,

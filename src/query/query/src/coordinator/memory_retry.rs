@@ -1,41 +1,58 @@
-//! Evaluates a query again when the memory that it lacked has become free.
+//! Reads again when the memory that a request lacked has become free.
+
+use std::time::Duration;
 
 use koios_promql::EvalError;
+use koios_scheduler::Deadline;
 use koios_scheduler::memory_queue::MemoryWaiter;
 
-use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
 
 impl Querier {
-    /// Runs `execute` with whether it may push down. If there is no memory for it, waits for other queries and tries again.
-    pub(super) async fn with_memory<T, F: Future<Output = Result<T, QueryError>>>(
+    /// For a request that begins now and names no timeout.
+    pub fn deadline(&self) -> Deadline {
+        Deadline::after(self.clock.clone(), Duration::from_millis(self.limits().timeout_ms))
+    }
+
+    /// Runs `read`. If there is no memory for it, waits for other requests and tries again. `read` must not call this
+    /// itself: it would wait behind its caller.
+    ///
+    /// # Errors
+    /// That of the last attempt.
+    pub async fn with_memory<T, F: Future<Output = Result<T, QueryError>>>(
         &self,
-        run: &RunningQuery,
-        execute: impl Fn(bool) -> F,
+        deadline: &Deadline,
+        read: impl Fn() -> F,
     ) -> Result<T, QueryError> {
         let (mut waiter, memory) = (MemoryWaiter::default(), &*self.coordinator.local_querier.memory);
         loop {
             let running = self.memory_queue.begin();
-            let answered = match execute(self.limits().push_down).await {
-                // The text of an error may name labels that rows from other nodes lack.
-                Err(QueryError::Eval(EvalError::Source(_))) => execute(false).await,
-                other => other,
-            };
+            let answered = read().await;
             drop(running);
             let Some(refused) = answered.as_ref().err().and_then(QueryError::no_memory) else {
                 return answered;
             };
-            if !self.memory_queue.wait(&mut waiter, refused, memory, &*self.clock, run.deadline_ns).await {
-                return answered.inspect_err(|e| self.count_failure(e));
+            if !self.memory_queue.wait(&mut waiter, refused, memory, deadline).await {
+                memory.count_failure();
+                return answered;
             }
         }
     }
 
-    /// Counts a request that failed because there was no memory for it.
-    pub(super) fn count_failure(&self, error: &QueryError) {
-        if error.no_memory().is_some() {
-            self.coordinator.local_querier.memory.count_failure();
-        }
+    /// `with_memory` for a query. `execute` gets whether it may push down.
+    pub(super) async fn with_retries<T, F: Future<Output = Result<T, QueryError>>>(
+        &self,
+        deadline: &Deadline,
+        execute: impl Fn(bool) -> F,
+    ) -> Result<T, QueryError> {
+        let attempt = || async {
+            match execute(self.limits().push_down).await {
+                // The text of an error may name labels that rows from other nodes lack.
+                Err(QueryError::Eval(EvalError::Source(_))) => execute(false).await,
+                other => other,
+            }
+        };
+        self.with_memory(deadline, attempt).await
     }
 }

@@ -2,6 +2,7 @@
 
 use koios_model::{Labels, Matcher, TextSet};
 use koios_promql::SeriesSet;
+use koios_scheduler::{Purpose, Requester};
 
 use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
@@ -41,11 +42,19 @@ impl Querier {
         request: &MetadataRequest,
         limit: usize,
     ) -> Result<(Vec<Labels>, Vec<MissingRange>), QueryError> {
+        self.with_memory(&self.deadline(), || self.read_series(request, limit)).await
+    }
+
+    async fn read_series(
+        &self,
+        request: &MetadataRequest,
+        limit: usize,
+    ) -> Result<(Vec<Labels>, Vec<MissingRange>), QueryError> {
         let (mut all, mut gaps) = (Vec::new(), Vec::new());
         let (view, exclude_local) =
             request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
         let series_limit = limit.max(SERIES_LIMIT_MIN);
-        for matchers in &request.selectors {
+        for (at, matchers) in request.selectors.iter().enumerate() {
             let mut select = SelectParams {
                 exclude_local,
                 series_limit,
@@ -63,13 +72,21 @@ impl Querier {
             };
             gaps.extend(found.gaps);
             let memory = self.coordinator.local_querier.memory.request();
-            let charged = move |labels: Labels| memory.add(labels.heap_bytes() as u64).map(|()| labels);
-            let make = move || found.series.labels().take(limit).map(charged).collect::<Result<Vec<_>, _>>();
-            all.extend(self.run_on_pool(make).await??);
+            let is_last = at + 1 == request.selectors.len();
+            let add = move || {
+                for labels in found.series.labels().take(limit) {
+                    memory.add(labels.heap_bytes() as u64)?;
+                    all.push(labels);
+                }
+                if is_last {
+                    all.sort();
+                    all.dedup();
+                    all.truncate(limit);
+                }
+                Ok::<_, QueryError>(all)
+            };
+            all = self.run_on_pool(add).await??;
         }
-        all.sort();
-        all.dedup();
-        all.truncate(limit);
         self.apply_partial_policy(all, gaps, request.partial)
     }
 
@@ -88,8 +105,13 @@ impl Querier {
         let (view, exclude_local) =
             request.options.filter_view(self.after_returns(self.view(), request.mint, request.maxt).await);
         for matchers in selectors {
-            let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
-            let (words, more) = self.coordinator.label_values(&view, &select, name).await?;
+            let select = SelectParams {
+                exclude_local,
+                requester: Requester::new(Purpose::Light, 0),
+                ..self.metadata_select(request, matchers.clone())
+            };
+            let read = || self.coordinator.label_values(&view, &select, name);
+            let (words, more) = self.with_memory(&select.deadline, read).await?;
             all.push(words);
             gaps.extend(more);
         }

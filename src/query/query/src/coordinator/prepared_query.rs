@@ -1,12 +1,13 @@
 //! A query in two stages, for callers that decide themselves when it runs and for which of its steps.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use koios_cluster::ClusterView;
 use koios_metric_usage::{LastUse, MetricUsage, Reader, Reads};
 use koios_model::{METRIC_NAME, Matcher};
 use koios_promql::{Expr, QueryParams, QueryPlan, Select, parse};
-use koios_scheduler::HeavyQuery;
+use koios_scheduler::{Deadline, HeavyQuery, Purpose, Requester};
 use koios_tenant::{CapacityUse, TenantScope};
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTimings};
@@ -30,8 +31,8 @@ pub struct PreparedQuery {
     pub plan: Arc<QueryPlan>,
     /// The coarsest resolution to read, milliseconds between samples.
     pub resolution_ms: i64,
-    /// When its time is over, monotonic nanoseconds.
-    pub deadline_ns: u64,
+    /// When its time is over.
+    pub deadline: Deadline,
     pub(super) batch_part: Option<Arc<BatchPart>>,
     _memory: CapacityUse,
 }
@@ -48,6 +49,8 @@ const PARSED_FACTOR: usize = 4;
 pub struct EvaluationSetup {
     /// The nodes that are asked.
     pub view: Arc<ClusterView>,
+    /// For whom they read.
+    pub requester: Requester,
     /// Receives where the data came from.
     pub trace: QueryTrace,
     /// Whether free processors may help.
@@ -70,7 +73,7 @@ pub(super) struct RunningQuery {
     pub plan: Arc<QueryPlan>,
     pub query: String,
     pub params: QueryParams,
-    pub deadline_ns: u64,
+    pub deadline: Deadline,
     pub partial: bool,
     pub pending: PendingRequests,
     pub setup: EvaluationSetup,
@@ -158,15 +161,15 @@ impl Querier {
                 .into_iter()
                 .for_each(|reads| self.note_use(Reader::Query, reads, scope, &select.matchers));
         }
-        let timeout_ms = request.timeout_ms.unwrap_or(u64::MAX).min(self.limits().timeout_ms);
-        let deadline_ns = self.clock.mono_ns().saturating_add(timeout_ms.saturating_mul(1_000_000));
+        let deadline =
+            self.deadline().within(request.timeout_ms.map_or(Duration::MAX, Duration::from_millis));
         Ok(PreparedQuery {
             request,
             expr,
             params,
             plan,
             resolution_ms,
-            deadline_ns,
+            deadline,
             batch_part: None,
             _memory: memory,
         })
@@ -176,6 +179,7 @@ impl Querier {
     pub fn setup(&self, trace: QueryTrace) -> EvaluationSetup {
         EvaluationSetup {
             view: self.view(),
+            requester: Requester::new(Purpose::Other, 0),
             trace,
             is_parallel: true,
             shards: 1,
@@ -197,7 +201,7 @@ impl Querier {
         let begun_ns = self.clock.mono_ns();
         let run = self.begin(query, range, setup).await?;
         let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run)).await;
-        let is_late = self.clock.mono_ns() >= run.deadline_ns;
+        let is_late = run.deadline.time_left().is_zero();
         let (output, gaps, fetched_ns) =
             executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;
         let timings = QueryTimings {
@@ -246,7 +250,7 @@ impl Querier {
             query: request.query.clone(),
             options: request.options.clone(),
             params,
-            deadline_ns: query.deadline_ns,
+            deadline: query.deadline.clone(),
             partial: request.partial.unwrap_or(self.limits().partial_response),
             pending: PendingRequests::default(),
             setup: setup.clone(),

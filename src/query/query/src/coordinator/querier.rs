@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use koios_cluster::ClusterView;
@@ -25,7 +24,6 @@ use crate::coordinator::prepared_query::{PreparedQuery, RunningQuery};
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::coordinator::sites::Partitions;
 use crate::leaf::small_selects::ThisThread;
-use crate::request::deadline::Deadline;
 use crate::request::error::QueryError;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_options::{MaxResolution, QueryOptions};
@@ -229,7 +227,7 @@ impl Querier {
     pub async fn query(&self, request: QueryRequest) -> Result<QueryResponse, QueryError> {
         let query = self.prepare(request).await?;
         let asked_ns = self.clock.mono_ns();
-        let timeout_ms = query.deadline_ns.saturating_sub(asked_ns).div_ceil(1_000_000);
+        let timeout_ms = query.deadline.time_left().as_nanos().div_ceil(1_000_000) as u64;
         let class = QueryClass { reads_old_data: self.reads_old_data(&query, 0), ..QueryClass::default() };
         let _permit = self.admission.admit(class, timeout_ms).await?;
         let queue_ns = self.clock.mono_ns().saturating_sub(asked_ns);
@@ -247,11 +245,10 @@ impl Querier {
 
     /// Fetches and evaluates, again if there was no memory.
     pub(super) fn execute_with_memory<'a>(&'a self, run: &'a RunningQuery) -> BoxFuture<'a, Executed> {
-        Box::pin(self.with_memory(run, |push_down| self.execute(run, push_down)))
+        Box::pin(self.with_retries(&run.deadline, |push_down| self.execute(run, push_down)))
     }
 
     async fn execute(&self, run: &RunningQuery, push_down: bool) -> Executed {
-        let timeout = Duration::from_nanos(run.deadline_ns.saturating_sub(self.clock.mono_ns()));
         let work = async {
             let restricted = |select| self.restricted(select, run.options.tenants.as_ref());
             let mut wants = Vec::from_iter(self.unrestricted_selects(run).into_iter().map(restricted));
@@ -266,7 +263,7 @@ impl Querier {
         };
         // Not dropped before the error is made: it names the running requests.
         let mut work = std::pin::pin!(work);
-        let worked = tokio::time::timeout(timeout, &mut work).await;
+        let worked = tokio::time::timeout(run.deadline.time_left(), &mut work).await;
         let (mut inputs, mut sites, wants) = worked.map_err(|_| QueryError::timeout(&run.pending))??;
 
         inputs.selects.iter_mut().zip(sites.selects.drain(..)).for_each(|(sum, more)| sum.add(more));
@@ -309,9 +306,9 @@ impl Querier {
         run: &RunningQuery,
         wants_help: bool,
     ) -> (QueryControl, Arc<PoolHelpers>) {
-        let (clock, deadline_ns) = (self.clock.clone(), run.deadline_ns);
+        let deadline = run.deadline.clone();
         let memory = Arc::new(self.coordinator.local_querier.memory.request());
-        let is_late = move || clock.mono_ns() > deadline_ns;
+        let is_late = move || deadline.time_left().is_zero();
         let helpers = PoolHelpers {
             pool: self.coordinator.local_querier.pool.clone(),
             net: Handle::current(),
@@ -360,7 +357,8 @@ impl Querier {
         let select = |s: &Select| {
             let max_resolution_ms = resolution_of(s, run.resolution_ms);
             SelectParams {
-                deadline: Deadline { clock: self.clock.clone(), at_ns: run.deadline_ns },
+                deadline: run.deadline.clone(),
+                requester: run.setup.requester,
                 max_resolution_ms,
                 label_mode,
                 reader: SampleReader {
@@ -408,7 +406,7 @@ impl Querier {
             series_max: self.limits.engine.series_max,
             bytes_max: self.limits.fetch_bytes_max,
             samples_max: self.limits.fetch_samples_max,
-            deadline: Deadline::after(self.clock.clone(), Duration::from_millis(self.limits.timeout_ms)),
+            deadline: self.deadline(),
             ..SelectParams::default()
         }
     }

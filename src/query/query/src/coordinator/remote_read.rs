@@ -47,7 +47,7 @@ pub struct ReadSelect {
 
 impl Querier {
     /// Samples of a selector with replicas merged, at the finest resolution that is left. It does not count as a running
-    /// query.
+    /// query, and waits for memory only within `with_memory`.
     ///
     /// # Errors
     /// See `QueryError`. Missing data is an error unless `partial` is true.
@@ -77,8 +77,8 @@ impl Querier {
         let select = self.restricted(select, tenants.as_ref());
         let mut work = std::pin::pin!(self.fetch_as_query(&view, &selector, &select));
         let worked = tokio::time::timeout(select.deadline.time_left(), &mut work).await;
-        let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;
-        let SelectResult { series, gaps, .. } = selected.inspect_err(|e| self.count_failure(e))?;
+        let SelectResult { series, gaps, .. } =
+            worked.map_err(|_| QueryError::timeout(&select.pending))??;
         if !gaps.is_empty() {
             let stats = &self.coordinator.stats;
             count(if partial { &stats.partial } else { &stats.refused });

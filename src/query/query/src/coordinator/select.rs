@@ -23,7 +23,6 @@ use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::selectors::fetch_each;
 use crate::leaf::local_querier::LocalQuerier;
 use crate::old_samples::OldSamples;
-use crate::request::deadline::Deadline;
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
 use crate::request::fragment_limits::text_memory_bytes;
@@ -36,6 +35,7 @@ use crate::samples::selected_series::{SelectedSeries, SeriesContent};
 use crate::stats::{CoordinatorStats, count};
 use crate::traits::run_on_pool;
 use koios_peer_calls::{CallError, CallStreams, PeerClients};
+use koios_scheduler::Deadline;
 
 /// How long a node alone is waited for when other nodes have the same data. A node with data that no other has may
 /// take as long as the query: `channels` and `health_calls` detect when it is silent.
@@ -103,8 +103,7 @@ struct Fetch<'a> {
     /// Whether the heads of peers are likely to have few of the series.
     is_small: bool,
     budget: &'a FetchBudget,
-    /// How much time is left.
-    left: &'a (dyn Fn() -> Duration + Sync),
+    deadline: &'a Deadline,
 }
 
 impl Coordinator {
@@ -141,7 +140,7 @@ impl Coordinator {
         form: SeriesForm,
         budget: &FetchBudget,
     ) -> Result<(Vec<FragmentResponse>, Vec<MissingRange>), QueryError> {
-        let left = &Self::time_left(select);
+        let deadline = &rounds_deadline(select);
         let head = select.fragment(true, Vec::new(), false);
         let fetch = &Fetch {
             view,
@@ -152,14 +151,14 @@ impl Coordinator {
                 || !select.needed.is_empty()
                 || (view.members.len() > 1 && self.local_querier.is_small(&head, &select.matchers)),
             budget,
-            left,
+            deadline,
         };
         let send_fragment = |node: Arc<Member>,
                              mut scope: FragmentRequest|
          -> BoxFuture<'_, FragmentResult<FragmentResponse>> {
             Box::pin(async move {
                 let _pending = select.pending.add(describe(&node, &scope));
-                (scope.bytes_max, scope.timeout) = (budget.remaining(), left());
+                (scope.bytes_max, scope.timeout) = (budget.remaining(), deadline.time_left());
                 scope.may_split &= form != SeriesForm::Labels;
                 let begun = self.hedger.now_us();
                 let answer = self.fetch_fragment(fetch, &node, &mut scope).await;
@@ -193,7 +192,7 @@ impl Coordinator {
         node: &Member,
         scope: &mut FragmentRequest,
     ) -> Result<FragmentResponse, CallError> {
-        let &Fetch { view, matchers, form, is_small, budget, left, .. } = fetch;
+        let &Fetch { view, matchers, form, is_small, budget, deadline } = fetch;
         let (data, labels_only) = (&self.local_querier, form == SeriesForm::Labels);
         if node.name == view.me {
             return data.select(scope, matchers.to_vec(), form).await.map_err(own_failure);
@@ -204,7 +203,7 @@ impl Coordinator {
             {
                 return Ok(answer);
             }
-            scope.timeout = left();
+            scope.timeout = deadline.time_left();
         }
         self.select_at(node, view.ring_hash(), scope, matchers, labels_only, budget).await
     }
@@ -272,12 +271,12 @@ impl Coordinator {
         select: &SelectParams,
         name: &str,
     ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
-        let (left, ring_hash) = (&Self::time_left(select), view.ring_hash());
+        let (deadline, ring_hash) = (&rounds_deadline(select), view.ring_hash());
         let send_fragment =
             |node: Arc<Member>, mut scope: FragmentRequest| -> BoxFuture<'_, FragmentResult<LabelValues>> {
                 Box::pin(async move {
                     let _pending = select.pending.add(describe(&node, &scope));
-                    scope.timeout = left();
+                    scope.timeout = deadline.time_left();
                     let mut values = if node.name == view.me {
                         let own = self
                             .local_querier
@@ -312,12 +311,6 @@ impl Coordinator {
         self.hedger.now_us().saturating_sub(begun_us)
     }
 
-    /// Returns how much time is left for all rounds together.
-    fn time_left(select: &SelectParams) -> impl Fn() -> Duration + Send + Sync + use<> {
-        let deadline = Deadline::after(select.deadline.clock.clone(), endpoints::timeout_for(select));
-        move || deadline.time_left()
-    }
-
     /// Whether a node should be avoided.
     pub fn should_avoid(&self, m: &Member) -> bool {
         self.peers.reachability().is_ejected(&m.name, m.generation) || self.hedger.should_avoid(&m.name)
@@ -338,9 +331,15 @@ impl Coordinator {
         let hedger = &*self.hedger;
         let avoid = |m: &Member| self.should_avoid(m);
         let catalogue = || self.local_querier.catalogue.load_full();
-        let left = &Self::time_left(select);
-        let fan_out =
-            FanOut { send_fragment, hedger, me: &view.me, nodes: view.members.len(), is_for_labels, left };
+        let deadline = rounds_deadline(select);
+        let fan_out = FanOut {
+            send_fragment,
+            hedger,
+            me: &view.me,
+            nodes: view.members.len(),
+            is_for_labels,
+            deadline,
+        };
         let (mut rounds, mut questions) = FragmentScheduler::new(view, select, catalogue(), &avoid);
         let mut payloads = Vec::new();
         while !questions.is_empty() {
@@ -393,6 +392,11 @@ impl Coordinator {
         }
         Ok((payloads, rounds.into_missing_ranges()))
     }
+}
+
+/// For all rounds of a select together.
+fn rounds_deadline(select: &SelectParams) -> Deadline {
+    select.deadline.within(endpoints::timeout_for(select))
 }
 
 /// What a request is for, for users.

@@ -13,8 +13,8 @@ use koios_cluster::NodeProblems;
 use koios_model::{BlockId, HasErrorCode, Labels, Matcher, RequestMemory, TextSet};
 use koios_store::served_block::match_external_labels;
 use koios_store::{
-    BlockPool, BlockRanges, CatalogueView, ExternalLabelMode, FormerBucket, PrefetchDepth, PrefetchRequest,
-    StoreError,
+    BlockPool, BlockRanges, CatalogueView, ExternalLabelMode, FetchTurn, FormerBucket, PrefetchDepth,
+    PrefetchRequest, StoreError,
 };
 use tokio::time::Instant;
 
@@ -322,7 +322,8 @@ impl LocalQuerier {
         let pools = current.chain(former.into_iter().map(|(f, blocks)| (f.block_pool.clone(), blocks)));
         let all = pools.flat_map(|(pool, blocks)| blocks.into_iter().map(move |block| (pool.clone(), block)));
         let one = async |(pool, (id, ranges)): PooledRanges| (id, ranges, pool.get_until(id, until).await);
-        let mut opened: Vec<_> = stream::iter(all).map(one).buffer_unordered(OPENED_AT_ONCE).collect().await;
+        let opening = stream::iter(all).map(one).buffer_unordered(OPENED_AT_ONCE);
+        let mut opened: Vec<_> = FetchTurn::default().scope(opening.collect()).await;
         opened.sort_by_key(|(id, ..)| *id);
         let mut open = Vec::with_capacity(opened.len());
         for (id, ranges, found) in opened {
@@ -398,7 +399,8 @@ impl LocalQuerier {
         // Not in order: a block that is late does not delay others.
         let all = stream::iter(blocks).map(one).buffer_unordered(PREPARED_AT_ONCE);
         let (mut all, mut here, mut picked) = (std::pin::pin!(all), Vec::new(), 0);
-        while let Some((found, read)) = all.next().await {
+        let turn = FetchTurn::default();
+        while let Some((found, read)) = turn.scope(all.next()).await {
             let found = found.map_err(|e| missing.push(missing_block(read.block.id(), &e)));
             let Ok((block, found)) = found else { continue };
             here.push(BlockRead { block, ..read });

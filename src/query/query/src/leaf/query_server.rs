@@ -57,18 +57,28 @@ impl QueryServer {
         Arc::new(Self { addressee, local_querier, caught_up })
     }
 
-    /// Waits for the turn of a request. If it does not come in time another node may be free. Nodes of older versions
-    /// take that for an unreachable peer.
+    /// Waits for the turn of a request, and sets its timeout to what is left. Returns the data of this node, read in the share
+    /// of the tenant with this mark. The default tenant has no mark, and its work is ranked only by the time that it has used.
+    ///
+    /// If the turn does not come in time another node may be free. Nodes of older versions take that for an unreachable peer.
     pub(super) async fn admit(
         &self,
         peer: SocketAddr,
+        mark: Option<&str>,
         kind: RequestKind,
-        timeout: Duration,
-    ) -> Result<RequestPermit, Status> {
-        self.local_querier.peer_requests.admit(peer, kind, timeout).await.map_err(|why| {
-            count(&self.local_querier.served.full);
+        scope: &mut FragmentRequest,
+    ) -> Result<(RequestPermit, Cow<'_, LocalQuerier>), Status> {
+        let (data, sender) = (&self.local_querier, (peer, scope.requester.of_tenant(mark)));
+        let permit = data.peer_requests.admit(sender, kind, scope.timeout).await.map_err(|why| {
+            count(&data.served.full);
             overloaded_status(format!("{} is overloaded: {why}", self.addressee.node))
-        })
+        })?;
+        scope.timeout = permit.time_left();
+        let pool = mark.and_then(|mark| data.pool.for_tenant(mark));
+        Ok((
+            permit,
+            pool.map_or(Cow::Borrowed(data), |pool| Cow::Owned(LocalQuerier { pool, ..data.clone() })),
+        ))
     }
 
     /// Whether this node's data may be read.
@@ -91,26 +101,17 @@ impl QueryServer {
         })
     }
 
-    /// The data of this node, read in the share of the tenant with this mark. The default tenant has no mark, and its
-    /// requests are ranked only by the time that they have used.
-    pub(super) fn querier_for(&self, mark: Option<&str>) -> Cow<'_, LocalQuerier> {
-        match mark.and_then(|mark| self.local_querier.pool.for_tenant(mark)) {
-            Some(pool) => Cow::Owned(LocalQuerier { pool, ..self.local_querier.clone() }),
-            None => Cow::Borrowed(&self.local_querier),
-        }
-    }
-
     pub(super) fn decode_request(
         &self,
         scope: Option<pb::Scope>,
         matchers: &[pb::Matcher],
-    ) -> Result<(FragmentRequest, Vec<Matcher>, Duration), Status> {
+    ) -> Result<(FragmentRequest, Vec<Matcher>), Status> {
         let scope = scope.ok_or_else(|| Status::invalid_argument("no scope"))?;
         self.addressee.check(&scope.node, scope.generation)?;
         let timeout = Duration::from_millis(scope.deadline_ms).min(TIMEOUT_MAX);
         let scope = fragment_pb::scope_from_pb(&scope).map_err(Status::invalid_argument)?;
         let matchers = fragment_pb::matchers_from_pb(matchers).map_err(Status::invalid_argument)?;
-        Ok((scope, matchers, timeout))
+        Ok((FragmentRequest { timeout, ..scope }, matchers))
     }
 }
 
@@ -123,11 +124,10 @@ impl QueryService for QueryServer {
     async fn select(&self, request: Request<pb::SelectRequest>) -> Result<Replies<pb::SelectReply>, Status> {
         self.wait_until_caught_up().await.map_err(unavailable)?;
         let (peer, request) = (sender(&request), request.into_inner());
-        let (mut scope, matchers, timeout) = self.decode_request(request.scope, &request.matchers)?;
-        let permit = self.admit(peer, self.local_querier.request_kind(&scope, &matchers), timeout).await?;
-        scope.timeout = permit.time_left();
+        let (mut scope, matchers) = self.decode_request(request.scope, &request.matchers)?;
+        let kind = self.local_querier.request_kind(&scope, &matchers);
+        let (permit, querier) = self.admit(peer, selected_mark(&matchers), kind, &mut scope).await?;
         let form = if request.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
-        let querier = self.querier_for(selected_mark(&matchers));
         let answer = querier.select(&scope, matchers, form).await.map_err(|e| status(&e))?;
         let replies = response_messages(answer, request.takes_list).map(move |r| {
             let _held = &permit;
@@ -144,7 +144,7 @@ impl QueryService for QueryServer {
         let (peer, mut requests) = (sender(&request), request.into_inner());
         let mut first = requests.message().await?.unwrap_or_default();
         let mut part = first.part.take().ok_or_else(|| Status::invalid_argument("no part of a query"))?;
-        let (scope, _, timeout) = self.decode_request(part.scope.take(), &[])?;
+        let (scope, _) = self.decode_request(part.scope.take(), &[])?;
         let mut part = pushdown_pb::request_from_pb(part, scope).map_err(Status::invalid_argument)?;
         // Only selectors of many series are read in this way.
         let kind = if self.local_querier.reads_blocks(&part.scope) {
@@ -152,20 +152,17 @@ impl QueryService for QueryServer {
         } else {
             RequestKind::Head
         };
-        let permit = self.admit(peer, kind, timeout).await?;
-        part.scope.timeout = permit.time_left();
-        let querier =
-            self.querier_for(part.reader.tenants.as_deref().and_then(TenantScope::mark)).into_owned();
-        Ok(Box::pin(head_server::serve(querier, part, first.frame, requests, permit)))
+        let mark = part.reader.tenants.as_deref().and_then(TenantScope::mark);
+        let (permit, querier) = self.admit(peer, mark, kind, &mut part.scope).await?;
+        Ok(Box::pin(head_server::serve(querier.into_owned(), part, first.frame, requests, permit)))
     }
 
     async fn labels(&self, request: Request<pb::LabelsRequest>) -> Result<pb::LabelsReply, Status> {
         self.wait_until_caught_up().await.map_err(unavailable)?;
         let (peer, request) = (sender(&request), request.into_inner());
-        let (mut scope, matchers, timeout) = self.decode_request(request.scope, &request.matchers)?;
-        let permit = self.admit(peer, self.local_querier.request_kind(&scope, &matchers), timeout).await?;
-        scope.timeout = permit.time_left();
-        let querier = self.querier_for(selected_mark(&matchers));
+        let (mut scope, matchers) = self.decode_request(request.scope, &request.matchers)?;
+        let kind = self.local_querier.request_kind(&scope, &matchers);
+        let (_permit, querier) = self.admit(peer, selected_mark(&matchers), kind, &mut scope).await?;
         let LabelValues { values, served, missing, moved } =
             querier.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
         let trailer =

@@ -143,7 +143,7 @@ impl QueryServer {
         old_samples: &OldSamples,
     ) -> Option<pb::SmallSelectReply> {
         let (data, select) = (&self.local_querier, request.select?);
-        let (mut scope, matchers, timeout) = self.decode_request(select.scope, &select.matchers).ok()?;
+        let (mut scope, matchers) = self.decode_request(select.scope, &select.matchers).ok()?;
         if !self.is_caught_up() || !data.reads_only_head(&scope) {
             return None;
         }
@@ -160,10 +160,8 @@ impl QueryServer {
         if !data.is_small(&scope, &matchers) {
             return None;
         }
-        let querier = self.querier_for(selected_mark(&matchers));
-        let permit =
-            self.admit(old_samples.address_of(&request.node)?, RequestKind::Small, timeout).await.ok()?;
-        scope.timeout = permit.time_left();
+        let (peer, mark) = (old_samples.address_of(&request.node)?, selected_mark(&matchers));
+        let (_permit, querier) = self.admit(peer, mark, RequestKind::Small, &mut scope).await.ok()?;
         Some(to_reply(querier.select(&scope, matchers, form).await.ok()?, select.takes_list))
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use koios_chunk::InternedList;
 use koios_model::{BlockId, Matcher, TextSet};
+use koios_scheduler::Requester;
 use koios_store::ExternalLabelMode;
 
 /// Which part of a node's data is requested, and how much of it at most.
@@ -12,6 +13,8 @@ use koios_store::ExternalLabelMode;
 pub struct FragmentRequest {
     /// Id of the query. That of a query with several selects has a `/`, and is unique in the cluster.
     pub query_id: String,
+    /// For whom it is read. A peer knows the tenant from the matchers.
+    pub requester: Requester,
     /// First sample time, inclusive, milliseconds.
     pub mint: i64,
     /// Last sample time, inclusive, milliseconds.

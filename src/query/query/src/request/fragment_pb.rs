@@ -7,6 +7,7 @@ use koios_cluster::Member;
 use koios_model::{Labels, MatchType, Matcher, ReplicaSlot};
 use koios_promql::{WireReader, WireWriter};
 use koios_proto::peer as pb;
+use koios_scheduler::{Purpose, Requester};
 use koios_store::ExternalLabelMode;
 use tonic::codegen::Bytes;
 
@@ -32,6 +33,8 @@ fn check_matchers(count: usize) -> Result<(), String> {
 pub(crate) fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, deadline_ms: u64) -> pb::Scope {
     pb::Scope {
         query_id: s.query_id.clone(),
+        purpose: s.requester.purpose as u32,
+        caller: s.requester.caller,
         node: node.name.clone(),
         generation: node.generation,
         ring_hash,
@@ -74,6 +77,7 @@ pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
     let blocks = s.blocks.iter().map(|b| b.parse().map_err(|e| format!("{e}"))).collect::<Result<_, _>>()?;
     Ok(FragmentRequest {
         query_id: s.query_id.chars().take(64).collect(),
+        requester: Requester::new(Purpose::from_number(s.purpose), s.caller),
         mint: s.min_time,
         maxt: s.max_time,
         own: s.own,
@@ -288,6 +292,7 @@ mod tests {
     fn everything_survives_the_wire() {
         let scope = FragmentRequest {
             query_id: "q".into(),
+            requester: Requester::new(Purpose::Rule, u64::MAX),
             mint: -5,
             maxt: 7,
             own: true,

@@ -6,7 +6,6 @@
 pub(crate) mod copies;
 pub(crate) mod copies_wire;
 pub(crate) mod copy_groups;
-pub mod deadline;
 pub mod error;
 pub mod fragment;
 pub mod fragment_limits;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use koios_model::{Matcher, SystemClock};
 use koios_promql::SelectHints;
+use koios_scheduler::{Deadline, Purpose, Requester};
 use koios_store::ExternalLabelMode;
 use koios_tenant::Selectors;
 
-use crate::request::deadline::Deadline;
 use crate::request::fragment::FragmentShard;
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::EndpointOptions;
@@ -23,6 +23,8 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct SelectParams {
     /// Id of the query, for logs.
     pub query_id: String,
+    /// As in `FragmentRequest`.
+    pub requester: Requester,
     /// First sample time, inclusive, milliseconds.
     pub mint: i64,
     /// Last sample time, inclusive, milliseconds.
@@ -68,6 +70,7 @@ impl Default for SelectParams {
     fn default() -> Self {
         Self {
             query_id: String::new(),
+            requester: Requester::new(Purpose::Other, 0),
             hints: SelectHints::default(),
             mint: i64::MIN,
             maxt: i64::MAX,

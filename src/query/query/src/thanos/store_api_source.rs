@@ -148,8 +148,8 @@ impl ClusterSource for StoreApiSource {
         let reads = if request.labels_only { Reads::Labels } else { Reads::Samples };
         let select = self.select_params(request, reads);
         let view = self.querier.after_returns(self.querier.view(), select.mint, select.maxt).await;
-        let mut response =
-            with_warnings(self.querier.coordinator().select_unmerged(&view, &select, form).await)?;
+        let read = || self.querier.coordinator().select_unmerged(&view, &select, form);
+        let mut response = with_warnings(self.querier.with_memory(&select.deadline, read).await)?;
         if let Some(client) = client {
             let stored = std::mem::take(&mut response.found);
             let has_label =
@@ -164,7 +164,8 @@ impl ClusterSource for StoreApiSource {
     async fn label_values(&self, request: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
         let select = self.select_params(request, Reads::Labels);
         let view = self.querier.after_returns(self.querier.view(), select.mint, select.maxt).await;
-        let found = self.querier.coordinator().label_values(&view, &select, name).await;
+        let read = || self.querier.coordinator().label_values(&view, &select, name);
+        let found = self.querier.with_memory(&select.deadline, read).await;
         with_warnings(found.map(|(values, gaps)| (values.to_vec(), gaps)))
     }
 

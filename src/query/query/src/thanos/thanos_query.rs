@@ -248,9 +248,8 @@ impl Query for QueryService {
         let answer =
             self.querier.query(common.request(time, time, 0, options)?).await.map_err(|e| status(&e))?;
         let out = |part| Ok(pb::QueryResponse { result: Some(as_result!(part, Out)) });
-        Ok(Response::new(Box::pin(stream::iter(
-            encode_response(answer, r.response_batch_size)?.into_iter().map(out),
-        ))))
+        let parts = self.querier.run_on_pool(move || encode_response(answer, r.response_batch_size)).await;
+        Ok(Response::new(Box::pin(stream::iter(parts.map_err(|e| status(&e))??.into_iter().map(out)))))
     }
 
     async fn query_range(
@@ -271,8 +270,7 @@ impl Query for QueryService {
         let answer =
             self.querier.query(common.request(start, end, step, options)?).await.map_err(|e| status(&e))?;
         let out = |part| Ok(pb::QueryRangeResponse { result: Some(as_result!(part, Out)) });
-        Ok(Response::new(Box::pin(stream::iter(
-            encode_response(answer, r.response_batch_size)?.into_iter().map(out),
-        ))))
+        let parts = self.querier.run_on_pool(move || encode_response(answer, r.response_batch_size)).await;
+        Ok(Response::new(Box::pin(stream::iter(parts.map_err(|e| status(&e))??.into_iter().map(out)))))
     }
 }

@@ -13,7 +13,7 @@ use nodes::{Cluster, Found, HOUR, Head, made, want};
 
 const LONG: Duration = Duration::from_secs(60);
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
+pub async fn until(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
     let step = Duration::from_millis(5);
     for i in 0..4000 {
         if holds() {
@@ -169,7 +169,8 @@ async fn a_busy_node_answers_when_it_can() {
     let b = &c.nodes[1].local_querier;
     let mut held = Vec::new();
     for port in 0..8 {
-        let permit = b.peer_requests.admit(([127, 0, 0, 1], port).into(), RequestKind::Small, LONG).await;
+        let sender = (([127, 0, 0, 1], port).into(), Default::default());
+        let permit = b.peer_requests.admit(sender, RequestKind::Small, LONG).await;
         held.push(permit.expect("a free slot"));
     }
     let free = async {

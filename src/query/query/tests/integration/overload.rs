@@ -1,14 +1,19 @@
-//! Pushdowns that are short of time or memory.
+//! Reads that are short of time, slots or memory.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use futures::FutureExt;
 use koios_promql::QueryParams;
 use koios_query::request::fragment::SeriesForm;
-use koios_query::{QueryError, SelectParams};
+use koios_query::{MetadataRequest, QueryError, SelectParams};
+use koios_scheduler::request_queue::RequestKind;
+use koios_scheduler::{Purpose, Requester};
 
+use crate::fragments::until;
 use crate::nodes::{Cluster, HOUR, in_seconds, made, want};
 use crate::pushing::{Way, answer_with, is_pushed, only_heads};
+use crate::shared_selects::querier;
 
 /// Each head has so many series. Thousands need more memory than a request gets in any case.
 async fn with_series(counts: [usize; 3]) -> Cluster {
@@ -69,4 +74,36 @@ async fn a_coordinator_without_memory_does_not_wait_for_its_peers() {
     let refused =
         tokio::time::timeout(Duration::from_secs(60), a.select(&view, &select, SeriesForm::Chunks)).await;
     assert!(matches!(refused, Ok(Err(QueryError::NoMemory(_)))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_rule_passes_the_heavy_queries_that_wait_at_a_holder() {
+    let c = with_series([0, 5, 0]).await;
+    let (a, queue) = (c.coordinator(0), &c.nodes[1].local_querier.peer_requests);
+    let [heavy, rule] = [Purpose::Heavy, Purpose::Rule]
+        .map(|purpose| SelectParams { requester: Requester::new(purpose, 0), ..want(1) });
+    let take =
+        || queue.admit((([127, 0, 0, 1], 1).into(), heavy.requester), RequestKind::Head, Duration::MAX);
+    let running = Vec::from_iter(std::iter::from_fn(|| take().now_or_never()));
+    let passing = async {
+        until("the heavy query waits", || queue.length().waiting == 1).await;
+        assert!(is_pushed(&c, &a, "sum(m)", &rule).await.unwrap());
+        assert_eq!(queue.length().waiting, 1);
+        drop(running);
+    };
+    assert!(tokio::join!(is_pushed(&c, &a, "sum(m)", &heavy), passing).0.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_list_of_series_waits_for_memory() {
+    let c = with_series([20_000, 0, 0]).await;
+    let (querier, node, selectors) = (querier(&c, u64::MAX), &c.nodes[0], vec![want(1).matchers]);
+    let request =
+        MetadataRequest { selectors, mint: 0, maxt: HOUR, partial: Some(false), options: Default::default() };
+    let usual = node.free_bytes.swap(0, SeqCst);
+    let free = async {
+        until("it was refused", || node.local_querier.memory.refused() > 0).await;
+        node.free_bytes.store(usual, SeqCst);
+    };
+    assert_eq!(tokio::join!(querier.series(&request, usize::MAX), free).0.unwrap().0.len(), 20_000);
 }

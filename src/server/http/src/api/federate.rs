@@ -43,10 +43,10 @@ async fn answer(state: &ApiState, request: &HttpRequest) -> Result<HttpResponse,
     let accept = request.headers().get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
     let form = negotiate(accept);
     let (querier, external) = (state.querier.clone(), state.node_info.external.get());
-    let (now, timeout) = (state.clock.now_ms(), super::remote_read::request_timeout(state));
+    let (now, deadline) = (state.clock.now_ms(), querier.deadline());
     let work = async move {
-        let newest = newest(&querier, selectors, now, partial, params.tenants());
-        let newest = tokio::time::timeout(timeout, newest).await;
+        let read = || newest(&querier, selectors.clone(), now, partial, params.tenants());
+        let newest = tokio::time::timeout(deadline.time_left(), querier.with_memory(&deadline, read)).await;
         let (mut points, missing) = newest.map_err(|_| QueryError::Timeout)??;
         querier
             .run_on_pool(move || {
@@ -55,7 +55,6 @@ async fn answer(state: &ApiState, request: &HttpRequest) -> Result<HttpResponse,
                 (Exposition::new(form, &external).write(points), missing)
             })
             .await
-            .map_err(ApiError::from)
     };
     let (body, missing) = state.run_on_network(work).await?;
     let mut response = HttpResponse::Ok().content_type(form.content_type()).body(body);
@@ -71,7 +70,7 @@ async fn newest(
     now: i64,
     partial: bool,
     tenants: Option<&TenantScope>,
-) -> Result<(Vec<ExposedSample>, Vec<MissingRange>), ApiError> {
+) -> Result<(Vec<ExposedSample>, Vec<MissingRange>), QueryError> {
     // The lookback range is open on the left: a sample that is exactly as old as the lookback delta does not
     // count.
     let mint = now - querier.limits().lookback_ms + 1;
@@ -94,7 +93,7 @@ async fn newest(
         async move {
             let (list, gaps) = querier.remote_read(question, external).await?;
             let found = querier.run_on_pool(move || last_samples(&list, (mint, now), &memory)).await??;
-            Ok::<_, ApiError>((found, gaps))
+            Ok::<_, QueryError>((found, gaps))
         }
     };
     let mut reads = stream::iter(selectors).map(read).buffered(SELECTORS_IN_FLIGHT);
@@ -103,7 +102,7 @@ async fn newest(
         points.extend(found);
         if points.len() as u64 > querier.limits().engine.series_max {
             let max = querier.limits().engine.series_max;
-            return Err(ApiError::bad_data(format!(
+            return Err(QueryError::BadData(format!(
                 "match[] selects more than {max} series. Use a narrower selector"
             )));
         }
@@ -115,19 +114,19 @@ fn last_samples(
     list: &MergedList,
     (mint, maxt): (i64, i64),
     memory: &MemoryUse,
-) -> Result<Vec<ExposedSample>, ApiError> {
+) -> Result<Vec<ExposedSample>, QueryError> {
     let (mut found, mut samples) = (Vec::with_capacity(list.series.len()), SampleColumns::default());
     for series in &list.series {
         samples.clear();
         let looked = series.read_samples(&list.reader, mint, maxt, &mut samples);
-        looked.map_err(|e| ApiError::internal(&format!("{}: {e}", series.labels)))?;
+        looked.map_err(|e| QueryError::Internal(format!("{}: {e}", series.labels)))?;
         let newest = last(series.labels.clone(), &samples);
         let histogram = newest.as_ref().and_then(|s| s.histogram.as_ref());
         let (lines, buckets) = histogram.map_or((1, 0), |h| (3 + h.custom_values.len(), h.memory_bytes()));
         // The labels are there already. Their text is about as long, and copied when its buffer
         // grows.
         let bytes = size_of::<ExposedSample>() + 3 * (lines * series.labels.heap_bytes() + buckets);
-        memory.add(bytes as u64).map_err(|e| ApiError::unavailable(e.to_string()))?;
+        memory.add(bytes as u64)?;
         found.extend(newest);
     }
     Ok(found)

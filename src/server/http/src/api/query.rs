@@ -1,11 +1,6 @@
 //! `/api/v1/query`: instant queries.
 
-use std::convert::Infallible;
-
-use actix_web::http::header::ContentType;
-use actix_web::web::Bytes;
 use actix_web::{HttpResponse, web};
-use futures::{FutureExt, StreamExt, stream};
 use koios_query::{QueryRequest, QueryResponse};
 
 use crate::api_state::ApiState;
@@ -13,7 +8,7 @@ use crate::codec::caller::RequestCaller;
 use crate::codec::params::Params;
 use crate::codec::query_result::{self, QueryResultBody};
 use crate::codec::query_stats::{self, StatsParam};
-use crate::codec::response::{ApiError, ResponseNotes, push_end};
+use crate::codec::response::{ApiError, ResponseNotes, push_end, streamed};
 use crate::codec::thanos_params::query_options;
 
 /// Answers GET and POST.
@@ -87,17 +82,4 @@ pub(super) async fn run(
     end.push('}');
     push_end(&mut end, notes);
     Ok(streamed(QueryResultBody::new(output.value, end)))
-}
-
-/// Sends a small result at once, and a large one in pieces as the client reads them.
-fn streamed(mut body: QueryResultBody) -> HttpResponse {
-    let first = body.next().unwrap_or_default();
-    let mut response = HttpResponse::Ok();
-    response.content_type(ContentType::json());
-    if body.is_done() {
-        return response.body(first);
-    }
-    // Otherwise a client that reads quickly keeps the worker from its other connections.
-    let rest = stream::iter(body).then(|piece| tokio::task::yield_now().map(|()| piece));
-    response.streaming(stream::iter([first]).chain(rest).map(|piece| Ok::<_, Infallible>(Bytes::from(piece))))
 }

@@ -4,11 +4,9 @@
 //! requests and responses. If data may be missing, a header says so, or the response is an error if
 //! `partial_response` is false. All queries of a request together may fetch as much as one PromQL query.
 
-use std::time::Duration;
-
 use actix_web::http::header::{self, ContentEncoding};
 use actix_web::web::Bytes;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{Either, HttpRequest, HttpResponse, web};
 use futures::{StreamExt, stream};
 use koios_model::{Labels, SampleColumns};
 use koios_query::samples::merge::{MergedList, MergedSeries};
@@ -53,16 +51,26 @@ async fn answer(
     let permit = acquire_permit(state, tenants.as_ref()).await?;
     let ReadRequest { queries, kind } = on_pool(state, move || ReadRequest::open(&body).map_err(bad)).await?;
     let external = if is_labelled == Some(false) { Labels::empty() } else { state.node_info.external.get() };
-    let querier = state.querier.clone();
-    let timeout = request_timeout(state);
+    let (querier, deadline) = (state.querier.clone(), state.querier.deadline());
     let fetching = async move {
-        let selecting = select(&querier, queries, &external, partial, tenants.as_ref());
-        tokio::time::timeout(timeout, selecting).await.map_err(|_| QueryError::Timeout)?
+        let read = || async {
+            let selecting = select(&querier, queries.clone(), &external, partial, tenants.as_ref());
+            let selected = tokio::time::timeout(deadline.time_left(), selecting).await;
+            let (found, gaps) = selected.map_err(|_| QueryError::Timeout)??;
+            Ok(match kind {
+                ResponseType::Samples => (Either::Left(encode_samples(&querier, found).await?), gaps),
+                ResponseType::Chunks => (Either::Right(found), gaps),
+            })
+        };
+        querier.with_memory(&deadline, read).await
     };
-    let (found, gaps) = state.run_on_network(fetching).await?;
-    let mut response = match kind {
-        ResponseType::Samples => sampled_response(state, found).await?,
-        ResponseType::Chunks => chunked_response(state, found, permit).await?,
+    let (result, gaps) = state.run_on_network(fetching).await?;
+    let mut response = match result {
+        Either::Left(samples) => HttpResponse::Ok()
+            .content_type("application/x-protobuf")
+            .insert_header((header::CONTENT_ENCODING, "snappy"))
+            .body(samples),
+        Either::Right(found) => chunked_response(state, found, permit).await?,
     };
     missing_header::add(&mut response, &gaps);
     Ok(response)
@@ -75,17 +83,12 @@ async fn collect(body: web::Payload) -> Result<Bytes, ApiError> {
     body.map_err(|e| ApiError::bad_data(format!("the request body ended early: {e}")))
 }
 
-/// Timeout for waiting until a request may start, and again for fetching its data. Each is the timeout of a
-/// query.
-pub(super) fn request_timeout(state: &ApiState) -> Duration {
-    Duration::from_millis(state.querier.limits().timeout_ms)
-}
-
+/// Waits for as long as a query may take. Fetching the data then has the same time.
 async fn acquire_permit(
     state: &ApiState,
     scope: Option<&TenantScope>,
 ) -> Result<Vec<OwnedSemaphorePermit>, ApiError> {
-    let (timeout, permit) = (request_timeout(state), state.shares.remote_read(scope));
+    let (timeout, permit) = (state.querier.deadline().time_left(), state.shares.remote_read(scope));
     let too_many = |_| {
         ApiError::unavailable(format!(
             "too many remote reads are running ({REMOTE_READS_MAX}). Try again later"
@@ -108,7 +111,7 @@ async fn select(
     external: &Labels,
     partial: bool,
     tenants: Option<&TenantScope>,
-) -> Result<(Vec<ReadResult>, Vec<MissingRange>), ApiError> {
+) -> Result<(Vec<ReadResult>, Vec<MissingRange>), QueryError> {
     let mut bytes_left = querier.limits().fetch_bytes_max;
     let (mut all, mut gaps) = (Vec::with_capacity(queries.len()), Vec::new());
     for ReadQuery { mint, maxt, matchers, hints } in queries {
@@ -168,34 +171,31 @@ fn repeat_by_weight(samples: &SampleColumns, mint: i64) -> SampleColumns {
     out
 }
 
-/// Creates a response of the type `SAMPLES`, compressed as one snappy block.
-async fn sampled_response(state: &ApiState, found: Vec<ReadResult>) -> Result<HttpResponse, ApiError> {
-    let bytes_max = state.querier.limits().fetch_bytes_max;
-    let memory = state.querier.coordinator().local_querier.memory.request();
-    let take = move |bytes: usize| memory.add(bytes as u64).map_err(|e| ApiError::unavailable(e.to_string()));
+/// The body of a response of the type `SAMPLES`, compressed as one snappy block.
+async fn encode_samples(querier: &Querier, found: Vec<ReadResult>) -> Result<Vec<u8>, QueryError> {
+    let bytes_max = querier.limits().fetch_bytes_max;
+    let memory = querier.coordinator().local_querier.memory.request();
+    let take = move |bytes: usize| memory.add(bytes as u64);
     let encode = move || {
         let mut encoded = 0;
         let mut answer = SampledResponseWriter::new(SAMPLES_MAX, bytes_max);
         for mut one in found {
             for series in std::mem::take(&mut one.series) {
-                let samples = one.samples(&series).map_err(|e| ApiError::internal(&e))?;
+                let samples = one.samples(&series).map_err(QueryError::Internal)?;
                 if !samples.is_empty() {
                     let bytes = series.labels.heap_bytes() + SAMPLE_BYTES * samples.len();
                     encoded += bytes;
                     // The buffer is copied when it grows.
                     take(2 * bytes)?;
-                    answer.push(&series.labels, &samples).map_err(|e| ApiError::bad_data(e.to_string()))?;
+                    answer.push(&series.labels, &samples).map_err(|e| QueryError::BadData(e.to_string()))?;
                 }
             }
             answer.end_query();
         }
         take(encoded)?;
-        answer.finish().map_err(|e| ApiError::bad_data(e.to_string()))
+        answer.finish().map_err(|e| QueryError::BadData(e.to_string()))
     };
-    Ok(HttpResponse::Ok()
-        .content_type("application/x-protobuf")
-        .insert_header((header::CONTENT_ENCODING, "snappy"))
-        .body(on_pool(state, encode).await?))
+    querier.run_on_pool(encode).await?
 }
 
 /// Creates the frames of a streamed response in pieces, as the client reads them.

@@ -1,12 +1,14 @@
 //! `/api/v1/series`: the label sets of matching series.
 
 use actix_web::{HttpResponse, web};
+use koios_model::Labels;
 
 use crate::api_state::ApiState;
 use crate::codec::caller::RequestCaller;
-use crate::codec::json::{push_labels, push_list};
+use crate::codec::json::push_labels;
 use crate::codec::params::{Params, invalid};
-use crate::codec::response::{ApiError, ResponseNotes, success};
+use crate::codec::query_result::PIECE;
+use crate::codec::response::{ApiError, ResponseNotes, push_end, streamed};
 
 /// Answers GET and POST.
 ///
@@ -31,11 +33,43 @@ pub async fn handle(
         series.truncate(limit);
         notes = notes.with_truncation();
     }
-    // The text is a little longer than the labels, and is copied once.
-    let bytes = 3 * series.iter().map(|labels| labels.heap_bytes() as u64).sum::<u64>();
-    let memory = state.querier.coordinator().local_querier.memory.request();
-    memory.add(bytes).map_err(koios_query::QueryError::from)?;
-    let mut data = String::new();
-    push_list(&mut data, &series, push_labels);
-    Ok(success(&data, notes))
+    Ok(streamed(pieces(series, notes)))
+}
+
+fn pieces(series: Vec<Labels>, notes: ResponseNotes) -> impl Iterator<Item = Vec<u8>> {
+    let (mut series, mut notes) = (series.into_iter().enumerate(), Some(notes));
+    let mut text = r#"{"status":"success","data":["#.to_owned();
+    std::iter::from_fn(move || {
+        for (at, labels) in series.by_ref() {
+            text.extend((at > 0).then_some(','));
+            push_labels(&mut text, &labels);
+            if text.len() >= PIECE {
+                let next = String::with_capacity(text.capacity());
+                return Some(std::mem::replace(&mut text, next).into_bytes());
+            }
+        }
+        let notes = notes.take()?;
+        text.push(']');
+        push_end(&mut text, notes);
+        Some(std::mem::take(&mut text).into_bytes())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::json::push_list;
+    use crate::codec::response::success_body;
+
+    #[test]
+    fn the_pieces_are_one_response() {
+        let notes = || ResponseNotes::default().with_truncation();
+        for count in 0..6 {
+            let series = vec![Labels::from_pairs([("a", "x".repeat(PIECE / 2).as_str())]); count];
+            let mut data = String::new();
+            push_list(&mut data, &series, push_labels);
+            let got = Vec::from_iter(pieces(series, notes()));
+            assert!(got.len() == count / 2 + 1 && got.concat() == success_body(&data, notes()).as_bytes());
+        }
+    }
 }

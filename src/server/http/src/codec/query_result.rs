@@ -20,7 +20,7 @@ pub fn truncate(value: &mut QueryValue, limit: usize) -> bool {
 }
 
 /// Size of the pieces in which JSON is written, bytes.
-const PIECE: usize = 64 << 10;
+pub(crate) const PIECE: usize = 64 << 10;
 /// Space for the beginning of a point, bytes: 2 characters, 16 digits of seconds, `.` and 3 digits of
 /// milliseconds, and 2 characters, rounded up.
 const STAMP_ROOM: usize = 32;
@@ -91,7 +91,7 @@ impl QueryResultBody {
     }
 
     /// Whether the complete body was written.
-    pub fn is_done(&self) -> bool {
+    fn is_done(&self) -> bool {
         self.end.is_none()
     }
 

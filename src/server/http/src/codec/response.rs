@@ -1,9 +1,13 @@
 //! JSON responses, errors and their HTTP status codes. Only this module maps error codes to HTTP status
 //! codes.
 
+use std::convert::Infallible;
+
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, ContentType};
+use actix_web::web::Bytes;
 use actix_web::{HttpResponse, HttpResponseBuilder, ResponseError};
+use futures::{FutureExt, StreamExt, stream};
 use koios_model::{ErrorCode, HasErrorCode};
 use koios_query::{MissingRange, QueryError};
 
@@ -139,6 +143,19 @@ pub fn success_body(data: &str, notes: ResponseNotes) -> String {
 /// A response with status 200 and this JSON text.
 pub fn json_response(body: String) -> HttpResponse {
     HttpResponse::Ok().content_type(ContentType::json()).body(body)
+}
+
+/// Sends a JSON text of one piece at once, and a longer one as the client reads it.
+pub(crate) fn streamed(pieces: impl Iterator<Item = Vec<u8>> + 'static) -> HttpResponse {
+    let (mut pieces, mut response) = (pieces.peekable(), HttpResponse::Ok());
+    let first = pieces.next().unwrap_or_default();
+    response.content_type(ContentType::json());
+    if pieces.peek().is_none() {
+        return response.body(first);
+    }
+    // Otherwise a client that reads quickly keeps the worker from its other connections.
+    let rest = stream::iter(pieces).then(|piece| tokio::task::yield_now().map(|()| piece));
+    response.streaming(stream::iter([first]).chain(rest).map(|piece| Ok::<_, Infallible>(Bytes::from(piece))))
 }
 
 /// A response with a text for people.

@@ -16,6 +16,7 @@ use super::{BlockPool, PooledBlock, QUARANTINE_NS};
 use crate::disk_room::{FileSystemRoom, NoRoom};
 use crate::error::{StoreError, blocking, joined};
 use crate::prefetch::{PrefetchPlan, PrefetchRequest, PrefetchResult};
+use crate::range_fetcher::FetchTurn;
 use crate::served_block::SharedBlock;
 use crate::sparse_block::SparseBlock;
 
@@ -44,14 +45,14 @@ impl BlockPool {
         let caller = Arc::new(());
         let (pool, needed, id, block) = (self.clone(), Arc::downgrade(&caller), block.id(), block.clone());
         let span = koios_telemetry::child_span!("fetch from block", block = %id);
-        let task = tokio::spawn(async move {
+        let task = tokio::spawn(FetchTurn::current().scope(async move {
             let fetched = pool
                 .fetch_parts(block, &Arc::new(plan), &|| needed.strong_count() > 0)
                 .instrument(span)
                 .await;
             pool.silent.record(id, &fetched);
             fetched
-        });
+        }));
         joined(id, task.await)?
     }
 

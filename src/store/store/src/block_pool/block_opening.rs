@@ -19,6 +19,7 @@ use tracing::Instrument;
 
 use super::{BlockPool, QUARANTINE_NS};
 use crate::error::{StoreError, blocking, joined};
+use crate::range_fetcher::FetchTurn;
 use crate::served_block::{ServedBlock, SharedBlock};
 use crate::sparse_block::{BlockListing, SparseBlock};
 
@@ -95,11 +96,11 @@ impl BlockPool {
             return opening.clone();
         }
         let (pool, span) = (self.clone(), koios_telemetry::child_span!("open block", block = %id));
-        let task = tokio::spawn(async move {
+        let task = tokio::spawn(FetchTurn::current().scope(async move {
             // Not made before: a runtime that is shutting down drops the task here, while the lock is held.
             let _guard = OpeningGuard(pool.opening.clone(), id);
             pool.open_once(id).instrument(span).await.map_err(Arc::new)
-        });
+        }));
         let opening = task.map(move |done| joined(id, done)?).boxed().shared();
         openings.insert(id, opening.clone());
         opening

@@ -149,7 +149,7 @@ impl ApiResourceService {
     }
 
     /// Fetches a resource. `encode` converts the JSON of one source to the parts of the response, and `message` wraps each.
-    async fn respond<T, P, M: Send + 'static>(
+    async fn respond<T, P: 'static, M: Send + 'static>(
         &self,
         request: Request<T>,
         resource: fn(T) -> ApiResourceRequest,
@@ -162,8 +162,14 @@ impl ApiResourceService {
         let abort = is_abort_strategy(false, request.strategy());
         let fetched = source.resources().fetch(request, via).await?;
         check_warnings(&fetched.warnings, abort)?;
-        let parts = fetched.found.iter().flat_map(encode).chain(fetched.warnings.into_iter().map(warning));
-        Ok(Response::new(Box::pin(stream::iter(Vec::from_iter(parts.map(|part| Ok(message(Some(part)))))))))
+        let messages = koios_scheduler::compute(move || {
+            let parts =
+                fetched.found.iter().flat_map(encode).chain(fetched.warnings.into_iter().map(warning));
+            Vec::from_iter(parts.map(|part| Ok(message(Some(part)))))
+        });
+        Ok(Response::new(Box::pin(stream::iter(
+            messages.await.map_err(|e| Status::internal(e.to_string()))?,
+        ))))
     }
 }
 

@@ -13,6 +13,7 @@
 pub mod api_resources;
 mod api_resources_pb;
 pub mod client;
+pub mod client_admission;
 pub mod info;
 pub mod series_frames;
 pub mod server;

@@ -2,7 +2,7 @@
 //!
 //! It follows the rules of Thanos: matchers on external labels are evaluated first, replica labels are removed before
 //! sorting and before sharding, limits count series, and missing data is a warning or an error, as the client asks.
-//! Bounds: `REQUESTS_MAX` concurrent requests, `MATCHERS_MAX` matchers.
+//! Bounds: those of `ClientAdmission`, and `MATCHERS_MAX` matchers.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -14,20 +14,19 @@ use koios_chunk::{Aggregate, SeriesChunks};
 use koios_model::{Clock, Matcher};
 use koios_proto::thanos as pb;
 use koios_proto::thanos::store_server::{Store, StoreServer};
-use koios_scheduler::request_admission::{RequestAdmission, RequestPermit};
+use koios_scheduler::request_admission::RequestPermit;
 use koios_scheduler::request_queue::RequestKind;
 use tonic::{Request, Response, Status};
 
 use crate::block_ranges::PREFER_RAW;
 use crate::series_shard::SeriesShard;
+use crate::storeapi::client_admission::ClientAdmission;
 use crate::storeapi::series_frames::{aggregates_from_pb, chunk_to_pb, frames};
 use crate::storeapi::{
     ApiSource, ApiSources, ClusterSource, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest, WithWarnings,
     matchers_from_pb, visited_clusters,
 };
 
-/// Maximum number of concurrent requests. Others wait: a single Querier of Thanos sends up to 80.
-const REQUESTS_MAX: usize = 64;
 /// The default timeout of a Querier. A request whose client gives up leaves the queue at once.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum number of matchers in a request.
@@ -36,12 +35,13 @@ const MATCHERS_MAX: usize = 1000;
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of series in a batch.
 const BATCH_MAX: usize = 1000;
+/// Up to this many series are sorted without a change of thread.
+const QUICK_SERIES_MAX: usize = 1000;
 
 /// Serves the StoreAPI for the cluster.
 pub struct StoreService {
     sources: ApiSources,
-    /// Not that for peers, because these requests wait for those.
-    admission: Arc<RequestAdmission>,
+    admission: ClientAdmission,
 }
 
 type SeriesResponseStream = Pin<Box<dyn Stream<Item = Result<pb::SeriesResponse, Status>> + Send>>;
@@ -49,8 +49,7 @@ type SeriesResponseStream = Pin<Box<dyn Stream<Item = Result<pb::SeriesResponse,
 impl StoreService {
     /// A service for these sources.
     pub fn new(sources: ApiSources, clock: Arc<dyn Clock>) -> Self {
-        // Requests mostly wait for other nodes, so the number of processors does not limit them.
-        Self { sources, admission: RequestAdmission::new(REQUESTS_MAX, usize::MAX, clock) }
+        Self { sources, admission: ClientAdmission::new(clock) }
     }
 
     /// The service for a gRPC server.
@@ -61,9 +60,9 @@ impl StoreService {
     }
 
     /// Admits a request, selects its source, and reads the parts that all calls have in common.
-    async fn admit<T: Sync>(
+    async fn admit(
         &self,
-        call: &Request<T>,
+        call: &Request<impl koios_proto::prost::Message>,
         matchers: &[pb::LabelMatcher],
         (mint, maxt): (i64, i64),
     ) -> Result<(RequestPermit, ApiSource, SeriesRequest), Status> {
@@ -77,8 +76,7 @@ impl StoreService {
         if matchers.len() > MATCHERS_MAX {
             return Err(Status::invalid_argument(format!("more than {MATCHERS_MAX} matchers")));
         }
-        let permit = self.admission.admit(koios_peer_calls::sender(call), kind, TIMEOUT).await;
-        let permit = permit.map_err(|why| Status::resource_exhausted(format!("overloaded: {why}")))?;
+        let permit = self.admission.admit(call, kind, TIMEOUT).await?;
         let request = SeriesRequest {
             mint,
             maxt,
@@ -261,7 +259,10 @@ impl Store for StoreService {
         };
         let fetched = source.series(request).await?;
         check_warnings(&fetched.warnings, abort)?;
-        let series = options.sorted(fetched.found);
+        let is_quick = fetched.found.len() <= QUICK_SERIES_MAX;
+        let sort = move || (options.sorted(fetched.found), options);
+        let sorted = if is_quick { Ok(sort()) } else { koios_scheduler::compute(sort).await };
+        let (series, options) = sorted.map_err(|e| Status::internal(e.to_string()))?;
         Ok(Response::new(responses(series, options, fetched.warnings, permit)))
     }
 

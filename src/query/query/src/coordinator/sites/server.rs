@@ -111,7 +111,7 @@ impl Querier {
         query.params = QueryParams { limits: query.params.limits.clone(), ..params.clone() };
         query.plan = Arc::new(QueryPlan::new(&query.expr, &query.params)?);
         let run = self.begin(&query, (start_ms, end_ms), &self.setup(trace)).await?;
-        self.with_memory(&run, |push_down| self.read_share(&run, asked, push_down)).await
+        self.with_retries(&run.deadline, |push_down| self.read_share(&run, asked, push_down)).await
     }
 
     async fn read_share(

@@ -39,7 +39,8 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         let (data, gaps) = state.run_on_network(work).await?;
         return Ok(success(&data.to_string(), ResponseNotes::default().with_missing_ranges(&gaps)));
     }
-    let own = state.node.tsdb_status(limit)?;
+    let node = state.node.clone();
+    let own = crate::tenants::compute(move || node.tsdb_status(limit)).await??;
     let is_empty =
         || serde_json::from_str::<Value>(&own).is_ok_and(|head| head["headStats"]["numSeries"] == 0);
     if state.querier.coordinator().endpoints.is_empty() || !is_empty() {

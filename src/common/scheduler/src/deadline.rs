@@ -1,4 +1,4 @@
-//! When the time of a select is over. Each request gets what is left when it is sent, however long the earlier ones took.
+//! When the time of a request is over. Each of its steps gets what is left, however long the earlier ones took.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use koios_model::Clock;
 /// A moment of a monotonic clock.
 #[derive(Clone)]
 pub struct Deadline {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) at_ns: u64,
+    clock: Arc<dyn Clock>,
+    at_ns: u64,
 }
 
 impl Deadline {
@@ -18,6 +18,12 @@ impl Deadline {
     pub fn after(clock: Arc<dyn Clock>, timeout: Duration) -> Self {
         let at_ns = clock.mono_ns().saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         Self { clock, at_ns }
+    }
+
+    /// This one, or so long from now if that is earlier.
+    pub fn within(&self, timeout: Duration) -> Self {
+        let other = Self::after(self.clock.clone(), timeout);
+        Self { at_ns: self.at_ns.min(other.at_ns), ..other }
     }
 
     /// Zero once it has passed.
