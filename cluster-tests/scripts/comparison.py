@@ -14,7 +14,7 @@ from typing import Any
 from servers import System, get, read, until
 
 RUNS = 3
-# A query that takes more CPU seconds is not repeated.
+# A query that takes more CPU seconds runs only twice. The first run fills the caches.
 LONG_QUERY = 3
 # Servers scrape at different moments, and VictoriaMetrics does not extrapolate rates.
 TOLERANCE = 0.05
@@ -55,6 +55,8 @@ class Comparison:
         self.systems = systems
         self.rows: dict[str, dict[str, float]] = {}
         self.problems: list[str] = []
+        # The CPU time of the first run of the last query, ms.
+        self.first_run: dict[System, float] = {}
 
     def add(self, row: str, figure: Callable[[System], float]) -> None:
         self.rows[row] = {name: figure(system) for name, system in self.systems.items()}
@@ -73,12 +75,13 @@ class Comparison:
     def query(self, row: str, path: str, without: str = "", /, **params: object) -> None:
         """The least CPU time of a request. The figure of a system that refuses it, or that `without` names, is infinite."""
         answers: dict[System, tuple[int, float]] = {}
+        self.first_run = dict.fromkeys(self.systems.values(), math.inf)
 
         def cost(system: System) -> float:
             if system is self.systems.get(without):
                 return math.inf
             costs: list[float] = []
-            while len(costs) < RUNS and min(costs, default=0) < LONG_QUERY:
+            while len(costs) < 2 or (len(costs) < RUNS and min(costs) < LONG_QUERY):
                 before = system.cpu()
                 try:
                     data = ask(system, path, **params)
@@ -87,6 +90,7 @@ class Comparison:
                     return math.inf
                 costs.append(system.cpu() - before)
                 answers[system] = summary(data)
+            self.first_run[system] = costs[0] * 1e3
             return min(costs) * 1e3
 
         self.add(f"{row}, ms", cost)

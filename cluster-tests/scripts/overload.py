@@ -1,19 +1,22 @@
 #!/usr/bin/env python3
 """Sends many large queries at once to one node and to three: as they are, with a short timeout, and with little memory.
+Also measures a light query beside them, and federation with little memory.
 
 KOIOS names the program. Each query goes to the next node. The exit status is 1 if one fails or the answers differ.
 """
 
 import argparse
 import resource
+import statistics
 import sys
 import time
 import urllib.error
+import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
 
 import pod_load
 from comparison import ask, print_table, summary
-from servers import System, process_memory, read
+from servers import System, get, process_memory, read
 
 # Seconds of samples, and between two of them.
 LENGTH = 3000
@@ -35,9 +38,24 @@ def graph(system: System, number: int, end: int, timeout: float) -> tuple[int, f
         return read(error).decode()[:300]
 
 
+def federate(url: str) -> str:
+    """The error, if there is one."""
+    try:
+        get(f"{url}/federate?" + urllib.parse.urlencode({"match[]": '{__name__=~"pod_1.+"}', "partial_response": "false"}))
+    except urllib.error.HTTPError as error:
+        return read(error).decode()[:300]
+    return ""
+
+
+def light_query_ms(system: System, end: int) -> float:
+    began = time.monotonic()
+    ask(system, "query", query="sum(pod_8_bytes)", time=end)
+    return (time.monotonic() - began) * 1e3
+
+
 def measure(nodes: int, targets: int, queries: int, problems: set[str]) -> dict[str, float]:
     figures, end = {}, int(time.time())
-    with System() as system, ThreadPoolExecutor(queries) as clients:
+    with System() as system, ThreadPoolExecutor(2 * queries) as clients:
         system.start_koios(nodes, {"scrape_configs": [], "koios": {"node": {"reserved_memory": f"{RESERVED_MIB}MiB"}}})
         pod_load.push([system.url], targets, range(end - LENGTH, end, INTERVAL), 50)
         expected = graph(system, queries, end, 120)
@@ -57,9 +75,20 @@ def measure(nodes: int, targets: int, queries: int, problems: set[str]) -> dict[
             limit = process_memory(process.pid, "VmData") + ((RESERVED_MIB + FREE_MIB) << 20)
             resource.prlimit(process.pid, resource.RLIMIT_DATA, (limit, usual[1]))
         run(f"{FREE_MIB} MiB free on each node", 30)
+        errors = list(filter(None, clients.map(federate, [system.url] * queries)))
+        figures["federation with that memory: failed"] = len(errors)
+        problems.update(errors)
         for process in system.processes:
             resource.prlimit(process.pid, resource.RLIMIT_DATA, usual)
         run(f"a timeout of {TIMEOUT_FACTOR} times that", TIMEOUT_FACTOR * run("no limits", 120))
+
+        heavy, light = [clients.submit(graph, system, n, end, 120) for n in range(2 * queries)], []
+        while not all(one.done() for one in heavy):
+            time.sleep(0.1)
+            light.append(light_query_ms(system, end))
+        problems.update(f"twice as many: {one.result()}" for one in heavy if one.result() != expected)
+        figures["a light query beside twice as many: median, ms"] = statistics.median(light)
+        figures["the longest, ms"] = max(light)
     return figures
 
 

@@ -96,6 +96,7 @@ def main() -> None:
             table.query(f"now: {row}", "query", query=query, time=end, lookback_delta=window)
         for row, query in pod_load.range_queries(window).items():
             table.query(f"graph with blocks: {row}", "query_range", query=query, start=start, end=end, step=2 * INTERVAL, lookback_delta=window)
+        table.add("the first run of that graph, ms", lambda system: table.first_run[system])
         table.query("label values of pod, with blocks", "label/pod/values", start=start, end=end)
         if history:
             times = {"start": history + 3600, "end": history + 2 * DAY - 3600, "step": 1800, "lookback_delta": "10m"}
