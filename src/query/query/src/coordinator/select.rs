@@ -331,15 +331,8 @@ impl Coordinator {
         let hedger = &*self.hedger;
         let avoid = |m: &Member| self.should_avoid(m);
         let catalogue = || self.local_querier.catalogue.load_full();
-        let deadline = rounds_deadline(select);
-        let fan_out = FanOut {
-            send_fragment,
-            hedger,
-            me: &view.me,
-            nodes: view.members.len(),
-            is_for_labels,
-            deadline,
-        };
+        let (nodes, deadline) = (view.members.len(), rounds_deadline(select));
+        let fan_out = FanOut { send_fragment, hedger, me: &view.me, nodes, is_for_labels, deadline };
         let (mut rounds, mut questions) = FragmentScheduler::new(view, select, catalogue(), &avoid);
         let mut payloads = Vec::new();
         while !questions.is_empty() {
