@@ -7,6 +7,8 @@ use crate::node_rules::NodeRules;
 
 /// Longest error of a rule on `/cluster`, characters.
 const ERROR_CHARS_MAX: usize = 200;
+/// A group with a shorter interval is reported from this duration on, so that a brief stall is not.
+const SLOW_SECONDS: f64 = 10.0;
 
 fn named(group: &RuleGroup, what: &str) -> String {
     format!("rule group {:?} of {} {what}", group.name, group.file)
@@ -36,6 +38,8 @@ impl NodeRules {
         let advice = "give all nodes the same file and reload them";
         set("rule versions", outdated.map(|a| named(&a.loaded.group, what)).collect(), advice);
         set("rule evaluation", self.failing_groups(), "the rules page has the errors");
+        let advice = "the rules page has the time of each rule; raise the interval, or split the group";
+        set("slow rules", self.slow_groups(), advice);
 
         // Every node that may get an alerting rule checks, also while another one evaluates it.
         let may_own =
@@ -44,6 +48,14 @@ impl NodeRules {
         let undelivered = alerts.then(|| self.notifier.check_delivery().err()).flatten();
         let advice = undelivered.as_ref().map_or("", |why| why.advice());
         set("sending alerts", undelivered.iter().map(ToString::to_string).collect(), advice);
+    }
+
+    fn slow_groups(&self) -> Vec<String> {
+        let running = self.running.load();
+        let all = running.values().filter(|g| g.stopped_ns.is_none()).map(|g| g.status.borrow());
+        let slow =
+            all.filter(|status| status.seconds > SLOW_SECONDS.max(status.loaded.interval_ms as f64 / 1e3));
+        slow.map(|status| named(&status.loaded.group, "takes longer than its interval")).collect()
     }
 
     /// The groups that fail on this node, each with its first such rule.

@@ -11,6 +11,11 @@ use crate::rule::{ALERTS, ALERTS_FOR_STATE, Rule};
 /// A resolved alert is sent again for this long, in case an Alertmanager missed it. Milliseconds, as in Prometheus.
 const RESOLVED_KEPT_MS: i64 = 900_000;
 
+/// The end of a firing alert that is sent at `t_ms`, and then every `period_ms`. Three notifications in a row may be lost.
+pub(crate) fn valid_until(t_ms: i64, period_ms: i64) -> i64 {
+    t_ms.saturating_add(period_ms.saturating_mul(4))
+}
+
 /// What the expression and the templates of a rule say about one alert.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AlertContent {
@@ -44,6 +49,16 @@ impl Alert {
     /// The state of an alert that is not resolved.
     pub fn state(&self) -> &'static str {
         if self.fired_at.is_some() { "firing" } else { "pending" }
+    }
+
+    /// `None` while it is pending.
+    pub(crate) fn notification(&self, labels: &Labels, valid_until: i64) -> Option<Notification> {
+        Some(Notification {
+            starts_at_ms: self.fired_at?,
+            ends_at_ms: self.resolved_at.unwrap_or(valid_until),
+            labels: labels.clone(),
+            annotations: self.content.annotations.clone(),
+        })
     }
 
     /// The expression no longer returns the alert. Returns whether it is kept.
@@ -129,25 +144,16 @@ impl AlertSet {
         &mut self,
         t_ms: i64,
         resend_ms: i64,
-        interval_ms: i64,
+        valid_until: i64,
         with_resolved: bool,
     ) -> Vec<Notification> {
-        // Three notifications in a row may be lost before an Alertmanager ends the alert.
-        let valid_until = t_ms.saturating_add(resend_ms.max(interval_ms).saturating_mul(4));
         let due = |(labels, alert): (&Labels, &mut Alert)| {
-            let starts_at_ms = alert.fired_at.filter(|_| with_resolved || alert.resolved_at.is_none())?;
-            if alert.resolved_at <= alert.sent_at
-                && alert.sent_at.is_some_and(|sent| t_ms - sent <= resend_ms)
-            {
+            let is_sent = alert.resolved_at <= alert.sent_at
+                && alert.sent_at.is_some_and(|sent| t_ms - sent <= resend_ms);
+            if is_sent || !with_resolved && alert.resolved_at.is_some() {
                 return None;
             }
-            alert.sent_at = Some(t_ms);
-            Some(Notification {
-                labels: labels.clone(),
-                annotations: alert.content.annotations.clone(),
-                starts_at_ms,
-                ends_at_ms: alert.resolved_at.unwrap_or(valid_until),
-            })
+            alert.notification(labels, valid_until).inspect(|_| alert.sent_at = Some(t_ms))
         };
         self.0.iter_mut().filter_map(due).collect()
     }

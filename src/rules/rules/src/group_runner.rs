@@ -7,7 +7,7 @@ use std::sync::Arc;
 use koios_model::{Clock, Labels};
 use koios_promql::VectorSample;
 
-use crate::alert_state::Notification;
+use crate::alert_state::{Notification, valid_until};
 use crate::alerting::AlertingState;
 use crate::backend::{RuleBackend, RuleFailure, RuleOptions, RuleQuery, stale_marker};
 use crate::recording;
@@ -188,6 +188,9 @@ impl GroupRunner {
 
     /// Passes the alerts that are due after the evaluation for `t_ms` to `send`, rule by rule.
     pub fn notify(&mut self, t_ms: i64, mut send: impl FnMut(&Rule, Vec<Notification>)) {
+        let (resend_ms, interval_ms) = (self.options.resend_ms, self.loaded.interval_ms);
+        // Counted from the time of a slow evaluation, the end could have passed. That would resolve the alerts.
+        let ends_ms = valid_until(t_ms.max(self.clock.now_ms() - interval_ms), resend_ms.max(interval_ms));
         for r in &mut self.rules {
             let is_current = r.alerting.evaluated_at == Some(t_ms);
             let lacks_data =
@@ -198,8 +201,7 @@ impl GroupRunner {
                 continue;
             }
             // A rule without data resolves nothing: this node may be cut off, and the alert firing again elsewhere.
-            let due =
-                r.alerting.alerts.take_due(t_ms, self.options.resend_ms, self.loaded.interval_ms, is_current);
+            let due = r.alerting.alerts.take_due(t_ms, resend_ms, ends_ms, is_current);
             if !due.is_empty() {
                 send(&r.rule, due);
             }
@@ -211,6 +213,7 @@ impl GroupRunner {
         let status = |r: &RuleRunner| RuleStatus {
             outcome: r.outcome.clone(),
             alerts: Vec::from_iter(r.alerting.alerts.active().map(|(l, alert)| (l.clone(), alert.clone()))),
+            known_at: r.alerting.known_at(),
             restore_seconds: r.alerting.restore_ns as f64 / 1e9,
         };
         self.rules.iter().map(status).collect()

@@ -1,5 +1,7 @@
 //! Runs one rule group by its schedule, for as long as this node owns it.
 
+mod alert_repeater;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use crate::rule::{Rule, RuleGroup};
 use crate::schedule::{EvaluationQueue, Schedule};
 use crate::stale_series;
 use crate::status::GroupStatus;
+use alert_repeater::AlertRepeater;
 
 /// Longest sleep, so that a change of the wall clock is noticed. Milliseconds.
 const SLEEP_MAX_MS: i64 = 5_000;
@@ -53,6 +56,7 @@ pub struct GroupTask {
     queue: EvaluationQueue,
     /// False while data is missing for longer than a rule waits. A lasting gap then delays nothing.
     waits: bool,
+    repeater: AlertRepeater,
     status: watch::Sender<GroupStatus>,
 }
 
@@ -69,6 +73,7 @@ impl GroupTask {
             schedule_hash: assigned.schedule_hash(),
             queue: EvaluationQueue::new(schedule, assigned.progress.map(|p| p.t_ms), context.clock.now_ms()),
             waits: true,
+            repeater: AlertRepeater::new(context.clone(), published.clone()),
             status,
             context,
         };
@@ -81,9 +86,9 @@ impl GroupTask {
             let now_ms = self.context.clock.now_ms();
             self.apply(&assignments.borrow_and_update(), now_ms);
             if let Some((t_ms, skipped)) = self.queue.take_due(now_ms) {
-                self.evaluate(t_ms, skipped).await;
+                self.evaluate(t_ms, skipped, &assignments).await;
             } else if let Some(t_ms) = self.queue.take_missed(now_ms) {
-                self.evaluate_missed(t_ms).await;
+                self.evaluate_missed(t_ms, &assignments).await;
             } else {
                 self.late_runner = None;
                 let start_ms = self.queue.schedule.start_time(self.queue.next_ms);
@@ -114,14 +119,17 @@ impl GroupTask {
         }
     }
 
-    async fn evaluate(&mut self, t_ms: i64, skipped: u64) {
+    async fn evaluate(&mut self, t_ms: i64, skipped: u64, assignments: &watch::Receiver<GroupAssignment>) {
         let GroupContext { host, clock, .. } = &self.context;
         let (started_ms, start_ns, group) =
             (clock.now_ms(), clock.mono_ns(), self.runner.loaded().group.clone());
         let failed_before = self.runner.errors().count();
         let backend =
             RetryingBackend::new(&*self.backend, &**clock, &group, self.waits.then_some(self.queue.next_ms));
-        let is_whole = self.runner.evaluate(&backend, t_ms).await;
+        let is_whole = tokio::select! {
+            is_whole = self.runner.evaluate(&backend, t_ms) => is_whole,
+            never = self.repeater.run(self.queue.next_ms, assignments) => never,
+        };
         self.waits = !backend.gave_up();
         if self.queue.finish(t_ms, is_whole, clock.now_ms()) {
             self.runner.notify(t_ms, |rule, alerts| host.notify(&group, rule, alerts));
@@ -150,13 +158,16 @@ impl GroupTask {
         });
     }
 
-    async fn evaluate_missed(&mut self, t_ms: i64) {
+    async fn evaluate_missed(&mut self, t_ms: i64, assignments: &watch::Receiver<GroupAssignment>) {
         let GroupContext { options, clock, .. } = &self.context;
         let new = || {
             GroupRunner::new(Arc::new(self.runner.loaded().without_alerts()), options.clone(), clock.clone())
         };
         let backend = RetryingBackend::new(&*self.backend, &**clock, &self.runner.loaded().group, None);
-        self.late_runner.get_or_insert_with(new).evaluate(&backend, t_ms).await;
+        tokio::select! {
+            _ = self.late_runner.get_or_insert_with(new).evaluate(&backend, t_ms) => {}
+            never = self.repeater.run(self.queue.next_ms, assignments) => never,
+        }
     }
 
     async fn end_series(self) {

@@ -32,6 +32,8 @@ pub struct RuleStatus {
     pub outcome: Option<RuleOutcome>,
     /// The pending and firing alerts.
     pub alerts: Vec<(Labels, Alert)>,
+    /// Time of the evaluation that gave them.
+    pub known_at: Option<i64>,
     /// Duration of the last restoration of its alerts.
     pub restore_seconds: f64,
 }

@@ -2,5 +2,6 @@
 
 mod assignment;
 mod backtest;
+mod slow_group;
 mod takeover;
 mod unit;
