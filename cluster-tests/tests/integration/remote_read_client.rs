@@ -81,6 +81,38 @@ async fn two_servers_read_each_other_and_count_each_sample_once() {
     until_equal(false, reported).await;
 }
 
+#[tokio::test]
+async fn a_server_that_hangs_is_reported_although_queries_end_before_its_timeout() {
+    let root = scratch();
+    let far = NodeSpec::new("far", root.path()).start();
+    configure(root.path(), "n", far.spec.http(), "remote_timeout: 4s");
+    let (node, ()) = tokio::join!(start(NodeSpec::new("n", root.path())), far.ready());
+    push(far.spec.http(), vec![named("old", &[(ms() - 1000, 5.0)])]).await;
+    let reported = async || {
+        node.api().get("/api/v1/query", &[("query", "old"), ("timeout", "4s")]).await?;
+        Ok(text(&node, "/api/v1/cluster", "").await.contains("remote_read far cannot be read"))
+    };
+    far.signal("STOP");
+    until_equal(true, reported).await;
+    far.signal("CONT");
+    until_equal(false, reported).await;
+    assert_eq!(node.api().number("old", now()).await, Ok(5.0));
+}
+
+#[tokio::test]
+async fn a_group_that_waits_for_a_server_is_reported_as_slow() {
+    let (root, hanging) = (scratch(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    configure(root.path(), "n", hanging.local_addr().unwrap(), "remote_timeout: 1h");
+    let rules =
+        "groups: [{name: g, interval: 1s, partial_response_strategy: warn, rules: [{record: a, expr: b}]}]";
+    fs::write(root.path().join("a.rules"), rules).unwrap();
+    let spec = NodeSpec::new("n", root.path()).arg("--query.timeout=12s");
+    let node = start(spec.arg(format!("--rule-file={}", root.path().join("a.rules").display()))).await;
+    let reported =
+        async || Ok(text(&node, "/api/v1/cluster", "").await.contains("takes longer than its interval"));
+    until_equal(true, reported).await;
+}
+
 /// A server that answers every request with the same body. It keeps the head of the last request.
 struct FixedServer {
     addr: SocketAddr,

@@ -39,6 +39,22 @@ async fn a_ruler_asks_the_query_api_that_answers_and_stores_the_results() {
 }
 
 #[tokio::test]
+async fn a_ruler_goes_on_beside_a_query_api_that_hangs() {
+    let (root, hanging) = (scratch(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let rules = "groups: [{name: g, rules: [{record: a, expr: vector(1)}, {record: b, expr: vector(1)}]}]";
+    fs::write(root.path().join("a.rules"), rules).unwrap();
+    let querier = started(NodeSpec::new("querier", root.path())).await;
+    let ruler = NodeSpec::new("ruler", root.path())
+        .in_place_of("rule")
+        .arg(format!("--query={}", hanging.local_addr().unwrap()))
+        .arg(format!("--query={}", querier.spec.http()))
+        .arg("--rule-file=*.rules")
+        .arg("--eval-interval=1s");
+    let ruler = started(ruler).await;
+    until_equal(1.0, async || ruler.api().number("count_over_time(b[5m]) > bool 20", now()).await).await;
+}
+
+#[tokio::test]
 async fn a_ruler_sends_its_results_also_in_a_cluster_without_a_configuration() {
     let root = scratch();
     fs::write(

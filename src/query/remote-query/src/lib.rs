@@ -7,6 +7,7 @@
 pub mod query_apis;
 pub mod read_request;
 pub mod remote_reads;
+mod silence;
 
 /// A URL without user, password and parameters, which may all be secrets.
 fn shown_url(url: &str) -> String {

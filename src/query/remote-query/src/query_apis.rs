@@ -1,7 +1,8 @@
 //! The servers that evaluate the expressions of rules in place of this node: `--query` and its relatives of Thanos Ruler.
 //!
-//! All servers are taken to have the same data. A query goes to the one that answered last, and to the others in turn
-//! if that fails. Addresses from DNS and from files are found again every `LOOKUP_INTERVAL_MS`, and stay while that fails.
+//! All servers are taken to have the same data. A query goes to the one that answered last, and concurrent ones to the others in turn.
+//! It goes on to the next server if one fails or is silent.
+//! Addresses from DNS and from files are found again every `LOOKUP_INTERVAL_MS`, and stay while that fails.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,9 +24,13 @@ use koios_rules::{PartialStrategy, RuleAnswer, RuleFailure, RuleQuery};
 use reqwest::Method;
 use tokio::sync::Mutex;
 
+use crate::silence::Silence;
+
 const LOOKUP_INTERVAL_MS: u64 = 30_000;
 /// The same while no server is known.
 const RETRY_INTERVAL_MS: u64 = 1000;
+/// A server that does not evaluate a constant in this time is silent.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response, bytes.
 const RESPONSE_BYTES_MAX: u64 = 128 << 20;
 
@@ -97,7 +102,7 @@ impl QueryApiArgs {
         let is_given =
             !configs.is_empty() || self.query_api_config_file.is_some() || self.query_api_config.is_some();
         let set = |config: AlertmanagerConfig| ServerSet {
-            client: HttpClient::new(config.targets.http.clone(), clock.clone()),
+            client: HttpClient::new(config.targets.http.clone(), clock.clone()).into(),
             config,
             book: AddressBook::default(),
             known: Mutex::default(),
@@ -112,7 +117,7 @@ impl QueryApiArgs {
 struct ServerSet {
     /// Has the fields that describe Alertmanagers too.
     config: AlertmanagerConfig,
-    client: HttpClient,
+    client: Arc<HttpClient>,
     book: AddressBook,
     known: Mutex<KnownServers>,
 }
@@ -122,7 +127,15 @@ struct KnownServers {
     /// When they are looked up again, monotonic nanoseconds.
     due_ns: u64,
     of_files: Vec<String>,
-    urls: Vec<String>,
+    servers: Vec<Arc<QueryApi>>,
+}
+
+/// One server.
+struct QueryApi {
+    /// That of `/api/v1/query`.
+    url: String,
+    client: Arc<HttpClient>,
+    silence: Silence,
 }
 
 impl ServerSet {
@@ -136,9 +149,8 @@ impl ServerSet {
         Ok(addresses)
     }
 
-    /// The URL of `/api/v1/query` at each server.
-    async fn urls(&self, now_ns: u64) -> Vec<String> {
-        let mut known = self.known.lock().await;
+    async fn servers(&self, clock: &Arc<dyn Clock>) -> Vec<Arc<QueryApi>> {
+        let (now_ns, mut known) = (clock.mono_ns(), self.known.lock().await);
         if now_ns >= known.due_ns {
             let fixed = self.config.targets.static_configs.iter().flat_map(|group| &group.targets);
             let (read, entry) =
@@ -162,11 +174,17 @@ impl ServerSet {
             let scheme = if self.config.targets.scheme == Scheme::Https { "https" } else { "http" };
             let path = format!("{}/api/v1/query", self.config.path_prefix.trim_end_matches('/'));
             let url = |address| format!("{scheme}://{address}/{}", path.trim_start_matches('/'));
-            known.urls = resolved.into_iter().flat_map(|one| one.addresses).map(url).collect();
-            let pause_ms = if known.urls.is_empty() { RETRY_INTERVAL_MS } else { LOOKUP_INTERVAL_MS };
+            let server = |url: String| {
+                known.servers.iter().find(|server| server.url == url).cloned().unwrap_or_else(|| {
+                    let silence = Silence::new(CHECK_TIMEOUT, clock.clone());
+                    Arc::new(QueryApi { url, client: self.client.clone(), silence })
+                })
+            };
+            known.servers = resolved.into_iter().flat_map(|one| one.addresses).map(url).map(server).collect();
+            let pause_ms = if known.servers.is_empty() { RETRY_INTERVAL_MS } else { LOOKUP_INTERVAL_MS };
             known.due_ns = now_ns + pause_ms * 1_000_000;
         }
-        known.urls.clone()
+        known.servers.clone()
     }
 }
 
@@ -188,18 +206,27 @@ impl QueryApis {
     pub async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         let mut servers = Vec::new();
         for set in &self.sets {
-            servers.extend(set.urls(self.clock.mono_ns()).await.into_iter().map(|url| (set, url)));
+            servers.extend(set.servers(&self.clock).await);
         }
         let mut why = "no query API is known. Check --query, --query.sd-files and --query.config".to_owned();
         let first = self.first.load(Ordering::Relaxed);
         for attempt in 0..servers.len() {
             let at = (first + attempt) % servers.len();
-            let (set, url) = &servers[at];
-            // Set beforehand, so that a server that hangs until the rule gives up is not asked first again.
+            let server = &servers[at];
             self.first.store(at + 1, Ordering::Relaxed);
-            match self.ask(&set.client, url, query).await {
+            let answer = server.ask(query, self.uses_get, self.timeout);
+            let check = || {
+                let (server, uses_get) = (server.clone(), self.uses_get);
+                async move { drop(server.ask(RuleQuery::whole("1", 0), uses_get, 2 * CHECK_TIMEOUT).await) }
+            };
+            // The last one gets all the time, because it may only be busy.
+            let is_last = attempt + 1 == servers.len();
+            let answer =
+                if is_last { Some(answer.await) } else { server.silence.unless_silent(answer, check).await };
+            let Some(answer) = answer else { continue };
+            match answer {
                 Err(RuleFailure::Unavailable(failure)) => {
-                    why = format!("{}: {failure}", crate::shown_url(url))
+                    why = format!("{}: {failure}", crate::shown_url(&server.url))
                 }
                 answer => {
                     self.first.store(at, Ordering::Relaxed);
@@ -209,13 +236,16 @@ impl QueryApis {
         }
         Err(RuleFailure::Unavailable(why))
     }
+}
 
+impl QueryApi {
     async fn ask(
         &self,
-        client: &HttpClient,
-        url: &str,
         query: RuleQuery<'_>,
+        uses_get: bool,
+        timeout: Duration,
     ) -> Result<RuleAnswer, RuleFailure> {
+        let Self { client, url, .. } = self;
         let form = url::form_urlencoded::Serializer::new(String::new())
             .append_pair("query", query.expr)
             .append_pair("time", &format!("{:.3}", query.t_ms as f64 / 1000.0))
@@ -225,13 +255,13 @@ impl QueryApis {
                 if query.partial == PartialStrategy::Warn { "true" } else { "false" },
             )
             .finish();
-        let request = if self.uses_get {
+        let request = if uses_get {
             client.request(Method::GET, &format!("{url}?{form}")).await
         } else {
             let post = client.request(Method::POST, url).await;
             post.map(|post| post.header("Content-Type", "application/x-www-form-urlencoded").body(form))
         };
-        let request = request.map_err(|e| RuleFailure::Unavailable(e.to_string()))?.timeout(self.timeout);
+        let request = request.map_err(|e| RuleFailure::Unavailable(e.to_string()))?.timeout(timeout);
         let response = client.send_repeatable(request);
         let response = response.await.map_err(|e| RuleFailure::Unavailable(reason(&e)))?;
         let status = response.status();

@@ -14,7 +14,7 @@ use koios_cluster::{ClusterView, NodeProblems, Problem};
 use koios_config::RemoteReadConfig;
 use koios_http_client::HttpClient;
 use koios_model::format::counted;
-use koios_model::{Clock, Labels, MatchType, Matcher, ReplicaSlot};
+use koios_model::{Clock, Labels, METRIC_NAME, MatchType, Matcher, ReplicaSlot};
 use koios_remote_api::read::ReadQuery;
 use koios_remote_api::read::checked_chunks::{DAMAGED, checked, count_samples};
 use koios_remote_api::read::client::ReadResponseLimits;
@@ -25,15 +25,18 @@ use koios_store::endpoints::remote_source::RemoteSource;
 use koios_store::storeapi::client::ResponseLimits;
 use koios_store::storeapi::{SeriesRequest, WithWarnings};
 use parking_lot::Mutex;
-use reqwest::Method;
+use reqwest::{Method, RequestBuilder};
 
 use crate::read_request::{ReadError, ReadLimits, off_network_threads, read_series};
+use crate::silence::Silence;
 
 /// Without `read_recent`, a server is still asked for this long after the oldest local sample, milliseconds. Prometheus
 /// has the same margin of two blocks.
 const OVERLAP_MS: i64 = 4 * 3_600_000;
 /// Of the slots that have a sample at one time, the lowest wins.
 const SLOT: ReplicaSlot = ReplicaSlot(ReplicaSlot::MAX - 1);
+/// What a check asks for. No server has it.
+const CHECK_METRIC: &str = "koios_remote_read_check";
 const PROBLEM: &str = "remote read";
 
 /// Returns the time of the oldest sample that the cluster has collected itself, milliseconds; `None` without one.
@@ -73,8 +76,9 @@ impl RemoteReads {
             Arc::new(RemoteServer {
                 account: self.accounts.open("remote_read", &name),
                 name,
-                client: HttpClient::new(config.http.clone(), self.clock.clone()),
-                config: config.clone(),
+                client: HttpClient::new(config.http.clone(), self.clock.clone()).into(),
+                silence: Silence::new(timeout_of(config), self.clock.clone()),
+                config: config.clone().into(),
                 oldest: self.oldest.clone(),
                 bytes_max: self.bytes_max,
                 failures: failures.clone(),
@@ -121,8 +125,9 @@ impl Drop for Failures {
 
 struct RemoteServer {
     name: String,
-    config: RemoteReadConfig,
-    client: HttpClient,
+    config: Arc<RemoteReadConfig>,
+    client: Arc<HttpClient>,
+    silence: Silence,
     account: SampleAccount,
     oldest: OldestSample,
     bytes_max: u64,
@@ -153,17 +158,36 @@ fn narrow(
     (request.mint <= request.maxt).then_some(added)
 }
 
+fn timeout_of(config: &RemoteReadConfig) -> Duration {
+    Duration::from_millis(config.remote_timeout_ms.unsigned_abs())
+}
+
+async fn new_request(client: &HttpClient, config: &RemoteReadConfig) -> Result<RequestBuilder, ReadError> {
+    let post = client.request(Method::POST, config.url.reveal()).await?;
+    Ok(config.headers.iter().fold(post, |post, (name, value)| post.header(name, value)))
+}
+
 impl RemoteServer {
+    /// For `Silence`. It reads one moment, and takes no data.
+    fn check(&self, t_ms: i64) -> impl Future<Output = ()> + use<> {
+        let (client, config) = (self.client.clone(), self.config.clone());
+        let matchers = vec![Matcher::equal(METRIC_NAME, CHECK_METRIC)];
+        let query = ReadQuery { mint: t_ms, maxt: t_ms, matchers, ..ReadQuery::default() };
+        async move {
+            let Ok(post) = new_request(&client, &config).await else { return };
+            let response = ReadResponseLimits { series: 1, bytes: 1 };
+            let limits = ReadLimits { response, frame_bytes: 1, take: &|_| false, account: None };
+            let _ = read_series(&client, post, &query, &limits).await;
+        }
+    }
+
     async fn read(
         &self,
         request: &SeriesRequest,
         limits: &ResponseLimits<'_>,
     ) -> Result<WithWarnings<SeriesChunks>, ReadError> {
         let SeriesRequest { mint, maxt, labels_only, .. } = *request;
-        let mut post = self.client.request(Method::POST, self.config.url.reveal()).await?;
-        for (name, value) in &self.config.headers {
-            post = post.header(name, value);
-        }
+        let post = new_request(&self.client, &self.config).await?;
         let query =
             ReadQuery { mint, maxt, matchers: request.matchers.clone(), hints: request.hints.clone() };
         let account = SampleAccount::default();
@@ -224,15 +248,20 @@ impl RemoteSource for RemoteServer {
         request: &SeriesRequest,
         limits: &ResponseLimits<'_>,
     ) -> Result<WithWarnings<SeriesChunks>, Box<dyn std::error::Error + Send + Sync>> {
-        let own_timeout = Duration::from_millis(self.config.remote_timeout_ms.unsigned_abs());
+        let own_timeout = timeout_of(&self.config);
         let timeout = own_timeout.min(limits.timeout);
-        let Ok(result) = tokio::time::timeout(timeout, self.read(request, limits)).await else {
-            let why = format!("no whole response within {timeout:?}");
+        let read = self.silence.unless_silent(self.read(request, limits), || self.check(request.maxt));
+        let result = match tokio::time::timeout(timeout, read).await {
+            Ok(Some(result)) => result,
             // Any user can give a query a timeout that is too short.
-            if timeout == own_timeout {
-                self.failures.record(&self.name, Some(why.clone()));
+            Err(_) if timeout < own_timeout => {
+                return Err(format!("no whole response within {timeout:?}").into());
             }
-            return Err(why.into());
+            Ok(None) | Err(_) => {
+                let why = format!("no whole response within {own_timeout:?}");
+                self.failures.record(&self.name, Some(why.clone()));
+                return Err(why.into());
+            }
         };
         if !result.as_ref().is_err_and(ReadError::is_limit) {
             self.failures.record(&self.name, result.as_ref().err().map(ToString::to_string));

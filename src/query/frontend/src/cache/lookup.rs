@@ -108,14 +108,17 @@ impl Frontend {
                 (None, spawn_blocking(move || disk.get(key)).await.ok()??)
             }
             CacheTier::Remote => {
-                let (name, cache) = (self.cache.remote.as_ref()?.name(), self.cache.clone());
+                let (remote, cache) = (self.cache.remote.as_ref()?, self.cache.clone());
                 // A task of its own, so that a slow connection is made, or a failure noticed, after the query went on.
                 let read = tokio::spawn(async move {
                     let answer = cache.remote.as_ref()?.call(key, None).await;
                     cache.failures.inc_by(answer.is_none().into());
                     answer?
                 });
-                (Some(name.to_owned()), read.await.ok()??)
+                if remote.has_failed(key) {
+                    return None;
+                }
+                (Some(remote.name().to_owned()), read.await.ok()??)
             }
         };
         let bytes_max = self.cache.config.memory_bytes / 4;

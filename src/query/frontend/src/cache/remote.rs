@@ -1,7 +1,7 @@
 //! Results in Memcached or Redis.
 //!
-//! A key belongs to one server by rendezvous hashing. After a failure that server is not asked for `PAUSE_NS`, so that
-//! queries do not wait for it one after the other. The others keep their keys. A server that redirects a key is part of
+//! A key belongs to one server by rendezvous hashing. After a failure that server is not asked for `PAUSE_NS`, and no
+//! query waits for it until it has answered again. The others keep their keys. A server that redirects a key is part of
 //! a Redis Cluster, and from then on the library routes its keys.
 
 use std::sync::Arc;
@@ -181,11 +181,22 @@ impl RemoteCache {
         Some(Problem { is_failing: false, cause, advice: format!("queries go on without it; {FIX}") })
     }
 
+    fn server_of(&self, key: CacheKey) -> Option<Arc<CacheServer>> {
+        let score = |server: &&Arc<CacheServer>| xxh3_64_with_seed(server.address.as_bytes(), key.0 as u64);
+        self.servers.lock().listed.iter().max_by_key(score).cloned()
+    }
+
+    /// Whether the server of a key failed at its last use, or none was found.
+    pub fn has_failed(&self, key: CacheKey) -> bool {
+        self.server_of(key)
+            .map_or_else(|| self.search_failure.cause(), |server| server.failure.cause())
+            .is_some()
+    }
+
     /// Writes `value`, or reads without one. `None` if that failed.
     pub async fn call(&self, key: CacheKey, value: Option<&[u8]>) -> Option<Option<Vec<u8>>> {
         self.update_servers().await;
-        let score = |server: &&Arc<CacheServer>| xxh3_64_with_seed(server.address.as_bytes(), key.0 as u64);
-        let server = self.servers.lock().listed.iter().max_by_key(score)?.clone();
+        let server = self.server_of(key)?;
         let _permit = server.requests.acquire().await.ok()?;
         if server.failure.is_paused(self.clock.mono_ns()) {
             return None;
@@ -319,5 +330,29 @@ impl RemoteCache {
             (ServerConnection::RedisCluster(c), _) => for_redis(name).query_async(c).await?,
         };
         Ok(if let redis::Value::BulkString(found) = reply { Some(found) } else { None })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_model::ManualClock;
+
+    use super::*;
+    use crate::cache::config::CacheConfig;
+
+    #[tokio::test]
+    async fn a_server_that_hangs_counts_as_failed_also_after_its_pause() {
+        let (listener, mut config) =
+            (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), CacheConfig::default());
+        let address = listener.local_addr().unwrap();
+        config
+            .apply_yaml(&format!("{{type: MEMCACHED, config: {{timeout: 1ms, addresses: ['{address}']}}}}"))
+            .unwrap();
+        let (clock, key) = (ManualClock::at(0), CacheKey::of("", ""));
+        let cache = RemoteCache::new(config.remote.unwrap(), clock.clone());
+        assert!(!cache.has_failed(key));
+        assert_eq!(cache.call(key, None).await, None);
+        clock.advance_ms(60_000);
+        assert!(cache.has_failed(key));
     }
 }

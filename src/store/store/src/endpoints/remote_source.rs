@@ -1,6 +1,6 @@
 //! The entries of `remote_read:` as endpoints.
 //!
-//! Such a server does not describe itself and is not checked, so it may have any series of any time, and every failure
+//! Such a server does not describe itself, so it may have any series of any time, and every failure
 //! is reported. It has series only: no label values, and no API resources.
 
 use std::sync::Arc;
