@@ -20,7 +20,6 @@ use koios_http::codec::response::ApiError;
 use koios_model::Reloadable;
 use koios_peer_calls::PeerClients;
 use koios_remote_api::import::ImportRequest;
-use koios_targets::head_reports;
 use koios_telemetry::Registry;
 use tokio::sync::Notify;
 
@@ -57,12 +56,6 @@ impl NodeApi for NodeApiHandler {
 
     fn config_yaml(&self) -> String {
         self.configuration.redacted_yaml()
-    }
-
-    fn tsdb_status(&self, limit: usize) -> Result<String, ApiError> {
-        let status = head_reports::tsdb(&self.ingest.heads, limit)
-            .map_err(|e| ApiError::unavailable(e.to_string()))?;
-        Ok(serde_json::to_string(&status).unwrap_or_default())
     }
 
     fn runtime(&self) -> RuntimeInfo {

@@ -8,7 +8,7 @@
 //! has the fewest requests in progress, then who was served longest ago. The last quarter of the slots of a kind is for groups that
 //! have fewer than are free. So a rule or a light query need not wait for the end of a heavy one.
 //!
-//! Bound: about `WAITING_MAX` waiting requests. From there on, a sender is refused that already has its share of them.
+//! Bound: about `WAITING_MAX` waiting requests. From there on, a connection is refused that already has its share of them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -141,8 +141,7 @@ impl RequestQueue {
     /// When too many wait, and this peer has its share of them.
     pub fn push(&mut self, peer: Sender, kind: RequestKind, now_ns: u64) -> Result<u64, QueueFull> {
         let waiting = self.waiting();
-        let own = self.peers.get(&peer).map_or(0, PeerRequests::count_waiting);
-        if waiting >= WAITING_MAX && own * self.peers.len() >= WAITING_MAX {
+        if waiting >= WAITING_MAX && self.has_share(peer.0) {
             return Err(QueueFull { waiting });
         }
         let id = self.next_id;
@@ -154,6 +153,13 @@ impl RequestQueue {
         peer.all += 1;
         peer.waiting[kind as usize].insert(id);
         Ok(id)
+    }
+
+    /// Whether a connection has its share of the waiting requests. Callers have none, because a client can name any number of them.
+    fn has_share(&self, connection: SocketAddr) -> bool {
+        let connections = BTreeSet::from_iter(self.peers.keys().map(|sender| sender.0));
+        let own = self.peers.iter().filter(|(sender, _)| sender.0 == connection);
+        own.map(|(_, peer)| peer.count_waiting()).sum::<usize>() * connections.len() >= WAITING_MAX
     }
 
     /// Frees the slot of a running request that has to wait for its peer. Without that, two nodes whose requests
@@ -352,6 +358,7 @@ mod tests {
         let mut queue = RequestQueue::new(1, 1);
         let ids = push(&mut queue, WAITING_MAX, 1, Blocks);
         assert_eq!(queue.push(peer(1), Small, 5), Err(QueueFull { waiting: WAITING_MAX }));
+        assert!(queue.push(peer(11), Small, 5).is_err(), "another caller on the same connection");
         assert!(queue.push(peer(2), Blocks, 5).is_ok());
         assert_eq!(queue.length(3_000_000), QueueLength { waiting: WAITING_MAX + 1, oldest_ms: 3 });
         ids.into_iter().for_each(|id| queue.remove(id));
@@ -385,7 +392,7 @@ mod tests {
                 prop_assert!(running.len() <= slots && running.len() + waiting == all.len());
                 let least = (slots * 3 / 8).max(1);
                 let kept = if spread == 1 { 0 } else { least / 4 };
-            prop_assert!(waiting == 0 || running.len() >= least - kept);
+                prop_assert!(waiting == 0 || running.len() >= least - kept);
             }
             all.into_iter().for_each(|id| queue.remove(id));
             prop_assert!(queue.groups.is_empty());

@@ -76,10 +76,7 @@ fn metadata(
 }
 
 /// The statistics of the head, with `limit` entries in each list.
-///
-/// # Errors
-/// While a shard is not open.
-pub fn tsdb(heads: &HeadViews, limit: usize) -> Result<TsdbStatus, ShardNotOpen> {
+fn tsdb(heads: &HeadViews, limit: usize) -> Result<TsdbStatus, ShardNotOpen> {
     // Counting takes up to 40 bytes for each label pair. The head leaves room for that once.
     static COUNTING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _alone = COUNTING.lock();

@@ -18,6 +18,9 @@ use crate::frontend::{Frontend, PEER_TIMEOUT};
 use crate::range_query::WINDOWS_MAX;
 use crate::version::VersionRequest;
 
+/// Further requests wait until their time is over.
+const REQUESTS_MAX: usize = 32;
+
 /// See the module documentation.
 pub struct SiteService {
     frontend: Arc<Frontend>,
@@ -27,7 +30,7 @@ pub struct SiteService {
 impl SiteService {
     /// The service for a gRPC server.
     pub fn server(frontend: Arc<Frontend>) -> SiteServer<Self> {
-        let admission = ClientAdmission::new(frontend.clock.clone());
+        let admission = ClientAdmission::new(REQUESTS_MAX, frontend.clock.clone());
         SiteServer::new(Self { frontend, admission }).max_encoding_message_size(usize::MAX)
     }
 

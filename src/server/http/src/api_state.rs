@@ -67,11 +67,6 @@ pub trait NodeApi: Send + Sync + 'static {
     fn scrape_jobs(&self) -> std::collections::BTreeSet<String>;
     /// The active configuration as YAML with masked secrets.
     fn config_yaml(&self) -> String;
-    /// `data` of `/api/v1/status/tsdb`, with at most `limit` entries per list.
-    ///
-    /// # Errors
-    /// `unavailable` while a shard is not open.
-    fn tsdb_status(&self, limit: usize) -> Result<String, ApiError>;
     /// Values for `/api/v1/status/runtimeinfo`.
     fn runtime(&self) -> RuntimeInfo;
     /// The rules of the cluster.

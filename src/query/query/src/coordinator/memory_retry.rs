@@ -1,7 +1,5 @@
 //! Reads again when the memory that a request lacked has become free.
 
-use std::time::Duration;
-
 use koios_promql::EvalError;
 use koios_scheduler::Deadline;
 use koios_scheduler::memory_queue::MemoryWaiter;
@@ -10,11 +8,6 @@ use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
 
 impl Querier {
-    /// For a request that begins now and names no timeout.
-    pub fn deadline(&self) -> Deadline {
-        Deadline::after(self.clock.clone(), Duration::from_millis(self.limits().timeout_ms))
-    }
-
     /// Runs `read`. If there is no memory for it, waits for other requests and tries again. `read` must not call this
     /// itself: it would wait behind its caller.
     ///

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use koios_cluster::ClusterView;
@@ -34,8 +35,8 @@ use crate::samples::sample_reader::{SampleReader, lookback_of, resolution_of, re
 
 use crate::stats::count;
 use crate::traits::{PoolHelpers, QueryAdmission, run_on_pool};
-use koios_scheduler::QueryClass;
 use koios_scheduler::memory_queue::MemoryQueue;
+use koios_scheduler::{Deadline, QueryClass};
 
 /// The result of a query, what is missing, and the time when everything was fetched.
 type Executed = Result<(QueryOutput, Vec<MissingRange>, u64), QueryError>;
@@ -377,6 +378,11 @@ impl Querier {
             }
         };
         selects.iter().map(select).collect()
+    }
+
+    /// For a request that begins now and names no timeout.
+    pub fn deadline(&self) -> Deadline {
+        Deadline::after(self.clock.clone(), Duration::from_millis(self.limits().timeout_ms))
     }
 
     /// Runs a job on the compute pool.

@@ -13,8 +13,6 @@ use koios_scheduler::request_queue::RequestKind;
 use koios_tenant::{SharedCapacity, TenantAccess};
 use tonic::{Request, Status};
 
-/// Maximum number of concurrent requests. Others wait: a single Querier of Thanos sends up to 80.
-const REQUESTS_MAX: usize = 64;
 /// Encoded size of all large requests that wait, bytes.
 const WAITING_BYTES_MAX: u64 = 64 << 20;
 /// Up to this size a request is not counted, bytes. A full queue of such requests is as large as `WAITING_BYTES_MAX`.
@@ -27,10 +25,10 @@ pub struct ClientAdmission {
 }
 
 impl ClientAdmission {
-    /// An empty queue.
-    pub fn new(clock: Arc<dyn Clock>) -> Self {
+    /// An empty queue that lets `slots` requests run at a time.
+    pub fn new(slots: usize, clock: Arc<dyn Clock>) -> Self {
         // Requests mostly wait for other nodes, so the number of processors does not limit them.
-        let requests = RequestAdmission::new(REQUESTS_MAX, usize::MAX, clock);
+        let requests = RequestAdmission::new(slots, usize::MAX, clock);
         Self { requests, waiting_bytes: SharedCapacity::new(WAITING_BYTES_MAX) }
     }
 
@@ -66,7 +64,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_bytes_that_wait_are_bounded() {
-        let admission = ClientAdmission::new(ManualClock::at(0));
+        let admission = ClientAdmission::new(64, ManualClock::at(0));
         let [small, large] = [1, 4_000_000].map(|bytes| Request::new("x".repeat(bytes)));
         let admit = |call| Box::pin(admission.admit(call, RequestKind::Head, Duration::MAX));
         let running = Vec::from_iter(std::iter::from_fn(|| admit(&large).now_or_never()?.ok()));

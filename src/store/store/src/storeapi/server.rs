@@ -27,6 +27,8 @@ use crate::storeapi::{
     matchers_from_pb, visited_clusters,
 };
 
+/// Maximum number of concurrent requests. Others wait: a single Querier of Thanos sends up to 80.
+const REQUESTS_MAX: usize = 64;
 /// The default timeout of a Querier. A request whose client gives up leaves the queue at once.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum number of matchers in a request.
@@ -49,7 +51,7 @@ type SeriesResponseStream = Pin<Box<dyn Stream<Item = Result<pb::SeriesResponse,
 impl StoreService {
     /// A service for these sources.
     pub fn new(sources: ApiSources, clock: Arc<dyn Clock>) -> Self {
-        Self { sources, admission: ClientAdmission::new(clock) }
+        Self { sources, admission: ClientAdmission::new(REQUESTS_MAX, clock) }
     }
 
     /// The service for a gRPC server.

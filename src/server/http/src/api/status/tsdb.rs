@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
 use koios_model::{Labels, METRIC_NAME};
+use koios_peer_calls::Body;
+use koios_peer_calls::api_calls::{Tsdb, TsdbRequest};
 use koios_proto::thanos::TsdbStatisticsRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use serde_json::{Value, json};
@@ -39,12 +41,13 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         let (data, gaps) = state.run_on_network(work).await?;
         return Ok(success(&data.to_string(), ResponseNotes::default().with_missing_ranges(&gaps)));
     }
-    let node = state.node.clone();
-    let own = crate::tenants::compute(move || node.tsdb_status(limit)).await??;
+    let own = state.calls.call::<Tsdb>(&TsdbRequest { limit }).await;
+    let own = own.map_err(|e| ApiError::unavailable(e.to_string()))?;
+    let own = own.into_bytes().map_err(|e| ApiError::internal(&e.to_string()))?;
     let is_empty =
-        || serde_json::from_str::<Value>(&own).is_ok_and(|head| head["headStats"]["numSeries"] == 0);
+        || serde_json::from_slice::<Value>(&own).is_ok_and(|head| head["headStats"]["numSeries"] == 0);
     if state.querier.coordinator().endpoints.is_empty() || !is_empty() {
-        return Ok(success(&own, ResponseNotes::default()));
+        return Ok(success(&String::from_utf8_lossy(&own), ResponseNotes::default()));
     }
     let resources = state.api_resources().for_request(&params);
     let resource =
