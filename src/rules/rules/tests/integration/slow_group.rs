@@ -29,13 +29,13 @@ fn group(name: &str) -> Arc<LoadedGroup> {
 
 /// Reports notifications and hanging queries. All queries after `START` hang.
 #[derive(Clone)]
-struct Host(Arc<SeriesStore>, mpsc::UnboundedSender<String>);
+struct Host(Arc<SeriesStore>, mpsc::Sender<String>);
 
 #[async_trait]
 impl RuleBackend for Host {
     async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         if query.t_ms > START {
-            self.1.send("hangs".to_owned()).unwrap();
+            self.1.try_send("hangs".to_owned()).unwrap();
             return std::future::pending().await;
         }
         self.0.query(query).await
@@ -56,7 +56,7 @@ impl RuleHost for Host {
     }
 
     fn notify(&self, _: &RuleGroup, rule: &Rule, alerts: Vec<Notification>) {
-        self.1.send(format!("{} until {}", rule.name, (alerts[0].ends_at_ms - START) / MINUTE)).unwrap();
+        self.1.try_send(format!("{} until {}", rule.name, (alerts[0].ends_at_ms - START) / MINUTE)).unwrap();
     }
 
     fn observe(&self, _: &GroupStatus) {}
@@ -64,7 +64,7 @@ impl RuleHost for Host {
 
 #[tokio::test]
 async fn firing_alerts_are_repeated_unless_the_group_has_gone_on_elsewhere_or_is_removed() {
-    let (clock, (sender, mut events)) = (ManualClock::at(START + MINUTE), mpsc::unbounded_channel());
+    let (clock, (sender, mut events)) = (ManualClock::at(START + MINUTE), mpsc::channel(64));
     let host = Arc::new(Host(Arc::new(SeriesStore::new(Vec::new(), MINUTE)), sender));
     let context = GroupContext { host, options: Arc::default(), clock: clock.clone() };
     let progress = |minute| Some(GroupProgress { t_ms: START + minute * MINUTE, schedule_hash: 0 });
