@@ -10,6 +10,7 @@
 //! sorted, so equal values give equal bytes.
 
 mod lasting_states;
+mod log_output;
 mod logging;
 mod metrics;
 mod old_names;
@@ -22,6 +23,7 @@ pub mod requests;
 mod summary;
 
 pub use lasting_states::{LastingStates, StateChange};
+pub use log_output::dropped_log_lines;
 pub use logging::{LogError, LogFormat, SpanLayer, init_logging, log_level, set_log_level};
 pub use metrics::{Counter, DURATION_BUCKETS, Gauge, Histogram};
 pub use panics::{install_panic_hook, panic_count, take_panic_message};

@@ -6,7 +6,6 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::io::Write as _;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -158,8 +157,7 @@ pub fn init_logging(format: LogFormat, level: &str, node: &str, spans: SpanLayer
     LEVEL.set(level)?;
     let write = |line: &str| {
         crate::recent_logs::remember(line);
-        // Errors of standard error are ignored, for example when it is closed.
-        let _ = std::io::stderr().lock().write_all(line.as_bytes());
+        crate::log_output::write(line);
     };
     let lines =
         LogLineLayer { format, node: node.to_owned(), clock: SystemClock::shared(), write: Box::new(write) };

@@ -78,6 +78,8 @@ impl MetricSources {
         blocks::block_pool(e, &blocks.storage.block_pool);
         let help = "Total number of panics since the start.";
         e.counter("koios_panics_total", help, &[], koios_telemetry::panic_count() as f64);
+        let help = "Total number of log lines that standard error did not take.";
+        e.counter("koios_log_lines_dropped_total", help, &[], koios_telemetry::dropped_log_lines() as f64);
         let is_ready = runtime.readiness.load(Ordering::Acquire) == Readiness::Ready as u8;
         e.gauge(
             "prometheus_ready",
