@@ -92,9 +92,9 @@ async fn a_server_that_hangs_is_reported_although_queries_end_before_its_timeout
         node.api().get("/api/v1/query", &[("query", "old"), ("timeout", "4s")]).await?;
         Ok(text(&node, "/api/v1/cluster", "").await.contains("remote_read far cannot be read"))
     };
-    far.signal("STOP");
+    far.signal("-STOP");
     until_equal(true, reported).await;
-    far.signal("CONT");
+    far.signal("-CONT");
     until_equal(false, reported).await;
     assert_eq!(node.api().number("old", now()).await, Ok(5.0));
 }
