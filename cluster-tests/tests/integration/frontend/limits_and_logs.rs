@@ -117,3 +117,20 @@ async fn the_command_line_of_thanos_passes_queries_on_or_joins() {
         assert!(body.contains(&format!("[[{},\"10\"]]", start + first_step)), "{body}");
     }
 }
+
+#[tokio::test]
+async fn a_graph_of_an_ha_pair_is_evaluated_once_and_others_are_split() {
+    let (dir, start) = (scratch(), (ms() / MINUTE - 4) * MINUTE);
+    let spec =
+        spec("n", dir.path(), "").arg("--query.replica-label=copy").arg("--query-range.split-interval=1m");
+    let node = started(&spec).await;
+    for (name, copy, shift) in [("pair", "a", 0), ("pair", "b", 700), ("single", "a", 0)] {
+        let samples = Vec::from_iter((0..12).map(|n| (start + n * 15_000 + shift, 1.0)));
+        push(&node, &[("__name__", name), ("copy", copy)], &samples).await;
+    }
+    for (query, parts) in [("sum(pair)", 1), ("sum(single)", 3)] {
+        let before = counter(&node, "parts").await;
+        Panel(query, start, start + 2 * MINUTE, MINUTE).ask(&node, &[]).await;
+        assert_eq!(counter(&node, "parts").await - before, parts, "{query}");
+    }
+}

@@ -196,6 +196,26 @@ impl Execution<'_> {
         }
     }
 
+    /// Whether this node's head has several replicas among the series of a select. Parts would then be evaluated in vain,
+    /// because the choice of a replica depends on the range.
+    async fn reads_ha_pairs(&self) -> bool {
+        let (Self { frontend, query, .. }, querier) = (self, &self.frontend.querier);
+        let names = querier.limits().replica_labels.of_own_series().to_vec();
+        if names.is_empty() || query.request.options.keep_replicas {
+            return false;
+        }
+        let selects =
+            Vec::from_iter(query.plan.selects().iter().flat_map(|s| frontend.visible_selects(s, query)));
+        let head = querier.coordinator().local_querier.head.clone();
+        let find = move || {
+            let mut pairs = selects.iter().flat_map(|select| names.iter().map(move |name| (select, name)));
+            pairs.any(|(select, name)| {
+                head.label_values(name, &select.matchers, i64::MIN, i64::MAX).is_ok_and(|all| all.len() > 1)
+            })
+        };
+        querier.run_on_pool(find).await.unwrap_or(false)
+    }
+
     /// Evaluates the steps that are not cached. `None` if only one evaluation of all steps gives the exact answer.
     async fn answer_in_parts(
         &mut self,
@@ -205,7 +225,7 @@ impl Execution<'_> {
         let parts = self.parts(plan, cached);
         if plan.version.steps.is_empty()
             || self.running.caller.wants_stats
-            || (cached.is_none() && parts.len() == 1)
+            || (cached.is_none() && (parts.len() == 1 || self.reads_ha_pairs().await))
         {
             return Ok(None);
         }
