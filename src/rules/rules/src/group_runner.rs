@@ -88,6 +88,7 @@ impl RuleRunner {
             started_ms,
             seconds: (e.clock.mono_ns() - start_ns) as f64 / 1e9,
             samples: result.as_ref().map_or(0, Vec::len),
+            has_result: result.is_ok(),
             error: result.as_ref().err().cloned(),
             warning,
         });
@@ -192,16 +193,11 @@ impl GroupRunner {
         // Counted from the time of a slow evaluation, the end could have passed. That would resolve the alerts.
         let ends_ms = valid_until(t_ms.max(self.clock.now_ms() - interval_ms), resend_ms.max(interval_ms));
         for r in &mut self.rules {
-            let is_current = r.alerting.evaluated_at == Some(t_ms);
-            let lacks_data =
-                r.outcome.as_ref().is_some_and(|o| matches!(o.error, Some(RuleFailure::Unavailable(_))));
-            let is_held =
-                r.alerting.known_at().is_some_and(|at| self.loaded.group.partial.keeps_sending(at, t_ms));
-            if !(is_current || lacks_data && is_held) {
-                continue;
-            }
+            let sends =
+                |o: &&RuleOutcome| o.sends_alerts(self.loaded.group.partial, r.alerting.known_at(), t_ms);
+            let Some(outcome) = r.outcome.as_ref().filter(sends) else { continue };
             // A rule without data resolves nothing: this node may be cut off, and the alert firing again elsewhere.
-            let due = r.alerting.alerts.take_due(t_ms, resend_ms, ends_ms, is_current);
+            let due = r.alerting.alerts.take_due(t_ms, resend_ms, ends_ms, outcome.has_result);
             if !due.is_empty() {
                 send(&r.rule, due);
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use koios_model::Labels;
 use serde_json::Number;
 
+use crate::PartialStrategy;
 use crate::alert_state::Alert;
 use crate::assignment::GroupProgress;
 use crate::backend::RuleFailure;
@@ -19,10 +20,20 @@ pub struct RuleOutcome {
     pub seconds: f64,
     /// Number of samples in its result.
     pub samples: usize,
+    /// Whether there was a result, even if it could not be stored.
+    pub has_result: bool,
     /// Why it failed.
     pub error: Option<RuleFailure>,
     /// What may have been missing in its data.
     pub warning: Option<String>,
+}
+
+impl RuleOutcome {
+    /// Whether the alerts of the rule, which are known for the time `known_at`, are sent at `t_ms`.
+    pub(crate) fn sends_alerts(&self, partial: PartialStrategy, known_at: Option<i64>, t_ms: i64) -> bool {
+        let lacks_data = matches!(self.error, Some(RuleFailure::Unavailable(_)));
+        self.has_result || (lacks_data && known_at.is_some_and(|at| partial.keeps_sending(at, t_ms)))
+    }
 }
 
 /// The state of a rule.

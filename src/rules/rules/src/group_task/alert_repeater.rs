@@ -7,7 +7,6 @@ use tokio::sync::watch;
 use super::GroupContext;
 use crate::alert_state::valid_until;
 use crate::assignment::GroupAssignment;
-use crate::backend::RuleFailure;
 use crate::status::GroupStatus;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,11 +46,10 @@ impl AlertRepeater {
         let (group, now_ms) = (&status.loaded.group, clock.now_ms());
         let period_ms = options.resend_ms.max(status.loaded.interval_ms);
         for (rule, state) in group.rules.iter().zip(&status.rules) {
-            let Some(known_at) = state.known_at.filter(|at| Some(*at) >= newest_ms) else { continue };
-            match state.outcome.as_ref().and_then(|outcome| outcome.error.as_ref()) {
-                None => {}
-                Some(RuleFailure::Unavailable(_)) if group.partial.keeps_sending(known_at, now_ms) => {}
-                Some(_) => continue,
+            let is_sent =
+                state.outcome.as_ref().is_some_and(|o| o.sends_alerts(group.partial, state.known_at, now_ms));
+            if !is_sent || state.known_at < newest_ms {
+                continue;
             }
             let ends_ms = valid_until(now_ms, period_ms);
             let firing = Vec::from_iter(

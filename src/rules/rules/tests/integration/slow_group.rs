@@ -41,8 +41,10 @@ impl RuleBackend for Host {
         self.0.query(query).await
     }
 
-    async fn write(&self, _: &[VectorSample]) -> Result<(), RuleFailure> {
-        Ok(())
+    async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
+        let is_refused =
+            samples.iter().any(|sample| sample.labels.iter().any(|(_, value)| value == "Refused"));
+        if is_refused { Err(RuleFailure::Invalid("too many series".to_owned())) } else { Ok(()) }
     }
 
     async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {
@@ -87,6 +89,26 @@ async fn firing_alerts_are_repeated_unless_the_group_has_gone_on_elsewhere_or_is
     for minute in [6, 7] {
         clock.advance_ms(MINUTE as u64);
         assert_eq!(next().await, format!("Slow until {minute}"));
+    }
+}
+
+#[tokio::test]
+async fn an_alert_is_repeated_although_its_series_was_refused() {
+    let (clock, (sender, mut events)) = (ManualClock::at(START), mpsc::channel(64));
+    let host = Arc::new(Host(Arc::new(SeriesStore::new(Vec::new(), MINUTE)), sender));
+    let context = GroupContext { host, options: Arc::default(), clock: clock.clone() };
+    let (owner, is_outdated, by_short_key) = Default::default();
+    let progress = Some(GroupProgress { t_ms: START, schedule_hash: 0 });
+    let assigned = GroupAssignment { loaded: group("Refused"), progress, owner, is_outdated, by_short_key };
+    let (sender, assignments) = watch::channel(assigned.clone());
+    tokio::spawn(GroupTask::new(context, &assigned).0.run(assignments));
+    for event in ["Refused until 4", "hangs", "Refused until 6"] {
+        assert_eq!(
+            tokio::time::timeout(Duration::from_secs(60), events.recv()).await.unwrap().unwrap(),
+            event
+        );
+        clock.advance_ms(MINUTE as u64);
+        sender.send_modify(|_| {});
     }
 }
 
