@@ -4,10 +4,10 @@
 //! `remote_read:` sources of queries. `query_apis` lets other servers evaluate the expressions of rules, as Thanos Ruler
 //! does. Responses are checked, not trusted, and all have a limit.
 
+mod hang_detector;
 pub mod query_apis;
 pub mod read_request;
 pub mod remote_reads;
-mod silence;
 
 /// A URL without user, password and parameters, which may all be secrets.
 fn shown_url(url: &str) -> String {

@@ -1,7 +1,7 @@
 //! The servers that evaluate the expressions of rules in place of this node: `--query` and its relatives of Thanos Ruler.
 //!
 //! All servers are taken to have the same data. A query goes to the one that answered last, and concurrent ones to the others in turn.
-//! It goes on to the next server if one fails or is silent.
+//! It goes on to the next server if one fails or hangs.
 //! Addresses from DNS and from files are found again every `LOOKUP_INTERVAL_MS`, and stay while that fails.
 
 use std::collections::BTreeMap;
@@ -21,15 +21,17 @@ use koios_http_client::http_client::reason;
 use koios_model::{Clock, read_text};
 use koios_rules::backend::query_response::read_query_response;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleFailure, RuleQuery};
+use parking_lot::Mutex;
 use reqwest::Method;
-use tokio::sync::Mutex;
 
-use crate::silence::Silence;
+use crate::hang_detector::HangDetector;
 
 const LOOKUP_INTERVAL_MS: u64 = 30_000;
 /// The same while no server is known.
 const RETRY_INTERVAL_MS: u64 = 1000;
-/// A server that does not evaluate a constant in this time is silent.
+/// The query that begins a lookup waits this long for it. Others wait only while no server is known.
+const LOOKUP_WAIT: Duration = Duration::from_secs(1);
+/// A server that does not evaluate a constant in this time hangs.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response, bytes.
 const RESPONSE_BYTES_MAX: u64 = 128 << 20;
@@ -105,9 +107,12 @@ impl QueryApiArgs {
             client: HttpClient::new(config.targets.http.clone(), clock.clone()).into(),
             config,
             book: AddressBook::default(),
-            known: Mutex::default(),
+            check_timeout: CHECK_TIMEOUT.min(timeout),
+            lookup: Arc::default(),
+            servers: Mutex::default(),
         };
-        let (sets, uses_get) = (configs.into_iter().map(set).collect(), self.query_api_method == "GET");
+        let (sets, uses_get) =
+            (configs.into_iter().map(set).map(Arc::new).collect(), self.query_api_method == "GET");
         let apis = QueryApis { sets, uses_get, timeout, first: AtomicUsize::new(0), clock: clock.clone() };
         Ok(is_given.then(|| Arc::new(apis)))
     }
@@ -119,15 +124,17 @@ struct ServerSet {
     config: AlertmanagerConfig,
     client: Arc<HttpClient>,
     book: AddressBook,
-    known: Mutex<KnownServers>,
+    check_timeout: Duration,
+    /// Locked during a lookup.
+    lookup: Arc<tokio::sync::Mutex<LastLookup>>,
+    servers: Mutex<Vec<Arc<QueryApi>>>,
 }
 
 #[derive(Default)]
-struct KnownServers {
-    /// When they are looked up again, monotonic nanoseconds.
+struct LastLookup {
+    /// When the next one is due, monotonic nanoseconds.
     due_ns: u64,
     of_files: Vec<String>,
-    servers: Vec<Arc<QueryApi>>,
 }
 
 /// One server.
@@ -135,7 +142,7 @@ struct QueryApi {
     /// That of `/api/v1/query`.
     url: String,
     client: Arc<HttpClient>,
-    silence: Silence,
+    hang_detector: HangDetector,
 }
 
 impl ServerSet {
@@ -149,48 +156,55 @@ impl ServerSet {
         Ok(addresses)
     }
 
-    async fn servers(&self, clock: &Arc<dyn Clock>) -> Vec<Arc<QueryApi>> {
-        let (now_ns, mut known) = (clock.mono_ns(), self.known.lock().await);
-        if now_ns >= known.due_ns {
-            let fixed = self.config.targets.static_configs.iter().flat_map(|group| &group.targets);
-            let (read, entry) =
-                (self.read_files(), fixed.clone().next().unwrap_or(&self.config.targets.job_name));
-            koios_telemetry::log_state!(
-                read.as_ref().err(),
-                "cannot read a file of query APIs; keeping the last list",
-                entry = entry
-            );
-            if let Ok(addresses) = read {
-                known.of_files = addresses;
-            }
-            let addresses = Vec::from_iter(fixed.chain(&known.of_files).map(|text| Address::parse(text)));
-            let resolved = self.book.resolve(addresses).await;
-            let problem = resolved.iter().find_map(|one| one.problem.as_ref());
-            koios_telemetry::log_state!(
-                problem,
-                "DNS lookup of a query API failed; keeping the last addresses",
-                entry = entry
-            );
-            let scheme = if self.config.targets.scheme == Scheme::Https { "https" } else { "http" };
-            let path = format!("{}/api/v1/query", self.config.path_prefix.trim_end_matches('/'));
-            let url = |address| format!("{scheme}://{address}/{}", path.trim_start_matches('/'));
-            let server = |url: String| {
-                known.servers.iter().find(|server| server.url == url).cloned().unwrap_or_else(|| {
-                    let silence = Silence::new(CHECK_TIMEOUT, clock.clone());
-                    Arc::new(QueryApi { url, client: self.client.clone(), silence })
-                })
-            };
-            known.servers = resolved.into_iter().flat_map(|one| one.addresses).map(url).map(server).collect();
-            let pause_ms = if known.servers.is_empty() { RETRY_INTERVAL_MS } else { LOOKUP_INTERVAL_MS };
-            known.due_ns = now_ns + pause_ms * 1_000_000;
+    async fn look_up_if_due(self: &Arc<Self>, clock: &Arc<dyn Clock>) {
+        if let Ok(mut last) = self.lookup.clone().try_lock_owned()
+            && clock.mono_ns() >= last.due_ns
+        {
+            let (set, clock) = (self.clone(), clock.clone());
+            let lookup = tokio::spawn(async move { set.look_up(&mut last, &clock).await });
+            let _ = tokio::time::timeout(LOOKUP_WAIT, lookup).await;
         }
-        known.servers.clone()
+    }
+
+    async fn look_up(&self, last: &mut LastLookup, clock: &Arc<dyn Clock>) {
+        let fixed = self.config.targets.static_configs.iter().flat_map(|group| &group.targets);
+        let (read, entry) =
+            (self.read_files(), fixed.clone().next().unwrap_or(&self.config.targets.job_name));
+        koios_telemetry::log_state!(
+            read.as_ref().err(),
+            "cannot read a file of query APIs; keeping the last list",
+            entry = entry
+        );
+        if let Ok(addresses) = read {
+            last.of_files = addresses;
+        }
+        let addresses = Vec::from_iter(fixed.chain(&last.of_files).map(|text| Address::parse(text)));
+        let resolved = self.book.resolve(addresses).await;
+        let problem = resolved.iter().find_map(|one| one.problem.as_ref());
+        koios_telemetry::log_state!(
+            problem,
+            "DNS lookup of a query API failed; keeping the last addresses",
+            entry = entry
+        );
+        let scheme = if self.config.targets.scheme == Scheme::Https { "https" } else { "http" };
+        let path = format!("{}/api/v1/query", self.config.path_prefix.trim_end_matches('/'));
+        let url = |address| format!("{scheme}://{address}/{}", path.trim_start_matches('/'));
+        let mut servers = self.servers.lock();
+        let server = |url: String| {
+            servers.iter().find(|server| server.url == url).cloned().unwrap_or_else(|| {
+                let hang_detector = HangDetector::new(self.check_timeout, clock.clone());
+                Arc::new(QueryApi { url, client: self.client.clone(), hang_detector })
+            })
+        };
+        *servers = resolved.into_iter().flat_map(|one| one.addresses).map(url).map(server).collect();
+        let pause_ms = if servers.is_empty() { RETRY_INTERVAL_MS } else { LOOKUP_INTERVAL_MS };
+        last.due_ns = clock.mono_ns() + pause_ms * 1_000_000;
     }
 }
 
 /// Sends the queries of rules to other servers.
 pub struct QueryApis {
-    sets: Vec<ServerSet>,
+    sets: Vec<Arc<ServerSet>>,
     uses_get: bool,
     timeout: Duration,
     /// Position of the server that is asked first.
@@ -199,15 +213,25 @@ pub struct QueryApis {
 }
 
 impl QueryApis {
+    async fn servers(&self) -> Vec<Arc<QueryApi>> {
+        for set in &self.sets {
+            set.look_up_if_due(&self.clock).await;
+        }
+        let known = || Vec::from_iter(self.sets.iter().flat_map(|set| set.servers.lock().clone()));
+        if known().is_empty() {
+            for set in &self.sets {
+                drop(set.lookup.lock().await);
+            }
+        }
+        known()
+    }
+
     /// Evaluates the expression of a rule. Data may be missing only if the rule takes any answer.
     ///
     /// # Errors
     /// The refusal of a server, or why the last one that was asked has no answer.
     pub async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
-        let mut servers = Vec::new();
-        for set in &self.sets {
-            servers.extend(set.servers(&self.clock).await);
-        }
+        let servers = self.servers().await;
         let mut why = "no query API is known. Check --query, --query.sd-files and --query.config".to_owned();
         let first = self.first.load(Ordering::Relaxed);
         for attempt in 0..servers.len() {
@@ -217,12 +241,18 @@ impl QueryApis {
             let answer = server.ask(query, self.uses_get, self.timeout);
             let check = || {
                 let (server, uses_get) = (server.clone(), self.uses_get);
-                async move { drop(server.ask(RuleQuery::whole("1", 0), uses_get, 2 * CHECK_TIMEOUT).await) }
+                async move {
+                    let answer = server.ask(RuleQuery::whole("1", 0), uses_get, 2 * CHECK_TIMEOUT).await;
+                    !matches!(answer, Err(RuleFailure::Unavailable(_)))
+                }
             };
             // The last one gets all the time, because it may only be busy.
             let is_last = attempt + 1 == servers.len();
-            let answer =
-                if is_last { Some(answer.await) } else { server.silence.unless_silent(answer, check).await };
+            let answer = if is_last {
+                Some(answer.await)
+            } else {
+                server.hang_detector.unless_hanging(answer, check).await
+            };
             let Some(answer) = answer else { continue };
             match answer {
                 Err(RuleFailure::Unavailable(failure)) => {

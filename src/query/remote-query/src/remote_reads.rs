@@ -27,8 +27,8 @@ use koios_store::storeapi::{SeriesRequest, WithWarnings};
 use parking_lot::Mutex;
 use reqwest::{Method, RequestBuilder};
 
+use crate::hang_detector::HangDetector;
 use crate::read_request::{ReadError, ReadLimits, off_network_threads, read_series};
-use crate::silence::Silence;
 
 /// Without `read_recent`, a server is still asked for this long after the oldest local sample, milliseconds. Prometheus
 /// has the same margin of two blocks.
@@ -77,7 +77,7 @@ impl RemoteReads {
                 account: self.accounts.open("remote_read", &name),
                 name,
                 client: HttpClient::new(config.http.clone(), self.clock.clone()).into(),
-                silence: Silence::new(timeout_of(config), self.clock.clone()),
+                hang_detector: HangDetector::new(timeout_of(config), self.clock.clone()),
                 config: config.clone().into(),
                 oldest: self.oldest.clone(),
                 bytes_max: self.bytes_max,
@@ -127,7 +127,7 @@ struct RemoteServer {
     name: String,
     config: Arc<RemoteReadConfig>,
     client: Arc<HttpClient>,
-    silence: Silence,
+    hang_detector: HangDetector,
     account: SampleAccount,
     oldest: OldestSample,
     bytes_max: u64,
@@ -168,16 +168,19 @@ async fn new_request(client: &HttpClient, config: &RemoteReadConfig) -> Result<R
 }
 
 impl RemoteServer {
-    /// For `Silence`. It reads one moment, and takes no data.
-    fn check(&self, t_ms: i64) -> impl Future<Output = ()> + use<> {
+    /// For `HangDetector`. It reads one moment, and takes no data.
+    fn check(&self, t_ms: i64) -> impl Future<Output = bool> + use<> {
         let (client, config) = (self.client.clone(), self.config.clone());
         let matchers = vec![Matcher::equal(METRIC_NAME, CHECK_METRIC)];
         let query = ReadQuery { mint: t_ms, maxt: t_ms, matchers, ..ReadQuery::default() };
         async move {
-            let Ok(post) = new_request(&client, &config).await else { return };
+            let Ok(post) = new_request(&client, &config).await else { return false };
             let response = ReadResponseLimits { series: 1, bytes: 1 };
             let limits = ReadLimits { response, frame_bytes: 1, take: &|_| false, account: None };
-            let _ = read_series(&client, post, &query, &limits).await;
+            match read_series(&client, post, &query, &limits).await {
+                Err(ReadError::Status(status, _)) => !matches!(status.as_u16(), 502..=504),
+                other => !matches!(other, Err(ReadError::Transport(_))),
+            }
         }
     }
 
@@ -250,7 +253,7 @@ impl RemoteSource for RemoteServer {
     ) -> Result<WithWarnings<SeriesChunks>, Box<dyn std::error::Error + Send + Sync>> {
         let own_timeout = timeout_of(&self.config);
         let timeout = own_timeout.min(limits.timeout);
-        let read = self.silence.unless_silent(self.read(request, limits), || self.check(request.maxt));
+        let read = self.hang_detector.unless_hanging(self.read(request, limits), || self.check(request.maxt));
         let result = match tokio::time::timeout(timeout, read).await {
             Ok(Some(result)) => result,
             // Any user can give a query a timeout that is too short.
