@@ -361,6 +361,7 @@ pub(crate) fn builder(
     let mut b = Client::builder()
         // `read_body` decompresses bodies, because it limits their size.
         .no_gzip()
+        .dns_resolver(Arc::new(crate::host_lookup::HostLookup::default()))
         .connect_timeout(CONNECT_TIMEOUT)
         .pool_max_idle_per_host(IDLE_PER_HOST)
         .pool_idle_timeout(IDLE_TIMEOUT)

@@ -13,6 +13,7 @@ pub mod credentials;
 pub mod document;
 pub mod google;
 mod google_login;
+mod host_lookup;
 pub mod http_client;
 pub mod oauth2;
 mod server_name;
