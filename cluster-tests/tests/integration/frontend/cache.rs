@@ -55,6 +55,28 @@ async fn only_steps_above_a_change_of_the_head_are_evaluated() {
 }
 
 #[tokio::test]
+async fn steps_of_topk_over_groups_are_reused_unless_their_order_decides() {
+    let (dir, t) = (scratch(), ms() / MINUTE * MINUTE - 25 * MINUTE);
+    let node = started(&spec("n", dir.path(), "")).await;
+    // The zone b comes first only in a range that has the series of host 1.
+    for (host, zone, minutes, value) in [("1", "b", 0, 0.0), ("2", "a", 20, 1.0), ("3", "b", 20, 2.0)] {
+        let samples = Vec::from_iter((0..=minutes).map(|k| (t + k * MINUTE, value)));
+        push(&node, &[M[0], ("host", host), ("zone", zone)], &samples).await;
+    }
+    for (query, evaluated) in [
+        ("topk(1, sum by (zone) (m))", 1),
+        ("quantile(0.5, sum by (zone) (m))", 1),
+        ("bottomk(2, group by (zone) (m))", 1),
+        ("topk(1, group by (zone) (m))", 11),
+        ("max_over_time(sum by (zone) (topk(1, group by (zone) (m)))[1m:1m])", 11),
+    ] {
+        assert_eq!(Panel(query, t, t + 19 * MINUTE, MINUTE).evaluated(&node).await, 20);
+        let later = Panel(query, t + 10 * MINUTE, t + 20 * MINUTE, MINUTE);
+        assert_eq!(later.evaluated(&node).await, evaluated, "{query}");
+    }
+}
+
+#[tokio::test]
 async fn nodes_share_results_until_blocks_change() {
     let dir = scratch();
     [0, 1, 2, 3, 5].into_iter().for_each(|n| write_block(dir.path(), n));

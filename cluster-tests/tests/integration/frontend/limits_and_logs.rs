@@ -119,18 +119,25 @@ async fn the_command_line_of_thanos_passes_queries_on_or_joins() {
 }
 
 #[tokio::test]
-async fn a_graph_of_an_ha_pair_is_evaluated_once_and_others_are_split() {
+async fn one_step_decides_whether_a_graph_has_an_ha_pair_or_is_split() {
     let (dir, start) = (scratch(), (ms() / MINUTE - 4) * MINUTE);
     let spec =
         spec("n", dir.path(), "").arg("--query.replica-label=copy").arg("--query-range.split-interval=1m");
     let node = started(&spec).await;
-    for (name, copy, shift) in [("pair", "a", 0), ("pair", "b", 700), ("single", "a", 0)] {
+    for (name, host, copy, shift) in
+        [("pair", "1", "a", 0), ("pair", "1", "b", 700), ("single", "1", "a", 0), ("single", "2", "b", 700)]
+    {
         let samples = Vec::from_iter((0..12).map(|n| (start + n * 15_000 + shift, 1.0)));
-        push(&node, &[("__name__", name), ("copy", copy)], &samples).await;
+        push(&node, &[("__name__", name), ("copy", copy), ("host", host)], &samples).await;
     }
-    for (query, parts) in [("sum(pair)", 1), ("sum(single)", 3)] {
+    // The last step, then the parts, then the whole range. A pair that has ended shows only in the first part.
+    for (query, minutes, parts) in
+        [("sum(pair)", 2, 1 + 1), ("sum(single)", 2, 1 + 3), ("max(pair)", 20, 1 + 1 + 1)]
+    {
         let before = counter(&node, "parts").await;
-        Panel(query, start, start + 2 * MINUTE, MINUTE).ask(&node, &[]).await;
+        let panel = Panel(query, start + MINUTE, start + (1 + minutes) * MINUTE, MINUTE);
+        let answer = panel.ask(&node, &[]).await;
         assert_eq!(counter(&node, "parts").await - before, parts, "{query}");
+        assert_eq!(answer, panel.ask(&node, &NO_STORE).await);
     }
 }

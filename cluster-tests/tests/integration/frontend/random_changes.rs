@@ -11,7 +11,7 @@ const ROUNDS: usize = 40;
 const ROUND_MS: i64 = 3 * MINUTE;
 const NAMES: [&str; 5] = ["gauge_a", "gauge_b", "temperature", "requests_total", "bytes_total"];
 /// Queries whose steps may depend on each other, or on the order of series.
-const DIFFICULT: [&str; 16] = [
+const DIFFICULT: [&str; 19] = [
     "sum by (zone) (rate(gauge_a[2m]))",
     "stddev without (instance) (gauge_b)",
     "topk by (job) (1, temperature)",
@@ -28,6 +28,9 @@ const DIFFICULT: [&str; 16] = [
     "increase(requests_total[2m] smoothed) + increase(bytes_total[1m] anchored)",
     "histogram_quantile(0.9, rate(latency_seconds_bucket[2m]))",
     "absent_over_time(temperature{instance='i3'}[1m])",
+    "bottomk(2, sum by (zone) (gauge_a))",
+    "quantile(0.3, gauge_a or gauge_b)",
+    "limit_ratio(0.7, sum by (zone) (gauge_b))",
 ];
 
 /// Pushes samples at these times for about three quarters of the series.

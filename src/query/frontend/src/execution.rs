@@ -186,7 +186,8 @@ impl<'a> Execution<'a> {
         Ok(response)
     }
 
-    /// Evaluates runs of steps, some at a time. Together their results have the limit of one.
+    /// Evaluates runs of steps, some at a time. Together their results have the limit of one. It stops early once the
+    /// trace says that steps depend on the range.
     pub async fn evaluate_parts(&mut self, parts: &[Range<usize>]) -> Result<Vec<QueryResponse>, QueryError> {
         let querier = &self.frontend.querier;
         let threads =
@@ -197,7 +198,9 @@ impl<'a> Execution<'a> {
             parts.iter().map(|run| querier.evaluate(self.query, self.steps.times(run), &setup)).collect();
         let mut evaluations = stream::iter(evaluations).buffered(at_once);
         let (mut responses, mut points) = (Vec::new(), 0);
-        while let Some(response) = evaluations.next().await {
+        while !self.running.trace.depends_on_range()
+            && let Some(response) = evaluations.next().await
+        {
             let response = response?;
             self.work.add(&response);
             points += matrix(&response.output).iter().map(MatrixSeries::weight).sum::<u64>();

@@ -35,6 +35,7 @@ struct CachePlan {
     sites: SiteSources,
     /// Steps by which parts overlap, so that subqueries are also evaluated between two parts.
     margin: usize,
+    ranks_unordered_rows: bool,
     /// Hash of the text, on which the positions in annotations depend.
     text: u64,
 }
@@ -163,8 +164,13 @@ impl Execution<'_> {
         let key = CacheKey::of(&self.running.caller.tenant, &format!("{aligned:?} {options:?} {normalized}"));
         let text = xxh3_64(request.query.as_bytes());
         let request = VersionRequest { key, steps, windows, range, resolution_ms: *resolution_ms };
-        let (version, sites) = self.version(&request).await?;
-        Ok(CachePlan { version, sites, request, margin, text })
+        let (mut version, sites) = self.version(&request).await?;
+        let ranks_unordered_rows = found.ranks_unordered_rows;
+        // Sites do not report their ties.
+        if ranks_unordered_rows && version.lacks_sites {
+            version.steps.clear();
+        }
+        Ok(CachePlan { version, sites, request, margin, ranks_unordered_rows, text })
     }
 
     async fn version(&self, request: &VersionRequest) -> Result<(DataVersion, SiteSources), String> {
@@ -184,8 +190,9 @@ impl Execution<'_> {
         let missing: Vec<Range<usize>> = cached.map_or_else(all, |cached| runs(&cached.is_cached, false));
         let (total, limits) =
             (self.cost.as_ref().map(|cost| cost.total).unwrap_or_default(), self.frontend.querier.limits());
-        // Over other data, parts often turn out to depend on the range, and would be evaluated in vain.
+        // Otherwise parts often turn out to depend on the range, and would be evaluated in vain.
         let may_split = plan.version.kinds.is_plain()
+            && !plan.ranks_unordered_rows
             && total.samples <= limits.fetch_samples_max
             && total.series <= limits.engine.series_max;
         match interval(&self.frontend.settings, self.steps, total.samples, plan.window_ms())
@@ -194,26 +201,6 @@ impl Execution<'_> {
             Some(interval) => missing.into_iter().flat_map(|run| split(self.steps, run, interval)).collect(),
             None => missing,
         }
-    }
-
-    /// Whether this node's head has several replicas among the series of a select. Parts would then be evaluated in vain,
-    /// because the choice of a replica depends on the range.
-    async fn reads_ha_pairs(&self) -> bool {
-        let (Self { frontend, query, .. }, querier) = (self, &self.frontend.querier);
-        let names = querier.limits().replica_labels.of_own_series().to_vec();
-        if names.is_empty() || query.request.options.keep_replicas {
-            return false;
-        }
-        let selects =
-            Vec::from_iter(query.plan.selects().iter().flat_map(|s| frontend.visible_selects(s, query)));
-        let head = querier.coordinator().local_querier.head.clone();
-        let find = move || {
-            let mut pairs = selects.iter().flat_map(|select| names.iter().map(move |name| (select, name)));
-            pairs.any(|(select, name)| {
-                head.label_values(name, &select.matchers, i64::MIN, i64::MAX).is_ok_and(|all| all.len() > 1)
-            })
-        };
-        querier.run_on_pool(find).await.unwrap_or(false)
     }
 
     /// Evaluates the steps that are not cached. `None` if only one evaluation of all steps gives the exact answer.
@@ -225,7 +212,7 @@ impl Execution<'_> {
         let parts = self.parts(plan, cached);
         if plan.version.steps.is_empty()
             || self.running.caller.wants_stats
-            || (cached.is_none() && (parts.len() == 1 || self.reads_ha_pairs().await))
+            || (cached.is_none() && parts.len() == 1)
         {
             return Ok(None);
         }
@@ -233,7 +220,15 @@ impl Execution<'_> {
         let margin = plan.margin.max(kinds.margin(self.steps));
         let widen = |run: &Range<usize>| run.start.saturating_sub(margin)..(run.end + margin).min(count);
         let evaluated: Vec<Range<usize>> = parts.iter().map(widen).collect();
-        let responses = match self.evaluate_parts(&evaluated).await {
+        let replica_labels = self.frontend.querier.replica_labels(&self.query.request.options);
+        let evaluation = async {
+            // One step shows an HA pair, wherever it lies, before whole parts are evaluated in vain.
+            if cached.is_none() && !replica_labels.of_own_series().is_empty() {
+                self.evaluate_parts(std::slice::from_ref(&(count - 1..count))).await?;
+            }
+            self.evaluate_parts(&evaluated).await
+        };
+        let responses = match evaluation.await {
             // Which of several errors is told depends on the range.
             Err(QueryError::Eval(EvalError::Execution(_))) => return Ok(None),
             other => other?,
@@ -250,7 +245,7 @@ impl Execution<'_> {
 
     /// Whether what was evaluated so far would be different for some step as part of another range.
     fn depends_on_range(&self, notes: &Annotations) -> bool {
-        self.running.trace.has_replica_choice() || notes.infos.keys().any(|note| summarizes_steps(note))
+        self.running.trace.depends_on_range() || notes.infos.keys().any(|note| summarizes_steps(note))
     }
 
     /// `None` if it is not known whether an annotation of the cached result belongs to the steps that are taken.
@@ -296,6 +291,7 @@ impl Execution<'_> {
             warnings: notes.warnings.keys().cloned().collect(),
             infos: notes.infos.keys().cloned().collect(),
             stats: cached.and_then(|cached| cached.extent.stats).unwrap_or(self.work.stats),
+            has_unordered_ties: false,
         };
         Ok(Some((QueryResponse { output, gaps, timings: self.work.timings }, notes)))
     }

@@ -43,7 +43,8 @@ pub(crate) fn interval(
     let (length, parts) = (steps.end - steps.start, samples / settings.split_samples.max(1));
     let by_cost = (parts >= 2).then(|| length / parts.min(PARTS_MAX as u64) as i64).and_then(|wanted| {
         let least = (wanted / 2).max(window_ms.saturating_mul(8)).max(settings.split_min_ms);
-        INTERVALS_HOURS.into_iter().map(|hours| hours * HOUR_MS).find(|interval| *interval >= least)
+        let mut intervals = INTERVALS_HOURS.into_iter().map(|hours| hours * HOUR_MS);
+        intervals.find(|interval| *interval >= least).filter(|interval| *interval < length)
     });
     let interval = by_cost.into_iter().chain(settings.split_max_ms).min().filter(|interval| *interval > 0)?;
     Some(interval * (length / interval / PARTS_MAX + 1))
@@ -74,6 +75,8 @@ mod tests {
             |samples, window_ms| interval(&settings, month, samples, window_ms).map(|ms| ms / HOUR_MS);
         assert_eq!([hours(1999, 0), hours(2000, 0), hours(30_000, 0)], [None, Some(336), Some(24)]);
         assert_eq!((hours(u64::MAX, 0), hours(30_000, 24 * HOUR_MS)), (Some(16), Some(336)));
+        let across_an_hour = Steps { start: HOUR_MS / 2, end: HOUR_MS * 3 / 2, step: 15_000 };
+        assert_eq!(interval(&settings, across_an_hour, u64::MAX, 300_000), None);
         assert_eq!(interval(&FrontendSettings { split_max_ms: Some(0), ..settings }, month, 30_000, 0), None);
     }
 

@@ -133,7 +133,7 @@ impl Frontend {
     }
 
     /// The matchers of a select with those of the caller's tenants, once for each selector of the caller.
-    pub(crate) fn visible_selects(&self, select: &Select, query: &PreparedQuery) -> Vec<SelectParams> {
+    fn visible_selects(&self, select: &Select, query: &PreparedQuery) -> Vec<SelectParams> {
         let asked = SelectParams { matchers: select.matchers.clone(), ..SelectParams::default() };
         let stored = self.querier.restricted(asked, query.request.options.tenants.as_ref());
         stored.by_selector().unwrap_or_else(|| vec![stored])

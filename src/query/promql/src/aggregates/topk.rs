@@ -53,7 +53,7 @@ impl Ranking<'_> {
     }
 }
 
-/// The candidates of one step: at least the best `k` values so far, and at most twice as many.
+/// The candidates of one step: at least the best `k + 1` values so far, and at most twice as many. The last shows a tie.
 struct TopCandidates {
     kept: Vec<RankedValue>,
     /// A value that ranks after this one is not a candidate. NaN while every value is one.
@@ -72,9 +72,9 @@ impl TopCandidates {
             return;
         }
         self.kept.push(new);
-        if self.kept.len() >= 2 * k {
-            self.worst = *self.kept.select_nth_unstable_by(k - 1, |a, b| ranking.order(a, b)).1;
-            self.kept.truncate(k);
+        if self.kept.len() >= 2 * (k + 1) {
+            self.worst = *self.kept.select_nth_unstable_by(k, |a, b| ranking.order(a, b)).1;
+            self.kept.truncate(k + 1);
         }
     }
 }
@@ -85,11 +85,13 @@ struct TopkGroup<'a> {
     few: Vec<(u32, Column)>,
     best: Vec<TopCandidates>,
     held: MemoryCharge,
+    /// Whether `chosen` has taken a value and left out an equal one.
+    has_tie: bool,
 }
 
 impl<'a> TopkGroup<'a> {
     fn new(ranking: Ranking<'a>, budget: &Arc<QueryMemory>) -> Self {
-        Self { ranking, few: Vec::new(), best: Vec::new(), held: budget.charge() }
+        Self { ranking, few: Vec::new(), best: Vec::new(), held: budget.charge(), has_tie: false }
     }
 
     /// Adds the row with number `n`, and returns whether it may be in the result. `counts` has the parameter k of each step.
@@ -100,7 +102,7 @@ impl<'a> TopkGroup<'a> {
                 self.few.push((n, col));
                 return Ok(true);
             }
-            let candidates: u64 = counts.iter().map(|k| 2 * *k as u64 + 3).sum();
+            let candidates: u64 = counts.iter().map(|k| 2 * *k as u64 + 5).sum();
             self.held.add(candidates)?;
             self.best =
                 counts.iter().map(|_| TopCandidates { kept: Vec::new(), worst: (f64::NAN, 0) }).collect();
@@ -128,7 +130,7 @@ impl<'a> TopkGroup<'a> {
     }
 
     /// The best values of a step, in order. They are put together in `all`.
-    fn chosen<'v>(&self, step: usize, k: usize, all: &'v mut Vec<RankedValue>) -> &'v [RankedValue] {
+    fn chosen<'v>(&mut self, step: usize, k: usize, all: &'v mut Vec<RankedValue>) -> &'v [RankedValue] {
         all.clear();
         match self.best.get(step) {
             Some(best) => all.extend_from_slice(&best.kept),
@@ -136,7 +138,8 @@ impl<'a> TopkGroup<'a> {
         }
         let order = |a: &RankedValue, b: &RankedValue| self.ranking.order(a, b);
         if k > 0 && k < all.len() {
-            all.select_nth_unstable_by(k - 1, order);
+            let (_, last, others) = all.select_nth_unstable_by(k - 1, order);
+            self.has_tie |= others.iter().any(|other| value_order(other.0, last.0, false).is_eq());
         }
         all.truncate(k);
         all.sort_by(order);
@@ -228,6 +231,9 @@ impl Ctx<'_> {
             }
             group.pick(self, counts, &mut picked, &mut scratch)?;
         }
+        if groups.list.iter().any(|(_, _, group)| group.has_tie) && a.ranks_unordered_rows() {
+            self.has_unordered_ties.set(true);
+        }
         // The order of the result matters only in an instant query.
         if tl.n > 1 {
             order = rows.iter().map(|(n, _)| *n).collect();
@@ -260,6 +266,23 @@ mod tests {
         let kept = (0..1000).filter(|n| group.add(*n, Column::floats(vec![1.0]), &[3]).unwrap()).count();
         assert_eq!(kept, FEW + 3 * FEW_TIMES);
         assert_eq!(group.chosen(0, 3, &mut Vec::new()), [(1.0, 0), (1.0, 1), (1.0, 2)]);
+    }
+
+    #[test]
+    fn only_a_tie_for_the_last_place_counts() {
+        let budget = QueryMemory::new(&EvalLimits::default(), &QueryControl::new());
+        for (rows, k) in [10, 1000].into_iter().flat_map(|rows| (1..5).map(move |k| (rows, k))) {
+            for turn in (0..rows).step_by(3) {
+                let mut group = TopkGroup::new(Ranking { is_top: false, series: None }, &budget);
+                for n in 0..rows {
+                    // Each value is there twice.
+                    let value = f64::from((n * 7919 + turn) % (rows / 2));
+                    group.add(n, Column::floats(vec![value]), &[k]).unwrap();
+                }
+                group.chosen(0, k, &mut Vec::new());
+                assert_eq!(group.has_tie, k % 2 == 1, "{rows} rows, k {k}, turn {turn}");
+            }
+        }
     }
 
     #[test]

@@ -74,4 +74,6 @@ pub struct QueryOutput {
     pub infos: Vec<String>,
     /// Costs.
     pub stats: QueryStats,
+    /// Whether `topk` or `bottomk` chose among equal values by an order of rows that depends on the range of the query.
+    pub has_unordered_ties: bool,
 }

@@ -62,6 +62,8 @@ pub(crate) struct Ctx<'a> {
     pub notes: Annotations,
     pub samples_read: StdCell<u64>,
     pub samples_queryable: StdCell<u64>,
+    /// See `QueryOutput`. Other threads do not aggregate.
+    pub has_unordered_ties: StdCell<bool>,
     /// Work units since the last check whether the query must stop.
     pub worked: StdCell<usize>,
     /// If set, only these series of one select are read.
@@ -127,6 +129,7 @@ impl<'a> Ctx<'a> {
             notes: Annotations::default(),
             samples_read: StdCell::new(0),
             samples_queryable: StdCell::new(0),
+            has_unordered_ties: StdCell::new(false),
             worked: StdCell::new(0),
             part: None,
             reads_all_labels: false,
@@ -146,7 +149,7 @@ impl<'a> Ctx<'a> {
             series: self.inputs.iter().map(|i| i.len() as u64).sum(),
         };
         let (warnings, infos) = self.notes.finish();
-        Ok(QueryOutput { value, warnings, infos, stats })
+        Ok(QueryOutput { value, warnings, infos, stats, has_unordered_ties: self.has_unordered_ties.get() })
     }
 
     fn top_level(&self) -> Res<QueryValue> {

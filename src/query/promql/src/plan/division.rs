@@ -20,6 +20,8 @@ pub struct StepWindows {
     pub windows: Vec<(i64, i64)>,
     /// A subquery is also evaluated between the windows of two steps, and may fail or warn there.
     pub has_subquery: bool,
+    /// The windows hold only for an evaluation without `QueryOutput::has_unordered_ties`.
+    pub ranks_unordered_rows: bool,
 }
 
 /// What holds for the rows of a node in any time range.
@@ -95,18 +97,24 @@ impl AggregateNode {
         matches!(self.op, AggOp::Min | AggOp::Max) && !properties(&self.expr).is_ordered
     }
 
+    /// Whether ties are decided by an order that depends on the range.
+    pub(crate) fn ranks_unordered_rows(&self) -> bool {
+        matches!(self.op, AggOp::Topk | AggOp::Bottomk) && !properties(&self.expr).is_ordered
+    }
+
     fn depends_on_range(&self) -> bool {
-        use AggOp::{Avg, Count, CountValues, Group, Max, Min, Sum};
-        let ignores_order = matches!(self.op, Sum | Avg | Min | Max | Count | Group | CountValues);
+        let needs_order = matches!(self.op, AggOp::Stddev | AggOp::Stdvar | AggOp::Limitk);
         // Parameters are checked by their least and greatest value.
         self.param.as_ref().is_some_and(|p| !p.invariant)
-            || !(ignores_order || properties(&self.expr).is_ordered)
+            || (needs_order && !properties(&self.expr).is_ordered)
     }
 }
 
 impl StepWindows {
     /// Adds the windows of a node that is evaluated at these times. `None` if it depends on the range.
     fn add(&mut self, node: &PlanNode, times: (i64, i64), lookback: i64) -> Option<()> {
+        self.ranks_unordered_rows |=
+            matches!(&node.kind, PlanNodeKind::Aggregate(a) if a.ranks_unordered_rows());
         match &node.kind {
             PlanNodeKind::Select(s) => self.add_select(s, lookback, times, lookback),
             PlanNodeKind::Matrix(_) if !properties(node).has_one_name => None,

@@ -103,6 +103,7 @@ fn divide(all: &Arc<dyn SeriesSet>, shard: &SeriesShard) -> Result<Vec<ShardSeri
 fn join(outputs: Vec<QueryOutput>) -> QueryOutput {
     let (mut series, mut warnings, mut infos) = (Vec::new(), Vec::new(), Vec::new());
     let mut stats = QueryStats::default();
+    let has_unordered_ties = outputs.iter().any(|output| output.has_unordered_ties);
     for output in outputs {
         if let QueryValue::Matrix(more) = output.value {
             series.extend(more);
@@ -119,5 +120,5 @@ fn join(outputs: Vec<QueryOutput>) -> QueryOutput {
         notes.sort();
         notes.dedup();
     }
-    QueryOutput { value: QueryValue::Matrix(series), warnings, infos, stats }
+    QueryOutput { value: QueryValue::Matrix(series), warnings, infos, stats, has_unordered_ties }
 }

@@ -190,7 +190,8 @@ impl Querier {
         request.options.resolution.millis(self.limits.auto_downsampling, request.step_ms)
     }
 
-    pub(super) fn replica_labels(&self, options: &QueryOptions) -> ReplicaLabels {
+    /// The replica labels of a request.
+    pub fn replica_labels(&self, options: &QueryOptions) -> ReplicaLabels {
         let configured = self.limits.replica_labels.clone();
         match &options.replica_labels {
             Some(names) => ReplicaLabels { names: names.as_slice().into(), is_named: true, ..configured },
@@ -274,7 +275,7 @@ impl Querier {
             let SelectResult { content, gaps: more, .. } = selected;
             gaps.append(more);
             if content.needs_choice {
-                params.trace.record_replica_choice();
+                params.trace.record_range_dependence();
             }
             thanos |= content.has_other_producers;
             if content.resolution_ms > params.max_resolution_ms {
@@ -291,6 +292,9 @@ impl Querier {
         }
         let fetched_ns = self.clock.mono_ns();
         let mut output = self.evaluate_inputs(run, inputs, sites).await?;
+        if output.has_unordered_ties {
+            run.setup.trace.record_range_dependence();
+        }
         if thanos {
             output.warnings = bare_notes(&output.warnings);
             output.infos = bare_notes(&output.infos);

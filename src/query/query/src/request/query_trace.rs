@@ -64,7 +64,7 @@ pub struct QueryTrace {
 #[derive(Debug, Default)]
 struct SharedTrace {
     sources: Mutex<QuerySources>,
-    has_replica_choice: AtomicBool,
+    depends_on_range: AtomicBool,
     fallbacks: Mutex<BTreeSet<String>>,
     site_versions: Mutex<BTreeMap<String, Vec<u64>>>,
 }
@@ -86,17 +86,17 @@ impl QueryTrace {
     /// Adds all that another trace has recorded.
     pub(crate) fn add_all(&self, other: &Self) {
         other.sources().into_iter().for_each(|((node, kind), cost)| self.add(&node, kind, cost));
-        self.shared.has_replica_choice.fetch_or(other.has_replica_choice(), Ordering::Relaxed);
+        self.shared.depends_on_range.fetch_or(other.depends_on_range(), Ordering::Relaxed);
     }
 
-    /// Records that a series has replicas with timestamps of their own, of which one is followed.
-    pub(crate) fn record_replica_choice(&self) {
-        self.shared.has_replica_choice.store(true, Ordering::Relaxed);
+    /// Records that one of several replicas was followed, or `QueryOutput::has_unordered_ties`.
+    pub(crate) fn record_range_dependence(&self) {
+        self.shared.depends_on_range.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a replica was followed, so that the value of a step may depend on where the query begins.
-    pub fn has_replica_choice(&self) -> bool {
-        self.shared.has_replica_choice.load(Ordering::Relaxed)
+    /// Whether the value of a step may depend on where the query begins and ends.
+    pub fn depends_on_range(&self) -> bool {
+        self.shared.depends_on_range.load(Ordering::Relaxed)
     }
 
     /// Records why all copies of a select were fetched.
