@@ -75,15 +75,20 @@ def series_of(pod: int, name: str) -> Iterator[Labels]:
         yield from (labels | {"__name__": "classic_seconds_bucket", "le": bound} for bound in BOUNDS)
 
 
-def batches(pods: int, start: int, at_once: int = 10) -> Iterator[list[bytes]]:
-    """Encoded series in the order of time, each with up to `at_once` samples."""
+def rounds(pods: int, start: int, ends: list[int]) -> Iterator[list[bytes]]:
+    """All encoded series again and again, each time with their further samples before one of the positions in `ends`."""
     noise, moments, series = random.Random(1), [columns(start + n) for n in range(MOMENTS)], []
     for pod in range(pods):
         replaced = [noise.randrange(10, SAMPLES - 10)] * (pod % 2)
         for first, end in itertools.pairwise([0, *replaced, SAMPLES]):
             for labels in series_of(pod, f"app-{pod % 200}-{noise.getrandbits(32):08x}"):
                 series.append((encode_labels(labels), moments[pod % MOMENTS][labels.get("le", labels["__name__"])], first, end))
-    for at in range(0, SAMPLES, at_once):
-        parts = ((labels, column[max(first, at) : min(end, at + at_once)]) for labels, column, first, end in series)
-        encoded = [labels + b"".join(samples) for labels, samples in parts if samples]
+    for at, until in itertools.pairwise([0, *ends]):
+        parts = ((labels, column[max(first, at) : min(end, until)]) for labels, column, first, end in series)
+        yield [labels + b"".join(samples) for labels, samples in parts if samples]
+
+
+def batches(pods: int, start: int, at_once: int = 10) -> Iterator[list[bytes]]:
+    """The series of `rounds`, for one request at a time, each with up to `at_once` samples."""
+    for encoded in rounds(pods, start, [*range(at_once, SAMPLES, at_once), SAMPLES]):
         yield from (encoded[n : n + 1000] for n in range(0, len(encoded), 1000))
