@@ -96,6 +96,7 @@ mod shared_with_thanos;
 mod sidecar;
 mod sidecar_secured;
 mod slow_store;
+mod stalled_requests;
 mod start_timestamps;
 mod stopping;
 mod store_api;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use actix_http::HttpService;
 use actix_server::Server;
 use actix_service::map_config;
 use actix_web::dev::{AppConfig, Extensions};
@@ -22,7 +21,7 @@ use koios_security::open_connections::OpenConnections;
 use koios_telemetry::Registry;
 use tokio::runtime::Handle;
 
-use crate::servers::http::{IDLE_TIMEOUT, Signals, socket_service};
+use crate::servers::http::{Signals, http1_builder, socket_service};
 use crate::servers::{listeners, open_files};
 use crate::settings::Settings;
 use crate::version::VERSION;
@@ -82,10 +81,8 @@ fn serve(settings: &Settings, router: Arc<Router>, security: Arc<NodeSecurity>) 
             let shutdown = shutdown.clone();
             async move { shutdown.notified().await }.boxed_local()
         };
-        let http = HttpService::build()
+        let http = http1_builder()
             .graceful_shutdown_signal(stopping.clone())
-            .keep_alive(IDLE_TIMEOUT)
-            .client_disconnect_timeout(std::time::Duration::from_secs(1))
             .on_connect_ext(|stream: &RawUrlStream<ClientStream>, data: &mut Extensions| {
                 data.insert(stream.socket.tag.clone());
             })

@@ -174,7 +174,7 @@ impl OtlpReceiver {
         check(headers.length.unwrap_or(0))?;
         let mut body = Vec::new();
         while let Some(piece) = pieces.next().await {
-            let piece = piece.map_err(|e| OtlpError::Invalid(format!("the body ended early: {e}")))?;
+            let piece = piece.map_err(|e| OtlpError::retry(format!("the body ended early: {e}")))?;
             check(body.len() + piece.len())?;
             budget.take(piece.len())?;
             body.extend_from_slice(&piece);

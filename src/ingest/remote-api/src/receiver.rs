@@ -271,10 +271,10 @@ impl Receiver {
         Err(self.count(&request.head, WriteResponse::overloaded(&request.head, self.limits.bytes_in_flight)))
     }
 
-    /// Response for a body that could not be read to its end.
+    /// Response for a body that could not be read to its end. Its samples may be good, so the sender keeps them.
     pub fn body_failed(&self, request: &IncomingWrite, why: &str) -> WriteResponse {
         let why = format!("the body ended early: {why}");
-        self.count(&request.head, WriteResponse::bad_request(&request.head, why))
+        self.count(&request.head, WriteResponse::of(&request.head, 503, why))
     }
 
     /// Decompresses and decodes the body. Takes CPU time in proportion to its length: about half a microsecond per

@@ -52,7 +52,7 @@ impl WriteResponse {
         Self { status: 415, body, ..Self::default() }
     }
 
-    fn of(head: &WriteFormat, status: u16, body: String) -> Self {
+    pub(crate) fn of(head: &WriteFormat, status: u16, body: String) -> Self {
         let status = if matches!(status, 400 | 413) && head.vmagent { 409 } else { status };
         let stored = (head.message == WriteProtocol::V2).then(WrittenCounts::default);
         Self { status, body, retry_after: None, stored }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_http::{HttpService, Protocol};
+use actix_http::{HttpServiceBuilder, Protocol, Request};
 use actix_server::Server;
 use actix_service::{Service, ServiceFactory, fn_factory, fn_service, map_config};
 use actix_web::dev::{AppConfig, Extensions, ServerHandle};
@@ -28,16 +28,12 @@ use crate::node_api::NodeApiHandler;
 use crate::servers::open_files;
 use crate::settings::Settings;
 use koios_security::NodeSecurity;
-use koios_security::http::connection::{ClientStream, ConnectionServer, mark_busy};
+use koios_security::http::connection::{ClientStream, ConnectionServer, IDLE_TIMEOUT, mark_busy};
 use koios_security::http::{authenticate, authorize};
 use koios_security::open_connections::OpenConnections;
 
 /// Seconds that open connections have to finish at shutdown.
 const SHUTDOWN_TIMEOUT_S: u64 = 5;
-/// How long an idle connection is kept open. This is longer than in Grafana and other clients, so that the
-/// client closes the connection. Otherwise a client could send a request on a connection that the server is
-/// closing.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Starts the HTTP workers.
 ///
@@ -84,10 +80,8 @@ pub fn start(
             .wrap(from_fn(koios_http::request_ids::identify))
             .configure(|config| koios_http::configure(config, state.clone()));
         let shares = state.shares.clone();
-        let http = HttpService::build()
+        let http = http1_builder()
             .graceful_shutdown_signal(stopping.clone())
-            .keep_alive(IDLE_TIMEOUT)
-            .client_disconnect_timeout(Duration::from_secs(1))
             // If a client disconnects, its query is cancelled.
             .h1_allow_half_closed(false)
             .on_connect_ext(move |stream: &RawUrlStream<ClientStream>, data: &mut Extensions| {
@@ -107,6 +101,19 @@ pub fn start(
     let handle = server.handle();
     actix::spawn(super::serve_or_exit("HTTP", readiness, server));
     Ok(handle)
+}
+
+/// The settings of HTTP/1 that nodes and routers share.
+pub fn http1_builder<S>() -> HttpServiceBuilder<RawUrlStream<ClientStream>, S>
+where
+    S: ServiceFactory<Request, Config = (), Error = actix_web::Error, InitError = ()> + 'static,
+{
+    HttpServiceBuilder::default()
+        .keep_alive(IDLE_TIMEOUT)
+        // `ConnectionServer` has this timeout. That of actix also expires in a pause of this process, and answers 408,
+        // after which senders drop their samples.
+        .client_request_timeout(Duration::ZERO)
+        .client_disconnect_timeout(Duration::from_secs(1))
 }
 
 /// Puts TLS and HTTP/2 in front of actix' service for HTTP/1.

@@ -23,8 +23,10 @@ pub(crate) struct RefusalLog {
 impl RefusalLog {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
         let reasons = ["handshake", "unauthenticated", "forbidden", "unavailable"];
-        let all =
-            reasons.into_iter().flat_map(|r| [("http", r), ("grpc", r)]).chain([("http", "rate_limit")]);
+        let all = reasons
+            .into_iter()
+            .flat_map(|r| [("http", r), ("grpc", r)])
+            .chain([("http", "rate_limit"), ("http", "timeout")]);
         Self { counts: Mutex::new(all.map(|key| (key, 0)).collect()), next_log_ns: AtomicU64::new(0), clock }
     }
 

@@ -126,6 +126,13 @@ fn bounds_on_one_and_on_all() {
 }
 
 #[test]
+fn the_sender_keeps_the_samples_of_a_body_that_has_not_arrived() {
+    let r = receiver(Ok(PushOutcome::default()), WriteLimits::default());
+    let request = r.start_request(headers(Kind::V1), None).unwrap();
+    assert_eq!(r.body_failed(&request, "timeout").status, 503);
+}
+
+#[test]
 fn headers_decide() {
     let r = receiver(Ok(PushOutcome::default()), WriteLimits::default());
     let body = packed(Kind::V1, &[row("a", &[(1, 1.0)])]);

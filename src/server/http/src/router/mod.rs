@@ -158,7 +158,7 @@ impl Router {
             self.memory.try_acquire_many(bytes as u32).map_err(full)
         };
         let (mut body, mut held) = (Vec::new(), reserve(0)?);
-        let broken = |e| RoutedReply::refusal(400, &format!("the body ended early: {e}"));
+        let broken = |e| RoutedReply::refusal(503, &format!("the body ended early: {e}"));
         while let Some(piece) = pieces.try_next().await.map_err(broken)? {
             if body.len() + piece.len() > BODY_BYTES_MAX {
                 let why =

@@ -1,5 +1,6 @@
 //! One connection of an HTTP client: plain or TLS, HTTP/1 or HTTP/2.
 
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -8,22 +9,30 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use actix_web::HttpMessage;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::middleware::Next;
-use actix_web::web::Bytes;
+use actix_web::web::{Bytes, Data};
 use futures::future::LocalBoxFuture;
+use koios_peer_calls::peer_connector::ByteStream;
 use koios_tls::{Certificate, ServerTls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::timeouts::{IdleTimer, TimedWrites};
 use crate::NodeSecurity;
 use crate::open_connections::{ConnectionGuard, OpenConnections, RequestGuard};
 use crate::tagged_stream::{StreamTag, TLS_HANDSHAKE, TaggedStream};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Seconds until a new connection must have sent the headers of a request.
+const FIRST_REQUEST_TIMEOUT_S: u32 = 5;
+/// How long a client may be idle, between requests or within one. This is longer than in Grafana and other clients, so
+/// that the client closes the connection. Otherwise it could send a request on a connection that the server is closing.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The answer to a request without TLS, in Go's words, which people search for.
 pub(super) const USE_HTTPS: &str = "Client sent an HTTP request to an HTTPS server.\n";
 
@@ -32,6 +41,7 @@ pub struct ClientConnection {
     /// The address of the client.
     pub address: Option<SocketAddr>,
     pub(super) guard: Option<ConnectionGuard>,
+    has_request: Cell<bool>,
     pub(super) is_tls: bool,
     /// That of the client, if it was verified.
     pub(super) certificate: Option<Certificate>,
@@ -60,9 +70,15 @@ impl ConnectionServer {
         // Without this, the last part of a long response waits 40 ms for the client's delayed acknowledgement.
         let _ = socket.set_nodelay(true);
         let (address, guard) = (socket.peer_addr().ok(), self.connections.add(&socket).ok());
-        let connection = ClientConnection { address, guard, is_tls: false, certificate: None };
+        let connection = ClientConnection {
+            address,
+            guard,
+            has_request: Cell::new(false),
+            is_tls: false,
+            certificate: None,
+        };
         let Some(tls) = self.security.web.server_tls() else {
-            return (self.http1)(TaggedStream { stream: Box::new(socket), tag: Rc::new(connection) }).await;
+            return self.serve_http1(socket, Rc::new(connection)).await;
         };
         let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(socket, &tls))).await {
             Ok(Ok(Some(stream))) => Box::new(stream),
@@ -74,9 +90,36 @@ impl ConnectionServer {
         let tag = Rc::new(ClientConnection { is_tls: true, certificate, ..connection });
         match session.alpn_protocol() {
             Some(b"h2") => Box::pin(super::http2::serve(TaggedStream { stream, tag }, self)).await,
-            _ => (self.http1)(TaggedStream { stream, tag }).await,
+            _ => self.serve_http1(stream, tag).await,
         }
     }
+
+    /// Without a first request in time, it closes the connection and sends no response, so that the client tries again.
+    async fn serve_http1(&self, stream: impl ByteStream + 'static, tag: Rc<ClientConnection>) {
+        let mut serving = self.start_http1(stream, tag.clone());
+        // Second by second, so that a pause of this process counts as only one.
+        for _ in 0..FIRST_REQUEST_TIMEOUT_S {
+            if tokio::time::timeout(Duration::from_secs(1), &mut serving).await.is_ok() {
+                return;
+            }
+            if tag.has_request.get() {
+                return serving.await;
+            }
+        }
+    }
+
+    pub(super) fn start_http1(
+        &self,
+        stream: impl ByteStream + 'static,
+        tag: Rc<ClientConnection>,
+    ) -> LocalBoxFuture<'static, ()> {
+        let stream = Box::new(TimedWrites { stream, timer: idle_timer(self.security.clone()) });
+        (self.http1)(TaggedStream { stream, tag })
+    }
+}
+
+fn idle_timer(security: Arc<NodeSecurity>) -> IdleTimer {
+    IdleTimer::new(IDLE_TIMEOUT, move || security.refusals.count("http", "timeout"))
 }
 
 /// `None` for a client that does not begin one.
@@ -118,13 +161,16 @@ impl MessageBody for BusyBody {
     }
 }
 
-/// Middleware that keeps a connection from being closed as idle while it has a request.
+/// Middleware that keeps a connection from being closed as idle while it has a request, and limits the waits for its body.
 pub async fn mark_busy(
-    request: ServiceRequest,
+    security: Data<NodeSecurity>,
+    mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BusyBody>, actix_web::Error> {
-    let guard =
-        request.conn_data::<Rc<ClientConnection>>().and_then(|c| Some(c.guard.as_ref()?.begin_request()));
+    let connection = request.conn_data::<Rc<ClientConnection>>().inspect(|c| c.has_request.set(true));
+    let guard = connection.and_then(|c| Some(c.guard.as_ref()?.begin_request()));
+    let body = idle_timer(security.into_inner()).body(request.take_payload());
+    request.set_payload(body);
     let response = next.call(request).await?.map_into_boxed_body();
     Ok(response.map_body(|_, body| BusyBody { body, _request: guard }))
 }

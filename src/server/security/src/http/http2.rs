@@ -13,7 +13,6 @@ use hyper::{Request, Response, Uri, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 
 use super::connection::{ClientConnection, ClientStream, ConnectionServer};
-use crate::tagged_stream::TaggedStream;
 
 /// Requests of one connection at a time.
 const STREAMS_MAX: u32 = 100;
@@ -57,7 +56,7 @@ async fn forward(
     server: Rc<ConnectionServer>,
 ) -> hyper::Result<Response<Incoming>> {
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-    actix_rt::spawn((server.http1)(TaggedStream { stream: Box::new(theirs), tag }));
+    actix_rt::spawn(server.start_http1(theirs, tag));
     let (mut sender, pipe) = hyper::client::conn::http1::handshake(TokioIo::new(ours)).await?;
     actix_rt::spawn(pipe);
     let target = std::mem::take(request.uri_mut()).into_parts();

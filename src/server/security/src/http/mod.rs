@@ -5,6 +5,7 @@
 
 pub mod connection;
 mod http2;
+mod timeouts;
 
 use std::rc::Rc;
 use std::sync::Arc;
