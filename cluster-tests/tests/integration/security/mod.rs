@@ -1,5 +1,6 @@
 //! Protected nodes: the web configuration, roles, and certificates between nodes.
 
+mod http2_client;
 mod node_certificates;
 mod prometheus_client;
 mod roles;

@@ -29,22 +29,30 @@ impl HostLookup {
         }
         domains.entry(domain.to_owned()).or_insert_with(|| Semaphore::new(LOOKUPS_MAX).into()).clone()
     }
-}
 
-impl Resolve for HostLookup {
-    fn resolve(&self, name: Name) -> Resolving {
-        let limit = self.limit_of(name.as_str());
+    /// The addresses for `host:port`.
+    pub fn addresses(&self, address: String) -> Resolving {
+        let limit = self.limit_of(address.rsplit_once(':').unwrap_or_default().0);
         Box::pin(async move {
+            if let Ok(numeric) = address.parse() {
+                return Ok(Box::new(std::iter::once(numeric)) as Addrs);
+            }
             let permit = limit.acquire_owned().await?;
             // When the request ends, a lookup that waits for a thread is cancelled. One that has begun keeps its permit.
             let mut lookup = JoinSet::new();
             lookup.spawn_blocking(move || {
                 let _permit = permit;
-                (name.as_str(), 0).to_socket_addrs()
+                address.to_socket_addrs()
             });
             let found = lookup.join_next().await.expect("BUG: a lookup was spawned");
             Ok(Box::new(found??) as Addrs)
         })
+    }
+}
+
+impl Resolve for HostLookup {
+    fn resolve(&self, name: Name) -> Resolving {
+        self.addresses(format!("{}:0", name.as_str()))
     }
 }
 

@@ -23,6 +23,7 @@ use reqwest::{
 };
 
 use crate::credentials::CredentialCache;
+use crate::host_lookup::HostLookup;
 pub use crate::transport_error::reason;
 use crate::transport_error::{is_closed_connection, is_not_begun};
 use crate::{oauth2, server_name};
@@ -37,6 +38,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// burst has needed expire.
 const IDLE_PER_HOST: usize = 1000;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time without a frame until a ping, and for its answer, as in the client of Kubernetes.
+const PING_AFTER: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// With `server_name`, each host has a client. So many are kept, while they have been used within this time.
 const CLIENTS_MAX: usize = 4096;
 const CLIENT_IDLE_NS: u64 = 300_000_000_000;
@@ -97,6 +101,7 @@ pub struct HttpClient {
     clock: Arc<dyn Clock>,
     /// Each with the state of the files that it was created from, and when it was last used.
     built: Mutex<HashMap<ClientKey, (Client, Stamp, u64)>>,
+    lookup: Arc<HostLookup>,
     /// Value of `Authorization` from a token endpoint.
     token: CredentialCache<String>,
     /// All connections go to this socket, whatever the host of the URL.
@@ -115,6 +120,7 @@ impl HttpClient {
             config,
             clock,
             built: Mutex::default(),
+            lookup: Arc::default(),
             token,
             unix_socket: None,
             is_only_http2: false,
@@ -232,8 +238,8 @@ impl HttpClient {
         let enable_http2 = if key.address.is_some() { self.is_only_http2 } else { self.config.enable_http2 };
         let config = HttpClientConfig { enable_http2, ..self.config.clone() };
         let redirects = RedirectRules { keeps_method: key.keeps_method, ..RedirectRules::of(&config) };
-        let mut b =
-            (self.settings)(builder(&config.tls, &config.proxy, &config)?.redirect(redirects.policy()));
+        let b = builder(&config.tls, &config.proxy, &config)?.dns_resolver(self.lookup.clone());
+        let mut b = (self.settings)(b.redirect(redirects.policy()));
         if !reuses_connections {
             b = b.pool_max_idle_per_host(0);
         }
@@ -241,7 +247,7 @@ impl HttpClient {
             b = b.unix_socket(path.as_path());
         }
         if let (Some(address), Some(name)) = (&key.address, url.host()) {
-            b = server_name::connect_to(b, name, address, &config, redirects)?;
+            b = server_name::connect_to(b, name, address, &config, redirects, self.lookup.clone())?;
         }
         let (client, mut built) = (finish(b)?, self.built.lock());
         built.retain(|other, (_, _, used_ns)| *other != key && now_ns < *used_ns + CLIENT_IDLE_NS);
@@ -353,15 +359,20 @@ pub(crate) fn finish(builder: ClientBuilder) -> Result<Client, HttpError> {
     builder.build().map_err(|e| HttpError::Config(reason(&e)))
 }
 
+/// Closes connections of HTTP/2 that no longer answer, as behind a proxy that has lost its server. The timeout of a request
+/// ends only its stream, so all later requests would take the same connection.
+pub fn with_pings(builder: ClientBuilder) -> ClientBuilder {
+    builder.http2_keep_alive_interval(PING_AFTER).http2_keep_alive_timeout(PING_TIMEOUT)
+}
+
 pub(crate) fn builder(
     tls: &TlsConfig,
     proxy: &ProxyConfig,
     c: &HttpClientConfig,
 ) -> Result<ClientBuilder, HttpError> {
-    let mut b = Client::builder()
+    let mut b = with_pings(Client::builder())
         // `read_body` decompresses bodies, because it limits their size.
         .no_gzip()
-        .dns_resolver(Arc::new(crate::host_lookup::HostLookup::default()))
         .connect_timeout(CONNECT_TIMEOUT)
         .pool_max_idle_per_host(IDLE_PER_HOST)
         .pool_idle_timeout(IDLE_TIMEOUT)

@@ -14,7 +14,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::SocksV5;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use koios_config::{HttpClientConfig, MaskedUrl, ProxyConfig};
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::dns::{Name, Resolve, Resolving};
 use reqwest::header::PROXY_AUTHORIZATION;
 use reqwest::{Client, ClientBuilder, Method};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,6 +22,7 @@ use tokio::net::{TcpStream, UnixListener};
 use tower::{BoxError, Service, ServiceExt};
 use url::Host;
 
+use crate::host_lookup::HostLookup;
 use crate::http_client::{HttpError, RedirectRules, builder, finish};
 
 const SOCKS_PORT: u16 = 1080;
@@ -33,15 +34,16 @@ pub(crate) fn connect_to(
     address: &str,
     config: &HttpClientConfig,
     redirects: RedirectRules,
+    lookup: Arc<HostLookup>,
 ) -> Result<ClientBuilder, HttpError> {
     let target: Uri =
         format!("https://{address}").parse().map_err(|e| HttpError::Config(format!("{address:?}: {e}")))?;
     let route = match (proxy_for(&config.proxy, &target), name) {
         (None, Host::Domain(name)) => {
-            let resolver = RealHost { name: name.to_owned(), address: address.to_owned() };
+            let resolver = RealHost { name: name.to_owned(), address: address.to_owned(), lookup };
             return Ok(client.no_proxy().dns_resolver(Arc::new(resolver)));
         }
-        (None, _) => Route::Direct,
+        (None, _) => Route::Direct(lookup),
         (Some(proxy), _) if proxy.uri().scheme_str().is_some_and(|s| s.starts_with("socks")) => {
             Route::Socks(proxy)
         }
@@ -50,7 +52,7 @@ pub(crate) fn connect_to(
             let only = ProxyConfig { url, no_proxy: None, ..config.proxy.clone() };
             let plain =
                 HttpClientConfig { enable_http2: false, follow_redirects: false, ..Default::default() };
-            Route::Tunnel(finish(builder(&config.tls, &only, &plain)?)?, proxy)
+            Route::Tunnel(finish(builder(&config.tls, &only, &plain)?.dns_resolver(lookup))?, proxy)
         }
     };
     let socket = format!("koios-{:016x}", RandomState::new().hash_one(()));
@@ -81,13 +83,14 @@ fn proxy_for(config: &ProxyConfig, target: &Uri) -> Option<Intercept> {
 struct RealHost {
     name: String,
     address: String,
+    lookup: Arc<HostLookup>,
 }
 
 impl Resolve for RealHost {
     fn resolve(&self, name: Name) -> Resolving {
         let address =
             if name.as_str() == self.name { self.address.clone() } else { format!("{}:0", name.as_str()) };
-        Box::pin(async move { Ok(Box::new(tokio::net::lookup_host(address).await?) as Addrs) })
+        self.lookup.addresses(address)
     }
 }
 
@@ -96,7 +99,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 enum Route {
-    Direct,
+    Direct(Arc<HostLookup>),
     Socks(Intercept),
     /// With the client that sends CONNECT.
     Tunnel(Client, Intercept),
@@ -113,7 +116,10 @@ struct Relay {
 impl Relay {
     async fn open(&self) -> Result<Box<dyn Stream>, BoxError> {
         let stream = match &self.route {
-            Route::Direct => TcpStream::connect(&self.address).await?,
+            Route::Direct(lookup) => {
+                let addresses = Vec::from_iter(lookup.addresses(self.address.clone()).await?);
+                TcpStream::connect(&addresses[..]).await?
+            }
             Route::Socks(proxy) => {
                 let (host, port) =
                     (proxy.uri().host().unwrap_or(""), proxy.uri().port_u16().unwrap_or(SOCKS_PORT));

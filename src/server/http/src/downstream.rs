@@ -6,6 +6,7 @@ use std::time::Duration;
 use actix_web::dev::ServiceRequest;
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, web};
+use koios_http_client::http_client::with_pings;
 
 use crate::codec::params::BODY_BYTES_MAX;
 use crate::codec::response::ApiError;
@@ -43,7 +44,7 @@ impl Downstream {
             return Err(ApiError::bad_data(why.to_owned()));
         }
         let client = reqwest::Client::builder().timeout(timeout).redirect(reqwest::redirect::Policy::none());
-        let client = client.build().map_err(|e| ApiError::internal(&e.to_string()))?;
+        let client = with_pings(client).build().map_err(|e| ApiError::internal(&e.to_string()))?;
         Ok(Self { url: url.trim_end_matches('/').to_owned(), client })
     }
 
