@@ -94,6 +94,8 @@ async fn a_server_that_hangs_is_reported_although_queries_end_before_its_timeout
     };
     far.signal("-STOP");
     until_equal(true, reported).await;
+    assert_eq!(node.api().request("POST", "/-/reload", &[], &[]).await.unwrap().0, 200);
+    assert!(text(&node, "/api/v1/cluster", "").await.contains("remote_read far cannot be read"));
     far.signal("-CONT");
     until_equal(false, reported).await;
     assert_eq!(node.api().number("old", now()).await, Ok(5.0));

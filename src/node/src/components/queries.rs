@@ -128,6 +128,7 @@ impl QueryComponents {
             accounts: self.runtime.accounts.clone(),
             bytes_max: settings.config.koios.query.max_bytes,
             clock: self.runtime.clock.clone(),
+            applied: Default::default(),
         };
         reads.apply(&settings.config.remote_read);
         reads

@@ -64,11 +64,17 @@ pub struct RemoteReads {
     pub bytes_max: u64,
     /// For the lifetime of tokens.
     pub clock: Arc<dyn Clock>,
+    /// The entries in force. Empty at first.
+    pub applied: Arc<Mutex<Vec<RemoteReadConfig>>>,
 }
 
 impl RemoteReads {
     /// Replaces the servers. Sends no request; queries that are running keep the old ones.
     pub fn apply(&self, configs: &[RemoteReadConfig]) {
+        // A reload for another reason must not forget which servers fail or hang.
+        if std::mem::replace(&mut *self.applied.lock(), configs.to_vec()) == configs {
+            return;
+        }
         self.problems.set(PROBLEM, None);
         let failures = Arc::new(Failures { by_name: Mutex::default(), problems: self.problems.clone() });
         let server = |config: &RemoteReadConfig| -> Arc<dyn RemoteSource> {
@@ -260,8 +266,9 @@ impl RemoteSource for RemoteServer {
             Err(_) if timeout < own_timeout => {
                 return Err(format!("no whole response within {timeout:?}").into());
             }
-            Ok(None) | Err(_) => {
-                let why = format!("no whole response within {own_timeout:?}");
+            ended @ (Ok(None) | Err(_)) => {
+                let proxy = if ended.is_ok() { ", or before a proxy gave up" } else { "" };
+                let why = format!("no whole response within {own_timeout:?}{proxy}");
                 self.failures.record(&self.name, Some(why.clone()));
                 return Err(why.into());
             }
