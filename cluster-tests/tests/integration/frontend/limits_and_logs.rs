@@ -130,14 +130,21 @@ async fn one_step_decides_whether_a_graph_has_an_ha_pair_or_is_split() {
         let samples = Vec::from_iter((0..12).map(|n| (start + n * 15_000 + shift, 1.0)));
         push(&node, &[("__name__", name), ("copy", copy), ("host", host)], &samples).await;
     }
-    // The last step, then the parts, then the whole range. A pair that has ended shows only in the first part.
-    for (query, minutes, parts) in
-        [("sum(pair)", 2, 1 + 1), ("sum(single)", 2, 1 + 3), ("max(pair)", 20, 1 + 1 + 1)]
-    {
+    // A pair takes the newest step and the whole range. One that has ended shows only in the first part.
+    for (query, minutes, parts) in [
+        ("sum(pair)", 2, 1 + 1),
+        ("sum(single)", 2, 3),
+        ("max(pair)", 20, 1 + 1),
+        ("max(max_over_time(pair[1m]))", 20, 1 + 1 + 1),
+    ] {
         let before = counter(&node, "parts").await;
         let panel = Panel(query, start + MINUTE, start + (1 + minutes) * MINUTE, MINUTE);
         let answer = panel.ask(&node, &[]).await;
         assert_eq!(counter(&node, "parts").await - before, parts, "{query}");
         assert_eq!(answer, panel.ask(&node, &NO_STORE).await);
     }
+    let before = counter(&node, "parts").await;
+    let panel = Panel("sum(pair)", start, start + 3 * MINUTE - 1, MINUTE / 2);
+    panel.send(&node, "query_range?dedup=false", &[]).await.unwrap();
+    assert_eq!(counter(&node, "parts").await - before, 3);
 }

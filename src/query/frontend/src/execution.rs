@@ -187,16 +187,21 @@ impl<'a> Execution<'a> {
     }
 
     /// Evaluates runs of steps, some at a time. Together their results have the limit of one. It stops early once the
-    /// trace says that steps depend on the range.
-    pub async fn evaluate_parts(&mut self, parts: &[Range<usize>]) -> Result<Vec<QueryResponse>, QueryError> {
+    /// trace says that steps depend on the range. With `first_alone`, the other runs wait for the first.
+    pub async fn evaluate_parts(
+        &mut self,
+        parts: &[Range<usize>],
+        first_alone: bool,
+    ) -> Result<Vec<QueryResponse>, QueryError> {
         let querier = &self.frontend.querier;
         let threads =
             if self.setup.is_parallel { querier.coordinator().local_querier.pool.threads() } else { 1 };
         let at_once = threads.min(self.frontend.settings.parallelism).min(parts.len()).max(1);
         let setup = EvaluationSetup { shards: self.setup.shards.div_ceil(at_once), ..self.setup.clone() };
-        let evaluations: Vec<_> =
+        let mut evaluations: Vec<_> =
             parts.iter().map(|run| querier.evaluate(self.query, self.steps.times(run), &setup)).collect();
-        let mut evaluations = stream::iter(evaluations).buffered(at_once);
+        let others = stream::iter(evaluations.split_off(usize::from(first_alone))).buffered(at_once);
+        let mut evaluations = stream::iter(evaluations).buffered(1).chain(others);
         let (mut responses, mut points) = (Vec::new(), 0);
         while !self.running.trace.depends_on_range()
             && let Some(response) = evaluations.next().await

@@ -17,7 +17,7 @@ use crate::cache::CacheKey;
 use crate::cache::extent::{Annotations, CachedSteps, Extent, ExtentQuestion};
 use crate::execution::{Execution, matrix};
 use crate::records::running::QueryKind;
-use crate::splitting::{interval, runs, split};
+use crate::splitting::{begin_with, interval, runs, split};
 use crate::steps::{join, memory_bytes};
 use crate::version::{DataVersion, VersionRequest};
 
@@ -209,26 +209,26 @@ impl Execution<'_> {
         plan: &CachePlan,
         cached: Option<&CachedSteps>,
     ) -> Result<Option<(QueryResponse, Annotations)>, QueryError> {
-        let parts = self.parts(plan, cached);
+        let mut parts = self.parts(plan, cached);
         if plan.version.steps.is_empty()
             || self.running.caller.wants_stats
             || (cached.is_none() && parts.len() == 1)
         {
             return Ok(None);
         }
+        // The newest step shows an HA pair, wherever it lies, before long parts are evaluated in vain.
+        let options = &self.query.request.options;
+        let first_alone = cached.is_none()
+            && !options.keep_replicas
+            && !self.frontend.querier.replica_labels(options).of_own_series().is_empty();
+        if first_alone {
+            begin_with(&mut parts, self.steps.up_to(self.frontend.clock.now_ms()).saturating_sub(1));
+        }
         let (kinds, count) = (plan.version.kinds, self.steps.count());
         let margin = plan.margin.max(kinds.margin(self.steps));
         let widen = |run: &Range<usize>| run.start.saturating_sub(margin)..(run.end + margin).min(count);
         let evaluated: Vec<Range<usize>> = parts.iter().map(widen).collect();
-        let replica_labels = self.frontend.querier.replica_labels(&self.query.request.options);
-        let evaluation = async {
-            // One step shows an HA pair, wherever it lies, before whole parts are evaluated in vain.
-            if cached.is_none() && !replica_labels.of_own_series().is_empty() {
-                self.evaluate_parts(std::slice::from_ref(&(count - 1..count))).await?;
-            }
-            self.evaluate_parts(&evaluated).await
-        };
-        let responses = match evaluation.await {
+        let responses = match self.evaluate_parts(&evaluated, first_alone).await {
             // Which of several errors is told depends on the range.
             Err(QueryError::Eval(EvalError::Execution(_))) => return Ok(None),
             other => other?,

@@ -63,9 +63,29 @@ pub(crate) fn split(
     })
 }
 
+/// Cuts a part before `step`, and makes the rest of it the first part.
+pub(crate) fn begin_with(parts: &mut Vec<Range<usize>>, step: usize) {
+    if let Some(part) = parts.iter_mut().find(|part| part.contains(&step)) {
+        let first = step..std::mem::replace(&mut part.end, step);
+        parts.insert(0, first);
+        parts.retain(|part| !part.is_empty());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_step_stays_in_one_part_when_another_comes_first() {
+        for (step, wanted) in
+            [(4, vec![4..8, 0..4]), (7, vec![7..8, 0..4, 4..7]), (2, vec![2..4, 0..2, 4..8])]
+        {
+            let mut parts = vec![0..4, 4..8];
+            begin_with(&mut parts, step);
+            assert_eq!(parts, wanted);
+        }
+    }
 
     #[test]
     fn the_cost_decides_the_interval() {

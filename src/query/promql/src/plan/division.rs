@@ -103,7 +103,21 @@ impl AggregateNode {
     }
 
     fn depends_on_range(&self) -> bool {
-        let needs_order = matches!(self.op, AggOp::Stddev | AggOp::Stdvar | AggOp::Limitk);
+        let needs_order = match self.op {
+            AggOp::Stddev | AggOp::Stdvar | AggOp::Limitk => true,
+            // `topk` and `bottomk` report the ties that the order has decided.
+            AggOp::Sum
+            | AggOp::Avg
+            | AggOp::Min
+            | AggOp::Max
+            | AggOp::Count
+            | AggOp::Group
+            | AggOp::CountValues
+            | AggOp::Quantile
+            | AggOp::LimitRatio
+            | AggOp::Topk
+            | AggOp::Bottomk => false,
+        };
         // Parameters are checked by their least and greatest value.
         self.param.as_ref().is_some_and(|p| !p.invariant)
             || (needs_order && !properties(&self.expr).is_ordered)
