@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use actix_web::dev::Payload;
+use actix_web::error::PayloadError;
 use futures::StreamExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -22,11 +23,7 @@ impl IdleTimer {
         Self { timeout, wait: None, on_timeout: Box::new(on_timeout) }
     }
 
-    fn limit<T, E: From<io::Error>>(
-        &mut self,
-        polled: Poll<Result<T, E>>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<T, E>> {
+    fn limit<T>(&mut self, polled: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.wait = None;
             return polled;
@@ -34,13 +31,14 @@ impl IdleTimer {
         ready!(self.wait.get_or_insert_with(|| Box::pin(sleep(self.timeout))).as_mut().poll(cx));
         (self.on_timeout)();
         let why = format!("the client was idle for {:?}", self.timeout);
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why).into()))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)))
     }
 
     /// A request body that fails when its next piece does not come.
     pub fn body(mut self, mut body: Payload) -> Payload {
         let pieces = futures::stream::poll_fn(move |cx| {
-            self.limit(body.poll_next_unpin(cx).map(Option::transpose), cx).map(Result::transpose)
+            let piece = ready!(self.limit(body.poll_next_unpin(cx).map(Ok), cx));
+            Poll::Ready(piece.unwrap_or_else(|idle| Some(Err(PayloadError::Io(idle)))))
         });
         Payload::Stream { payload: Box::pin(pieces) }
     }
@@ -94,7 +92,7 @@ mod tests {
         let pieces = stream::iter([Ok(Bytes::from("a"))]).chain(stream::pending());
         let mut body = IdleTimer::new(TIMEOUT, || ()).body(Payload::Stream { payload: Box::pin(pieces) });
         assert_eq!(body.next().await.unwrap().unwrap(), "a");
-        assert!(body.next().await.unwrap().unwrap_err().to_string().contains("idle for 10ms"));
+        assert_eq!(body.next().await.unwrap().unwrap_err().to_string(), "the client was idle for 10ms");
     }
 
     #[tokio::test]
