@@ -191,8 +191,11 @@ async fn prometheus_answers_from_our_blocks() {
     for b in &found {
         let id = b.dir.file_name().expect("a block id").to_string_lossy().into_owned();
         assert!(listed.contains(&id), "{id} is not in {listed}");
-        let analyzed = promtool(&["tsdb", "analyze", dir, &id]);
-        assert!(analyzed.contains("probe_value"), "{analyzed}");
+        let analyzed = promtool(&["tsdb", "analyze", "--limit=10000", dir, &id]);
+        // The first block may end between the first scrapes of two targets.
+        let scraped = node.api().vector("last_over_time(probe_value[1h])", (b.max - 1) as f64 / 1000.0).await;
+        let is_expected = b.min > found[0].min || !scraped.expect("an answer").is_empty();
+        assert_eq!(analyzed.contains("probe_value"), is_expected, "{analyzed}");
     }
 
     let empty = root.path().join("empty.yml");
