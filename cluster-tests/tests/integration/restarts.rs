@@ -106,13 +106,9 @@ async fn a_removed_block_is_no_gap() {
     std::fs::remove_dir_all(&block).expect("the block is removed");
     until("the node noticed", TIMEOUT, || async {
         let whole = api.number(query, now()).await;
-        let is_listed = api.get("/api/v1/blocks", &[]).await?.1.contains(&name);
-        // The listing closes the block. The one query that was planned just before says that it lacks it.
-        let lacks_it = |text: &String| text.contains(&format!("block {name} cannot be read"));
-        if is_listed || !whole.as_ref().is_err_and(|text| lacks_it(text) && text.contains("\"20\"]")) {
-            assert_eq!(whole, Ok(20.0), "{}", node.log());
-        }
-        if is_listed { Err("it is still listed".to_owned()) } else { Ok(()) }
+        assert_eq!(whole, Ok(20.0), "{}", node.log());
+        let (_, blocks) = api.get("/api/v1/blocks", &[]).await?;
+        if blocks.contains(&name) { Err("it is still listed".to_owned()) } else { Ok(()) }
     })
     .await;
     for _ in 0..5 {
