@@ -258,9 +258,10 @@ impl CatalogueActor {
         status.set(BucketIssue::Read, result.as_ref().err().map(|why| self.unreadable(why)));
         let read = result?;
         self.withdrawn.retain(|id| read.blocks().contains_key(id));
-        self.storage.block_pool.retain(|id| read.blocks().contains_key(&id));
+        let mut damaged = self.storage.block_pool.damaged();
+        damaged.retain(|id, _| read.blocks().contains_key(id));
         let view = read
-            .without_blocks(&self.hidden(&read), self.storage.block_pool.damaged())
+            .without_blocks(&self.hidden(&read), damaged)
             .with_archives(self.storage.view().archives().clone())
             .with_status(status);
         for (id, why) in view.damaged_blocks() {
@@ -269,6 +270,8 @@ impl CatalogueActor {
             }
         }
         self.publish(view);
+        // Only now, so that a query that finds a block closed also sees that it is gone.
+        self.storage.block_pool.retain(|id| read.blocks().contains_key(&id));
         Ok(())
     }
 }

@@ -224,9 +224,10 @@ impl FragmentScheduler {
         ejected: &dyn Fn(&Member) -> bool,
     ) -> FragmentRequests {
         self.round += 1;
-        let mut questions = self.retry_fragments(ejected);
+        let now = catalogue();
+        let mut questions = self.retry_fragments(&now, ejected);
         if questions.is_empty() {
-            questions = self.new_block_fragments(catalogue());
+            questions = self.new_block_fragments(now);
         }
         if self.round <= ROUNDS_MAX {
             return questions;
@@ -354,7 +355,11 @@ impl FragmentScheduler {
     }
 
     /// Requests for what is still missing; if no node is left, it becomes a missing range.
-    fn retry_fragments(&mut self, ejected: &dyn Fn(&Member) -> bool) -> FragmentRequests {
+    fn retry_fragments(
+        &mut self,
+        now: &CatalogueView,
+        ejected: &dyn Fn(&Member) -> bool,
+    ) -> FragmentRequests {
         let mut blocks: BTreeMap<String, (Arc<Member>, Vec<BlockId>)> = BTreeMap::new();
         let my_bucket = self.view.local_member().map(|m| m.record.bucket.clone()).unwrap_or_default();
         for (id, (why, remedy)) in std::mem::take(&mut self.todo) {
@@ -365,6 +370,7 @@ impl FragmentScheduler {
                 next.or_else(|| self.view.local_member().filter(|m| !tried.contains(&m.name)).cloned());
             match next {
                 Some(m) => blocks.entry(m.name.clone()).or_insert_with(|| (m, Vec::new())).1.push(id),
+                None if self.is_removed(id, now) => {}
                 None => self.block_gap(id, &why, remedy),
             }
         }
@@ -387,6 +393,16 @@ impl FragmentScheduler {
             }
         }
         questions
+    }
+
+    /// Whether a block has left the catalogue since it was planned, and the result is complete without it. New blocks that
+    /// replace it are still read, but further times of a block that was planned are not.
+    fn is_removed(&self, id: BlockId, now: &CatalogueView) -> bool {
+        let is_as_planned = |(id, ranges)| self.cover.get(&id).is_none_or(|planned| *planned == ranges);
+        self.cover.contains_key(&id)
+            && !now.blocks().contains_key(&id)
+            && !now.damaged_blocks().contains_key(&id)
+            && self.select.block_ranges(now).into_iter().all(is_as_planned)
     }
 
     /// Whether the bucket of this node cannot be read as a whole.

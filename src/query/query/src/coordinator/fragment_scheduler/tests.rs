@@ -45,6 +45,37 @@ fn a_block_that_only_a_head_speaks_of_is_read_here_or_named() {
 }
 
 #[test]
+fn a_block_that_cannot_be_read_is_a_gap_unless_it_has_left_the_catalogue() {
+    let id = |n| BlockId::from_parts(n, 1);
+    // Block 3 is downsampled, and longer than the others.
+    let catalogue = |blocks: &[u64], damaged: &[u64]| {
+        let meta = |n: &u64| {
+            let (id, (until, resolution)) = (id(*n), if *n == 3 { (100, 300_000) } else { (50, 0) });
+            let thanos = serde_json::json!({"labels": {"a": "b"}, "downsample": {"resolution": resolution}});
+            let text = serde_json::json!({"ulid": id.to_string(), "minTime": 0, "maxTime": until, "stats": {}, "version": 1,
+                "compaction": {"level": 1, "sources": [BlockId::from_parts(1, 1).to_string()]}, "thanos": thanos});
+            (id, Arc::new(koios_block::BlockMeta::parse(text.to_string().as_bytes()).unwrap()))
+        };
+        let damaged = damaged.iter().map(|n| (id(*n), String::new()));
+        Arc::new(CatalogueView::new(blocks.iter().map(meta).collect(), damaged.collect()))
+    };
+    let v = Arc::new(view("a", vec![member("a", "B")]));
+    let select = SelectParams { max_resolution_ms: koios_store::PREFER_RAW, ..want() };
+    for (planned, now, requests, gaps, what) in [
+        (&[1][..], catalogue(&[1], &[]), 0, 1, "listed"),
+        (&[1], catalogue(&[], &[1]), 0, 1, "damaged"),
+        (&[1], catalogue(&[], &[]), 0, 0, "removed"),
+        (&[1], catalogue(&[2], &[]), 1, 0, "replaced"),
+        (&[1, 3], catalogue(&[3], &[]), 0, 1, "its times are in a block that was read for others"),
+    ] {
+        let (mut r, first) = FragmentScheduler::new(&v, &select, catalogue(planned, &[]), &|_| false);
+        r.record_failure(&first[0].0, &select.fragment(false, vec![id(1)], false), "no such file");
+        let next = r.next_round(&|| now.clone(), &|_| false);
+        assert_eq!((next.len(), r.into_missing_ranges().len()), (requests, gaps), "{what}");
+    }
+}
+
+#[test]
 fn who_else_is_asked_for_the_blocks_of_a_late_node() {
     let v = Arc::new(view("a", vec![member("a", "B"), member("b", "B"), member("c", "B"), member("d", "F")]));
     let catalogue = Arc::new(CatalogueView::new(BTreeMap::new(), BTreeMap::new()));
