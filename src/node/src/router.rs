@@ -15,7 +15,7 @@ use koios_http::router::Router;
 use koios_model::SystemClock;
 use koios_runtime::Tasks;
 use koios_security::NodeSecurity;
-use koios_security::http::connection::{ClientStream, mark_busy};
+use koios_security::http::connection::{ClientStream, track_request};
 use koios_security::http::{authenticate, authorize};
 use koios_security::open_connections::OpenConnections;
 use koios_telemetry::Registry;
@@ -73,7 +73,7 @@ fn serve(settings: &Settings, router: Arc<Router>, security: Arc<NodeSecurity>) 
             .wrap(from_fn(authorize))
             .wrap(from_fn(authenticate))
             .wrap(from_fn(move |request, next| only_writes(is_write_port, request, next)))
-            .wrap(from_fn(mark_busy))
+            .wrap(from_fn(track_request))
             .wrap(from_fn(koios_http::request_ids::identify))
             .configure(|config| router.clone().configure(config));
         let shutdown = shutdown.clone();

@@ -28,7 +28,7 @@ use crate::node_api::NodeApiHandler;
 use crate::servers::open_files;
 use crate::settings::Settings;
 use koios_security::NodeSecurity;
-use koios_security::http::connection::{ClientStream, ConnectionServer, IDLE_TIMEOUT, mark_busy};
+use koios_security::http::connection::{ClientStream, ConnectionServer, IDLE_TIMEOUT, track_request};
 use koios_security::http::{authenticate, authorize};
 use koios_security::open_connections::OpenConnections;
 
@@ -76,7 +76,7 @@ pub fn start(
             .wrap(from_fn(restore_query))
             .wrap(from_fn(koios_http::compression::compress))
             .wrap(from_fn(request_metrics::measure))
-            .wrap(from_fn(mark_busy))
+            .wrap(from_fn(track_request))
             .wrap(from_fn(koios_http::request_ids::identify))
             .configure(|config| koios_http::configure(config, state.clone()));
         let shares = state.shares.clone();

@@ -27,7 +27,10 @@ pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     {
         return Ok(listener);
     }
-    TcpListener::bind(addr)
+    let listener = TcpListener::bind(addr)?;
+    // The standard library allows 128 waiting connections. Further clients would try again only after a second.
+    rustix::net::listen(&listener, BACKLOG)?;
+    Ok(listener)
 }
 
 /// Opens a non-blocking UDP socket on `addr`; for both address families when it is `0.0.0.0`.

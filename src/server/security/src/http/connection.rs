@@ -106,6 +106,7 @@ impl ConnectionServer {
                 return serving.await;
             }
         }
+        self.security.refusals.count("http", "timeout");
     }
 
     pub(super) fn start_http1(
@@ -162,7 +163,7 @@ impl MessageBody for BusyBody {
 }
 
 /// Middleware that keeps a connection from being closed as idle while it has a request, and limits the waits for its body.
-pub async fn mark_busy(
+pub async fn track_request(
     security: Data<NodeSecurity>,
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
