@@ -89,6 +89,32 @@ async fn idle_clients_make_room() {
     drop(idle);
 }
 
+/// Twelve unfinished bodies of 24 MiB need more than the 256 MiB of all writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_refuses_writes_for_unfinished_ones_says_so() {
+    let dir = scratch();
+    let node = node(dir.path(), None, "{}").start();
+    node.ready().await;
+    let body = vec![0; 24 << 20];
+    let head =
+        format!("POST /api/v1/write HTTP/1.1\r\nHost: koios\r\nContent-Length: {}\r\n\r\n", body.len() + 1);
+    let begin = |_| {
+        let mut client = TcpStream::connect(node.spec.http()).expect("a connection");
+        client.set_write_timeout(Some(TIMEOUT)).expect("timeout");
+        client.write_all(head.as_bytes()).and_then(|()| client.write_all(&body)).ok().map(|()| client)
+    };
+    let _unfinished: Vec<TcpStream> = tokio::task::block_in_place(|| (0..12).filter_map(begin).collect());
+    until("the cause", TIMEOUT, || async {
+        let text = node.api().data("/api/v1/cluster", &[]).await?.to_string();
+        if text.contains("degraded") && text.contains("n1 refused writes with 503") {
+            Ok(())
+        } else {
+            Err(text)
+        }
+    })
+    .await;
+}
+
 /// Queries that need more memory than there is are refused, or wait for each other. The node lives.
 #[tokio::test]
 async fn large_queries_share_what_is_left() {

@@ -27,7 +27,6 @@ use koios_node_bucket::NodeBucket;
 use koios_peer_calls::{Addressee, PeerService, WRITES_MAX};
 use koios_query::QueryServer;
 use koios_query::thanos::store_api_source::StoreApiSource;
-use koios_remote_api::Receiver;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::ApiSources;
@@ -186,8 +185,8 @@ impl RunningNode {
         let (me, peers, querier, frontend) = (&self.me, &peers, &querier, &frontend);
         let wiring =
             Wiring { settings, me, components, gossip, peers, querier, frontend, registry: &registry };
-        let WritePath { distributor, receiver, otlp, replica_writer } = WritePath::start(wiring);
-        let rules = RuleComponents::start(wiring, distributor);
+        let writes = WritePath::start(wiring);
+        let rules = RuleComponents::start(wiring, writes.distributor.clone());
         let queues = remote_write::start_queues(wiring);
         let sources = components.ingest.sources(wiring);
         let metrics = MetricSources {
@@ -195,7 +194,7 @@ impl RunningNode {
             configuration: settings.configuration.clone(),
             gossip: gossip.clone(),
             targets: sources.clone(),
-            receiver: receiver.clone(),
+            receiver: writes.receiver.clone(),
             frontend: frontend.clone(),
         };
         metrics.register(&registry);
@@ -225,11 +224,11 @@ impl RunningNode {
             departure,
         });
         self.call_static_peers(peers.clone());
-        let state = web::Data::new(self.api_state(wiring, &api, receiver, otlp)?);
+        let state = web::Data::new(self.api_state(wiring, &api, &writes)?);
         koios_http::debug::register(&state);
         components.register_doctor(settings);
         let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
-        self.start_grpc(grpc, caught_up, replica_writer, &state)?;
+        self.start_grpc(grpc, caught_up, writes.replica_writer, &state)?;
         Ok(NodeServers { http, api })
     }
 
@@ -243,14 +242,16 @@ impl RunningNode {
         &self,
         wiring: Wiring<'_>,
         api: &Arc<NodeApiHandler>,
-        receiver: Option<Arc<Receiver>>,
-        otlp: Option<Arc<koios_otlp::OtlpReceiver>>,
+        writes: &WritePath,
     ) -> Result<ApiState, String> {
         let Wiring { settings, components, frontend, .. } = wiring;
         let request_metrics = RequestMetrics::register(&api.registry);
+        let connections = servers::open_files::http_connections_max();
+        let shares = koios_http::tenants::RequestShares::new(connections, components.runtime.pool.clone());
+        let write_capacities = [writes.memory.clone(), shares.writes.clone()];
         Ok(ApiState {
             querier: frontend.querier().clone(),
-            node_reports: components.start_status(wiring, api, &request_metrics),
+            node_reports: components.start_status(wiring, api, &request_metrics, write_capacities),
             frontend: frontend.clone(),
             downstream: crate::settings::query_frontend::downstream(settings)?,
             node: api.clone(),
@@ -268,13 +269,9 @@ impl RunningNode {
             events: components.events.clone(),
             replicas: settings.config.koios.scrape.replicas,
             ownership_view: components.cluster.ownership_view.subscribe(),
-            receiver,
-            otlp,
-            shares: koios_http::tenants::RequestShares::new(
-                crate::servers::open_files::http_connections_max(),
-                components.runtime.pool.clone(),
-            )
-            .into(),
+            receiver: writes.receiver.clone(),
+            otlp: writes.otlp.clone(),
+            shares: shares.into(),
         })
     }
 

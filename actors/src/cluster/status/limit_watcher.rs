@@ -5,6 +5,7 @@
 //! - Samples of new series of one source (`refused_sources`). The watcher also measures the memory for them.
 //! - Samples that the disk does not take.
 //! - Queries and other requests for which there was no memory.
+//! - Writes, because too many others are in progress.
 //! - Samples that were dropped on any path in or out (`sample_accounts`).
 
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use koios_heads::{HeadViews, refused_sources};
 use koios_model::{METRIC_NAME, RequestMemory};
 use koios_runtime::{Tasks, Ticker};
 use koios_status::sample_accounts;
+use koios_tenant::SharedCapacity;
 use koios_tsdb::{RejectReason, SeriesLimit};
 use tokio::sync::Mutex;
 
@@ -25,7 +27,7 @@ use crate::ingest::ShardRouter;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks after which the largest metric is determined again. That visits all label pairs.
 const RECOUNT_CHECKS: u32 = 60;
-/// Number of checks for which a failure of memory or disk is reported.
+/// Number of checks for which a failure is reported.
 const FAILURE_SHOWN: u32 = 60;
 
 /// Most sources that are logged while series are refused without a pause.
@@ -43,6 +45,8 @@ pub struct LimitWatcher {
     pub runtime: Arc<NodeRuntime>,
     /// For the name of the node.
     pub gossip: Arc<Gossip>,
+    /// The memory and the connections of pushed requests.
+    pub write_capacities: [Arc<SharedCapacity>; 2],
     /// The directory of the state files.
     pub state_dir: std::path::PathBuf,
     /// Gets the reports.
@@ -58,6 +62,8 @@ struct Findings {
     failed_requests: u64,
     memory: RecentFailure,
     disk: RecentFailure,
+    refused_writes: u64,
+    writes: RecentFailure,
 }
 
 /// The last failure of one kind, and the number of checks since.
@@ -94,6 +100,13 @@ fn memory_problem(me: &str, memory: &RequestMemory) -> Problem {
     }
 }
 
+fn write_problem(me: &str) -> Problem {
+    Problem::degraded(
+        &format!("{me} refused writes with 503 in the last minute, because too many were in progress"),
+        "look for a slow disk or for senders that do not finish their requests, or spread the writes over more nodes",
+    )
+}
+
 /// Whether samples were refused since the maximum number of series was reached.
 #[derive(Debug, Default, PartialEq)]
 struct Fullness {
@@ -127,6 +140,7 @@ impl LimitWatcher {
                 watcher.check_sources(&mut findings.logged);
                 watcher.check_series(&mut findings.fullness).await;
                 watcher.check_memory_and_disk(&mut findings);
+                watcher.check_writes(&mut findings);
                 let drops =
                     sample_accounts::problems(&watcher.runtime.accounts, watcher.runtime.clock.now_ms());
                 watcher.problems.set("unstored samples", drops);
@@ -162,6 +176,13 @@ impl LimitWatcher {
         self.problems.set("state files", koios_cluster::state_file::problem(me, &self.state_dir));
         let error = self.router.take_storage_error();
         self.problems.set("disk", findings.disk.update(error.map(|why| storage_problem(me, &why))));
+    }
+
+    fn check_writes(&self, findings: &mut Findings) {
+        let refused = self.write_capacities.iter().map(|capacity| capacity.shortages()).sum();
+        let is_new = std::mem::replace(&mut findings.refused_writes, refused) < refused;
+        self.problems
+            .set("writes", findings.writes.update(is_new.then(|| write_problem(&self.gossip.view().me))));
     }
 
     async fn check_series(&self, fullness: &mut Fullness) {

@@ -26,6 +26,7 @@ pub struct SharedCapacity {
 struct Used {
     all: u64,
     by_tenant: HashMap<String, u64>,
+    shortages: u64,
 }
 
 /// What one request has taken. It is given back on drop.
@@ -48,6 +49,11 @@ impl SharedCapacity {
         self.used.lock().all
     }
 
+    /// How often a request was refused because the others had left too little. The share of a tenant does not count.
+    pub fn shortages(&self) -> u64 {
+        self.used.lock().shortages
+    }
+
     /// Begins a request that has taken nothing. Without tenants it may take all that is free.
     pub fn begin(self: &Arc<Self>, scope: Option<&TenantScope>) -> CapacityUse {
         let tenants = scope.and_then(TenantScope::names).into_iter().flatten().cloned().collect();
@@ -63,6 +69,7 @@ impl CapacityUse {
         let all = used.all.saturating_add(amount);
         let fits = |own: &u64| *own == self.amount || is_within_share(own + amount, all, capacity);
         if all > capacity || !self.tenants.iter().filter_map(|name| used.by_tenant.get(name)).all(fits) {
+            used.shortages += u64::from(all > capacity && amount <= capacity - self.amount);
             return false;
         }
         (used.all, self.amount) = (all, self.amount + amount);
@@ -116,5 +123,6 @@ mod tests {
         assert!(shared.used() == 0 && shared.used.lock().by_tenant.is_empty());
         let mut only = shared.begin(Some(&TenantScope::new("a", "d")));
         assert!(only.take(40) && only.take(24) && !only.take(1));
+        assert_eq!(shared.shortages(), 1, "only the request without a tenant found it full");
     }
 }

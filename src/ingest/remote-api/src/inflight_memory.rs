@@ -13,7 +13,7 @@ use koios_tenant::{CapacityUse, SharedCapacity, TenantScope};
 /// The memory reserved by all requests, with its limit.
 #[derive(Debug)]
 pub(crate) struct InflightBytes {
-    capacity: Arc<SharedCapacity>,
+    pub(crate) capacity: Arc<SharedCapacity>,
     memory: Arc<RequestMemory>,
 }
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use koios_model::RequestMemory;
-use koios_tenant::Limit;
+use koios_tenant::{Limit, SharedCapacity};
 
 use crate::batch::PushBatch;
 use crate::batch_builder::{DecodeError, DecodedWrite, InvalidSeriesPolicy};
@@ -119,6 +119,11 @@ impl Receiver {
     /// Bytes reserved by all requests in progress.
     pub fn bytes_in_flight(&self) -> u64 {
         self.inflight.reserved_bytes()
+    }
+
+    /// The memory that all pushed requests share.
+    pub fn memory(&self) -> Arc<SharedCapacity> {
+        self.inflight.capacity.clone()
     }
 
     /// The limits of its requests. They hold for other protocols too.
@@ -273,8 +278,7 @@ impl Receiver {
 
     /// Response for a body that could not be read to its end. Its samples may be good, so the sender keeps them.
     pub fn body_failed(&self, request: &IncomingWrite, why: &str) -> WriteResponse {
-        let why = format!("the body ended early: {why}");
-        self.count(&request.head, WriteResponse::of(&request.head, 503, why))
+        self.count(&request.head, WriteResponse::body_failed(&request.head, why))
     }
 
     /// Decompresses and decodes the body. Takes CPU time in proportion to its length: about half a microsecond per

@@ -13,8 +13,8 @@ use crate::decompress::DecompressError;
 use crate::negotiate::{WriteFormat, WriteProtocol};
 use crate::write_backend::PushError;
 
-/// How long a sender should wait when there is no memory for its request.
-const ROOM_RETRY: Duration = Duration::from_secs(1);
+/// How long a sender should wait when its request could not be read.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Number of stored items of a version 2 request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl WriteResponse {
         Self { status: 415, body, ..Self::default() }
     }
 
-    pub(crate) fn of(head: &WriteFormat, status: u16, body: String) -> Self {
+    fn of(head: &WriteFormat, status: u16, body: String) -> Self {
         let status = if matches!(status, 400 | 413) && head.vmagent { 409 } else { status };
         let stored = (head.message == WriteProtocol::V2).then(WrittenCounts::default);
         Self { status, body, retry_after: None, stored }
@@ -68,13 +68,18 @@ impl WriteResponse {
         Self { retry_after: Some(after), ..Self::of(head, status, why) }
     }
 
+    /// The body did not arrive whole.
+    pub(crate) fn body_failed(head: &WriteFormat, why: &str) -> Self {
+        Self::retry_later(head, 503, format!("the body ended early: {why}"), RETRY_AFTER)
+    }
+
     /// There is no memory for the request at the moment.
     pub(crate) fn overloaded(head: &WriteFormat, max: u64) -> Self {
         let why = format!(
             "too many remote write requests in progress (maximum {max} bytes), or the node has too little memory left \
              (koios.node.reserved_memory). Retry later"
         );
-        Self::retry_later(head, 503, why, ROOM_RETRY)
+        Self::retry_later(head, 503, why, RETRY_AFTER)
     }
 
     /// The request was processed; `refused` is empty when everything is stored.

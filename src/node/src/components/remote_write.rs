@@ -31,6 +31,8 @@ pub struct WritePath {
     pub receiver: Option<Arc<Receiver>>,
     /// Takes OTLP requests, if flag and role enable that.
     pub otlp: Option<Arc<OtlpReceiver>>,
+    /// What the requests of both share.
+    pub memory: Arc<koios_tenant::SharedCapacity>,
     /// Stores copies for peers, on a node with the role `receive`.
     pub replica_writer: Option<Arc<dyn ReplicaWriter>>,
 }
@@ -76,7 +78,7 @@ impl WritePath {
             gossip: gossip.clone(),
         });
         let writes = open_receiver(wiring, writer, cache);
-        let receiver = is_receiver(settings).then(|| writes.clone());
+        let (receiver, memory) = (is_receiver(settings).then(|| writes.clone()), writes.memory());
         let otlp = start_otlp(wiring, writes);
         let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
             Arc::new(LocalReplicaWriter {
@@ -89,7 +91,7 @@ impl WritePath {
                 memory: runtime.memory.clone(),
             })
         });
-        Self { distributor, receiver, otlp, replica_writer }
+        Self { distributor, receiver, otlp, memory, replica_writer }
     }
 }
 

@@ -21,6 +21,7 @@ impl NodeComponents {
         wiring: Wiring<'_>,
         api: &NodeApiHandler,
         requests: &koios_http::RequestMetrics,
+        write_capacities: [Arc<koios_tenant::SharedCapacity>; 2],
     ) -> Arc<ReportCollector> {
         let Wiring { me, gossip, peers, querier, .. } = wiring;
         let event_watcher = EventWatcher {
@@ -40,6 +41,7 @@ impl NodeComponents {
             router: self.ingest.router.clone(),
             runtime: self.runtime.clone(),
             gossip: gossip.clone(),
+            write_capacities,
             state_dir: self.blocks.storage.dir.join("cluster"),
             problems: self.queries.problems.clone(),
         };

@@ -129,7 +129,8 @@ fn bounds_on_one_and_on_all() {
 fn the_sender_keeps_the_samples_of_a_body_that_has_not_arrived() {
     let r = receiver(Ok(PushOutcome::default()), WriteLimits::default());
     let request = r.start_request(headers(Kind::V1), None).unwrap();
-    assert_eq!(r.body_failed(&request, "timeout").status, 503);
+    let late = r.body_failed(&request, "timeout");
+    assert_eq!((late.status, late.retry_after_seconds()), (503, Some(1)));
 }
 
 #[test]

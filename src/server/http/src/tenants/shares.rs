@@ -26,7 +26,8 @@ pub(crate) const REMOTE_READS_MAX: usize = 10;
 pub struct RequestShares {
     processors: ComputePool,
     reads: Arc<SharedCapacity>,
-    writes: Arc<SharedCapacity>,
+    /// The connections of writes.
+    pub writes: Arc<SharedCapacity>,
     memory: Arc<SharedCapacity>,
     remote_reads: Arc<Semaphore>,
     remote_reads_of_tenants: Mutex<HashMap<String, Weak<Semaphore>>>,
