@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, Member, NodeProblems, Problem};
+use koios_model::format::counted;
 use koios_runtime::Tasks;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};
@@ -28,6 +29,7 @@ pub fn start(
                     "check the name, the name servers or the file. Queries go to the known endpoints";
                 let causes = endpoints.lookup_problems();
                 problems.set("endpoint lookup", causes.iter().map(|cause| Problem::degraded(cause, advice)));
+                problems.set("unused endpoints", unused_endpoints(&endpoints));
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -46,6 +48,19 @@ pub fn start(
             }
         }
     });
+}
+
+/// Those of which results do not warn. They may have been shut down for good, so this is only a note.
+fn unused_endpoints(endpoints: &EndpointSet) -> Option<Problem> {
+    let view = endpoints.view();
+    let mut unused = view.values().filter(|e| !endpoints.must_report_missing(e));
+    let (first, why) = unused.find_map(|e| Some((e.client.address(), e.error.as_ref()?)))?;
+    let all = counted(1 + unused.count(), "endpoint");
+    Some(Problem::note(
+        &format!("queries leave out {all} without a warning. {first} does not respond ({why})"),
+        "/stores lists them. Start them, correct or remove their addresses, or use --endpoint-strict"
+            .to_owned(),
+    ))
 }
 
 /// Waits until all live nodes have reported whether they are a sidecar.

@@ -87,6 +87,17 @@ async fn who_has_the_certificates_is_answered_and_nobody_else() {
         })
         .await;
     }
+
+    for (valid, wrong) in [
+        ("ours-ca.pem", "strangers-ca.pem"),
+        ("guests.pem", "strangers.pem"),
+        ("guests.key", "strangers.key"),
+    ] {
+        std::fs::copy(certs.join(valid), certs.join(wrong)).unwrap();
+    }
+    for node in [&wrong[0], &wrong[2]] {
+        until("renewed files are used without a restart", TIMEOUT, || sees(node)).await;
+    }
 }
 
 #[test]

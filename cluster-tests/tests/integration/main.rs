@@ -54,6 +54,7 @@ mod membership;
 mod mixin_alerts;
 mod native_histograms;
 mod net_addresses;
+mod net_endpoints;
 mod net_founding;
 mod net_hostile;
 mod net_identity;

@@ -218,7 +218,7 @@ pub struct RunArgs {
     /// DNS name of a group of endpoints. Repeatable.
     #[arg(long = "endpoint-group", value_name = "HOST:PORT")]
     pub endpoint_group: Vec<String>,
-    /// As --endpoint-group, but query results carry a warning as long as a member is down. Repeatable.
+    /// As --endpoint-group, but query results carry a warning as long as they lack its data. Repeatable.
     #[arg(long = "endpoint-group-strict", value_name = "HOST:PORT")]
     pub endpoint_group_strict: Vec<String>,
     #[command(flatten)]

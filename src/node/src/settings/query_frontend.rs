@@ -193,7 +193,8 @@ pub fn downstream(settings: &Settings) -> Result<Option<Downstream>, String> {
     let has_bucket = args.objstore_config.is_some() || args.objstore_config_file.is_some();
     let has_sources =
         [settings.join.len(), settings.peers.len(), settings.endpoints.len(), args.store_sd_files.len()]
-            != [0; 4];
+            != [0; 4]
+            || args.endpoint_sd_config_file.is_some();
     if !args.replaces_thanos || has_bucket || has_sources {
         tracing::info!(
             "--query-frontend.downstream-url has no effect here, because this node answers queries itself"

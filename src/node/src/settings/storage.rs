@@ -1,6 +1,6 @@
 //! Reads the flags for retention and endpoints.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use koios_compact::retention::Retention;
 use koios_config::Config;
@@ -59,7 +59,7 @@ pub fn retention(args: &RunArgs, config: &Config) -> Result<Retention, String> {
     Ok(Retention { time_ms, bytes, percentage: 0.0 })
 }
 
-/// The endpoints that the flags configure.
+/// The endpoints that the flags configure. Those of `endpoint_config_file` are only checked.
 ///
 /// # Errors
 /// The flag, the error and how to fix it.
@@ -77,9 +77,7 @@ pub fn endpoint_specs(args: &RunArgs) -> Result<Vec<EndpointSpec>, String> {
         ("endpoint-group-strict", &args.endpoint_group_strict, true),
     ] {
         for address in addresses {
-            let text = if address.contains('+') { address.clone() } else { format!("dns+{address}") };
-            let spec = EndpointSpec::parse(&text, false).map_err(|e| format!("--{flag}: {e}"))?;
-            all.push(EndpointSpec { strict, ..spec });
+            all.push(EndpointSpec::parse_group(address, strict).map_err(|e| format!("--{flag}: {e}"))?);
         }
     }
     let tls = &args.endpoint_tls;
@@ -93,12 +91,19 @@ pub fn endpoint_specs(args: &RunArgs) -> Result<Vec<EndpointSpec>, String> {
     }
     if let Some(file) = &args.endpoint_sd_config_file {
         let named = |e: String| format!("--endpoint.sd-config-file {}: {e}", file.display());
-        let text = std::fs::read_to_string(file).map_err(|e| named(format!("{e}. Check the path")))?;
-        all.extend(
-            read_yaml(&text, file.parent().unwrap_or(Path::new("."))).map_err(|e| named(e.to_string()))?,
-        );
+        let text = koios_model::read_text(file).map_err(|e| named(format!("{e}. Check the path")))?;
+        let specs =
+            read_yaml(&text, file.parent().unwrap_or(Path::new("."))).map_err(|e| named(e.to_string()))?;
+        if endpoint_config_file(args).is_none() {
+            all.extend(specs);
+        }
     }
     Ok(all)
+}
+
+/// The file of endpoints, unless it can be read only once, as a pipe.
+pub fn endpoint_config_file(args: &RunArgs) -> Option<PathBuf> {
+    args.endpoint_sd_config_file.clone().filter(|file| file.is_file())
 }
 
 /// TLS settings for endpoints that have none of their own.

@@ -198,10 +198,9 @@ pub const FLAGS: &[FlagGroup] = &[
     ),
     (
         &[Query],
-        "store.sd-dns-interval= store.sd-dns-resolver= store.sd-interval=",
+        "endpoint.sd-config-reload-interval= store.sd-dns-interval= store.sd-dns-resolver= store.sd-interval=",
         NoEffect("names and files of endpoints are read every 30 s"),
     ),
-    (&[Query], "endpoint.sd-config-reload-interval=", NoEffect("that file is read at the start")),
     (
         &[QueryFrontend],
         "labels.default-time-range= labels.partial-response labels.split-interval= \

@@ -335,6 +335,7 @@ impl SidecarSource for PrometheusSource {
             slot_label: None,
             offers: self.available(),
             continuous_since: state.started,
+            group: None,
         })
     }
 }

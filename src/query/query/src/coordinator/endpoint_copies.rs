@@ -2,7 +2,7 @@
 //!
 //! The two Prometheus of an HA pair have the same external labels except for the replica labels, and scrape the same
 //! targets. While one is away, the other has its samples, as far back as it has run without a restart. Blocks of the
-//! absent one in this cluster's bucket count too. An endpoint without external labels has no copy.
+//! absent one in this cluster's bucket count too. For a member of a group, so do the others with its external labels.
 
 use std::collections::BTreeMap;
 
@@ -35,11 +35,15 @@ impl EndpointCopies<'_> {
             Some(_) => vec![sets],
             None => sets.chunks(1).collect(),
         };
-        if sets.is_empty() {
-            return vec![range];
-        }
         let open = producers.into_iter().flat_map(|labels| self.uncovered_producer(labels, range));
-        let open = TimeRange::merged(open.map(|(from, until)| TimeRange { from, until }).collect());
+        let mut open = if sets.is_empty() { vec![range] } else { open.collect() };
+        for member in
+            self.answering.iter().filter(|other| absent.has_copy_in(other) && other.mint <= other.maxt)
+        {
+            subtract(&mut open, (member.mint, member.maxt));
+        }
+        let open =
+            TimeRange::merged(open.into_iter().map(|(from, until)| TimeRange { from, until }).collect());
         open.into_iter().map(|r| (r.from, r.until)).collect()
     }
 
@@ -82,6 +86,7 @@ mod tests {
             slot_label: None,
             offers: Vec::new(),
             continuous_since: since,
+            group: None,
         }
     }
 
@@ -107,6 +112,26 @@ mod tests {
         assert_eq!(uncovered(&info(&[], None), &[b(Some(0))]), [(100, 900)]);
         let late = EndpointInfo { mint: 700, ..a.clone() };
         assert_eq!(uncovered(&late, &[]), [(700, 900)]);
+    }
+
+    #[test]
+    fn a_member_of_a_group_covers_one_with_the_same_labels() {
+        let member = |group: &str, sets: &[&[(&str, &str)]]| EndpointInfo {
+            group: Some(group.into()),
+            ..info(sets, None)
+        };
+        let uncovered = |absent: &EndpointInfo, other: EndpointInfo| {
+            EndpointCopies { answering: &[other], replica_labels: &[], catalogue: &CatalogueView::default() }
+                .uncovered(absent, (100, 900))
+        };
+        for sets in [&[][..], &[&[("cluster", "eu")][..]]] {
+            let absent = member("g", sets);
+            assert_eq!(uncovered(&absent, absent.clone()), []);
+            assert_eq!(uncovered(&absent, EndpointInfo { maxt: 500, ..absent.clone() }), [(501, 900)]);
+            assert_eq!(uncovered(&absent, member("other", sets)), [(100, 900)]);
+            assert_eq!(uncovered(&absent, member("g", &[&[("cluster", "us")]])), [(100, 900)]);
+            assert_eq!(uncovered(&info(sets, None), info(sets, None)), [(100, 900)], "they may be shards");
+        }
     }
 
     #[test]

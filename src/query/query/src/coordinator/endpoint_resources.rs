@@ -42,10 +42,7 @@ impl ResourceQuery<'_> {
         let mut response = WithWarnings { found: Vec::new(), warnings: Vec::new() };
         let Some(via) = forward_path(endpoints, self.via) else { return response };
         let (resource, view) = (self.request.resource(), endpoints.view());
-        let missing = |from: &Endpoint, why: &str| {
-            format!("no {} from {}: {why}", resource.as_str(), from.display_name())
-        };
-        let mut requests = Vec::new();
+        let (mut requests, mut absent, mut answering) = (Vec::new(), Vec::new(), Vec::new());
         for endpoint in view.values() {
             match (&endpoint.info, &endpoint.error) {
                 (Some(info), _) if !info.offers.contains(&resource) => {}
@@ -53,7 +50,7 @@ impl ResourceQuery<'_> {
                     requests.extend(self.request_for(endpoint).map(|request| (&**endpoint, request)))
                 }
                 (_, Some(why)) if endpoints.must_report_missing(endpoint) => {
-                    response.warnings.push(missing(endpoint, why))
+                    absent.push((&**endpoint, why.clone()))
                 }
                 _ => {}
             }
@@ -68,13 +65,23 @@ impl ResourceQuery<'_> {
         for (answer, (endpoint, _)) in join_all(calls).await.into_iter().zip(&requests) {
             match answer {
                 Ok(more) => {
+                    answering.extend(&endpoint.info);
                     answers.extend(more.found.into_iter().map(|value| (*endpoint, value)));
                     let name = endpoint.display_name();
                     response
                         .warnings
                         .extend(more.warnings.into_iter().map(|w| format!("warning from {name}: {w}")));
                 }
-                Err(e) => response.warnings.push(missing(endpoint, e.message())),
+                Err(e) => absent.push((*endpoint, e.message().to_owned())),
+            }
+        }
+        for (endpoint, why) in absent {
+            if !endpoint.info.iter().any(|info| answering.iter().any(|other: &&_| info.has_copy_in(other))) {
+                response.warnings.push(format!(
+                    "no {} from {}: {why}",
+                    resource.as_str(),
+                    endpoint.display_name()
+                ));
             }
         }
         response.found = match resource {

@@ -342,6 +342,7 @@ mod tests {
             slot_label: None,
             offers: Vec::new(),
             continuous_since: None,
+            group: None,
         };
         let own = labels(&[("cluster", "eu"), ("zone", "1")]);
         let home = shared_external_labels(

@@ -49,17 +49,8 @@ impl Endpoint {
             offers: Vec::new(),
             continuous_since: None,
             site: None,
+            group: None,
         };
-        let client = EndpointClient::remote_read(source);
-        Self {
-            client,
-            sidecar: None,
-            strict: true,
-            info: Some(info),
-            error: None,
-            checked_ms: 0,
-            well_ms: None,
-            round_trip: Default::default(),
-        }
+        Self { info: Some(info), ..Self::new(EndpointClient::remote_read(source)) }
     }
 }

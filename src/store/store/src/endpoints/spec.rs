@@ -18,11 +18,13 @@ pub struct EndpointSpec {
     pub lookup: DnsLookup,
     /// Whether its absence is always reported.
     pub strict: bool,
+    /// Whether its addresses serve the same data.
+    pub is_group: bool,
     /// TLS settings; `None` for plain text.
     pub tls: Option<EndpointTls>,
 }
 
-/// TLS settings for an endpoint. The files are read again for each new client.
+/// TLS settings for an endpoint. The files are read again for each check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EndpointTls {
@@ -54,7 +56,17 @@ impl EndpointSpec {
         if strict && lookup != DnsLookup::NoLookup {
             return Err(EndpointError::StrictLookup(text.to_owned()));
         }
-        Ok(Self { address, lookup, strict, tls: None })
+        Ok(Self { address, lookup, strict, is_group: false, tls: None })
+    }
+
+    /// Parses the name of a group, which is looked up even without a prefix.
+    ///
+    /// # Errors
+    /// What is wrong, and the correct form.
+    pub fn parse_group(text: &str, strict: bool) -> Result<Self, EndpointError> {
+        let spec = Self::parse(text, false)?;
+        let lookup = if spec.lookup == DnsLookup::NoLookup { DnsLookup::Dns } else { spec.lookup };
+        Ok(Self { lookup, strict, is_group: true, ..spec })
     }
 
     /// What the resolver takes.
@@ -78,6 +90,9 @@ struct RawEndpoint {
     strict: bool,
     #[serde(default)]
     group: bool,
+    /// How Thanos chooses a member of a group. Koios asks all.
+    #[serde(rename = "service_config")]
+    _service_config: Option<String>,
     client_config: Option<RawClient>,
 }
 
@@ -94,9 +109,8 @@ struct RawClient {
 pub fn read_yaml(yaml: &str, base: &Path) -> Result<Vec<EndpointSpec>, EndpointError> {
     let raw: RawFile = serde_saphyr::from_str(yaml).map_err(|e| EndpointError::Config(Box::new(e)))?;
     let one = |e: RawEndpoint| {
-        // A group is one name with many addresses, and all of them are asked.
-        let text = if e.group && !e.address.contains('+') { format!("dns+{}", e.address) } else { e.address };
-        let mut spec = EndpointSpec::parse(&text, e.strict && !e.group)?;
+        let parse = if e.group { EndpointSpec::parse_group } else { EndpointSpec::parse };
+        let mut spec = parse(&e.address, e.strict)?;
         spec.tls = e.client_config.and_then(|c| c.tls_config).map(|mut tls| {
             for file in [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file] {
                 *file = file.take().map(|f| base.join(f));
@@ -145,7 +159,7 @@ mod tests {
 
     #[test]
     fn files_are_read_strictly() {
-        let yaml = "endpoints:\n- address: a:1\n  strict: true\n- {address: b:2, group: true, client_config: {tls_config: {ca_file: ca.pem}}}\n";
+        let yaml = "endpoints:\n- address: a:1\n  strict: true\n- {address: b:2, group: true, service_config: '{}', client_config: {tls_config: {ca_file: ca.pem}}}\n";
         let specs = read_yaml(yaml, Path::new("/x")).unwrap();
         assert!(specs[0].strict && specs[1].lookup == DnsLookup::Dns);
         assert_eq!(specs[1].tls.as_ref().unwrap().ca_file, Some("/x/ca.pem".into()));

@@ -69,6 +69,8 @@ pub struct EndpointInfo {
     pub continuous_since: Option<i64>,
     /// If it is a Koios cluster that evaluates parts of queries.
     pub site: Option<Arc<SiteInfo>>,
+    /// The name of its group of equal endpoints. This is from the configuration.
+    pub group: Option<String>,
 }
 
 impl EndpointInfo {
@@ -95,7 +97,16 @@ impl EndpointInfo {
             offers: ApiResource::ALL.into_iter().zip(offered).filter(|(_, is)| *is).map(|(o, _)| o).collect(),
             continuous_since,
             site: serde_json::from_slice(&info.koios_site).ok().map(Arc::new),
+            group: None,
         }
+    }
+
+    /// Whether `other` has the same data for the times that it announces.
+    pub fn has_copy_in(&self, other: &Self) -> bool {
+        self.group.is_some()
+            && self.group == other.group
+            && self.label_sets.iter().all(|set| other.label_sets.contains(set))
+            && self.label_sets.is_empty() == other.label_sets.is_empty()
     }
 
     /// Whether the endpoint may have matching data: the time ranges overlap, and at least one of its label sets
@@ -213,6 +224,12 @@ impl EndpointClient {
     pub(crate) fn to_node(&self, node: &str) -> Option<Self> {
         let Self { node, transport, .. } = Self::new(node, self.tls.as_deref().cloned()).ok()?;
         Some(Self { node, transport, ..self.clone() })
+    }
+
+    /// A client for the same endpoint and node with other TLS settings.
+    pub(crate) fn with_tls(&self, tls: Option<ClientTlsConfig>) -> Result<Self, EndpointError> {
+        let Self { tls, transport, .. } = Self::new(&self.node, tls)?;
+        Ok(Self { tls, transport, ..self.clone() })
     }
 
     /// The address that it connects to.
@@ -492,6 +509,7 @@ mod tests {
             slot_label: None,
             offers: Vec::new(),
             continuous_since: None,
+            group: None,
             site: None,
         }
     }

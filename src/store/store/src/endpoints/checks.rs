@@ -1,0 +1,178 @@
+//! Asks each endpoint for its description, with the certificates that are in its files now.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+
+use super::sidecars::ClusterPeer;
+use super::spec::{EndpointSpec, EndpointTls};
+use super::{CHECK_INTERVAL, Endpoint, EndpointError, EndpointMap, EndpointSet};
+use crate::storeapi::client::{EndpointClient, EndpointInfo};
+
+/// Maximum number of endpoints.
+const ENDPOINTS_MAX: usize = 4096;
+const CHECKS_IN_FLIGHT: usize = 64;
+
+/// Why an endpoint is in the list.
+enum EndpointOrigin {
+    Configured(EndpointSpec),
+    /// It is the sidecar of a node.
+    Sidecar(ClusterPeer),
+}
+
+impl EndpointSet {
+    /// Resolves names if that is due, asks every endpoint for its description, and publishes the new view.
+    pub async fn refresh(&self) {
+        let _guard = self.change_lock.lock().await;
+        self.resolve_names().await;
+        let last = self.view();
+        let checks = self.origins().into_iter().map(|(address, origin)| {
+            let last = last.get(&address).cloned();
+            async move {
+                let checked = self.check(&address, &origin, last).await?;
+                Some((address, Arc::new(checked)))
+            }
+        });
+        let checked = stream::iter(checks).buffer_unordered(CHECKS_IN_FLIGHT).filter_map(std::future::ready);
+        let mut next = self.strict_groups_without_members();
+        next.extend(checked.collect::<EndpointMap>().await);
+        self.view.send_modify(|view| {
+            // Calls that have gone on at another node meanwhile must not be ended again.
+            let has_moved = |(address, now): &(&String, &Arc<Endpoint>)| {
+                last.get(*address).is_some_and(|last| last.client.node() != now.client.node())
+            };
+            next.extend(view.iter().filter(has_moved).map(|(address, now)| (address.clone(), now.clone())));
+            *view = Arc::new(next);
+        });
+    }
+
+    /// By address. One that several entries have is strict if any of them is.
+    fn origins(&self) -> BTreeMap<String, EndpointOrigin> {
+        let mut specs = BTreeMap::<String, EndpointSpec>::new();
+        for (spec, addresses) in &self.names.lock().behind {
+            for address in addresses {
+                let strict = spec.strict || specs.get(address).is_some_and(|other| other.strict);
+                specs.insert(address.clone(), EndpointSpec { strict, ..spec.clone() });
+            }
+        }
+        let configured = specs.into_iter().map(|(address, spec)| (address, EndpointOrigin::Configured(spec)));
+        let sidecars =
+            self.sidecars.all().into_iter().map(|n| (n.address.clone(), EndpointOrigin::Sidecar(n)));
+        configured.take(ENDPOINTS_MAX).chain(sidecars).collect()
+    }
+
+    fn strict_groups_without_members(&self) -> EndpointMap {
+        let names = self.names.lock();
+        let empty = names.behind.iter().filter(|(spec, addresses)| spec.strict && addresses.is_empty());
+        self.absent(empty.map(|(spec, _)| spec), "no address is known for its name")
+    }
+
+    /// For each entry an endpoint that gets no request, and that results report as missing.
+    pub(super) fn absent<'a>(
+        &self,
+        specs: impl IntoIterator<Item = &'a EndpointSpec>,
+        why: &str,
+    ) -> EndpointMap {
+        let one = |spec: &EndpointSpec| {
+            let endpoint = Endpoint::new(EndpointClient::new(&spec.address, None).ok()?);
+            let (error, checked_ms) = (Some(why.to_owned()), self.clock.now_ms());
+            Some((spec.address.clone(), Arc::new(Endpoint { error, checked_ms, ..endpoint })))
+        };
+        specs.into_iter().take(ENDPOINTS_MAX).filter_map(one).collect()
+    }
+
+    async fn check(
+        &self,
+        address: &str,
+        origin: &EndpointOrigin,
+        last: Option<Arc<Endpoint>>,
+    ) -> Option<Endpoint> {
+        let (spec, sidecar) = match origin {
+            EndpointOrigin::Configured(spec) => (Some(spec), None),
+            EndpointOrigin::Sidecar(node) => (None, Some(node)),
+        };
+        let mut endpoint = match last.filter(|last| last.sidecar.is_some() == sidecar.is_some()) {
+            Some(last) => Arc::unwrap_or_clone(last),
+            None => {
+                let client = sidecar
+                    .map_or_else(|| EndpointClient::new(address, None), |node| self.sidecars.client(node));
+                koios_telemetry::log_state!(
+                    client.as_ref().err(),
+                    "invalid endpoint, skipped",
+                    endpoint = address
+                );
+                Endpoint::new(client.ok()?)
+            }
+        };
+        let unusable =
+            endpoint.set_tls(spec.and_then(|spec| spec.tls.as_ref().or(self.default_tls.as_ref()))).err();
+        koios_telemetry::log_state!(
+            unusable.as_ref(),
+            "cannot use the TLS files of an endpoint",
+            endpoint = address
+        );
+        // Earlier certificates stay in use. Without any, nothing may be sent.
+        let response = match unusable.filter(|_| endpoint.tls_digest.is_none()) {
+            Some(why) => Err(why.to_string()),
+            None => self.describe(&mut endpoint).await.map_err(|e| format!("{}: {}", e.code(), e.message())),
+        };
+        (endpoint.checked_ms, endpoint.error) = (self.clock.now_ms(), response.as_ref().err().cloned());
+        if let Ok(info) = response {
+            let group = spec.filter(|spec| spec.is_group).map(|spec| spec.address.clone());
+            (endpoint.info, endpoint.well_ms) =
+                (Some(EndpointInfo { group, ..info }), Some(endpoint.checked_ms));
+        }
+        let (sidecar, strict) = (sidecar.map(|node| node.name.clone()), spec.is_none_or(|spec| spec.strict));
+        Some(Endpoint { sidecar, strict, ..endpoint })
+    }
+
+    /// If the node of a site does not answer, the endpoint moves to another one.
+    async fn describe(&self, endpoint: &mut Endpoint) -> Result<EndpointInfo, tonic::Status> {
+        let begun_ns = self.clock.mono_ns();
+        let response = endpoint.client.info(CHECK_INTERVAL).await;
+        if response.is_ok() {
+            endpoint.round_trip = Duration::from_nanos(self.clock.mono_ns().saturating_sub(begun_ns));
+        } else if let Some((client, info)) = endpoint.other_node().await {
+            endpoint.client = client;
+            return Ok(info);
+        }
+        response
+    }
+}
+
+impl Endpoint {
+    /// Replaces the client if the settings or their files have changed. Running calls keep their connection.
+    fn set_tls(&mut self, tls: Option<&EndpointTls>) -> Result<(), EndpointError> {
+        let (config, digest) = tls.map(|tls| read_tls(self.client.address(), tls)).transpose()?.unzip();
+        if digest != self.tls_digest {
+            (self.client, self.tls_digest) = (self.client.with_tls(config)?, digest);
+        }
+        Ok(())
+    }
+}
+
+/// The settings of a client, with `Endpoint::tls_digest`.
+fn read_tls(address: &str, tls: &EndpointTls) -> Result<(ClientTlsConfig, u64), EndpointError> {
+    let mut digest = DefaultHasher::new();
+    tls.server_name.hash(&mut digest);
+    let mut read = |file: &PathBuf| {
+        let pem = std::fs::read(file).map_err(|e| EndpointError::unusable(file.display(), e));
+        pem.inspect(|pem| pem.hash(&mut digest))
+    };
+    let mut config = ClientTlsConfig::new();
+    config = match &tls.ca_file {
+        Some(file) => config.ca_certificate(Certificate::from_pem(read(file)?)),
+        None => config.with_native_roots(),
+    };
+    if let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) {
+        config = config.identity(Identity::from_pem(read(cert)?, read(key)?));
+    }
+    // The other nodes of a site must show a certificate for the same name.
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    Ok((config.domain_name(tls.server_name.as_deref().unwrap_or(host)), digest.finish()))
+}
