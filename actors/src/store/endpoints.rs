@@ -21,10 +21,12 @@ pub fn start(
     gossip: &Arc<Gossip>,
     problems: &Arc<NodeProblems>,
 ) {
-    tasks.supervise("endpoints", (endpoints.clone(), problems.clone()), |(endpoints, problems)| async move {
+    let state = (endpoints.clone(), gossip.clone(), problems.clone());
+    tasks.supervise("endpoints", state, |(endpoints, gossip, problems)| async move {
         loop {
             if !endpoints.is_empty() {
                 endpoints.refresh().await;
+                publish_sidecar(&endpoints, &gossip);
                 let advice =
                     "check the name, the name servers or the file. Queries go to the known endpoints";
                 let causes = endpoints.lookup_problems();
@@ -48,6 +50,15 @@ pub fn start(
             }
         }
     });
+}
+
+/// Lets nodes that start while this one is down know which Prometheus they lack.
+fn publish_sidecar(endpoints: &EndpointSet, gossip: &Gossip) {
+    let (view, me) = (endpoints.view(), &gossip.view().me);
+    if let Some(own) = view.values().find(|e| e.sidecar.as_ref() == Some(me)) {
+        let label_sets = own.info.as_ref().map(|info| info.label_sets.clone());
+        gossip.update_record(|record| record.sidecar = Some(label_sets.unwrap_or_default()));
+    }
 }
 
 /// Those of which results do not warn. They may have been shut down for good, so this is only a note.
@@ -84,6 +95,8 @@ fn cluster_peers(gossip: &Gossip) -> Vec<ClusterPeer> {
         generation: m.generation,
         address: m.record.rpc.to_string(),
         alive: m.can_answer(),
+        // A new node counts when it is ready.
+        label_sets: m.record.sidecar.clone().filter(|_| m.can_answer() || !m.is_alive()),
     };
     others.map(neighbour).collect()
 }

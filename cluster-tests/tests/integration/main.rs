@@ -64,6 +64,7 @@ mod net_process;
 mod net_reach;
 mod net_senders;
 mod net_targets;
+mod new_queriers;
 mod notifier;
 mod object_stores;
 mod old_names;

@@ -105,6 +105,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
             generation: me.generation.value,
             address: gossiping.rpc.to_string(),
             alive: true,
+            label_sets: None,
         },
     )?;
     let mut node = RunningNode { settings, me, components, gossiping, opened, signals };
@@ -419,6 +420,7 @@ impl RunningNode {
             wait_for_bucket(&bucket, &catalogue).await;
             loader.follow_settings(joined != JoinResult::Alone || had_peers).await;
             join.finish_first_join().await;
+            join.follow_peer_books(&tasks).await;
             endpoints::wait_for_sidecars(&endpoints, &gossip).await;
             configuration.restart_if_needed();
             let _ = deletions.caught_up().wait_for(|done| *done).await;

@@ -31,13 +31,14 @@ use std::time::Duration;
 
 use koios_model::Clock;
 use koios_runtime::{TaskHandle, Tasks};
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use crate::error::ClusterError;
 use crate::gossip::gossip_keys::NodeRecord;
 use crate::gossip::key_ring::KeyRing;
 use crate::gossip::peer_record::PeerRecord;
 use crate::gossip::transport::{PacketDropRule, TransportStats};
+use crate::join::peer_book::BookEntry;
 use crate::view::cluster_view::ClusterView;
 use crate::view::known_targets::KnownTargets;
 use crate::view::notice::Notice;
@@ -143,6 +144,7 @@ pub struct Gossip {
     known: watch::Sender<Arc<KnownTargets>>,
     greet: mpsc::Sender<SocketAddr>,
     peer_record: mpsc::Sender<PeerRecord>,
+    book: mpsc::Sender<task::BookRequest>,
     stats: Arc<TransportStats>,
     health: Arc<GossipHealth>,
     rival: watch::Receiver<Option<DuplicateNode>>,
@@ -169,6 +171,7 @@ impl Gossip {
         let (known, known_rx) = watch::channel(Arc::default());
         let (greet_tx, greet_rx) = mpsc::channel(64);
         let (peer_record, peer_record_rx) = mpsc::channel(64);
+        let (book, book_rx) = mpsc::channel(64);
         let (rival_tx, rival) = watch::channel(None);
         for seed in options.seeds.iter().take(64) {
             let _ = greet_tx.try_send(*seed);
@@ -181,6 +184,7 @@ impl Gossip {
             known_rx,
             greet_rx,
             peer_record_rx,
+            book_rx,
             advertise_rx,
             notices_rx,
             rival_tx,
@@ -197,6 +201,7 @@ impl Gossip {
             known,
             greet: greet_tx,
             peer_record,
+            book,
             stats,
             health,
             rival,
@@ -268,6 +273,20 @@ impl Gossip {
     /// Takes a record that a node sent over a TCP connection, in case gossip does not reach that node.
     pub fn add_peer_record(&self, peer_record: PeerRecord) {
         let _ = self.peer_record.try_send(peer_record);
+    }
+
+    /// The peer book for other nodes; `None` when gossip has stopped.
+    pub async fn book_entries(&self) -> Option<Vec<BookEntry>> {
+        let (reply, entries) = oneshot::channel();
+        self.book.send(task::BookRequest::Read(reply)).await.ok()?;
+        entries.await.ok()
+    }
+
+    /// Takes the peer book of another node, and waits until the view has its news.
+    pub async fn learn(&self, entries: Vec<BookEntry>) {
+        let (reply, done) = oneshot::channel();
+        let _ = self.book.send(task::BookRequest::Learn(entries, reply)).await;
+        let _ = done.await;
     }
 
     /// Counters of sent, received and dropped frames.

@@ -24,8 +24,10 @@ use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::peer_books;
+
 /// Timeout for the response of one peer.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// A node that waits until its peers know it logs this again after this many rounds.
 const LOG_AGAIN_ROUNDS: u32 = 33;
@@ -46,7 +48,8 @@ koios_peer_calls::peer_call! {
 }
 
 /// Answers the calls of nodes that join, and of static peers.
-pub fn register(calls: &PeerCalls, gossip: &Gossip) {
+pub fn register(calls: &PeerCalls, gossip: &Arc<Gossip>) {
+    peer_books::register(calls, gossip.clone());
     let views = gossip.subscribe();
     calls.register::<Members, _>(move |()| {
         let view = views.borrow();
@@ -125,6 +128,11 @@ impl ClusterJoin {
         if let Err(e) = replace_file(&recalled, "") {
             tracing::warn!(err = %e, "could not save what peers said about lost data of this node; will ask them again at the next start");
         }
+    }
+
+    /// Learns which nodes are down, now and from then on.
+    pub async fn follow_peer_books(&self, tasks: &Tasks) {
+        peer_books::start(tasks, self.gossip.clone(), self.peers.clone()).await;
     }
 
     /// Waits until more than half of the receivers know this node, so that its copies count for the write quorum.

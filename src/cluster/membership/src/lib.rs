@@ -1,8 +1,10 @@
 //! This node as a member of the cluster: `join` and `static_peers` make it known, `publisher` gossips what it holds, and
-//! `node_removal` takes dead nodes out. Gossip and the member list are in the cluster crate.
+//! `node_removal` takes dead nodes out. `peer_books` learns of those that it has never seen.
+//! Gossip and the member list are in the cluster crate.
 
 pub mod join;
 pub mod node_removal;
+mod peer_books;
 pub mod publisher;
 pub mod static_peers;
 

@@ -57,6 +57,13 @@ pub struct MembershipSetup {
     pub clock: Arc<dyn Clock>,
 }
 
+/// As `NodeRecord::stored_blocks`. Gossip has no form for a range that ends before 1970.
+fn stored_blocks(catalogue: &CatalogueView) -> Option<TimeRange> {
+    let from = catalogue.min_time().filter(|_| catalogue.status().is_shared())?;
+    let until = catalogue.blocks().values().map(|meta| meta.max_time.saturating_sub(1)).fold(0, i64::max);
+    Some(TimeRange { from, until })
+}
+
 /// Publishes the state of this node, and decides which member list assigns targets and blocks.
 pub struct StatePublisher {
     setup: MembershipSetup,
@@ -101,6 +108,8 @@ impl StatePublisher {
         }
         let now = self.setup.clock.now_ms();
         let (hash, digest, load) = (view.ring_hash(), catalogue.digest(), (self.setup.load)());
+        let is_new_list = catalogue.was_read() && (digest != record.catalogue || record.has_unread_bucket());
+        let stored_blocks = if is_new_list { stored_blocks(&catalogue) } else { record.stored_blocks };
         self.setup.gossip.update_record(|r| {
             if let Some(state) = state.filter(|s| *s != r.state) {
                 (r.state, r.since) = (state, now);
@@ -108,6 +117,7 @@ impl StatePublisher {
             r.head = head;
             r.ring_hash = hash;
             r.catalogue = digest;
+            r.stored_blocks = stored_blocks;
             r.warming = warming;
             r.load = load;
         });

@@ -89,6 +89,7 @@ impl StatusInput<'_> {
         absent.extend(
             unreached.map(|m| AbsentNode::from_member(self.view, m, "cannot be reached", self.catalogue)),
         );
+        absent.extend(AbsentNode::from_buckets(self.view, &|m| self.is_unreached(m)));
         absent
     }
 }

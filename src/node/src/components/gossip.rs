@@ -126,15 +126,18 @@ fn first_record(
     bucket: &Bucket,
     addresses: Addresses,
 ) -> NodeRecord {
+    let now_ms = cluster.runtime.clock.now_ms();
     NodeRecord {
         version: crate::version::VERSION.to_owned(),
         revision: crate::version::short_revision(),
         born: me.generation.born,
         roles: settings.roles,
         protection: cluster.security.protection(),
-        since: cluster.runtime.clock.now_ms(),
+        since: now_ms,
         head: unread_head(settings, cluster),
         bucket: bucket.id().to_owned(),
+        stored_blocks: (!settings.own_bucket)
+            .then_some(koios_cluster::TimeRange { from: i64::MIN, until: now_ms }),
         ..NodeRecord::new(&settings.zone, addresses.rpc, addresses.http)
     }
 }

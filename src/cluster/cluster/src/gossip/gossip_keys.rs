@@ -1,6 +1,6 @@
 //! Every gossip key, with the code that writes and parses it. No other file names a gossip key.
 //!
-//! Values are short ASCII texts, versioned as `1|field|field…`. A reader takes the fields it knows and ignores the
+//! Values are short texts, versioned as `1|field|field…`. A reader takes the fields it knows and ignores the
 //! rest, so that newer versions can append fields. A value that does not parse counts as absent. Readers must accept
 //! missing keys anyway, because chitchat fills a node's state step by step after a reset.
 //!
@@ -9,6 +9,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use koios_model::Labels;
 use serde::{Deserialize, Serialize};
 
 use crate::gossip::protection::Protection;
@@ -24,6 +25,8 @@ pub const KEYS_MAX: usize = 16;
 pub const VALUE_BYTES_MAX: usize = 512;
 /// Maximum length of the text of one list of time ranges, in bytes. A value holds at most two such lists.
 const RANGES_BYTES_MAX: usize = 232;
+/// Maximum length of the labels of a sidecar, in bytes. Longer ones are published as unknown.
+const LABELS_BYTES_MAX: usize = 400;
 /// Maximum number of ranges in a `TimeRange` list. Older ones are merged.
 pub const SOLE_RANGES_MAX: usize = 8;
 
@@ -76,6 +79,11 @@ impl NodeRoles {
     /// Whether the node has the role `name`.
     pub fn has(self, name: &str) -> bool {
         Self::NAMES.iter().any(|(n, bit)| *n == name && self.0 & bit != 0)
+    }
+
+    /// Whether samples are scraped or received.
+    pub fn take_samples(self) -> bool {
+        self.has("receive") || self.has("scrape")
     }
 
     /// Names of the roles in this set.
@@ -216,6 +224,8 @@ pub struct NodeRecord {
     pub roles: NodeRoles,
     /// Relative capacity, for weighted ownership.
     pub weight: u16,
+    /// Of a sidecar: the sets of external labels of its Prometheus, or none while they are unknown.
+    pub sidecar: Option<Vec<Labels>>,
     /// Failure domain.
     pub zone: String,
     /// gRPC address for peers.
@@ -234,6 +244,8 @@ pub struct NodeRecord {
     pub bucket: String,
     /// Digest of the blocks that it sees in the bucket. Nodes with equal digests see the same blocks.
     pub catalogue: u64,
+    /// If the bucket is an object store: the times of its blocks. Until it is read, all times before the start of the node.
+    pub stored_blocks: Option<TimeRange>,
     /// Whether it still loads blocks that other nodes have loaded (`block_warmup`). Queries should prefer those nodes.
     pub warming: bool,
     /// Hash of the ready nodes in this node's view.
@@ -261,6 +273,7 @@ impl NodeRecord {
             born: 0,
             roles: NodeRoles::all(),
             weight: 1,
+            sidecar: None,
             zone: zone.to_owned(),
             rpc,
             http,
@@ -270,6 +283,7 @@ impl NodeRecord {
             head: HeadSummary::default(),
             bucket: String::new(),
             catalogue: 0,
+            stored_blocks: None,
             warming: false,
             ring_hash: 0,
             load: None,
@@ -309,7 +323,12 @@ impl NodeRecord {
     /// Whether this node's head may still get samples: its roles say so and it does not drain.
     pub fn takes_samples(&self) -> bool {
         let drained = matches!(self.state, NodeState::Draining | NodeState::Leaving);
-        !drained && (self.roles.has("receive") || self.roles.has("scrape"))
+        !drained && self.roles.take_samples()
+    }
+
+    /// Whether the node has an object store whose blocks it does not know yet.
+    pub fn has_unread_bucket(&self) -> bool {
+        self.stored_blocks.is_some_and(|range| range.from == i64::MIN)
     }
 
     /// Whether the node can own an HA pair. Version 0.1.0 takes the samples of one for a damaged batch.
@@ -327,9 +346,12 @@ impl NodeRecord {
         let (unreplicated, holes) = (ranges_text(&self.head.unreplicated), ranges_text(&self.head.holes));
         let min = self.head.min_time.map_or_else(|| "none".to_owned(), |t| t.to_string());
         let load = self.load.map(|n| n.to_string()).unwrap_or_default();
+        let (warming, blocks) =
+            (if self.warming { "w" } else { "" }, ranges_text(self.stored_blocks.as_slice()));
+        let sidecar = self.sidecar.as_deref().map(label_sets_text).unwrap_or_default();
         vec![
             (VERSION, format!("1|{}|{}|{}|{}", self.version, self.born, self.revision, self.format_version)),
-            (ROLES, format!("1|{}|{}", self.roles.names().join(","), self.weight)),
+            (ROLES, format!("1|{}|{}|{sidecar}", self.roles.names().join(","), self.weight)),
             (ZONE, format!("1|{}", self.zone)),
             (ADDRESSES, format!("1|{}|{}|plain|{}", self.rpc, self.http, self.protection.to_field())),
             // Before the holes: a peer that receives these must already know which part of them is lost for good.
@@ -342,10 +364,7 @@ impl NodeRecord {
             // Chitchat cuts updates in this order: a peer that receives a state has already received its data and
             // targets.
             (STATE, format!("1|{}|{}|{}", self.state, self.since, self.departure.to_field())),
-            (
-                BUCKET,
-                format!("1|{}|{:016x}{}", self.bucket, self.catalogue, if self.warming { "|w" } else { "" }),
-            ),
+            (BUCKET, format!("1|{}|{:016x}|{warming}|{blocks}", self.bucket, self.catalogue)),
             (RING, format!("1|{:016x}", self.ring_hash)),
             (LOAD, format!("1|{load}")),
             (CONFIGURATION, self.configuration.map_or_else(|| "1|".to_owned(), |c| c.to_text())),
@@ -371,6 +390,7 @@ impl NodeRecord {
             format_version: fields(VERSION).and_then(|f| f.get(3)?.parse().ok()).unwrap_or(1),
             roles: NodeRoles::parse(roles.first()?).ok()?,
             weight: roles.get(1)?.parse::<u16>().ok()?.clamp(1, 10_000),
+            sidecar: roles.get(2).and_then(|text| serde_json::from_str(text).ok()),
             zone: one(ZONE),
             rpc: addresses.first()?.parse().ok()?,
             http: addresses.get(1)?.parse().ok()?,
@@ -381,6 +401,7 @@ impl NodeRecord {
             head: parse_head(&fields),
             bucket: one(BUCKET),
             catalogue: fields(BUCKET).and_then(|f| u64::from_str_radix(f.get(1)?, 16).ok()).unwrap_or(0),
+            stored_blocks: fields(BUCKET).and_then(|f| parse_ranges(f.get(3)?)?.pop()),
             warming: fields(BUCKET).is_some_and(|f| f.get(2) == Some(&"w")),
             ring_hash: u64::from_str_radix(&one(RING), 16).unwrap_or(0),
             load: one(LOAD).parse().ok(),
@@ -440,6 +461,12 @@ fn parse_own_head(fields: &[&str]) -> Option<HeadSummary> {
         holes: fields.get(3).map_or(Some(Vec::new()), |f| parse_ranges(f))?,
         ..HeadSummary::default()
     })
+}
+
+/// JSON without the separator of fields.
+fn label_sets_text(sets: &[Labels]) -> String {
+    let text = serde_json::to_string(sets).map(|text| text.replace('|', r"\u007c"));
+    text.ok().filter(|text| text.len() <= LABELS_BYTES_MAX).unwrap_or_else(|| "[]".to_owned())
 }
 
 fn ranges_text(ranges: &[TimeRange]) -> String {

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use chitchat::{ChitchatHandle, ChitchatId};
 use koios_runtime::{Backoff, Ticker};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::engine::{IdentityState, own_pairs, spawn};
 use super::heartbeats::{DuplicateNode, HeartbeatTracker, SILENT_MAX};
@@ -32,7 +32,7 @@ use crate::gossip::gossip_keys::NodeRecord;
 use crate::gossip::peer_record::PeerRecord;
 use crate::gossip::transport::TransportStats;
 use crate::join::identity::next_generation;
-use crate::join::peer_book::PeerBook;
+use crate::join::peer_book::{BookEntry, PeerBook};
 use crate::view::cluster_view::{ClusterView, Member, pause_factor};
 use crate::view::known_targets::KnownTargets;
 use crate::view::notice::Notice;
@@ -67,6 +67,12 @@ const KEPT_INTERVALS: u32 = 15;
 
 type TaskResult = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
 
+/// See `Gossip::book_entries` and `Gossip::learn`.
+pub enum BookRequest {
+    Read(oneshot::Sender<Vec<BookEntry>>),
+    Learn(Vec<BookEntry>, oneshot::Sender<()>),
+}
+
 /// Channels between the gossip task and the `Gossip` service.
 pub struct GossipChannels {
     pub view_tx: watch::Sender<Arc<ClusterView>>,
@@ -74,6 +80,7 @@ pub struct GossipChannels {
     pub known_rx: watch::Receiver<Arc<KnownTargets>>,
     pub greet_rx: mpsc::Receiver<SocketAddr>,
     pub peer_record_rx: mpsc::Receiver<PeerRecord>,
+    pub book_rx: mpsc::Receiver<BookRequest>,
     pub advertise_rx: watch::Receiver<SocketAddr>,
     pub notices_rx: watch::Receiver<Vec<Notice>>,
     pub rival_tx: watch::Sender<Option<DuplicateNode>>,
@@ -180,6 +187,7 @@ impl GossipTask {
                 }
                 Some(seed) = self.channels.greet_rx.recv() => greetings.push((seed, GREETINGS)),
                 Some(peer_record) = self.channels.peer_record_rx.recv() => self.add_peer_record(peer_record),
+                Some(request) = self.channels.book_rx.recv() => self.answer(request),
                 why = &mut ended => {
                     let err = why.err().map(|e| e.to_string());
                     tracing::error!(err, "gossip task ended; starting it again with a new generation");

@@ -4,6 +4,8 @@
 //! A node that died an hour ago is no longer in gossip, but its data may exist nowhere else. Its last record stays here
 //! until it returns or is too old, so that query results can still say what is missing. Bounds: 256 peers, 14 days.
 
+mod exchange;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use crate::gossip::gossip_keys::{NodeRecord, TimeRange};
 use crate::join::identity::replace_file;
 use crate::ownership::replica_placement::RING_GRACE_MS;
 use crate::view::cluster_view::Member;
+pub use exchange::BookEntry;
 
 /// Maximum number of peers in the book.
 pub const PEERS_MAX: usize = 256;
@@ -88,7 +91,7 @@ impl KnownPeer {
 pub struct PeerBook {
     path: PathBuf,
     peers: BTreeMap<String, KnownPeer>,
-    /// The peers that this process has seen alive; a subset of the names in `peers`.
+    /// The peers that this process, or the one that told of them, has seen alive; a subset of the names in `peers`.
     heard: BTreeSet<String>,
     dirty: bool,
     has_unsaved_peer: bool,
@@ -154,7 +157,7 @@ impl PeerBook {
         self.has_unsaved_peer
     }
 
-    /// Whether this process has seen the peer alive. What the book says of any other peer may be outdated.
+    /// Whether this process or its source has seen the peer alive. What the book says of any other peer may be outdated.
     pub fn was_seen_alive(&self, name: &str) -> bool {
         self.heard.contains(name)
     }

@@ -6,5 +6,6 @@ pub mod departure;
 pub mod events;
 pub mod known_targets;
 pub mod notice;
+mod other_buckets;
 pub mod reachability;
 pub mod removed_nodes;

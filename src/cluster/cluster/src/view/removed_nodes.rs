@@ -245,7 +245,9 @@ pub fn due(view: &ClusterView, own: &[RemovedNode], now_ms: i64, after_ms: i64) 
     if let [m] = missing[..] {
         let Liveness::Dead { since } = m.liveness else { return Vec::new() };
         let head = &m.record.head;
-        let is_covered = head.unreplicated.is_empty() && head.lost_alone.is_empty();
+        let is_covered = head.unreplicated.is_empty()
+            && head.lost_alone.is_empty()
+            && view.unserved_buckets(&|_| false).is_empty();
         let is_due = is_covered && now_ms - since >= after_ms;
         return is_due.then(|| RemovedNode::from_dead(m, now_ms)).into_iter().collect();
     }

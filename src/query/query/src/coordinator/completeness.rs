@@ -18,6 +18,7 @@ use crate::request::missing_range::{MissingRange, REASON_SEPARATOR, Remedy};
 /// The longest range that is brief, milliseconds. The loss of one peer makes a node declare about 45 s, and the default
 /// lookback bridges 5 minutes.
 const BRIEF_MS: i64 = 120_000;
+const EVER: (i64, i64) = (i64::MIN, i64::MAX);
 
 /// A node that could not be asked in this query.
 #[derive(Clone, Debug)]
@@ -133,6 +134,29 @@ impl AbsentNode {
         .without_recovered(catalogue)
     }
 
+    /// The object stores for which no node answers if the silent ones do not, each as a node that holds its blocks alone.
+    pub fn from_buckets(view: &ClusterView, is_silent: &dyn Fn(&Member) -> bool) -> Vec<Self> {
+        let one = |(m, range): (&Member, TimeRange)| {
+            let (state, remedy) = match m.liveness {
+                Liveness::Dead { .. } => ("is down", Remedy::StartNode),
+                _ if !m.serves_own_data() => ("is starting", Remedy::Wait),
+                _ if m.record.has_unread_bucket() => ("has not read its blocks", Remedy::CheckBucket),
+                _ => ("does not respond", Remedy::CheckNode),
+            };
+            Self {
+                name: m.name.clone(),
+                from: Some(range.from),
+                until: range.until,
+                unreplicated: vec![EVER],
+                zone: None,
+                zone_unreplicated: Vec::new(),
+                reason: format!("{state}, and no other node serves its bucket"),
+                remedy,
+            }
+        };
+        view.unserved_buckets(is_silent).into_iter().map(one).collect()
+    }
+
     fn without_recovered(mut self, catalogue: &CatalogueView) -> Self {
         if let (Some(from), Some(settled)) = (self.from, catalogue.archives().recovered_until.get(&self.name))
         {
@@ -201,8 +225,11 @@ pub fn missing_ranges(absent: &[AbsentNode], mint: i64, maxt: i64) -> Vec<Missin
         for alone in a.unreplicated.iter().filter_map(|unreplicated| intersect(range, *unreplicated)) {
             add(alone, &[a], &a.reason, a.remedy);
         }
-        // A node that is absent and also lost data before does not make a pair with itself.
-        for b in absent[i + 1..].iter().filter(|b| b.name != a.name) {
+        // A node that is absent and also lost data before does not make a pair with itself. If one holds everything alone,
+        // a pair adds nothing.
+        let is_pair =
+            |b: &&AbsentNode| b.name != a.name && a.unreplicated != [EVER] && b.unreplicated != [EVER];
+        for b in absent[i + 1..].iter().filter(is_pair) {
             let Some(range) = held(b).and_then(|other| intersect(range, other)) else { continue };
             let reason = if a.reason == b.reason {
                 a.reason.clone()
@@ -216,6 +243,7 @@ pub fn missing_ranges(absent: &[AbsentNode], mint: i64, maxt: i64) -> Vec<Missin
         }
     }
     gaps.sort_by(|a, b| (a.from, a.until, &a.holders).cmp(&(b.from, b.until, &b.holders)));
+    gaps.dedup();
     gaps
 }
 

@@ -50,6 +50,7 @@ pub fn plan_fragments(
 ) -> FragmentPlan {
     let mut by_node: BTreeMap<String, NodeFragment> = BTreeMap::new();
     let mut absent = Vec::from_iter(AbsentNode::from_archives(view, catalogue));
+    absent.extend(AbsentNode::from_buckets(view, &|_| false));
     let my_bucket = view.local_member().map(|m| m.record.bucket.clone()).unwrap_or_default();
     for m in view.members.values() {
         absent
@@ -89,7 +90,9 @@ pub fn bucket_representatives(
     let on_it: Vec<Arc<Member>> =
         view.members.values().filter(|m| m.serves_own_data() && m.record.bucket == bucket).cloned().collect();
     let mut representatives = ranked(&on_it, xxh64(bucket.as_bytes(), 0));
-    representatives.sort_by_key(|m| (!m.can_answer(), ejected(m)));
+    // A node that cannot list the bucket lacks the newest blocks, whose samples leave the heads.
+    let newest = |m: &Member| std::cmp::Reverse(m.record.stored_blocks.map(|range| range.until));
+    representatives.sort_by_key(|m| (m.record.has_unread_bucket(), !m.can_answer(), ejected(m), newest(m)));
     representatives
 }
 
@@ -198,6 +201,17 @@ mod tests {
 
     fn ids(n: u64) -> Vec<BlockId> {
         (0..n).map(|i| BlockId::from_parts(i, u128::from(i))).collect()
+    }
+
+    #[test]
+    fn another_bucket_is_read_by_a_node_that_knows_its_newest_block() {
+        let nodes = [("a", i64::MIN, 30), ("b", 0, 10), ("c", 0, 20)].map(|(name, from, until)| {
+            let mut m = member(name, "B");
+            m.record.stored_blocks = Some(koios_cluster::TimeRange { from, until });
+            m
+        });
+        let best_first = bucket_representatives(&view("a", nodes.to_vec()), "B", &|_| false);
+        assert_eq!(String::from_iter(best_first.iter().map(|m| &*m.name)), "cba");
     }
 
     #[test]

@@ -201,7 +201,15 @@ impl FragmentScheduler {
                 ));
             }
         }
+        absent.extend(self.absent_buckets(silent));
         missing_ranges(&absent, self.select.mint, self.select.maxt).is_empty()
+    }
+
+    /// The buckets whose nodes have all failed, or are among these.
+    fn absent_buckets(&self, silent: &[&Member]) -> Vec<AbsentNode> {
+        let has_failed =
+            |m: &Member| self.buckets.get(&m.record.bucket).is_some_and(|tried| tried.contains(&m.name));
+        AbsentNode::from_buckets(&self.view, &|m| has_failed(m) || silent.iter().any(|s| s.name == m.name))
     }
 
     /// Splits a request whose response would be too large into `parts` shards. A shard that is too large again is
@@ -231,6 +239,12 @@ impl FragmentScheduler {
         }
         if self.round <= ROUNDS_MAX {
             return questions;
+        }
+        for (node, _) in questions.iter().filter(|(_, scope)| scope.whole_bucket) {
+            self.gap(
+                vec![format!("the bucket of {}", node.name)],
+                "was not read, because its other nodes do not respond",
+            );
         }
         let not_asked: Vec<BlockId> = questions.into_iter().flat_map(|(_, scope)| scope.blocks).collect();
         if !not_asked.is_empty() {
@@ -387,7 +401,7 @@ impl FragmentScheduler {
         for bucket in std::mem::take(&mut self.open_buckets) {
             let tried = &self.buckets[&bucket];
             let representatives = fragment_plan::bucket_representatives(&self.view, &bucket, ejected);
-            // A private bucket is away with its node: `completeness` knows what that node had.
+            // If none is left, `completeness` knows what is missing.
             if let Some(m) = representatives.into_iter().find(|m| !tried.contains(&m.name)) {
                 questions.push((m, self.select.fragment(false, Vec::new(), true)));
             }
@@ -446,6 +460,7 @@ impl FragmentScheduler {
     /// Time ranges for which data may be missing.
     pub fn into_missing_ranges(mut self) -> Vec<MissingRange> {
         let range = (self.select.mint, self.select.maxt);
+        self.absent.extend(self.absent_buckets(&[]));
         self.gaps = join_ranges(self.gaps);
         self.gaps.extend(unread_bucket(&self.view, &self.catalogue, range));
         self.gaps.extend(missing_ranges(&self.absent, self.select.mint, self.select.maxt));

@@ -223,7 +223,16 @@ impl ClusterSource for StoreApiSource {
                 add(self.own.get(), range);
             }
         }
+        // Clients ask only for what is announced, so data with unknown labels must be announced without any.
+        view.other_buckets().iter().for_each(|(_, range)| add(Labels::empty(), (range.from, range.until)));
         for endpoint in self.querier.coordinator().endpoints.view().values() {
+            match &endpoint.info {
+                Some(i) if i.label_sets.is_empty() && i.mint <= i.maxt => {
+                    add(Labels::empty(), (i.mint, i.maxt))
+                }
+                None if endpoint.strict => add(Labels::empty(), (i64::MIN, i64::MAX)),
+                _ => {}
+            }
             let info = endpoint.info.iter().filter(|i| i.has_store);
             for (set, i) in info.flat_map(|i| i.label_sets.iter().map(move |set| (set, i))) {
                 match set.get(BLOCK_LABEL) {

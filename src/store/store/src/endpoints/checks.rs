@@ -127,6 +127,7 @@ impl EndpointSet {
             (endpoint.info, endpoint.well_ms) =
                 (Some(EndpointInfo { group, ..info }), Some(endpoint.checked_ms));
         }
+        endpoint.info = endpoint.info.or_else(|| sidecar?.published_info());
         let (sidecar, strict) = (sidecar.map(|node| node.name.clone()), spec.is_none_or(|spec| spec.strict));
         Some(Endpoint { sidecar, strict, ..endpoint })
     }

@@ -2,19 +2,21 @@
 //!
 //! Whether a node is a sidecar never changes while its process runs. So each node is asked once per generation, and
 //! again until it answers. A node that stops answering keeps its last known state, because its absence must be
-//! reported. This needs no gossip, and nodes of older versions count as having no sidecar. Bound: the number of nodes
-//! in the given list.
+//! reported. One that this process has never reached is a sidecar if its record says so, which it does from version 0.3.0.
+//! Bound: the number of nodes in the given list.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use koios_model::Labels;
 use parking_lot::Mutex;
 use tonic::Code;
 
 use crate::endpoints::EndpointError;
-use crate::storeapi::client::EndpointClient;
+use crate::storeapi::api_resources::ApiResource;
+use crate::storeapi::client::{EndpointClient, EndpointInfo};
 use crate::storeapi::{PeerAccess, SIDECAR_HEADER, SidecarSource};
 
 /// Time limit for the answer of a node.
@@ -33,6 +35,26 @@ pub struct ClusterPeer {
     pub address: String,
     /// Whether it may be asked now.
     pub alive: bool,
+    /// As `NodeRecord::sidecar`.
+    pub label_sets: Option<Vec<Labels>>,
+}
+
+impl ClusterPeer {
+    /// What its Prometheus may have, if it has never described itself to this process.
+    pub(super) fn published_info(&self) -> Option<EndpointInfo> {
+        Some(EndpointInfo {
+            kind: "sidecar".to_owned(),
+            label_sets: self.label_sets.clone().filter(|sets| !sets.is_empty())?,
+            mint: i64::MIN,
+            maxt: i64::MAX,
+            has_store: true,
+            slot_label: None,
+            offers: ApiResource::ALL.into(),
+            continuous_since: Some(i64::MAX),
+            site: None,
+            group: None,
+        })
+    }
 }
 
 #[derive(Clone)]
@@ -121,7 +143,7 @@ impl SidecarRegistry {
         let next = nodes.into_iter().map(|node| {
             let last = known.get(&node.name).cloned();
             let (probed, has) = last.map_or((None, false), |k| (k.probed, k.has));
-            (node.name.clone(), SidecarState { node, probed, has })
+            (node.name.clone(), SidecarState { has: has || node.label_sets.is_some(), node, probed })
         });
         *known = next.collect();
         let after = known.values().filter(|k| k.has).map(|k| &k.node);
@@ -147,7 +169,13 @@ mod tests {
     use super::*;
 
     fn node(name: &str, generation: u64, port: u16) -> ClusterPeer {
-        ClusterPeer { name: name.into(), generation, address: format!("127.0.0.1:{port}"), alive: true }
+        ClusterPeer {
+            name: name.into(),
+            generation,
+            address: format!("127.0.0.1:{port}"),
+            alive: true,
+            label_sets: None,
+        }
     }
 
     #[test]
@@ -167,6 +195,16 @@ mod tests {
         assert!(sidecars.merge_peers(vec![node("a", 2, 9), node("b", 1, 2)]).0, "it moved");
         assert!(sidecars.merge_peers(vec![node("b", 1, 2)]).0, "it left");
         assert!(sidecars.is_empty());
+        assert!(
+            sidecars
+                .merge_peers(vec![ClusterPeer {
+                    alive: false,
+                    label_sets: Some(Vec::new()),
+                    ..node("c", 1, 3)
+                }])
+                .0
+        );
+        assert_eq!(names(sidecars.all()), ["c"], "it was down before this process began");
     }
 
     #[tokio::test]

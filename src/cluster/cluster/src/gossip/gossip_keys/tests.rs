@@ -11,6 +11,7 @@ pub(crate) fn record() -> NodeRecord {
         born: 99,
         roles: NodeRoles::parse("scrape,query").unwrap(),
         weight: 3,
+        sidecar: Some(vec![Labels::from_pairs([("site", "a|\\|\"é")])]),
         zone: "a".into(),
         rpc: "10.0.0.1:10901".parse().unwrap(),
         http: "[::1]:9090".parse().unwrap(),
@@ -27,6 +28,7 @@ pub(crate) fn record() -> NodeRecord {
         },
         bucket: "01ARZ3NDEKTSV4RRFFQ69G5FAV".into(),
         catalogue: 7,
+        stored_blocks: Some(TimeRange { from: i64::MIN, until: 8 }),
         warming: true,
         ring_hash: 0xdead_beef,
         load: Some(1234),
@@ -54,6 +56,13 @@ fn records_round_trip_within_bounds() {
     assert!(pairs.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() <= 2048);
     let map: HashMap<_, _> = pairs.iter().map(|(k, v)| (*k, v.as_str())).collect();
     assert_eq!(NodeRecord::decode(|k| map.get(k).copied()), Some(record()));
+}
+
+#[test]
+fn a_sidecar_with_long_labels_stays_a_sidecar() {
+    let sidecar = Some(vec![Labels::from_pairs([("site", &*"a".repeat(VALUE_BYTES_MAX))])]);
+    let pairs: HashMap<_, _> = NodeRecord { sidecar, ..record() }.encode().into_iter().collect();
+    assert_eq!(NodeRecord::decode(|k| pairs.get(k).map(String::as_str)).unwrap().sidecar, Some(Vec::new()));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chitchat::ChitchatId;
 
-use super::{BOOK_ROUNDS, GossipChannels, GossipTask};
+use super::{BOOK_ROUNDS, BookRequest, GossipChannels, GossipTask};
 use crate::gossip::engine::{IdentityState, empty_replaced, listen};
 use crate::gossip::gossip_keys::NodeRecord;
 use crate::gossip::heartbeats::DuplicateNode;
@@ -45,6 +45,18 @@ impl GossipTask {
             return;
         }
         self.publish_view(now_ns);
+    }
+
+    pub(super) fn answer(&mut self, request: BookRequest) {
+        let view = self.channels.view_tx.borrow().clone();
+        match request {
+            BookRequest::Read(reply) => _ = reply.send(self.book.entries(&view)),
+            BookRequest::Learn(entries, reply) => {
+                self.book.learn(entries, &view, self.options.clock.now_ms());
+                self.publish_view(self.options.clock.mono_ns());
+                _ = reply.send(());
+            }
+        }
     }
 
     /// Whether the current view has all that this node itself contributes.

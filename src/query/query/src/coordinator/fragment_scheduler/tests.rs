@@ -76,6 +76,29 @@ fn a_block_that_cannot_be_read_is_a_gap_unless_it_has_left_the_catalogue() {
 }
 
 #[test]
+fn the_bucket_of_other_nodes_is_read_or_named() {
+    for (stores, failures) in (1..7).flat_map(|stores| (0..=stores).map(move |failures| (stores, failures))) {
+        let store = |n| {
+            let mut m = member(&format!("s{n}"), "B");
+            m.record.roles = koios_cluster::NodeRoles::parse("store").unwrap();
+            m.record.head.min_time = None;
+            m.record.stored_blocks = Some(koios_cluster::TimeRange { from: 10, until: 20 });
+            m
+        };
+        let v = Arc::new(view("a", (0..stores).map(store).chain([member("a", "A")]).collect::<Vec<_>>()));
+        let catalogue = Arc::new(CatalogueView::new(BTreeMap::new(), BTreeMap::new()));
+        let (mut r, mut requests) = FragmentScheduler::new(&v, &want(), catalogue.clone(), &|_| false);
+        for _ in 0..failures {
+            let of_bucket = requests.iter().filter(|(_, scope)| scope.whole_bucket);
+            of_bucket.for_each(|(node, scope)| r.record_failure(node, scope, "is down"));
+            requests = r.next_round(&|| catalogue.clone(), &|_| false);
+        }
+        let is_read = requests.iter().any(|(_, scope)| scope.whole_bucket);
+        assert_eq!(r.into_missing_ranges().is_empty(), is_read, "{failures} of {stores}");
+    }
+}
+
+#[test]
 fn who_else_is_asked_for_the_blocks_of_a_late_node() {
     let v = Arc::new(view("a", vec![member("a", "B"), member("b", "B"), member("c", "B"), member("d", "F")]));
     let catalogue = Arc::new(CatalogueView::new(BTreeMap::new(), BTreeMap::new()));

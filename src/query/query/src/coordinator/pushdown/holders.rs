@@ -60,6 +60,9 @@ impl Holders {
         let mut plan = fragment_plan::plan_fragments(view, &catalogue, &[], &avoid, range);
         for gone in plan.fragments.extract_if(.., |f| is_silent(&f.node)) {
             plan.absent.push(AbsentNode::from_member(view, &gone.node, "does not respond", &catalogue));
+            // No other node is asked for its bucket.
+            let is_unread = |m: &Member| gone.whole_bucket && m.record.bucket == gone.node.record.bucket;
+            plan.absent.extend(AbsentNode::from_buckets(view, &is_unread));
         }
         if !missing_ranges(&plan.absent, range.0, range.1).is_empty() {
             return Err(Fallback::MissingData);

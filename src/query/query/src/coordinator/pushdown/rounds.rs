@@ -134,6 +134,7 @@ impl Attempt<'_> {
         let mut absent = self.holders.absent.clone();
         absent
             .extend(nodes.iter().map(|m| AbsentNode::from_member(self.view, m, "", &self.holders.catalogue)));
+        absent.extend(AbsentNode::from_buckets(self.view, &|m| nodes.iter().any(|node| node.name == m.name)));
         nodes.iter().any(|m| m.name == self.view.me)
             || !missing_ranges(&absent, self.select.mint, self.select.maxt).is_empty()
     }

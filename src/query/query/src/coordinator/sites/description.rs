@@ -62,6 +62,15 @@ impl Querier {
                 add(labels_without_slot(meta), &bucket, meta.cluster().unwrap_or_default(), 0, range);
             }
         }
+        for (node, range) in view.other_buckets() {
+            add(
+                Labels::empty(),
+                &format!("{cluster} {}", node.record.bucket),
+                "",
+                1,
+                (range.from, range.until),
+            );
+        }
         add_endpoints(&self.coordinator.endpoints, &cluster, is_visible, add);
         let producer = |((labels, place, writer), (hops, mint, maxt))| Producer {
             labels,
