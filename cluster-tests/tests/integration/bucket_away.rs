@@ -101,3 +101,24 @@ async fn a_bucket_of_another_cluster_is_not_touched() {
     again.ready().await;
     assert_eq!(std::fs::read_to_string(bucket.join("_koios/cluster")).expect("the name"), "eu");
 }
+
+#[tokio::test]
+async fn a_node_that_alone_has_lost_the_bucket_gets_new_blocks_from_a_peer_or_warns() {
+    let dir = scratch();
+    let (before, after) = (dir.path().join("before"), dir.path().join("after"));
+    let spec = |name: &str, roles: &str, bucket: &std::path::Path| {
+        let flag =
+            format!("--objstore.config={{type: FILESYSTEM, config: {{directory: {}}}}}", bucket.display());
+        NodeSpec::new(name, dir.path()).arg(format!("--roles={roles}")).arg(flag)
+    };
+    let node = spec("a", "store,query", &before).start();
+    node.ready().await;
+    std::fs::rename(&before, &after).expect("it goes");
+    write_block(&after, [(Labels::from_pairs([("__name__", "m")]), samples(100, |_| 7.0))]);
+    let mut peer = spec("b", "store", &after).join(&node.spec).start();
+    let (api, at) = (node.api(), START_MS as f64 / 1000.0 + 600.0);
+    assert_eq!(until("the new block", TIMEOUT, || api.number("sum(m)", at)).await, 7.0);
+    peer.kill();
+    let answer = api.number("sum(m)", at).await.expect_err("a warning");
+    assert!(answer.contains("the bucket of a cannot be read"), "{answer}");
+}

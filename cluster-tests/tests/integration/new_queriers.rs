@@ -31,7 +31,7 @@ async fn assert_warns(node: &Node, time: f64, words: &str) {
 #[tokio::test]
 async fn nodes_that_were_lost_before_are_missing_until_they_are_forgotten() {
     let dir = scratch();
-    let seed = NodeSpec::new("n0", dir.path()).arg("--web.enable-admin-api");
+    let seed = NodeSpec::new("n0", dir.path()).arg("--web.enable-lifecycle");
     let other = |name| NodeSpec::new(name, dir.path()).join(&seed).start();
     let mut nodes = [seed.start(), other("n1"), other("n2")];
     all_ready(&nodes).await;

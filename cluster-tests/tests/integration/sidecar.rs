@@ -5,6 +5,8 @@
 //! are unchanged. A killed process is named in warnings while it is down, and nothing is missing when it is back. API
 //! resources of the whole cluster are available from any node, over HTTP and gRPC.
 
+mod new_nodes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -325,26 +327,6 @@ async fn queries_equal_and_blocks_are_whole_and_killing_loses_nothing() {
     same_blocks(&root, &bucket);
     stage.whole().await;
     equal(&stage, &api).await;
-}
-
-#[tokio::test]
-#[ignore = "needs prometheus, promtool"]
-async fn a_node_that_starts_while_a_sidecar_is_down_knows_what_it_lacks() {
-    require(&["prometheus", "promtool"]);
-    let mut stage = Stage::set().await;
-    until("the labels of the Prometheus are remembered", TIMEOUT, || async {
-        let book =
-            std::fs::read_to_string(stage.other.spec.dir.join("cluster/peers.json")).unwrap_or_default();
-        if book.contains("replica") { Ok(()) } else { Err(book) }
-    })
-    .await;
-    stage.beside.kill();
-    let new = NodeSpec::new("new", stage.root.path()).arg("--roles=query").join(&stage.other.spec).start();
-    new.ready().await;
-    for (query, is_missing) in [("hits_total", true), ("hits_total{cluster=\"us\"}", false)] {
-        let (_, body) = new.api().get("/api/v1/query", &[("query", query)]).await.expect("an answer");
-        assert_eq!(body.contains("the Prometheus of sidecar n0"), is_missing, "{body}");
-    }
 }
 
 /// Checks that a query without the Prometheus finds all data in the bucket.

@@ -161,7 +161,7 @@ fn uncovered_ranges(
     let mut missing = missing_ranges(&absent, mint, maxt);
     missing
         .extend(unreadable_blocks(input.catalogue).into_iter().filter(|g| g.from <= maxt && g.until >= mint));
-    missing.extend(unread_bucket(input.view, input.catalogue, (mint, maxt)));
+    missing.extend(unread_bucket(input.view, input.catalogue, (mint, maxt), &|m| input.is_unreached(m)));
     for gap in missing {
         let cause = gap.reason_text();
         push(

@@ -66,11 +66,12 @@ pub fn plan_fragments(
     for (m, id) in assign_blocks(view, cover, &my_bucket, ejected) {
         part(&mut by_node, &m).blocks.push(id);
     }
+    let is_outdated = super::unread_bucket::is_outdated(view, catalogue, range.0);
     let foreign: BTreeSet<String> = view
         .members
         .values()
         .map(|m| m.record.bucket.clone())
-        .filter(|b| !b.is_empty() && *b != my_bucket)
+        .filter(|b| !b.is_empty() && (*b != my_bucket || is_outdated))
         .collect();
     for bucket in foreign {
         if let Some(m) = bucket_representatives(view, &bucket, ejected).into_iter().next() {
@@ -92,7 +93,9 @@ pub fn bucket_representatives(
     let mut representatives = ranked(&on_it, xxh64(bucket.as_bytes(), 0));
     // A node that cannot list the bucket lacks the newest blocks, whose samples leave the heads.
     let newest = |m: &Member| std::cmp::Reverse(m.record.stored_blocks.map(|range| range.until));
-    representatives.sort_by_key(|m| (m.record.has_unread_bucket(), !m.can_answer(), ejected(m), newest(m)));
+    representatives.sort_by_key(|m| {
+        (m.record.has_unread_bucket(), m.name == view.me, !m.can_answer(), ejected(m), newest(m))
+    });
     representatives
 }
 
@@ -210,7 +213,7 @@ mod tests {
             m.record.stored_blocks = Some(koios_cluster::TimeRange { from, until });
             m
         });
-        let best_first = bucket_representatives(&view("a", nodes.to_vec()), "B", &|_| false);
+        let best_first = bucket_representatives(&view("q", nodes.to_vec()), "B", &|_| false);
         assert_eq!(String::from_iter(best_first.iter().map(|m| &*m.name)), "cba");
     }
 

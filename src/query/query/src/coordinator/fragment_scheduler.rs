@@ -201,15 +201,14 @@ impl FragmentScheduler {
                 ));
             }
         }
-        absent.extend(self.absent_buckets(silent));
+        let is_silent = |m: &Member| self.has_failed(m) || silent.iter().any(|s| s.name == m.name);
+        absent.extend(AbsentNode::from_buckets(&self.view, &is_silent));
         missing_ranges(&absent, self.select.mint, self.select.maxt).is_empty()
     }
 
-    /// The buckets whose nodes have all failed, or are among these.
-    fn absent_buckets(&self, silent: &[&Member]) -> Vec<AbsentNode> {
-        let has_failed =
-            |m: &Member| self.buckets.get(&m.record.bucket).is_some_and(|tried| tried.contains(&m.name));
-        AbsentNode::from_buckets(&self.view, &|m| has_failed(m) || silent.iter().any(|s| s.name == m.name))
+    /// Whether a node was asked for its whole bucket and did not answer.
+    fn has_failed(&self, node: &Member) -> bool {
+        self.buckets.get(&node.record.bucket).is_some_and(|tried| tried.contains(&node.name))
     }
 
     /// Splits a request whose response would be too large into `parts` shards. A shard that is too large again is
@@ -460,9 +459,9 @@ impl FragmentScheduler {
     /// Time ranges for which data may be missing.
     pub fn into_missing_ranges(mut self) -> Vec<MissingRange> {
         let range = (self.select.mint, self.select.maxt);
-        self.absent.extend(self.absent_buckets(&[]));
+        self.absent.extend(AbsentNode::from_buckets(&self.view, &|m| self.has_failed(m)));
         self.gaps = join_ranges(self.gaps);
-        self.gaps.extend(unread_bucket(&self.view, &self.catalogue, range));
+        self.gaps.extend(unread_bucket(&self.view, &self.catalogue, range, &|m| self.has_failed(m)));
         self.gaps.extend(missing_ranges(&self.absent, self.select.mint, self.select.maxt));
         self.gaps
     }

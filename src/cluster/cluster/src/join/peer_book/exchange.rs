@@ -21,7 +21,10 @@ pub struct BookEntry {
 /// Whether results may lack something without this node.
 fn has_data(record: &NodeRecord, view: &ClusterView) -> bool {
     let is_served = || view.members.values().any(|m| m.is_alive() && m.record.bucket == record.bucket);
-    record.may_hold_from().is_some()
+    // A node that is alone on its bucket publishes the blocks as its own data.
+    let has_only_blocks =
+        record.stored_blocks.is_some() && !record.roles.take_samples() && record.head.series_log2 == 0;
+    (record.may_hold_from().is_some() && !has_only_blocks)
         || !record.head.holes.is_empty()
         || record.sidecar.is_some()
         || (record.stored_blocks.is_some() && !is_served())
@@ -95,7 +98,13 @@ mod tests {
         let (book, lost) = (&mut PeerBook::open(dir.path()), member("a", "z", 1));
         let mut left = lost.clone();
         left.record.state = NodeState::Leaving;
-        for unneeded in [&left, &member("me", "z", 1), &member("alive", "z", 1), &member("", "z", 1)] {
+        let mut replaced_store = lost.clone();
+        let record = &mut replaced_store.record;
+        (record.roles, record.head.min_time) = (crate::NodeRoles::parse("store").unwrap(), Some(0));
+        record.stored_blocks = Some(crate::TimeRange { from: 0, until: 1 });
+        for unneeded in
+            [&left, &replaced_store, &member("me", "z", 1), &member("alive", "z", 1), &member("", "z", 1)]
+        {
             assert_eq!(tell(book, unneeded, 5), None);
         }
         assert_eq!(tell(book, &lost, 5), Some((1, 5)));

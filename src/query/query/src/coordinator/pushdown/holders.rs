@@ -10,6 +10,7 @@ use koios_store::{BlockRanges, CatalogueView};
 
 use crate::coordinator::completeness::{AbsentNode, missing_ranges};
 use crate::coordinator::fragment_plan::{self, NodeFragment};
+use crate::coordinator::unread_bucket::{is_outdated, unread_bucket};
 use crate::request::fragment::FragmentRequest;
 use crate::request::pushdown::{Fallback, PushdownRequest};
 use crate::request::select_params::SelectParams;
@@ -64,7 +65,10 @@ impl Holders {
             let is_unread = |m: &Member| gone.whole_bucket && m.record.bucket == gone.node.record.bucket;
             plan.absent.extend(AbsentNode::from_buckets(view, &is_unread));
         }
-        if !missing_ranges(&plan.absent, range.0, range.1).is_empty() {
+        if !missing_ranges(&plan.absent, range.0, range.1).is_empty()
+            || is_outdated(view, &catalogue, range.0)
+            || unread_bucket(view, &catalogue, range, &is_silent).is_some()
+        {
             return Err(Fallback::MissingData);
         }
         let others = plan.fragments.iter().filter(|f| f.node.name != view.me).count();
