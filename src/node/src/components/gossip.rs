@@ -136,8 +136,7 @@ fn first_record(
         since: now_ms,
         head: unread_head(settings, cluster),
         bucket: bucket.id().to_owned(),
-        stored_blocks: (!settings.own_bucket)
-            .then_some(koios_cluster::TimeRange { from: i64::MIN, until: now_ms }),
+        stored_blocks: (!settings.own_bucket).then(|| settings.roles.unread_blocks(now_ms)),
         ..NodeRecord::new(&settings.zone, addresses.rpc, addresses.http)
     }
 }

@@ -86,6 +86,11 @@ impl NodeRoles {
         self.has("receive") || self.has("scrape")
     }
 
+    /// `NodeRecord::stored_blocks` of a node that starts at `now_ms`. One that only reads must not put the present in doubt.
+    pub fn unread_blocks(self, now_ms: i64) -> TimeRange {
+        TimeRange { from: i64::MIN, until: if self.take_samples() { now_ms } else { now_ms - BLOCK_AGE_MS } }
+    }
+
     /// Names of the roles in this set.
     pub fn names(self) -> Vec<&'static str> {
         Self::NAMES.iter().filter(|(_, bit)| self.0 & bit != 0).map(|(n, _)| *n).collect()
@@ -174,6 +179,9 @@ impl TimeRange {
 /// The default out-of-order window (30 minutes), and 10 minutes for gossip to spread.
 const HEAD_SLACK_MS: i64 = 40 * 60_000;
 
+/// Prometheus and Thanos cut a block of two hours this long after its end, milliseconds.
+const BLOCK_AGE_MS: i64 = 3_600_000;
+
 /// Largest accepted difference between the clocks of senders and nodes, milliseconds.
 pub const SKEW_MS: i64 = 600_000;
 
@@ -244,7 +252,7 @@ pub struct NodeRecord {
     pub bucket: String,
     /// Digest of the blocks that it sees in the bucket. Nodes with equal digests see the same blocks.
     pub catalogue: u64,
-    /// If the bucket is an object store: the times of its blocks. Until it is read, all times before the start of the node.
+    /// If the bucket is an object store: the times of its blocks. Until it is read, `NodeRoles::unread_blocks`.
     pub stored_blocks: Option<TimeRange>,
     /// Whether it still loads blocks that other nodes have loaded (`block_warmup`). Queries should prefer those nodes.
     pub warming: bool,

@@ -93,8 +93,10 @@ pub fn bucket_representatives(
     let mut representatives = ranked(&on_it, xxh64(bucket.as_bytes(), 0));
     // A node that cannot list the bucket lacks the newest blocks, whose samples leave the heads.
     let newest = |m: &Member| std::cmp::Reverse(m.record.stored_blocks.map(|range| range.until));
+    // This node lets a peer read its own bucket only to get these.
+    let is_own = view.local_member().is_some_and(|me| me.record.bucket == bucket);
     representatives.sort_by_key(|m| {
-        (m.record.has_unread_bucket(), m.name == view.me, !m.can_answer(), ejected(m), newest(m))
+        (m.record.has_unread_bucket(), is_own.then(|| newest(m)), !m.can_answer(), ejected(m), newest(m))
     });
     representatives
 }

@@ -1,8 +1,9 @@
 //! Which data may be only in a bucket that this node has not read since it started, or can no longer read. Pure.
 //!
-//! What was stored while this node runs is in a head, or in a block that the node names which cut it. So only
+//! What was stored while this node runs is in a head, or in a block that the node names which cut it. So mostly
 //! older data may be missing. A node that remembers the list of blocks, and shares the bucket with nobody,
-//! misses none: blocks that cannot be read are reported one by one.
+//! misses none: blocks that cannot be read are reported one by one. Blocks that no head names show in the times that peers
+//! publish for the bucket.
 
 use koios_cluster::gossip::gossip_keys::SKEW_MS;
 use koios_cluster::{ClusterView, Liveness, Member, NodeState};
