@@ -356,10 +356,11 @@ impl NodeRecord {
         let load = self.load.map(|n| n.to_string()).unwrap_or_default();
         let (warming, blocks) =
             (if self.warming { "w" } else { "" }, ranges_text(self.stored_blocks.as_slice()));
-        let sidecar = self.sidecar.as_deref().map(label_sets_text).unwrap_or_default();
+        let sidecar =
+            self.sidecar.as_ref().map(|sets| format!("|{}", label_sets_text(sets))).unwrap_or_default();
         vec![
             (VERSION, format!("1|{}|{}|{}|{}", self.version, self.born, self.revision, self.format_version)),
-            (ROLES, format!("1|{}|{}|{sidecar}", self.roles.names().join(","), self.weight)),
+            (ROLES, format!("1|{}|{}{sidecar}", self.roles.names().join(","), self.weight)),
             (ZONE, format!("1|{}", self.zone)),
             (ADDRESSES, format!("1|{}|{}|plain|{}", self.rpc, self.http, self.protection.to_field())),
             // Before the holes: a peer that receives these must already know which part of them is lost for good.
