@@ -31,11 +31,22 @@ impl EndpointSet {
                 Some(config) if *config == file => read_yaml(&text, file.parent().unwrap_or(Path::new("."))),
                 _ => read_targets(&text),
             };
-            let text = koios_model::read_text(&file).map_err(String::from);
+            let last = self.names.lock().of_files.get(&file).cloned().unwrap_or_default();
+            let text = match koios_model::read_text(&file) {
+                // A file is empty while it is rewritten, or after its writer has failed.
+                Ok(text)
+                    if text.trim().is_empty()
+                        && !last.is_empty()
+                        && self.config_file.as_ref() == Some(&file) =>
+                {
+                    Err("it is empty. To remove them all, write `endpoints: []`".to_owned())
+                }
+                read => read.map_err(String::from),
+            };
             let entries =
                 text.and_then(|text| parse(text).map_err(|e| e.to_string())).unwrap_or_else(|why| {
                     problems.insert(format!("{} keeps its last endpoints: {why}", file.display()));
-                    self.names.lock().of_files.get(&file).cloned().unwrap_or_default()
+                    last
                 });
             of_files.insert(file, entries);
         }

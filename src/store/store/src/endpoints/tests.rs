@@ -57,6 +57,7 @@ async fn files_are_read_again_and_keep_their_entries_while_they_are_invalid() {
     assert_eq!(after("config.yml", "endpoints: [{address: '127.0.0.1:0'}]").await, ("1".into(), 0));
     assert_eq!(after("a.json", r#"[{"targets": ["127.0.0.2:0"]}]"#).await, ("12".into(), 0));
     assert_eq!(after("config.yml", "endpoints: [").await, ("12".into(), 1));
+    assert_eq!(after("config.yml", "").await, ("12".into(), 1));
     std::fs::remove_file(dir.path().join("a.json")).unwrap();
     assert_eq!(after("config.yml", "endpoints: [{address: '127.0.0.3:0'}]").await, ("3".into(), 0));
 }
