@@ -19,6 +19,8 @@ pub const SLICE_NS: u64 = 5_000_000;
 pub const STALLED_NS: u64 = 50_000_000;
 /// The same for the work of busy tenants, which would otherwise get all processors by being hard to pause.
 const BUSY_STALLED_NS: u64 = 2_000_000_000;
+/// A time slice of this length no longer takes a processor: it probably waits for a disk that hangs.
+const BLOCKED_NS: u64 = 5_000_000_000;
 /// Time between two time slices for the one that has waited longest, nanoseconds.
 const LONGEST_WAIT_NS: u64 = 100_000_000;
 
@@ -52,13 +54,16 @@ pub struct Ticket {
     rank: u8,
     /// Its tenant, if that gives way to others.
     busy_tenant: Option<TenantId>,
+    /// When the time slice began; 0 before that.
+    begun_ns: u64,
 }
 
 /// Computations that run, and those that wait for a time slice. `W` is whatever lets one of them run.
 #[derive(Debug)]
 pub struct RunQueue<W> {
     processors: usize,
-    running: usize,
+    /// When each running time slice began.
+    running: Vec<u64>,
     /// Those of `running` that belong to busy tenants.
     running_busy: usize,
     /// By rank, then in the order of arrival.
@@ -79,7 +84,7 @@ impl<W> RunQueue<W> {
     pub fn new(processors: usize) -> Self {
         Self {
             processors,
-            running: 0,
+            running: Vec::new(),
             running_busy: 0,
             waiting: BTreeMap::new(),
             waiting_busy: BTreeMap::new(),
@@ -94,12 +99,13 @@ impl<W> RunQueue<W> {
     /// The ticket of a computation with this rank.
     pub fn ticket(&self, now_ns: u64, rank: u8, tenant: Option<TenantId>) -> Ticket {
         let busy_tenant = tenant.filter(|tenant| self.tenants.gives_way(*tenant, now_ns));
-        Ticket { rank: if busy_tenant.is_some() { (rank + 2).min(4).max(rank) } else { rank }, busy_tenant }
+        let rank = if busy_tenant.is_some() { (rank + 2).min(4).max(rank) } else { rank };
+        Ticket { rank, busy_tenant, begun_ns: 0 }
     }
 
     /// Whether a computation of this tenant would run at once.
     pub fn has_free_processor(&self, now_ns: u64, tenant: Option<TenantId>) -> bool {
-        self.running < self.processors
+        !self.is_full(now_ns)
             && (self.ticket(now_ns, 0, tenant).busy_tenant.is_none() || self.has_room_for_busy(now_ns))
     }
 
@@ -119,13 +125,14 @@ impl<W> RunQueue<W> {
 
     /// Frees the processor of a time slice.
     pub fn finish_slice(&mut self, ticket: Ticket) {
-        self.running -= 1;
+        let slice = self.running.iter().position(|begun_ns| *begun_ns == ticket.begun_ns);
+        self.running.swap_remove(slice.expect("BUG: the time slice has not begun"));
         self.running_busy -= usize::from(ticket.busy_tenant.is_some());
     }
 
     /// Begins the next time slice, if a processor is free and somebody may use it.
     pub fn pop(&mut self, now_ns: u64) -> Option<(Ticket, W)> {
-        if self.running >= self.processors {
+        if self.is_full(now_ns) {
             return None;
         }
         self.begin_slice(now_ns, self.has_room_for_busy(now_ns))
@@ -138,6 +145,10 @@ impl<W> RunQueue<W> {
         }
         let is_stalled = now_ns.saturating_sub(self.last_busy_slice_ns) >= BUSY_STALLED_NS;
         self.begin_slice(now_ns, is_stalled || self.has_room_for_busy(now_ns))
+    }
+
+    fn is_full(&self, now_ns: u64) -> bool {
+        self.running.iter().filter(|begun_ns| now_ns < *begun_ns + BLOCKED_NS).count() >= self.processors
     }
 
     fn has_room_for_busy(&self, now_ns: u64) -> bool {
@@ -159,7 +170,7 @@ impl<W> RunQueue<W> {
             keys.next()?
         };
         let (ticket, who) = self.waiting.remove(&key)?;
-        self.running += 1;
+        self.running.push(now_ns);
         self.last_slice_ns = now_ns;
         if let Some(tenant) = ticket.busy_tenant {
             self.running_busy += 1;
@@ -169,7 +180,7 @@ impl<W> RunQueue<W> {
                 *count > 0
             });
         }
-        Some((ticket, who))
+        Some((Ticket { begun_ns: now_ns, ..ticket }, who))
     }
 }
 

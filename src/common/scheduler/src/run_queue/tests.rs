@@ -7,7 +7,7 @@ const MS: u64 = 1_000_000;
 type Queue = RunQueue<&'static str>;
 
 fn ticket(rank: u8) -> Ticket {
-    Ticket { rank, busy_tenant: None }
+    Ticket { rank, busy_tenant: None, begun_ns: 0 }
 }
 
 fn enter(queue: &mut Queue, now_ns: u64, rank: u8, who: &'static str) -> Option<&'static str> {
@@ -16,12 +16,12 @@ fn enter(queue: &mut Queue, now_ns: u64, rank: u8, who: &'static str) -> Option<
 }
 
 fn finish_slice(queue: &mut Queue, now_ns: u64) -> Option<&'static str> {
-    queue.finish_slice(ticket(0));
+    queue.finish_slice(Ticket { begun_ns: queue.running[0], ..ticket(0) });
     queue.pop(now_ns).map(|(_, who)| who)
 }
 
 fn end_slice(queue: &mut Queue, now_ns: u64, rank: u8, who: &'static str) -> Option<&'static str> {
-    queue.finish_slice(ticket(0));
+    queue.finish_slice(Ticket { begun_ns: queue.running[0], ..ticket(0) });
     enter(queue, now_ns, rank, who)
 }
 
@@ -81,11 +81,22 @@ fn one_more_runs_when_the_others_cannot_be_paused() {
     enter(&mut q, 0, 1, "b");
     enter(&mut q, MS, 1, "c");
     assert_eq!(q.pop_if_stalled(STALLED_NS - 1), None);
-    assert_eq!(q.pop_if_stalled(STALLED_NS), Some((ticket(1), "c")));
+    assert_eq!(q.pop_if_stalled(STALLED_NS), Some((Ticket { begun_ns: STALLED_NS, ..ticket(1) }, "c")));
     enter(&mut q, STALLED_NS, 1, "d");
     assert_eq!(q.pop_if_stalled(STALLED_NS + MS), None, "one at a time");
     assert_eq!(end_slice(&mut q, STALLED_NS + MS, 2, "a"), None, "back to two");
     assert_eq!((finish_slice(&mut q, STALLED_NS + 2 * MS), q.waiting()), (Some("d"), 1));
+}
+
+#[test]
+fn a_blocked_computation_takes_no_processor() {
+    let mut q = Queue::new(1);
+    enter(&mut q, 0, 5, "blocked");
+    assert!(!q.has_free_processor(BLOCKED_NS - 1, None));
+    assert_eq!(enter(&mut q, BLOCKED_NS, 1, "a"), Some("a"));
+    assert_eq!(enter(&mut q, BLOCKED_NS, 1, "b"), None);
+    assert_eq!(finish_slice(&mut q, BLOCKED_NS + MS), None, "its end frees none either");
+    assert_eq!(finish_slice(&mut q, BLOCKED_NS + MS), Some("b"));
 }
 
 /// Runs 20 s of slices of 5 ms on four processors. Each of `backlogs` is a tenant with so many endless computations.
