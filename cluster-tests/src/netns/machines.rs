@@ -152,6 +152,19 @@ impl Machine {
         self.ip(&["-4", "addr", "flush", "dev", "eth0"])
     }
 
+    /// Removes its IPv4 addresses and adds another. One command does both, because a busy machine can take seconds to
+    /// start a second one.
+    ///
+    /// # Errors
+    /// Those of `ip`.
+    pub fn moves_to(&mut self, ip: IpAddr) -> Result<(), String> {
+        let commands = self.dir.join("commands");
+        let text = format!("addr flush dev eth0\naddr add {ip}/24 dev eth0\n");
+        std::fs::write(&commands, text).map_err(|e| e.to_string())?;
+        self.ip = ip;
+        self.ip(&["-4", "-batch", &commands.to_string_lossy()])
+    }
+
     fn ip(&self, args: &[&str]) -> Result<(), String> {
         self.space.ip(args)
     }

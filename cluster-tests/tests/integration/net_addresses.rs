@@ -49,16 +49,12 @@ async fn an_address_that_comes_late_or_changes_is_told_within_seconds() {
     machines.all.iter().for_each(|m| m.has_address(m.ip).unwrap());
     at_their_addresses(&machines.all).await;
     for (at, ip) in [(1, "10.99.0.77"), (0, "10.99.0.88")] {
-        machines.all[at].has_no_address().unwrap();
-        machines.all[at].ip = ip.parse().unwrap();
-        machines.all[at].has_address(machines.all[at].ip).unwrap();
+        machines.all[at].moves_to(ip.parse().unwrap()).unwrap();
         at_their_addresses(&machines.all).await;
     }
     let events = machines.all[2].api().data("/api/v1/cluster/events", &[]).await.unwrap().to_string();
-    assert!(
-        !events.contains("→ dead") && !events.contains("started again"),
-        "it is the same process: {events}"
-    );
+    let wrong = events.split('{').find(|event| event.contains("→ dead") || event.contains("started again"));
+    assert_eq!(wrong, None, "it is the same process:\n{events}");
 }
 
 /// As when a scheduler moves all nodes: they keep their disks and names, and no address that they know is valid.
@@ -75,9 +71,7 @@ async fn all_nodes_return_at_new_addresses() {
     let before = now() - 2.0;
     drop(running);
     for (machine, n) in machines.all.iter_mut().zip(71..) {
-        machine.has_no_address().unwrap();
-        machine.ip = [10, 99, 0, n].into();
-        machine.has_address(machine.ip).unwrap();
+        machine.moves_to([10, 99, 0, n].into()).unwrap();
     }
     let _running = start_all(&machines.all);
     let api = machines.all[2].api();

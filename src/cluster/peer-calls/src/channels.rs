@@ -112,6 +112,11 @@ impl PeerChannels {
         self.peers.lock().remove(&addr);
     }
 
+    /// Closes the connections to all peers. Running calls keep theirs until they end.
+    pub fn clear(&self) {
+        self.peers.lock().clear();
+    }
+
     /// Whether any bytes came from a peer since a time in monotonic nanoseconds.
     pub fn received_since(&self, addr: SocketAddr, since_ns: u64) -> bool {
         self.peers.lock().get(&addr).is_some_and(|p| p.heard_ns.load(Ordering::Relaxed) > since_ns)

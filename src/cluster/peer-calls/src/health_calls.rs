@@ -162,7 +162,11 @@ async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<Cl
                 if changed.is_err() {
                     return;
                 }
-                view = views.borrow_and_update().clone();
+                let before = std::mem::replace(&mut view, views.borrow_and_update().clone());
+                // Connections from an address that this node has lost stay silent until their timeout.
+                if before.local_member().map(|me| me.gossip) != view.local_member().map(|me| me.gossip) {
+                    peers.channels.clear();
+                }
                 update_tasks(&peers, &view, &connecting, &mut tasks, &mut called);
             }
             _ = rounds.tick(), if !called.is_empty() => {

@@ -50,6 +50,10 @@ pub fn listen(
         if heard.get(id).is_none_or(|h| h.version < version || (h.version > version && !keeps_all)) {
             let process = state.get(PROCESS).and_then(parse_process).unwrap_or(id.generation_id);
             let record = NodeRecord::decode(|k| state.get(k));
+            // A peer has emptied it (`empty_replaced`), but its successor may not be alive here yet.
+            if record.is_none() && heard.get(id).is_some_and(|h| h.live) && version >= EMPTIED_VERSION_STEP {
+                continue;
+            }
             heard.insert(
                 id.clone(),
                 IdentityState { version, record, process, live: false, alive: OnceLock::new() },
@@ -131,4 +135,46 @@ pub async fn spawn(
         Some(io) => ClusterError::Bind { addr: o.listen, detail: io.to_string() },
         None => ClusterError::Gossip(e.to_string()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use chitchat::{DeletionStatus, VersionedValue};
+
+    use super::*;
+
+    #[test]
+    fn an_identity_that_a_peer_has_emptied_stays_alive_until_it_is_silent() {
+        let (address, interval) = (([127, 0, 0, 1], 1).into(), Duration::from_secs(1));
+        let config = ChitchatConfig {
+            chitchat_id: ChitchatId::new("me", 1, address),
+            cluster_id: String::new(),
+            gossip_interval: interval,
+            listen_addr: address,
+            seed_nodes: Vec::new(),
+            failure_detector_config: FailureDetectorConfig::default(),
+            marked_for_deletion_grace_period: interval,
+            catchup_callback: None,
+            extra_liveness_predicate: None,
+            protocol_version: ProtocolVersion::V1,
+        };
+        let seeds = tokio::sync::watch::channel(Default::default()).1;
+        let mut c = Chitchat::with_chitchat_id_and_seeds(config, seeds, Vec::new());
+        let (id, mut heard, mut heartbeats) =
+            (ChitchatId::new("a", 1, address), HashMap::new(), HeartbeatTracker::default());
+        let pairs = own_pairs(&NodeRecord::new("z", address, address), 1).0.into_iter();
+        let versioned = |value| VersionedValue { value, version: 1, status: DeletionStatus::Set };
+        c.reset_node_state_if_update(&id, pairs.map(|(key, value)| (key.to_owned(), versioned(value))), 1, 0);
+        (1..=3).for_each(|counter| heartbeats.record_counter(&id, counter, 0));
+        let mut state_at = |c: &Chitchat, second: u64| {
+            listen(c, &mut heard, &mut heartbeats, interval, second * 1_000_000_000, false);
+            (heard[&id].live, heard[&id].record.is_some())
+        };
+        assert_eq!(state_at(&c, 0), (true, true));
+        c.reset_node_state_if_update(&id, std::iter::empty(), 1 + EMPTIED_VERSION_STEP, 0);
+        assert_eq!(
+            [1, 20, 21].map(|second| state_at(&c, second)),
+            [(true, true), (false, true), (false, false)]
+        );
+    }
 }
