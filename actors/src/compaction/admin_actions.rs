@@ -74,11 +74,11 @@ impl AdminActions {
         let unique = self.storage.clock.mono_ns() ^ u64::from(std::process::id()).rotate_left(40);
         let name = format!("{}-{unique:016x}", compact_time(now));
         let dir = self.storage.dir.join("snapshots").join(&name);
-        std::fs::create_dir_all(&dir)
+        koios_runtime::disk::create_dir(&dir)
             .map_err(|source| AdminError::File { what: dir.display().to_string(), source })?;
         let done = self.write_snapshot(&dir, head).await;
         if done.is_err() {
-            let _ = std::fs::remove_dir_all(&dir);
+            koios_runtime::disk::remove_dir(&dir);
         }
         done.map(|()| name)
     }
@@ -88,7 +88,8 @@ impl AdminActions {
         for name in STORED_FILES {
             let (from, to) = (self.storage.dir.join("cluster").join(name), dir.join("cluster"));
             if from.exists() {
-                let copied = std::fs::create_dir_all(&to).and_then(|()| std::fs::copy(&from, to.join(name)));
+                let copied =
+                    koios_runtime::disk::create_dir(&to).and_then(|()| std::fs::copy(&from, to.join(name)));
                 copied.map_err(|source| AdminError::File {
                     what: format!("cannot copy {}", from.display()),
                     source,

@@ -19,7 +19,8 @@ use tokio::sync::{Mutex, oneshot};
 pub const WAITERS_MAX: usize = 1024;
 
 struct CommitWaiter {
-    lsn: Lsn,
+    /// `None` needs no sync and no result.
+    lsn: Option<Lsn>,
     reply: oneshot::Sender<Result<(), IngestError>>,
 }
 
@@ -48,6 +49,15 @@ impl GroupCommitter {
     /// # Errors
     /// When the sync failed, or too many writers wait.
     pub async fn wait_durable(&self, lsn: Lsn) -> Result<(), IngestError> {
+        self.wait(Some(lsn)).await
+    }
+
+    /// Waits until the running sync has ended, whatever its result.
+    pub async fn wait_for_running(&self) {
+        let _ = self.wait(None).await;
+    }
+
+    async fn wait(&self, lsn: Option<Lsn>) -> Result<(), IngestError> {
         let (reply, done) = oneshot::channel();
         match self.queue.try_send(CommitWaiter { lsn, reply }) {
             Ok(()) => done.await.unwrap_or(Err(AskError::Down { actor: "wal-sync" }.into())),
@@ -62,13 +72,15 @@ impl GroupCommitter {
 async fn run(waiters: &mut Receiver<CommitWaiter>, syncer: &WalSyncer, durations: &Summary) {
     let mut group = Vec::new();
     while waiters.recv_many(&mut group, WAITERS_MAX).await > 0 {
-        let outcome = durations.time(|| syncer.sync()).map_err(IngestError::from);
+        let mut outcome = None;
         for w in group.drain(..) {
-            let result = match &outcome {
-                Ok(durable) if *durable >= w.lsn => Ok(()),
+            let Some(lsn) = w.lsn else { continue };
+            let sync = || durations.time(|| syncer.sync()).map_err(IngestError::from);
+            let result = match outcome.get_or_insert_with(sync) {
+                Ok(durable) if *durable >= lsn => Ok(()),
                 Ok(durable) => Err(IngestError::Storage(format!(
                     "WAL synced up to {}, but {} is needed",
-                    durable.0, w.lsn.0
+                    durable.0, lsn.0
                 ))),
                 Err(e) => Err(e.clone()),
             };

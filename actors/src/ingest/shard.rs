@@ -1,7 +1,7 @@
 //! ShardActor: owns one part of the head and its WAL.
 //!
 //! Messages: `Append` (a batch), `AwaitAppends`, `AppendExemplars`, `AppendMetadata`, `DeleteSamples`, `RefuseBefore`,
-//! `SetHeadLimits`, `Truncate`, `Checkpoint`, `GetWalSyncer`, `SyncWal`, and that of `snapshots`. An append is
+//! `SetHeadLimits`, `Truncate`, `Checkpoint`, `GetWalSyncer`, `SyncWal`, `CheckWal`, and that of `snapshots`. An append is
 //! acknowledged when it is as durable as the configured sync mode promises. Truncation and large appends
 //! (`large_append`) run in small steps, so that other messages are handled in between.
 //! After a failed sync the actor repairs the WAL by itself. It publishes its `HeadView` in `HeadViews`;
@@ -454,6 +454,25 @@ impl Handler<BoundedMessage<SyncWal>> for ShardActor {
             let _held = m.permit;
             let (lsn, committer) = wait?;
             committer.wait_durable(lsn).await
+        })
+    }
+}
+
+/// Responds when the running write and the running sync have ended. It causes neither.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct CheckWal;
+
+impl Handler<BoundedMessage<CheckWal>> for ShardActor {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, m: BoundedMessage<CheckWal>, _: &mut Context<Self>) -> Self::Result {
+        let committer = self.open_shard().map(|(_, committer)| committer.clone());
+        Box::pin(async move {
+            let _held = m.permit;
+            if let Ok(committer) = committer {
+                committer.wait_for_running().await;
+            }
         })
     }
 }

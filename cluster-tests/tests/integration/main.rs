@@ -38,6 +38,7 @@ mod growing;
 mod grpc_tls;
 mod ha_pairs;
 mod handover;
+mod hanging_disk;
 mod hostile_queries;
 mod hostile_targets;
 mod http_api;

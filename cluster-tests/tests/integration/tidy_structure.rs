@@ -28,6 +28,7 @@ const START_THREADS: &[(&str, &str)] = &[
     ("src/common/runtime/src/tasks.rs", "the supervisor of loops"),
     ("src/query/promql/src/deep_recursion.rs", "the caller waits for one computation"),
     ("actors/src/ingest/shard.rs", "one repair of a WAL"),
+    ("src/cluster/cluster/src/state_writer.rs", "it ends when one file is written"),
 ];
 
 /// The files of the product, without their tests.

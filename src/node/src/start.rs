@@ -60,7 +60,7 @@ pub fn run(args: &RunArgs) -> ExitCode {
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(cores.max(2))
-            .thread_name("net")
+            .thread_name(koios_runtime::disk::NET_THREAD)
             .enable_all()
             .build()
             .map_err(|e| format!("network runtime: {e}"))?;

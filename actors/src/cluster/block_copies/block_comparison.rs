@@ -40,7 +40,7 @@ pub(super) struct BlockComparison {
 impl BlockComparison {
     pub(super) async fn run(mut setup: SecondCopiesSetup) {
         setup.placement.out_dir = setup.placement.storage.dir.join("block-parts");
-        let _ = std::fs::remove_dir_all(&setup.placement.out_dir);
+        koios_runtime::disk::remove_dir(&setup.placement.out_dir);
         let (losses, failed, sizes) = Default::default();
         let mut me = Self { setup, losses, failed, ring_hash: 0, rest_until: Duration::ZERO, sizes };
         loop {

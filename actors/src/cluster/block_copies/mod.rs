@@ -23,7 +23,7 @@ pub fn start(setup: SecondCopiesSetup, tasks: &Tasks) {
 }
 
 async fn run(setup: SecondCopiesSetup) {
-    let _ = std::fs::remove_dir_all(&setup.placement.out_dir);
+    koios_runtime::disk::remove_dir(&setup.placement.out_dir);
     let mut copies = SecondCopies::new(setup);
     loop {
         let pause = copies.round().await;

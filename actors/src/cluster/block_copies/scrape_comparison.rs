@@ -11,7 +11,7 @@ use koios_block_copies::holdings::{self, head_matchers};
 use koios_block_copies::protocol::HoldingsRequest;
 use koios_block_copies::scrape_ledger::{PeerContact, ScrapeLedger, ScrapeRound};
 use koios_block_copies::{CopyError, Holdings, SecondCopiesSetup};
-use koios_cluster::join::identity::replace_file;
+use koios_cluster::state_writer::StateWriter;
 use koios_cluster::{Member, state_file};
 use koios_compact::series_holdings::{SampleRank, ranked_samples};
 use koios_peer_calls::CallError;
@@ -34,6 +34,7 @@ pub(super) async fn run(setup: SecondCopiesSetup) {
     // Of a file that cannot be read, nothing is known: the whole head is compared.
     let unknown = if path.exists() { i64::MIN } else { saved_ms - SAVE_INTERVAL_MS };
     let ledger = Arc::new(Mutex::new(ScrapeLedger::new(state_file::read(&path).unwrap_or(unknown))));
+    let file = StateWriter::new(path);
     loop {
         let peers = setup.gossip.view().living_peers().count();
         next_tick(ROUND * peers.div_ceil(CALLS_PER_ROUND).max(1) as u32).await;
@@ -41,11 +42,8 @@ pub(super) async fn run(setup: SecondCopiesSetup) {
         koios_telemetry::log_state!(compared.err(), "cannot compare the scrapes with those of other nodes");
         let (now, until) = (storage.clock.now_ms(), ledger.lock().compared_until());
         if peers > 0 && now - saved_ms >= SAVE_INTERVAL_MS {
-            let path = path.clone();
             // With an older time, the next process only compares more.
-            let save = storage.pool.run(move || replace_file(&path, &until.to_string()));
-            let saved: Result<(), CopyError> = async { Ok(save.await??) }.await;
-            koios_telemetry::log_state!(saved.err(), "cannot save up to which time the scrapes are compared");
+            file.write(until.to_string());
             saved_ms = now;
         }
     }

@@ -101,10 +101,14 @@ impl Handler<BoundedMessage<WaitToStop>> for DepartureActor {
 struct EndSingleCopies;
 
 impl Handler<BoundedMessage<EndSingleCopies>> for DepartureActor {
-    type Result = Result<(), CopyError>;
+    type Result = ResponseFuture<Result<(), CopyError>>;
 
-    fn handle(&mut self, _: BoundedMessage<EndSingleCopies>, _: &mut Context<Self>) -> Self::Result {
-        self.state.end_single_copies()
+    fn handle(&mut self, message: BoundedMessage<EndSingleCopies>, _: &mut Context<Self>) -> Self::Result {
+        let state = self.state.clone();
+        Box::pin(async move {
+            let _permit = message.permit;
+            state.end_single_copies().await
+        })
     }
 }
 

@@ -47,8 +47,6 @@ pub struct LimitWatcher {
     pub gossip: Arc<Gossip>,
     /// The memory and the connections of pushed requests.
     pub write_capacities: [Arc<SharedCapacity>; 2],
-    /// The directory of the state files.
-    pub state_dir: std::path::PathBuf,
     /// Gets the reports.
     pub problems: Arc<NodeProblems>,
 }
@@ -173,7 +171,6 @@ impl LimitWatcher {
         let earlier = std::mem::replace(&mut findings.failed_requests, self.runtime.memory.failed());
         let shortage = (earlier < findings.failed_requests).then(|| memory_problem(me, &self.runtime.memory));
         self.problems.set("memory", findings.memory.update(shortage));
-        self.problems.set("state files", koios_cluster::state_file::problem(me, &self.state_dir));
         let error = self.router.take_storage_error();
         self.problems.set("disk", findings.disk.update(error.map(|why| storage_problem(me, &why))));
     }

@@ -58,7 +58,7 @@ impl NodeReporter {
 }
 
 /// Runs work that may wait for the disk. Its panic is that of the caller.
-async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub(super) async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     match tokio::task::spawn_blocking(work).await {
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         result => result.ok(),

@@ -75,7 +75,7 @@ impl DepartureState {
             self.publish(Departure::Copies { done: 0, total });
             let state = self.clone();
             let setup = self.setup.placement.clone();
-            let _ = std::fs::remove_dir_all(&setup.out_dir);
+            koios_runtime::disk::remove_dir(&setup.out_dir);
             let placement = CopyPlacement::new(setup, nodes);
             let progress = Arc::new(move |done| {
                 tracing::info!(done, total, "blocks copied to the remaining nodes");
@@ -108,7 +108,7 @@ impl DepartureState {
     }
 
     /// Ends all unreplicated ranges after the head was uploaded to a bucket that another node reads.
-    pub fn end_single_copies(&self) -> Result<(), CopyError> {
+    pub async fn end_single_copies(&self) -> Result<(), CopyError> {
         let view = self.setup.gossip.view();
         let has_reader =
             view.local_member().is_some_and(|me| view.members.values().any(|m| me.shares_bucket_with(m)));
@@ -117,9 +117,9 @@ impl DepartureState {
         }
         self.setup.unreplicated.set_scrapes(Default::default());
         for tracker in [&self.setup.unreplicated.node, &self.setup.unreplicated.zone] {
-            let mut tracker = tracker.lock();
-            tracker.clear();
-            tracker.save()?;
+            tracker.lock().clear();
+            let write = tracker.lock().save();
+            write.saved().await?;
         }
         Ok(())
     }

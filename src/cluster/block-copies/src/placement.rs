@@ -243,7 +243,7 @@ impl CopyPlacement {
         };
         let (id, made) = self.write_part(dir, meta, parts).await?;
         let sent = send_block(&made, id, target, &*s.storage.clock, &s.stats).await;
-        let _ = std::fs::remove_dir_all(&made);
+        koios_runtime::disk::remove_dir(&made);
         sent
     }
 
@@ -261,8 +261,8 @@ impl CopyPlacement {
         let id = derived_block_id(meta.max_time, "part", &format!("{}\n{}", meta.ulid, digest.digest()));
         let parent = self.setup.out_dir.clone();
         let made = parent.join(id.to_string());
-        let _ = std::fs::remove_dir_all(&made);
-        std::fs::create_dir_all(&parent).map_err(|e| CopyError::directory(&parent, e))?;
+        koios_runtime::disk::remove_dir(&made);
+        koios_runtime::disk::create_dir(&parent).map_err(|e| CopyError::directory(&parent, e))?;
         with_block(&self.setup.storage.pool, dir, move |block| write_samples(block, &parts, &parent, id))
             .await?;
         Ok((id, made))

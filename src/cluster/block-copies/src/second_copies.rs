@@ -231,11 +231,7 @@ impl SecondCopies {
             doubts.push(TimeRange { from: now - NOTICE_MS, until });
             // `Membership` does not see a quick restart. A long interval must not hold up the next one.
             let first = TimeRange { from: now - NOTICE_MS, until: until.min(now + TAKEOVER_MS) };
-            if let Err(why) =
-                self.setup.unreplicated.declare(&SingleRanges { node: vec![first], zone: Vec::new() })
-            {
-                tracing::warn!(err = %why, "could not save which time ranges have only one copy");
-            }
+            self.setup.unreplicated.node.lock().declare(&[first]);
         }
         let both =
             |a: TimeRange, b: TimeRange| TimeRange { from: a.from.min(b.from), until: a.until.max(b.until) };
@@ -358,7 +354,7 @@ impl SecondCopies {
             }
         }
         drop(nothing_is_cut);
-        let _ = std::fs::remove_dir_all(&out_dir);
+        koios_runtime::disk::remove_dir(&out_dir);
         if let Some(last) = uploaded {
             self.storage.catalogue.refresh().await?;
             wait_for_peers(
@@ -373,8 +369,8 @@ impl SecondCopies {
 
     async fn cut(&self, part: TimeRange, me: &Member) -> Result<Vec<BlockMeta>, CopyError> {
         let (storage, out_dir) = (&self.storage, &self.setup.placement.out_dir);
-        let _ = std::fs::remove_dir_all(out_dir);
-        std::fs::create_dir_all(out_dir).map_err(|e| CopyError::directory(out_dir, e))?;
+        koios_runtime::disk::remove_dir(out_dir);
+        koios_runtime::disk::create_dir(out_dir).map_err(|e| CopyError::directory(out_dir, e))?;
         let (views, mut made) = (storage.heads.all().map_err(CopyError::storage)?, Vec::new());
         // A later copy of the same range may have more samples, so it must have another id.
         let origin = format!("{}/copy/{}", me.name, storage.clock.now_ms());
@@ -407,7 +403,7 @@ impl SecondCopies {
         let fetched = fetch_block(&self.storage.bucket, &self.setup.placement.out_dir, meta.ulid).await;
         let dir: PathBuf = fetched?;
         let placed = self.place(&dir, meta, me, to).await;
-        let _ = std::fs::remove_dir_all(&dir);
+        koios_runtime::disk::remove_dir(&dir);
         placed
     }
 
@@ -453,7 +449,7 @@ impl SecondCopies {
             return Ok(self.late_backoff.next_pause());
         }
         self.late_backoff.reset();
-        {
+        let zone_write = {
             let mut zone = self.setup.unreplicated.zone.lock();
             let changed = if self.is_zone_safe || self.is_to_bucket {
                 zone.remove_range(range.from, until)
@@ -461,15 +457,17 @@ impl SecondCopies {
                 self.zone_retry_ms = self.storage.clock.now_ms() + ZONE_RETRY_MS;
                 zone.add_range(range.from, until)
             };
-            if changed {
-                zone.save()?;
-            }
+            changed.then(|| zone.save())
+        };
+        if let Some(write) = zone_write {
+            write.wait()?;
         }
-        {
+        let write = {
             let mut tracker = self.setup.unreplicated.node.lock();
             tracker.remove_range(range.from, until);
-            tracker.save()?;
-        }
+            tracker.save()
+        };
+        write.wait()?;
         self.setup.unreplicated.publish(&self.setup.gossip);
         tracing::info!(
             from = rfc3339(range.from),

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::{ClusterError, Gossip, TimeRange, UnreplicatedTracker};
 use koios_node_storage::block_ledger::BlockLedger;
 use koios_store::CatalogueView;
@@ -54,17 +55,14 @@ impl UnreplicatedRanges {
         SingleRanges { node, zone: self.zone.lock().ranges().to_vec() }
     }
 
-    /// Has ranges compared and copied.
+    /// Has ranges compared and copied, and waits until they are on disk.
     ///
     /// # Errors
     /// When they cannot be saved. This process still knows them.
     pub fn declare(&self, ranges: &SingleRanges) -> Result<(), ClusterError> {
-        let add = |tracker: &Mutex<UnreplicatedTracker>, ranges: &[TimeRange]| {
-            let mut tracker = tracker.lock();
-            let added = ranges.iter().filter(|r| tracker.add_range(r.from, r.until)).count();
-            if added > 0 { tracker.save() } else { Ok(()) }
-        };
-        add(&self.node, &ranges.node).and(add(&self.zone, &ranges.zone))
+        let node = self.node.lock().declare(&ranges.node);
+        let zone = self.zone.lock().declare(&ranges.zone);
+        node.into_iter().chain(zone).try_for_each(PendingWrite::wait)
     }
 
     /// Declares a range whose copies are in one zone.
@@ -84,9 +82,7 @@ impl UnreplicatedRanges {
     pub fn follow_blocks(&self, catalogue: &Arc<CatalogueView>, now_ms: i64) {
         let mut ledger = self.blocks.lock();
         ledger.update(catalogue, now_ms);
-        if let Err(e) = ledger.save() {
-            tracing::debug!(err = %e, "could not save which blocks have a second copy");
-        }
+        ledger.save();
     }
 
     /// Publishes the ranges at once. Call it after adding one: if the node fails before the next regular update

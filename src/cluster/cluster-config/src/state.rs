@@ -148,23 +148,23 @@ impl NodeConfiguration {
         if state.source != ConfigurationSource::File {
             return;
         }
-        self.dir.remove();
         let digest = format!("{:016x}", state.digest);
         let known = std::fs::read_to_string(&self.since_file).unwrap_or_default();
         let same = known.split_once(' ').filter(|(known, _)| *known == digest);
-        state.since = match same.and_then(|(_, since)| since.trim().parse().ok()) {
-            Some(since) => since,
-            None => {
-                if let Err(e) = replace_file(&self.since_file, &format!("{digest} {now_ms}")) {
-                    tracing::warn!(
-                        err = %e,
-                        "cannot save the time of the last configuration change; after a restart, other nodes \
-                         will treat this configuration as new"
-                    );
-                }
-                now_ms
-            }
-        };
+        let since = same.and_then(|(_, since)| since.trim().parse().ok());
+        state.since = since.unwrap_or(now_ms);
+        // Readers of the state must not wait for the disk.
+        drop(state);
+        self.dir.remove();
+        if since.is_none()
+            && let Err(e) = replace_file(&self.since_file, &format!("{digest} {now_ms}"))
+        {
+            tracing::warn!(
+                err = %e,
+                "cannot save the time of the last configuration change; after a restart, other nodes \
+                 will treat this configuration as new"
+            );
+        }
     }
 
     /// Takes the changed files with the limits of tenants.

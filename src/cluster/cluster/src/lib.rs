@@ -15,6 +15,7 @@ pub mod gossip;
 pub mod join;
 pub mod ownership;
 pub mod state_file;
+pub mod state_writer;
 #[cfg(test)]
 mod testing;
 pub mod view;

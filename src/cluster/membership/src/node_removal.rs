@@ -120,7 +120,7 @@ impl NodeRemoval {
     fn take_over(&self, view: &ClusterView, new: Vec<RemovedNode>) -> Result<(), ClusterError> {
         let (now, mut listed) = (self.clock.now_ms(), self.listed());
         listed.retain(|r| !removed_nodes::is_alive(view, r));
-        {
+        let write = {
             let mut tracker = self.unreplicated.node.lock();
             for r in &new {
                 // A node that never knew the removed one shares no data with it.
@@ -134,8 +134,9 @@ impl NodeRemoval {
                 }
                 removed_nodes::add(&mut listed, *r, now);
             }
-            tracker.save()?;
-        }
+            tracker.save()
+        };
+        write.wait()?;
         removed_nodes::save(&self.state_dir, &listed)?;
         let ranges = self.unreplicated.all().node;
         self.gossip.update_record(|r| {

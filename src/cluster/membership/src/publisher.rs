@@ -183,10 +183,7 @@ impl StatePublisher {
             let frozen = if self.freeze.is_frozen() { (FREEZE_NS / 1_000_000) as i64 } else { 0 };
             let linger = (self.setup.linger_ms)() + frozen;
             if tracker.update_peers(self.setup.clock.now_ms(), others, linger) {
-                koios_telemetry::log_state!(
-                    tracker.save().err(),
-                    "could not save which time ranges have only one copy"
-                );
+                tracker.save();
             }
         }
         if let Some(t) = min_time {

@@ -1,9 +1,10 @@
 //! What all asynchronous parts of a node share: supervised tasks, pauses between attempts, common times for loops,
-//! and the memory of the process.
+//! calls to the disk, and the memory of the process.
 
 pub mod allocator;
 mod ask_error;
 mod backoff;
+pub mod disk;
 pub mod free_memory;
 mod tasks;
 mod ticks;

@@ -18,7 +18,8 @@ pub(crate) struct SharedLog {
 
 impl SharedLog {
     pub fn lock(&self) -> MutexGuard<'_, DeletionLog> {
-        self.log.lock()
+        // The log is written under its lock.
+        self.log.try_lock().unwrap_or_else(|| koios_runtime::disk::blocking(|| self.log.lock()))
     }
 
     pub fn learn(&self, deletions: Vec<KnownDeletion>) {

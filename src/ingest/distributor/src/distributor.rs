@@ -132,20 +132,20 @@ impl Distributor {
         Self { tenancy, ..self }
     }
 
-    fn record_unreplicated(
+    async fn record_unreplicated(
         &self,
         unreplicated: &Mutex<UnreplicatedTracker>,
         batch: &PushBatch,
     ) -> Result<(), PushError> {
-        if declare_unreplicated(unreplicated, &batch.samples, self.setup.clock.now_ms())? {
+        if declare_unreplicated(unreplicated, &batch.samples, self.setup.clock.now_ms()).await? {
             (self.setup.publish_unreplicated)();
         }
         Ok(())
     }
 
     async fn write_locally(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        self.record_unreplicated(&self.setup.unreplicated, &batch)?;
-        self.record_unreplicated(&self.setup.zone_unreplicated, &batch)?;
+        self.record_unreplicated(&self.setup.unreplicated, &batch).await?;
+        self.record_unreplicated(&self.setup.zone_unreplicated, &batch).await?;
         let outcome = self.setup.local.push(batch.clone()).await?;
         self.retry_when_full(&batch, outcome)
     }
@@ -207,9 +207,9 @@ fn results(samples: &[u32], outcome: &PushOutcome) -> Vec<(u32, ReplicaResult<Pu
 }
 
 /// Records that the time range of samples has no other copy, or none in another zone. Samples too far in the
-/// future are not counted, because they are rejected. Returns whether the range is new; peers should then be
+/// future are not counted, because they are rejected. Returns whether the range may be new; peers should then be
 /// notified at once.
-pub(crate) fn declare_unreplicated(
+pub(crate) async fn declare_unreplicated(
     unreplicated: &Mutex<UnreplicatedTracker>,
     samples: &[PushSample],
     now_ms: i64,
@@ -221,14 +221,11 @@ pub(crate) fn declare_unreplicated(
     if from > until {
         return Ok(false);
     }
-    let mut unreplicated = unreplicated.lock();
-    let is_new = unreplicated.add_range(from, until);
-    if is_new {
-        unreplicated.save().map_err(|e| {
-            unavailable(format!("could not record that these samples have only one copy: {e}"))
-        })?;
-    }
-    Ok(is_new)
+    let Some(write) = unreplicated.lock().declare(&[koios_cluster::TimeRange { from, until }]) else {
+        return Ok(false);
+    };
+    let unsaved = |e| unavailable(format!("could not record that these samples have only one copy: {e}"));
+    write.saved().await.map(|()| true).map_err(unsaved)
 }
 
 impl Distributor {
@@ -257,7 +254,7 @@ impl WriteBackend for Distributor {
         };
         let (pair, one_zone) = (ring.is_pair(), ring.may_be_one_zone());
         if one_zone {
-            self.record_unreplicated(&self.setup.zone_unreplicated, &batch)?;
+            self.record_unreplicated(&self.setup.zone_unreplicated, &batch).await?;
         }
         let source = Arc::new(CopySource::by_numbers(batch.clone(), self.numbers.clone()));
         let WritePlan { mut quorum, sends, mut bare, mut why } = ring.plan(&source, &self.owners);
@@ -300,7 +297,7 @@ impl WriteBackend for Distributor {
                     why()
                 )));
             }
-            self.record_unreplicated(&self.setup.unreplicated, &batch)?;
+            self.record_unreplicated(&self.setup.unreplicated, &batch).await?;
             self.check_one_copy(&batch)?;
         }
         self.keep_metadata(&batch, went_along).await;

@@ -56,7 +56,8 @@ impl LocalReplicaWriter {
             return Ok(write_outcome(&self.elections.push(&sender, copy.labelled).await?));
         }
         for samples in [&copy.labelled.samples, &copy.samples] {
-            if one_zone && declare_unreplicated(&self.zone_unreplicated, samples, self.clock.now_ms())? {
+            if one_zone && declare_unreplicated(&self.zone_unreplicated, samples, self.clock.now_ms()).await?
+            {
                 (self.publish_unreplicated)();
             }
         }

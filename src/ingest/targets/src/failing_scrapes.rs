@@ -74,8 +74,7 @@ impl FailingScrapes {
                 )
             }));
         }
-        let advice =
-            "check the firewall, DNS and credential files of the node that fails. /targets has its errors";
+        let advice = "check the firewall, DNS, credential files and disk of the node that fails. /targets has its errors";
         (self.checked_ms, self.problems) =
             (now_ms, causes.iter().map(|cause| Problem::degraded(cause, advice)).collect());
         self.problems.clone()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use koios_actors::cluster::status::{EventWatcher, LimitWatcher, NodeReporter, ReportSources};
+use koios_actors::cluster::status::{DiskWatcher, EventWatcher, LimitWatcher, NodeReporter, ReportSources};
 use koios_status::overview::collector::ReportCollector;
 
 use super::{NodeComponents, Wiring};
@@ -42,10 +42,16 @@ impl NodeComponents {
             runtime: self.runtime.clone(),
             gossip: gossip.clone(),
             write_capacities,
-            state_dir: self.blocks.storage.dir.join("cluster"),
             problems: self.queries.problems.clone(),
         };
         limit_watcher.start(&self.runtime.tasks);
+        let disk_watcher = DiskWatcher {
+            node: wiring.me.name.clone(),
+            router: self.ingest.router.clone(),
+            state_dir: self.blocks.storage.dir.join("cluster"),
+            problems: self.queries.problems.clone(),
+        };
+        disk_watcher.start(&self.runtime.tasks);
         let sources = ReportSources {
             runtime: self.runtime.clone(),
             storage: self.blocks.storage.clone(),

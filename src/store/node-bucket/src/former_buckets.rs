@@ -101,7 +101,7 @@ impl FormerSource {
         let text: String = ids.iter().map(|id| format!("{id}\n")).collect();
         let path = self.dir.join(DONE);
         let note = || -> std::io::Result<()> {
-            std::fs::create_dir_all(&self.dir)?;
+            koios_runtime::disk::create_dir(&self.dir)?;
             let mut file = std::fs::OpenOptions::new().create(true).append(true).open(&path)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()
@@ -269,7 +269,7 @@ impl FormerBuckets {
         for source in self.sources.iter().filter(|f| is_over(f)) {
             tracing::info!(bucket = source.former.bucket.location(), "nothing is left in the former bucket");
             note_empty(&storage.dir, source.former.bucket.id());
-            let _ = std::fs::remove_dir_all(&source.dir);
+            koios_runtime::disk::remove_dir(&source.dir);
         }
         let before = self.sources.len();
         self.sources.retain(|f| !is_over(f));

@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use koios_block::BlockMeta;
-use koios_cluster::join::identity::replace_file;
-use koios_cluster::{ClusterError, TimeRange, state_file};
+use koios_cluster::state_writer::{PendingWrite, StateWriter};
+use koios_cluster::{TimeRange, state_file};
 use koios_compact::series_changes::lacks_samples;
 use koios_model::BlockId;
 use koios_store::CatalogueView;
@@ -95,7 +95,7 @@ struct Content {
 /// The ledger and its file.
 #[derive(Debug)]
 pub struct BlockLedger {
-    path: PathBuf,
+    file: StateWriter,
     content: Content,
     is_saved: bool,
     /// What a block counts as of which nothing is known.
@@ -119,7 +119,7 @@ impl BlockLedger {
         let is_upgrade = has_data && !path.exists();
         let content: Option<Content> = state_file::read(&path);
         Self {
-            path,
+            file: StateWriter::new(path),
             is_saved: content.is_some(),
             content: content.unwrap_or_default(),
             unknown: if is_upgrade { BlockCopies::Expected } else { BlockCopies::Single },
@@ -245,16 +245,11 @@ impl BlockLedger {
         self.content.lost.iter().any(|block| block.compared == Some(Id(id)))
     }
 
-    /// Writes the file if anything has changed. An outdated file only causes comparisons.
-    ///
-    /// # Errors
-    /// When it cannot be written.
-    pub fn save(&mut self) -> Result<(), ClusterError> {
-        if !self.is_saved && self.followed.is_some() {
-            replace_file(&self.path, &serde_json::to_string(&self.content).unwrap_or_default())?;
-            self.is_saved = true;
-        }
-        Ok(())
+    /// Begins to write the file, if it is outdated. An outdated file only causes comparisons.
+    pub fn save(&mut self) -> Option<PendingWrite> {
+        self.followed.as_ref()?;
+        let is_outdated = !std::mem::replace(&mut self.is_saved, true) || self.file.has_failed();
+        is_outdated.then(|| self.file.write(serde_json::to_string(&self.content).unwrap_or_default()))
     }
 }
 
@@ -303,7 +298,7 @@ mod tests {
         assert_eq!(states(&mut ledger, &[&cut, &imported], &[]), [Expected, Single]);
         assert_eq!(Vec::from_iter(ledger.single_ranges()), [TimeRange { from: 20, until: 30 }]);
         ledger.set(imported.ulid, Compared);
-        ledger.save().unwrap();
+        ledger.save().into_iter().try_for_each(PendingWrite::wait).unwrap();
         let (mut ledger, merged) = (open(), block(4, &[1, 2]));
         assert_eq!(states(&mut ledger, &[&merged, &unseen], &[]), [Single, Expected]);
         assert_eq!(states(&mut open(), &[&block(5, &[1, 2, 3])], &[]), [Single], "one source was never seen");

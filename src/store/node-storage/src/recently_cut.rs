@@ -10,7 +10,7 @@ use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use koios_cluster::join::identity::replace_file;
+use koios_cluster::state_writer::StateWriter;
 use koios_model::{BlockId, Clock};
 use parking_lot::Mutex;
 
@@ -35,7 +35,7 @@ struct CutBlock {
 
 /// The list of recent blocks. One instance per process.
 pub struct RecentlyCutBlocks {
-    path: PathBuf,
+    file: StateWriter,
     clock: Arc<dyn Clock>,
     list: Mutex<VecDeque<CutBlock>>,
 }
@@ -57,7 +57,7 @@ impl RecentlyCutBlocks {
             Some(CutBlock { at, id, range: ranges.get(&id).copied().unwrap_or((i64::MIN, i64::MAX)) })
         };
         let list = text.lines().filter_map(line).collect();
-        Self { path, clock, list: Mutex::new(list) }
+        Self { file: StateWriter::new(path), clock, list: Mutex::new(list) }
     }
 
     /// Adds blocks with samples of `range` (end exclusive) before the head removes these.
@@ -72,14 +72,12 @@ impl RecentlyCutBlocks {
         while list.len() > BLOCKS_MAX.max(2 * ids.len()) {
             list.pop_front();
         }
-        self.save(&list)
-    }
-
-    fn save(&self, list: &VecDeque<CutBlock>) -> Result<(), StorageError> {
         let lines =
             |b: &CutBlock| format!("{} {}\n{RANGE} {} {} {}\n", b.at, b.id, b.id, b.range.0, b.range.1);
-        let text: String = list.iter().map(lines).collect();
-        replace_file(&self.path, &text).map_err(StorageError::other)
+        let write = self.file.write(list.iter().map(lines).collect());
+        // Every query of the head reads the list.
+        drop(list);
+        write.wait().map_err(StorageError::other)
     }
 
     /// Blocks of the last hour with samples from `mint` to `maxt`, both inclusive.

@@ -49,7 +49,7 @@ impl WalBlocks {
         let mut count = 1;
         loop {
             let mut written = WrittenBlocks::default();
-            let _ = std::fs::remove_dir_all(&self.scratch);
+            koios_runtime::disk::remove_dir(&self.scratch);
             match (0..count).try_for_each(|number| self.write_part(WalPart { number, count }, &mut written)) {
                 Err(TsdbError::NoMemory(_)) => count *= 2,
                 done => return done.map(|()| written),
@@ -64,7 +64,7 @@ impl WalBlocks {
             PARTS_MAX.. => RequestMemory::unlimited(),
             _ => within(&self.options.replay_memory, clock),
         };
-        let _ = std::fs::remove_dir_all(&heads);
+        koios_runtime::disk::remove_dir(&heads);
         let mut shards = Vec::new();
         for (number, source) in &self.shards {
             let (dir, replay_memory) = (heads.join(number.to_string()), replay_memory.clone());

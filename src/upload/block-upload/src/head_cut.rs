@@ -50,8 +50,8 @@ pub async fn cut_part(
         }
         let out_dir = storage.dir.join("cut");
         let dir = out_dir.join(id.to_string());
-        let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&out_dir).map_err(StorageError::file(&out_dir))?;
+        koios_runtime::disk::remove_dir(&dir);
+        koios_runtime::disk::create_dir(&out_dir).map_err(StorageError::file(&out_dir))?;
         let (series, views) = (wanted.clone(), views.to_vec());
         let mut extras = part.extras(&storage.external.get());
         let thanos = extras.thanos.get_or_insert_default();

@@ -59,7 +59,7 @@ pub async fn run(
     for head in heads.iter().filter(|head| head.min_time <= head.max_time) {
         let mut tracker = unreplicated.lock();
         tracker.add_range(head.min_time, head.max_time);
-        tracker.save().map_err(StorageError::other)?;
+        tracker.save().wait().map_err(StorageError::other)?;
     }
     for block in sound.iter().chain(&late) {
         import_block(

@@ -53,12 +53,12 @@ impl SeriesImporter {
         let (me, blocks) = (self.clone(), self.blocks.clone().lock_owned().await);
         let work = async move {
             // A crash may have left a block with this id.
-            let _ = std::fs::remove_dir_all(&blocks.staging);
+            koios_runtime::disk::remove_dir(&blocks.staging);
             let dir = blocks.staging.join("new");
-            std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
+            koios_runtime::disk::create_dir(&dir).map_err(StorageError::file(&dir))?;
             let block = blocks.on_pool(move || write_block(&dir, id, &series, first, last + 1)).await?;
             let imported = blocks.import(&block, tenant.as_deref(), Check::Index).await;
-            let _ = std::fs::remove_dir_all(&blocks.staging);
+            koios_runtime::disk::remove_dir(&blocks.staging);
             imported?;
             let catalogue = me.storage.catalogue.refresh().await?;
             me.unreplicated.follow_blocks(&catalogue, me.storage.clock.now_ms());

@@ -68,7 +68,7 @@ impl ArchiveState {
     /// The error of the file system.
     pub fn save(&self, dir: &Path) -> Result<(), StorageError> {
         let json = serde_json::to_vec(self).expect("BUG: the state cannot be serialized as JSON");
-        Ok(atomic_file::write_unsynced(&dir.join(FILE), &json)?)
+        Ok(koios_runtime::disk::blocking(|| atomic_file::write_unsynced(&dir.join(FILE), &json))?)
     }
 
     /// Whether the bucket has no objects of this WAL.

@@ -6,7 +6,7 @@
 //!     disk that was lost. The node then continues one above it.
 //!   * The advertised address is part of the identity, so a new address means a new identity.
 //!
-//! Peers still see the same process in all of these cases.
+//! Peers still see the same process in all of these cases. The task never waits for the disk.
 //!
 //! Bounds: restarts at most every 2 s, and about every 30 s when they follow one another closely. A node that has just
 //! started contacts up to 120 peers itself.
@@ -31,8 +31,9 @@ use crate::error::ClusterError;
 use crate::gossip::gossip_keys::NodeRecord;
 use crate::gossip::peer_record::PeerRecord;
 use crate::gossip::transport::TransportStats;
-use crate::join::identity::next_generation;
+use crate::join::identity::{GENERATION_FILE, generation_after};
 use crate::join::peer_book::{BookEntry, PeerBook};
+use crate::state_writer::StateWriter;
 use crate::view::cluster_view::{ClusterView, Member, pause_factor};
 use crate::view::known_targets::KnownTargets;
 use crate::view::notice::Notice;
@@ -95,6 +96,11 @@ pub struct GossipTask {
     stats: Arc<TransportStats>,
     health: Arc<GossipHealth>,
     book: PeerBook,
+    generation_file: StateWriter,
+    /// The next process begins above this.
+    saved_generation: u64,
+    /// The last seeds that were introduced, and how often each is still contacted.
+    greetings: Vec<(SocketAddr, u32)>,
     dead_since: BTreeMap<(String, u64), i64>,
     heard: HashMap<ChitchatId, IdentityState>,
     /// Records that nodes sent over TCP connections, and when they arrived, monotonic nanoseconds.
@@ -139,6 +145,9 @@ impl GossipTask {
         health.generation.store(id.generation_id, Ordering::Relaxed);
         Ok(Self {
             book: PeerBook::open(&options.state_dir),
+            generation_file: StateWriter::new(options.state_dir.join(GENERATION_FILE)),
+            saved_generation: options.generation,
+            greetings: Vec::new(),
             started_ns: options.clock.mono_ns(),
             round_ns: options.clock.mono_ns(),
             overloaded_until_ns: 0,
@@ -167,14 +176,14 @@ impl GossipTask {
     /// Runs until the service is dropped.
     pub async fn run(&mut self) {
         let mut ticker = Ticker::new(ROUND);
-        let mut greetings: Vec<(SocketAddr, u32)> = Vec::new();
         let mut ended: TaskResult = Box::pin(self.handle.termination_watcher());
         let mut round: u64 = 0;
         self.health_round = 0;
         loop {
             let (mut has_own_news, stride) = (false, self.stride());
             // Rounds without work are left out, because waking costs more than their work would.
-            let rounds = if greetings.is_empty() && self.introductions == 0 { stride } else { 1 };
+            let has_greeted = self.greetings.iter().all(|(_, left)| *left == 0);
+            let rounds = if has_greeted && self.introductions == 0 { stride } else { 1 };
             ticker.set_interval(ROUND * rounds as u32);
             let mut step = 1;
             tokio::select! {
@@ -185,7 +194,7 @@ impl GossipTask {
                     }
                     has_own_news = self.announce_record(round).await;
                 }
-                Some(seed) = self.channels.greet_rx.recv() => greetings.push((seed, GREETINGS)),
+                Some(seed) = self.channels.greet_rx.recv() => self.add_greeting(seed),
                 Some(peer_record) = self.channels.peer_record_rx.recv() => self.add_peer_record(peer_record),
                 Some(request) = self.channels.book_rx.recv() => self.answer(request),
                 why = &mut ended => {
@@ -200,11 +209,7 @@ impl GossipTask {
             round += step - round % step;
             self.note_round(stride);
             if round.is_multiple_of(2) {
-                greetings.retain_mut(|(seed, left)| {
-                    let _ = self.handle.gossip(*seed);
-                    *left -= 1;
-                    *left > 0 && !self.is_known_address(*seed)
-                });
+                self.greet();
             }
             if round.is_multiple_of(INTRODUCTION_ROUNDS) && self.introductions > 0 {
                 let attempt = (INTRODUCTIONS - self.introductions) as usize;
@@ -228,7 +233,7 @@ impl GossipTask {
             let is_due = round.is_multiple_of(BOOK_ROUNDS) || self.book.has_unsaved_peer();
             if is_due && round.is_multiple_of(NEWS_ROUNDS) {
                 self.book.prune(self.options.clock.now_ms());
-                koios_telemetry::log_state!(self.book.save().err(), "could not save the list of known peers");
+                self.book.save();
             }
         }
     }
@@ -287,9 +292,19 @@ impl GossipTask {
         }
     }
 
-    /// Whether a member is known at this address.
-    fn is_known_address(&self, address: SocketAddr) -> bool {
-        self.heard.keys().any(|id| id.gossip_advertise_addr == address)
+    fn add_greeting(&mut self, seed: SocketAddr) {
+        let has_room = self.greetings.len() < SEEDS_MAX;
+        self.greetings.retain(|(other, left)| *other != seed && (has_room || *left > 0));
+        self.greetings.push((seed, GREETINGS));
+    }
+
+    /// Contacts the seeds, each until a member is known at its address.
+    fn greet(&mut self) {
+        for (seed, left) in self.greetings.iter_mut().filter(|(_, left)| *left > 0) {
+            let _ = self.handle.gossip(*seed);
+            let is_known = self.heard.keys().any(|id| id.gossip_advertise_addr == *seed);
+            *left = if is_known { 0 } else { *left - 1 };
+        }
     }
 
     /// Exchanges state at once with up to `count` peers, from number `first` on, and returns how many. This includes
@@ -326,8 +341,9 @@ impl GossipTask {
     async fn restart(&mut self) {
         loop {
             let above = self.id.generation_id.max(self.past).saturating_add(1);
-            let next = next_generation(&self.options.state_dir, &*self.options.clock);
-            let generation = next.map_or(above, |g| g.value.max(above));
+            self.saved_generation = generation_after(Some(self.saved_generation), &*self.options.clock);
+            self.generation_file.write(self.saved_generation.to_string());
+            let generation = self.saved_generation.max(above);
             let id = ChitchatId::new(self.options.node.clone(), generation, self.options.advertise);
             let record = self.channels.record_rx.borrow().clone();
             let grace = if self.crowded {
@@ -360,6 +376,8 @@ impl GossipTask {
         if !living.is_empty() {
             self.options.seeds = living;
         }
+        // The addresses of the peers may be outdated too, as when all have started before the network.
+        self.greetings.iter_mut().for_each(|(_, left)| *left = GREETINGS);
         let kept = self.options.interval * KEPT_INTERVALS;
         self.kept_until_ns = self.options.clock.mono_ns() + kept.as_nanos() as u64;
     }

@@ -15,6 +15,7 @@ use koios_model::format::hex;
 
 use crate::error::ClusterError;
 
+pub(crate) const GENERATION_FILE: &str = "generation";
 /// Maximum length of the name of a node, zone or cluster.
 pub const NAME_CHARS_MAX: usize = 63;
 
@@ -82,10 +83,9 @@ pub struct Generation {
 /// # Errors
 /// When the file cannot be read or written.
 pub fn next_generation(dir: &Path, clock: &dyn Clock) -> Result<Generation, ClusterError> {
-    let path = dir.join("generation");
+    let path = dir.join(GENERATION_FILE);
     let last = read_trimmed(&path)?.and_then(|t| t.parse::<u64>().ok());
-    let now_ns = u64::try_from(clock.now_ms()).unwrap_or(0).saturating_mul(1_000_000);
-    let value = last.map_or(now_ns, |l| now_ns.max(l.saturating_add(1)));
+    let value = generation_after(last, clock);
     let birth = dir.join("born");
     let born = match last {
         Some(_) => read_trimmed(&birth)?.and_then(|t| t.parse().ok()).unwrap_or(0),
@@ -106,16 +106,26 @@ pub fn next_generation(dir: &Path, clock: &dyn Clock) -> Result<Generation, Clus
     Ok(Generation { value, restarted: last.is_some(), born })
 }
 
+/// The time in nanoseconds, or one more than `last` if the clock is behind.
+pub(crate) fn generation_after(last: Option<u64>, clock: &dyn Clock) -> u64 {
+    let now_ns = u64::try_from(clock.now_ms()).unwrap_or(0).saturating_mul(1_000_000);
+    last.map_or(now_ns, |l| now_ns.max(l.saturating_add(1)))
+}
+
 /// Replaces a small state file through `atomic_file`, and creates its directory. A full disk is no error if the file has
 /// this text already.
 ///
 /// # Errors
 /// When it cannot be written.
 pub fn replace_file(path: &Path, text: &str) -> Result<(), ClusterError> {
+    koios_runtime::disk::blocking(|| write_state(path, text)).map_err(|e| state_error(path, &e.to_string()))
+}
+
+pub(crate) fn write_state(path: &Path, text: &str) -> std::io::Result<()> {
     let is_there = || fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes());
     match write_atomically(path, text) {
         Err(e) if is_disk_full(&e) && is_there() => Ok(()),
-        written => written.map_err(|e| state_error(path, &e.to_string())),
+        written => written,
     }
 }
 

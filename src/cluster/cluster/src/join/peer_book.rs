@@ -8,14 +8,13 @@ mod exchange;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::ClusterError;
 use crate::gossip::gossip_keys::{NodeRecord, TimeRange};
-use crate::join::identity::replace_file;
 use crate::ownership::replica_placement::RING_GRACE_MS;
+use crate::state_writer::{PendingWrite, StateWriter};
 use crate::view::cluster_view::Member;
 pub use exchange::BookEntry;
 
@@ -89,7 +88,7 @@ impl KnownPeer {
 /// All known peers, with their file.
 #[derive(Debug)]
 pub struct PeerBook {
-    path: PathBuf,
+    file: StateWriter,
     peers: BTreeMap<String, KnownPeer>,
     /// The peers that this process, or the one that told of them, has seen alive; a subset of the names in `peers`.
     heard: BTreeSet<String>,
@@ -102,7 +101,13 @@ impl PeerBook {
     pub fn open(dir: &Path) -> Self {
         let path = dir.join("peers.json");
         let peers = crate::state_file::read(&path).unwrap_or_default();
-        Self { path, peers, heard: BTreeSet::new(), dirty: false, has_unsaved_peer: false }
+        Self {
+            file: StateWriter::new(path),
+            peers,
+            heard: BTreeSet::new(),
+            dirty: false,
+            has_unsaved_peer: false,
+        }
     }
 
     /// Records that a peer is alive.
@@ -188,17 +193,11 @@ impl PeerBook {
         all.into_iter().take(32).map(|p| p.gossip).collect()
     }
 
-    /// Writes the book if it has changed.
-    ///
-    /// # Errors
-    /// When the file cannot be written; the book stays usable.
-    pub fn save(&mut self) -> Result<(), ClusterError> {
-        if self.dirty {
-            let text = serde_json::to_string_pretty(&self.peers).unwrap_or_default();
-            replace_file(&self.path, &text)?;
-            (self.dirty, self.has_unsaved_peer) = (false, false);
-        }
-        Ok(())
+    /// Begins to write the book, if the file is outdated.
+    pub fn save(&mut self) -> Option<PendingWrite> {
+        self.has_unsaved_peer = false;
+        let is_outdated = std::mem::take(&mut self.dirty) || self.file.has_failed();
+        is_outdated.then(|| self.file.write(serde_json::to_string_pretty(&self.peers).unwrap_or_default()))
     }
 }
 
@@ -213,7 +212,7 @@ mod tests {
         let mut book = PeerBook::open(dir.path());
         book.record_alive(&member("a", "z", 1), 1000);
         assert!(book.has_unsaved_peer() && book.was_seen_alive("a") && !book.was_seen_alive("b"));
-        book.save().unwrap();
+        book.save().unwrap().wait().unwrap();
         book.record_alive(&member("a", "z", 2), 1000);
         assert!(!book.has_unsaved_peer(), "the same peer at the same address can wait");
         let mut again = PeerBook::open(dir.path());
@@ -238,7 +237,7 @@ mod tests {
         let (from, until) = (at - 100_000 - 2_400_000, at + 90_000);
         m.generation = 3;
         (m.record.born, m.record.head) = (6, crate::gossip::gossip_keys::HeadSummary::default());
-        book.save().unwrap();
+        book.save().unwrap().wait().unwrap();
         let mut book = PeerBook::open(dir.path());
         book.record_alive(&m, until);
         book.record_alive(&m, until + 100_000);

@@ -45,7 +45,7 @@ impl LostRanges {
                 tracker.add_range(r.from, r.until);
             });
             if before != tracker.ranges() || tracker.ranges().is_empty() {
-                tracker.save()?;
+                tracker.save().wait()?;
             }
         }
         Ok(())

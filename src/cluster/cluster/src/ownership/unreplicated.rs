@@ -8,9 +8,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::error::ClusterError;
 use crate::gossip::gossip_keys::{TimeRange, limit_ranges};
-use crate::join::identity::replace_file;
+use crate::state_writer::{PendingWrite, StateWriter};
 
 /// Maximum number of ranges.
 pub const RANGES_MAX: usize = 64;
@@ -23,7 +22,7 @@ pub const TAKEOVER_MS: i64 = FAILURE_DETECTION_MS + 5_000;
 /// Holds the unreplicated ranges and their file.
 #[derive(Debug)]
 pub struct UnreplicatedTracker {
-    path: PathBuf,
+    file: StateWriter,
     ranges: Vec<TimeRange>,
     known_peers: usize,
 }
@@ -63,7 +62,7 @@ impl UnreplicatedTracker {
 
     /// A tracker with these ranges; `save` writes to `path`.
     pub fn from_ranges(path: PathBuf, ranges: Vec<TimeRange>) -> Self {
-        Self { path, ranges, known_peers: 0 }
+        Self { file: StateWriter::new(path), ranges, known_peers: 0 }
     }
 
     /// Updates the ranges at `now_ms`: `peers` other ready nodes share the scraping, and a new owner needs `linger_ms`
@@ -122,12 +121,15 @@ impl UnreplicatedTracker {
         self.ranges != before
     }
 
-    /// Writes the ranges to disk.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
-    pub fn save(&self) -> Result<(), ClusterError> {
-        replace_file(&self.path, &serde_json::to_string(&self.ranges).unwrap_or_default())
+    /// Begins to write the ranges to disk. Unlock a shared tracker before waiting for that.
+    pub fn save(&self) -> PendingWrite {
+        self.file.write(serde_json::to_string(&self.ranges).unwrap_or_default())
+    }
+
+    /// Adds ranges. Returns the write that has them, unless it has ended already.
+    pub fn declare(&mut self, ranges: &[TimeRange]) -> Option<PendingWrite> {
+        let added = ranges.iter().filter(|r| self.add_range(r.from, r.until)).count();
+        if added > 0 { Some(self.save()) } else { self.file.pending().filter(|_| !ranges.is_empty()) }
     }
 
     fn extend_range(&mut self, from: i64, until: i64) {
@@ -183,19 +185,19 @@ mod tests {
     fn the_last_saved_ranges_are_read_again() {
         let dir = tempfile::tempdir().unwrap();
         let mut t = with_two_ranges(dir.path());
-        t.save().unwrap();
+        t.save().wait().unwrap();
         t.add_range(10_000, 11_000);
-        t.save().unwrap();
+        t.save().wait().unwrap();
         assert_eq!(UnreplicatedTracker::open(dir.path()).ranges(), t.ranges());
     }
 
     #[test]
     fn data_from_before_zones_were_tracked_counts_as_in_one_zone() {
         let dir = tempfile::tempdir().unwrap();
-        with_two_ranges(dir.path()).save().unwrap();
+        with_two_ranges(dir.path()).save().wait().unwrap();
         let upgraded = UnreplicatedTracker::open_for_zone(dir.path(), true, 9);
         assert_eq!(upgraded.ranges(), [TimeRange { from: i64::MIN, until: 9 }]);
-        upgraded.save().unwrap();
+        upgraded.save().wait().unwrap();
         assert_eq!(UnreplicatedTracker::open_for_zone(dir.path(), true, 50).ranges(), upgraded.ranges());
         assert!(UnreplicatedTracker::open_for_zone(&dir.path().join("new"), false, 9).ranges().is_empty());
     }

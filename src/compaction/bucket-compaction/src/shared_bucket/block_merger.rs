@@ -66,8 +66,8 @@ impl BlockMerger {
     /// When the directory cannot be created.
     pub fn new(context: &WorkerContext, group: &str) -> MergeResult<Self, StorageError> {
         let dir = context.scratch.join(group);
-        let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
+        koios_runtime::disk::remove_dir(&dir);
+        koios_runtime::disk::create_dir(&dir).map_err(StorageError::file(&dir))?;
         Ok(Self { dir })
     }
 
@@ -106,7 +106,7 @@ impl BlockMerger {
                 MergeOptions { streamed: Some(&streamed), ..MergeOptions::new(&parent, output, &stop) },
             );
             for source in opened.iter().filter(|b| b.dir().starts_with(&parent)) {
-                let _ = std::fs::remove_dir_all(source.dir());
+                koios_runtime::disk::remove_dir(source.dir());
             }
             (local, made)
         };
@@ -145,6 +145,6 @@ impl BlockMerger {
 
 impl Drop for BlockMerger {
     fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.dir);
+        koios_runtime::disk::remove_dir(&self.dir);
     }
 }

@@ -177,7 +177,7 @@ impl CompactionBackend for SharedBackend {
         }
         let bucket = &self.context.bucket;
         let bytes = upload_data(bucket, &dir, meta.ulid).await?;
-        let _ = std::fs::remove_dir_all(&dir);
+        koios_runtime::disk::remove_dir(&dir);
         failpoint::crash_point("compaction uploaded");
         // The second look is the one that `delete_series` relies on. The first is for a crash before it, after which
         // `cleanup` would publish the output.

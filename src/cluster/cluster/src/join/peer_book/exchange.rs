@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(tell(book, &lost, 5), Some((1, 5)));
         assert_eq!(tell(book, &left, 4), Some((1, 5)));
         assert_eq!(tell(book, &left, 6), Some((1, 6)), "a known node has left meanwhile");
-        book.save().unwrap();
+        book.save().unwrap().wait().unwrap();
         *book = PeerBook::open(dir.path());
         assert!(!book.was_seen_alive("a") && tell(book, &left, 6).is_some() && book.was_seen_alive("a"));
         book.mark_removed(|_, _| true);

@@ -120,3 +120,17 @@ async fn three_in_ten_frames_lost_lose_nobody() {
         until(g, "news comes through", |v| v.members["n3"].record.weight == 9).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_have_met_under_wrong_addresses_meet_again_through_the_seed() {
+    let (support, at) = (TestNetwork::new(Duration::from_millis(200)), free_addresses(4));
+    let start = |name, n: usize| {
+        Gossip::start(GossipOptions { advertise: at[n + 2], ..support.options(name, at[n], 1) }, record("z"))
+    };
+    let (a, b) = (start("a", 0).await.unwrap(), start("b", 1).await.unwrap());
+    b.introduce(at[0]);
+    until(&b, "b has given up", |v| v.members.get("a").is_some_and(|m| !m.is_alive())).await;
+    a.readvertise(at[0]);
+    b.readvertise(at[1]);
+    until(&b, "a at its address", |v| v.members["a"].gossip == at[0] && ready(v) == 2).await;
+}

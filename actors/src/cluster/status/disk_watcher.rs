@@ -1,0 +1,65 @@
+//! Reports on `/cluster` the troubles of a disk that no failed write shows: it hangs, or a state file was unreadable.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use koios_cluster::{NodeProblems, Problem, state_file};
+use koios_runtime::{AskError, Tasks, next_tick};
+
+use super::recorder::on_thread;
+use crate::ingest::ShardRouter;
+use crate::ingest::shard::CheckWal;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A WAL that takes longer counts as hanging. With usual intervals, scrapes are skipped from about then on.
+const WAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What is checked, and where it is reported.
+#[derive(Clone)]
+pub struct DiskWatcher {
+    /// Name of this node.
+    pub node: String,
+    /// Has the shards.
+    pub router: ShardRouter,
+    /// The directory of the state files.
+    pub state_dir: PathBuf,
+    /// Gets the reports.
+    pub problems: Arc<NodeProblems>,
+}
+
+impl DiskWatcher {
+    /// Checks until the process ends.
+    pub fn start(self, tasks: &Tasks) {
+        tasks.supervise("disk-watcher", self, |watcher| async move {
+            futures::join!(watcher.watch_wals(), watcher.watch_state_files());
+        });
+    }
+
+    async fn watch_wals(&self) {
+        loop {
+            next_tick(CHECK_INTERVAL).await;
+            let responses = join_all(self.router.shards().iter().map(|s| s.ask(CheckWal, WAL_TIMEOUT))).await;
+            let hangs = responses.iter().any(|response| matches!(response, Err(AskError::TimedOut { .. })));
+            let why = hangs.then(|| format!("a write or sync takes more than {} s", WAL_TIMEOUT.as_secs()));
+            koios_telemetry::log_state!(level: ERROR, why.as_ref(), "the WAL does not respond");
+            let problem = why.map(|why| Problem {
+                is_failing: true,
+                cause: format!("the WAL of {} does not respond: {why}", self.node),
+                advice: "check whether its disk hangs or is overloaded. The node goes on by itself"
+                    .to_owned(),
+            });
+            self.problems.set("hanging disk", problem);
+        }
+    }
+
+    async fn watch_state_files(&self) {
+        loop {
+            let (node, dir) = (self.node.clone(), self.state_dir.clone());
+            let problem = on_thread(move || state_file::problem(&node, &dir)).await;
+            self.problems.set("state files", problem.flatten());
+            next_tick(CHECK_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! A disk that hangs costs only what needs it, and `/cluster` names it.
+//!
+//! Named pipes stand in for it: a node that opens one for writing waits until somebody reads.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use koios_cluster_tests::api::now;
+use koios_cluster_tests::http_recorder::HttpRecorder;
+use koios_cluster_tests::netns::lab::{all_ready, state_is};
+use koios_cluster_tests::push::{Push, ms, named};
+use koios_cluster_tests::{Node, NodeSpec, scratch, until};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+async fn hang_at(path: &Path) {
+    until("no file in the way", TIMEOUT, || async {
+        let made = Command::new("mkfifo").arg(path).output().expect("mkfifo");
+        if made.status.success() { Ok(()) } else { Err(format!("{made:?}")) }
+    })
+    .await;
+}
+
+async fn health_says(node: &Node, words: &str, is_said: bool) {
+    until(words, TIMEOUT, || async {
+        let health = node.api().data("/api/v1/cluster", &[]).await?["health"].to_string();
+        if health.contains(words) == is_said { Ok(()) } else { Err(health) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_whose_state_files_hang_follows_the_cluster_and_sends_its_alerts() {
+    let (dir, alertmanager) = (scratch(), HttpRecorder::start(200, "{}").await);
+    let config = dir.path().join("prometheus.yml");
+    let text = format!(
+        "global: {{evaluation_interval: 1s}}\nscrape_configs: []\nrule_files: [rules.yml]\n\
+         alerting: {{alertmanagers: [{{static_configs: [{{targets: ['{}']}}]}}]}}\n",
+        alertmanager.addr
+    );
+    std::fs::write(&config, text).unwrap();
+    let groups = (0..12).map(|n| format!("- {{name: g{n}, rules: [{{alert: Alert{n}X, expr: m}}]}}\n"));
+    std::fs::write(dir.path().join("rules.yml"), format!("groups:\n{}", String::from_iter(groups))).unwrap();
+    let seed = NodeSpec::new("n0", dir.path()).config(&config);
+    let other = |name| NodeSpec::new(name, dir.path()).config(&config).join(&seed).start();
+    let mut nodes = vec![seed.start(), other("n1"), other("n2"), other("n3")];
+    all_ready(&nodes).await;
+
+    // The loss of a peer is written to these files, and a new peer to the last one.
+    for file in ["sole", "block-copies", "scrapes-compared"] {
+        hang_at(&seed.dir.join(format!("cluster/{file}.tmp"))).await;
+    }
+    nodes[3].kill();
+    state_is(&nodes[0].api(), "n3", "dead").await;
+    hang_at(&seed.dir.join("cluster/peers.tmp")).await;
+    nodes[3] = nodes[3].spec.start();
+    nodes.push(other("n4"));
+    all_ready(&nodes).await;
+
+    assert_eq!(Push::v1(vec![named("m", &[(ms(), 1.0)])]).to(seed.http()).await.unwrap().status, 204);
+    until("the alerts of all groups", TIMEOUT, || async {
+        let requests = alertmanager.requests.lock();
+        let sent =
+            String::from_iter(requests.iter().map(|(_, request)| String::from_utf8_lossy(&request.body)));
+        let missing = Vec::from_iter((0..12).filter(|n| !sent.contains(&format!("Alert{n}X"))));
+        if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} are missing")) }
+    })
+    .await;
+    assert_eq!(nodes[0].api().number("m", now()).await, Ok(1.0));
+    nodes[4].kill();
+    state_is(&nodes[0].api(), "n4", "dead").await;
+}
+
+/// In this mode no write fails or waits, so nothing else would tell that samples are not durable.
+#[tokio::test]
+async fn a_sync_that_hangs_is_reported_until_it_ends() {
+    let dir = scratch();
+    let config = dir.path().join("prometheus.yml");
+    std::fs::write(&config, "scrape_configs: []\nkoios: {storage: {wal_sync: interval}}\n").unwrap();
+    let node = NodeSpec::new("n", dir.path()).config(&config).start();
+    node.ready().await;
+    let synced = node.spec.dir.join("head/shard-0/wal/synced");
+    hang_at(&synced).await;
+    let series = (0..2000).map(|n| named(&format!("m{n}"), &[(ms(), 1.0)]));
+    assert_eq!(Push::v1(series.collect()).to(node.spec.http()).await.unwrap().status, 204);
+    health_says(&node, "the WAL of n does not respond", true).await;
+    assert_eq!(node.api().number("m7", now()).await, Ok(1.0));
+    let _reader = std::fs::File::open(&synced).unwrap();
+    std::fs::remove_file(&synced).unwrap();
+    health_says(&node, "does not respond", false).await;
+}
