@@ -75,6 +75,7 @@ pub fn storage_on(runtime: &NodeRuntime, dir: &Path, bucket: Bucket) -> BlockSto
         node: "n".to_owned(),
         dir: dir.to_owned(),
         block_range_ms: 7_200_000,
+        disk_hangs: Arc::default(),
         cutting: Arc::default(),
         recently_cut: RecentlyCutBlocks::open(dir.join("moved"), runtime.clock.clone()),
         block_ledger: UnreplicatedRanges::open(dir, false, 0).blocks,
@@ -147,6 +148,7 @@ pub fn samples(names: &[&str], times: std::ops::Range<i64>) -> BTreeSet<(String,
 /// The leases of a node in a shared bucket.
 pub fn leases(storage: &BlockStorage) -> Arc<LeaseManager> {
     Arc::new(LeaseManager {
+        disk_hangs: storage.disk_hangs.clone(),
         bucket: storage.bucket.clone(),
         owner: storage.node.clone(),
         generation: 1,

@@ -10,6 +10,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::http_recorder::HttpRecorder;
 use koios_cluster_tests::netns::lab::{all_ready, state_is};
 use koios_cluster_tests::push::{Push, ms, named};
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,7 +48,7 @@ async fn a_node_whose_state_files_hang_follows_the_cluster_and_sends_its_alerts(
     let mut nodes = vec![seed.start(), other("n1"), other("n2"), other("n3")];
     all_ready(&nodes).await;
 
-    // The loss of a peer is written to these files, and a new peer to the last one.
+    // The loss of a peer is written to the first of these files, and a new peer to `peers`.
     for file in ["sole", "block-copies", "scrapes-compared"] {
         hang_at(&seed.dir.join(format!("cluster/{file}.tmp"))).await;
     }
@@ -67,24 +68,28 @@ async fn a_node_whose_state_files_hang_follows_the_cluster_and_sends_its_alerts(
         if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} are missing")) }
     })
     .await;
-    assert_eq!(nodes[0].api().number("m", now()).await, Ok(1.0));
+    until_equal(1.0, async || nodes[0].api().number("m", now()).await).await;
     nodes[4].kill();
     state_is(&nodes[0].api(), "n4", "dead").await;
 }
 
-/// In this mode no write fails or waits, so nothing else would tell that samples are not durable.
 #[tokio::test]
 async fn a_sync_that_hangs_is_reported_until_it_ends() {
     let dir = scratch();
     let config = dir.path().join("prometheus.yml");
-    std::fs::write(&config, "scrape_configs: []\nkoios: {storage: {wal_sync: interval}}\n").unwrap();
-    let node = NodeSpec::new("n", dir.path()).config(&config).start();
+    std::fs::write(&config, "scrape_configs: []\n").unwrap();
+    let node = NodeSpec::new("n", dir.path()).config(&config).arg("--web.enable-admin-api").start();
     node.ready().await;
+    // The first sync creates this file.
     let synced = node.spec.dir.join("head/shard-0/wal/synced");
     hang_at(&synced).await;
     let series = (0..2000).map(|n| named(&format!("m{n}"), &[(ms(), 1.0)]));
-    assert_eq!(Push::v1(series.collect()).to(node.spec.http()).await.unwrap().status, 204);
+    let (push, http) = (Push::v1(series.collect()), node.spec.http());
+    tokio::spawn(async move { push.to(http).await });
     health_says(&node, "the WAL of n does not respond", true).await;
+    let (status, body) =
+        node.api().post_form("/api/v1/admin/tsdb/delete_series", "match[]=m7").await.unwrap();
+    assert!(status == 503 && body.contains("its disk hangs"), "{status} {body}");
     assert_eq!(node.api().number("m7", now()).await, Ok(1.0));
     let _reader = std::fs::File::open(&synced).unwrap();
     std::fs::remove_file(&synced).unwrap();

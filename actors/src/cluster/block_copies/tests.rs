@@ -163,6 +163,8 @@ async fn parts_belong_into_their_block() {
     assert!(taker.receiver.part(part, vec![1]).await.unwrap_err().to_string().contains("begins at 5"));
     let offer = CopyOffer { block: id(1), bytes: u64::MAX, max_time: None };
     assert!(taker.receiver.offer(&offer).refused.contains("no room"));
+    taker.receiver.storage.disk_hangs.store(true, Ordering::Relaxed);
+    assert!(taker.receiver.offer(&CopyOffer { bytes: 1, ..offer }).refused.contains("disk hangs"));
     taker.receiver.stops.store(true, Ordering::Relaxed);
     assert!(taker.receiver.offer(&CopyOffer { bytes: 1, ..offer }).refused.contains("shutting down"));
 }

@@ -1,11 +1,12 @@
 //! Reports on `/cluster` the troubles of a disk that no failed write shows: it hangs, or a state file was unreadable.
 
-use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
 use koios_cluster::{NodeProblems, Problem, state_file};
+use koios_node_storage::BlockStorage;
 use koios_runtime::{AskError, Tasks, next_tick};
 
 use super::recorder::on_thread;
@@ -19,12 +20,10 @@ const WAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// What is checked, and where it is reported.
 #[derive(Clone)]
 pub struct DiskWatcher {
-    /// Name of this node.
-    pub node: String,
+    /// Has the directory, and gets `disk_hangs`.
+    pub storage: Arc<BlockStorage>,
     /// Has the shards.
     pub router: ShardRouter,
-    /// The directory of the state files.
-    pub state_dir: PathBuf,
     /// Gets the reports.
     pub problems: Arc<NodeProblems>,
 }
@@ -42,11 +41,12 @@ impl DiskWatcher {
             next_tick(CHECK_INTERVAL).await;
             let responses = join_all(self.router.shards().iter().map(|s| s.ask(CheckWal, WAL_TIMEOUT))).await;
             let hangs = responses.iter().any(|response| matches!(response, Err(AskError::TimedOut { .. })));
+            self.storage.disk_hangs.store(hangs, Ordering::Relaxed);
             let why = hangs.then(|| format!("a write or sync takes more than {} s", WAL_TIMEOUT.as_secs()));
             koios_telemetry::log_state!(level: ERROR, why.as_ref(), "the WAL does not respond");
             let problem = why.map(|why| Problem {
                 is_failing: true,
-                cause: format!("the WAL of {} does not respond: {why}", self.node),
+                cause: format!("the WAL of {} does not respond: {why}", self.storage.node),
                 advice: "check whether its disk hangs or is overloaded. The node goes on by itself"
                     .to_owned(),
             });
@@ -56,7 +56,7 @@ impl DiskWatcher {
 
     async fn watch_state_files(&self) {
         loop {
-            let (node, dir) = (self.node.clone(), self.state_dir.clone());
+            let (node, dir) = (self.storage.node.clone(), self.storage.dir.join("cluster"));
             let problem = on_thread(move || state_file::problem(&node, &dir)).await;
             self.problems.set("state files", problem.flatten());
             next_tick(CHECK_INTERVAL).await;

@@ -164,6 +164,20 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
 }
 
 #[actix::test]
+async fn a_node_whose_disk_hangs_claims_no_recovery() {
+    let mut world = World::new().await;
+    world.append(10);
+    world.ship(&world.archiver(7).await, &mut ArchiverState::default()).await;
+    let (b, mut state) = (world.recovery("b").await, RecoveryState::default());
+    b.storage.disk_hangs.store(true, std::sync::atomic::Ordering::Relaxed);
+    b.scan_archives(&mut state).await.unwrap();
+    world.clock.advance_ms(SILENCE_NS / 1_000_000);
+    assert!(b.scan_archives(&mut state).await.unwrap_err().to_string().contains("hangs"));
+    // The first term is still free.
+    world.taken_over_by_b(0).await;
+}
+
+#[actix::test]
 async fn a_node_whose_log_was_recovered_begins_another() {
     let mut world = World::new().await;
     let (archiver, mut state) = (world.archiver(7).await, ArchiverState::default());

@@ -113,6 +113,9 @@ impl CopyReceiver {
         if self.stops.load(Ordering::Acquire) {
             return Err(CopyError::refused("it is shutting down"));
         }
+        if self.storage.disk_hangs.load(Ordering::Relaxed) {
+            return Err(CopyError::refused("its disk hangs"));
+        }
         let catalogue = self.storage.view();
         if !catalogue.was_read() || catalogue.status().notices().contains_key(&BucketIssue::Read) {
             return Err(CopyError::refused("it cannot read its bucket"));

@@ -53,6 +53,8 @@ async fn run_round(gossip: &Gossip, peers: &PeerClients, round: usize) -> Durati
         join_all(Vec::from_iter(asked.map(|m| peers.call::<Book>(m, &(), RESPONSE_TIMEOUT)))).await;
     // Versions before 0.3.0 do not know the call.
     let is_answered = responses.iter().any(|response| matches!(response, Ok(_) | Err(CallError::Unknown(_))));
+    let error = responses.iter().find_map(|response| response.as_ref().err()).filter(|_| !is_answered);
+    koios_telemetry::log_state!(level: INFO, error, "no peer has said which nodes are down, will retry");
     let books = Vec::from_iter(responses.into_iter().flatten());
     let knows_living = |view: &Arc<ClusterView>| {
         books.iter().flatten().all(|entry| !entry.is_alive || view.members.contains_key(&entry.name))

@@ -40,6 +40,9 @@ impl Deletions {
         if !self.setup.enabled {
             return Err(DeletionRefusal::Disabled);
         }
+        if self.storage.disk_hangs.load(std::sync::atomic::Ordering::Relaxed) {
+            return Err(DeletionRefusal::DiskHangs);
+        }
         if FileSystemRoom::of(&self.storage.dir).is_ok_and(|room| room.is_full()) {
             return Err(DeletionRefusal::DiskFull);
         }

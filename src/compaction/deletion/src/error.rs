@@ -30,6 +30,9 @@ pub enum DeletionRefusal {
     /// The disk is full.
     #[error("its disk is full, so it cannot record a deletion. Free some space, or lower the retention")]
     DiskFull,
+    /// Writes to the disk do not end.
+    #[error("its disk hangs, so it cannot record a deletion. Repair the disk, or stop the node")]
+    DiskHangs,
     /// The list of deletions cannot be written.
     #[error("{0}")]
     NotSaved(#[from] koios_cluster::ClusterError),

@@ -105,6 +105,7 @@ impl BlockComponents {
             node: me.name.clone(),
             dir: dir.clone(),
             block_range_ms: settings.config.koios.storage.block_range_ms,
+            disk_hangs: Arc::default(),
             cutting: Arc::default(),
             recently_cut: RecentlyCutBlocks::open(dir.join("cluster").join("moved"), runtime.clock.clone()),
             block_ledger,

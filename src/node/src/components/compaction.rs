@@ -56,6 +56,7 @@ pub(super) fn open(
             );
         }
         return BucketCompaction::Shared(Arc::new(LeaseManager {
+            disk_hangs: storage.disk_hangs.clone(),
             bucket: storage.bucket.clone(),
             owner: me.name.clone(),
             generation: me.generation.value,

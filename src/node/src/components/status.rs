@@ -46,9 +46,8 @@ impl NodeComponents {
         };
         limit_watcher.start(&self.runtime.tasks);
         let disk_watcher = DiskWatcher {
-            node: wiring.me.name.clone(),
+            storage: self.blocks.storage.blocks.clone(),
             router: self.ingest.router.clone(),
-            state_dir: self.blocks.storage.dir.join("cluster"),
             problems: self.queries.problems.clone(),
         };
         disk_watcher.start(&self.runtime.tasks);

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use koios_block::BlockMeta;
 use koios_model::{BlockId, Clock, Labels, Reloadable};
@@ -22,6 +23,8 @@ pub struct BlockStorage {
     pub node: String,
     /// The storage directory.
     pub dir: PathBuf,
+    /// Whether writes to its disk hang. The node then takes no work that others would wait for.
+    pub disk_hangs: Arc<AtomicBool>,
     /// Length of a block that is cut from the head, milliseconds.
     pub block_range_ms: i64,
     /// Held while the head is written to blocks and truncated, and by work that must not run meanwhile.

@@ -61,9 +61,12 @@ impl WalRecovery {
         self.storage.dir.join("adopting")
     }
 
-    /// Refuses a recovery that would fill the disk on which this node's own WAL is.
+    /// Refuses a recovery that would fill the disk on which this node's own WAL is, or would hang on it.
     pub(crate) fn check_room(&self, objects: &ArchivedObjects) -> Result<(), StorageError> {
         let dir = &self.storage.dir;
+        if self.storage.disk_hangs.load(std::sync::atomic::Ordering::Relaxed) {
+            return Err(format!("the disk of {} hangs", dir.display()).into());
+        }
         // The restored files, and the blocks, which are compressed.
         let needed = objects.bytes.saturating_add(objects.bytes / 2);
         let spare = FileSystemRoom::of(dir).map_err(StorageError::file(dir))?.spare_bytes();

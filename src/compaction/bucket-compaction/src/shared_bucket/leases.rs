@@ -35,6 +35,8 @@ pub struct LeaseManager {
     pub net: Handle,
     /// Number of leases taken since the start.
     pub taken: AtomicU64,
+    /// While this is set, no lease is taken or renewed, so that another node does the work.
+    pub disk_hangs: Arc<AtomicBool>,
 }
 
 impl LeaseManager {
@@ -65,8 +67,8 @@ impl LeaseManager {
         Ok(Some(LeaseState { term, lease, beat }))
     }
 
-    /// Tries to take lease number `term` of a group. `None` when another process was first. `about` describes
-    /// the group for users.
+    /// Tries to take lease number `term` of a group. `None` when another process was first, or the disk hangs.
+    /// `about` describes the group for users.
     ///
     /// # Errors
     /// The error of the object store.
@@ -76,6 +78,9 @@ impl LeaseManager {
         term: u64,
         about: &str,
     ) -> Result<Option<LeaseGuard>, StorageError> {
+        if self.disk_hangs.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         let begun_ns = self.clock.mono_ns();
         let tries = self.taken.fetch_add(1, Ordering::Relaxed);
         let attempt = format!("{}/{}/{begun_ns}/{tries}", self.owner, self.generation);
@@ -135,6 +140,7 @@ impl LeaseManager {
             clock: koios_model::SystemClock::shared(),
             net: Handle::current(),
             taken: AtomicU64::default(),
+            disk_hangs: Arc::default(),
         })
     }
 }
@@ -168,7 +174,9 @@ impl LeaseRenewal {
     async fn renew(&self) {
         let every = Duration::from_nanos(self.held.lock().renew_every_ns());
         loop {
-            if let Err(why) = self.write_heartbeat(false).await {
+            if !self.leases.disk_hangs.load(Ordering::Relaxed)
+                && let Err(why) = self.write_heartbeat(false).await
+            {
                 tracing::debug!(group = self.group, err = %why, "could not renew the lease, will retry");
             }
             if self.lost.load(Ordering::Acquire) {
@@ -275,6 +283,21 @@ impl Drop for LeaseGuard {
 mod tests {
     use super::*;
     use koios_compact::coordination::lease::LeaseWatcher;
+
+    #[tokio::test]
+    async fn a_node_whose_disk_hangs_lets_its_lease_expire_and_takes_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let leases = LeaseManager::on_directory(dir.path(), "a", 1500).await;
+        let held = leases.try_acquire("g", 1, "{}").await.unwrap().unwrap();
+        leases.disk_hangs.store(true, Ordering::Relaxed);
+        assert!(leases.try_acquire("other", 1, "{}").await.unwrap().is_none());
+        let expired = async {
+            while held.is_valid() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), expired).await.unwrap();
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn of_many_one_takes_it_and_a_higher_term_ends_it() {

@@ -245,6 +245,7 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
 /// The leases of this process, which runs `command`.
 fn lease_manager(command: &str, bucket: &Bucket, clock: &Arc<dyn Clock>) -> Arc<LeaseManager> {
     Arc::new(LeaseManager {
+        disk_hangs: Arc::default(),
         bucket: bucket.clone(),
         owner: format!("koios bucket {command}, process {}", std::process::id()),
         generation: 0,
