@@ -7,11 +7,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
+use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::http_recorder::HttpRecorder;
 use koios_cluster_tests::netns::lab::{all_ready, state_is};
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{Node, NodeSpec, scratch, until};
+use koios_cluster_tests::{Exporter, Node, NodeSpec, scratch, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -94,4 +95,25 @@ async fn a_sync_that_hangs_is_reported_until_it_ends() {
     let _reader = std::fs::File::open(&synced).unwrap();
     std::fs::remove_file(&synced).unwrap();
     health_says(&node, "does not respond", false).await;
+}
+
+/// Pauses of the process stand in for slow syncs here.
+#[tokio::test]
+async fn scrapes_that_are_missed_again_and_again_are_counted_and_reported() {
+    let (dir, target) = (scratch(), Exporter::start("t", Behaviour::Series(1)).await);
+    let config = dir.path().join("prometheus.yml");
+    let job =
+        format!("{{job_name: j, scrape_interval: 1s, static_configs: [{{targets: ['{}']}}]}}", target.addr);
+    std::fs::write(&config, format!("scrape_configs: [{job}]")).unwrap();
+    let node = NodeSpec::new("n", dir.path()).config(&config).start();
+    until_equal(1.0, async || node.api().number("count_over_time(up[1m]) > bool 2", now()).await).await;
+    let missed = async || node.api().metric("koios_scrape_iterations_missed_total").await;
+    for _ in 0..3 {
+        let before = missed().await.unwrap();
+        node.signal("-STOP");
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        node.signal("-CONT");
+        until_equal(true, async || missed().await.map(|count| count > before)).await;
+    }
+    health_says(&node, "n has missed scrapes", true).await;
 }

@@ -6,10 +6,12 @@
 //! - Samples that the disk does not take.
 //! - Queries and other requests for which there was no memory.
 //! - Writes, because too many others are in progress.
+//! - Scrapes that it has missed.
 //! - Samples that were dropped on any path in or out (`sample_accounts`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, NodeProblems, Problem};
@@ -17,6 +19,7 @@ use koios_heads::{HeadViews, refused_sources};
 use koios_model::{METRIC_NAME, RequestMemory};
 use koios_runtime::{Tasks, Ticker};
 use koios_status::sample_accounts;
+use koios_targets::{TargetRegistry, missed_scrapes};
 use koios_tenant::SharedCapacity;
 use koios_tsdb::{RejectReason, SeriesLimit};
 use tokio::sync::Mutex;
@@ -47,6 +50,8 @@ pub struct LimitWatcher {
     pub gossip: Arc<Gossip>,
     /// The memory and the connections of pushed requests.
     pub write_capacities: [Arc<SharedCapacity>; 2],
+    /// Knows whether scrapes are missed.
+    pub targets: Arc<TargetRegistry>,
     /// Gets the reports.
     pub problems: Arc<NodeProblems>,
 }
@@ -62,6 +67,7 @@ struct Findings {
     disk: RecentFailure,
     refused_writes: u64,
     writes: RecentFailure,
+    scrapes: RecentFailure,
 }
 
 /// The last failure of one kind, and the number of checks since.
@@ -139,6 +145,7 @@ impl LimitWatcher {
                 watcher.check_series(&mut findings.fullness).await;
                 watcher.check_memory_and_disk(&mut findings);
                 watcher.check_writes(&mut findings);
+                watcher.check_scrapes(&mut findings.scrapes);
                 let drops =
                     sample_accounts::problems(&watcher.runtime.accounts, watcher.runtime.clock.now_ms());
                 watcher.problems.set("unstored samples", drops);
@@ -180,6 +187,12 @@ impl LimitWatcher {
         let is_new = std::mem::replace(&mut findings.refused_writes, refused) < refused;
         self.problems
             .set("writes", findings.writes.update(is_new.then(|| write_problem(&self.gossip.view().me))));
+    }
+
+    fn check_scrapes(&self, recent: &mut RecentFailure) {
+        let is_behind = self.targets.metrics.is_behind.swap(false, Ordering::Relaxed);
+        let problem = recent.update(is_behind.then(|| missed_scrapes::problem(&self.gossip.view().me)));
+        self.problems.set("missed scrapes", problem);
     }
 
     async fn check_series(&self, fullness: &mut Fullness) {

@@ -2,7 +2,7 @@
 //!
 //! Wakes at the first tick after the scheduled time of the target (absolute, the same on every node), fetches on its own
 //! thread, and has the result stored (`scrape_writer`). There is one scrape at a time. One that ends when the next is
-//! due already delays it; times that have passed before are left out. `lastScrape` in `/api/v1/targets` changes only when
+//! due already delays it; times that have passed before are left out and counted. `lastScrape` in `/api/v1/targets` changes only when
 //! the samples are acknowledged. Bound: 2 messages. After a panic it starts with an empty cache and writes no stale
 //! markers.
 
@@ -17,6 +17,7 @@ use koios_scrape::{
 };
 use koios_targets::failure_log::FailureLog;
 use koios_targets::job_targets::ActiveTarget;
+use koios_targets::missed_scrapes::RecentGaps;
 use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use koios_tsdb::RejectReason;
 
@@ -61,6 +62,7 @@ pub(super) struct Scraper {
     /// Size of the last page of which no series was refused, bytes. So much is fetched even when memory is short.
     usual_bytes: u64,
     last_due: i64,
+    gaps: RecentGaps,
     /// When the last scrape with the current interval began, monotonic nanoseconds.
     last_start_ns: Option<u64>,
     /// Starts the next scrape; `None` while one runs.
@@ -96,6 +98,7 @@ impl Scraper {
             is_heavy: false,
             usual_bytes: 0,
             last_due: i64::MIN,
+            gaps: RecentGaps::default(),
             stopping: false,
             ends: false,
             _exit_guard: exit_guard,
@@ -126,13 +129,16 @@ impl Scraper {
             // The process was stopped meanwhile. What the target exposes now belongs to a later time.
             return self.schedule_next(ctx);
         }
-        self.last_due = due;
+        let last_due = std::mem::replace(&mut self.last_due, due);
         let now_ns = self.setup.clock.mono_ns();
         if let Some(last) = self.last_start_ns.replace(now_ns) {
-            self.setup
-                .target_registry
-                .metrics
-                .record_interval(target.interval_ms, now_ns.saturating_sub(last));
+            let metrics = &self.setup.target_registry.metrics;
+            metrics.record_interval(target.interval_ms, now_ns.saturating_sub(last));
+            let missed = ((due - last_due) / target.interval_ms.max(1) - 1).max(0);
+            metrics.missed.inc_by(missed.unsigned_abs());
+            if self.gaps.record(missed * target.interval_ms) {
+                metrics.is_behind.store(true, Ordering::Relaxed);
+            }
         }
         if let Some(cause) = job.refused.clone() {
             return self.store(due, FetchResult { body: Err(cause.into()), seconds: 0.0 }, ctx);

@@ -12,6 +12,7 @@ pub mod head_reports;
 pub mod job_reports;
 pub mod job_targets;
 pub mod loopback_targets;
+pub mod missed_scrapes;
 pub mod peer_messages;
 pub mod scrape_jobs;
 pub mod scrape_load;

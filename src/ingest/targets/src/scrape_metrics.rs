@@ -3,6 +3,7 @@
 //! Bounds: `INTERVALS_MAX` different scrape intervals; the series of a job end with the job.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 
 use koios_config::ScrapeConfig;
 use koios_model::duration::format_go_duration;
@@ -85,6 +86,10 @@ pub struct ScrapeMetrics {
     pub pool_reloads: Counter,
     /// Target lists that were too long.
     pub target_limit_exceeded: Counter,
+    /// Scheduled scrapes that were left out.
+    pub missed: Counter,
+    /// Set when that keeps happening to a target, and cleared by the report (`missed_scrapes`).
+    pub is_behind: AtomicBool,
     pub(crate) file_errors: Counter,
     pub(crate) file_scan_seconds: Summary,
     updates: Mutex<BTreeMap<&'static str, DiscoveryUpdates>>,
@@ -161,6 +166,8 @@ impl ScrapeMetrics {
         ] {
             e.counter(&format!("prometheus_target_{name}_total"), help, &[], counter.get());
         }
+        let help = "Total number of scheduled scrapes that this node left out because it was late.";
+        e.counter("koios_scrape_iterations_missed_total", help, &[], self.missed.get());
         let help = "Failures to read a target file.";
         e.counter("prometheus_sd_file_read_errors_total", help, &[], self.file_errors.get());
         let (name, help) =

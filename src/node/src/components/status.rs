@@ -42,6 +42,7 @@ impl NodeComponents {
             runtime: self.runtime.clone(),
             gossip: gossip.clone(),
             write_capacities,
+            targets: self.ingest.target_registry.clone(),
             problems: self.queries.problems.clone(),
         };
         limit_watcher.start(&self.runtime.tasks);
