@@ -3,7 +3,6 @@
 //! Named pipes stand in for it: a node that opens one for writing waits until somebody reads.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
@@ -13,13 +12,13 @@ use koios_cluster_tests::netns::lab::{all_ready, state_is};
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Exporter, Node, NodeSpec, scratch, until};
+use rustix::fs::{CWD, Mode, mkfifoat};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn hang_at(path: &Path) {
     until("no file in the way", TIMEOUT, || async {
-        let made = Command::new("mkfifo").arg(path).output().expect("mkfifo");
-        if made.status.success() { Ok(()) } else { Err(format!("{made:?}")) }
+        mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR).map_err(|e| e.to_string())
     })
     .await;
 }
