@@ -186,6 +186,8 @@ impl StatePublisher {
                 tracker.save();
             }
         }
+        // Repeats a write that has failed.
+        tracker.unsaved();
         if let Some(t) = min_time {
             tracker.prune(t);
         }

@@ -24,9 +24,8 @@ use koios_heads::PendingCopies;
 use koios_model::Clock;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite};
 use koios_remote_api::replication::{CopySource, PeerNumbers};
-use koios_remote_api::{
-    PushBatch, PushError, PushOutcome, PushRejectReason, PushSample, SeriesCache, WriteBackend,
-};
+use koios_remote_api::{PushBatch, PushError, PushOutcome, PushRejectReason, SeriesCache, WriteBackend};
+use koios_runtime::without_yield;
 use koios_tenant::Tenancy;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -34,6 +33,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::write_plan::{ExemplarOnlySeries, OwnerCache, WritePlan, WriteRing};
+use crate::declaration::Declaration;
 use crate::replica_client::{ReplicaClient, TIMEOUT, push_part, to_peer, unavailable};
 use crate::send_permits::SendPermits;
 use crate::tenant_series::nodes_of_tenant;
@@ -41,8 +41,6 @@ use crate::tenant_series::nodes_of_tenant;
 /// Samples of new series that a full node refuses are worth another try while they are younger than this,
 /// milliseconds. After that they are dropped, because the sender sends nothing else until then.
 const FULL_RETRY_MS: i64 = 60_000;
-/// Samples further in the future are ignored here, because the head rejects them.
-const FUTURE_MS: i64 = 86_400_000;
 
 /// Dependencies of the distributor.
 pub struct DistributorSetup {
@@ -132,21 +130,25 @@ impl Distributor {
         Self { tenancy, ..self }
     }
 
-    async fn record_unreplicated(
-        &self,
-        unreplicated: &Mutex<UnreplicatedTracker>,
+    fn declaration<'a>(
+        &'a self,
+        trackers: &'a [&'a Mutex<UnreplicatedTracker>],
         batch: &PushBatch,
-    ) -> Result<(), PushError> {
-        if declare_unreplicated(unreplicated, &batch.samples, self.setup.clock.now_ms()).await? {
-            (self.setup.publish_unreplicated)();
-        }
-        Ok(())
+    ) -> Declaration<'a> {
+        Declaration::new(
+            trackers,
+            &*self.setup.publish_unreplicated,
+            &[&batch.samples],
+            self.setup.clock.now_ms(),
+        )
     }
 
     async fn write_locally(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        self.record_unreplicated(&self.setup.unreplicated, &batch).await?;
-        self.record_unreplicated(&self.setup.zone_unreplicated, &batch).await?;
+        let trackers = [&*self.setup.unreplicated, &*self.setup.zone_unreplicated];
+        let declaration = self.declaration(&trackers, &batch);
+        declaration.record().await?;
         let outcome = self.setup.local.push(batch.clone()).await?;
+        declaration.record().await?;
         self.retry_when_full(&batch, outcome)
     }
 
@@ -206,28 +208,6 @@ fn results(samples: &[u32], outcome: &PushOutcome) -> Vec<(u32, ReplicaResult<Pu
     all
 }
 
-/// Records that the time range of samples has no other copy, or none in another zone. Samples too far in the
-/// future are not counted, because they are rejected. Returns whether the range may be new; peers should then be
-/// notified at once.
-pub(crate) async fn declare_unreplicated(
-    unreplicated: &Mutex<UnreplicatedTracker>,
-    samples: &[PushSample],
-    now_ms: i64,
-) -> Result<bool, PushError> {
-    let (mut from, mut until, ceiling) = (i64::MAX, i64::MIN, now_ms.saturating_add(FUTURE_MS));
-    for sample in samples.iter().filter(|sample| sample.t <= ceiling) {
-        (from, until) = (from.min(sample.t), until.max(sample.t));
-    }
-    if from > until {
-        return Ok(false);
-    }
-    let Some(write) = unreplicated.lock().declare(&[koios_cluster::TimeRange { from, until }]) else {
-        return Ok(false);
-    };
-    let unsaved = |e| unavailable(format!("could not record that these samples have only one copy: {e}"));
-    write.saved().await.map(|()| true).map_err(unsaved)
-}
-
 impl Distributor {
     /// Stores metric metadata on this node, unless it was sent together with all samples.
     async fn keep_metadata(&self, batch: &PushBatch, went_along: bool) {
@@ -253,9 +233,9 @@ impl WriteBackend for Distributor {
             return self.write_locally(batch).await;
         };
         let (pair, one_zone) = (ring.is_pair(), ring.may_be_one_zone());
-        if one_zone {
-            self.record_unreplicated(&self.setup.zone_unreplicated, &batch).await?;
-        }
+        let zone = one_zone.then_some(&*self.setup.zone_unreplicated);
+        let declaration = self.declaration(zone.as_slice(), &batch);
+        declaration.record().await?;
         let source = Arc::new(CopySource::by_numbers(batch.clone(), self.numbers.clone()));
         let WritePlan { mut quorum, sends, mut bare, mut why } = ring.plan(&source, &self.owners);
         let went_along = sends.iter().any(|s| s.node.name == me && s.series.len() == batch.samples.len());
@@ -269,7 +249,7 @@ impl WriteBackend for Distributor {
         }
         let (mut copies, mut here, mut exemplars_rejected) = (0, false, 0);
         while pair || quorum.outcome().is_none() {
-            let Some(response) = open.next().await else { break };
+            let Some(response) = without_yield(open.next()).await else { break };
             let Ok(ReplicaResponse { node, samples, outcome }) = response else { continue };
             let further = match outcome {
                 Ok(outcome) => {
@@ -297,9 +277,10 @@ impl WriteBackend for Distributor {
                     why()
                 )));
             }
-            self.record_unreplicated(&self.setup.unreplicated, &batch).await?;
+            self.declaration(&[&self.setup.unreplicated], &batch).record().await?;
             self.check_one_copy(&batch)?;
         }
+        declaration.record().await?;
         self.keep_metadata(&batch, went_along).await;
         self.retry_when_full(
             &batch,

@@ -3,6 +3,7 @@
 //! Each step is a `WriteBackend` around the next one. `Distributor` sends each series to the nodes that keep a copy, and
 //! on each of these `LocalReplicaWriter` decodes it. `ha_routing` and `ha_tracker` keep one sender of each HA pair.
 
+mod declaration;
 pub mod distributor;
 pub mod ha_routing;
 pub mod ha_tracker;

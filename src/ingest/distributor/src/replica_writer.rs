@@ -13,7 +13,7 @@ use koios_remote_api::replication::ReceivedCopy;
 use koios_remote_api::{PushOutcome, WriteBackend};
 use parking_lot::Mutex;
 
-use crate::distributor::declare_unreplicated;
+use crate::declaration::Declaration;
 use crate::ha_tracker::HaElections;
 
 /// The receiving side of the writes between nodes.
@@ -55,12 +55,11 @@ impl LocalReplicaWriter {
             }
             return Ok(write_outcome(&self.elections.push(&sender, copy.labelled).await?));
         }
-        for samples in [&copy.labelled.samples, &copy.samples] {
-            if one_zone && declare_unreplicated(&self.zone_unreplicated, samples, self.clock.now_ms()).await?
-            {
-                (self.publish_unreplicated)();
-            }
-        }
+        let (zone, samples) =
+            (one_zone.then_some(&*self.zone_unreplicated), [&*copy.labelled.samples, &copy.samples]);
+        let declaration =
+            Declaration::new(zone.as_slice(), &*self.publish_unreplicated, &samples, self.clock.now_ms());
+        declaration.record().await?;
         let labelled = async {
             if copy.labelled.is_empty() {
                 Ok(PushOutcome::default())
@@ -70,6 +69,7 @@ impl LocalReplicaWriter {
         };
         let (outcome, numbered) =
             futures::join!(labelled, self.shards.push_numbered(&copy.ids, &copy.samples));
+        declaration.record().await?;
         Ok(copy.reply(outcome?, &numbered?, &self.shards.cache))
     }
 }

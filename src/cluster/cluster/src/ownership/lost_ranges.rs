@@ -10,6 +10,7 @@ use std::path::Path;
 use crate::error::ClusterError;
 use crate::gossip::gossip_keys::TimeRange;
 use crate::ownership::unreplicated::UnreplicatedTracker;
+use crate::state_writer::PendingWrite;
 
 /// The lost ranges of this node.
 #[derive(Debug)]
@@ -40,13 +41,9 @@ impl LostRanges {
         // The second list is written first. Otherwise a crash could leave a lost range that wrongly counts as
         // replicated.
         for (tracker, ranges) in [(&mut self.unreplicated_ranges, alone), (&mut self.ranges, lost)] {
-            let before = tracker.ranges().to_vec();
-            ranges.iter().for_each(|r| {
-                tracker.add_range(r.from, r.until);
-            });
-            if before != tracker.ranges() || tracker.ranges().is_empty() {
-                tracker.save().wait()?;
-            }
+            let write =
+                tracker.declare(ranges).or_else(|| tracker.ranges().is_empty().then(|| tracker.save()));
+            write.map_or(Ok(()), PendingWrite::wait)?;
         }
         Ok(())
     }

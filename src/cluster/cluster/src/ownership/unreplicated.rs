@@ -126,10 +126,15 @@ impl UnreplicatedTracker {
         self.file.write(serde_json::to_string(&self.ranges).unwrap_or_default())
     }
 
-    /// Adds ranges. Returns the write that has them, unless it has ended already.
+    /// Adds ranges. Returns the write that has them, unless they are on disk already.
     pub fn declare(&mut self, ranges: &[TimeRange]) -> Option<PendingWrite> {
         let added = ranges.iter().filter(|r| self.add_range(r.from, r.until)).count();
-        if added > 0 { Some(self.save()) } else { self.file.pending().filter(|_| !ranges.is_empty()) }
+        if added > 0 { Some(self.save()) } else { ranges.first().and_then(|_| self.unsaved()) }
+    }
+
+    /// The last write, unless it has succeeded. One that has failed is begun again.
+    pub fn unsaved(&self) -> Option<PendingWrite> {
+        self.file.pending().or_else(|| self.file.has_failed().then(|| self.save()))
     }
 
     fn extend_range(&mut self, from: i64, until: i64) {

@@ -6,7 +6,7 @@ use koios_cluster::gossip::gossip_keys::{NodeRecord, NodeState};
 use koios_cluster::{Liveness, TimeRange};
 use koios_model::{Labels, ManualClock};
 use koios_remote_api::replica_messages::{read_batch, write_outcome};
-use koios_remote_api::{PushSeries, PushValue, WriteLimits};
+use koios_remote_api::{PushSample, PushSeries, PushValue, WriteLimits};
 use tokio::sync::Notify;
 
 use super::*;
@@ -89,7 +89,7 @@ struct Stage {
     zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     /// How many samples this node had each time it published its ranges with only one copy.
     published: Arc<Mutex<Vec<usize>>>,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 fn stage(nodes: usize, roles: &[(&str, Role)]) -> Stage {
@@ -124,14 +124,7 @@ fn zoned(zones: &[&str], roles: &[(&str, Role)]) -> Stage {
         clock: ManualClock::at(1_000_000),
         net: Handle::current(),
     };
-    Stage {
-        distributor: Distributor::new(setup),
-        cast,
-        unreplicated,
-        zone_unreplicated,
-        published,
-        _dir: dir,
-    }
+    Stage { distributor: Distributor::new(setup), cast, unreplicated, zone_unreplicated, published, dir }
 }
 
 /// `series` series of two samples each.
@@ -222,5 +215,35 @@ async fn holders_learn_when_all_copies_may_lie_in_one_zone() {
         let noted: &[TimeRange] = if one_zone { &[TimeRange { from: 100, until: 200 }] } else { &[] };
         assert_eq!(s.zone_unreplicated.lock().ranges(), noted);
         assert!(s.unreplicated.lock().ranges().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn no_retry_is_acknowledged_until_its_one_copy_is_declared_on_disk() {
+    let s = stage(1, &[]);
+    let in_the_way = s.dir.path().join("sole.tmp");
+    std::fs::create_dir(&in_the_way).unwrap();
+    for _ in 0..2 {
+        assert!(s.distributor.push(batch(1)).await.is_err());
+    }
+    std::fs::remove_dir(in_the_way).unwrap();
+    assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
+    assert_eq!(UnreplicatedTracker::open(s.dir.path()).ranges(), [TimeRange { from: 100, until: 200 }]);
+}
+
+#[tokio::test]
+async fn a_range_that_ends_while_its_samples_are_stored_is_declared_again() {
+    for nodes in [1, 2] {
+        let (release, range) = (Arc::new(Notify::new()), TimeRange { from: 100, until: 200 });
+        let s = stage(nodes, &[("n0", Role::Waits(release.clone()))]);
+        let trackers = [&s.unreplicated, &s.zone_unreplicated];
+        assert!(trackers.iter().all(|tracker| tracker.lock().add_range(range.from, range.until)));
+        let mut push = s.distributor.push(batch(1));
+        assert!(futures::poll!(&mut push).is_pending());
+        assert!(trackers.iter().all(|tracker| tracker.lock().remove_range(range.from, range.until)));
+        release.notify_one();
+        assert_eq!(push.await, Ok(PushOutcome::default()));
+        assert_eq!(s.zone_unreplicated.lock().ranges(), [range]);
+        assert_eq!(s.unreplicated.lock().ranges(), (nodes == 1).then_some(range).as_slice());
     }
 }
