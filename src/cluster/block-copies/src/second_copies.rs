@@ -7,7 +7,8 @@
 //! is removed from the tracker on disk, then in gossip, so peers no longer count it as missing when this node is down.
 //!
 //! Safety: a range is only removed up to the first sample that may have come too late for the copy, and only when the
-//! receiving node has published that it holds data of that time, or this node which block in the bucket has it.
+//! receiving node has published that it holds data of that time, or this node which block in the bucket has it. When a
+//! node or a disk is gone for good, all that is still declared is compared again.
 //!
 //! Bounds: one block at a time, at the rate limit of `sender`; writing the head takes at most a fifth of the time.
 
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
+use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::{ClusterView, Gossip, Member, NodeProblems, Problem, TimeRange};
 use koios_model::timestamp::rfc3339;
 use koios_node_storage::NodeStorage;
@@ -115,6 +117,8 @@ pub struct SecondCopies {
     storage: Arc<NodeStorage>,
     setup: SecondCopiesSetup,
     pass: CopyPass,
+    /// `UnreplicatedRanges::lost_holders` before anything in `pass` was compared.
+    lost_holders: u64,
     /// When the samples were settled (`ShardRouter::settle`) that the current pass copies, wall-clock milliseconds.
     settled_ms: Option<i64>,
     /// Start of the earliest range of this pass, milliseconds. Late samples before it are not noticed.
@@ -148,6 +152,7 @@ impl SecondCopies {
             storage: setup.placement.storage.clone(),
             setup,
             pass: CopyPass::default(),
+            lost_holders: 0,
             settled_ms: None,
             due_from: i64::MIN,
             spent: Duration::ZERO,
@@ -163,6 +168,7 @@ impl SecondCopies {
 
     /// Takes the next step. Returns the pause before the one after it.
     pub async fn round(&mut self) -> Duration {
+        let lost_holders = self.setup.unreplicated.lost_holders();
         let (view, now) = (self.setup.gossip.view(), self.storage.clock.now_ms());
         self.add_doubts(&view, now);
         let nodes = receivers(&view);
@@ -177,7 +183,7 @@ impl SecondCopies {
             self.setup.problems.set(REFUSED_COPY, None);
         }
         let due = me.map(|me| self.due_ranges(me, &nodes, now)).unwrap_or_default();
-        if due.is_empty() {
+        if std::mem::replace(&mut self.lost_holders, lost_holders) != lost_holders || due.is_empty() {
             self.start_pass();
             self.pass.blocks.clear();
             self.is_zone_safe = true;
@@ -449,25 +455,9 @@ impl SecondCopies {
             return Ok(self.late_backoff.next_pause());
         }
         self.late_backoff.reset();
-        let zone_write = {
-            let mut zone = self.setup.unreplicated.zone.lock();
-            let changed = if self.is_zone_safe || self.is_to_bucket {
-                zone.remove_range(range.from, until)
-            } else {
-                self.zone_retry_ms = self.storage.clock.now_ms() + ZONE_RETRY_MS;
-                zone.add_range(range.from, until)
-            };
-            changed.then(|| zone.save())
-        };
-        if let Some(write) = zone_write {
-            write.wait()?;
+        if !self.end_range(range.from, until)? {
+            return Ok(Duration::ZERO);
         }
-        let write = {
-            let mut tracker = self.setup.unreplicated.node.lock();
-            tracker.remove_range(range.from, until);
-            tracker.save()
-        };
-        write.wait()?;
         self.setup.unreplicated.publish(&self.setup.gossip);
         tracing::info!(
             from = rfc3339(range.from),
@@ -475,6 +465,28 @@ impl SecondCopies {
             "data of this node has a second copy now"
         );
         Ok(pause)
+    }
+
+    /// Removes a range from the trackers, that of the zone first. Returns `false` if the pass no longer covers it.
+    fn end_range(&mut self, from: i64, until: i64) -> Result<bool, CopyError> {
+        let (ranges, is_zone_safe) = (&self.setup.unreplicated, self.is_zone_safe || self.is_to_bucket);
+        if !is_zone_safe {
+            self.zone_retry_ms = self.storage.clock.now_ms() + ZONE_RETRY_MS;
+            ranges.declare_zone(TimeRange { from, until })?;
+        }
+        for tracker in is_zone_safe.then_some(&ranges.zone).into_iter().chain([&ranges.node]) {
+            // Under the lock: whoever finds the range declared relies on this check.
+            let mut tracker = tracker.lock();
+            if ranges.lost_holders() != self.lost_holders
+                || self.storage.shards.oldest_since_settled() <= until
+            {
+                return Ok(false);
+            }
+            let write = tracker.remove_range(from, until).then(|| tracker.save());
+            drop(tracker);
+            write.map_or(Ok(()), PendingWrite::wait)?;
+        }
+        Ok(true)
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::{ClusterError, Gossip, TimeRange, UnreplicatedTracker};
@@ -25,6 +26,7 @@ pub struct UnreplicatedRanges {
     pub blocks: Arc<Mutex<BlockLedger>>,
     /// Recent scrapes that other nodes lack.
     scrapes: Arc<Mutex<SingleRanges>>,
+    lost_holders: Arc<AtomicU64>,
 }
 
 impl UnreplicatedRanges {
@@ -35,6 +37,7 @@ impl UnreplicatedRanges {
             zone: Arc::new(UnreplicatedTracker::open_for_zone(dir, has_data, now_ms).into()),
             blocks: Arc::new(BlockLedger::open(dir.join("block-copies.json"), has_data).into()),
             scrapes: Arc::default(),
+            lost_holders: Arc::default(),
         }
     }
 
@@ -63,6 +66,17 @@ impl UnreplicatedRanges {
         let node = self.node.lock().declare(&ranges.node);
         let zone = self.zone.lock().declare(&ranges.zone);
         node.into_iter().chain(zone).try_for_each(PendingWrite::wait)
+    }
+
+    /// Notes that a node or a disk is gone for good, on which earlier comparisons may have counted. Call it before its time
+    /// is declared.
+    pub fn count_lost_holder(&self) {
+        self.lost_holders.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// A comparison may end a range only while this number is the same as at its beginning.
+    pub fn lost_holders(&self) -> u64 {
+        self.lost_holders.load(Ordering::SeqCst)
     }
 
     /// Declares a range whose copies are in one zone.

@@ -130,6 +130,7 @@ impl NodeRemoval {
                         until = rfc3339(r.until),
                         "a node or its disk is gone for good; copying what this node shared with it"
                     );
+                    self.unreplicated.count_lost_holder();
                     tracker.add_range(r.from, r.until);
                 }
                 removed_nodes::add(&mut listed, *r, now);
