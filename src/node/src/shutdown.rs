@@ -54,6 +54,13 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The checkpoint is small after the head was written to blocks. If that failed, it contains the whole head.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The last step, also after a second signal. A thread that waits for a disk does not keep the process alive.
+pub async fn stop_threads(runtime: &Arc<NodeRuntime>) {
+    let stopping = runtime.clone();
+    let stopped = runtime.net.spawn_blocking(move || stopping.arbiters.stop());
+    run_step("stop the threads", STEP_TIMEOUT, async { Ok(stopped.await?) }).await;
+}
+
 impl DrainContext {
     /// Runs all steps.
     pub async fn run(self) {

@@ -49,7 +49,7 @@ use crate::servers::http::Signals;
 use crate::servers::listeners::Listeners;
 use crate::settings::Settings;
 use crate::settings::cli::RunArgs;
-use crate::shutdown::DrainContext;
+use crate::shutdown::{DrainContext, stop_threads};
 use crate::version::{REVISION, VERSION};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -447,7 +447,7 @@ impl RunningNode {
             () = async { drain.run().await; koios_traces::flush().await } => {}
             () = self.signals.stop() => tracing::warn!("second signal received: exiting without a clean shutdown"),
         }
-        self.components.runtime.arbiters.stop();
+        stop_threads(&self.components.runtime).await;
         tracing::info!("stopped");
     }
 

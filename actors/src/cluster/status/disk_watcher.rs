@@ -42,7 +42,7 @@ impl DiskWatcher {
             let responses = join_all(self.router.shards().iter().map(|s| s.ask(CheckWal, WAL_TIMEOUT))).await;
             let hangs = responses.iter().any(|response| matches!(response, Err(AskError::TimedOut { .. })));
             self.storage.disk_hangs.store(hangs, Ordering::Relaxed);
-            let why = hangs.then(|| format!("a write or sync takes more than {} s", WAL_TIMEOUT.as_secs()));
+            let why = hangs.then(|| format!("writes wait for it for more than {} s", WAL_TIMEOUT.as_secs()));
             koios_telemetry::log_state!(level: ERROR, why.as_ref(), "the WAL does not respond");
             let problem = why.map(|why| Problem {
                 is_failing: true,
