@@ -76,9 +76,10 @@ impl Process {
         let Some(old) = &self.known[new.node] else { return };
         if old.entry.record.born != new.record.born {
             self.out.push(Effect::Note(NodeObservation::SeesDiskLost));
+            let me = self.member(self.me, self.generation, Liveness::Alive, &self.record);
             for e in [old.entry.clone(), new.clone()] {
                 let seen = self.member(e.node, e.generation, Liveness::Alive, &e.record);
-                self.book.record_alive(&seen, self.wall);
+                self.book.record_alive(&seen, &me, self.wall);
             }
         }
     }

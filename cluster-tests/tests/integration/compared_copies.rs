@@ -119,6 +119,49 @@ async fn a_block_is_copied_however_it_came_and_again_when_its_copy_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_block_is_copied_again_if_its_new_holder_is_lost_during_the_repair() {
+    let (dir, old, new) = (scratch(), ms() - 900 * AGE_MS, ms() - 100 * AGE_MS);
+    let specs = specs(dir.path(), 3, "scrape_configs: []");
+    for t in [old, new] {
+        let mut samples = SampleColumns::default();
+        samples.push(t, 7.0);
+        let series = [(Labels::from_pairs([("__name__", "orders")]), samples)];
+        write_block_at(&specs[0].dir.join("bucket"), (t, t + 1), series);
+    }
+    let mut nodes = vec![specs[0].start(), specs[1].start()];
+    settle(&nodes).await;
+    // The repair does not end while no node takes the old block.
+    let refusing = |n: usize| specs[n].clone().arg("--storage.tsdb.retention.time=3d");
+    nodes.push(refusing(2).start());
+    settle(&nodes).await;
+    let replace = |node: &mut Node, spec: &NodeSpec| {
+        node.kill();
+        std::fs::remove_dir_all(&spec.dir).expect("its disk");
+        *node = spec.start();
+    };
+    replace(&mut nodes[1], &refusing(1));
+    let holder = until("the new block is copied, and the old one refused", TIMEOUT, || async {
+        let holder = (1..3).find(|n| !blocks_on_disk(&nodes[*n], new).is_empty());
+        holder.filter(|_| nodes[0].log().contains("its retention would delete")).ok_or_else(String::new)
+    })
+    .await;
+    replace(&mut nodes[holder], &specs[holder]);
+    until("the second disk is taken over", TIMEOUT, || async {
+        (nodes[0].log().matches("is gone for good").count() >= 2).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    let first = nodes[0].api();
+    until("the repair ends", TIMEOUT, || async {
+        let head = &first.data("/api/v1/cluster/nodes", &[]).await?["nodes"][0]["head"];
+        if head["sole"] == serde_json::json!([]) { Ok(()) } else { Err(head.to_string()) }
+    })
+    .await;
+    for t in [old, new] {
+        assert!(nodes[1..].iter().any(|node| !blocks_on_disk(node, t).is_empty()), "one copy of {t}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn scrapes_that_the_other_owner_fails_at_are_reported_and_copied() {
     let (dir, target) = (scratch(), Exporter::start("t", Behaviour::Series(10)).await);
     let config = format!(

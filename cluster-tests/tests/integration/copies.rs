@@ -163,6 +163,32 @@ async fn a_lost_disk_gets_its_second_copies_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn two_disks_that_are_lost_together_stay_missing_after_the_rest_is_copied() {
+    let mut c = Cluster::start(&["n1", "n2", "n3"], "", Duration::from_secs(1)).await;
+    c.has_two_copies(ALONE_MAX).await;
+    let before = now() - 1.0;
+    for mut again in [c.lose("n2"), c.lose("n3")] {
+        again.dir.set_extension("new");
+        c.nodes.push(again.start());
+    }
+    for api in c.nodes.iter().map(Node::api) {
+        until("all are ready", TIMEOUT, || api.all_ready(3)).await;
+        until("the rest is copied, and the disks are taken over", FORGOTTEN, || async {
+            let data = api.data("/api/v1/cluster/nodes", &[]).await?;
+            let has_no = |list: &str, n: usize| data["nodes"][n]["head"][list] == serde_json::json!([]);
+            let is_taken_over =
+                |n| data["nodes"][n]["head"]["holes"] == data["nodes"][n]["head"]["lost_alone"];
+            if (0..3).all(|n| has_no("sole", n) && is_taken_over(n)) { Ok(()) } else { Err(data.to_string()) }
+        })
+        .await;
+        let found = api.number("count(probe_value)", before).await;
+        assert!(found.as_ref().is_err_and(|why| why.contains("lost a part of its data")), "{found:?}");
+        assert_ne!(api.data("/api/v1/cluster", &[]).await.unwrap()["health"]["level"], "healthy");
+        assert_eq!(api.number("count(probe_value)", now()).await, Ok((TARGETS * SERIES) as f64));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_forgotten_by_itself_and_another_can_be_lost() {
     lose_two_nodes("koios: {cluster: {dead_node_retention: 10s}}").await;
 }

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use koios_block_copies::UnreplicatedRanges;
 use koios_block_copies::scrape_ledger::SingleRanges;
 use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
+use koios_cluster::ownership::lost_ranges::kept_from;
 use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
 use koios_cluster::ownership::replica_placement::{FACTOR_MAX, survives_zone_loss, write_ring};
 use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
@@ -24,9 +25,6 @@ use tokio::sync::watch;
 
 /// The oldest time of the head is rounded to five minutes, so that the published value rarely changes.
 const MIN_TIME_STEP_MS: i64 = 300_000;
-/// After this time every head has been written to blocks, with the usual block ranges and out-of-order
-/// windows.
-const HOLES_KEPT_MS: i64 = 6 * 3_600_000;
 
 /// Dependencies of the publisher.
 #[derive(Clone)]
@@ -139,7 +137,7 @@ impl StatePublisher {
             min_time.map(round_down)
         };
         let (near, far) = self.peer_counts(view);
-        let (holes, lost_alone) = self.losses();
+        let (holes, lost_alone) = self.losses(view);
         // Until the bucket is read, older ranges may be in blocks of this node.
         let oldest = min_time.filter(|_| catalogue.was_read());
         self.update_tracker(&self.setup.unreplicated.node, is_ready.then_some(near), oldest);
@@ -194,9 +192,11 @@ impl StatePublisher {
     }
 
     /// The lost ranges, until the other copies are in blocks written by other nodes.
-    fn losses(&self) -> (Vec<TimeRange>, Vec<TimeRange>) {
+    fn losses(&self, view: &ClusterView) -> (Vec<TimeRange>, Vec<TimeRange>) {
         let mut losses = self.setup.losses.lock();
-        losses.prune(self.setup.clock.now_ms() - HOLES_KEPT_MS);
+        if let Some(me) = view.local_member() {
+            losses.prune(kept_from(me.record.born, self.setup.clock.now_ms()));
+        }
         (losses.ranges().to_vec(), losses.unreplicated_ranges().to_vec())
     }
 }

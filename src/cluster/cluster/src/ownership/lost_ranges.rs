@@ -12,6 +12,17 @@ use crate::gossip::gossip_keys::TimeRange;
 use crate::ownership::unreplicated::UnreplicatedTracker;
 use crate::state_writer::PendingWrite;
 
+/// How long a loss is published, milliseconds. With the usual block ranges and out-of-order windows, the other copies are in
+/// blocks by then.
+pub(crate) const LOST_RANGES_KEPT_MS: i64 = 6 * 3_600_000;
+
+/// The earliest end of a lost range that is still published for a disk whose first generation is `born`. A new disk keeps all of
+/// them: it may replace one that failed days ago, and nobody knew of the loss until then.
+pub fn kept_from(born: u64, now_ms: i64) -> i64 {
+    let is_new = now_ms.abs_diff((born / 1_000_000) as i64) < LOST_RANGES_KEPT_MS.unsigned_abs();
+    if is_new { i64::MIN } else { now_ms - LOST_RANGES_KEPT_MS }
+}
+
 /// The lost ranges of this node.
 #[derive(Debug)]
 pub struct LostRanges {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
 use crate::error::ClusterError;
-use crate::gossip::gossip_keys::TimeRange;
+use crate::gossip::gossip_keys::{NodeRecord, TimeRange};
 use crate::join::identity::replace_file;
 use crate::join::peer_book::PEER_AGE_MS_MAX;
 use crate::ownership::replica_placement::RING_GRACE_MS;
@@ -29,6 +29,10 @@ pub const REMOVED_MAX: usize = 8;
 const SECOND_MS: i64 = 1000;
 /// How much the times of one loss may differ between nodes. What a node may have held is published with more slack.
 const SLACK_MS: i64 = 600_000;
+/// A node that is dead for this long is removed in any case, a day before the peer books drop it. Milliseconds.
+const DEAD_MS_MAX: i64 = PEER_AGE_MS_MAX - 86_400_000;
+/// How long a lost disk waits for missing nodes, whose data would be copied in vain. Milliseconds.
+const DISK_WAIT_MS: i64 = 600_000;
 const FILE: &str = "removed.json";
 
 /// A node that the cluster has given up for good.
@@ -114,6 +118,11 @@ impl RemovedNode {
         Self { key: name_key(name), generation, from, until }
     }
 
+    /// The time of its data.
+    pub fn range(&self) -> TimeRange {
+        TimeRange { from: self.from, until: self.until }
+    }
+
     /// Whether this is the node `m`, in a process that was removed.
     pub fn is(&self, m: &Member) -> bool {
         self.is_process(&m.name, m.generation)
@@ -136,11 +145,11 @@ impl RemovedNode {
     }
 
     /// Whether this covers all that the node has lost.
-    fn covers_losses(&self, m: &Member) -> bool {
+    fn covers_losses(&self, name: &str, record: &NodeRecord) -> bool {
         let covers =
             |r: &TimeRange| self.from - SLACK_MS <= r.from.max(0) && r.until - SLACK_MS <= self.until;
-        let is_disk = self.is_named(&m.name) && self.generation >= m.record.born.saturating_sub(1);
-        is_disk && m.record.head.holes.iter().all(covers)
+        let is_disk = self.is_named(name) && self.generation >= record.born.saturating_sub(1);
+        is_disk && record.head.holes.iter().all(covers)
     }
 }
 
@@ -185,10 +194,17 @@ impl CopyRecord {
         });
         Self { removed: removed.take(REMOVED_MAX).collect(), backlog, uploaded }
     }
+}
 
-    fn lists(&self, removed: &RemovedNode) -> bool {
-        self.removed.iter().any(|r| r.is_same(removed))
-    }
+/// Whether the node with this record has taken over the time of a removed one.
+pub(crate) fn lists(holder: &NodeRecord, removed: &RemovedNode) -> bool {
+    holder.copies.iter().flat_map(|c| &c.removed).any(|r| r.is_same(removed))
+}
+
+/// Whether `holder` has taken over all that the node with this name and record has lost.
+pub(crate) fn has_taken_over(holder: &NodeRecord, name: &str, record: &NodeRecord) -> bool {
+    record.head.holes.is_empty()
+        || holder.copies.iter().flat_map(|c| &c.removed).any(|r| r.covers_losses(name, record))
 }
 
 /// The removed nodes stored in `dir`. Without a readable file there are none; peers list them again.
@@ -231,32 +247,39 @@ pub fn is_alive(view: &ClusterView, removed: &RemovedNode) -> bool {
     view.members.values().any(|m| m.is_alive() && removed.is(m))
 }
 
-/// Removals that this node should begin by itself: dead nodes after `after_ms`, and lost disks. One node begins; the
-/// others follow it. Only while no other node is missing, so that every other holder of the data takes it over now. A
-/// dead node that held something alone is not removed: nobody else can cover that.
+/// Removals that this node should begin by itself: lost disks, and dead nodes after `after_ms` if others have all their data.
+/// Neither waits until its record expires, because nobody would make new copies then.
 pub fn due(view: &ClusterView, own: &[RemovedNode], now_ms: i64, after_ms: i64) -> Vec<RemovedNode> {
-    let holds = |m: &&Arc<Member>| m.record.may_hold_from().is_some();
-    let missing: Vec<_> =
-        view.members.values().filter(holds).filter(|m| !m.is_ready() || m.record.copies.is_none()).collect();
-    let first = view.members.values().find(|m| m.is_ready());
-    if first.is_none_or(|m| m.name != view.me) {
+    let holders = || view.members.values().filter(|m| m.record.may_hold_from().is_some());
+    // An earlier version takes nothing over.
+    let has_earlier_version = holders().any(|m| m.is_alive() && m.record.copies.is_none());
+    if has_earlier_version || view.local_member().is_none_or(|me| !me.is_ready()) {
         return Vec::new();
     }
-    if let [m] = missing[..] {
-        let Liveness::Dead { since } = m.liveness else { return Vec::new() };
-        let head = &m.record.head;
-        let is_covered = head.unreplicated.is_empty()
-            && head.lost_alone.is_empty()
-            && view.unserved_buckets(&|_| false).is_empty();
-        let is_due = is_covered && now_ms - since >= after_ms;
-        return is_due.then(|| RemovedNode::from_dead(m, now_ms)).into_iter().collect();
-    }
-    let lost = view.members.values().filter(|m| !own.iter().any(|r| r.covers_losses(m)));
-    if missing.is_empty() {
-        lost.filter_map(|m| RemovedNode::from_lost_disk(m)).collect()
-    } else {
-        Vec::new()
-    }
+    let are_all_ready = holders().all(|m| m.is_ready());
+    let has_waited =
+        |r: &RemovedNode| now_ms - r.until.max((r.generation / 1_000_000) as i64) >= DISK_WAIT_MS;
+    let lost = view.members.values().filter(|m| !own.iter().any(|r| r.covers_losses(&m.name, &m.record)));
+    let lost = lost.filter_map(|m| RemovedNode::from_lost_disk(m)).filter(|r| are_all_ready || has_waited(r));
+    let dead_for = |m: &Member, ms| matches!(m.liveness, Liveness::Dead { since } if now_ms - since >= ms);
+    let is_first = view.members.values().find(|m| m.is_ready()).is_some_and(|m| m.name == view.me);
+    let dead = holders()
+        .filter(|m| dead_for(m, DEAD_MS_MAX) || is_first && dead_for(m, after_ms) && is_covered(view, m));
+    let due = lost.chain(dead.map(|m| RemovedNode::from_dead(m, now_ms)));
+    // One that does not fit into the list would be taken over again and again.
+    due.filter(|r| add(&mut own.to_vec(), *r, now_ms)).collect()
+}
+
+/// Whether ready nodes have all that a dead one had.
+fn is_covered(view: &ClusterView, dead: &Member) -> bool {
+    let has_its_part = |m: &Arc<Member>| {
+        (m.is_ready() || m.record.may_hold_from().is_none())
+            && has_taken_over(&dead.record, &m.name, &m.record)
+    };
+    dead.record.head.unreplicated.is_empty()
+        && dead.record.head.lost_alone.is_empty()
+        && view.members.values().filter(|m| m.name != dead.name).all(has_its_part)
+        && view.unserved_buckets(&|_| false).is_empty()
 }
 
 /// Applies the removed nodes that this node lists to the members of its view.
@@ -265,23 +288,22 @@ pub fn apply(own: &[RemovedNode], members: &mut BTreeMap<String, Arc<Member>>, m
         return;
     }
     members.retain(|_, m| m.is_alive() || !own.iter().any(|r| r.is(m)));
-    let lists = |m: &Member, r: &RemovedNode| m.record.copies.as_ref().is_some_and(|c| c.lists(r));
     let taken_over: Vec<String> = members
         .values()
         .filter(|m| !m.record.head.holes.is_empty())
         .filter(|m| {
-            let removal = own.iter().find(|r| r.covers_losses(m));
+            let removal = own.iter().find(|r| r.covers_losses(&m.name, &m.record));
             let others =
                 || members.values().filter(|o| o.name != m.name && o.record.may_hold_from().is_some());
-            removal.is_some_and(|r| others().all(|o| lists(o, r)))
+            removal.is_some_and(|r| others().all(|o| lists(&o.record, r)))
         })
         .map(|m| m.name.clone())
         .collect();
     for (name, m) in members.iter_mut() {
         let untold: Vec<TimeRange> = own
             .iter()
-            .filter(|r| !r.is_named(name) && name != me && !lists(m, r))
-            .map(|r| TimeRange { from: r.from, until: r.until })
+            .filter(|r| !r.is_named(name) && name != me && !lists(&m.record, r))
+            .map(RemovedNode::range)
             .collect();
         if !untold.is_empty() && m.record.may_hold_from().is_some() {
             let head = &mut Arc::make_mut(m).record.head;

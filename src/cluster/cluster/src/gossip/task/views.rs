@@ -9,7 +9,6 @@ use chitchat::ChitchatId;
 
 use super::{BOOK_ROUNDS, BookRequest, GossipChannels, GossipTask};
 use crate::gossip::engine::{IdentityState, empty_replaced, listen};
-use crate::gossip::gossip_keys::NodeRecord;
 use crate::gossip::heartbeats::DuplicateNode;
 use crate::gossip::peer_record::PeerRecord;
 use crate::join::peer_book::ALIVE_SAVE_STEP_MS;
@@ -102,16 +101,6 @@ impl GossipTask {
         self.heard = heard;
         let mut members: BTreeMap<String, Arc<Member>> =
             members.into_iter().map(|(name, (_, m))| (name, m)).collect();
-        let booked = std::mem::replace(&mut self.booked, members.clone());
-        for m in members.values().filter(|m| m.is_alive() && booked.get(&m.name) != Some(m)) {
-            self.book.record_alive(m, now);
-        }
-        self.add_forgotten(&mut members, &me);
-        for m in members.values_mut() {
-            if let Some(record) = self.book.add_lost_ranges(&m.name, &m.record) {
-                *m = Arc::new(Member { record, ..Member::clone(m) });
-            }
-        }
         let myself = Member {
             name: me.clone(),
             generation: self.options.generation,
@@ -119,6 +108,16 @@ impl GossipTask {
             liveness: Liveness::Alive,
             record: own,
         };
+        let booked = std::mem::replace(&mut self.booked, members.clone());
+        for m in members.values().filter(|m| m.is_alive() && booked.get(&m.name) != Some(m)) {
+            self.book.record_alive(m, &myself, now);
+        }
+        self.add_forgotten(&mut members, &me);
+        for m in members.values_mut() {
+            if let Some(record) = self.book.add_lost_ranges(&m.name, &m.record) {
+                *m = Arc::new(Member { record, ..Member::clone(m) });
+            }
+        }
         members.insert(me.clone(), Arc::new(myself));
         self.leave_out_removed(&mut members, &me);
         self.send_view(me, members);
@@ -269,8 +268,7 @@ impl GossipTask {
             if name == me || peer.removed || members.contains_key(name) {
                 continue;
             }
-            let record = NodeRecord::decode(|k| peer.pairs.get(k).map(String::as_str));
-            if let Some(record) = record {
+            if let Some(record) = peer.record() {
                 let record = if self.book.was_seen_alive(name) { record } else { record.from_peer_book() };
                 let member = Member {
                     name: name.clone(),

@@ -47,7 +47,7 @@ impl PeerBook {
             if is_alive || check_name("node name", &name).is_err() {
                 continue;
             }
-            let Some(record) = NodeRecord::decode(|k| peer.pairs.get(k).map(String::as_str)) else {
+            let Some(record) = peer.record() else {
                 continue;
             };
             peer.last_alive = peer.last_alive.min(now_ms).max(0);
@@ -86,7 +86,7 @@ mod tests {
     /// Lets `book` learn from a node that saw `m` at `at_ms`. Returns the generation and the time that it has then.
     fn tell(book: &mut PeerBook, m: &Member, at_ms: i64) -> Option<(u64, i64)> {
         let mut other = PeerBook::open(tempfile::tempdir().unwrap().path());
-        other.record_alive(m, at_ms);
+        other.record_alive(m, &member("other", "z", 1), at_ms);
         let view = view_of("me", [member("me", "z", 1), member("alive", "z", 1)]);
         book.learn(other.entries(&view_of("other", [m.clone()])), &view, 1000);
         book.get(&m.name).map(|peer| (peer.generation, peer.last_alive))

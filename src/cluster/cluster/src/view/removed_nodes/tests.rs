@@ -53,7 +53,7 @@ fn a_dead_node_is_removed_by_one_node_when_all_others_are_there() {
     assert_eq!(removed, [RemovedNode::from_dead(&all[2], NOW)]);
     assert!(removed[0].from <= NOW - 7_200_000 && removed[0].until == NOW);
     assert_eq!(
-        due(&view("a", &[node("a"), dead("b", 5), dead("c", 5)]), &[], NOW, AFTER),
+        due(&view("a", &[node("a"), dead("b", NOW - AFTER), dead("c", NOW - AFTER)]), &[], NOW, AFTER),
         [],
         "b may hold it too"
     );
@@ -113,4 +113,30 @@ fn a_lost_disk_is_taken_over_once_and_then_no_longer_missing() {
     };
     assert_eq!(holes(node("b")), c.record.head.holes);
     assert_eq!(holes(listing("b", &removed)), c.record.head.lost_alone);
+}
+
+#[test]
+fn a_lost_disk_is_taken_over_while_another_node_is_dead_which_then_stays() {
+    let mut c = node("c");
+    c.record.head.holes = vec![TimeRange { from: NOW - 9_000_000, until: NOW - DISK_WAIT_MS }];
+    let all = [node("a"), dead("b", NOW - AFTER), c.clone(), node("d")];
+    let removed = [RemovedNode::from_lost_disk(&c).unwrap()];
+    for me in ["a", "d"] {
+        assert_eq!(due(&view(me, &all), &[], NOW - 1, AFTER), []);
+        assert_eq!(due(&view(me, &all), &[], NOW, AFTER), removed);
+        assert_eq!(due(&view(me, &all), &removed, NOW, AFTER), [], "b may have the last copy");
+    }
+    let newer =
+        Vec::from_iter((0..REMOVED_MAX).map(|n| RemovedNode::from_dead(&dead(&n.to_string(), NOW), NOW)));
+    assert_eq!(due(&view("a", &all), &newer, NOW, AFTER), [], "it could not be listed");
+}
+
+#[test]
+fn nodes_that_nobody_removes_are_taken_over_before_their_records_expire() {
+    let all = [node("a"), dead("b", NOW - DEAD_MS_MAX), dead("c", NOW - DEAD_MS_MAX), node("d")];
+    assert_eq!(due(&view("a", &all), &[], NOW - 1, AFTER), []);
+    assert_eq!(
+        due(&view("d", &all), &[], NOW, AFTER),
+        [1, 2].map(|at| RemovedNode::from_dead(&all[at], NOW))
+    );
 }

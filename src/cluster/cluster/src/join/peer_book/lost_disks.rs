@@ -1,0 +1,171 @@
+//! What a peer has lost when it is back on another disk, and which part of that no other node has.
+
+use super::{ALIVE_SAVE_STEP_MS, PeerBook, TimeSpans};
+use crate::gossip::gossip_keys::limit_ranges;
+use crate::ownership::lost_ranges::kept_from;
+use crate::ownership::replica_placement::RING_GRACE_MS;
+use crate::view::removed_nodes::{RemovedNode, has_taken_over, lists};
+use crate::{Member, NodeRecord, TimeRange};
+
+/// Maximum number of lost time ranges per peer.
+const LOST_MAX: usize = 16;
+
+fn to_ranges(spans: &[(i64, i64)]) -> Vec<TimeRange> {
+    spans.iter().map(|&(from, until)| TimeRange { from, until }).collect()
+}
+
+fn overlap(a: TimeRange, b: TimeRange) -> Option<TimeRange> {
+    Some(TimeRange { from: a.from.max(b.from), until: a.until.min(b.until) }).filter(|r| r.from <= r.until)
+}
+
+impl PeerBook {
+    /// `lost` and `lost_sole` of a peer with the new record `m`. If it runs on another disk, it lost all that it held.
+    pub(super) fn lost_ranges(&self, m: &Member, me: &Member, now_ms: i64) -> (TimeSpans, TimeSpans) {
+        let Some(peer) = self.peers.get(&m.name) else { return Default::default() };
+        let is_other_disk = |old: &NodeRecord| match (old.born, m.record.born) {
+            (_, 0) => false,
+            // Versions before `born` do not publish it. A disk that is newer than the last known process is another one.
+            (0, born) => born > peer.generation,
+            (was, is) => was != is,
+        };
+        // Other nodes have taken over what a removed node had.
+        let old = peer.record().filter(|old| !peer.removed && is_other_disk(old));
+        let Some((from, old)) = old.and_then(|old| Some((old.may_hold_from()?, old))) else {
+            return (peer.lost.clone(), peer.lost_sole.clone());
+        };
+        // It may have taken samples for as long as other nodes still counted it.
+        let held =
+            TimeRange { from, until: now_ms.min(peer.last_alive + ALIVE_SAVE_STEP_MS + RING_GRACE_MS) };
+        let alone = self.lost_elsewhere(&m.name, &old, me).into_iter().chain(old.head.unreplicated);
+        let add = |spans: &TimeSpans, more: Vec<TimeRange>| {
+            let all = TimeRange::merged([to_ranges(spans), more].concat());
+            limit_ranges(&all, LOST_MAX).iter().map(|r| (r.from, r.until)).collect()
+        };
+        (add(&peer.lost, vec![held]), add(&peer.lost_sole, alone.filter_map(|r| overlap(r, held)).collect()))
+    }
+
+    /// The times for which the peer with the record `old` may have had the last copy without knowing: another node had lost
+    /// them, and it had not taken that over.
+    fn lost_elsewhere(&self, name: &str, old: &NodeRecord, me: &Member) -> Vec<TimeRange> {
+        let peers = self.peers.iter().filter(|(other, _)| *other != name);
+        let others = peers.filter_map(|(other, peer)| Some((other, peer.record()?)));
+        let mut times = Vec::new();
+        for (other, record) in others.chain([(&me.name, me.record.clone())]) {
+            let record = self.add_lost_ranges(other, &record).unwrap_or(record);
+            let removed = me.record.copies.iter().flat_map(|copies| &copies.removed);
+            let unlisted = removed.filter(|r| r.is_named(other) && !lists(old, r)).map(RemovedNode::range);
+            let holes = record.head.holes.iter().filter(|_| !has_taken_over(old, other, &record)).copied();
+            let shared =
+                if record.zone == old.zone { &old.head.zone_unreplicated[..] } else { &[TimeRange::EVER] };
+            times.extend(
+                unlisted.chain(holes).flat_map(|lost| shared.iter().filter_map(move |r| overlap(*r, lost))),
+            );
+        }
+        times
+    }
+
+    pub(super) fn prune_lost_ranges(&mut self, now_ms: i64) {
+        for peer in self.peers.values_mut().filter(|peer| !peer.lost.is_empty()) {
+            let oldest = kept_from(peer.record().map_or(0, |record| record.born), now_ms);
+            peer.lost.retain(|(_, until)| *until > oldest);
+            peer.lost_sole.retain(|(_, until)| *until > oldest);
+        }
+    }
+
+    /// The record of a peer with the ranges added that it lost before; `None` when it lost nothing.
+    pub fn add_lost_ranges(&self, name: &str, record: &NodeRecord) -> Option<NodeRecord> {
+        let p = self.peers.get(name).filter(|p| !p.lost.is_empty())?;
+        Some(record.clone().subtract_lost(&to_ranges(&p.lost), &to_ranges(&p.lost_sole)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ownership::lost_ranges::LOST_RANGES_KEPT_MS;
+    use crate::testing::member;
+
+    const AT: i64 = 1_800_000_000_000;
+
+    fn me() -> Member {
+        member("me", "y", 1)
+    }
+
+    /// A node whose disk was first used at `born_ms`.
+    fn on_disk(name: &str, zone: &str, born_ms: i64) -> Member {
+        let mut m = member(name, zone, 1);
+        m.generation = born_ms as u64 * 1_000_000;
+        (m.record.born, m.record.head.min_time) = (m.generation, Some(born_ms));
+        m
+    }
+
+    #[test]
+    fn a_peer_that_is_back_on_another_disk_has_lost_what_it_held() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut book = PeerBook::open(dir.path());
+        let at = 1_000_000_000;
+        let mut m = member("a", "z", 1);
+        (m.record.born, m.record.head.min_time) = (5, Some(at - 100_000));
+        m.record.head.unreplicated = vec![TimeRange { from: at - 50_000, until: i64::MAX }];
+        book.record_alive(&m, &me(), at);
+        book.record_alive(&Member { generation: 2, ..m.clone() }, &me(), at);
+        assert!(book.add_lost_ranges("a", &m.record).is_none(), "the same disk");
+        let (from, until) = (at - 100_000 - 2_400_000, at + 90_000);
+        m.generation = 3;
+        (m.record.born, m.record.head) = (6, crate::gossip::gossip_keys::HeadSummary::default());
+        book.save().unwrap().wait().unwrap();
+        let mut book = PeerBook::open(dir.path());
+        book.record_alive(&m, &me(), until);
+        book.record_alive(&m, &me(), until + 100_000);
+        let head = book.add_lost_ranges("a", &m.record).unwrap().head;
+        assert_eq!(head.holes, [TimeRange { from, until }]);
+        assert_eq!(head.lost_alone, [TimeRange { from: at - 50_000, until }]);
+        assert!(head.unreplicated.is_empty(), "it holds nothing alone on the new disk");
+        let again = NodeRecord { head: head.clone(), ..m.record.clone() };
+        assert_eq!(book.add_lost_ranges("a", &again).unwrap().head, head, "it says so itself by now");
+        book.prune(until + LOST_RANGES_KEPT_MS);
+        assert!(book.add_lost_ranges("a", &m.record).is_none());
+    }
+
+    #[test]
+    fn the_loss_of_a_disk_that_is_replaced_days_later_is_kept_from_then_on() {
+        let (dir, later) = (tempfile::tempdir().unwrap(), AT + 3 * 86_400_000);
+        let (mut book, back) = (PeerBook::open(dir.path()), on_disk("a", "z", later));
+        book.record_alive(&on_disk("a", "z", AT), &me(), AT);
+        book.record_alive(&back, &me(), later);
+        book.prune(later + LOST_RANGES_KEPT_MS - 1);
+        assert!(book.add_lost_ranges("a", &back.record).is_some());
+        book.prune(later + LOST_RANGES_KEPT_MS);
+        assert!(book.add_lost_ranges("a", &back.record).is_none());
+    }
+
+    #[test]
+    fn a_second_lost_disk_had_the_last_copy_unless_it_took_the_first_over_or_other_zones_have_one() {
+        let (now, first) = (AT + 60_000, on_disk("a", "z", AT));
+        let lost_alone = |second: &Member, me: &Member, is_first_back: bool| {
+            let dir = tempfile::tempdir().unwrap();
+            let (mut book, back) = (PeerBook::open(dir.path()), on_disk("b", &second.record.zone, now));
+            book.record_alive(&first, me, AT);
+            book.record_alive(second, me, AT);
+            if is_first_back {
+                book.record_alive(&on_disk("a", "z", now), me, now);
+            }
+            book.record_alive(&back, me, now);
+            book.add_lost_ranges("b", &back.record).unwrap().head.lost_alone
+        };
+        let removed =
+            RemovedNode { generation: now as u64 * 1_000_000 - 1, ..RemovedNode::from_dead(&first, now) };
+        let listing = |mut m: Member| {
+            m.record.copies.get_or_insert_default().removed.push(removed);
+            m
+        };
+        let (far, mut near) = (on_disk("b", "x", AT), on_disk("b", "z", AT));
+        assert_eq!(lost_alone(&far, &me(), false), [], "the first may return with its disk");
+        assert_eq!(lost_alone(&far, &me(), true), [removed.range()]);
+        assert_eq!(lost_alone(&far, &listing(me()), false), [removed.range()]);
+        assert_eq!(lost_alone(&listing(far), &listing(me()), true), []);
+        assert_eq!(lost_alone(&near, &me(), true), []);
+        near.record.head.zone_unreplicated = vec![TimeRange { from: AT, until: i64::MAX }];
+        assert_eq!(lost_alone(&near, &me(), true), [TimeRange { from: AT, until: now }]);
+    }
+}
