@@ -59,3 +59,29 @@ async fn a_damaged_block_is_reported_until_it_has_a_replacement() {
     b.kill();
     until_equal(7.0, async || a.api().number("last_over_time(orders[1d])", now() - 3600.0).await).await;
 }
+
+#[tokio::test]
+async fn a_damaged_block_stays_if_its_copy_was_lost_with_a_disk() {
+    let dir = scratch();
+    let file = dir.path().join("empty.yml");
+    std::fs::write(&file, "{}").unwrap();
+    let spec = |name| NodeSpec::new(name, dir.path()).config(&file).without_block_checks();
+    let first = spec("a");
+    write_history(&first, &[5]);
+    let (a, mut b) = (first.start(), spec("b").join(&first).start());
+    until_equal(1.0, async || b.api().metric("koios_bucket_blocks").await).await;
+    until_equal((), async || a.api().has_two_copies().await).await;
+    b.kill();
+    std::fs::remove_dir_all(&b.spec.dir).unwrap();
+    damage(&first);
+    let _b = b.spec.start();
+    page_says(&a, "is corrupted").await;
+    until_equal((), async || a.api().has_two_copies().await).await;
+    // The scrubs of both nodes take three rounds of 2 s to agree on a block.
+    let end = now() + 10.0;
+    while now() < end {
+        assert!(!first.dir.join("quarantine").exists());
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    }
+    page_says(&a, "is corrupted").await;
+}

@@ -187,7 +187,7 @@ impl CopyExchange {
         let mut ranges = SingleRanges::default();
         let list = if alone.zone { &mut ranges.zone } else { &mut ranges.node };
         list.push(TimeRange { from: alone.from, until: alone.until });
-        self.unreplicated.count_lost_holder();
+        self.unreplicated.record_lost_holder(&ranges.node);
         self.unreplicated.declare(&ranges).map_err(CallRefusal::failed)?;
         self.unreplicated.publish(&self.gossip);
         Ok(())

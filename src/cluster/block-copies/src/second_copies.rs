@@ -22,6 +22,7 @@ use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::{ClusterView, Gossip, Member, NodeProblems, Problem, TimeRange};
 use koios_model::timestamp::rfc3339;
+use koios_model::{BlockId, cooperative};
 use koios_node_storage::NodeStorage;
 use koios_node_storage::block_ids::block_id;
 use koios_node_storage::block_ledger::BlockCopies;
@@ -137,6 +138,8 @@ pub struct SecondCopies {
     /// Names and generations of the ready peers.
     ready: BTreeSet<(String, u64)>,
     losses: LossesOfPeers,
+    /// The last block that was checked because its copy failed.
+    scrubbed: Option<BlockId>,
 }
 
 /// Nodes that accept copies.
@@ -163,6 +166,7 @@ impl SecondCopies {
             doubt: None,
             ready: BTreeSet::new(),
             losses: LossesOfPeers::default(),
+            scrubbed: None,
         }
     }
 
@@ -404,7 +408,14 @@ impl SecondCopies {
         to: &CopyPlacement,
     ) -> Result<(), CopyError> {
         if let Some(dir) = self.storage.bucket.local_block_dir(meta.ulid) {
-            return self.place(&dir, meta, me, to).await;
+            let (id, placed) = (meta.ulid, self.place(&dir, meta, me, to).await);
+            // Damage would hold up all older blocks until the scrub finds it, which can take a day.
+            if placed.is_err() && self.scrubbed.replace(id) != Some(id) {
+                let blocks = self.storage.block_pool.clone();
+                self.storage.pool.run(move || blocks.scrub(id, &mut |_| cooperative::yield_now())).await?;
+                self.storage.catalogue.refresh().await?;
+            }
+            return placed;
         }
         let fetched = fetch_block(&self.storage.bucket, &self.setup.placement.out_dir, meta.ulid).await;
         let dir: PathBuf = fetched?;

@@ -68,9 +68,10 @@ impl UnreplicatedRanges {
         node.into_iter().chain(zone).try_for_each(PendingWrite::wait)
     }
 
-    /// Notes that a node or a disk is gone for good, on which earlier comparisons may have counted. Call it before its time
-    /// is declared.
-    pub fn count_lost_holder(&self) {
+    /// Notes that a node or a disk is gone for good, on which earlier comparisons may have counted. Call it before the
+    /// `times` that may have one copy now are declared.
+    pub fn record_lost_holder(&self, times: &[TimeRange]) {
+        times.iter().for_each(|times| self.blocks.lock().forget_copies(*times));
         self.lost_holders.fetch_add(1, Ordering::SeqCst);
     }
 

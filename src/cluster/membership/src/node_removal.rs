@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block_copies::UnreplicatedRanges;
+use koios_block_copies::scrape_ledger::SingleRanges;
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
 use koios_cluster::{ClusterError, ClusterView, Gossip};
@@ -120,24 +121,21 @@ impl NodeRemoval {
     fn take_over(&self, view: &ClusterView, new: Vec<RemovedNode>) -> Result<(), ClusterError> {
         let (now, mut listed) = (self.clock.now_ms(), self.listed());
         listed.retain(|r| !removed_nodes::is_alive(view, r));
-        let write = {
-            let mut tracker = self.unreplicated.node.lock();
-            for r in &new {
-                // A node that never knew the removed one shares no data with it.
-                if view.members.keys().any(|name| *name != view.me && r.is_named(name)) {
-                    tracing::info!(
-                        from = rfc3339(r.from),
-                        until = rfc3339(r.until),
-                        "a node or its disk is gone for good; copying what this node shared with it"
-                    );
-                    self.unreplicated.count_lost_holder();
-                    tracker.add_range(r.from, r.until);
-                }
-                removed_nodes::add(&mut listed, *r, now);
+        let mut times = Vec::new();
+        for r in &new {
+            // A node that never knew the removed one shares no data with it.
+            if view.members.keys().any(|name| *name != view.me && r.is_named(name)) {
+                tracing::info!(
+                    from = rfc3339(r.from),
+                    until = rfc3339(r.until),
+                    "a node or its disk is gone for good; copying what this node shared with it"
+                );
+                self.unreplicated.record_lost_holder(&[r.range()]);
+                times.push(r.range());
             }
-            tracker.save()
-        };
-        write.wait()?;
+            removed_nodes::add(&mut listed, *r, now);
+        }
+        self.unreplicated.declare(&SingleRanges { node: times, zone: Vec::new() })?;
         removed_nodes::save(&self.state_dir, &listed)?;
         let ranges = self.unreplicated.all().node;
         self.gossip.update_record(|r| {

@@ -230,6 +230,15 @@ impl BlockLedger {
         }
     }
 
+    /// Voids the comparisons of a time, because a node that held it is gone. A damaged block may then be all that is left.
+    pub fn forget_copies(&mut self, times: TimeRange) {
+        self.compare_again(times);
+        let overlaps = |b: &&mut LostBlock| b.times.from <= times.until && times.from < b.times.until;
+        for block in self.content.lost.iter_mut().filter(overlaps) {
+            self.is_saved &= block.compared.take().is_none();
+        }
+    }
+
     /// The times of the blocks with one copy.
     pub fn single_ranges(&self) -> impl Iterator<Item = TimeRange> + '_ {
         self.content.entries.values().filter(|e| e.copies == BlockCopies::Single).map(|e| e.times)
