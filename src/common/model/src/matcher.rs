@@ -3,7 +3,6 @@
 //! A missing label has the empty value, so `a=""` and `a!="x"` match series without the label `a`.
 
 use std::fmt;
-use std::sync::Arc;
 
 use crate::regexp::{BadRegexp, Regexp, SPECIAL};
 
@@ -35,28 +34,9 @@ impl MatchType {
     }
 }
 
-/// A condition on one label. Clones share their texts, because each stage of a query keeps one.
+/// A condition on one label.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Matcher(Arc<MatcherFields>);
-
-impl std::ops::Deref for Matcher {
-    type Target = MatcherFields;
-
-    #[inline]
-    fn deref(&self) -> &MatcherFields {
-        &self.0
-    }
-}
-
-impl std::ops::DerefMut for Matcher {
-    fn deref_mut(&mut self) -> &mut MatcherFields {
-        Arc::make_mut(&mut self.0)
-    }
-}
-
-/// The fields of a `Matcher`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MatcherFields {
+pub struct Matcher {
     /// The operator.
     pub kind: MatchType,
     /// The label name.
@@ -81,13 +61,12 @@ impl Matcher {
             MatchType::Regex | MatchType::NotRegex => Some(Regexp::new(&value)?),
             MatchType::Equal | MatchType::NotEqual => None,
         };
-        Ok(Self(Arc::new(MatcherFields { kind, name: name.into(), value, regexp })))
+        Ok(Self { kind, name: name.into(), value, regexp })
     }
 
     /// Creates the matcher `name="value"`.
     pub fn equal(name: impl Into<String>, value: impl Into<String>) -> Self {
-        let (name, value) = (name.into(), value.into());
-        Self(Arc::new(MatcherFields { kind: MatchType::Equal, name, value, regexp: None }))
+        Self { kind: MatchType::Equal, name: name.into(), value: value.into(), regexp: None }
     }
 
     /// Creates the matcher for any of these values, of which there must be at least one.
@@ -155,10 +134,7 @@ impl Matcher {
 
     /// Estimated memory, with that of the compiled pattern, bytes.
     pub fn memory_bytes(&self) -> usize {
-        size_of::<MatcherFields>()
-            + self.name.len()
-            + self.value.len()
-            + self.regexp().map_or(0, Regexp::memory_bytes)
+        size_of::<Self>() + self.name.len() + self.value.len() + self.regexp().map_or(0, Regexp::memory_bytes)
     }
 
     /// The compiled pattern of a regex matcher.

@@ -1,17 +1,15 @@
 //! What all asynchronous parts of a node share: supervised tasks, pauses between attempts, common times for loops,
-//! sets of futures, calls to the disk, and the memory of the process.
+//! calls to the disk, and the memory of the process.
 
 pub mod allocator;
 mod ask_error;
 mod backoff;
 pub mod disk;
 pub mod free_memory;
-mod future_sets;
 mod tasks;
 mod ticks;
 
 pub use ask_error::AskError;
 pub use backoff::Backoff;
-pub use future_sets::{poll_without_yield, without_yield};
 pub use tasks::{Instance, TaskHandle, TaskStatus, Tasks};
 pub use ticks::{Ticker, next_tick, until_tick};

@@ -25,7 +25,6 @@ use koios_model::Clock;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite};
 use koios_remote_api::replication::{CopySource, PeerNumbers};
 use koios_remote_api::{PushBatch, PushError, PushOutcome, PushRejectReason, SeriesCache, WriteBackend};
-use koios_runtime::without_yield;
 use koios_tenant::Tenancy;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -249,7 +248,7 @@ impl WriteBackend for Distributor {
         }
         let (mut copies, mut here, mut exemplars_rejected) = (0, false, 0);
         while pair || quorum.outcome().is_none() {
-            let Some(response) = without_yield(open.next()).await else { break };
+            let Some(response) = open.next().await else { break };
             let Ok(ReplicaResponse { node, samples, outcome }) = response else { continue };
             let further = match outcome {
                 Ok(outcome) => {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use koios_promql::{EvalError, MatrixSeries, QueryOutput, QueryValue};
 use koios_query::{EvaluationSetup, PreparedQuery, QueryError, QueryPermit, QueryResponse};
-use koios_runtime::without_yield;
 use koios_scheduler::{LightQuery, Purpose, QueryClass, Requester};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -75,11 +74,6 @@ impl<'a> Execution<'a> {
             self.setup.requester.purpose = Purpose::Rule;
             return self.evaluate_whole().await;
         }
-        // Most of the size of this future, which rules would copy too.
-        Box::pin(self.run_for_client(normalized)).await
-    }
-
-    async fn run_for_client(&mut self, normalized: &str) -> Result<QueryResponse, QueryError> {
         if self.limits.needs_estimate() {
             let limits = self.limits.clone();
             limits.check(self.estimate().await).map_err(QueryError::Limit)?;
@@ -210,7 +204,7 @@ impl<'a> Execution<'a> {
         let mut evaluations = stream::iter(evaluations).buffered(1).chain(others);
         let (mut responses, mut points) = (Vec::new(), 0);
         while !self.running.trace.depends_on_range()
-            && let Some(response) = without_yield(evaluations.next()).await
+            && let Some(response) = evaluations.next().await
         {
             let response = response?;
             self.work.add(&response);

@@ -4,11 +4,8 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures::StreamExt;
-use futures::stream::FuturesOrdered;
 use koios_model::{Clock, Labels};
 use koios_promql::VectorSample;
-use koios_runtime::without_yield;
 
 use crate::alert_state::{Notification, valid_until};
 use crate::alerting::AlertingState;
@@ -232,9 +229,7 @@ async fn evaluate_batch(e: Evaluation<'_>, rules: &mut [RuleRunner], shared: &mu
         let light = rest.iter().take(LIGHT_RULES_MAX).take_while(|r| r.is_light()).count();
         let count = light.max(e.options.concurrency).clamp(1, rest.len());
         rest[..count].iter_mut().for_each(|rule| rule.ran_beside = count - 1);
-        // `join_all` would poll all of them whenever one can go on.
-        let mut running = FuturesOrdered::from_iter(rest[..count].iter_mut().map(|r| r.evaluate(e)));
-        while let Some(samples) = without_yield(running.next()).await {
+        for samples in futures::future::join_all(rest[..count].iter_mut().map(|r| r.evaluate(e))).await {
             parts.push(batch.len()..batch.len() + samples.len());
             batch.extend(samples);
         }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use koios_model::Clock;
-use koios_runtime::without_yield;
 use object_store::{Error, Result};
 
 const REMEMBERED: usize = 256;
@@ -146,7 +145,7 @@ pub(crate) async fn race<T, F: Future<Output = Result<T>>>(
         let may_send = running.len() < pace.requests_max;
         let wake = if may_send { next.min(fails) } else { fails };
         let wait = Duration::from_nanos(wake.saturating_sub(clock.mono_ns()));
-        match tokio::time::timeout(wait, without_yield(running.next())).await {
+        match tokio::time::timeout(wait, running.next()).await {
             Ok(Some(Ok(response))) => return Ok(response),
             Ok(Some(Err(e))) if running.is_empty() || is_final(&e) => return Err(Some(e)),
             Ok(_) => continue,

@@ -9,7 +9,6 @@ use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use koios_proto::peer as pb;
-use koios_runtime::poll_without_yield;
 use tonic::{Status, Streaming};
 
 use super::{CALLS_MAX, RESPONSE_BYTES_MAX};
@@ -47,7 +46,7 @@ impl ServedStream {
             }
         }
         while reply.calls.len() < RESPONSES_MAX
-            && let Poll::Ready(Some((id, body))) = poll_without_yield(&mut self.running.next(), cx)
+            && let Poll::Ready(Some((id, body))) = self.running.poll_next_unpin(cx)
         {
             self.aborts.remove(&id);
             match body {

@@ -18,7 +18,6 @@ use futures::future::{BoxFuture, Either, join_all, select};
 use futures::stream::{self, StreamExt};
 use koios_cluster::Member;
 use koios_model::BlockId;
-use koios_runtime::without_yield;
 use tracing::Instrument;
 
 use crate::coordinator::fragment_scheduler::{FragmentRequests, FragmentScheduler};
@@ -95,7 +94,7 @@ impl<T: Send> FanOut<'_, '_, T> {
             }
             tokio::select! {
                 biased;
-                next = without_yield(answers.next()) => match next {
+                next = answers.next() => match next {
                     // The select fails, and must free its memory: overloaded nodes may be waiting for that.
                     Some((_, more)) if more.iter().any(|reply| matches!(reply.2, Err(CallError::NoMemory(_)))) => return more,
                     Some((i, more)) => {

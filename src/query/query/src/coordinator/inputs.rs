@@ -3,7 +3,6 @@
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use koios_promql::{PushdownParts, PushdownRows, QueryInputs, Select};
-use koios_runtime::without_yield;
 
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::pushdown::{FetchedInput, QueryInput};
@@ -47,8 +46,7 @@ impl Querier {
             let begun_ns = self.clock.mono_ns();
             let fetches =
                 Vec::from_iter(needed.iter().map(|s| self.fetch(run, s, &wants[s.id], parts.as_deref())));
-            let fetched: Vec<_> =
-                without_yield(stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect()).await?;
+            let fetched: Vec<_> = stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect().await?;
             let mut all = FetchedInputs::default();
             all.selects.resize_with(selects.len(), SelectResult::default);
             for (select, input) in needed.into_iter().zip(fetched) {

@@ -11,7 +11,6 @@ use futures::{StreamExt, stream};
 use koios_block::BlockError;
 use koios_cluster::NodeProblems;
 use koios_model::{BlockId, HasErrorCode, Labels, Matcher, RequestMemory, TextSet};
-use koios_runtime::without_yield;
 use koios_store::served_block::match_external_labels;
 use koios_store::{
     BlockPool, BlockRanges, CatalogueView, ExternalLabelMode, FetchTurn, FormerBucket, PrefetchDepth,
@@ -324,7 +323,7 @@ impl LocalQuerier {
         let all = pools.flat_map(|(pool, blocks)| blocks.into_iter().map(move |block| (pool.clone(), block)));
         let one = async |(pool, (id, ranges)): PooledRanges| (id, ranges, pool.get_until(id, until).await);
         let opening = stream::iter(all).map(one).buffer_unordered(OPENED_AT_ONCE);
-        let mut opened: Vec<_> = FetchTurn::default().scope(without_yield(opening.collect())).await;
+        let mut opened: Vec<_> = FetchTurn::default().scope(opening.collect()).await;
         opened.sort_by_key(|(id, ..)| *id);
         let mut open = Vec::with_capacity(opened.len());
         for (id, ranges, found) in opened {
@@ -401,7 +400,7 @@ impl LocalQuerier {
         let all = stream::iter(blocks).map(one).buffer_unordered(PREPARED_AT_ONCE);
         let (mut all, mut here, mut picked) = (std::pin::pin!(all), Vec::new(), 0);
         let turn = FetchTurn::default();
-        while let Some((found, read)) = turn.scope(without_yield(all.next())).await {
+        while let Some((found, read)) = turn.scope(all.next()).await {
             let found = found.map_err(|e| missing.push(missing_block(read.block.id(), &e)));
             let Ok((block, found)) = found else { continue };
             here.push(BlockRead { block, ..read });

@@ -299,7 +299,7 @@ impl IndexReader {
         let mut work = || MatchPlan::new(self, matchers)?.series();
         match &self.cache {
             // Reading a single list is as fast as a cache look-up.
-            Some(cache) if matchers.len() > 1 || matchers.iter().any(|m| m.kind != MatchType::Equal) => {
+            Some(cache) if !matches!(matchers, [] | [Matcher { kind: MatchType::Equal, .. }]) => {
                 cache.select(matchers, &mut work)
             }
             _ => work(),

@@ -12,7 +12,6 @@ use futures::stream::FuturesUnordered;
 use koios_cluster::{ClusterView, Member};
 use koios_model::NoMemory;
 use koios_peer_calls::CallError;
-use koios_runtime::without_yield;
 use koios_store::CatalogueView;
 
 use super::head_client::PeerCall;
@@ -98,7 +97,7 @@ impl Attempt<'_> {
         loop {
             // A holder of a large query is late only when it has taken much longer than the others.
             let so_far = Duration::from_micros(self.coordinator.micros_since(self.begun_us));
-            match tokio::time::timeout(patience.max(so_far), without_yield(running.next())).await {
+            match tokio::time::timeout(patience.max(so_far), running.next()).await {
                 Ok(None) => return Ok(answers),
                 Ok(Some(done)) => {
                     let (at, answer) = done?;
