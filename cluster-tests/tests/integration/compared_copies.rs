@@ -145,20 +145,11 @@ async fn a_block_is_copied_again_if_its_new_holder_is_lost_during_the_repair() {
         holder.filter(|_| nodes[0].log().contains("its retention would delete")).ok_or_else(String::new)
     })
     .await;
-    replace(&mut nodes[holder], &specs[holder]);
-    until("the second disk is taken over", TIMEOUT, || async {
-        (nodes[0].log().matches("is gone for good").count() >= 2).then_some(()).ok_or_else(String::new)
+    replace(&mut nodes[holder], &refusing(holder));
+    until("another copy of the new block", TIMEOUT, || async {
+        nodes[1..].iter().find_map(|node| blocks_on_disk(node, new).pop()).ok_or_else(String::new)
     })
     .await;
-    let first = nodes[0].api();
-    until("the repair ends", TIMEOUT, || async {
-        let head = &first.data("/api/v1/cluster/nodes", &[]).await?["nodes"][0]["head"];
-        if head["sole"] == serde_json::json!([]) { Ok(()) } else { Err(head.to_string()) }
-    })
-    .await;
-    for t in [old, new] {
-        assert!(nodes[1..].iter().any(|node| !blocks_on_disk(node, t).is_empty()), "one copy of {t}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -171,6 +171,9 @@ async fn two_disks_that_are_lost_together_stay_missing_after_the_rest_is_copied(
         again.dir.set_extension("new");
         c.nodes.push(again.start());
     }
+    for node in &c.nodes {
+        node.ready().await;
+    }
     for api in c.nodes.iter().map(Node::api) {
         until("all are ready", TIMEOUT, || api.all_ready(3)).await;
         until("the rest is copied, and the disks are taken over", FORGOTTEN, || async {
