@@ -258,10 +258,10 @@ impl CatalogueActor {
         status.set(BucketIssue::Read, result.as_ref().err().map(|why| self.unreadable(why)));
         let read = result?;
         self.withdrawn.retain(|id| read.blocks().contains_key(id));
-        let mut damaged = self.storage.block_pool.damaged();
-        damaged.retain(|id, _| read.blocks().contains_key(id));
+        let (hidden, mut damaged) = (self.hidden(&read), self.storage.block_pool.damaged());
+        damaged.retain(|id, _| read.blocks().contains_key(id) && !hidden.contains(id));
         let view = read
-            .without_blocks(&self.hidden(&read), damaged)
+            .without_blocks(&hidden, damaged)
             .with_archives(self.storage.view().archives().clone())
             .with_status(status);
         for (id, why) in view.damaged_blocks() {

@@ -13,7 +13,7 @@ use koios_store::CatalogueView;
 
 use super::{StatusInput, second_copies};
 use koios_query::coordinator::completeness::missing_ranges;
-use koios_query::coordinator::unread_bucket::unread_bucket;
+use koios_query::coordinator::unread_bucket::{blocks_without_meta, unread_bucket};
 use koios_query::request::missing_range::{MissingRange, Remedy, join_ranges};
 
 /// Maximum number of columns.
@@ -87,8 +87,9 @@ pub struct Coverage {
     pub weak: Vec<UncoveredRange>,
 }
 
-/// Blocks in use that cannot be read, as missing ranges.
+/// Blocks in use that cannot be read, as missing ranges. A downsampled one counts where no finer one is left.
 pub(super) fn unreadable_blocks(catalogue: &CatalogueView) -> Vec<MissingRange> {
+    let finest = std::cell::LazyCell::new(|| catalogue.covering_blocks(i64::MIN, i64::MAX));
     let unreadable = |m: &Arc<BlockMeta>| {
         let (damaged, silent) = (catalogue.damaged_blocks(), catalogue.silent_blocks());
         let (reason, remedy) = match (damaged.get(&m.ulid), silent.get(&m.ulid)) {
@@ -97,7 +98,8 @@ pub(super) fn unreadable_blocks(catalogue: &CatalogueView) -> Vec<MissingRange> 
             (None, None) => return None,
         };
         let holders = vec![format!("block {}", m.ulid)];
-        Some(MissingRange {
+        let is_finest = m.resolution() == 0 || finest.binary_search(&m.ulid).is_ok();
+        is_finest.then_some(MissingRange {
             from: m.min_time,
             until: m.max_time - 1,
             holders,
@@ -106,8 +108,8 @@ pub(super) fn unreadable_blocks(catalogue: &CatalogueView) -> Vec<MissingRange> 
             is_brief: false,
         })
     };
-    let raw = catalogue.active_blocks().filter(|m| m.resolution() == 0);
-    join_ranges(raw.filter_map(unreadable).collect())
+    let listed = catalogue.active_blocks().filter_map(unreadable);
+    join_ranges(listed.chain(blocks_without_meta(catalogue, (i64::MIN, i64::MAX))).collect())
 }
 
 /// The last `window_ms` milliseconds in `columns` columns (at least one, at most `COLUMNS_MAX`).
@@ -199,5 +201,24 @@ fn single_copy_range(m: &Member, r: &TimeRange, mint: i64, maxt: i64) -> Option<
 fn push(out: &mut Vec<UncoveredRange>, w: UncoveredRange) {
     if !out.contains(&w) {
         out.push(w);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_downsampled_block_is_missing_once_the_raw_one_is_gone() {
+        let [first, id] = [1, 2].map(|n| koios_model::BlockId::from_parts(n, 1));
+        let raw = BlockMeta::new(first, 0, 10, Default::default());
+        let mut coarse = BlockMeta { ulid: id, ..raw.clone() };
+        coarse.thanos.get_or_insert_default().downsample.resolution = 300_000;
+        let both = CatalogueView::new(
+            [(first, raw.into()), (id, coarse.into())].into(),
+            [(id, String::new())].into(),
+        );
+        assert_eq!(unreadable_blocks(&both), []);
+        assert_eq!(unreadable_blocks(&both.without_blocks(&[first].into(), [].into())).len(), 1);
     }
 }

@@ -162,7 +162,8 @@ impl VersionRequest {
         // The head first, as in a query: what it has dropped by now is in a block that is listed by now.
         let mut own = data.head.changes(from, maxt).ok_or("its head is not open")?;
         let (head_from, catalogue) = (data.head.time_range().0, data.catalogue.load());
-        if !catalogue.was_read() || catalogue.status().notices().contains_key(&BucketIssue::Read) {
+        if !catalogue.knows_blocks_from(mint) || catalogue.status().notices().contains_key(&BucketIssue::Read)
+        {
             return Err("it cannot read its bucket".to_owned());
         }
         if !catalogue.status().former_ranges(mint, maxt, PREFER_RAW).is_empty() {

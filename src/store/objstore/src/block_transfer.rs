@@ -181,7 +181,7 @@ pub async fn fetch_file(bucket: &Bucket, object: &str, file: &FsPath) -> Result<
     }
     if came != size {
         let detail = format!("received {came} of {size} bytes");
-        return Err(ObjstoreError::Store { op: "get", path: path.to_string(), detail });
+        return Err(ObjstoreError::Store { op: "get", path: path.to_string(), detail, is_denied: false });
     }
     out.sync_all().await.map_err(local)
 }

@@ -157,9 +157,7 @@ impl Bucket {
         &self,
         files: &[&'static str],
     ) -> Result<BTreeMap<BlockId, Vec<(&'static str, u64, i64)>>, ObjstoreError> {
-        let failed = |e| ObjstoreError::store("list", &Path::default(), e);
-        let (mut all, mut found) = (self.store()?.list(None), BTreeMap::<_, Vec<_>>::new());
-        while let Some(object) = all.try_next().await.map_err(failed)? {
+        let add = |found: &mut BTreeMap<_, Vec<_>>, object: ObjectMeta| {
             let mut parts = object.location.parts();
             if let (Some(id), Some(name), None) = (parts.next(), parts.next(), parts.next())
                 && let Some(file) = files.iter().find(|f| **f == name.as_ref())
@@ -168,8 +166,35 @@ impl Bucket {
                 let changed_ms = object.last_modified.timestamp_millis();
                 found.entry(id).or_default().push((*file, object.size, changed_ms));
             }
+        };
+        self.fold_objects(&Path::default(), add).await
+    }
+
+    /// Adds up the objects under `prefix`. The root of a directory is listed without the folders that this process may not read,
+    /// such as `lost+found`. `list_blocks` still has the blocks among them.
+    async fn fold_objects<T: Default>(
+        &self,
+        prefix: &Path,
+        add: impl Fn(&mut T, ObjectMeta),
+    ) -> Result<T, ObjstoreError> {
+        let (store, failed) = (self.store()?, |e| ObjstoreError::store("list", prefix, e));
+        let all = store.list(Some(prefix)).try_fold(T::default(), |mut sum, object| {
+            add(&mut sum, object);
+            std::future::ready(Ok(sum))
+        });
+        match all.await.map_err(failed) {
+            Err(e) if e.is_denied() && self.local_root.is_some() && *prefix == Path::default() => {}
+            all => return all,
         }
-        Ok(found)
+        let (top, mut sum) = (store.list_with_delimiter(None).await.map_err(failed)?, T::default());
+        top.objects.into_iter().for_each(|object| add(&mut sum, object));
+        for folder in top.common_prefixes {
+            match store.list(Some(&folder)).try_collect::<Vec<_>>().await.map_err(failed) {
+                Err(e) if e.is_denied() => {}
+                objects => objects?.into_iter().for_each(|object| add(&mut sum, object)),
+            }
+        }
+        Ok(sum)
     }
 
     /// Paths of all objects under `prefix` and their sizes in bytes.
@@ -182,14 +207,12 @@ impl Bucket {
     pub fn objects<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, ObjectList> {
         Box::pin(async move {
             let path = self.locate(prefix).await?;
-            let all: Result<Vec<_>, _> = self.store()?.list(Some(&path)).try_collect().await;
-            let all = all.map_err(|e| ObjstoreError::store("list", &path, e))?;
             let installation = self.installation();
             let object = |m: ObjectMeta| {
                 let name = listed_name(installation.as_deref(), m.location.as_ref())?;
                 Some((name.into_owned(), m.size, m.last_modified.timestamp_millis()))
             };
-            Ok(all.into_iter().filter_map(object).collect())
+            self.fold_objects(&path, |all: &mut Vec<_>, m| all.extend(object(m))).await
         })
     }
 
@@ -269,7 +292,7 @@ impl Bucket {
                 }
             }
             let detail = "the object store reports that the object exists, but does not return it".to_owned();
-            Err(ObjstoreError::Store { op: "create", path: path.to_owned(), detail })
+            Err(ObjstoreError::Store { op: "create", path: path.to_owned(), detail, is_denied: false })
         })
     }
 
@@ -307,9 +330,8 @@ impl Bucket {
         failpoint::crash_point("bucket removal");
         let store = &self.state.opened()?.store;
         let deleted = store.delete(&path).await;
-        let is_denied = matches!(deleted, Err(object_store::Error::PermissionDenied { .. }));
         match deleted.map_err(|e| ObjstoreError::store("delete", &path, e)) {
-            Err(e) if is_denied => Err(self.state.denied_delete.lock().insert(e).clone()),
+            Err(e) if e.is_denied() => Err(self.state.denied_delete.lock().insert(e).clone()),
             Err(ObjstoreError::NotFound(_)) => Ok(()),
             other => other,
         }
@@ -331,7 +353,7 @@ fn whole(path: &Path, bytes: Bytes, wanted: u64) -> Result<Bytes, ObjstoreError>
         return Ok(bytes);
     }
     let detail = format!("{} bytes came of {wanted}", bytes.len());
-    Err(ObjstoreError::Store { op: "get", path: path.to_string(), detail })
+    Err(ObjstoreError::Store { op: "get", path: path.to_string(), detail, is_denied: false })
 }
 
 #[cfg(test)]

@@ -42,6 +42,8 @@ pub enum ObjstoreError {
         path: String,
         /// Error of the store.
         detail: String,
+        /// Whether it has answered that this client may not do that.
+        is_denied: bool,
     },
     /// The store stayed silent, although it was asked several times.
     #[error("{store} does not answer: no data for {seconds} s")]
@@ -115,13 +117,28 @@ impl ObjstoreError {
         match e {
             object_store::Error::NotFound { .. } => ObjstoreError::NotFound(path.to_string()),
             object_store::Error::AlreadyExists { .. } => ObjstoreError::Exists(path.to_string()),
-            other => ObjstoreError::Store { op, path: path.to_string(), detail: other.to_string() },
+            other => {
+                let (detail, is_denied) = (other.to_string(), is_denied(&other));
+                ObjstoreError::Store { op, path: path.to_string(), detail, is_denied }
+            }
         }
+    }
+
+    /// Whether the store works and denies access. That may concern one object alone: by its owner, key or storage class.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Store { is_denied: true, .. })
     }
 
     pub(crate) fn local(op: &'static str, path: &std::path::Path, e: std::io::Error) -> Self {
         ObjstoreError::Local { op, path: path.display().to_string(), detail: e.to_string() }
     }
+}
+
+fn is_denied(error: &object_store::Error) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    let mut of_system = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+    matches!(error, object_store::Error::PermissionDenied { .. })
+        || of_system.any(|cause| cause.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
 impl HasErrorCode for ObjstoreError {

@@ -87,7 +87,7 @@ fn compare(path: &str, read: &[u8], written: &[u8]) -> Result<(), ObjstoreError>
     if read == written {
         Ok(())
     } else {
-        Err(ObjstoreError::Store { op: "get", path: path.to_owned(), detail })
+        Err(ObjstoreError::Store { op: "get", path: path.to_owned(), detail, is_denied: false })
     }
 }
 

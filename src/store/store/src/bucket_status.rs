@@ -34,6 +34,10 @@ pub enum BucketIssue {
     Recovery,
     /// A block in the storage directory cannot be read, and is not imported.
     Import,
+    /// The WAL of this node is not archived.
+    Archive,
+    /// Compaction or retention keeps failing.
+    Compaction,
 }
 
 /// A problem for users.
@@ -98,6 +102,12 @@ impl BucketStatus {
             Some(notice) => drop(notices.insert(issue, notice)),
             None => drop(notices.remove(&issue)),
         }
+    }
+
+    /// As `set`, for work that also fails while the whole bucket does. That has its own problem.
+    pub fn set_unless_away(&self, issue: BucketIssue, notice: Option<BucketNotice>) {
+        let is_away = self.notices.read().range(..=BucketIssue::Write).next().is_some();
+        self.set(issue, notice.filter(|_| !is_away));
     }
 
     /// Says that other nodes may write to the bucket too.

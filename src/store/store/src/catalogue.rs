@@ -136,6 +136,22 @@ impl CatalogueView {
         &self.damaged_blocks
     }
 
+    /// The blocks whose `meta.json` cannot be read, if they may have samples from `mint` on that no other block has. Each comes
+    /// with the latest time that it may have, and the reason. No sample is newer than the id of its block.
+    pub fn blocks_without_meta(&self, mint: i64) -> impl Iterator<Item = (BlockId, i64, &str)> {
+        self.damaged_blocks.iter().filter_map(move |(id, why)| {
+            let made_ms = id.timestamp_ms() as i64;
+            // A gap that reaches the present for good would stop all rules.
+            let until = if made_ms <= self.read_ms { made_ms } else { self.read_ms - 3_600_000 };
+            (until >= mint && !self.contains_samples_of(*id)).then_some((*id, until, why.as_str()))
+        })
+    }
+
+    /// Whether all blocks with samples from `mint` on are in the list.
+    pub fn knows_blocks_from(&self, mint: i64) -> bool {
+        self.read && self.blocks_without_meta(mint).next().is_none()
+    }
+
     /// Whether the bucket was ever read. Without that, an empty view says nothing about the bucket.
     pub fn was_read(&self) -> bool {
         self.read
@@ -372,9 +388,12 @@ impl Catalogue {
         Ok(())
     }
 
-    /// The content of a mark; `None` if it was removed meanwhile.
+    /// The content of a mark; `None` if it was removed meanwhile. One that is denied counts as invalid.
     async fn read_mark(&self, id: BlockId, file: &str) -> Result<Option<bytes::Bytes>, ObjstoreError> {
-        self.bucket.find(&format!("{id}/{file}")).await
+        match self.bucket.find(&format!("{id}/{file}")).await {
+            Err(e) if e.is_denied() => Ok(Some(bytes::Bytes::new())),
+            found => found,
+        }
     }
 }
 
@@ -453,6 +472,15 @@ mod tests {
                 assert!(found.into_keys().eq(read.map(|m| m.ulid)), "{matchers:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_block_without_a_meta_may_have_any_time_before_its_id_unless_it_is_replaced() {
+        let damaged = [1, 3, 5, 9_000_000].map(|n| (id(n), String::new())).into();
+        let v = view(vec![meta(3, (0, 2), &[1, 2], 0)]).without_blocks(&BTreeSet::new(), damaged);
+        let v = CatalogueView { read_ms: 3_600_007, ..v };
+        let ends = |mint| Vec::from_iter(v.blocks_without_meta(mint).map(|(_, until, _)| until));
+        assert_eq!([0, 5, 6, 8].map(ends), [&[5, 7][..], &[5, 7], &[7], &[]]);
     }
 
     #[test]

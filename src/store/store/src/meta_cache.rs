@@ -21,9 +21,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cache_file::{self, put_bytes, take_bytes, take_u64};
 use crate::catalogue::{BLOCKS_MAX, is_bucket_there};
 use crate::error::StoreError;
+use crate::write_marks::is_given_up;
 
 const READS_IN_FLIGHT: usize = 32;
-/// A refresh stops when this many more reads failed than succeeded: the bucket is unavailable.
+/// A refresh stops when this many more reads failed than succeeded: the bucket is unavailable. So it is if more
+/// than this many are denied, because each refresh would repeat them.
 const FAILURES_MAX: usize = 32;
 /// The file is written when more than this fraction (1/n) of the entries is new, or after `UNSAVED_MAX`.
 const UNSAVED_SHARE: usize = 50;
@@ -62,6 +64,7 @@ pub(crate) struct MetaCache {
 enum MetaReadResult {
     Valid(CachedMeta),
     Damaged(String),
+    Denied(ObjstoreError),
     Missing,
 }
 
@@ -178,7 +181,7 @@ impl MetaCache {
         now_ns: u64,
     ) -> Result<(BTreeMap<BlockId, String>, BTreeSet<BlockId>), StoreError> {
         let (mut damaged, mut gone) = (BTreeMap::new(), BTreeSet::new());
-        let (mut sound, mut failures, mut why) = (0, 0, None);
+        let (mut sound, mut failures, mut why, mut denied) = (0, 0, None, Vec::new());
         let mut reads = stream::iter(ids)
             .map(|id| async move { (id, read(bucket, id).await) })
             .buffer_unordered(READS_IN_FLIGHT);
@@ -192,7 +195,11 @@ impl MetaCache {
                 }
                 Ok(MetaReadResult::Damaged(why)) => drop(damaged.insert(id, why)),
                 Ok(MetaReadResult::Missing) => drop(gone.insert(id)),
-                Err(e) => {
+                Ok(MetaReadResult::Denied(e)) if denied.len() < FAILURES_MAX => {
+                    damaged.insert(id, e.to_string());
+                    denied.push(e);
+                }
+                Ok(MetaReadResult::Denied(e)) | Err(e) => {
                     failures += 1;
                     why.get_or_insert(e);
                     if failures > sound + FAILURES_MAX {
@@ -200,6 +207,9 @@ impl MetaCache {
                     }
                 }
             }
+        }
+        if why.is_none() && !denied.is_empty() && !is_bucket_there(bucket).await {
+            why = denied.pop();
         }
         why.map_or(Ok((damaged, gone)), |e| Err(e.into()))
     }
@@ -229,19 +239,18 @@ impl MetaCache {
 
 async fn read(bucket: &Bucket, id: BlockId) -> Result<MetaReadResult, ObjstoreError> {
     let stamp = bucket.local_block_dir(id).map_or(0, |dir| stamp(&dir));
-    let bytes = match bucket.get(&format!("{id}/{META}")).await {
-        Ok(bytes) => bytes,
+    let unusable = match bucket.get(&format!("{id}/{META}")).await.map(|bytes| BlockMeta::parse(&bytes)) {
+        Ok(Ok(meta)) if meta.ulid == id => {
+            return Ok(MetaReadResult::Valid(CachedMeta { meta: Arc::new(meta), stamp, read_ns: 0 }));
+        }
+        Ok(Ok(meta)) => MetaReadResult::Damaged(format!("meta.json belongs to block {}", meta.ulid)),
+        Ok(Err(why)) => MetaReadResult::Damaged(format!("meta.json: {why}")),
         Err(ObjstoreError::NotFound(_)) => return Ok(MetaReadResult::Missing),
-        Err(e @ ObjstoreError::TooLarge { .. }) => return Ok(MetaReadResult::Damaged(e.to_string())),
+        Err(e @ ObjstoreError::TooLarge { .. }) => MetaReadResult::Damaged(e.to_string()),
+        Err(e) if e.is_denied() => MetaReadResult::Denied(e),
         Err(e) => return Err(e),
     };
-    Ok(match BlockMeta::parse(&bytes) {
-        Ok(meta) if meta.ulid == id => {
-            MetaReadResult::Valid(CachedMeta { meta: Arc::new(meta), stamp, read_ns: 0 })
-        }
-        Ok(meta) => MetaReadResult::Damaged(format!("meta.json belongs to block {}", meta.ulid)),
-        Err(why) => MetaReadResult::Damaged(format!("meta.json: {why}")),
-    })
+    Ok(if is_given_up(bucket, id).await { MetaReadResult::Missing } else { unusable })
 }
 
 /// Whether a directory exists and has no `meta.json`.

@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_failure_shortens_the_wait_until_a_read_succeeds() {
-        let refusal = Store { op: "get", path: String::new(), detail: "503".to_owned() };
+        let refusal = Store { op: "get", path: String::new(), detail: "503".to_owned(), is_denied: true };
         let silence = NoAnswer { path: String::new(), store: "s".into(), seconds: 10 };
         for (error, still_shown) in [(refusal, 1), (silence, 0)] {
             let blocks = SilentBlocks::default();

@@ -102,6 +102,11 @@ pub async fn put_mark(
     bucket.put(&mark.path(id), mark.encode(id, details, now_ms / 1000)).await
 }
 
+/// Whether a block whose `meta.json` cannot be read is no longer wanted. Nothing misses it then.
+pub async fn is_given_up(bucket: &Bucket, id: BlockId) -> bool {
+    bucket.get(&BlockMark::Deletion.path(id)).await.is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

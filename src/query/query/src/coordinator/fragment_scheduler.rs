@@ -16,7 +16,7 @@ use koios_store::{BlockRanges, BucketIssue, CatalogueView};
 
 use crate::coordinator::completeness::{AbsentNode, missing_ranges};
 use crate::coordinator::fragment_plan;
-use crate::coordinator::unread_bucket::unread_bucket;
+use crate::coordinator::unread_bucket::{blocks_without_meta, unread_bucket};
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentShard, MissingPart, MissingReason, SHARDS_MAX, selectors,
 };
@@ -460,6 +460,7 @@ impl FragmentScheduler {
     pub fn into_missing_ranges(mut self) -> Vec<MissingRange> {
         let range = (self.select.mint, self.select.maxt);
         self.absent.extend(AbsentNode::from_buckets(&self.view, &|m| self.has_failed(m)));
+        self.gaps.extend(blocks_without_meta(&self.catalogue, range));
         self.gaps = join_ranges(self.gaps);
         self.gaps.extend(unread_bucket(&self.view, &self.catalogue, range, &|m| self.has_failed(m)));
         self.gaps.extend(missing_ranges(&self.absent, self.select.mint, self.select.maxt));

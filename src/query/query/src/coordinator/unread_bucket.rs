@@ -43,6 +43,21 @@ pub fn unread_bucket(
     })
 }
 
+/// What may be missing in the inclusive range `[mint, maxt]` because it is not known what a block has.
+pub fn blocks_without_meta(
+    catalogue: &CatalogueView,
+    (mint, maxt): (i64, i64),
+) -> impl Iterator<Item = MissingRange> {
+    catalogue.blocks_without_meta(mint).map(move |(id, until, why)| MissingRange {
+        from: mint,
+        until: until.min(maxt),
+        holders: vec![format!("block {id}")],
+        reason: format!("cannot be read: {why}"),
+        remedy: Remedy::RestoreBlock,
+        is_brief: false,
+    })
+}
+
 fn is_failing(catalogue: &CatalogueView) -> bool {
     catalogue.status().notices().contains_key(&BucketIssue::Read)
 }

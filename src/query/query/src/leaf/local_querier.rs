@@ -139,6 +139,7 @@ impl LocalQuerier {
             if reader.form == SeriesForm::Labels { PrefetchDepth::Series } else { PrefetchDepth::Chunks };
         let mut blocks = self.prefetch(&reader, blocks, depth, size, until, missing).await?;
         if !blocks.is_empty() {
+            let reader = reader.clone();
             let read = move |stop: &_| {
                 if !is_found {
                     reader.find_series(&mut blocks, &mut answer.missing, stop)?;
@@ -149,7 +150,7 @@ impl LocalQuerier {
         }
         answer.served.dedup();
         answer.missing.dedup();
-        self.add_ranges(&mut answer.missing);
+        self.complete_missing(scope, &mut answer.missing);
         Ok(answer)
     }
 
@@ -178,14 +179,25 @@ impl LocalQuerier {
     }
 
     /// Adds the time range to each missing block. What was fetched of a damaged one is checked again by the next query.
-    fn add_ranges(&self, missing: &mut [MissingPart]) {
-        for m in missing {
+    /// Of a whole bucket, the blocks that no list has are missing too.
+    fn complete_missing(&self, scope: &FragmentRequest, missing: &mut Vec<MissingPart>) {
+        for m in &mut *missing {
             if let DataPart::Block(id) = m.part {
                 m.range = self.catalogue.load().blocks().get(&id).map(|b| (b.min_time, b.max_time - 1));
                 if m.reason == MissingReason::Corrupt {
                     self.pool_of(id).recheck(id);
                 }
             }
+        }
+        if scope.whole_bucket {
+            missing.extend(self.catalogue.load().blocks_without_meta(scope.mint).map(|(id, until, why)| {
+                MissingPart {
+                    part: DataPart::Block(id),
+                    range: Some((scope.mint, until)),
+                    reason: MissingReason::Corrupt,
+                    detail: why.to_owned(),
+                }
+            }));
         }
     }
 
@@ -260,7 +272,7 @@ impl LocalQuerier {
             .await??;
         }
         self.memory.request().add(text_memory_bytes(&response.values))?;
-        self.add_ranges(&mut response.missing);
+        self.complete_missing(scope, &mut response.missing);
         Ok(response)
     }
 

@@ -66,7 +66,7 @@ impl PushdownRequest {
         if blocks.keys().any(|id| catalogue.blocks()[id].resolution() > scope.max_resolution_ms) {
             return Err(Fallback::Resolution);
         }
-        if catalogue.was_read() { Ok(blocks) } else { Err(Fallback::MissingData) }
+        if catalogue.knows_blocks_from(scope.mint) { Ok(blocks) } else { Err(Fallback::MissingData) }
     }
 }
 

@@ -68,6 +68,7 @@ pub(super) async fn region(signer: &RequestSigner) -> Result<String, ObjstoreErr
         return Ok(region.to_owned());
     }
     let named = request_region(signer).await.map_err(|e| ObjstoreError::Store {
+        is_denied: false,
         op: "get the region of",
         path: format!("bucket {} at {}", c.bucket, c.endpoint),
         detail: e.to_string(),

@@ -57,7 +57,8 @@ impl BlockPool {
             _ if !dir.join(koios_block::meta::META_FILE).exists() => {}
             BlockError::Io { ref source, .. } if !is_lost(source) => {
                 let path = dir.display().to_string();
-                let refused = ObjstoreError::Store { op: "read", path, detail: error.to_string() };
+                let refused =
+                    ObjstoreError::Store { op: "read", path, detail: error.to_string(), is_denied: false };
                 self.silent.record::<()>(id, &Err(refused.into()));
             }
             _ => {
