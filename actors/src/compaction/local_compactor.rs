@@ -57,12 +57,9 @@ fn tick(ctx: &mut Context<LocalCompactor>, after: Duration) {
         let blocks = me.blocks.clone();
         let work = me.blocks.storage.net.spawn(async move { blocks.run_round().await });
         let done = work.into_actor(me).map(|joined, me, ctx| {
-            match joined {
-                Ok(round) => koios_telemetry::log_state!(
-                    round.err(),
-                    "compaction failed, will retry. The blocks are unchanged"
-                ),
-                Err(e) => tracing::error!(err = %e, "internal error during compaction"),
+            // The round has reported its own errors.
+            if let Err(e) = joined {
+                tracing::error!(err = %e, "internal error during compaction");
             }
             tick(ctx, me.blocks.round_interval());
         });

@@ -11,10 +11,8 @@ use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use koios_bucket_compaction::SharedCompactorSetup;
-use koios_bucket_compaction::shared_bucket::scheduler::{
-    CompactionScheduler, RunningWork, round_interval_ms,
-};
-use koios_node_storage::StorageError;
+use koios_bucket_compaction::shared_bucket::group_runs::RunningWork;
+use koios_bucket_compaction::shared_bucket::scheduler::{CompactionScheduler, round_interval_ms};
 use koios_objstore::BucketAccess;
 use tokio::task::JoinError;
 
@@ -100,8 +98,8 @@ impl Handler<RoundDue> for SharedCompactor {
         let new = || CompactionScheduler::new(self.setup.clone(), self.running.clone());
         let mut scheduler = self.scheduler.take().unwrap_or_else(new);
         let round = self.setup.leases.net.spawn(async move {
-            let outcome = scheduler.run_round().await;
-            (scheduler, outcome)
+            scheduler.run_round().await;
+            scheduler
         });
         ctx.spawn(round.into_actor(self).map(|joined, _, ctx| ctx.notify(RoundFinished(joined))));
     }
@@ -110,17 +108,14 @@ impl Handler<RoundDue> for SharedCompactor {
 /// A round has started the work on its groups, and returns the scheduler unless it panicked.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct RoundFinished(Result<(CompactionScheduler, Result<(), StorageError>), JoinError>);
+struct RoundFinished(Result<CompactionScheduler, JoinError>);
 
 impl Handler<RoundFinished> for SharedCompactor {
     type Result = ();
 
     fn handle(&mut self, RoundFinished(joined): RoundFinished, ctx: &mut Context<Self>) {
         match joined {
-            Ok((scheduler, outcome)) => {
-                self.scheduler = Some(scheduler);
-                koios_telemetry::log_state!(outcome.err(), "compaction round failed, will retry");
-            }
+            Ok(scheduler) => self.scheduler = Some(scheduler),
             Err(e) => tracing::error!(err = %e, "internal error in a compaction round"),
         }
         self.schedule_round(ctx);

@@ -307,3 +307,19 @@ async fn questions_during_rounds_count_each_sample_once() {
     done.store(true, std::sync::atomic::Ordering::Release);
     assert!(asker.await.unwrap() >= 20);
 }
+
+#[actix::test]
+async fn a_round_ends_beside_a_marked_block_that_lacks_files() {
+    let dir = five_blocks();
+    let block = dir.path().join("bucket").join(id(4).to_string());
+    let mark = r#"{"version":1,"deletion_time":1,"replaced_by":["one that is gone"]}"#;
+    std::fs::write(block.join("deletion-mark.json"), mark).unwrap();
+    std::fs::remove_file(block.join("index")).unwrap();
+    let policy = CompactionPolicy { delete_delay_ms: 0, ..CompactionPolicy::default() };
+    let bench = Bench::open_with(dir, Retention::default(), policy, Duration::ZERO).await;
+    // Now the mark hides the block, so nothing finds it damaged.
+    bench.clock.advance_ms(3 * 86_400_000);
+    assert_eq!(bench.ask(CompactNow).await.unwrap().made.len(), 1);
+    assert!(block.exists());
+    bench.close();
+}

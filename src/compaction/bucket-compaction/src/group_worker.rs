@@ -5,7 +5,7 @@
 //! visible, and how files are deleted. The worker owns the order, so that no crash loses a sample: source
 //! blocks are deleted only in a later step of the plan, which checks again that the blocks that replace them
 //! are complete. A block that cannot be processed is skipped with the reason, and the work continues without
-//! it. If the object store or the disk fails, the run ends. Bound: 100,000 steps per run.
+//! it. So it does without a step in which the object store or the disk fails. Bound: 100,000 steps per run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -147,6 +147,8 @@ pub struct GroupWorker<B> {
     pub blocks: BTreeMap<BlockId, BlockState>,
     /// Blocks that are skipped and that replace no other block.
     pub failed: BTreeSet<BlockId>,
+    /// The steps that have failed.
+    pub(crate) postponed: Vec<CompactionStep>,
     /// What was done so far.
     pub did: WorkReport,
     pub(crate) progress: Arc<StepProgress>,
@@ -167,6 +169,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
             policy,
             blocks,
             failed,
+            postponed: Vec::new(),
             did: WorkReport::default(),
             progress: Arc::default(),
             changes: StepChanges::default(),
@@ -176,14 +179,17 @@ impl<B: CompactionBackend> GroupWorker<B> {
     /// Runs steps until there are none. `on_step` is called before each step.
     ///
     /// # Errors
-    /// Why it ended early. Finished steps are kept.
+    /// That of the first step that has failed, or else why it ended early. Finished steps are kept.
     pub(crate) async fn run_steps(
         &mut self,
         on_step: &(dyn Fn(&CompactionStep) + Send + Sync),
     ) -> Result<(), WorkStopped> {
+        let mut outcome = Ok(());
         for _ in 0..STEPS_MAX {
-            if self.take_step(on_step).await?.is_none() {
-                return Ok(());
+            match self.take_step(on_step).await {
+                Ok(Some(_)) => {}
+                Err(failed @ WorkStopped::Failed(_)) => outcome = outcome.and(Err(failed)),
+                end => return outcome.and(end.map(drop)),
             }
         }
         Err(format!("stopped after {STEPS_MAX} steps. Run the compaction again for the rest").into())
@@ -192,7 +198,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
     /// Runs the next step of the plan, if there is one.
     ///
     /// # Errors
-    /// Why the step did not run or did not finish.
+    /// Why the step did not run or did not finish. One that has failed is postponed.
     pub(crate) async fn take_step(
         &mut self,
         on_step: &(dyn Fn(&CompactionStep) + Send + Sync),
@@ -210,7 +216,13 @@ impl<B: CompactionBackend> GroupWorker<B> {
         self.backend.start_job(&step, series);
         self.progress.begin(&step, series, backlog(self.blocks.values()), self.backend.clock().mono_ns());
         let before = self.did.samples;
-        self.run_step(&step).await?;
+        if let Err(why) = self.run_step(&step).await {
+            if matches!(why, WorkStopped::Failed(_)) {
+                step.postpone(&mut self.blocks);
+                self.postponed.push(step);
+            }
+            return Err(why);
+        }
         self.backend.add_samples(self.did.samples - before);
         Ok(Some(step))
     }

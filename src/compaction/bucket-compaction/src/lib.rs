@@ -3,6 +3,7 @@
 //! `group_worker` runs the steps, in the node's own directory (`local_round`) or in a `shared_bucket`.
 
 pub mod activity;
+mod failures;
 pub mod group_worker;
 mod local_backend;
 pub mod local_bucket;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use koios_block::{Block, BlockEntry, BlockError, BlockMeta, Tombstones, list_blocks};
-use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
+use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep, Postponed};
 use koios_compact::series_changes::SeriesMarks;
 use koios_compact::{CompactError, MergeOptions};
 use koios_model::{BlockId, Clock, RequestMemory};
@@ -25,6 +25,7 @@ use koios_store::block_visibility::deletion_mark_time;
 use koios_store::write_marks::{BlockMark, is_set_by_failure};
 
 use crate::activity::{Run, own_group};
+use crate::failures::CompactionFailures;
 use crate::group_worker::{CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkStopped};
 use crate::local_bucket::LocalBucket;
 
@@ -48,30 +49,38 @@ struct LocalBackend {
 
 impl LocalBucket {
     /// Runs the next step of a plan. The caller must hold `change_lock`. Returns `None` when there is no
-    /// step, when another change is waiting, or when the node is shutting down.
+    /// step, when another change is waiting, or when the node is shutting down. A step that fails is postponed in
+    /// `failures`, so that the caller can go on after the inner error.
     pub(crate) async fn take_step(
         self: &Arc<Self>,
         view: &Arc<CatalogueView>,
         policy: &CompactionPolicy,
+        failures: &CompactionFailures,
         may_stop: bool,
-    ) -> Result<Option<LocalStep>, StorageError> {
-        let blocks = self.block_states(view).await?;
+    ) -> Result<Option<Result<LocalStep, StorageError>>, StorageError> {
+        let run = Run { node: self.storage.node.clone(), group: own_group(&self.storage.node), term: None };
+        let mut blocks = self.block_states(view).await?;
+        failures.postpone(&run.group, &mut blocks);
         let failed = self.failed.lock().iter().chain(view.damaged_blocks().keys()).copied().collect();
         let backend = LocalBackend { local: self.clone(), may_stop, replaced: Vec::new(), made: Vec::new() };
         let mut worker = GroupWorker::over(backend, policy.clone(), blocks, failed);
-        let run = Run { node: self.storage.node.clone(), group: own_group(&self.storage.node), term: None };
         self.activity.show(&run, &worker.progress);
         let step = match worker.take_step(&|step| tracing::debug!(%step, "compaction")).await {
             Ok(Some(step)) => step,
             Ok(None) | Err(WorkStopped::Stopped | WorkStopped::LeaseLost) => return Ok(None),
             Err(WorkStopped::Failed(why)) => {
                 self.activity.tell_failure(&run, self.storage.clock.now_ms(), why.to_string());
-                return Err(why);
+                failures.add(&run.group, &why, worker.postponed);
+                return Ok(Some(Err(why)));
             }
         };
         self.activity.tell_result(&run, self.storage.clock.now_ms(), &worker.did);
         let (sources, failed) = (step.sources().to_vec(), !worker.did.passed_over.is_empty());
-        Ok(Some(LocalStep { sources, made: worker.backend.made, failed }))
+        if sources.is_empty() {
+            // Such a step sets no block aside, so the next worker would repeat it without end.
+            self.failed.lock().extend(worker.did.passed_over.keys());
+        }
+        Ok(Some(Ok(LocalStep { sources, made: worker.backend.made, failed })))
     }
 
     /// The state of all visible blocks, corrupted ones included, and of blocks marked for deletion. Read from
@@ -119,6 +128,7 @@ fn read_state(block: &BlockEntry, seen: bool) -> Option<BlockState> {
             .into_iter()
             .any(|mark| has(mark) && is_set_by_failure(&read(mark).unwrap_or_default())),
         held: has(BlockMark::Hold),
+        postponed: Postponed::Nothing,
         series: SeriesMarks::of_files(files.filter_map(|file| file.file_name().into_string().ok())),
     })
 }

@@ -23,6 +23,7 @@ use koios_store::disk_room::FileSystemRoom;
 use parking_lot::Mutex;
 
 use crate::activity::CompactionActivity;
+use crate::failures::CompactionFailures;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -85,6 +86,7 @@ pub struct LocalBucket {
     leaving: Mutex<BTreeMap<BlockId, RetiredBlock>>,
     /// Blocks that a merge could not process since the start of the process.
     pub(crate) failed: Mutex<BTreeSet<BlockId>>,
+    pub(crate) failures: CompactionFailures,
     checked: AtomicBool,
 }
 
@@ -102,6 +104,7 @@ impl LocalBucket {
             stopped: AtomicBool::new(false),
             leaving: Mutex::default(),
             failed: Mutex::default(),
+            failures: CompactionFailures::default(),
             checked: AtomicBool::new(false),
         })
     }
@@ -178,21 +181,26 @@ impl LocalBucket {
             leaving.retain(|id, l| l.withdrawn || !needed(id));
             leaving.iter().filter(|(_, l)| now - l.since >= keep).map(|(id, _)| *id).collect()
         };
-        let mut removed = 0;
+        let (mut removed, mut outcome) = (0, Ok(()));
         for id in due {
-            if !self.is_dispensable(view, id).await? {
-                continue;
-            }
-            let root = self.root.clone();
-            self.storage.pool.run(move || remove_block(&root, id).map_err(StorageError::from)).await??;
-            // The space of a file is free only when it is no longer mapped.
-            self.storage.block_pool.close_for_reload(id);
-            self.leaving.lock().remove(&id);
-            self.stats.removed.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(block = %id, "block deleted");
-            removed += 1;
+            outcome =
+                outcome.and(self.remove_files(view, id).await.map(|is_gone| removed += usize::from(is_gone)));
         }
-        Ok(removed)
+        outcome.map(|()| removed)
+    }
+
+    async fn remove_files(&self, view: &CatalogueView, id: BlockId) -> Result<bool, StorageError> {
+        if !self.is_dispensable(view, id).await? {
+            return Ok(false);
+        }
+        let root = self.root.clone();
+        self.storage.pool.run(move || remove_block(&root, id).map_err(StorageError::from)).await??;
+        // The space of a file is free only when it is no longer mapped.
+        self.storage.block_pool.close_for_reload(id);
+        self.leaving.lock().remove(&id);
+        self.stats.removed.fetch_add(1, Ordering::Relaxed);
+        tracing::info!(block = %id, "block deleted");
+        Ok(true)
     }
 
     /// False if a retired block is still listed, and all blocks that replace it lack files.

@@ -30,20 +30,22 @@ impl LocalBucket {
             delete_delay_ms: i64::MAX,
             ..self.setup.policy.clone()
         };
-        let mut replaced = Vec::new();
+        let (mut replaced, mut outcome, failures) = (Vec::new(), Ok(()), Default::default());
         let mut view = self.storage.catalogue.refresh().await?;
-        while let Some(step) = self.take_step(&view, &policy, false).await? {
-            if step.failed {
-                return Err(format!(
-                    "could not rewrite {} without the deleted series. The log has the error",
-                    Vec::from_iter(step.sources.iter().map(|id| format!("block {id}"))).join(", ")
-                )
-                .into());
+        while let Some(step) = self.take_step(&view, &policy, &failures, false).await? {
+            match step {
+                Ok(step) if step.failed => {
+                    let blocks =
+                        Vec::from_iter(step.sources.iter().map(|id| format!("block {id}"))).join(", ");
+                    let why = format!(
+                        "could not rewrite {blocks} without the deleted series. The log has the error"
+                    );
+                    outcome = outcome.and(Err(why.into()));
+                }
+                step => outcome = outcome.and(step.map(|step| replaced.extend(step.sources))),
             }
-            replaced.extend(step.sources);
             view = self.storage.catalogue.refresh().await?;
         }
-        self.remove_retired_files(&view).await?;
-        Ok(replaced)
+        outcome.and(self.remove_retired_files(&view).await).map(|_| replaced)
     }
 }

@@ -2,13 +2,16 @@
 //!
 //! First it retires blocks that are replaced by intact ones, then blocks that exceed the retention. Then the worker
 //! (`group_worker`, the same for all buckets) runs the steps of the compaction plan until there are none.
+//! A block or a step that fails holds up no other. The round then returns the first error.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_model::BlockId;
 use koios_node_storage::StorageError;
+use koios_store::BucketIssue;
 
+use crate::activity::own_group;
 use crate::local_bucket::LocalBucket;
 
 /// Longest time between rounds. With short blocks there are four rounds per block range.
@@ -36,23 +39,33 @@ impl LocalBucket {
     /// Runs one round, as described at the top of this module.
     pub async fn run_round(self: &Arc<Self>) -> Result<CompactionReport, StorageError> {
         let _lock = self.change_lock.lock().await;
+        self.failures.begin_round();
+        let (round, node) = (self.run_steps().await, &self.storage.node);
+        self.failures.set(&own_group(node), round.as_ref().err());
+        self.storage.view().status().set_unless_away(BucketIssue::Compaction, self.failures.notice(node));
+        round
+    }
+
+    async fn run_steps(self: &Arc<Self>) -> Result<CompactionReport, StorageError> {
         let view = self.storage.catalogue.refresh().await?;
         self.check_on_start(&view).await;
         // Reads the list again, because opening the blocks may have found corrupted ones.
         let mut view = self.storage.catalogue.refresh().await?;
-        let mut report = CompactionReport::default();
+        let (mut report, mut outcome) = (CompactionReport::default(), Ok(()));
         loop {
             self.retire_superseded(&view);
             report.expired += self.apply_retention(&view).await?;
-            report.removed += self.remove_retired_files(&view).await?;
+            outcome = outcome.and(self.remove_retired_files(&view).await.map(|n| report.removed += n));
             view = self.storage.catalogue.refresh().await?;
             if self.should_stop() {
                 break;
             }
-            let Some(step) = self.take_step(&view, &self.setup.policy, true).await? else { break };
-            report.made.extend(step.made);
+            let Some(step) = self.take_step(&view, &self.setup.policy, &self.failures, true).await? else {
+                break;
+            };
+            outcome = outcome.and(step.map(|step| report.made.extend(step.made)));
             view = self.storage.catalogue.refresh().await?;
         }
-        Ok(report)
+        outcome.map(|()| report)
     }
 }

@@ -24,6 +24,7 @@ use koios_store::block_import::publish::{list_block_objects, read_decision};
 use koios_store::block_visibility::TOMBSTONES;
 use koios_store::installations::BlockOwner;
 use koios_store::served_block::{ExternalLabelMode, match_external_labels};
+use koios_store::write_marks::is_given_up;
 use koios_store::{BlockPool, OwnBlocks, PrefetchDepth, PrefetchRequest};
 use koios_tsdb::HeadDeletion;
 use serde::{Deserialize, Serialize};
@@ -210,6 +211,7 @@ async fn delete_in(
         Ok(Some(meta)) => meta,
         Ok(None) => return delete_in_output(bucket, block_pool, dir, id, deletion).await,
         Err(why) if why.is_bad_data() && !is_named => return Ok(Some(0)),
+        Err(why) if why.is_of_one_object() && is_given_up(bucket, id).await => return Ok(Some(0)),
         Err(why) => return Err(why),
     };
     let (touched, tombstones) = match_block(bucket, block_pool, &meta, deletion).await?;

@@ -49,6 +49,19 @@ pub struct BlockState {
     pub held: bool,
     /// Its marks for retention by series and for rewrites.
     pub series: SeriesMarks,
+    /// Which steps leave it out for now. It still replaces other blocks.
+    pub postponed: Postponed,
+}
+
+/// The steps that wait because one has failed, although the block may be sound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Postponed {
+    /// No step has failed.
+    Nothing,
+    /// Those that read the block. It can still expire.
+    Reading,
+    /// Also those that mark or delete it.
+    Everything,
 }
 
 /// Settings of the planner.
@@ -204,6 +217,20 @@ impl CompactionStep {
         }
     }
 
+    /// Has the plan go on without this step.
+    pub fn postpone(&self, blocks: &mut BTreeMap<BlockId, BlockState>) {
+        let (ids, postponed) = match self {
+            Self::Merge { .. } | Self::Downsample { .. } => (self.sources(), Postponed::Reading),
+            Self::ExcludeFromMerge { block }
+            | Self::Mark { block, .. }
+            | Self::Guard { block }
+            | Self::Delete { block } => (std::slice::from_ref(block), Postponed::Everything),
+        };
+        for id in ids {
+            blocks.get_mut(id).into_iter().for_each(|s| s.postponed = s.postponed.max(postponed));
+        }
+    }
+
     /// What the bucket would look like after the step, whose output would have the id `id`. Sizes are not known.
     pub fn simulate(&self, blocks: &mut BTreeMap<BlockId, BlockState>, id: BlockId, now_ms: i64) {
         match self {
@@ -248,12 +275,21 @@ impl BlockState {
             is_set_aside: false,
             held: false,
             series: SeriesMarks::default(),
+            postponed: Postponed::Nothing,
         }
     }
 
     /// Whether no step has failed on the block, in this run or in an earlier one.
     pub(crate) fn is_sound(&self, failed: &BTreeSet<BlockId>) -> bool {
-        !self.is_set_aside && !failed.contains(&self.meta.ulid)
+        !self.is_set_aside && self.may_be_read(failed)
+    }
+
+    pub(crate) fn may_be_read(&self, failed: &BTreeSet<BlockId>) -> bool {
+        self.postponed == Postponed::Nothing && !failed.contains(&self.meta.ulid)
+    }
+
+    fn may_be_marked(&self) -> bool {
+        self.postponed < Postponed::Everything
     }
 }
 
@@ -327,7 +363,7 @@ impl CompactionPolicy {
         }
         groups.values_mut().for_each(|g| g.sort_by_key(|s| (s.meta.min_time, s.meta.ulid)));
         let series = SeriesPlanner::new(self, blocks, failed, now_ms);
-        let all = || groups.values().flatten();
+        let all = || groups.values().flatten().filter(|s| s.may_be_marked());
         blocks
             .values()
             .find_map(|s| series.next_guard(s))
@@ -342,6 +378,7 @@ impl CompactionPolicy {
                 let due = |t: i64| now_ms.saturating_sub(t) >= self.delete_delay_ms;
                 let gone = blocks
                     .values()
+                    .filter(|s| s.may_be_marked())
                     .find(|s| s.deletion_ms.is_some_and(due) && !s.held && !failed.contains(&s.meta.ulid));
                 gone.map(|s| CompactionStep::Delete { block: s.meta.ulid })
             })
@@ -355,9 +392,8 @@ impl CompactionPolicy {
         series: &SeriesPlanner<'_>,
     ) -> Option<CompactionStep> {
         if self.clean {
-            let has_deletions = |s: &&&BlockState| {
-                s.meta.stats.num_tombstones > 0 && !s.held && !failed.contains(&s.meta.ulid)
-            };
+            let has_deletions =
+                |s: &&&BlockState| s.meta.stats.num_tombstones > 0 && !s.held && s.may_be_read(failed);
             if let Some(state) = group.iter().find(has_deletions) {
                 let (blocks, labels) = (vec![state.meta.ulid], state.meta.external_labels());
                 return Some(CompactionStep::Merge {
@@ -373,7 +409,7 @@ impl CompactionPolicy {
         }
         let left: BTreeSet<BlockId> = group
             .iter()
-            .filter(|s| s.no_compact || s.held || failed.contains(&s.meta.ulid) || series.awaits_rewrite(s))
+            .filter(|s| s.no_compact || s.held || !s.may_be_read(failed) || series.awaits_rewrite(s))
             .map(|s| s.meta.ulid)
             .collect();
         let metas: Vec<&BlockMeta> = group.iter().map(|s| &*s.meta).collect();
@@ -408,7 +444,7 @@ impl CompactionPolicy {
                 let covered: BTreeSet<_> = coarse.flat_map(|(_, g)| g).flat_map(|s| of(&s.meta)).collect();
                 let wanted = |s: &&&BlockState| {
                     !s.no_downsample
-                        && !failed.contains(&s.meta.ulid)
+                        && s.may_be_read(failed)
                         && of(&s.meta).iter().any(|source| !covered.contains(source))
                         && series.is_ready_for_downsampling(s, span)
                 };
@@ -455,7 +491,7 @@ fn next_superseded(group: &[&BlockState], failed: &BTreeSet<BlockId>) -> Option<
     for state in group.iter().filter(|s| !failed.contains(&s.meta.ulid)) {
         state.meta.compaction.sources.iter().for_each(|s| holders.entry(*s).or_default().push(&state.meta));
     }
-    group.iter().find_map(|state| {
+    group.iter().filter(|s| s.may_be_marked()).find_map(|state| {
         // A block that has all sources of another one has its first source.
         let holders = holders.get(state.meta.compaction.sources.first()?)?;
         let by = find_replacement(&state.meta, holders.iter().copied())?;

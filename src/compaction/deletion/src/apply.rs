@@ -55,10 +55,9 @@ impl Deletions {
             return Err(DeletionRefusal::Bucket(notice.cause.into()));
         }
         let mut in_range = view.active_blocks().filter(|m| m.overlaps(deletion.mint, deletion.maxt));
-        if let Some(damaged) = in_range.find(|m| view.damaged_blocks().contains_key(&m.ulid)) {
-            return Err(DeletionRefusal::DamagedBlock(damaged.ulid));
-        }
-        Ok(())
+        let damaged = in_range.find(|m| view.damaged_blocks().contains_key(&m.ulid)).map(|m| m.ulid);
+        let damaged = damaged.or_else(|| Some(view.blocks_without_meta(deletion.mint).next()?.0));
+        damaged.map_or(Ok(()), |id| Err(DeletionRefusal::DamagedBlock(id)))
     }
 
     /// Applies a deletion that was just recorded.
@@ -171,6 +170,7 @@ impl Deletions {
                 .values()
                 .filter(|m| m.overlaps(entry.deletion.mint, entry.maxt()))
                 .for_each(|m| scope.add(m));
+            scope.0.extend(view.blocks_without_meta(entry.deletion.mint).map(|(id, ..)| id.to_string()));
         };
         // First, because blocks move from there to the current bucket.
         catalogue.view.load().status().former().iter().for_each(|former| add(&former.left()));

@@ -50,17 +50,18 @@ pub fn list_blocks(dir: &Path) -> Result<Vec<BlockEntry>, BlockError> {
 /// # Errors
 /// `BlockError::Io` when listing or removing fails.
 pub fn remove_leftovers(dir: &Path) -> Result<usize, BlockError> {
-    let mut removed = 0;
+    let (mut removed, mut outcome) = (0, Ok(()));
     for entry in list(dir)? {
         let name = entry.file_name();
         let Some(name) = name.to_str() else { continue };
         let stem = name.strip_suffix(CREATION_SUFFIX).or_else(|| name.strip_suffix(DELETION_SUFFIX));
         if stem.is_some_and(|s| s.parse::<BlockId>().is_ok()) {
-            fs::remove_dir_all(entry.path()).map_err(BlockError::io("remove", &entry.path()))?;
+            outcome = outcome
+                .and(fs::remove_dir_all(entry.path()).map_err(BlockError::io("remove", &entry.path())));
             removed += 1;
         }
     }
-    Ok(removed)
+    outcome.map(|()| removed)
 }
 
 /// Removes a finished block. The directory is renamed first, so that the block exists completely or not at all. A

@@ -121,11 +121,11 @@ impl FormerSource {
         }
         let is_due = |since: &u64| now.saturating_sub(*since) >= keep.as_nanos() as u64;
         let due: Vec<BlockId> = self.leaving.iter().filter(|(_, t)| is_due(t)).map(|(id, _)| *id).collect();
+        let mut outcome = Ok(());
         for id in due {
-            remove_block(root, id)?;
-            self.leaving.remove(&id);
+            outcome = outcome.and(remove_block(root, id).map(|()| _ = self.leaving.remove(&id)));
         }
-        Ok(())
+        Ok(outcome?)
     }
 
     /// Copies a block into the current bucket, and returns its id there. A damaged one is noted and stays.

@@ -126,6 +126,11 @@ impl StorageError {
         }
     }
 
+    /// Whether the store works, so that other objects may not have this error.
+    pub fn is_of_one_object(&self) -> bool {
+        self.is_bad_data() || matches!(self, Self::Bucket(e) if e.is_denied())
+    }
+
     /// For `map_err` after an operation on the file `path`.
     pub fn file(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         move |source| Self::File { path: path.to_owned(), source }

@@ -36,6 +36,11 @@ fn waits_for_head(meta: &BlockMeta, all: &BTreeMap<BlockId, Arc<BlockMeta>>, now
         && !all.values().any(is_cut)
 }
 
+/// What a mark says, or the value that keeps its block if the store denies the mark.
+fn or_if_denied<T>(read: Result<T, StorageError>, keeping: T) -> Result<T, StorageError> {
+    read.or_else(|why| if why.is_of_one_object() { Ok(keeping) } else { Err(why) })
+}
+
 /// Scans a bucket repeatedly.
 pub struct BucketScanner {
     bucket: Bucket,
@@ -138,13 +143,13 @@ impl BucketScanner {
                 // `meta.json` never changes, but the number of deleted ranges does.
                 let mut meta = (**meta).clone();
                 match self.deleted_ranges(*id, bytes).await {
-                    Err(why) if why.is_bad_data() => drop(snapshot.short.insert(*id)),
+                    Err(why) if why.is_of_one_object() => drop(snapshot.short.insert(*id)),
                     ranges => meta.stats.num_tombstones = ranges?,
                 }
                 seen.meta = meta.into();
             }
             if files.marked {
-                seen.deletion_ms = self.deletion_ms(*id).await?;
+                seen.deletion_ms = or_if_denied(self.deletion_ms(*id).await, Some(i64::MAX))?;
             }
             seen.no_compact = lies.has(BlockMark::NoCompact.file_name());
             seen.no_downsample = lies.has(BlockMark::NoDownsample.file_name());
@@ -160,8 +165,8 @@ impl BucketScanner {
             seen.series = SeriesMarks::of_files(lies.names());
             seen.series.is_marked_by_age = self.marked_by_age.contains_key(id);
             if lies.has(BlockMark::Hold.file_name()) {
-                seen.series.is_guarded =
-                    self.test_mark(*id, BlockMark::Hold, |m| has_details(m, GUARD_DETAILS)).await?;
+                let is_guard = self.test_mark(*id, BlockMark::Hold, |m| has_details(m, GUARD_DETAILS)).await;
+                seen.series.is_guarded = or_if_denied(is_guard, false)?;
                 seen.held = !seen.series.is_guarded;
             }
             if !files.complete {

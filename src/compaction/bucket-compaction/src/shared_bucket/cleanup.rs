@@ -57,15 +57,17 @@ pub async fn remove_partial_uploads(
         .map(|o| (o.0.clone(), o.2))
         .collect();
     let blocks = block_objects::group_by_block(objects);
-    let mut removed = 0;
+    let (mut removed, mut outcome) = (0, Ok(()));
     // An upload does not say whose it is, so the settings of one installation must not cut off that of another.
     let is_shared = owners.is_some_and(BlockOwners::has_others);
     let age_ms = if is_shared { age_ms.max(PARTIAL_UPLOAD_AGE_MS) } else { age_ms };
     for (id, lying) in &blocks {
         let described = lying.has(META) && lying.check_files(None).data;
         if !described && now_ms.saturating_sub(lying.newest_ms) > age_ms {
-            removed +=
-                usize::from(remove_partial_block(leases, dir, *id, lying, keys.contains(id), owners).await?);
+            match remove_partial_block(leases, dir, *id, lying, keys.contains(id), owners).await {
+                Err(why) if why.is_of_one_object() => outcome = outcome.and(Err(why)),
+                is_removed => removed += usize::from(is_removed?),
+            }
         }
     }
     if bucket.local_root().is_some() {
@@ -75,9 +77,12 @@ pub async fn remove_partial_uploads(
         }
     }
     for path in expired_keys(&own, &blocks, now_ms) {
-        bucket.delete(&path).await?;
+        match bucket.delete(&path).await {
+            Err(why) if why.is_denied() => outcome = outcome.and(Err(why.into())),
+            deleted => deleted?,
+        }
     }
-    Ok(removed)
+    outcome.map(|()| removed)
 }
 
 /// Deletes the remains of a block, or finishes its upload. Returns whether they were deleted.

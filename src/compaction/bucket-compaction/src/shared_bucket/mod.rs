@@ -13,6 +13,7 @@ pub(crate) mod block_merger;
 pub mod bucket_scanner;
 pub mod cleanup;
 pub mod delete_series;
+pub mod group_runs;
 pub mod leases;
 pub mod publish;
 pub mod released_deletions;

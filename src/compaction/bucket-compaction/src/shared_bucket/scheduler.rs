@@ -6,12 +6,13 @@
 //!
 //! Each group with pending steps is processed by one node, the holder of its lease. `rank` gives the nodes
 //! different waiting times, so that they do not all try to take the same lease at once. The work on a group
-//! runs in parallel to the rounds, for at most `at_once` groups at a time.
+//! runs in parallel to the rounds, for at most `at_once` groups at a time. Those that have waited longest come first.
 //! Bounds: 10,000 groups per round, those with the oldest names first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster::{Gossip, ranked};
@@ -21,25 +22,27 @@ use koios_compact::coordination::thanos_streams::ThanosStreams;
 use koios_model::{BlockId, Labels};
 use koios_node_storage::{CatalogueHandle, StorageError};
 use koios_peer_calls::api_calls::CompactionJob;
-use koios_status::overview::compaction::{self as shown, GroupList};
-use koios_store::OwnBlocks;
+use koios_status::overview::compaction::{self as shown, Backlog, GroupList};
 use koios_store::installations::{BlockOwner, BlockOwners};
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use koios_store::{BucketIssue, OwnBlocks};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::block_merger::WorkerContext;
 use super::bucket_scanner::{BucketScanner, BucketSnapshot};
 use super::cleanup::remove_partial_uploads;
+use super::group_runs::{GroupPermit, RunningWork, run_group};
 use super::leases::LeaseManager;
-use super::shared_backend::SharedBackend;
 use super::stats::{CompactionStats, shown_group};
 use crate::activity::{Run, backlog, shared_group};
-use crate::group_worker::{GroupWorker, WorkStopped};
+use crate::group_worker::GroupWorker;
 
 /// Most groups per round.
 const GROUPS_MAX: usize = 10_000;
 /// Lease group of the cleanup of partial uploads.
 const CLEANUP_GROUP: &str = "uploads";
+/// Names of the scans and of the cleanup among the failures.
+const SCANS: &str = "the bucket";
+const CLEANUP: &str = "partial uploads";
 /// Time between two cleanups: one hour, in nanoseconds.
 const CLEANUP_INTERVAL_NS: u64 = 3_600_000_000_000;
 /// Rounds between two scans without a pending step.
@@ -107,36 +110,14 @@ pub struct SharedCompactorSetup {
     pub is_only_node: bool,
 }
 
-/// The work that runs outside the actor. It outlives a restart of the actor, so that no work is started twice.
-pub struct RunningWork {
-    /// Held during a round.
-    round: tokio::sync::Mutex<()>,
-    permits: Arc<Semaphore>,
-    /// Groups that this node is working on.
-    groups: Mutex<BTreeSet<String>>,
-    /// Whether work has ended since the last round.
-    has_ended: AtomicBool,
-}
-
-impl RunningWork {
-    /// Allows work on `groups_max` groups at a time.
-    pub fn new(groups_max: usize) -> Self {
-        let permits = Arc::new(Semaphore::new(groups_max.max(1)));
-        Self {
-            round: Default::default(),
-            permits,
-            groups: Mutex::default(),
-            has_ended: AtomicBool::new(false),
-        }
-    }
-}
-
 /// Runs the rounds of one node.
 pub struct CompactionScheduler {
     setup: Arc<SharedCompactorSetup>,
     running: Arc<RunningWork>,
     scanner: BucketScanner,
     watches: HashMap<String, LeaseWatcher>,
+    /// When each group with pending steps was first seen or last started, monotonic nanoseconds.
+    waiting_since_ns: HashMap<String, u64>,
     unscanned_rounds: u64,
     /// Monotonic nanoseconds.
     started_ns: u64,
@@ -161,6 +142,13 @@ struct CompactionGroup {
     about: String,
     blocks: BTreeMap<BlockId, BlockState>,
     policy: CompactionPolicy,
+}
+
+/// What is shown of a group with pending steps.
+struct PendingGroup {
+    job: CompactionJob,
+    step: CompactionStep,
+    backlog: Backlog,
 }
 
 impl CompactionConfig {
@@ -207,33 +195,48 @@ impl CompactionScheduler {
             running,
             scanner,
             watches: HashMap::new(),
+            waiting_since_ns: HashMap::new(),
             cleaned_ns: None,
             left_to_thanos: BTreeSet::new(),
         }
     }
 
-    /// Starts the work on groups whose lease this node can take.
-    ///
-    /// # Errors
-    /// The error of the object store.
-    pub async fn run_round(&mut self) -> Result<(), StorageError> {
-        let running = self.running.clone();
-        let _round = running.round.lock().await;
-        let (listing, rank) = (self.setup.catalogue.listing.load_full(), (self.setup.rank)(CLEANUP_GROUP));
+    /// Starts the work on groups whose lease this node can take, and reports what fails.
+    pub async fn run_round(&mut self) {
+        let (running, setup) = (self.running.clone(), self.setup.clone());
+        let (_round, rank) = (running.round.lock().await, (setup.rank)(CLEANUP_GROUP));
+        running.failures.begin_round();
+        let found = self.find_work(rank).await;
+        running.failures.set(SCANS, found.as_ref().err());
+        if found.is_ok() {
+            // The report of a failure ends only with another attempt.
+            let cleaned = self.run_cleanup(if running.failures.contains(CLEANUP) { 0 } else { rank }).await;
+            if !matches!(cleaned, Ok(false)) {
+                running.failures.set(CLEANUP, cleaned.as_ref().err());
+            }
+        }
+        let notice = running.failures.notice(&setup.leases.owner);
+        setup.catalogue.view.load().status().set_unless_away(BucketIssue::Compaction, notice);
+    }
+
+    async fn find_work(&mut self, rank: usize) -> Result<(), StorageError> {
+        let listing = self.setup.catalogue.listing.load_full();
         let clean = self.setup.stats.clean.load(Ordering::Acquire);
         self.unscanned_rounds += 1;
-        let is_due = running.has_ended.swap(false, Ordering::Relaxed)
+        let is_due = self.running.has_ended.swap(false, Ordering::Relaxed)
             || clean
             || self.unscanned_rounds >= SCAN_ROUNDS.saturating_mul(pause_factor(rank));
         let needs_scan = match listing.as_ref().filter(|_| !is_due) {
             Some(listing) => {
                 let estimate = self.scanner.estimate(listing, self.setup.worker.clock.now_ms());
-                self.visit_groups(&estimate, Basis::Estimate).await?
+                self.visit_groups(&estimate, Basis::Estimate, None).await?
             }
             None => true,
         };
         if needs_scan {
             listing.iter().for_each(|listing| self.scanner.recall(listing));
+            // Before the scan: a group on which another node works from now on has a later term, so that work is not repeated.
+            let chains = self.setup.leases.list_terms().await?;
             let snapshot = self.scanner.scan().await?;
             self.unscanned_rounds = 0;
             if clean
@@ -244,9 +247,9 @@ impl CompactionScheduler {
             {
                 self.setup.stats.clean.store(false, Ordering::Release);
             }
-            self.visit_groups(&snapshot, Basis::Scan { clean }).await?;
+            self.visit_groups(&snapshot, Basis::Scan { clean }, Some(chains)).await?;
         }
-        self.run_cleanup(rank).await
+        Ok(())
     }
 
     /// The owners of these blocks. They are derived anew, so that no block is newer than they are.
@@ -255,25 +258,28 @@ impl CompactionScheduler {
     }
 
     /// Updates the status of the groups with pending steps, and starts those that are due here. Returns true if it
-    /// has stopped at such a group, because `snapshot` is an estimate.
-    async fn visit_groups(&mut self, snapshot: &BucketSnapshot, basis: Basis) -> Result<bool, StorageError> {
+    /// has stopped at such a group, because `snapshot` is an estimate. `chains` are the terms of the leases, if they were listed.
+    async fn visit_groups(
+        &mut self,
+        snapshot: &BucketSnapshot,
+        basis: Basis,
+        mut chains: Option<BTreeMap<String, Vec<u64>>>,
+    ) -> Result<bool, StorageError> {
         let (now_ms, clean) = (self.setup.worker.clock.now_ms(), basis == Basis::Scan { clean: true });
         let owners = self.owners(snapshot.blocks.values().map(|s| &*s.meta));
         let mut groups = self.setup.config.groups(snapshot, owners.as_ref(), now_ms);
         if self.setup.config.others.is_none() {
             self.leave_streams_to_thanos(&mut groups, snapshot, clean);
         }
-        let (mut jobs, mut listed, mut chains) = (Vec::new(), Vec::new(), None);
+        let (mut pending, mut idle, mut due) = (Vec::new(), Vec::new(), Vec::new());
+        let (running, begun_ns) = (self.running.clone(), self.setup.worker.clock.mono_ns());
         for mut group in groups {
+            let (name, backlog) = (shared_group(&group.about), backlog(group.blocks.values()));
             group.policy.clean = clean;
-            let backlog = backlog(group.blocks.values());
+            running.failures.postpone(&name, &mut group.blocks);
             let Some(step) = group.policy.next_step(&group.blocks, &snapshot.short, now_ms) else {
-                let idle = shown::CompactionGroup {
-                    name: shared_group(&group.about),
-                    backlog,
-                    ..Default::default()
-                };
-                listed.extend((backlog.blocks > 0).then_some(idle));
+                let shown = shown::CompactionGroup { name, backlog, ..Default::default() };
+                idle.extend((backlog.blocks > 0).then_some(shown));
                 continue;
             };
             if chains.is_none() {
@@ -285,24 +291,60 @@ impl CompactionScheduler {
                 group: group.id.clone(),
                 about: group.about.clone(),
                 next: step.to_string(),
+                waits: "another node will take it".to_owned(),
                 ..CompactionJob::default()
             };
-            if let Some((permit, term)) = self.permit_for(&mut job, terms).await? {
-                if basis == Basis::Estimate {
-                    return Ok(true);
+            let since_ns = *self.waiting_since_ns.entry(group.id.clone()).or_insert(begun_ns);
+            let is_running = running.groups.lock().contains(&group.id);
+            match self.free_term(&mut job, terms).await {
+                Ok(Some(term)) if !is_running => {
+                    if basis == Basis::Estimate && running.permits.available_permits() > 0 {
+                        return Ok(true);
+                    }
+                    "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);
+                    due.push((since_ns, pending.len(), group, term));
                 }
-                self.start_group(group, snapshot.short.clone(), permit, term, &mut job).await?;
+                Err(why) if why.is_of_one_object() => running.failures.set(&name, Some(&why)),
+                term => _ = term?,
             }
-            listed.push(shown_group(&job, &step, backlog));
-            jobs.push(job);
+            pending.push(PendingGroup { job, step, backlog });
         }
+        self.forget_other_groups(&pending);
+        due.sort_by_key(|(since_ns, ..)| *since_ns);
+        let interval_ms = round_interval_ms(self.setup.block_range_ms, self.setup.leases.ttl_ms);
+        let mut end = std::pin::pin!(tokio::time::sleep(Duration::from_millis(interval_ms)));
+        self.show(&pending, &idle, now_ms);
+        for (_, at, group, term) in due.into_iter().filter(|_| basis != Basis::Estimate) {
+            let permit = tokio::select! {
+                biased;
+                () = &mut end => break,
+                Ok(permit) = running.permits.clone().acquire_owned() => permit,
+            };
+            let (name, job) = (shared_group(&group.about), &mut pending[at].job);
+            if let Err(why) = self.start_group(group, snapshot.short.clone(), permit, term, job).await {
+                running.failures.set(&name, Some(&why));
+            }
+            self.show(&pending, &idle, now_ms);
+        }
+        Ok(false)
+    }
+
+    fn forget_other_groups(&mut self, pending: &[PendingGroup]) {
+        let ids = BTreeSet::from_iter(pending.iter().map(|p| &p.job.group));
+        self.watches.retain(|id, _| id == CLEANUP_GROUP || ids.contains(id));
+        self.waiting_since_ns.retain(|id, _| ids.contains(id));
+        let names = BTreeSet::from_iter(pending.iter().map(|p| shared_group(&p.job.about)));
+        self.running.failures.end(|name| ![SCANS, CLEANUP].contains(&name) && !names.contains(name));
+    }
+
+    /// Publishes the groups for `/cluster` and the API.
+    fn show(&self, pending: &[PendingGroup], idle: &[shown::CompactionGroup], now_ms: i64) {
+        let mut listed = Vec::from_iter(pending.iter().map(|p| shown_group(&p.job, &p.step, p.backlog)));
+        listed.extend_from_slice(idle);
         listed.sort_by_key(|group| group.state);
         let omitted = listed.split_off(listed.len().min(shown::GROUPS_MAX)).len();
         *self.setup.stats.groups.lock() = Some(GroupList { at: now_ms, groups: listed, omitted });
-        let known = |group: &String| group == CLEANUP_GROUP || jobs.iter().any(|j| j.group == *group);
-        self.watches.retain(|group, _| known(group));
-        self.setup.stats.jobs.store(Arc::new(jobs));
-        Ok(false)
+        self.setup.stats.jobs.store(Arc::new(pending.iter().map(|p| p.job.clone()).collect()));
     }
 
     /// Removes the groups that a Thanos compactor works on. With `clean` their blocks with deletions are still
@@ -366,25 +408,6 @@ impl CompactionScheduler {
         Ok(watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns))
     }
 
-    /// A permit and a term for the work on a group, if this node should begin it now.
-    async fn permit_for(
-        &mut self,
-        job: &mut CompactionJob,
-        terms: &[u64],
-    ) -> Result<Option<(OwnedSemaphorePermit, u64)>, StorageError> {
-        let permit = if self.running.groups.lock().contains(&job.group) {
-            None
-        } else {
-            self.running.permits.clone().try_acquire_owned().ok()
-        };
-        let Some(permit) = permit else {
-            "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);
-            return self.read_lease_state(&job.group.clone(), terms, job).await.map(|_| None);
-        };
-        "another node will take it".clone_into(&mut job.waits);
-        Ok(self.free_term(job, terms).await?.map(|term| (permit, term)))
-    }
-
     async fn start_group(
         &mut self,
         group: CompactionGroup,
@@ -393,6 +416,10 @@ impl CompactionScheduler {
         term: u64,
         job: &mut CompactionJob,
     ) -> Result<(), StorageError> {
+        if self.setup.worker.stop.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.waiting_since_ns.insert(group.id.clone(), self.setup.worker.clock.mono_ns());
         let Some(guard) = self.setup.leases.try_acquire(&group.id, term, &group.about).await? else {
             return Ok(());
         };
@@ -414,28 +441,25 @@ impl CompactionScheduler {
         let permit = GroupPermit::begin(&self.running, &group.id, permit);
         let work = GroupWorker::new(self.setup.worker.clone(), group.policy, guard, group.blocks, short)?;
         activity.show(&run, &work.progress);
-        let setup = self.setup.clone();
-        self.setup.leases.net.spawn(async move {
-            run_group(work, &run, &setup).await;
-            drop(permit);
-        });
+        self.setup.leases.net.spawn(run_group(work, run, self.setup.clone(), permit));
         Ok(())
     }
 
-    /// Deletes partial uploads and old records. The first node in rank does this once per hour.
-    async fn run_cleanup(&mut self, rank: usize) -> Result<(), StorageError> {
+    /// Deletes partial uploads and old records. The first node in rank does this once per hour. Returns whether it
+    /// was due here.
+    async fn run_cleanup(&mut self, rank: usize) -> Result<bool, StorageError> {
         let now_ns = self.setup.worker.clock.mono_ns();
         let pause_ns = CLEANUP_INTERVAL_NS.min(self.setup.config.abandoned_ms.max(0) as u64 * 1_000_000);
         let since_ns = self.cleaned_ns.or((rank > 0).then_some(self.started_ns));
         if since_ns.is_some_and(|t| now_ns.saturating_sub(t) < pause_ns.saturating_mul(pause_factor(rank))) {
-            return Ok(());
+            return Ok(false);
         }
         let chains = self.setup.leases.list_terms().await?;
         let terms = chains.get(CLEANUP_GROUP).map_or(&[][..], Vec::as_slice);
         let mut job = CompactionJob { group: CLEANUP_GROUP.to_owned(), ..CompactionJob::default() };
-        let Some(term) = self.free_term(&mut job, terms).await? else { return Ok(()) };
-        let guard = self.setup.leases.try_acquire(CLEANUP_GROUP, term, "partial uploads").await?;
-        let Some(guard) = guard else { return Ok(()) };
+        let Some(term) = self.free_term(&mut job, terms).await? else { return Ok(false) };
+        let guard = self.setup.leases.try_acquire(CLEANUP_GROUP, term, CLEANUP).await?;
+        let Some(guard) = guard else { return Ok(false) };
         self.cleaned_ns = Some(now_ns);
         let view = self.setup.catalogue.view.load_full();
         let owners = self.owners(view.blocks().values().map(|meta| &**meta));
@@ -448,73 +472,8 @@ impl CompactionScheduler {
         .await;
         guard.release().await;
         self.setup.stats.cleaned.fetch_add(removed? as u64, Ordering::Relaxed);
-        Ok(())
+        Ok(true)
     }
-}
-
-/// Marks a group as being worked on. Its drop frees the slot, however the work ends.
-struct GroupPermit {
-    running: Arc<RunningWork>,
-    group: String,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl GroupPermit {
-    fn begin(running: &Arc<RunningWork>, group: &str, permit: OwnedSemaphorePermit) -> Self {
-        running.groups.lock().insert(group.to_owned());
-        Self { running: running.clone(), group: group.to_owned(), _permit: permit }
-    }
-}
-
-impl Drop for GroupPermit {
-    fn drop(&mut self) {
-        self.running.has_ended.store(true, Ordering::Relaxed);
-        self.running.groups.lock().remove(&self.group);
-    }
-}
-
-async fn run_group(mut work: GroupWorker<SharedBackend>, run: &Run, setup: &SharedCompactorSetup) {
-    let (about, stats, catalogue) = (run.group.as_str(), &setup.stats, &setup.catalogue);
-    let on_step = |step: &CompactionStep| {
-        tracing::debug!(group = about, %step, "compaction");
-        // By the step before this one.
-        catalogue.role.note_changed_blocks();
-    };
-    let outcome = work.run(&on_step).await;
-    // Before a failure is told, because the last event of a group says how its run has ended.
-    stats.activity.tell_result(run, setup.worker.clock.now_ms(), &work.did);
-    let failure = if let Err(WorkStopped::Failed(why)) = &outcome { Some(why) } else { None };
-    koios_telemetry::log_state!(failure, "compaction of a group failed, will retry", group = about);
-    match outcome {
-        Ok(()) | Err(WorkStopped::Stopped) => {}
-        Err(WorkStopped::LeaseLost) => {
-            tracing::info!(group = about, "another node took over this compaction group")
-        }
-        Err(WorkStopped::Failed(why)) => {
-            stats.failures.fetch_add(1, Ordering::Relaxed);
-            stats.activity.tell_failure(run, setup.worker.clock.now_ms(), why.to_string());
-        }
-    }
-    // Without the new marks, the estimates of other nodes would have steps that are done.
-    catalogue.refresh_flag.store(true, Ordering::Release);
-    catalogue.role.note_changed_blocks();
-    let did = work.finish().await;
-    for (block, why) in &did.passed_over {
-        tracing::error!(%block, err = %why, "block skipped; the other blocks of its group are compacted");
-    }
-    let coarse = did.coarse[0] + did.coarse[1];
-    if did.merges + coarse + did.deleted > 0 {
-        let (merges, deleted, samples) = (did.merges, did.deleted, did.samples);
-        tracing::info!(
-            group = about,
-            compactions = merges,
-            downsampled = coarse,
-            deleted,
-            samples,
-            "compaction group finished"
-        );
-    }
-    stats.did.lock().add(did);
 }
 
 /// Time between rounds, milliseconds: short enough to notice an expired lease and a new short block.

@@ -63,7 +63,7 @@ impl GroupWorker<SharedBackend> {
     /// Runs steps until there are none. `on_step` is called before each step.
     ///
     /// # Errors
-    /// Why it ended early. Finished steps are kept.
+    /// That of the first step that has failed, or else why it ended early. Finished steps are kept.
     pub async fn run(
         &mut self,
         on_step: &(dyn Fn(&CompactionStep) + Send + Sync),

@@ -301,3 +301,35 @@ fn blocks_with_deletions_are_written_again_when_asked() {
     let steps = bucket.settle(&clean, 0);
     assert!(matches!(&steps[..], [CompactionStep::Merge { blocks, .. }] if *blocks == ids[..1]), "{steps:?}");
 }
+
+#[test]
+fn failing_steps_end_no_plan_and_cost_no_time_range() {
+    let retention_ms = [100, 250, 0].map(|hours| hours * HOUR_MS);
+    let policy = CompactionPolicy { retention_ms, delete_delay_ms: 0, ..Default::default() };
+    let now_ms = 5000 * HOUR_MS;
+    for (every, first) in
+        [1, 2, 3, 7, 1000].into_iter().flat_map(|every| (0..12).map(move |first| (every, first)))
+    {
+        let mut bucket = TestBucket::default();
+        (0..16).for_each(|n| _ = bucket.add((n * 48, n * 48 + 48), 0, &A, "sidecar"));
+        let (mut failed, mut steps) = (Vec::new(), 0);
+        while let Some(step) = policy.next_step(&bucket.0, &BTreeSet::new(), now_ms) {
+            assert!(!failed.contains(&step) && steps < 2000, "{every} {first}: {step}");
+            if steps >= first && (steps - first) % every == 0 {
+                step.postpone(&mut bucket.0);
+                failed.push(step);
+            } else {
+                bucket.1 += 1;
+                step.simulate(&mut bucket.0, BlockId::from_parts(bucket.1, 0), now_ms);
+            }
+            steps += 1;
+        }
+        assert!(every < 1000 || !bucket.ranges(HOUR).is_empty(), "{first}: the other blocks are done");
+        // These would have become blocks of 1 h, which stay for ever.
+        for hour in (0..672).step_by(48) {
+            let mut left =
+                [0, FIVE_MINUTES, HOUR].into_iter().flat_map(|resolution| bucket.ranges(resolution));
+            assert!(left.any(|(from, until)| (from..until).contains(&hour)), "{every} {first}: {hour}");
+        }
+    }
+}

@@ -152,7 +152,7 @@ impl<'a> SeriesPlanner<'a> {
     }
 
     fn may_change(&self, state: &BlockState) -> bool {
-        !state.held && !self.failed.contains(&state.meta.ulid)
+        !state.held && state.may_be_read(self.failed)
     }
 
     fn single_pass(&self, state: &BlockState, reason: CompactionReason) -> Option<CompactionStep> {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use clap::Args;
+use koios_bucket_compaction::group_worker::WorkStopped;
 use koios_bucket_compaction::shared_bucket::bucket_scanner::{BucketScanner, BucketSnapshot};
 use koios_bucket_compaction::shared_bucket::cleanup::{self, PARTIAL_UPLOAD_AGE_MS};
 use koios_bucket_compaction::shared_bucket::leases::LeaseGuard;
@@ -279,7 +280,7 @@ async fn run_groups(
     snapshot: BucketSnapshot,
     progress: &ProgressLine,
 ) -> ToolResult<(WorkReport, usize)> {
-    let (mut report, mut left) = (WorkReport::default(), 0);
+    let (mut report, mut left, mut outcome) = (WorkReport::default(), 0, Ok(()));
     for (family, blocks) in policy.groups(snapshot.blocks.into_values()) {
         if policy.next_step(&blocks, &snapshot.short, context.clock.now_ms()).is_none() {
             left += alive(&blocks);
@@ -291,8 +292,12 @@ async fn run_groups(
         let done = work.run(&|step| progress.begin_step(step.to_string())).await;
         left += alive(&work.blocks);
         report.add(work.finish().await);
-        done.map_err(|halt| halt.to_string())?;
+        match done {
+            Err(WorkStopped::Failed(why)) => outcome = outcome.and(Err(why)),
+            done => done.map_err(|halt| halt.to_string())?,
+        }
     }
+    outcome?;
     Ok((report, left))
 }
 

@@ -14,6 +14,7 @@ use koios_model::format::counted;
 use koios_model::{BlockId, Clock};
 use koios_objstore::Bucket;
 use koios_store::block_import::{BlockSource, Check, ImportTarget, Labelling, import_block};
+use koios_store::catalogue::is_bucket_there;
 
 use super::selector::SelectorArgs;
 use super::{BucketArgs, ListedBlock, matchers, open, print_damaged, read};
@@ -140,9 +141,19 @@ async fn replicate_once(
     print_damaged(&damaged);
     let (chosen, mut copied) = (args.chosen(found, clock.now_ms())?, 0);
     let scratch = tempfile::tempdir()?;
+    let mut skipped = damaged.keys().filter(|_| args.id.is_empty()).count();
     for id in chosen.iter().map(|block| block.meta.ulid) {
         let source = BlockSource::Bucket { bucket: from, id, scratch: scratch.path(), rate: None };
-        copied += usize::from(upload_new(id, source, Labelling::Keep, to, out).await?);
+        match upload_new(id, source, Labelling::Keep, to, out).await {
+            Err(why) if is_bucket_there(from).await && is_bucket_there(to).await => {
+                eprintln!("koios: skipped {why}");
+                skipped += 1;
+            }
+            is_new => copied += usize::from(is_new?),
+        }
+    }
+    if skipped > 0 {
+        return Err(format!("{} copied, but {skipped} skipped", counted(copied, "block")).into());
     }
     let there = chosen.len() - copied;
     let were = if there == 1 { "was" } else { "were" };

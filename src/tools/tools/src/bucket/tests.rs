@@ -189,3 +189,18 @@ async fn chosen_blocks_are_copied_uploaded_and_expired() {
     ran(other.path(), &["retention", "--retention.resolution-raw=1d", new, "--no-dry-run"]).await.0.unwrap();
     assert_eq!(ids(other.path(), "--exclude-delete").await, format!("{}\n", id(3)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sound_blocks_are_copied_beside_damaged_ones_and_the_command_fails() {
+    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    (1..=3).for_each(|n| drop(write(dir.path(), n, 0..7_200_000, &[])));
+    for (n, file) in [(1, "index"), (2, "meta.json")] {
+        std::fs::write(dir.path().join(format!("bucket/{}/{file}", id(n))), "{").unwrap();
+    }
+    let to = format!("--objstore-to.config={{type: FILESYSTEM, config: {{directory: {:?}}}}}", other.path());
+    let (done, output) = ran(dir.path(), &["replicate", &to, "--single-run"]).await;
+    assert_eq!(
+        (done, output),
+        (Err("1 block copied, but 2 skipped".to_owned()), format!("uploaded {}\n", id(3)))
+    );
+}
