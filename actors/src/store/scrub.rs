@@ -221,7 +221,15 @@ impl Scrub {
         let bad = catalogue
             .active_blocks()
             .filter(|m| damaged.contains_key(&m.ulid) || silent.contains_key(&m.ulid));
-        bad.take(REPORTED_MAX).map(|m| (m.ulid.to_string(), m.min_time, m.max_time)).collect()
+        let ledger = self.setup.storage.block_ledger.lock();
+        let without_meta = catalogue.blocks_without_meta(i64::MIN).map(|(id, until, _)| {
+            let (from, until) = ledger.times_of_copy(id).map_or((i64::MIN, until), |t| (t.from, t.until));
+            (id.to_string(), from, until)
+        });
+        bad.map(|m| (m.ulid.to_string(), m.min_time, m.max_time))
+            .chain(without_meta)
+            .take(REPORTED_MAX)
+            .collect()
     }
 
     /// Sets aside the damaged blocks of the own bucket whose samples are safe: they had a second copy, and all nodes have
@@ -239,20 +247,19 @@ impl Scrub {
         if self.holders.is_empty() || !self.holders.iter().all(is_present) {
             return;
         }
-        for meta in catalogue.active_blocks().filter(|m| catalogue.damaged_blocks().contains_key(&m.ulid)) {
+        for &id in catalogue.damaged_blocks().keys().filter(|id| !catalogue.is_superseded(**id)) {
+            let Some(times) = self.setup.storage.block_ledger.lock().times_of_copy(id) else { continue };
             let is_sound = |report: &ScrubReport| {
                 let mut bad = report.bad.iter();
-                report.checked.contains(&meta.ulid.to_string())
-                    && !bad.any(|(_, from, until)| meta.overlaps(*from, until - 1))
+                report.checked.contains(&id.to_string())
+                    && !bad.any(|(_, from, until)| times.from < *until && *from < times.until)
             };
-            let is_safe = self.setup.storage.block_ledger.lock().had_second_copy(meta.ulid)
-                && self.holders.iter().all(|(name, _)| reports.get(name).is_some_and(is_sound));
-            if is_safe {
-                let moved = local.set_aside(meta.ulid).await;
+            if self.holders.iter().all(|(name, _)| reports.get(name).is_some_and(is_sound)) {
+                let moved = local.set_aside(id).await;
                 koios_telemetry::log_state!(
                     moved.err(),
                     "cannot set the damaged block aside, will retry",
-                    block = meta.ulid
+                    block = id
                 );
             }
         }

@@ -44,9 +44,9 @@ impl BlockComparison {
         let (losses, failed, sizes) = Default::default();
         let mut me = Self { setup, losses, failed, ring_hash: 0, rest_until: Duration::ZERO, sizes };
         loop {
-            let view = me.setup.gossip.view();
+            let (lost_holders, view) = (me.setup.unreplicated.lost_holders(), me.setup.gossip.view());
             match me.next_block(&view) {
-                Some((meta, copies)) => me.attempt(&view, &meta, copies).await,
+                Some((meta, copies)) => me.attempt(&view, &meta, copies, lost_holders).await,
                 None => next_tick(view.paced(CHECK_INTERVAL)).await,
             }
         }
@@ -104,7 +104,13 @@ impl BlockComparison {
         self.setup.gossip.update_record(|r| r.copies.get_or_insert_default().backlog = backlog);
     }
 
-    async fn attempt(&mut self, view: &ClusterView, meta: &BlockMeta, copies: BlockCopies) {
+    async fn attempt(
+        &mut self,
+        view: &ClusterView,
+        meta: &BlockMeta,
+        copies: BlockCopies,
+        lost_holders: u64,
+    ) {
         let begun = self.now();
         let done = self.compare(view, meta, copies).await;
         if copies == BlockCopies::Expected {
@@ -116,7 +122,8 @@ impl BlockComparison {
             block = meta.ulid
         );
         if matches!(done, Ok(true)) {
-            return self.set(meta, BlockCopies::Compared);
+            self.setup.unreplicated.set_compared(meta.ulid, lost_holders);
+            return self.setup.unreplicated.publish(&self.setup.gossip);
         }
         let now = self.now();
         let (next, pauses) = self.failed.entry(meta.ulid).or_insert((begun, RETRY));
@@ -143,7 +150,8 @@ impl BlockComparison {
                 return Ok(false);
             }
             if comparison.has_single_copies() {
-                self.set(meta, BlockCopies::Single);
+                self.setup.unreplicated.blocks.lock().set(meta.ulid, BlockCopies::Single);
+                self.setup.unreplicated.publish(&self.setup.gossip);
             }
         }
         let placed = placement.send_lacking(&dir, meta, comparison).await;
@@ -152,10 +160,5 @@ impl BlockComparison {
             self.setup.unreplicated.declare_zone(TimeRange { from: meta.min_time, until: meta.max_time })?;
         }
         Ok(true)
-    }
-
-    fn set(&self, meta: &BlockMeta, copies: BlockCopies) {
-        self.setup.unreplicated.blocks.lock().set(meta.ulid, copies);
-        self.setup.unreplicated.publish(&self.setup.gossip);
     }
 }

@@ -187,8 +187,7 @@ impl CopyExchange {
         let mut ranges = SingleRanges::default();
         let list = if alone.zone { &mut ranges.zone } else { &mut ranges.node };
         list.push(TimeRange { from: alone.from, until: alone.until });
-        self.unreplicated.record_lost_holder(&ranges.node);
-        self.unreplicated.declare(&ranges).map_err(CallRefusal::failed)?;
+        self.unreplicated.record_lost_holder(&ranges).map_err(CallRefusal::failed)?;
         self.unreplicated.publish(&self.gossip);
         Ok(())
     }

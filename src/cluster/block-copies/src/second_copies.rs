@@ -22,7 +22,6 @@ use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::{ClusterView, Gossip, Member, NodeProblems, Problem, TimeRange};
 use koios_model::timestamp::rfc3339;
-use koios_model::{BlockId, cooperative};
 use koios_node_storage::NodeStorage;
 use koios_node_storage::block_ids::block_id;
 use koios_node_storage::block_ledger::BlockCopies;
@@ -138,8 +137,6 @@ pub struct SecondCopies {
     /// Names and generations of the ready peers.
     ready: BTreeSet<(String, u64)>,
     losses: LossesOfPeers,
-    /// The last block that was checked because its copy failed.
-    scrubbed: Option<BlockId>,
 }
 
 /// Nodes that accept copies.
@@ -166,7 +163,6 @@ impl SecondCopies {
             doubt: None,
             ready: BTreeSet::new(),
             losses: LossesOfPeers::default(),
-            scrubbed: None,
         }
     }
 
@@ -256,8 +252,7 @@ impl SecondCopies {
         to: &CopyPlacement,
     ) -> Result<Duration, CopyError> {
         let Some(head) = self.storage.heads.stats() else { return Ok(CHECK_INTERVAL) };
-        let part = TimeRange { from: range.from.max(head.min_time), until: range.until.min(head.max_time) };
-        if part.from <= part.until {
+        if let Some(part) = range.intersection(TimeRange { from: head.min_time, until: head.max_time }) {
             self.start_pass();
             if let Err(why) = self.copy_head(part, me, to).await {
                 self.setup.unreplicated.declare(&SingleRanges { node: vec![part], zone: Vec::new() })?;
@@ -304,10 +299,14 @@ impl SecondCopies {
                 self.copy_head(part, me, to).await?;
                 self.pass.head = Some(part);
             }
-            CopyStep::Block(m) => {
-                self.copy_block(&m, me, to).await?;
-                self.pass.blocks.insert(m.ulid);
-            }
+            CopyStep::Block(m) => match self.copy_block(&m, me, to).await {
+                Ok(()) => drop(self.pass.blocks.insert(m.ulid)),
+                // It would hold up all older blocks. `BlockComparison` tries it again, and says why that fails.
+                Err(_) if self.storage.own_bucket => {
+                    self.setup.unreplicated.blocks.lock().set(m.ulid, BlockCopies::Single);
+                }
+                Err(why) => return Err(why),
+            },
             // Blocks that are on their way from a former bucket are not in this list yet.
             CopyStep::Covered(range) if is_moving(&catalogue, range) => return Ok(CHECK_INTERVAL),
             CopyStep::Covered(range) => return self.finish(range),
@@ -408,14 +407,7 @@ impl SecondCopies {
         to: &CopyPlacement,
     ) -> Result<(), CopyError> {
         if let Some(dir) = self.storage.bucket.local_block_dir(meta.ulid) {
-            let (id, placed) = (meta.ulid, self.place(&dir, meta, me, to).await);
-            // Damage would hold up all older blocks until the scrub finds it, which can take a day.
-            if placed.is_err() && self.scrubbed.replace(id) != Some(id) {
-                let blocks = self.storage.block_pool.clone();
-                self.storage.pool.run(move || blocks.scrub(id, &mut |_| cooperative::yield_now())).await?;
-                self.storage.catalogue.refresh().await?;
-            }
-            return placed;
+            return self.place(&dir, meta, me, to).await;
         }
         let fetched = fetch_block(&self.storage.bucket, &self.setup.placement.out_dir, meta.ulid).await;
         let dir: PathBuf = fetched?;
@@ -470,17 +462,22 @@ impl SecondCopies {
             return Ok(Duration::ZERO);
         }
         self.setup.unreplicated.publish(&self.setup.gossip);
-        tracing::info!(
-            from = rfc3339(range.from),
-            until = rfc3339(until),
-            "data of this node has a second copy now"
-        );
+        let is_inside = |block: TimeRange| block.from <= until && range.from < block.until;
+        if !self.setup.unreplicated.blocks.lock().single_ranges().any(is_inside) {
+            tracing::info!(
+                from = rfc3339(range.from),
+                until = rfc3339(until),
+                "data of this node has a second copy now"
+            );
+        }
         Ok(pause)
     }
 
     /// Removes a range from the trackers, that of the zone first. Returns `false` if the pass no longer covers it.
     fn end_range(&mut self, from: i64, until: i64) -> Result<bool, CopyError> {
         let (ranges, is_zone_safe) = (&self.setup.unreplicated, self.is_zone_safe || self.is_to_bucket);
+        // From now on only the ledger has the blocks that got no copy.
+        ranges.save_blocks()?;
         if !is_zone_safe {
             self.zone_retry_ms = self.storage.clock.now_ms() + ZONE_RETRY_MS;
             ranges.declare_zone(TimeRange { from, until })?;

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::{ClusterError, Gossip, TimeRange, UnreplicatedTracker};
-use koios_node_storage::block_ledger::BlockLedger;
+use koios_model::BlockId;
+use koios_node_storage::block_ledger::{BlockCopies, BlockLedger};
 use koios_store::CatalogueView;
 use parking_lot::Mutex;
 
@@ -43,7 +44,7 @@ impl UnreplicatedRanges {
 
     /// Everything that may have one copy.
     pub fn all(&self) -> SingleRanges {
-        // Scrapes are read first, because they are declared before they leave their list.
+        // In the order in which a time moves between the lists. It is in the next one before it leaves one.
         let (scrapes, declared) = (self.scrapes.lock().clone(), self.declared());
         let blocks = Vec::from_iter(self.blocks.lock().single_ranges());
         SingleRanges {
@@ -68,11 +69,31 @@ impl UnreplicatedRanges {
         node.into_iter().chain(zone).try_for_each(PendingWrite::wait)
     }
 
-    /// Notes that a node or a disk is gone for good, on which earlier comparisons may have counted. Call it before the
-    /// `times` that may have one copy now are declared.
-    pub fn record_lost_holder(&self, times: &[TimeRange]) {
-        times.iter().for_each(|times| self.blocks.lock().forget_copies(*times));
+    /// Notes that a node or a disk is gone for good, on which earlier comparisons may have counted. Declares the `ranges`
+    /// that may have one copy now.
+    ///
+    /// # Errors
+    /// As `declare`.
+    pub fn record_lost_holder(&self, ranges: &SingleRanges) -> Result<(), ClusterError> {
+        let mut ledger = self.blocks.lock();
+        ranges.node.iter().for_each(|times| ledger.forget_copies(*times));
         self.lost_holders.fetch_add(1, Ordering::SeqCst);
+        drop(ledger);
+        self.declare(ranges).and(self.save_blocks())
+    }
+
+    /// Waits until what is known of the blocks is on disk.
+    pub(crate) fn save_blocks(&self) -> Result<(), ClusterError> {
+        let write = self.blocks.lock().save();
+        write.map_or(Ok(()), PendingWrite::wait)
+    }
+
+    /// Records that a block has a second copy, unless `lost_holders` has changed since its comparison began.
+    pub fn set_compared(&self, id: BlockId, lost_holders: u64) {
+        let mut ledger = self.blocks.lock();
+        if self.lost_holders() == lost_holders {
+            ledger.set(id, BlockCopies::Compared);
+        }
     }
 
     /// A comparison may end a range only while this number is the same as at its beginning.

@@ -121,7 +121,6 @@ impl NodeRemoval {
     fn take_over(&self, view: &ClusterView, new: Vec<RemovedNode>) -> Result<(), ClusterError> {
         let (now, mut listed) = (self.clock.now_ms(), self.listed());
         listed.retain(|r| !removed_nodes::is_alive(view, r));
-        let mut times = Vec::new();
         for r in &new {
             // A node that never knew the removed one shares no data with it.
             if view.members.keys().any(|name| *name != view.me && r.is_named(name)) {
@@ -130,12 +129,11 @@ impl NodeRemoval {
                     until = rfc3339(r.until),
                     "a node or its disk is gone for good; copying what this node shared with it"
                 );
-                self.unreplicated.record_lost_holder(&[r.range()]);
-                times.push(r.range());
+                self.unreplicated
+                    .record_lost_holder(&SingleRanges { node: vec![r.range()], zone: Vec::new() })?;
             }
             removed_nodes::add(&mut listed, *r, now);
         }
-        self.unreplicated.declare(&SingleRanges { node: times, zone: Vec::new() })?;
         removed_nodes::save(&self.state_dir, &listed)?;
         let ranges = self.unreplicated.all().node;
         self.gossip.update_record(|r| {

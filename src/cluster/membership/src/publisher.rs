@@ -185,7 +185,7 @@ impl StatePublisher {
             }
         }
         // Repeats a write that has failed.
-        tracker.unsaved();
+        tracker.retry_save();
         if let Some(t) = min_time {
             tracker.prune(t);
         }

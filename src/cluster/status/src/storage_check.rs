@@ -41,9 +41,7 @@ impl SingleCopyWatch {
 }
 
 fn common(a: &[TimeRange], b: &[TimeRange]) -> Vec<TimeRange> {
-    let both =
-        |x: &TimeRange, y: &TimeRange| TimeRange { from: x.from.max(y.from), until: x.until.min(y.until) };
-    a.iter().flat_map(|x| b.iter().map(|y| both(x, y))).filter(|r| r.from <= r.until).collect()
+    a.iter().flat_map(|x| b.iter().filter_map(|y| x.intersection(*y))).collect()
 }
 
 /// The problem of a node on a shared bucket if a peer stores its samples elsewhere.

@@ -249,16 +249,20 @@ impl BlockLedger {
         &self.content.lost
     }
 
-    /// Whether a lost block had a second copy.
-    pub fn had_second_copy(&self, id: BlockId) -> bool {
-        self.content.lost.iter().any(|block| block.compared == Some(Id(id)))
+    /// The times of a lost block, if it had a second copy.
+    pub fn times_of_copy(&self, id: BlockId) -> Option<TimeRange> {
+        self.content.lost.iter().find(|block| block.compared == Some(Id(id))).map(|block| block.times)
     }
 
-    /// Begins to write the file, if it is outdated. An outdated file only causes comparisons.
+    /// Begins to write the file, if it is outdated. Returns the write that has the content, unless that is on disk.
     pub fn save(&mut self) -> Option<PendingWrite> {
-        self.followed.as_ref()?;
+        // Until the first list of blocks, the lack of a file is what shows an upgrade.
+        if self.unknown == BlockCopies::Expected {
+            return None;
+        }
         let is_outdated = !std::mem::replace(&mut self.is_saved, true) || self.file.has_failed();
-        is_outdated.then(|| self.file.write(serde_json::to_string(&self.content).unwrap_or_default()))
+        let write = || self.file.write(serde_json::to_string(&self.content).unwrap_or_default());
+        is_outdated.then(write).or_else(|| self.file.pending())
     }
 }
 

@@ -162,6 +162,12 @@ impl TimeRange {
     /// All of time.
     pub const EVER: Self = Self { from: i64::MIN, until: i64::MAX };
 
+    /// The time that is in both ranges.
+    pub fn intersection(self, other: Self) -> Option<Self> {
+        let (from, until) = (self.from.max(other.from), self.until.min(other.until));
+        (from <= until).then_some(Self { from, until })
+    }
+
     /// Sorts the ranges by time and merges those that overlap.
     pub fn merged(mut ranges: Vec<Self>) -> Vec<Self> {
         ranges.sort_by_key(|r| r.from);

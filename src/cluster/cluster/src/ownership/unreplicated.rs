@@ -129,11 +129,11 @@ impl UnreplicatedTracker {
     /// Adds ranges. Returns the write that has them, unless they are on disk already.
     pub fn declare(&mut self, ranges: &[TimeRange]) -> Option<PendingWrite> {
         let added = ranges.iter().filter(|r| self.add_range(r.from, r.until)).count();
-        if added > 0 { Some(self.save()) } else { ranges.first().and_then(|_| self.unsaved()) }
+        if added > 0 { Some(self.save()) } else { ranges.first().and_then(|_| self.retry_save()) }
     }
 
     /// The last write, unless it has succeeded. One that has failed is begun again.
-    pub fn unsaved(&self) -> Option<PendingWrite> {
+    pub fn retry_save(&self) -> Option<PendingWrite> {
         self.file.pending().or_else(|| self.file.has_failed().then(|| self.save()))
     }
 

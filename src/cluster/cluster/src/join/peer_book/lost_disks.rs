@@ -14,10 +14,6 @@ fn to_ranges(spans: &[(i64, i64)]) -> Vec<TimeRange> {
     spans.iter().map(|&(from, until)| TimeRange { from, until }).collect()
 }
 
-fn overlap(a: TimeRange, b: TimeRange) -> Option<TimeRange> {
-    Some(TimeRange { from: a.from.max(b.from), until: a.until.min(b.until) }).filter(|r| r.from <= r.until)
-}
-
 impl PeerBook {
     /// `lost` and `lost_sole` of a peer with the new record `m`. If it runs on another disk, it lost all that it held.
     pub(super) fn lost_ranges(&self, m: &Member, me: &Member, now_ms: i64) -> (TimeSpans, TimeSpans) {
@@ -41,7 +37,10 @@ impl PeerBook {
             let all = TimeRange::merged([to_ranges(spans), more].concat());
             limit_ranges(&all, LOST_MAX).iter().map(|r| (r.from, r.until)).collect()
         };
-        (add(&peer.lost, vec![held]), add(&peer.lost_sole, alone.filter_map(|r| overlap(r, held)).collect()))
+        (
+            add(&peer.lost, vec![held]),
+            add(&peer.lost_sole, alone.filter_map(|r| r.intersection(held)).collect()),
+        )
     }
 
     /// The times for which the peer with the record `old` may have had the last copy without knowing: another node had lost
@@ -58,7 +57,9 @@ impl PeerBook {
             let shared =
                 if record.zone == old.zone { &old.head.zone_unreplicated[..] } else { &[TimeRange::EVER] };
             times.extend(
-                unlisted.chain(holes).flat_map(|lost| shared.iter().filter_map(move |r| overlap(*r, lost))),
+                unlisted
+                    .chain(holes)
+                    .flat_map(|lost| shared.iter().filter_map(move |r| r.intersection(lost))),
             );
         }
         times
