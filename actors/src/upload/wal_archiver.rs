@@ -61,6 +61,7 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
             let outcome = joined.unwrap_or_else(|e| Err(e.into()));
             me.setup.stats.failures.fetch_add(outcome.is_err().into(), Relaxed);
             if !matches!(outcome, Ok(false)) {
+                me.setup.report(outcome.as_ref().err());
                 koios_telemetry::log_state!(outcome.err(), "WAL archive failed, will retry");
             }
             schedule_archive(me, ctx);

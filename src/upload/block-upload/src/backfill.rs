@@ -69,7 +69,11 @@ impl Backfill {
             ),
             advice: "replace it by an intact copy, or delete it. The log has the error".to_owned(),
         });
-        self.importer.storage.view().status().set(BucketIssue::Import, notice);
+        let failure = result.as_ref().err().map(|why| BucketNotice {
+            cause: format!("a block in {} is not imported: {why}", self.importer.storage.dir.display()),
+            advice: "remove that cause. The node goes on trying".to_owned(),
+        });
+        self.importer.storage.view().status().set(BucketIssue::Import, notice.or(failure));
         if has_new {
             self.importer.storage.catalogue.refresh().await?;
         }

@@ -15,9 +15,9 @@ use koios_block::meta::ThanosMeta;
 use koios_block::{BlockEntry, BlockMeta, list_blocks};
 use koios_model::atomic_file::AtomicFile;
 use koios_model::timestamp::rfc3339;
-use koios_model::{BlockId, Clock, Labels};
+use koios_model::{BlockId, Clock, ErrorCode, HasErrorCode, Labels};
 use koios_objstore::Bucket;
-use koios_store::block_import::{BlockSource, Check, ImportError, ImportTarget, Labelling, import_block};
+use koios_store::block_import::{BlockSource, Check, ImportTarget, Labelling, import_block};
 use serde::{Deserialize, Serialize};
 
 use super::SidecarError;
@@ -55,8 +55,6 @@ pub struct Shipper {
     setup: ShipperSetup,
     /// Blocks that were uploaded, as far as is known.
     done: BTreeSet<BlockId>,
-    /// Corrupted blocks. Each one is logged once.
-    damaged: BTreeSet<BlockId>,
     failure: Option<String>,
 }
 
@@ -91,7 +89,7 @@ pub(crate) fn meta_file(dir: &Path, name: &str) -> Result<PathBuf, SidecarError>
 impl Shipper {
     /// Reads and uploads nothing yet.
     pub fn new(setup: ShipperSetup) -> Self {
-        Self { setup, done: BTreeSet::new(), damaged: BTreeSet::new(), failure: None }
+        Self { setup, done: BTreeSet::new(), failure: None }
     }
 
     /// Why blocks do not reach the bucket, as of the last round.
@@ -149,7 +147,9 @@ impl Shipper {
         if !staged_blocks::is_orphan(&self.setup.dir, link) {
             return Ok(false);
         }
-        let Some(meta) = staged_blocks::whole_meta(link) else { return Ok(false) };
+        let Some(meta) = staged_blocks::whole_meta(link).map_err(|e| e.to_string())? else {
+            return Ok(false);
+        };
         match (meta.thanos, external) {
             (Some(_), _) => self.upload_link(&link.path, Labelling::Keep).await,
             // Thanos adds the labels after it has made the link.
@@ -173,7 +173,6 @@ impl Shipper {
         let found = list_blocks(&self.setup.dir).map_err(|e| e.to_string())?;
         let ids: BTreeSet<BlockId> = found.iter().map(|b| b.id).collect();
         self.done.retain(|id| ids.contains(id));
-        self.damaged.retain(|id| ids.contains(id));
         for block in found {
             if !self.done.contains(&block.id) {
                 let uploaded = self.upload_block(&block, external).await;
@@ -184,8 +183,10 @@ impl Shipper {
     }
 
     async fn upload_block(&mut self, block: &BlockEntry, external: &Labels) -> Result<bool, String> {
-        let Ok(meta) = BlockMeta::read(&block.path) else {
-            return Ok(false); // The block is being written or deleted.
+        let meta = match BlockMeta::read(&block.path) {
+            // The block is being written or deleted.
+            Err(why) if why.code() == ErrorCode::NotFound => return Ok(false),
+            meta => meta.map_err(|why| why.to_string())?,
         };
         if meta.stats.num_samples == 0 || (meta.compaction.level > 1 && !self.setup.uploads_compacted) {
             return Ok(false);
@@ -197,13 +198,7 @@ impl Shipper {
         match staged_blocks::stage(&self.setup.dir, block, &self.section(&labels)).await {
             Ok(link) => self.upload_link(&link, Labelling::Keep).await,
             Err(_) if !block.path.exists() => Ok(false),
-            Err(ImportError::Transfer(why)) => Err(why.to_string()),
-            Err(ImportError::Unreadable(why)) => {
-                if self.damaged.insert(block.id) {
-                    tracing::error!(block = %block.id, err = %why, "Prometheus block is corrupted and is not uploaded");
-                }
-                Ok(false)
-            }
+            Err(why) => Err(why.to_string()),
         }
     }
 

@@ -8,7 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use koios_block::meta::ThanosMeta;
-use koios_block::{Block, BlockEntry, BlockMeta, list_blocks};
+use koios_block::{Block, BlockEntry, BlockError, BlockMeta, list_blocks};
+use koios_model::{ErrorCode, HasErrorCode};
 use koios_objstore::block_transfer::META;
 use koios_store::block_import::{BlockSource, Check, ImportError, ImportTarget, Labelling, import_block};
 
@@ -66,12 +67,15 @@ pub(crate) fn is_orphan(data_dir: &Path, link: &BlockEntry) -> bool {
     !data_dir.join(link.id.to_string()).join(META).exists()
 }
 
-/// The description of a linked block. One that cannot be opened is removed.
-pub(crate) fn whole_meta(link: &BlockEntry) -> Option<BlockMeta> {
-    Block::open(&link.path)
-        .map(|block| block.meta().clone())
-        .map_err(|why| give_up(link, &why.to_string()))
-        .ok()
+/// The description of a linked block. One that is corrupted or lacks files is removed.
+pub(crate) fn whole_meta(link: &BlockEntry) -> Result<Option<BlockMeta>, BlockError> {
+    match Block::open(&link.path) {
+        Err(why) if why.is_corruption() || why.code() == ErrorCode::NotFound => {
+            give_up(link, &why.to_string())
+        }
+        block => return Ok(Some(block?.meta().clone())),
+    }
+    Ok(None)
 }
 
 fn give_up(link: &BlockEntry, why: &str) {

@@ -18,6 +18,7 @@ use koios_config::WalArchiveMode;
 use koios_node_storage::{NodeStorage, StorageError};
 use koios_objstore::ObjstoreError;
 use koios_placement::wal_recovery::{RecoveryDecision, RecoveryVerdict, ResumeAction, WalId, resume_action};
+use koios_store::{BucketIssue, BucketNotice};
 use koios_tsdb::{WalFile, WalSyncer};
 
 use crate::archive_object::{self, ArchiveObjectIndex, ArchivePart};
@@ -28,6 +29,8 @@ use crate::metrics::WalArchiveStats;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// If the chain of decisions was read longer ago than this, it is read again before an upload.
 const CHAIN_NS: u64 = 60_000_000_000;
+/// `/cluster` reports a failure after so many intervals without an upload.
+const MISSED_UPLOADS_MAX: u32 = 4;
 
 /// Dependencies of the archiver.
 pub struct WalArchiverSetup {
@@ -104,6 +107,18 @@ impl WalArchiverSetup {
         } else {
             Ok(false)
         }
+    }
+
+    /// Takes the error of the last attempt, and tells `/cluster` if uploads have been failing for a while.
+    pub fn report(&self, error: Option<&StorageError>) {
+        let lag_max = Duration::from_millis(self.interval_ms.unsigned_abs()) * MISSED_UPLOADS_MAX;
+        let is_behind = self.stats.lag(self.storage.clock.mono_ns()) > lag_max;
+        let notice = error.filter(|_| is_behind).map(|why| BucketNotice {
+            cause: format!("the WAL of {} is not archived: {why}", self.storage.node),
+            advice: "remove that cause. Until then, new samples are only on the disks of the nodes"
+                .to_owned(),
+        });
+        self.storage.view().status().set_unless_away(BucketIssue::Archive, notice);
     }
 
     /// Deletes the archive if the head is in the bucket, otherwise uploads the rest of the WAL.
