@@ -9,6 +9,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::test_blocks::write_block_at;
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Exporter, Node, NodeSpec, scratch, until};
 use koios_model::{Labels, SampleColumns};
 
@@ -118,38 +119,76 @@ async fn a_block_is_copied_however_it_came_and_again_when_its_copy_is_gone() {
     assert_eq!(nodes[1].api().number("orders", t as f64 / 1000.0 + 1.0).await, Ok(7.0));
 }
 
+/// Starts two nodes that both have a block at each of the times. Also returns where a node receives each block.
+async fn with_copied_blocks(specs: &[NodeSpec], times: [i64; 2]) -> (Vec<Node>, [String; 2]) {
+    let bucket = specs[0].dir.join("bucket");
+    for t in times {
+        let mut samples = SampleColumns::default();
+        samples.push(t, 7.0);
+        write_block_at(&bucket, (t, t + 1), [(Labels::from_pairs([("__name__", "orders")]), samples)]);
+    }
+    let blocks = koios_block::list_blocks(&bucket).unwrap();
+    let nodes = vec![specs[0].start(), specs[1].start()];
+    settle(&nodes).await;
+    (nodes, [0, 1].map(|n| format!("copies/{}", blocks[n].id)))
+}
+
+fn lose_disk(node: &mut Node) {
+    node.kill();
+    std::fs::remove_dir_all(&node.spec.dir).expect("its disk");
+}
+
+/// Puts a file where the copy of a block needs a directory.
+fn refuse_copy(spec: &NodeSpec, place: &str) {
+    std::fs::create_dir_all(spec.dir.join("copies")).unwrap();
+    std::fs::write(spec.dir.join(place), "").unwrap();
+}
+
+async fn gets_block(node: &Node, t: i64) {
+    until("a copy of the block", TIMEOUT, || async { blocks_on_disk(node, t).pop().ok_or_else(String::new) })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_that_is_refused_holds_up_no_older_one_and_is_not_forgotten() {
+    let (dir, old, new) = (scratch(), ms() - 900 * AGE_MS, ms() - 100 * AGE_MS);
+    let specs = specs(dir.path(), 2, "scrape_configs: []");
+    let (mut nodes, [_, of_new]) = with_copied_blocks(&specs, [old, new]).await;
+    lose_disk(&mut nodes[1]);
+    refuse_copy(&specs[1], &of_new);
+    nodes[1] = specs[1].start();
+    gets_block(&nodes[1], old).await;
+    assert!(blocks_on_disk(&nodes[1], new).is_empty() && nodes[0].api().has_two_copies().await.is_err());
+    nodes[0].kill();
+    std::fs::remove_file(specs[1].dir.join(of_new)).unwrap();
+    nodes[0] = specs[0].start();
+    gets_block(&nodes[1], new).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_is_copied_again_if_its_new_holder_is_lost_during_the_repair() {
     let (dir, old, new) = (scratch(), ms() - 900 * AGE_MS, ms() - 100 * AGE_MS);
     let specs = specs(dir.path(), 3, "scrape_configs: []");
-    for t in [old, new] {
-        let mut samples = SampleColumns::default();
-        samples.push(t, 7.0);
-        let series = [(Labels::from_pairs([("__name__", "orders")]), samples)];
-        write_block_at(&specs[0].dir.join("bucket"), (t, t + 1), series);
-    }
-    let mut nodes = vec![specs[0].start(), specs[1].start()];
+    let (mut nodes, [of_old, of_new]) = with_copied_blocks(&specs, [old, new]).await;
+    nodes.push(specs[2].clone().arg("--storage.tsdb.retention.time=15d").start());
     settle(&nodes).await;
-    // The repair does not end while no node takes the old block.
-    let refusing = |n: usize| specs[n].clone().arg("--storage.tsdb.retention.time=3d");
-    nodes.push(refusing(2).start());
-    settle(&nodes).await;
-    let replace = |node: &mut Node, spec: &NodeSpec| {
-        node.kill();
-        std::fs::remove_dir_all(&spec.dir).expect("its disk");
-        *node = spec.start();
-    };
-    replace(&mut nodes[1], &refusing(1));
-    let holder = until("the new block is copied, and the old one refused", TIMEOUT, || async {
-        let holder = (1..3).find(|n| !blocks_on_disk(&nodes[*n], new).is_empty());
-        holder.filter(|_| nodes[0].log().contains("its retention would delete")).ok_or_else(String::new)
-    })
-    .await;
-    replace(&mut nodes[holder], &refusing(holder));
-    until("another copy of the new block", TIMEOUT, || async {
-        nodes[1..].iter().find_map(|node| blocks_on_disk(node, new).pop()).ok_or_else(String::new)
-    })
-    .await;
+    // Only one node takes the new block. The repair does not end while the other one hangs on the old block.
+    let (holder, arriving) =
+        (specs[1].clone().arg("--storage.tsdb.retention.time=3d"), specs[2].dir.join(of_old));
+    refuse_copy(&specs[2], &of_new);
+    std::fs::create_dir(&arriving).unwrap();
+    crate::hanging_disk::hang_at(&arriving.join("index")).await;
+    lose_disk(&mut nodes[1]);
+    nodes[1] = holder.start();
+    gets_block(&nodes[1], new).await;
+    until_equal(true, async || Ok(arriving.join("chunks").exists())).await;
+    let removals = |node: &Node| node.log().matches("is gone for good").count();
+    let before = removals(&nodes[0]);
+    lose_disk(&mut nodes[1]);
+    nodes[1] = holder.start();
+    until_equal(true, async || Ok(removals(&nodes[0]) > before)).await;
+    let _reader = std::fs::File::options().read(true).write(true).open(arriving.join("index")).unwrap();
+    gets_block(&nodes[1], new).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

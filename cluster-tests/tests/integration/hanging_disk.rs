@@ -16,14 +16,14 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn hang_at(path: &Path) {
+pub async fn hang_at(path: &Path) {
     until("no file in the way", TIMEOUT, || async {
         mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR).map_err(|e| e.to_string())
     })
     .await;
 }
 
-async fn health_says(node: &Node, words: &str, is_said: bool) {
+pub async fn health_says(node: &Node, words: &str, is_said: bool) {
     until(words, TIMEOUT, || async {
         let health = node.api().data("/api/v1/cluster", &[]).await?["health"].to_string();
         if health.contains(words) == is_said { Ok(()) } else { Err(health) }

@@ -24,6 +24,7 @@ mod crash;
 mod crash_points;
 mod damaged_chunk;
 mod deletions;
+mod denied_files;
 mod differential;
 mod discovery;
 mod drain;

@@ -141,3 +141,18 @@ async fn a_node_shows_what_its_bucket_lacks_while_it_does() {
     assert_eq!(node.log().matches("n cannot delete").count(), 2, "{}", node.log());
     assert_eq!(open(&s3_yaml(server.port, ""), 1).await.list("_koios/doctor").await.unwrap(), []);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs rclone"]
+async fn a_denied_meta_costs_only_its_block() {
+    let (store, blocks, dir) = (scratch(), scratch(), scratch());
+    let server = peers::rclone(store.path()).await;
+    crate::slow_store::upload(blocks.path(), &s3_yaml(server.port, ""), 2, 1).await;
+    let first = open(&s3_yaml(server.port, ""), 1).await.list_blocks().await.unwrap()[0];
+    let proxy = StoreProxy::start(server.port).await;
+    proxy.set(StoreBehaviour { denies: Some(format!("{first}/meta.json")), ..StoreBehaviour::default() });
+    let flag = format!("--objstore.config={}", s3_yaml(proxy.port, ""));
+    let node = start(&NodeSpec::new("n", dir.path()).arg(flag).without_block_checks());
+    crate::hanging_disk::health_says(&node, &format!("block {first} cannot be read"), true).await;
+    assert_eq!(node.api().metric("koios_bucket_blocks").await, Ok(1.0));
+}

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{NodeSpec, scratch};
+use koios_cluster_tests::{Api, NodeSpec, scratch};
 
 use super::cluster_settings::{page_says, write_history};
 
@@ -17,6 +17,15 @@ fn damage(spec: &NodeSpec) -> (PathBuf, Vec<u8>) {
     bytes[sound.len() - 6] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
     (segment, sound)
+}
+
+/// A damaged block is set aside only if the ledger says that it had a copy. That is saved after the node says so.
+async fn comparison_is_saved(spec: &NodeSpec) {
+    let ledger = spec.dir.join("cluster/block-copies.json");
+    until_equal(true, async || {
+        Ok(std::fs::read_to_string(&ledger).unwrap_or_default().contains("\"Compared\""))
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -38,12 +47,7 @@ async fn a_damaged_block_is_reported_until_it_has_a_replacement() {
     b.ready().await;
     until_equal(1.0, async || b.api().metric("koios_bucket_blocks").await).await;
     until_equal((), async || a.api().has_two_copies().await).await;
-    // A damaged block is set aside only if this file says that it had a copy. It is saved after the node says so.
-    let ledger = first.dir.join("cluster/block-copies.json");
-    until_equal(true, async || {
-        Ok(std::fs::read_to_string(&ledger).unwrap_or_default().contains("\"Compared\""))
-    })
-    .await;
+    comparison_is_saved(&first).await;
     a.kill();
     damage(&first);
     let a = first.start();
@@ -84,4 +88,37 @@ async fn a_damaged_block_stays_if_its_copy_was_lost_with_a_disk() {
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
     page_says(&a, "is corrupted").await;
+}
+
+#[tokio::test]
+async fn a_block_with_a_damaged_meta_is_missing_until_it_is_replaced_or_given_up() {
+    let dir = scratch();
+    let file = dir.path().join("empty.yml");
+    std::fs::write(&file, "{}").unwrap();
+    let spec = |name| NodeSpec::new(name, dir.path()).config(&file).without_block_checks();
+    let first = spec("a");
+    write_history(&first, &[50, 5]);
+    let blocks = koios_block::list_blocks(&first.dir.join("bucket")).unwrap();
+    let cut_off = |n: usize| std::fs::write(blocks[n].path.join("meta.json"), "{").unwrap();
+    cut_off(0);
+    let (mut a, b) = (first.start(), spec("b").join(&first).start());
+    page_says(&a, "cannot be read: meta.json").await;
+    let count =
+        async |api: &Api, range| api.number(&format!("sum(count_over_time(orders[{range}]))"), now()).await;
+    for api in [a.api(), b.api()] {
+        until_equal((), async || api.all_ready(2).await).await;
+        until_equal(1.0, async || count(&api, "1d").await).await;
+        let found = count(&api, "3d").await;
+        assert!(found.as_ref().is_err_and(|why| why.contains(&blocks[0].id.to_string())), "{found:?}");
+    }
+    std::fs::write(blocks[0].path.join("deletion-mark.json"), r#"{"version":1,"deletion_time":1}"#).unwrap();
+    until_equal(1.0, async || count(&b.api(), "3d").await).await;
+
+    comparison_is_saved(&first).await;
+    a.kill();
+    cut_off(1);
+    let a = first.start();
+    until_equal(true, async || Ok(koios_block::Block::open(&blocks[1].path).is_ok())).await;
+    until_equal(1.0, async || count(&a.api(), "3d").await).await;
+    page_says(&a, "healthy").await;
 }

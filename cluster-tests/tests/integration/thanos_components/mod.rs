@@ -15,6 +15,6 @@ async fn started(spec: NodeSpec) -> Node {
     node
 }
 
-fn bucket_flag(dir: &Path) -> String {
+pub fn bucket_flag(dir: &Path) -> String {
     format!("--objstore.config={{type: FILESYSTEM, config: {{directory: {}}}}}", dir.display())
 }
