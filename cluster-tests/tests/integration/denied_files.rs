@@ -37,9 +37,9 @@ fn set_mode(path: &Path, mode: u32) {
 
 /// Writes two blocks of a group that overlap, so that they are merged at once.
 fn write_pair(bucket: &Path, group: i64, hours_ago: i64) -> [PathBuf; 2] {
+    let hour = ms() / HOUR_MS - hours_ago;
     [0, 1].map(|n| {
-        let (start, mut samples) =
-            ((ms() / HOUR_MS - hours_ago) * HOUR_MS + 2 * group + n, SampleColumns::default());
+        let (start, mut samples) = (hour * HOUR_MS + 2 * group + n, SampleColumns::default());
         samples.push(start, 7.0);
         let series = [(Labels::from_pairs([("__name__", "orders")]), samples)];
         write_block_of(bucket, (start, start + 1000), ("sidecar", &[("g", &group.to_string())]), series);
@@ -170,4 +170,20 @@ async fn a_sidecar_reports_and_keeps_the_blocks_that_it_cannot_read() {
     }
     health_says(&node, "not uploaded", false).await;
     assert_eq!(bucket_content::blocks(&at("bucket")), 4);
+}
+
+#[tokio::test]
+async fn snapshots_and_hand_overs_do_not_succeed_without_a_denied_block() {
+    let dir = scratch();
+    let spec = NodeSpec::new("a", dir.path()).arg("--web.enable-admin-api");
+    write_history(&spec, &[5]);
+    let block = koios_block::list_blocks(&spec.dir.join("bucket")).unwrap().remove(0);
+    set_mode(&block.path.join("meta.json"), 0);
+    let (mut a, _b) = (start(spec.clone()), start(NodeSpec::new("b", dir.path()).join(&spec)));
+    until_equal((), async || a.api().all_ready(2).await).await;
+    let (status, body) = a.api().post_form("/api/v1/admin/tsdb/snapshot", "").await.unwrap();
+    assert!(status >= 500 && body.contains(&block.id.to_string()), "{status} {body}");
+    a.terminate();
+    a.wait(std::time::Duration::from_secs(120)).expect("the node stops");
+    assert!(a.log().contains(&format!("no other node has 1 block: {}", block.id)), "{}", a.log());
 }

@@ -81,11 +81,11 @@ impl DepartureState {
                 tracing::info!(done, total, "blocks copied to the remaining nodes");
                 state.publish(Departure::Copies { done, total });
             });
-            let report = placement.run(&local.root, blocks, progress).await;
-            if report.failed.is_empty() {
+            failed = placement.run(&local.root, blocks, progress).await.failed;
+            failed.extend(catalogue.blocks_without_meta(i64::MIN).map(|(id, _, why)| format!("{id}: {why}")));
+            if failed.is_empty() {
                 return Ok(total);
             }
-            failed = report.failed;
         }
         Err(CopyError::NotPlaced {
             blocks: failed.len(),

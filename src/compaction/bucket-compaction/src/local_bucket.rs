@@ -243,6 +243,12 @@ impl LocalBucket {
     pub async fn snapshot(self: &Arc<Self>, dir: PathBuf) -> Result<Vec<BlockId>, StorageError> {
         let _lock = self.lock_for_change().await;
         let view = self.storage.catalogue.refresh().await?;
+        // Its samples may be intact, so a backup must not lack them unnoticed.
+        if let Some((id, _, why)) = view.blocks_without_meta(i64::MIN).next() {
+            return Err(
+                format!("block {id} cannot be read: {why}. Restore it, or mark it for deletion").into()
+            );
+        }
         let sound = view.active_blocks().filter(|m| !view.damaged_blocks().contains_key(&m.ulid));
         let ids: Vec<BlockId> = sound.map(|m| m.ulid).collect();
         let (root, linked) = (self.root.clone(), ids.clone());
