@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{Api, NodeSpec, scratch};
+use koios_cluster_tests::{Api, Node, NodeSpec, scratch};
 
 use super::cluster_settings::{page_says, write_history};
 
@@ -80,7 +80,13 @@ async fn a_damaged_block_stays_if_its_copy_was_lost_with_a_disk() {
     damage(&first);
     let _b = b.spec.start();
     page_says(&a, "is corrupted").await;
-    until_equal((), async || a.api().has_two_copies().await).await;
+    // The repair ends with the damaged block as the only data with one copy.
+    until_equal([1, 0], async || {
+        let all = a.api().data("/api/v1/cluster/nodes", &[]).await?;
+        let ranges = |n: usize, list: &str| all["nodes"][n]["head"][list].as_array().map_or(0, Vec::len);
+        Ok(["sole", "holes"].map(|list| ranges(0, list) + ranges(1, list)))
+    })
+    .await;
     // The scrubs of both nodes take three rounds of 2 s to agree on a block.
     let end = now() + 10.0;
     while now() < end {
@@ -88,6 +94,7 @@ async fn a_damaged_block_stays_if_its_copy_was_lost_with_a_disk() {
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
     page_says(&a, "is corrupted").await;
+    assert!(a.api().has_two_copies().await.is_err());
 }
 
 #[tokio::test]
@@ -121,4 +128,49 @@ async fn a_block_with_a_damaged_meta_is_missing_until_it_is_replaced_or_given_up
     until_equal(true, async || Ok(koios_block::Block::open(&blocks[1].path).is_ok())).await;
     until_equal(1.0, async || count(&a.api(), "3d").await).await;
     page_says(&a, "healthy").await;
+}
+
+#[tokio::test]
+async fn a_damaged_block_is_in_a_snapshot() {
+    let dir = scratch();
+    let spec = NodeSpec::new("a", dir.path()).arg("--web.enable-admin-api").without_block_checks();
+    write_history(&spec, &[5]);
+    let (segment, _) = damage(&spec);
+    let a = spec.start();
+    page_says(&a, "is corrupted").await;
+    let (status, body) = a.api().post_form("/api/v1/admin/tsdb/snapshot", "").await.unwrap();
+    assert_eq!(status, 200, "{body}");
+    let snapshot = std::fs::read_dir(spec.dir.join("snapshots")).unwrap().next().unwrap().unwrap().path();
+    assert!(snapshot.join(segment.strip_prefix(spec.dir.join("bucket")).unwrap()).exists());
+}
+
+/// Damages a file of a block without a copy, and stops its node. The other node must then miss that block.
+async fn is_missed_without_its_node(file: &str, stop: fn(&mut Node)) {
+    let dir = scratch();
+    let spec = NodeSpec::new("a", dir.path()).without_block_checks();
+    write_history(&spec, &[50, 5]);
+    let block = koios_block::list_blocks(&spec.dir.join("bucket")).unwrap().remove(0);
+    std::fs::write(block.path.join(file), "{").unwrap();
+    let mut a = spec.start();
+    page_says(&a, &block.id.to_string()).await;
+    let b = NodeSpec::new("b", dir.path()).join(&spec).start();
+    comparison_is_saved(&spec).await;
+    until_equal((), async || b.api().all_ready(2).await).await;
+    stop(&mut a);
+    let found = b.api().vector("last_over_time(orders[1d])", now() - 40.0 * 3600.0).await;
+    assert!(found.as_ref().is_err_and(|why| why.contains("warnings")), "{found:?}");
+}
+
+#[tokio::test]
+async fn a_damaged_block_is_missed_after_its_node_has_left() {
+    is_missed_without_its_node("index", |node| {
+        node.terminate();
+        node.wait(std::time::Duration::from_secs(120)).expect("the node stops");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_block_with_a_damaged_meta_is_missed_after_its_node_was_killed() {
+    is_missed_without_its_node("meta.json", |node| node.kill()).await;
 }

@@ -82,7 +82,7 @@ impl DepartureState {
                 state.publish(Departure::Copies { done, total });
             });
             failed = placement.run(&local.root, blocks, progress).await.failed;
-            failed.extend(catalogue.blocks_without_meta(i64::MIN).map(|(id, _, why)| format!("{id}: {why}")));
+            failed.extend(catalogue.irreplaceable_damage().map(|(id, _, why)| format!("{id}: {why}")));
             if failed.is_empty() {
                 return Ok(total);
             }

@@ -126,7 +126,9 @@ impl StatePublisher {
         let stats = self.setup.heads.stats();
         let mut min_time = stats.filter(|s| s.min_time <= s.max_time).map(|s| s.min_time);
         if is_private_bucket(view) {
-            min_time = [min_time, catalogue.min_time()].into_iter().flatten().min();
+            // A block without a readable `meta.json` may be older than all others.
+            let damaged = catalogue.irreplaceable_damage().map(|(_, (from, _), _)| from);
+            min_time = damaged.chain(min_time).chain(catalogue.min_time()).min();
         }
         min_time = [min_time, catalogue.status().former_min_time()].into_iter().flatten().min();
         let min_time = if view.local_member().is_none_or(|m| m.record.takes_samples()) {

@@ -19,8 +19,8 @@ use super::{StatusInput, second_copies};
 use koios_query::coordinator::completeness::{AbsentNode, missing_ranges};
 
 /// For data that keeps coming with one copy, so that waiting may not help.
-const LASTING_CAUSES: &str = "if that lasts, look on /cluster for a target that only this node scrapes, or a job that \
-     differs between nodes. Without --restart, the node hands over its data when it stops";
+const LASTING_CAUSES: &str = "if that lasts, look on /cluster for a target that only this node scrapes, a job that \
+     differs between nodes, or a damaged block. Without --restart, the node hands over its data when it stops";
 
 /// Why this node should not leave now; empty when it may.
 pub fn blocking_reasons(input: &StatusInput<'_>) -> Vec<String> {

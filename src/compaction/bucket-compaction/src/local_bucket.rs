@@ -239,7 +239,7 @@ impl LocalBucket {
         self.leaving.lock().keys().copied().collect()
     }
 
-    /// Creates the directory `dir` and links all visible, intact blocks into it.
+    /// Creates the directory `dir` and links all visible blocks into it. A damaged one still has its sound series.
     pub async fn snapshot(self: &Arc<Self>, dir: PathBuf) -> Result<Vec<BlockId>, StorageError> {
         let _lock = self.lock_for_change().await;
         let view = self.storage.catalogue.refresh().await?;
@@ -250,7 +250,7 @@ impl LocalBucket {
             );
         }
         let sound = view.active_blocks().filter(|m| !view.damaged_blocks().contains_key(&m.ulid));
-        let ids: Vec<BlockId> = sound.map(|m| m.ulid).collect();
+        let ids = Vec::from_iter(sound.map(|m| m.ulid).chain(view.irreplaceable_damage().map(|(id, ..)| id)));
         let (root, linked) = (self.root.clone(), ids.clone());
         self.storage
             .pool

@@ -105,6 +105,8 @@ pub struct BlockLedger {
     /// The catalogue of the last update, and its blocks that have an entry.
     followed: Option<Arc<CatalogueView>>,
     blocks: Vec<Arc<BlockMeta>>,
+    /// Its damaged blocks whose samples no other one has, with their times.
+    damaged: Vec<(BlockId, TimeRange)>,
 }
 
 fn sources_of(meta: &BlockMeta) -> &[BlockId] {
@@ -126,6 +128,7 @@ impl BlockLedger {
             retired: BTreeSet::new(),
             followed: None,
             blocks: Vec::new(),
+            damaged: Vec::new(),
         }
     }
 
@@ -155,6 +158,8 @@ impl BlockLedger {
             return;
         }
         self.followed = Some(catalogue.clone());
+        let damaged = catalogue.irreplaceable_damage().take_while(|_| !status.is_shared());
+        self.damaged = damaged.map(|(id, (from, until), _)| (id, TimeRange { from, until })).collect();
         let content = if status.is_shared() {
             Content::default()
         } else {
@@ -239,9 +244,11 @@ impl BlockLedger {
         }
     }
 
-    /// The times of the blocks with one copy.
+    /// The times of the blocks with one copy. That may be a damaged one, which is still missed while this node is down.
     pub fn single_ranges(&self) -> impl Iterator<Item = TimeRange> + '_ {
-        self.content.entries.values().filter(|e| e.copies == BlockCopies::Single).map(|e| e.times)
+        let sound = self.content.entries.values().filter(|e| e.copies == BlockCopies::Single);
+        let damaged = self.damaged.iter().filter(|(id, _)| self.times_of_copy(*id).is_none());
+        sound.map(|e| e.times).chain(damaged.map(|(_, times)| *times))
     }
 
     /// The blocks that this node has lost.
@@ -370,6 +377,20 @@ mod tests {
         ledger.retire(&[raw.ulid]);
         states(&mut ledger, &[&coarse], &[]);
         assert_eq!(ledger.lost().len(), 1, "neither its return nor its retention is a loss");
+    }
+
+    #[test]
+    fn a_damaged_block_has_one_copy_unless_a_comparison_still_holds() {
+        let (mut ledger, [a, b]) = (BlockLedger::open(PathBuf::new(), false), [1, 2].map(|n| block(n, &[])));
+        let starts = |ledger: &BlockLedger| Vec::from_iter(ledger.single_ranges().map(|times| times.from));
+        states(&mut ledger, &[&a, &b], &[]);
+        ledger.set(b.ulid, Compared);
+        states(&mut ledger, &[&a, &b], &[1, 2]);
+        assert_eq!(starts(&ledger), [10]);
+        ledger.forget_copies(TimeRange { from: 0, until: 100 });
+        assert_eq!(starts(&ledger), [10, 20]);
+        states(&mut ledger, &[&b], &[2]);
+        assert_eq!(starts(&ledger), [20]);
     }
 
     #[test]

@@ -147,6 +147,17 @@ impl CatalogueView {
         })
     }
 
+    /// The damaged blocks in use whose samples no finer block has, each with the times that it may have and the reason.
+    pub fn irreplaceable_damage(&self) -> impl Iterator<Item = (BlockId, (i64, i64), &str)> {
+        let finest = std::cell::LazyCell::new(|| self.covering_blocks(i64::MIN, i64::MAX));
+        let listed = self.damaged_blocks.iter().filter_map(move |(id, why)| {
+            let m = self.blocks.get(id).filter(|_| !self.is_superseded(*id))?;
+            let is_finest = m.resolution() == 0 || finest.binary_search(id).is_ok();
+            is_finest.then_some((*id, (m.min_time, m.max_time), why.as_str()))
+        });
+        listed.chain(self.blocks_without_meta(i64::MIN).map(|(id, until, why)| (id, (0, until), why)))
+    }
+
     /// Whether all blocks with samples from `mint` on are in the list.
     pub fn knows_blocks_from(&self, mint: i64) -> bool {
         self.read && self.blocks_without_meta(mint).next().is_none()
