@@ -97,6 +97,7 @@ fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
         let done = work.into_actor(me).map(|joined, me, ctx| {
             if let Ok(cut) = &joined {
                 koios_telemetry::log_state!(
+                    advice: "remove that cause. Until then, the head grows",
                     cut.as_ref().err(),
                     "could not write the head to a block, will retry. No samples are lost"
                 );
@@ -263,9 +264,12 @@ impl BlockUploaderSetup {
             let (_, checkpoint) = truncated?;
             let written = self.storage.pool.run(move || checkpoint.run()).await?;
             self.storage.heads.wal_metrics.count_truncation(written.is_ok());
-            if let Err(e) = written {
-                tracing::warn!(err = %e, "could not truncate the WAL; will retry after the next block");
-            }
+            koios_telemetry::log_state!(
+                advice: "remove that cause. Until then, the WAL grows, and so does the time of a start",
+                written.err(),
+                "could not truncate the WAL; will retry after the next block",
+                shard = number
+            );
         }
         koios_runtime::allocator::return_free_memory();
         report.blocks.extend(made);

@@ -40,6 +40,7 @@ async fn run(recovery: Arc<WalRecovery>, state: Arc<Mutex<RecoveryState>>) {
             };
             recovery.stats.failures.fetch_add(outcome.is_err().into(), Relaxed);
             koios_telemetry::log_state!(
+                advice: "remove that cause. Until then, the last samples of a lost node may not be recovered",
                 outcome.err(),
                 "could not check or recover archived WALs, will retry. Nothing is deleted"
             );

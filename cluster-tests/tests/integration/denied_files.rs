@@ -187,3 +187,15 @@ async fn snapshots_and_hand_overs_do_not_succeed_without_a_denied_block() {
     a.wait(std::time::Duration::from_secs(120)).expect("the node stops");
     assert!(a.log().contains(&format!("no other node has 1 block: {}", block.id)), "{}", a.log());
 }
+
+#[tokio::test]
+async fn work_in_the_background_that_keeps_failing_is_reported() {
+    let dir = scratch();
+    let (bucket, stored) = (dir.path().join("bucket"), dir.path().join("bucket/_koios/stored"));
+    fs::create_dir_all(&stored).unwrap();
+    set_mode(&stored, 0);
+    let node = start(serving(dir.path(), &bucket, "storage: {wal_archive: never}"));
+    health_says(&node, "cannot synchronize with the bucket", true).await;
+    set_mode(&stored, 0o755);
+    health_says(&node, "healthy", true).await;
+}

@@ -39,7 +39,11 @@ pub(super) async fn run(setup: SecondCopiesSetup) {
         let peers = setup.gossip.view().living_peers().count();
         next_tick(ROUND * peers.div_ceil(CALLS_PER_ROUND).max(1) as u32).await;
         let compared = round(&setup, &ledger).await;
-        koios_telemetry::log_state!(compared.err(), "cannot compare the scrapes with those of other nodes");
+        koios_telemetry::log_state!(
+            advice: "remove that cause. Until then, scraped samples may have only one copy",
+            compared.err(),
+            "cannot compare the scrapes with those of other nodes"
+        );
         let (now, until) = (storage.clock.now_ms(), ledger.lock().compared_until());
         if peers > 0 && now - saved_ms >= SAVE_INTERVAL_MS {
             // With an older time, the next process only compares more.

@@ -1,4 +1,5 @@
-//! Reports on `/cluster` the troubles of a disk that no failed write shows: it hangs, or a state file was unreadable.
+//! Reports on `/cluster` what no failed request shows: the disk hangs, a state file was unreadable, or work in the
+//! background keeps failing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +33,7 @@ impl DiskWatcher {
     /// Checks until the process ends.
     pub fn start(self, tasks: &Tasks) {
         tasks.supervise("disk-watcher", self, |watcher| async move {
-            futures::join!(watcher.watch_wals(), watcher.watch_state_files());
+            futures::join!(watcher.watch_wals(), watcher.watch_state_files(), watcher.watch_failures());
         });
     }
 
@@ -51,6 +52,20 @@ impl DiskWatcher {
                     .to_owned(),
             });
             self.problems.set("hanging disk", problem);
+        }
+    }
+
+    async fn watch_failures(&self) {
+        let mut from_ms = i64::MIN;
+        loop {
+            next_tick(CHECK_INTERVAL).await;
+            let now_ms = self.storage.clock.now_ms();
+            // Most of this work fails with the bucket, which has its own problem.
+            from_ms = if self.storage.view().status().is_away() { now_ms } else { from_ms.min(now_ms) };
+            let failures = koios_telemetry::lasting_failures(from_ms, now_ms).into_iter();
+            let problem =
+                |(cause, advice)| Problem::degraded(&format!("{}: {cause}", self.storage.node), advice);
+            self.problems.set("work that keeps failing", failures.map(problem));
         }
     }
 

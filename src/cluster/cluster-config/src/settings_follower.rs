@@ -121,6 +121,7 @@ impl SettingsFollower {
 
         let mut settings = configuration.settings.lock();
         koios_telemetry::log_state!(
+            advice: "make the storage directory writable. Until then, a restart loses this state",
             settings.save().err(),
             "cannot save the settings of the cluster, will retry"
         );

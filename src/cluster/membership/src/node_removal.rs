@@ -106,6 +106,7 @@ impl NodeRemoval {
         let is_back = own.iter().any(|r| removed_nodes::is_alive(&view, r));
         if is_back || !new.is_empty() {
             koios_telemetry::log_state!(
+                advice: "remove that cause. Until then, the data of that node gets no new copy",
                 self.take_over(&view, new).err(),
                 "could not record that a node is gone for good, will retry"
             );

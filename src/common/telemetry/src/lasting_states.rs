@@ -1,10 +1,11 @@
-//! Logs a state that lasts when it begins and when it ends, not for each attempt.
+//! Logs a state that lasts when it begins and when it ends, not for each attempt. Lists those for `/cluster`.
 //!
 //! Each use of `log_state!` or `log_states!` has its own table, for the whole process, as there is one log. Bounds:
 //! `STATES_MAX` states in a table, `CAUSES_MAX` warnings for a state.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use koios_model::SystemClock;
@@ -16,17 +17,26 @@ const CAUSES_MAX: usize = 8;
 const CAUSE_PAUSE_MS: u64 = 60_000;
 /// A full table forgets states without an attempt for this long: their block or target is gone.
 const FORGET_MS: u64 = 3_600_000;
+/// A state is listed once its attempts have failed for this long.
+const LISTED_AFTER_MS: i64 = 30_000;
+/// After twice its longest pause and this time, an attempt is overdue: the work is no longer needed.
+const OVERDUE_MS: u64 = 10_000;
+
+/// The tables of `lasting_failures`, each with its message and its advice.
+static LISTED: Mutex<Vec<(&LastingStates, &str, &str)>> = Mutex::new(Vec::new());
 
 /// Takes the error of an attempt as an `Option`, what fails, and the fields that tell its state from others.
 ///
 /// Call it after each attempt, also a successful one, and not for a round that has tried nothing. The first failure is a
 /// warning unless `level:` says otherwise, repeated ones are for debugging, and the next success is information.
+/// With `advice:` the state is among the `lasting_failures`. That is for work whose failure nothing else reports.
 #[macro_export]
 macro_rules! log_state {
-    (level: $level:ident, $error:expr, $message:expr $(, $name:ident = $value:expr)* $(,)?) => {{
+    (@record $level:ident, $advice:expr, $error:expr, $message:expr $(, $name:ident = $value:expr)* $(,)?) => {{
         static STATES: $crate::LastingStates = $crate::LastingStates::empty();
         let err: Option<String> = Option::map($error, |error| format!("{error}"));
         if err.is_some() || STATES.has_any() {
+            STATES.list_with($advice);
             let key: &[String] = &[$(format!("{}", $value)),*];
             let change = STATES.record(&key.join("\n"), err.as_deref());
             $crate::log_state!(@write $level, change, err, $message $(, $name = $value)*)
@@ -40,6 +50,10 @@ macro_rules! log_state {
             $crate::StateChange::Ended { seconds } => tracing::info!($($name = %$value,)* seconds, "resolved: {}", $message),
         }
     };
+    (advice: $advice:expr, $error:expr, $message:literal $($rest:tt)*) => {
+        $crate::log_state!(@record WARN, Some(($message, $advice)), $error, $message $($rest)*)
+    };
+    (level: $level:ident, $($rest:tt)*) => { $crate::log_state!(@record $level, None, $($rest)*) };
     ($($all:tt)*) => { $crate::log_state!(level: WARN, $($all)*) };
 }
 
@@ -74,13 +88,26 @@ struct State {
     begun_ms: i64,
     logged_ms: i64,
     tried_ms: i64,
+    /// The longest time between two attempts.
+    pause_ms: u64,
     causes: Vec<u64>,
+    /// Of the last attempt; empty unless the table is listed.
+    error: String,
 }
 
 /// The table behind the macros.
 pub struct LastingStates {
     states: Mutex<BTreeMap<String, State>>,
     has_any: AtomicBool,
+    listed: Once,
+}
+
+/// The cause and the advice for each kind of work that keeps failing. Attempts before `from_ms` do not count.
+pub fn lasting_failures(from_ms: i64, now_ms: i64) -> Vec<(String, &'static str)> {
+    let failure = |(states, message, advice): &(&LastingStates, &str, &'static str)| {
+        Some((format!("{message} ({})", states.lasting_error(from_ms, now_ms)?), *advice))
+    };
+    LISTED.lock().iter().filter_map(failure).collect()
 }
 
 /// Equal for errors that differ only in times, counts and ids.
@@ -96,7 +123,24 @@ fn cause_of(error: &str) -> u64 {
 impl LastingStates {
     /// A table without states.
     pub const fn empty() -> Self {
-        Self { states: Mutex::new(BTreeMap::new()), has_any: AtomicBool::new(false) }
+        Self { states: Mutex::new(BTreeMap::new()), has_any: AtomicBool::new(false), listed: Once::new() }
+    }
+
+    /// Adds the table to `lasting_failures`, if there are a message and advice.
+    pub fn list_with(&'static self, texts: Option<(&'static str, &'static str)>) {
+        if let Some((message, advice)) = texts {
+            self.listed.call_once(|| LISTED.lock().push((self, message, advice)));
+        }
+    }
+
+    /// The key and the error of the first state that has lasted, and is still tried.
+    fn lasting_error(&self, from_ms: i64, now_ms: i64) -> Option<String> {
+        let states = self.states.lock();
+        let (key, State { error, .. }) = states.iter().find(|(_, state)| {
+            state.tried_ms - state.begun_ms.max(from_ms) >= LISTED_AFTER_MS
+                && now_ms.abs_diff(state.tried_ms) <= 2 * state.pause_ms + OVERDUE_MS
+        })?;
+        Some(if error.contains(key) { error.clone() } else { format!("{key}: {error}") })
     }
 
     /// Whether anything fails. Takes no lock.
@@ -131,7 +175,8 @@ impl LastingStates {
             return seconds.map_or(StateChange::None, |seconds| StateChange::Ended { seconds });
         };
         if let Some(state) = states.get_mut(key) {
-            state.tried_ms = now_ms;
+            (state.pause_ms, state.tried_ms) = (state.pause_ms.max(now_ms.abs_diff(state.tried_ms)), now_ms);
+            error.filter(|_| self.listed.is_completed()).unwrap_or_default().clone_into(&mut state.error);
             let is_early = now_ms.abs_diff(state.logged_ms) < CAUSE_PAUSE_MS;
             if is_early || state.causes.contains(&cause) || state.causes.len() == CAUSES_MAX {
                 return StateChange::Repeated;
@@ -146,7 +191,9 @@ impl LastingStates {
         if states.len() == STATES_MAX {
             return StateChange::Repeated;
         }
-        let state = State { begun_ms: now_ms, logged_ms: now_ms, tried_ms: now_ms, causes: vec![cause] };
+        let (causes, error) = (vec![cause], String::new());
+        let state =
+            State { begun_ms: now_ms, logged_ms: now_ms, tried_ms: now_ms, pause_ms: 0, causes, error };
         states.insert(key.to_owned(), state);
         self.has_any.store(true, Relaxed);
         StateChange::Begun
@@ -173,6 +220,22 @@ mod tests {
         ] {
             assert_eq!(states.record_at("a", error, second * 1000), want, "{second}");
         }
+    }
+
+    #[test]
+    fn a_failure_is_listed_while_it_lasts_and_is_tried() {
+        static STATES: LastingStates = LastingStates::empty();
+        STATES.list_with(Some(("cannot save", "fix it")));
+        let listed = [("cannot save (a: denied)".to_owned(), "fix it")];
+        STATES.record_at("a", Some("full"), 0);
+        STATES.record_at("a", Some("full"), 20_000);
+        assert_eq!(lasting_failures(0, 35_000), []);
+        STATES.record_at("a", Some("denied"), 35_000);
+        assert_eq!(lasting_failures(0, 85_000), listed);
+        assert_eq!(lasting_failures(0, 86_000), []);
+        assert_eq!(lasting_failures(6_000, 35_000), []);
+        STATES.record_at("a", None, 36_000);
+        assert_eq!(lasting_failures(0, 36_000), []);
     }
 
     #[test]

@@ -22,7 +22,7 @@ mod render;
 pub mod requests;
 mod summary;
 
-pub use lasting_states::{LastingStates, StateChange};
+pub use lasting_states::{LastingStates, StateChange, lasting_failures};
 pub use log_output::dropped_log_lines;
 pub use logging::{LogError, LogFormat, SpanLayer, init_logging, log_level, set_log_level};
 pub use metrics::{Counter, DURATION_BUCKETS, Gauge, Histogram};

@@ -200,7 +200,11 @@ impl SeriesRetention {
             if saved.is_ok() {
                 state.saved = state.history.clone();
             }
-            koios_telemetry::log_state!(saved.err(), "cannot save the retention by series, will retry");
+            koios_telemetry::log_state!(
+                advice: "make the storage directory writable. Until then, a restart loses this state",
+                saved.err(),
+                "cannot save the retention by series, will retry"
+            );
         }
         let present = self.policy.retention.get().into_iter().next();
         let expired = present.map(|plan| ExpiredSamples::new(plan, now_ms, self.applies_to.clone()));

@@ -96,6 +96,7 @@ impl BucketMirror {
             // A bucket that is not open has its own line.
             if self.bucket.check_writable().is_ok() {
                 koios_telemetry::log_state!(
+                    advice: "allow access to this object. Until then, the bucket may lack stored rules or deletions",
                     result.err(),
                     "cannot synchronize with the bucket, will retry",
                     object = self.key

@@ -106,8 +106,12 @@ impl BucketStatus {
 
     /// As `set`, for work that also fails while the whole bucket does. That has its own problem.
     pub fn set_unless_away(&self, issue: BucketIssue, notice: Option<BucketNotice>) {
-        let is_away = self.notices.read().range(..=BucketIssue::Write).next().is_some();
-        self.set(issue, notice.filter(|_| !is_away));
+        self.set(issue, notice.filter(|_| !self.is_away()));
+    }
+
+    /// Whether the bucket as a whole cannot be read or written.
+    pub fn is_away(&self) -> bool {
+        self.notices.read().range(..=BucketIssue::Write).next().is_some()
     }
 
     /// Says that other nodes may write to the bucket too.

@@ -101,14 +101,13 @@ impl MetaCache {
             self.forget(|id| bucket.local_block_dir(id).is_some_and(|dir| is_emptied(&dir)));
         }
         let listed: BTreeSet<BlockId> = ids.iter().copied().collect();
-        if ids.len() > BLOCKS_MAX {
-            tracing::error!(
-                blocks = ids.len(),
-                max = BLOCKS_MAX,
-                "too many blocks in the bucket; the oldest are not read"
-            );
-            ids.drain(..ids.len() - BLOCKS_MAX);
-        }
+        koios_telemetry::log_state!(
+            advice: "move some of them to another bucket. Until then, results lack their samples",
+            (ids.len() > BLOCKS_MAX).then(|| format!("{} instead of at most {BLOCKS_MAX}", ids.len())),
+            "too many blocks in the bucket; the oldest are not read",
+            bucket = bucket.location()
+        );
+        ids.drain(..ids.len().saturating_sub(BLOCKS_MAX));
         let unlisted = self.entries.keys().copied().filter(|id| !listed.contains(id));
         let unread =
             ids.iter().copied().filter(|id| !self.entries.contains_key(id)).chain(unlisted).collect();

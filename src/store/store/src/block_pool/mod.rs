@@ -255,6 +255,7 @@ impl BlockPool {
         for (id, changed_ms) in view.tombstone_times().filter(fresh).collect::<Vec<_>>() {
             let read = self.reload_tombstones(id).await;
             koios_telemetry::log_state!(
+                advice: "remove that cause. Until then, results may show deleted series",
                 read.as_ref().err(),
                 "cannot read the tombstones of the block, will retry",
                 block = id

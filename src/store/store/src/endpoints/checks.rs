@@ -102,6 +102,7 @@ impl EndpointSet {
                 let client = sidecar
                     .map_or_else(|| EndpointClient::new(address, None), |node| self.sidecars.client(node));
                 koios_telemetry::log_state!(
+                    advice: "correct its address. Until then, results lack its data",
                     client.as_ref().err(),
                     "invalid endpoint, skipped",
                     endpoint = address
