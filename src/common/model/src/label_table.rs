@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::Labels;
+use crate::prefetch::prefetch;
 
 /// Pairs in one page.
 const PAIR_PAGE: usize = 256;
@@ -108,6 +109,24 @@ impl LabelTable {
         }
         let pair = &self[id as usize];
         (&pair.name, &pair.value)
+    }
+
+    /// Prefetches the entry of a pair, which says where its text is.
+    #[inline(always)]
+    pub fn prefetch_entry(&self, id: PairId) {
+        match (id as usize).checked_sub(self.len) {
+            Some(copied) => prefetch(&self.spans[copied]),
+            None => prefetch(&self[id as usize]),
+        }
+    }
+
+    /// Prefetches the value of a pair. Reads its entry.
+    #[inline(always)]
+    pub fn prefetch_value(&self, id: PairId) {
+        prefetch(match (id as usize).checked_sub(self.len) {
+            Some(copied) => &self.copied.as_bytes()[self.spans[copied][1].clone()],
+            None => self[id as usize].value.as_bytes(),
+        });
     }
 
     /// Stores a list of pairs.

@@ -30,6 +30,7 @@ pub mod label_table;
 pub mod labels;
 pub mod matcher;
 pub mod metadata;
+pub mod prefetch;
 pub mod protobuf;
 pub mod regexp;
 pub mod reloadable;

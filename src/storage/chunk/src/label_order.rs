@@ -12,6 +12,7 @@ use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use koios_model::cooperative;
 use koios_model::label_table::{LabelTable, PairId};
 use koios_model::labels::common_prefix;
+use koios_model::prefetch::{look_ahead, prefetch};
 
 use crate::InternedList;
 
@@ -161,10 +162,13 @@ impl<'a> Sort<'a> {
         let (mut firsts, mut has_collision) = (Vec::from_iter((0..all.len() as u32).map(first_of)), false);
         // Pairs of two tables that were found to be equal lately. Most come again, and then need no look at their texts.
         let mut known = Vec::new();
-        for (position, first) in (0u32..).zip(&mut firsts).filter(|(position, first)| position != *first) {
+        let copies = (0u32..).zip(firsts.iter().copied()).filter(|(position, first)| position != first);
+        let copies = Vec::from_iter(copies.map(<[u32; 2]>::from));
+        let prefetch_lists = |both: &[u32; 2]| both.iter().for_each(|at| prefetch(self.pairs(*at).1));
+        for &[position, first] in look_ahead(copies.iter(), 4, prefetch_lists) {
             cooperative::yield_now();
             known.resize((4 * all.len()).next_power_of_two().min(KNOWN_PAIRS_MAX), [END_ID; 4]);
-            let [a, b] = [position, *first].map(|at| &self.list.series[at as usize]);
+            let [a, b] = [position, first].map(|at| &self.list.series[at as usize]);
             let ((table_a, pairs_a), (table_b, pairs_b)) = (self.list.pairs_of(a), self.list.pairs_of(b));
             if a.table == b.table && pairs_a == pairs_b {
                 continue;
@@ -178,7 +182,7 @@ impl<'a> Sort<'a> {
                 known[at] == pairs
             };
             if pairs_a.len() != pairs_b.len() || !pairs_a.iter().zip(pairs_b).all(is_same) {
-                (*first, has_collision) = (position, true);
+                (firsts[position as usize], has_collision) = (position, true);
             }
         }
         (firsts, has_collision)
@@ -291,9 +295,7 @@ impl<'a> Sort<'a> {
             END_ID => END,
             id => list.tables[(pair >> 32) as usize].pairs.text(id),
         }));
-        std::hint::black_box(
-            texts.iter().fold(0, |touched, pair| touched ^ pair.1.bytes().next_back().unwrap_or(0)),
-        );
+        texts.iter().for_each(|pair| prefetch(pair.1));
     }
 }
 

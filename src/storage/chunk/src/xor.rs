@@ -5,6 +5,8 @@
 //! `into_bytes` return a valid chunk. Only they write the sample count into the first two bytes, so that an append
 //! changes only the end of the bytes.
 
+use koios_model::prefetch::prefetch;
+
 use crate::bits::{BitSink, BitWriter, WordWriter};
 use crate::varint::{get_varint, put_varint, zigzag};
 use crate::xor_float::{Prefix, XorFloat};
@@ -189,16 +191,16 @@ impl XorAppender {
         self.state.value.get()
     }
 
-    /// Loads the end of the bytes into the processor's cache. Done for several chunks in a row, the waits overlap.
+    /// Prefetches the end of the bytes, for an append.
     #[inline]
     pub fn prefetch(&self) {
-        std::hint::black_box(self.bits.bytes.last().copied());
+        self.bits.bytes.last().inspect(|last| prefetch(*last));
     }
 
-    /// Like `prefetch`, for a reader. The processor itself loads what lies between the ends.
+    /// Like `prefetch`, for a reader.
     #[inline]
     pub fn prefetch_all(&self) {
-        std::hint::black_box((self.bits.bytes.first().copied(), self.bits.bytes.last().copied()));
+        prefetch(&*self.bits.bytes);
     }
 
     /// Appends one sample. Times must ascend, and the caller must start a new chunk before 65,535 samples.

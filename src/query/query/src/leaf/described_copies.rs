@@ -34,9 +34,8 @@ impl BlockRead {
         visit: &mut dyn FnMut(usize, SeriesCopy),
     ) -> Result<(), StopReason> {
         let (block, mut refs, mut scratch) = (self.block.block(), Vec::new(), SampleColumns::default());
-        for at in self.rows.iter().map(|at| *at as usize).filter(|at| wanted(*at)) {
+        for (at, row) in self.wanted_rows().filter(|(at, _)| wanted(*at)) {
             cooperative::yield_now();
-            let row = &self.table.rows[at];
             block
                 .index()
                 .chunks_in_range(row.number, self.range.0, self.range.1, &mut refs)

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use koios_block::BlockError;
 use koios_chunk::{Chunk, InternedList, Window};
 use koios_model::labels::hash_labels;
+use koios_model::prefetch::prefetch;
 use koios_model::{Labels, Matcher, MemoryUse, cooperative};
 use koios_store::served_block::{SharedBlock, match_external_labels};
 
-use crate::leaf::block_table::{BlockTable, TableBuilder};
+use crate::leaf::block_table::{BlockRow, BlockTable, TableBuilder};
 use crate::request::error::QueryError;
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, SHARDS_MAX, SeriesForm,
@@ -84,6 +85,20 @@ pub(crate) struct BlockRead {
     /// Set by `FragmentReader::find_series`: its matching series, and the positions of those that are wanted.
     pub table: Arc<BlockTable>,
     pub rows: Vec<u32>,
+}
+
+impl BlockRead {
+    /// The wanted rows with their positions. Prefetches the next ones, and their entries in the index.
+    #[inline]
+    pub fn wanted_rows(&self) -> impl Iterator<Item = (usize, &BlockRow)> {
+        let (index, all) = (self.block.block().index(), &self.table.rows);
+        let row = |number: usize| self.rows.get(number).map(|at| &all[*at as usize]);
+        self.rows.iter().enumerate().map(move |(number, at)| {
+            row(number + 8).inspect(|row| prefetch(*row));
+            row(number + 4).inspect(|row| index.prefetch_entry(row.number));
+            (*at as usize, &all[*at as usize])
+        })
+    }
 }
 
 /// One fragment being read.
@@ -254,11 +269,11 @@ impl FragmentReader {
         stop: &CancelFlag,
     ) -> Result<(), StopReason> {
         let (count, mut done) = (blocks.iter().map(|read| read.rows.len()).sum::<usize>(), 0);
-        for BlockRead { block, range, table, rows, .. } in blocks {
+        for read @ BlockRead { block, range, table, .. } in blocks {
             answer.is_truncated |= table.is_truncated;
             let (part, block, list) = (DataPart::Block(block.id()), block.block(), &mut answer.series);
             let (before, mut refs) = ((list.series.len(), list.chunks.len(), size), Vec::new());
-            let read = rows.iter().map(|at| &table.rows[*at as usize]).try_for_each(|row| {
+            let read = read.wanted_rows().try_for_each(|(_, row)| {
                 // For each series, because one of a long block has thousands of chunks.
                 cooperative::yield_now();
                 block.index().chunks_in_range(row.number, range.0, range.1, &mut refs)?;

@@ -7,18 +7,17 @@ use koios_model::{ReplicaSlot, cooperative};
 use koios_promql::{WireReader, WireWriter};
 use tonic::codegen::Bytes;
 
-/// Series whose labels and chunks are loaded into the cache of the processor at a time.
-const PRELOADED: usize = 32;
+/// Series whose labels are prefetched at a time.
+const PREFETCHED: usize = 32;
 
 /// Writes some series of a list.
 pub(crate) fn write_series(w: &mut WireWriter, list: &InternedList, series: &[InternedSeries]) {
     let mut numbers = HashMap::<_, u32>::with_capacity(2 * series.len().min(1 << 12));
     w.number(series.len() as u64);
-    for piece in series.chunks(PRELOADED) {
+    for piece in series.chunks(PREFETCHED) {
         cooperative::yield_now();
-        let texts = piece.iter().map(|series| list.pairs_of(series));
-        let texts = texts.flat_map(|(table, pairs)| pairs.iter().map(|id| table.text(*id).1));
-        std::hint::black_box(texts.fold(0, |touched, text| touched ^ text.bytes().next().unwrap_or(0)));
+        let lists = piece.iter().map(|series| list.pairs_of(series));
+        lists.for_each(|(table, pairs)| pairs.iter().for_each(|id| table.prefetch_value(*id)));
         for series in piece {
             let (table, pairs) = list.pairs_of(series);
             w.list(pairs, |w, id| {

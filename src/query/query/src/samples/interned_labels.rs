@@ -7,12 +7,13 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use koios_chunk::{InternedList, InternedSeries, SeriesTables};
 use koios_model::label_table::{LabelTable, NameFinder, PairId};
+use koios_model::prefetch::prefetch;
 use koios_model::{Labels, ReplicaSlot, cooperative};
 
 /// Most label sets that a `LabelMaker` remembers. A power of two.
 const KNOWN_MAX: usize = 1024;
-/// Series whose labels `edit_labels` loads into the cache of the processor at a time.
-const PRELOADED: usize = 256;
+/// Series between two points at which `edit_labels` gives way to other work.
+const UNYIELDING: usize = 256;
 
 /// Finds the pairs with some names in the series of a list.
 struct NamedPairs<'a> {
@@ -54,29 +55,23 @@ pub(super) struct LabelMaker<'a> {
     /// Recent keys with their label sets, by the hash of the key. Empty until the first one.
     known: Vec<Option<(Vec<PairId>, Labels)>>,
     text: String,
-    touched: Vec<&'a str>,
 }
 
 impl<'a> LabelMaker<'a> {
     pub(super) fn new(list: &'a InternedList, names: Option<&'a [String]>) -> Self {
         let named = names.map(|names| NamedPairs::new(list, names.iter().map(String::as_str)));
-        Self { list, named, key: Vec::new(), known: Vec::new(), text: String::new(), touched: Vec::new() }
+        Self { list, named, key: Vec::new(), known: Vec::new(), text: String::new() }
     }
 
-    /// Loads the texts that the labels of some series probably need into the cache of the processor. The result means nothing.
-    pub(super) fn touch(&mut self, series: impl Iterator<Item = &'a InternedSeries>) -> u8 {
-        self.touched.clear();
-        for series in series {
-            let (table, pairs) = self.list.pairs_of(series);
-            let mut add = |id: PairId| self.touched.push(table.text(id).1);
-            let Some(NamedPairs { finders, names }) = &self.named else {
-                pairs.iter().copied().for_each(add);
-                continue;
-            };
-            let finders = &finders[series.table as usize * names..][..*names];
-            finders.iter().filter_map(|finder| finder.guess(pairs)).for_each(&mut add);
-        }
-        self.touched.iter().fold(0, |touched, text| touched ^ text.bytes().next().unwrap_or(0))
+    /// Calls `visit` with each pair that the labels of a series probably need. Reads no text.
+    #[inline]
+    pub(super) fn guess_pairs(&self, series: &InternedSeries, visit: impl Fn(&LabelTable, PairId)) {
+        let (table, pairs) = self.list.pairs_of(series);
+        let Some(NamedPairs { finders, names }) = &self.named else {
+            return pairs.iter().for_each(|id| visit(table, *id));
+        };
+        let finders = &finders[series.table as usize * names..][..*names];
+        finders.iter().filter_map(|finder| finder.guess(pairs)).for_each(|id| visit(table, id));
     }
 
     pub(super) fn labels_of(&mut self, series: &InternedSeries) -> Labels {
@@ -157,13 +152,10 @@ pub(crate) fn edit_labels(
     let (mut edits, mut current) = (HashMap::<Vec<u32>, Option<LabelEdit>>::new(), None);
     let mut tables = Vec::from_iter(list.tables.iter().map(|tables| tables.pairs.clone()));
     for at in 0..stored {
-        if at.is_multiple_of(PRELOADED) {
+        if at.is_multiple_of(UNYIELDING) {
             cooperative::yield_now();
-            let next = list.series[at..].iter().take(PRELOADED).map(|series| list.pairs_of(series).1);
-            std::hint::black_box(next.fold(0, |touched, pairs| {
-                touched ^ pairs.first().unwrap_or(&0) ^ pairs.last().unwrap_or(&0)
-            }));
         }
+        list.series.get(at + 8).inspect(|later| prefetch(list.pairs_of(later).1));
         let mut series = list.series[at];
         let table = &mut tables[series.table as usize];
         named.find(list, &series, &mut key);

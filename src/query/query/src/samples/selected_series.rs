@@ -4,23 +4,19 @@
 //! they are asked for. Invariant: the order is that of the shown labels, as far as the engine needs one.
 
 use std::cmp::Ordering;
-use std::hint::black_box;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use koios_chunk::replicas::{ReadOptions, Replica, ReplicaReader, Replicas, is_one_observer, resolution};
 use koios_chunk::{Chunk, InternedList, InternedSeries, LabelOrder, SeriesChunks};
+use koios_model::label_table::LabelTable;
+use koios_model::prefetch::prefetch;
 use koios_model::{Labels, METRIC_NAME, MemoryUse, NoMemory, SampleColumns, cooperative};
 use koios_promql::{EvalError, SeriesReader, SeriesSet};
 
 use crate::samples::interned_labels::{LabelMaker, edit_labels};
 use crate::samples::merge::{MergedList, MergedSeries, merge_equal};
 use crate::samples::sample_reader::SampleReader;
-
-/// Series that a reader loads into the cache of the processor at a time, and chunks of each copy.
-const PRELOADED: usize = 64;
-const PRELOADED_CHUNKS: usize = 8;
 
 /// Series in the order of the labels that a result shows, each with all its copies and replicas.
 #[derive(Debug, Default)]
@@ -229,7 +225,6 @@ impl SeriesSet for SelectedSeries {
             set: self,
             maker: LabelMaker::new(&self.list, labels),
             samples: ReplicaReader::default(),
-            preloaded: 0..0,
         })
     }
 }
@@ -238,33 +233,25 @@ struct SelectedReader<'a> {
     set: &'a SelectedSeries,
     maker: LabelMaker<'a>,
     samples: ReplicaReader<'a>,
-    /// Positions of the series that were preloaded last.
-    preloaded: Range<usize>,
 }
 
 impl SelectedReader<'_> {
-    /// Touches the chunks and labels of the series from `at` on. In label order they are scattered over memory. The
-    /// loads of such short loops overlap, while reading one series after the other would wait for each of them.
-    fn preload(&mut self, at: usize) {
+    /// Prefetches the series after `at`, which are scattered over memory. Each step reads what the one before has fetched.
+    #[inline]
+    fn prefetch_after(&self, at: usize) {
         let set = self.set;
-        self.preloaded = at..set.len().min(at + PRELOADED);
-        let positions = set.order.series_of(self.preloaded.clone()).iter().copied();
-        let mut touched = 0;
-        for position in positions.clone() {
-            touched ^=
-                set.chunks(position).first().map_or(0, |chunk| chunk.min_time as usize ^ chunk.data.len());
+        let copies = |at: usize| if at < set.len() { set.order.series_of(at..at + 1) } else { &[] };
+        let first = |at: usize| copies(at).first().map(|position| set.series(*position));
+        for &position in copies(at + 4) {
+            prefetch(set.series(position));
+            set.replicas.get(position as usize).inspect(|replica| prefetch(*replica));
         }
-        let firsts = self.preloaded.clone().map(|at| set.first_copy(at));
-        for (_, pairs) in firsts.clone().map(|series| set.list.pairs_of(series)) {
-            touched ^= (pairs.first().unwrap_or(&0) ^ pairs.last().unwrap_or(&0)) as usize;
-        }
-        // The later chunks of a long copy follow each other in their block.
-        for chunk in positions.flat_map(|position| set.chunks(position).iter().take(PRELOADED_CHUNKS)) {
-            let byte = |at: usize| chunk.data.get(at.min(chunk.data.len().wrapping_sub(1))).unwrap_or(&0);
-            touched ^= usize::from(byte(0) ^ byte(64) ^ byte(128) ^ byte(usize::MAX));
-        }
-        touched ^= usize::from(self.maker.touch(firsts));
-        black_box(touched);
+        first(at + 3).inspect(|series| prefetch(set.list.pairs_of(series).1));
+        first(at + 2).inspect(|series| self.maker.guess_pairs(series, LabelTable::prefetch_entry));
+        first(at + 1).inspect(|series| self.maker.guess_pairs(series, LabelTable::prefetch_value));
+        copies(at + 2).iter().for_each(|position| prefetch(set.chunks(*position)));
+        let chunks = copies(at + 1).iter().filter_map(|position| set.chunks(*position).first());
+        chunks.for_each(|chunk| prefetch(&*chunk.data));
     }
 }
 
@@ -280,9 +267,7 @@ impl SeriesReader for SelectedReader<'_> {
         maxt: i64,
         out: &mut SampleColumns,
     ) -> Result<Labels, EvalError> {
-        if !self.preloaded.contains(&at) {
-            self.preload(at);
-        }
+        self.prefetch_after(at);
         let (set, copies) = (self.set, self.set.order.series_of(at..at + 1));
         let series = set.series(copies[0]);
         let is_up = || {

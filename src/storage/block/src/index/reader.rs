@@ -266,6 +266,13 @@ impl IndexReader {
         u64::from(number) * self.align
     }
 
+    /// Prefetches the start of the entry of a series into the processor's cache.
+    #[inline]
+    pub fn prefetch_entry(&self, number: u32) {
+        let entry = self.bytes.get(self.offset(number) as usize..).and_then(<[u8]>::first_chunk::<64>);
+        entry.inspect(|start| koios_model::prefetch::prefetch(*start));
+    }
+
     pub(super) fn entry(&self, number: u32) -> Result<BlockDecoder<'_>, BlockError> {
         let offset = self.offset(number);
         if offset < self.toc.series || offset >= self.toc.postings_table {

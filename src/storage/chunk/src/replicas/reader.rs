@@ -8,6 +8,7 @@ mod tests;
 
 use std::borrow::Cow;
 
+use koios_model::prefetch::prefetch;
 use koios_model::{ReplicaSlot, SampleColumns};
 
 use super::counter::equals_totals;
@@ -326,5 +327,11 @@ pub(super) fn decode<'c>(
     (mint, maxt): (i64, i64),
     out: &mut SampleColumns,
 ) -> Result<(), ChunkError> {
-    chunks.filter(|chunk| chunk.overlaps(mint, maxt)).try_for_each(|chunk| chunk.read(mint, maxt, out))
+    let mut chunks = chunks.filter(|chunk| chunk.overlaps(mint, maxt));
+    let mut next = chunks.next();
+    while let Some(chunk) = next {
+        next = chunks.next().inspect(|next| prefetch(&*next.data));
+        chunk.read(mint, maxt, out)?;
+    }
+    Ok(())
 }

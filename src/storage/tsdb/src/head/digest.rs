@@ -41,13 +41,11 @@ pub(super) fn of_open_chunk(chunk: &Chunk) -> Result<NonZeroU64, ChunkError> {
     Ok(samples.times.iter().zip(&samples.values).fold(EMPTY, |before, (t, v)| add_float(before, *t, *v)))
 }
 
-/// Loads the closed chunks that `of_series` is likely to hash into the processor's cache.
+/// Prefetches the closed chunks that `of_series` is likely to hash.
 #[inline]
 pub(super) fn prefetch(series: &SeriesState, window: &Window) {
     if window.newest_at < series.last_time() {
-        for data in series.closed_data(window.mint, window.maxt) {
-            std::hint::black_box(data.iter().step_by(64).fold(0, |touched, byte| touched ^ byte));
-        }
+        series.closed_data(window.mint, window.maxt).for_each(koios_model::prefetch::prefetch);
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use koios_chunk::{CopyDetail, InternedList, SeriesCopy, Window, key_of, target_of};
 use koios_model::label_table::LabelTable;
+use koios_model::prefetch::prefetch;
 use koios_model::{Matcher, ReplicaSlot, SampleColumns, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -79,8 +80,7 @@ impl FoundSeries {
                 let done = view.for_each_piece(&[matchers], &mut |index, piece| {
                     epoch = index.epoch;
                     let indexed = piece.iter().map(|ordinal| (*ordinal, &index.series[*ordinal as usize]));
-                    // These loads overlap.
-                    std::hint::black_box(indexed.clone().fold(0, |touched, (_, s)| touched ^ s.id ^ s.hash));
+                    indexed.clone().for_each(|(_, series)| prefetch(series));
                     for (ordinal, indexed) in indexed.filter(|(_, s)| s.cell != NO_CELL) {
                         series.push(Found { id: indexed.id, ordinal });
                         hashes.push(indexed.hash);
@@ -156,6 +156,27 @@ impl FoundSeries {
         classes
     }
 
+    /// The wanted positions of a piece, each with the present ordinal of its series.
+    fn ordinals(
+        &self,
+        piece: Range<usize>,
+        wanted: &dyn Fn(usize) -> bool,
+        index: &HeadIndex,
+    ) -> impl Iterator<Item = (usize, usize)> {
+        // Without a branch, which the processor could not predict for the share of a holder.
+        let (mut positions, mut count) = (vec![0; piece.len()], 0);
+        for at in piece {
+            positions[count] = at;
+            count += usize::from(wanted(at));
+        }
+        positions.truncate(count);
+        positions
+            .iter()
+            .filter_map(|at| index.series.get(self.series[*at].ordinal as usize))
+            .for_each(prefetch);
+        positions.into_iter().filter_map(|at| Some((at, self.series[at].index_position(index)?)))
+    }
+
     /// Calls `visit` with the position and the description of each wanted series that has a chunk in the window.
     pub fn describe(
         &self,
@@ -170,13 +191,10 @@ impl FoundSeries {
             for piece in shard.pieces() {
                 let index = view.index.read();
                 let health = health.get_or_insert_with(|| health_series(&index, detail));
-                let index_positions = piece
-                    .filter(|at| wanted(*at))
-                    .filter_map(|at| Some((at, self.series[at].index_position(&index)?)));
                 index.lock_each(
-                    index_positions,
+                    self.ordinals(piece, wanted, &index),
+                    window.mint,
                     |state| {
-                        state.prefetch_state(window.mint);
                         if detail.samples && !detail.times {
                             digest::prefetch(state, window);
                         }
@@ -239,12 +257,10 @@ impl FoundSeries {
                 labels.take_if(|(epoch, _)| *epoch != index.epoch);
                 let (_, table) = labels.get_or_insert_with(|| (index.epoch, index.pairs.clone()));
                 let mut failure = None;
-                let index_positions = piece
-                    .filter(|at| wanted(*at))
-                    .filter_map(|at| Some((self.hashes[at], self.series[at].index_position(&index)?)));
                 index.lock_each(
-                    index_positions,
-                    |state| state.prefetch_chunks(mint),
+                    self.ordinals(piece, wanted, &index).map(|(at, ordinal)| (self.hashes[at], ordinal)),
+                    mint,
+                    |state| state.prefetch_open_chunk(),
                     |hash, indexed, state| {
                         let first = out.chunks.len();
                         if !has_chunks {

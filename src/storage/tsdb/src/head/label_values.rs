@@ -8,6 +8,7 @@ use std::ops::Bound;
 
 use hashbrown::HashSet;
 use koios_model::label_table::{LabelTable, NameFinder, PairList};
+use koios_model::prefetch::{look_ahead, prefetch};
 use koios_model::{Matcher, TextSet, cooperative};
 
 use super::index::{HeadIndex, PairId};
@@ -109,10 +110,8 @@ impl HeadView {
                 let has = |(_, id): &(&str, PairId)| among.has(&index, *id);
                 piece = piece.into_iter().filter(has).take(most - found.len()).collect();
             }
-            // These loads overlap. Copying would wait for one text after the other.
-            let first_and_last = |value: &str| value.bytes().next() < value.bytes().next_back();
-            std::hint::black_box(piece.iter().filter(|(value, _)| first_and_last(value)).count());
-            piece.iter().take(most - found.len()).for_each(|(value, _)| found.push(value));
+            let values = piece.iter().take(most - found.len()).map(|(value, _)| *value);
+            look_ahead(values, 16, prefetch).for_each(|value| found.push(value));
             if last.is_none() || found.len() == most {
                 return Ok(found);
             }

@@ -37,11 +37,11 @@ pub(crate) struct ChunkRule {
 pub(crate) const PAGE: usize = 256;
 
 /// Memory for `PAGE` series. It is allocated at once and never moves.
-pub(crate) struct SeriesPage(Box<[Mutex<SeriesState>; PAGE]>);
+pub(crate) struct SeriesPage([Mutex<SeriesState>; PAGE]);
 
 impl SeriesPage {
     pub(crate) fn new() -> Self {
-        Self(Box::new(std::array::from_fn(|_| Mutex::new(SeriesState::default()))))
+        Self(std::array::from_fn(|_| Mutex::new(SeriesState::default())))
     }
 
     pub(crate) fn cell(&self, i: usize) -> &Mutex<SeriesState> {
@@ -134,27 +134,23 @@ impl SeriesState {
         older.clone().find(|(b, _)| !sees.contains(*b)).map_or(self.before_batch, |(_, before)| *before)
     }
 
-    /// Loads the memory that the next float is written to into the processor's cache.
+    /// Prefetches the memory that the next float is written to.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        std::hint::black_box((self.last_batch, self.regular, self.late.is_some()));
         if let Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) = &self.open {
             open.prefetch();
         }
     }
 
-    /// Loads what a read from `mint` on needs into the processor's cache, without the data of the chunks.
+    /// The closed chunks that a read from `mint` on has to look at. Most reads begin within the open chunk.
     #[inline]
-    pub(crate) fn prefetch_state(&self, mint: i64) {
-        let has_closed = self.open.as_ref().is_some_and(|open| mint < open.min_time);
-        let closed = self.closed.last().filter(|_| has_closed).map(|chunk| chunk.min_time);
-        std::hint::black_box((self.last_time(), self.last_batch, self.late.is_some(), closed));
+    pub(crate) fn closed_from(&self, mint: i64) -> &[ClosedChunk] {
+        if self.open.as_ref().is_some_and(|open| mint < open.min_time) { &self.closed } else { &[] }
     }
 
-    /// The same with the data of the open chunk.
+    /// Prefetches the data that a read copies.
     #[inline]
-    pub(crate) fn prefetch_chunks(&self, mint: i64) {
-        self.prefetch_state(mint);
+    pub(crate) fn prefetch_open_chunk(&self) {
         if let Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) = &self.open {
             open.prefetch_all();
         }
@@ -312,10 +308,9 @@ impl SeriesState {
             return self.read(mint, maxt, sees, rule, out);
         }
         let Some(open) = &self.open else { return Ok(()) };
-        // Most queries begin within the open chunk, and need not load the list of closed ones.
-        if mint < open.min_time {
-            out.extend(self.closed.iter().filter(|c| c.overlaps(mint, maxt)).map(ClosedChunk::to_chunk));
-        }
+        out.extend(
+            self.closed_from(mint).iter().filter(|c| c.overlaps(mint, maxt)).map(ClosedChunk::to_chunk),
+        );
         if open.min_time <= maxt && mint <= open.last_time() {
             copies.push(open, out);
         }
@@ -352,9 +347,7 @@ impl SeriesState {
     /// The data of the closed chunks in a time range.
     #[inline]
     pub(super) fn closed_data(&self, mint: i64, maxt: i64) -> impl Iterator<Item = &[u8]> {
-        let has_closed = self.open.as_ref().is_some_and(|open| mint < open.min_time);
-        let closed = if has_closed { &self.closed[..] } else { &[] };
-        closed.iter().filter(move |c| c.overlaps(mint, maxt)).map(ClosedChunk::data)
+        self.closed_from(mint).iter().filter(move |c| c.overlaps(mint, maxt)).map(ClosedChunk::data)
     }
 
     fn read_in_order(

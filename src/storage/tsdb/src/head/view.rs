@@ -156,7 +156,8 @@ impl HeadView {
                 let (series_from, mut chunks_end, mut failure) = (out.series.len(), out.chunks.len(), None);
                 index.lock_each(
                     piece.iter().map(|o| ((), *o as usize)),
-                    |state| state.prefetch_chunks(mint),
+                    mint,
+                    |state| state.prefetch_open_chunk(),
                     |(), series, state| {
                         let first = out.chunks.len();
                         match state.read_with(mint, maxt, sees, rule, &mut copies, &mut out.chunks) {

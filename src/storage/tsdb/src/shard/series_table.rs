@@ -123,7 +123,8 @@ impl SeriesTable {
         append: impl FnMut(usize, &mut SeriesState),
     ) {
         let cells = samples.iter().map(|(cell, ..)| *cell as usize);
-        for_each_locked(cells.map(|cell| self.pages[cell / PAGE].cell(cell)), SeriesState::prefetch, append);
+        let cells = cells.map(|cell| self.pages[cell / PAGE].cell(cell));
+        for_each_locked(cells, |_| (), SeriesState::prefetch, append);
     }
 
     /// The cells that are in use.
