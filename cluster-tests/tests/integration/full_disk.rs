@@ -210,7 +210,11 @@ async fn a_peer_without_room_for_a_copy_is_named_until_it_has_some() {
     );
     let holder = spec.start();
     for is_refused in [true, false] {
-        for (node, path) in [(&holder, "/-/safe-to-stop?restart=true"), (&full, "/api/v1/cluster")] {
+        for (node, path) in [
+            (&holder, "/-/safe-to-stop?restart=true"),
+            (&holder, "/-/safe-to-stop"),
+            (&full, "/api/v1/cluster"),
+        ] {
             until(path, timeout, || async {
                 let (_, text) = node.api().get(path, &[]).await?;
                 let names_cause = text.contains("full did not accept it") && text.contains("Make room");

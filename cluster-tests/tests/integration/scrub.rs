@@ -81,10 +81,14 @@ async fn a_damaged_block_stays_if_its_copy_was_lost_with_a_disk() {
     let _b = b.spec.start();
     page_says(&a, "is corrupted").await;
     // The repair ends with the damaged block as the only data with one copy.
-    until_equal([1, 0], async || {
+    let block = koios_block::list_blocks(&first.dir.join("bucket")).unwrap().remove(0);
+    let block = koios_block::Block::open(&block.path).unwrap().meta().clone();
+    let times = serde_json::json!({"from": block.min_time, "until": block.max_time});
+    until_equal([vec![times], vec![]], async || {
         let all = a.api().data("/api/v1/cluster/nodes", &[]).await?;
-        let ranges = |n: usize, list: &str| all["nodes"][n]["head"][list].as_array().map_or(0, Vec::len);
-        Ok(["sole", "holes"].map(|list| ranges(0, list) + ranges(1, list)))
+        let ranges =
+            |n: usize, list: &str| all["nodes"][n]["head"][list].as_array().cloned().unwrap_or_default();
+        Ok(["sole", "holes"].map(|list| [ranges(0, list), ranges(1, list)].concat()))
     })
     .await;
     // The scrubs of both nodes take three rounds of 2 s to agree on a block.
@@ -144,6 +148,14 @@ async fn a_damaged_block_is_in_a_snapshot() {
     assert!(snapshot.join(segment.strip_prefix(spec.dir.join("bucket")).unwrap()).exists());
 }
 
+async fn may_not_stop(node: &Node, restart: &str, reason: &str) {
+    until_equal((), async || match node.api().get("/-/safe-to-stop", &[("restart", restart)]).await? {
+        (409, why) if why.contains(reason) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
 /// Damages a file of a block without a copy, and stops its node. The other node must then miss that block.
 async fn is_missed_without_its_node(file: &str, stop: fn(&mut Node)) {
     let dir = scratch();
@@ -156,6 +168,9 @@ async fn is_missed_without_its_node(file: &str, stop: fn(&mut Node)) {
     let b = NodeSpec::new("b", dir.path()).join(&spec).start();
     comparison_is_saved(&spec).await;
     until_equal((), async || b.api().all_ready(2).await).await;
+    for restart in ["false", "true"] {
+        may_not_stop(&a, restart, &format!("block {} cannot be copied", block.id)).await;
+    }
     stop(&mut a);
     let found = b.api().vector("last_over_time(orders[1d])", now() - 40.0 * 3600.0).await;
     assert!(found.as_ref().is_err_and(|why| why.contains("warnings")), "{found:?}");
@@ -166,6 +181,7 @@ async fn a_damaged_block_is_missed_after_its_node_has_left() {
     is_missed_without_its_node("index", |node| {
         node.terminate();
         node.wait(std::time::Duration::from_secs(120)).expect("the node stops");
+        assert!(node.log().contains("no other node has 1 block"), "{}", node.log());
     })
     .await;
 }
@@ -173,4 +189,25 @@ async fn a_damaged_block_is_missed_after_its_node_has_left() {
 #[tokio::test]
 async fn a_block_with_a_damaged_meta_is_missed_after_its_node_was_killed() {
     is_missed_without_its_node("meta.json", |node| node.kill()).await;
+}
+
+#[tokio::test]
+async fn a_damaged_block_of_a_former_bucket_is_missed_after_its_node_has_left() {
+    let dir = scratch();
+    let (spec, store) = (NodeSpec::new("a", dir.path()).without_block_checks(), dir.path().join("store"));
+    write_history(&spec, &[5]);
+    damage(&spec);
+    std::fs::rename(spec.dir.join("bucket"), &store).unwrap();
+    let config = serde_json::json!({"type": "FILESYSTEM", "config": {"directory": store}});
+    let mut a = spec.clone().arg(format!("--objstore.config={config}")).start();
+    page_says(&a, "is corrupted").await;
+    a.kill();
+    let mut a = spec.start();
+    let b = NodeSpec::new("b", dir.path()).join(&spec).start();
+    until_equal((), async || b.api().all_ready(2).await).await;
+    may_not_stop(&a, "false", "former bucket").await;
+    a.terminate();
+    a.wait(std::time::Duration::from_secs(120)).expect("the node stops");
+    let found = b.api().vector("last_over_time(orders[1d])", now() - 4.0 * 3600.0).await;
+    assert!(found.as_ref().is_err_and(|why| why.contains("warnings")), "{found:?}");
 }

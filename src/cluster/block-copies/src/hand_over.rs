@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster::view::departure::Departure;
+use koios_store::BucketIssue;
 
 use crate::departure::DepartureState;
 use crate::error::CopyError;
@@ -95,12 +96,18 @@ impl DepartureState {
 
     /// Copies all blocks within `limit`, after the head was written to blocks.
     pub async fn hand_over_blocks(self: Arc<Self>, limit: Duration) -> Result<(), CopyError> {
+        // Asked first, because a block that arrives from a former bucket during the copying is not copied.
+        let former =
+            self.setup.storage.view().status().first_notice(&[BucketIssue::Former, BucketIssue::Moving]);
         let copied = tokio::time::timeout(limit, self.copy_blocks()).await;
         let blocks = copied.map_err(|_| CopyError::TimedOut(limit.as_secs()))??;
         if self.setup.storage.heads.stats().is_some_and(|head| head.min_time <= head.max_time) {
             return Err(CopyError::refused(
                 "the head was not written to a block, so its samples are only on this node",
             ));
+        }
+        if let Some(notice) = former {
+            return Err(CopyError::Refused(notice.cause));
         }
         self.setup.warmup_state.held_by_others.store(true, Ordering::Release);
         tracing::info!(blocks, "the remaining nodes have all data of this node");

@@ -127,7 +127,7 @@ impl StatePublisher {
         let mut min_time = stats.filter(|s| s.min_time <= s.max_time).map(|s| s.min_time);
         if is_private_bucket(view) {
             // A block without a readable `meta.json` may be older than all others.
-            let damaged = catalogue.irreplaceable_damage().map(|(_, (from, _), _)| from);
+            let damaged = catalogue.blocks_without_meta(i64::MIN).map(|_| 0);
             min_time = damaged.chain(min_time).chain(catalogue.min_time()).min();
         }
         min_time = [min_time, catalogue.status().former_min_time()].into_iter().flatten().min();

@@ -2,7 +2,7 @@
 //!
 //! It may if, while it is away, every response that is complete now stays complete, pushed data reaches its quorum,
 //! and other nodes scrape and answer queries. An orderly shutdown uploads the head, so data in a working bucket that a
-//! ready peer also reads is safe. Blocks in a node's own bucket are copied to nodes that stay. If none takes copies,
+//! ready peer also reads is safe. Blocks in a node's own bucket are copied to nodes that stay. If that is known to fail,
 //! or the node says that it will be back with its disk, they are away together with the node. Which of several nodes
 //! may stop first is not decided here, but by a vote (`koios_placement::stop_permission`).
 
@@ -12,6 +12,7 @@ use koios_cluster::view::departure::Departure;
 use koios_cluster::{ClusterView, Liveness, Member};
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
+use koios_query::request::missing_range::RESTORE_BLOCK;
 use koios_store::BucketIssue;
 
 use super::health::quorum;
@@ -19,8 +20,8 @@ use super::{StatusInput, second_copies};
 use koios_query::coordinator::completeness::{AbsentNode, missing_ranges};
 
 /// For data that keeps coming with one copy, so that waiting may not help.
-const LASTING_CAUSES: &str = "if that lasts, look on /cluster for a target that only this node scrapes, a job that \
-     differs between nodes, or a damaged block. Without --restart, the node hands over its data when it stops";
+const LASTING_CAUSES: &str = "if that lasts, look on /cluster for a target that only this node scrapes, or a job that \
+     differs between nodes. Without --restart, the node hands over its data when it stops";
 
 /// Why this node should not leave now; empty when it may.
 pub fn blocking_reasons(input: &StatusInput<'_>) -> Vec<String> {
@@ -73,11 +74,32 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
         ));
     }
     let copies = |m: &Member| m.record.departure != Departure::Unsupported;
+    let (status, failure) = (input.catalogue.status(), hand_over_failure(input));
     // A node with a shared bucket accepts copies, but sends none when it stops.
-    if returns || input.catalogue.status().is_shared() || !copies(me) || !others.iter().any(|m| copies(m)) {
-        out.extend(newly_missing(input, me, &others));
+    let hands_over = !returns && !status.is_shared() && copies(me) && others.iter().any(|m| copies(m));
+    // Blocks outside the bucket are neither uploaded nor handed over at a stop.
+    let outside = [BucketIssue::Former, BucketIssue::Moving, BucketIssue::Import];
+    if let Some(notice) = status.first_notice(&outside).filter(|_| !returns) {
+        out.push(format!("{}; {}", notice.cause, notice.advice));
+    } else if !hands_over || failure.is_some() {
+        out.extend(newly_missing(input, me, &others, failure.as_deref()));
     }
     out
+}
+
+/// Why this node could not upload or copy all data of its head and its bucket now.
+fn hand_over_failure(input: &StatusInput<'_>) -> Option<String> {
+    let status = input.catalogue.status();
+    if let Some(notice) = status.first_notice(&[BucketIssue::Write, BucketIssue::Read]) {
+        return Some(notice.cause);
+    }
+    if status.is_shared() {
+        return None;
+    }
+    if let Some((id, _, why)) = input.catalogue.irreplaceable_damage().next() {
+        return Some(format!("block {id} cannot be copied: {why}; {RESTORE_BLOCK}"));
+    }
+    second_copies::last_failure(input, &input.view.me)
 }
 
 /// Text for a node that waits for another one to stop first.
@@ -92,14 +114,17 @@ pub fn held(view: &ClusterView, by: &str) -> String {
 }
 
 /// Time ranges that would be missing from responses in addition to those missing anyway.
-fn newly_missing(input: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Member>]) -> Vec<String> {
+fn newly_missing(
+    input: &StatusInput<'_>,
+    me: &Arc<Member>,
+    others: &[&Arc<Member>],
+    failure: Option<&str>,
+) -> Vec<String> {
     let shared = others.iter().any(|m| m.record.bucket == me.record.bucket && m.record.roles.has("store"));
-    let notices = input.catalogue.status().notices();
-    if let Some(notice) = notices.get(&BucketIssue::Moving).filter(|_| shared) {
+    if let Some(notice) = input.catalogue.status().first_notice(&[BucketIssue::Moving]).filter(|_| shared) {
         return vec![format!("{}. Wait and try again", notice.cause)];
     }
     // While the bucket fails, the upload of the head cannot be relied on, so other nodes must have the data.
-    let failure = notices.get(&BucketIssue::Write).or(notices.get(&BucketIssue::Read)).filter(|_| shared);
     if shared && input.catalogue.was_read() && failure.is_none() {
         return Vec::new();
     }
@@ -118,6 +143,7 @@ fn newly_missing(input: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Membe
         .map(|g| {
             let with: Vec<&str> = g.holders.iter().map(String::as_str).filter(|h| *h != me.name).collect();
             let why = match (&with[..], second_copies::outlook(input, me).as_str()) {
+                ([], _) if failure.is_some() => "this node has the only copy of some of it".to_owned(),
                 ([], "") => format!("this node has the only copy of some of it; {LASTING_CAUSES}"),
                 ([], outlook) => format!("this node has the only copy of some of it{outlook}"),
                 ([other], _) => format!("{other} is away too; bring it back first"),
@@ -130,7 +156,7 @@ fn newly_missing(input: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Membe
             )
         })
         .map(|text| match failure {
-            Some(notice) => format!("{text}, and {}", notice.cause),
+            Some(why) => format!("{text}, and {why}"),
             None => text,
         })
         .collect()
@@ -173,6 +199,29 @@ mod tests {
         };
         assert_eq!(with(Departure::Unsupported), (1, 1), "only it holds some of it");
         assert_eq!(with(Departure::Stays), (0, 1), "a node that will be back copies nothing");
+    }
+
+    #[test]
+    fn a_hand_over_that_would_fail_or_leave_blocks_behind_is_not_relied_on() {
+        use BucketIssue::{Compaction, Former, Import, Moving, Read, Write};
+        let refuses = |issue, has_one_copy: bool| {
+            let of = |name: &str| {
+                let mut m = member(name, name);
+                (m.record.departure, m.record.head.min_time) = (Departure::Stays, Some(0));
+                m.record.head.unreplicated =
+                    Vec::from_iter(has_one_copy.then_some(koios_cluster::TimeRange { from: 0, until: 50 }));
+                m
+            };
+            let (v, catalogue) = (view("a", vec![of("a"), of("b"), of("c")]), CatalogueView::default());
+            let notice = koios_store::BucketNotice { cause: "its cause".into(), advice: String::new() };
+            catalogue.status().set(issue, Some(notice));
+            let input = quiet(&v, &catalogue, 100);
+            assert_eq!(reasons_to_return(&input).len(), usize::from(has_one_copy));
+            blocking_reasons(&input).iter().inspect(|why| assert!(why.contains("its cause"), "{why}")).count()
+        };
+        let issues = [Read, Write, Former, Moving, Import, Compaction];
+        assert_eq!(issues.map(|issue| refuses(issue, true)), [1, 1, 1, 1, 1, 0]);
+        assert_eq!(issues.map(|issue| refuses(issue, false)), [0, 0, 1, 1, 1, 0]);
     }
 
     #[test]

@@ -13,8 +13,8 @@ pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
     if m.record.departure == Departure::Unsupported || m.record.copies.is_none() {
         return String::new();
     }
-    if let Some(why) = input.problems.iter().find_map(|problem| problem.why_copy_refused(&m.name)) {
-        return format!("; its last copy failed: {why}");
+    if let Some(why) = last_failure(input, &m.name) {
+        return format!("; {why}");
     }
     let helps = |o: &Member| o.record.departure.takes_copies() || m.shares_bucket_with(o);
     let takes = |o: &Member| o.name != m.name && o.is_ready() && helps(o);
@@ -34,6 +34,12 @@ pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
                  scrapes one of its targets with success"
             .to_owned(),
     }
+}
+
+/// Why no other node took the last copy of a node.
+pub(crate) fn last_failure(input: &StatusInput<'_>, node: &str) -> Option<String> {
+    let why = input.problems.iter().find_map(|problem| problem.why_copy_refused(node))?;
+    Some(format!("its last copy failed: {why}"))
 }
 
 fn size(bytes: u64) -> String {

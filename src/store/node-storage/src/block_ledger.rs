@@ -107,6 +107,8 @@ pub struct BlockLedger {
     blocks: Vec<Arc<BlockMeta>>,
     /// Its damaged blocks whose samples no other one has, with their times.
     damaged: Vec<(BlockId, TimeRange)>,
+    /// The same in former buckets, from which they cannot be copied.
+    former_damaged: Vec<(BlockId, TimeRange)>,
 }
 
 fn sources_of(meta: &BlockMeta) -> &[BlockId] {
@@ -129,6 +131,7 @@ impl BlockLedger {
             followed: None,
             blocks: Vec::new(),
             damaged: Vec::new(),
+            former_damaged: Vec::new(),
         }
     }
 
@@ -151,6 +154,8 @@ impl BlockLedger {
     /// Takes the current list of blocks.
     pub fn update(&mut self, catalogue: &Arc<CatalogueView>, now_ms: i64) {
         let status = catalogue.status();
+        self.former_damaged =
+            status.former().iter().flat_map(|former| damaged_times(&former.left())).collect();
         // Until the former own bucket is moved to the shared one, its blocks are what they were.
         let is_moving = status.is_shared() && !status.former().is_empty();
         let is_same = self.followed.as_ref().is_some_and(|last| Arc::ptr_eq(last, catalogue));
@@ -158,8 +163,7 @@ impl BlockLedger {
             return;
         }
         self.followed = Some(catalogue.clone());
-        let damaged = catalogue.irreplaceable_damage().take_while(|_| !status.is_shared());
-        self.damaged = damaged.map(|(id, (from, until), _)| (id, TimeRange { from, until })).collect();
+        self.damaged = if status.is_shared() { Vec::new() } else { damaged_times(catalogue) };
         let content = if status.is_shared() {
             Content::default()
         } else {
@@ -248,7 +252,7 @@ impl BlockLedger {
     pub fn single_ranges(&self) -> impl Iterator<Item = TimeRange> + '_ {
         let sound = self.content.entries.values().filter(|e| e.copies == BlockCopies::Single);
         let damaged = self.damaged.iter().filter(|(id, _)| self.times_of_copy(*id).is_none());
-        sound.map(|e| e.times).chain(damaged.map(|(_, times)| *times))
+        sound.map(|e| e.times).chain(damaged.chain(&self.former_damaged).map(|(_, times)| *times))
     }
 
     /// The blocks that this node has lost.
@@ -271,6 +275,10 @@ impl BlockLedger {
         let write = || self.file.write(serde_json::to_string(&self.content).unwrap_or_default());
         is_outdated.then(write).or_else(|| self.file.pending())
     }
+}
+
+fn damaged_times(catalogue: &CatalogueView) -> Vec<(BlockId, TimeRange)> {
+    catalogue.irreplaceable_damage().map(|(id, (from, until), _)| (id, TimeRange { from, until })).collect()
 }
 
 /// The sound blocks in use. A downsampled one is left out while all its raw samples are there, from which each holder

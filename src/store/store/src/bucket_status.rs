@@ -109,6 +109,12 @@ impl BucketStatus {
         self.set(issue, notice.filter(|_| !self.is_away()));
     }
 
+    /// The problem of the first of these kinds that has one.
+    pub fn first_notice(&self, issues: &[BucketIssue]) -> Option<BucketNotice> {
+        let notices = self.notices.read();
+        issues.iter().find_map(|issue| notices.get(issue)).cloned()
+    }
+
     /// Whether the bucket as a whole cannot be read or written.
     pub fn is_away(&self) -> bool {
         self.notices.read().range(..=BucketIssue::Write).next().is_some()

@@ -7,6 +7,9 @@ pub(crate) const REASON_SEPARATOR: &str = "; ";
 const HOLDERS_SHOWN: usize = 3;
 /// What helps a node that has too much to do.
 pub const REDUCE_LOAD: &str = "run fewer or smaller queries at a time, or add nodes";
+/// The advice for a damaged block.
+pub const RESTORE_BLOCK: &str =
+    "restore the block from a backup, or mark it for deletion with `koios bucket mark`";
 
 /// What a user can do about missing data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,9 +125,7 @@ impl MissingRange {
                 "restore the bucket or the connection to it; /cluster on that node says what is wrong"
                     .to_owned()
             }
-            Remedy::RestoreBlock => {
-                "restore the block from a backup, or mark it for deletion with `koios bucket mark`".to_owned()
-            }
+            Remedy::RestoreBlock => RESTORE_BLOCK.to_owned(),
             Remedy::RestoreArchive => "restore or delete the objects that /cluster names".to_owned(),
             Remedy::RestoreDisk => {
                 "restore the data directory of that node from a backup; without one this data is lost"
