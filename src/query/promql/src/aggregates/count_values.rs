@@ -30,10 +30,15 @@ impl Ctx<'_> {
                 let labels = row.labels.with(label, &text);
                 let labels = labels.filtered(|name| a.groups_by(name) || (!a.without && name == label));
                 let (known, bytes) = (groups.list.len(), labels.heap_bytes());
-                let g = groups.find(labels, row.drop_name, || Column::absent(tl.n));
+                let g = groups.find(labels, row.drop_name, || Column::absent(row.col.steps()));
+                let added = groups.list[g].2.widen(row.col.steps());
+                if added > 0 {
+                    self.count_work(2 * tl.n)?;
+                    charge.add(2 * added)?;
+                }
                 if g == known {
                     self.count_work(2 * tl.n)?;
-                    charge.add(2 * tl.n as u64)?;
+                    charge.add(2 * row.col.len() as u64)?;
                     charge.add_bytes(2 * bytes as u64)?;
                 }
                 Ok(g)

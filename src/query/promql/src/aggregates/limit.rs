@@ -5,7 +5,7 @@ use koios_model::format::float_g;
 use xxhash_rust::xxh64::xxh64;
 
 use crate::api::EvalError;
-use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline, hull};
 use crate::plan::AggregateNode;
 use crate::syntax::ast::AggOp;
 
@@ -41,11 +41,11 @@ impl Ctx<'_> {
         let mut picked: Vec<Option<Column>> = rows.iter().map(|_| None).collect();
         let mut order = Vec::new();
         for (_, _, members) in &groups.list {
-            for (step, k) in counts.iter().enumerate() {
+            for step in hull(members.iter().map(|i| rows[*i].col.steps())).unwrap_or_default() {
                 self.count_work(PICK_WORK * (1 + members.len()))?;
                 let present = members.iter().filter_map(|&i| Some((i, rows[i].col.get(step).to_point()?)));
-                for (i, p) in present.take(*k) {
-                    picked[i].get_or_insert_with(|| Column::absent(tl.n)).set(step, p);
+                for (i, p) in present.take(counts[step]) {
+                    picked[i].get_or_insert_with(|| Column::absent(rows[i].col.steps())).set(step, p);
                     if tl.n == 1 {
                         order.push(i);
                     }

@@ -17,7 +17,7 @@ use hashbrown::HashMap;
 use koios_model::{Labels, METRIC_NAME};
 
 use crate::api::MemoryCharge;
-use crate::engine::{Column, Ctx, LabelIndex, Res, Row, RowSink, Timeline, sorted};
+use crate::engine::{Column, Ctx, LabelIndex, Res, Row, RowSink, Timeline, Widening, sorted};
 use crate::plan::{AggregateNode, MatrixArg, PlanNode};
 use crate::syntax::ast::AggOp;
 
@@ -130,7 +130,9 @@ impl Ctx<'_> {
         let order = self.order_of(&a.expr).filter(|_| a.has_groups());
         self.rows(&a.expr, tl, &mut |row: Row| {
             self.count_row_work(&row)?;
-            let g = groups.group_of(&row, a, tl, charge)?;
+            // The accumulator may have to be widened.
+            self.count_work(tl.n)?;
+            let g = groups.group_of(&row, a, charge)?;
             if let (Some(order), Some(series), Some(first)) = (order, row.series, &mut groups.list[g].2.0)
                 && order.compare(series, *first).is_lt()
             {
@@ -158,19 +160,18 @@ impl Ctx<'_> {
 type FoldedGroups = Groups<(Option<u32>, accumulator::GroupAccumulator)>;
 
 impl FoldedGroups {
-    /// Like `find_group`, and charges the memory of a new group.
-    fn group_of(
-        &mut self,
-        row: &Row,
-        a: &AggregateNode,
-        tl: &Timeline,
-        charge: &mut MemoryCharge,
-    ) -> Res<usize> {
+    /// Like `find_group`, and gives the group the steps of the row. Charges their memory.
+    fn group_of(&mut self, row: &Row, a: &AggregateNode, charge: &mut MemoryCharge) -> Res<usize> {
         let before = self.list.len();
-        let g = self.find_group(row, a, || (row.series, accumulator::GroupAccumulator::new(a.op, tl.n)));
+        let g = self
+            .find_group(row, a, || (row.series, accumulator::GroupAccumulator::new(a.op, row.col.steps())));
         if self.list.len() > before {
-            charge.add(3 * tl.n as u64)?;
+            charge.add(3 * row.col.len() as u64)?;
             charge.add_bytes(2 * row.labels.heap_bytes() as u64)?;
+        }
+        let fold = &mut self.list[g].2.1;
+        if let Some(widening) = Widening::of(fold.steps(), row.col.steps()) {
+            fold.charged(charge, |fold| fold.widen(widening))?;
         }
         Ok(g)
     }

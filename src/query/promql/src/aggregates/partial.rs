@@ -4,7 +4,7 @@
 //! and `bottomk` need nothing here: they return all rows that can be in the final result.
 
 use crate::api::{EvalError, MemoryCharge};
-use crate::engine::{Column, Ctx, PrecomputedRows, Res, Row, Timeline};
+use crate::engine::{Ctx, PrecomputedRows, Res, Row, Timeline};
 use crate::plan::AggregateNode;
 
 use super::FoldedGroups;
@@ -23,11 +23,11 @@ impl Ctx<'_> {
         let groups = self.fold_groups(a, tl, &mut self.budget.charge())?;
         for (labels, drop_name, (series, fold)) in groups.list {
             self.count_work(labels.heap_bytes() + tl.n)?;
-            let (values, encoded) = fold.into_partial(&self.notes, a.expr.span);
-            if values.iter().any(|v| *v == 0.0 && v.is_sign_negative()) {
+            let (col, encoded) = fold.into_partial(&self.notes, a.expr.span);
+            if col.raw().iter().any(|v| *v == 0.0 && v.is_sign_negative()) {
                 return Ok(false);
             }
-            sink(Row { labels, drop_name, col: Column::of_raw(values), series }, encoded)?;
+            sink(Row { labels, drop_name, col, series }, encoded)?;
         }
         Ok(true)
     }
@@ -43,9 +43,8 @@ impl Ctx<'_> {
         let mut groups = FoldedGroups::new();
         for (row, encoded) in self.take_rows(given)? {
             self.count_work(row.labels.heap_bytes() + tl.n + encoded.len())?;
-            let g = groups.group_of(&row, a, tl, charge)?;
-            let merged =
-                groups.list[g].2.1.charged(charge, |fold| fold.merge_partial(row.col.raw(), &encoded))?;
+            let g = groups.group_of(&row, a, charge)?;
+            let merged = groups.list[g].2.1.charged(charge, |fold| fold.merge_partial(&row.col, &encoded))?;
             merged.ok_or_else(|| EvalError::unreadable("the partial sums of a node are malformed"))?;
         }
         Ok(groups)

@@ -1,6 +1,6 @@
 //! `quantile`, and the quantile of a list of floats.
 
-use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline, hull, intersection};
 use crate::plan::AggregateNode;
 
 use super::Groups;
@@ -39,6 +39,8 @@ pub(crate) fn quantile_sorted(q: f64, values: &[f64]) -> f64 {
 
 /// Work units for sorting one element.
 const SORT_WORK: usize = 32;
+/// The rows of a group that have cells are chosen for so many steps at a time.
+const CHOSEN_STEPS: usize = 32;
 
 impl Ctx<'_> {
     pub(super) fn quantile_rows(&self, a: &AggregateNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
@@ -61,15 +63,24 @@ impl Ctx<'_> {
             let g = groups.find_group(row, a, Vec::new);
             groups.list[g].2.push(row);
         }
-        let mut values = Vec::new();
+        let (mut values, mut chosen) = (Vec::new(), Vec::<&Row>::new());
         for (labels, drop_name, rows) in groups.list {
-            let mut col = Column::absent(tl.n);
-            for (i, q) in q.iter().enumerate() {
+            let Some(mut col) = hull(rows.iter().map(|row| row.col.steps())).map(Column::absent) else {
+                continue;
+            };
+            for (n, i) in col.steps().enumerate() {
+                if n % CHOSEN_STEPS == 0 {
+                    chosen.clear();
+                    chosen.extend(
+                        rows.iter()
+                            .filter(|row| intersection(row.col.steps(), i..i + CHOSEN_STEPS).is_some()),
+                    );
+                }
                 self.count_work(SORT_WORK * (1 + rows.len()))?;
                 values.clear();
-                values.extend(rows.iter().filter_map(|r| r.col.get(i).float()));
+                values.extend(chosen.iter().filter_map(|r| r.col.get(i).float()));
                 if !values.is_empty() {
-                    col.set_float(i, quantile(*q, &mut values));
+                    col.set_float(i, quantile(q[i], &mut values));
                 }
             }
             if !col.is_empty() {

@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 use koios_model::Labels;
 
 use crate::api::{MemoryCharge, QueryMemory};
-use crate::engine::{Column, Ctx, Res, Row, RowSink, SeriesOrder, Timeline};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, SeriesOrder, Timeline, hull};
 use crate::plan::AggregateNode;
 use crate::syntax::ast::AggOp;
 
@@ -118,7 +118,7 @@ impl<'a> TopkGroup<'a> {
     fn rank(&mut self, n: u32, col: &Column, counts: &[usize]) -> bool {
         let mut is_candidate = false;
         // The mark for no value is a NaN, which is never refused.
-        for (step, (best, v)) in self.best.iter_mut().zip(col.raw()).enumerate() {
+        for (step, (best, v)) in col.steps().zip(self.best[col.steps()].iter_mut().zip(col.raw())) {
             if !best.refuses((*v, n), self.ranking)
                 && let Some(v) = col.get(step).float()
             {
@@ -155,7 +155,8 @@ impl<'a> TopkGroup<'a> {
         scratch: &mut Vec<RankedValue>,
     ) -> Res<()> {
         let size = self.few.len();
-        for (step, k) in counts.iter().enumerate().filter(|(_, k)| **k < size) {
+        let steps = hull(self.few.iter().map(|(_, col)| col.steps())).unwrap_or_default();
+        for (step, k) in steps.clone().zip(&counts[steps]).filter(|(_, k)| **k < size) {
             ctx.count_work(RANK_WORK * (size + 2 * k))?;
             self.remove_others(step, *k, scratch);
         }
@@ -243,7 +244,10 @@ impl Ctx<'_> {
             let Some((col, steps)) = picked.remove(&n) else { continue };
             let at = rows.partition_point(|(number, _)| *number < n);
             let (labels, drop_name, series) = std::mem::take(&mut rows[at].1);
-            let mut row = Row { labels, drop_name, col: col.unwrap_or_else(|| Column::absent(tl.n)), series };
+            let range =
+                hull(steps.iter().map(|(step, _)| *step as usize..*step as usize + 1)).unwrap_or(0..1);
+            let mut row =
+                Row { labels, drop_name, col: col.unwrap_or_else(|| Column::absent(range)), series };
             steps.into_iter().for_each(|(step, v)| row.col.set_float(step as usize, v));
             restore_labels(&mut row)?;
             sink(row)?;

@@ -17,6 +17,13 @@ impl Floats {
     pub(crate) fn filled(value: f64, steps: usize) -> Self {
         if steps == 1 { Self::Inline([value]) } else { Self::Heap(vec![value; steps]) }
     }
+
+    pub(crate) fn into_vec(self) -> Vec<f64> {
+        match self {
+            Self::Inline(one) => one.to_vec(),
+            Self::Heap(all) => all,
+        }
+    }
 }
 
 impl From<Vec<f64>> for Floats {

@@ -13,7 +13,7 @@ pub struct PushdownParts {
     pub location: (u64, u64),
     /// Whether all rows are partial results of aggregations.
     pub partial: bool,
-    /// Number of values that are sent for each series, to estimate the size of the result. Other nodes are not told.
+    /// Most values that are sent for each series, to estimate the size of the result. Other nodes are not told.
     pub steps: usize,
 }
 
@@ -26,7 +26,9 @@ pub struct PushdownRow {
     pub labels: Labels,
     /// Whether the metric name must be removed at the end.
     pub drop_name: bool,
-    /// One value per step; a reserved NaN where there is none.
+    /// The step of the first value.
+    pub first: usize,
+    /// One value for each of some consecutive steps; a reserved NaN where there is none.
     pub values: Floats,
     /// What one float per step cannot hold, for the engine: histograms, and exact sums.
     pub encoded: Vec<u8>,
@@ -63,6 +65,7 @@ impl PushdownRows {
             if has_key {
                 w.labels(&row.key);
             }
+            w.number(row.first as u64);
             w.floats(&row.values);
             w.bytes(&row.encoded);
         });
@@ -78,8 +81,8 @@ impl PushdownRows {
         let rows = r.list(|r| {
             let (flags, labels) = (r.number::<u8>()?, r.labels()?);
             let key = if flags & HAS_KEY == 0 { labels.clone() } else { r.labels()? };
-            let (values, encoded) = (r.floats()?.into(), r.bytes()?.to_vec());
-            Some(PushdownRow { key, labels, drop_name: flags & DROPS_NAME != 0, values, encoded })
+            let (first, values, encoded) = (r.number()?, r.floats()?.into(), r.bytes()?.to_vec());
+            Some(PushdownRow { key, labels, drop_name: flags & DROPS_NAME != 0, first, values, encoded })
         })?;
         let (warnings, infos) = (r.list(WireReader::text)?, r.list(WireReader::text)?);
         Some(Self { rows, warnings, infos, samples_read: r.number()?, samples_queryable: r.number()? })

@@ -9,6 +9,8 @@
 //! when the rows of the "many" side cannot give equal labels (`BinaryNode::is_only_grouped`). Each result is then passed
 //! on at once, with only some of its labels.
 
+use std::ops::Range;
+
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use koios_model::Labels;
@@ -118,14 +120,16 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         // for the "many" side.
         let fill = |number: &Option<NumberLiteral>| number.as_ref().map(|n| n.value);
         let (fill_many, fill_one) = (fill(&m.fill_left), fill(&m.fill_right));
-        let (mut one, one_node) = (OneSide::new(ctx, m, one)?, b.many_and_one().1);
+        let (mut one, one_node) = (OneSide::new(ctx, m, one, tl.n)?, b.many_and_one().1);
         if one.has_overlap && ctx.order_of(one_node).is_some() {
             // The error about duplicates names the first rows.
-            one = OneSide::new(ctx, m, ctx.in_order(one_node, one.rows, |row| row.series)?)?;
+            one = OneSide::new(ctx, m, ctx.in_order(one_node, one.rows, |row| row.series)?, tl.n)?;
         }
         // Another partition may have elements on the "many" side at any step.
         let is_active = fill_many.is_some() || fill_one.is_some() || ctx.partition_part.is_some();
         let tracks = fill_many.is_some() || m.card == MatchCardinality::OneToOne;
+        let flags = if tracks { one.groups.len() * tl.n } else { 0 };
+        one.charge.add_bytes(flags as u64)?;
         Ok(Self {
             ctx,
             b,
@@ -137,7 +141,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
             is_streamed: false,
             many_count: 0,
             active: vec![is_active; if one.has_overlap { tl.n } else { 0 }],
-            matched: tracks.then(|| vec![false; one.groups.len() * tl.n]),
+            matched: tracks.then(|| vec![false; flags]),
             one,
             out: MatchOutput::new(ctx),
             error: None,
@@ -155,8 +159,9 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         let is_first = *self.one.groups[g].first_many.get_or_insert(self.many_count) == self.many_count;
         self.many_count += 1;
         self.out.series = row.series;
-        if let Some(matched) = &mut self.matched {
-            matched.resize(self.one.groups.len() * self.steps, false);
+        if let Some(matched) = self.matched.as_mut().filter(|matched| matched.len() == g * self.steps) {
+            self.one.charge.add_bytes(self.steps as u64)?;
+            matched.resize((g + 1) * self.steps, false);
         }
         match self.one.only_row(g) {
             Some(one) if (is_first || self.matched.is_none()) && self.is_plain_pair(&row, one) => {
@@ -223,7 +228,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
                         None => self.result_labels(&row.labels, &signature(&row.labels, self.m)),
                     };
                     self.ctx.count_work(STEP_WORK * labels.heap_bytes())?;
-                    self.out.row(labels, self.b.return_bool && self.ctx.delayed(), self.steps, g)?
+                    self.out.row(labels, self.b.return_bool && self.ctx.delayed(), row.col.steps(), g)?
                 }
             };
             last = Some((partner, target));
@@ -243,14 +248,14 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
     fn pair_of_floats(&mut self, mut row: Row, one: usize, g: usize, sink: RowSink<'_>) -> Res<()> {
         let other = &self.one.rows[one];
         let swapped = self.m.card == MatchCardinality::OneToMany;
-        row.col.retain_floats(other.col.raw(), |_, partner| Column::is_present(partner));
-        arithmetic(&mut row.col, self.b.op, other.col.raw(), swapped);
+        let Some(partners) = row.col.narrow_to(&other.col) else { return Ok(()) };
+        row.col.retain_floats(partners, |_, partner| Column::is_present(partner));
+        arithmetic(&mut row.col, self.b.op, partners, swapped);
         if row.col.is_empty() {
             return Ok(());
         }
         if let Some(matched) = &mut self.matched {
-            let steps = matched[g * self.steps..].iter_mut().zip(row.col.raw());
-            steps.for_each(|(matched, v)| *matched = Column::is_present(*v));
+            row.col.mark_present(&mut matched[g * self.steps..]);
         }
         if self.is_streamed && self.m.include.is_empty() {
             // The aggregation above does not look at the metric name of floats.
@@ -260,12 +265,13 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         if self.is_streamed {
             return sink(Row { labels, drop_name: false, ..row });
         }
-        let target = self.out.row(labels, false, 0, g)?;
-        if self.out.rows[target].col.len() < self.steps {
+        let (target, is_new) = self.out.find_or_add(labels, false, g)?;
+        if is_new {
             // The memory of the column was reserved for the row when it was collected.
             self.out.rows[target].col = row.col;
             return Ok(());
         }
+        self.out.charge.add(self.out.rows[target].col.widen(row.col.steps()))?;
         for (step, cell) in row.col.present() {
             if let Some(point) = cell.to_point() {
                 self.put(target, step, g, point);
@@ -290,7 +296,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
             let drop = self.b.return_bool && self.ctx.delayed();
             let t = match target {
                 Some(t) => t,
-                None => *target.insert(self.out.row(labels.clone(), drop, self.steps, g)?),
+                None => *target.insert(self.out.row(labels.clone(), drop, row.col.steps(), g)?),
             };
             self.put(t, step, g, point);
         }
@@ -354,16 +360,28 @@ impl MatchOutput {
         Ok(())
     }
 
-    fn row(&mut self, labels: Labels, drop_name: bool, steps: usize, group: usize) -> Res<usize> {
+    /// The position of the row with these labels. It gets cells for these steps.
+    fn row(&mut self, labels: Labels, drop_name: bool, steps: Range<usize>, group: usize) -> Res<usize> {
+        let (at, is_new) = self.find_or_add(labels, drop_name, group)?;
+        if is_new {
+            self.charge.add(steps.len() as u64)?;
+            self.rows[at].col = Column::absent(steps);
+        } else {
+            self.charge.add(self.rows[at].col.widen(steps))?;
+        }
+        Ok(at)
+    }
+
+    /// The position of the row with these labels, and whether it is new and needs a column.
+    fn find_or_add(&mut self, labels: Labels, drop_name: bool, group: usize) -> Res<(usize, bool)> {
         Ok(match self.index.entry(labels) {
-            Entry::Occupied(o) => *o.get(),
+            Entry::Occupied(o) => (*o.get(), false),
             Entry::Vacant(v) => {
                 let labels = v.key().clone();
-                self.charge.add(steps as u64)?;
                 self.charge.add_bytes(labels.heap_bytes() as u64)?;
                 self.makers.push(group);
-                self.rows.push(Row { labels, drop_name, col: Column::absent(steps), series: self.series });
-                *v.insert(self.rows.len() - 1)
+                self.rows.push(Row { labels, drop_name, col: Column::absent(0..1), series: self.series });
+                (*v.insert(self.rows.len() - 1), true)
             }
         })
     }

@@ -21,7 +21,7 @@ pub(crate) fn changes_schema(op: BinaryOp) -> bool {
     matches!(op, Add | Sub | Mul | Div | Mod | Pow | Atan2)
 }
 
-/// Applies an arithmetic operator, or a comparison with `bool`, to a column of floats and one float per step.
+/// Applies an arithmetic operator, or a comparison with `bool`, to a column of floats and one float for each of its cells.
 pub(super) fn arithmetic(col: &mut Column, op: BinaryOp, other: &[f64], swapped: bool) {
     match (op, swapped) {
         (BinaryOp::Add, false) => col.combine_floats(other, |v, o| v + o),
@@ -72,9 +72,9 @@ impl Ctx<'_> {
                     if b.op.is_comparison() { c.to_point().filter(|_| keep) } else { keep.then_some(value) }
                 });
             } else if drop {
-                arithmetic(col, b.op, &scalar, swapped);
+                arithmetic(col, b.op, &scalar[col.steps()], swapped);
             } else {
-                filter(col, b.op, &scalar, swapped);
+                filter(col, b.op, &scalar[col.steps()], swapped);
             }
         })
     }

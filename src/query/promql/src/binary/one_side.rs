@@ -2,6 +2,7 @@
 //!
 //! A group may have several rows, as long as only one of them has a value at a step at which elements are matched.
 
+use crate::api::MemoryCharge;
 use crate::engine::{Ctx, LabelIndex, Res, Row};
 use crate::plan::PlanNode;
 use crate::syntax::ast::{MatchCardinality, VectorMatching};
@@ -36,21 +37,25 @@ pub(super) struct OneSide<'a> {
     index: LabelIndex,
     /// Whether two rows of a group have a value at the same step.
     pub has_overlap: bool,
+    /// For tables that have all steps, however few the rows have.
+    pub charge: MemoryCharge,
 }
 
 impl<'a> OneSide<'a> {
     /// Divides the rows into groups.
-    pub fn new(ctx: &Ctx<'_>, m: &'a VectorMatching, rows: Vec<Row>) -> Res<Self> {
+    pub fn new(ctx: &Ctx<'_>, m: &'a VectorMatching, rows: Vec<Row>, steps: usize) -> Res<Self> {
         let (group_of, groups) = (Vec::with_capacity(rows.len()), Vec::with_capacity(rows.len()));
-        let index = LabelIndex::with_capacity(rows.len());
-        let mut side = Self { m, rows: Vec::new(), group_of, groups, index, has_overlap: false };
+        let (index, charge) = (LabelIndex::with_capacity(rows.len()), ctx.budget.charge());
+        let mut side = Self { m, rows: Vec::new(), group_of, groups, index, has_overlap: false, charge };
         for (i, row) in rows.iter().enumerate() {
             ctx.count_row_work(row)?;
             let g = side.find_or_add(row);
             side.group_of.push(g);
             let partners = &mut side.groups[g].partners;
             if let Partners::Only(first) = *partners {
-                let mut table = vec![NOBODY; row.col.len()];
+                ctx.count_work(steps)?;
+                side.charge.add_bytes((steps * size_of::<u32>()) as u64)?;
+                let mut table = vec![NOBODY; steps];
                 rows[first].col.present().for_each(|(step, _)| table[step] = first as u32);
                 *partners = Partners::ByStep(table);
             }

@@ -12,6 +12,7 @@ struct GroupPresence<'a, 'c> {
     ctx: &'a Ctx<'c>,
     m: &'a VectorMatching,
     index: LabelIndex,
+    steps: usize,
     /// All steps of the first group, then those of the second, and so on.
     present: Vec<bool>,
     charge: MemoryCharge,
@@ -20,10 +21,10 @@ struct GroupPresence<'a, 'c> {
 impl GroupPresence<'_, '_> {
     fn add(&mut self, row: &Row) -> Res<()> {
         self.ctx.count_row_work(row)?;
-        let (g, steps) =
-            (self.index.find_or_add(&row.labels, |name| is_matched(name, self.m)), row.col.len());
+        let (g, steps) = (self.index.find_or_add(&row.labels, |name| is_matched(name, self.m)), self.steps);
         if g * steps == self.present.len() {
             self.charge.add_bytes((steps + row.labels.heap_bytes()) as u64)?;
+            self.ctx.count_work(steps)?;
             self.present.resize((g + 1) * steps, false);
         }
         row.col.mark_present(&mut self.present[g * steps..]);
@@ -37,11 +38,11 @@ impl GroupPresence<'_, '_> {
             None if wanted => None,
             None => Some(row),
             Some(g) => {
-                let present = &self.present[g * row.col.len()..];
+                let present = &self.present[g * self.steps..];
                 if row.col.has_hists() {
                     row.col = row.col.map(|i, c| if present[i] == wanted { c.to_point() } else { None });
                 } else {
-                    row.col.retain_floats(present, |_, is_present| is_present == wanted);
+                    row.col.retain_floats(&present[row.col.steps()], |_, is_present| is_present == wanted);
                 }
                 (!row.col.is_empty()).then_some(row)
             }
@@ -53,8 +54,14 @@ impl Ctx<'_> {
     pub(super) fn set_rows(&self, b: &BinaryNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         let default = VectorMatching::default();
         let (m, charge) = (b.matching.as_ref().unwrap_or(&default), self.budget.charge());
-        let mut presence =
-            GroupPresence { ctx: self, m, index: LabelIndex::default(), present: Vec::new(), charge };
+        let mut presence = GroupPresence {
+            ctx: self,
+            m,
+            index: LabelIndex::default(),
+            steps: tl.n,
+            present: Vec::new(),
+            charge,
+        };
         if b.op == BinaryOp::Or {
             let mut left = self.collect(&b.lhs, tl)?;
             let mut right = self.collect(&b.rhs, tl)?;

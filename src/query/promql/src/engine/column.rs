@@ -1,14 +1,20 @@
 //! Values over the steps of an evaluation.
 //!
-//! A column has one cell per step. "No value" and "the value is a histogram" are two special NaNs in the float
+//! A column has a cell for each of some consecutive steps, at least one, and no value at the others. So a series that
+//! lived for an hour costs an hour in a graph of a week. Steps are numbered as in the timeline.
+//!
+//! "No value" and "the value is a histogram" are two special NaNs in the float
 //! array that no stored sample can have. So a column of floats is one flat array without a bitmap. The
 //! column of an instant query has its one cell inline, so that a row needs no allocation.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use koios_model::{FloatHistogram, Labels, is_stale};
 
 use crate::api::{ABSENT_BITS, Floats};
+
+use super::step_ranges::{Widening, intersection};
 
 const HISTOGRAM: u64 = 0x7ff4_0000_0000_4157;
 
@@ -59,9 +65,11 @@ impl CellRef<'_> {
     }
 }
 
-/// The values of one series at all steps.
+/// The values of one series. Only its own `steps` can be set.
 #[derive(Clone, Debug)]
 pub(crate) struct Column {
+    /// The step of the first cell.
+    first: usize,
     values: Floats,
     hists: Option<Vec<Option<Arc<FloatHistogram>>>>,
 }
@@ -69,8 +77,8 @@ pub(crate) struct Column {
 impl Column {
     /// A column without any value.
     #[inline]
-    pub fn absent(steps: usize) -> Self {
-        Self::of_raw(Floats::filled(f64::from_bits(ABSENT_BITS), steps))
+    pub fn absent(steps: Range<usize>) -> Self {
+        Self::of_raw(steps.start, Floats::filled(f64::from_bits(ABSENT_BITS), steps.len()))
     }
 
     /// A column of floats, all present.
@@ -78,12 +86,12 @@ impl Column {
         for v in &mut values {
             *v = sane(*v);
         }
-        Self::of_raw(values)
+        Self::of_raw(0, values)
     }
 
     /// Creates a column from the array of `into_raw`, also that of another node.
-    pub fn of_raw(values: impl Into<Floats>) -> Self {
-        Self { values: values.into(), hists: None }
+    pub fn of_raw(first: usize, values: impl Into<Floats>) -> Self {
+        Self { first, values: values.into(), hists: None }
     }
 
     /// The float array, for another node.
@@ -93,21 +101,18 @@ impl Column {
 
     /// The float array. Only for columns without histograms.
     pub fn into_raw(self) -> Vec<f64> {
-        match self.values {
-            Floats::Inline(one) => one.to_vec(),
-            Floats::Heap(all) => all,
-        }
+        self.values.into_vec()
     }
 
-    /// The float array. In columns without histograms, `is_present` tells which elements are values.
+    /// The floats of `steps`. In columns without histograms, `is_present` tells which elements are values.
     pub fn raw(&self) -> &[f64] {
         &self.values
     }
 
-    /// The float array, for loops that write results of arithmetic. Those are never one of the two special NaNs, which
+    /// The floats from a step on, for loops that write results of arithmetic. Those are never one of the two special NaNs, which
     /// are signalling ones.
-    pub fn raw_mut(&mut self) -> &mut [f64] {
-        &mut self.values
+    pub fn raw_mut(&mut self, from: usize) -> &mut [f64] {
+        &mut self.values[from - self.first..]
     }
 
     /// Whether an element of `raw` is a value.
@@ -120,9 +125,42 @@ impl Column {
         self.values.len()
     }
 
+    /// The steps that have a cell.
     #[inline]
-    pub fn get(&self, i: usize) -> CellRef<'_> {
-        let v = self.values[i];
+    pub fn steps(&self) -> Range<usize> {
+        self.first..self.first + self.len()
+    }
+
+    /// Adds cells, so that these steps have one too. Returns their number.
+    #[inline]
+    pub fn widen(&mut self, steps: Range<usize>) -> u64 {
+        let Some(widening) = Widening::of(self.steps(), steps) else { return 0 };
+        self.first -= widening.before;
+        widening.apply_to_floats(&mut self.values, f64::from_bits(ABSENT_BITS));
+        self.hists.iter_mut().for_each(|hists| widening.apply(hists, None));
+        widening.added as u64
+    }
+
+    /// Keeps only the cells of steps at which `other` has one, and returns these of `other`. `None` if there are none.
+    /// Only for columns without histograms.
+    #[inline]
+    pub fn narrow_to<'o>(&mut self, other: &'o Self) -> Option<&'o [f64]> {
+        let both = intersection(self.steps(), other.steps())?;
+        if both.len() < self.len() {
+            *self = Self::of_raw(both.start, self.raw_mut(both.start)[..both.len()].to_vec());
+        }
+        Some(&other.values[both.start - other.first..])
+    }
+
+    #[inline]
+    pub fn get(&self, step: usize) -> CellRef<'_> {
+        let i = step.wrapping_sub(self.first);
+        self.values.get(i).map_or(CellRef::None, |v| self.cell(i, *v))
+    }
+
+    /// The cell at a position, which has the float `v`.
+    #[inline]
+    fn cell(&self, i: usize, v: f64) -> CellRef<'_> {
         match v.to_bits() {
             ABSENT_BITS => CellRef::None,
             HISTOGRAM => match self.hists.as_ref().and_then(|h| h[i].as_ref()) {
@@ -143,15 +181,15 @@ impl Column {
 
     #[inline]
     pub fn set_float(&mut self, i: usize, v: f64) {
-        self.values[i] = sane(v);
+        self.values[i - self.first] = sane(v);
     }
 
     #[inline]
     pub fn remove_float(&mut self, i: usize) {
-        self.values[i] = f64::from_bits(ABSENT_BITS);
+        self.values[i - self.first] = f64::from_bits(ABSENT_BITS);
     }
 
-    /// Sets the steps whose count is not zero to `f(count, value)`, which must be as for `raw_mut`.
+    /// Sets the cells whose count is not zero to `f(count, value)`, which must be as for `raw_mut`.
     #[inline]
     pub fn set_counted(&mut self, counts: &[f64], values: &[f64], f: impl Fn(f64, f64) -> f64) {
         for ((cell, n), v) in self.values.iter_mut().zip(counts).zip(values) {
@@ -165,7 +203,7 @@ impl Column {
     #[inline(never)]
     pub fn set_newest(&mut self, first: usize, windows: &[(usize, usize)], values: &[f64]) -> u64 {
         let mut missing = 0;
-        for (cell, &(from, to)) in self.values[first..][..windows.len()].iter_mut().zip(windows) {
+        for (cell, &(from, to)) in self.raw_mut(first)[..windows.len()].iter_mut().zip(windows) {
             match values.get(to.wrapping_sub(1)) {
                 // One comparison rules out the marker and both special NaNs.
                 Some(&v) if from < to && !v.is_nan() => *cell = v,
@@ -182,8 +220,8 @@ impl Column {
         (windows.len() - missing) as u64
     }
 
-    pub fn set_hist(&mut self, i: usize, h: Arc<FloatHistogram>) {
-        let n = self.values.len();
+    pub fn set_hist(&mut self, step: usize, h: Arc<FloatHistogram>) {
+        let (i, n) = (step - self.first, self.values.len());
         self.hists.get_or_insert_with(|| vec![None; n])[i] = Some(h);
         self.values[i] = f64::from_bits(HISTOGRAM);
     }
@@ -200,21 +238,21 @@ impl Column {
 
     /// The steps that have a value, with their values.
     pub fn present(&self) -> impl Iterator<Item = (usize, CellRef<'_>)> + '_ {
-        (0..self.values.len()).filter_map(|i| {
-            let c = self.get(i);
-            c.is_some().then_some((i, c))
+        self.values.iter().enumerate().filter_map(|(i, v)| {
+            let c = self.cell(i, *v);
+            c.is_some().then_some((self.first + i, c))
         })
     }
 
     /// Sets the flag of each step that has a value.
     #[inline]
     pub fn mark_present(&self, flags: &mut [bool]) {
-        flags.iter_mut().zip(self.raw()).for_each(|(flag, v)| *flag |= Self::is_present(*v));
+        flags.iter_mut().skip(self.first).zip(self.raw()).for_each(|(flag, v)| *flag |= Self::is_present(*v));
     }
 
     /// Applies `f` to every value. `None` removes it.
     pub fn map(&self, mut f: impl FnMut(usize, CellRef<'_>) -> Option<CellValue>) -> Self {
-        let mut out = Self::absent(self.len());
+        let mut out = Self::absent(self.steps());
         for (i, c) in self.present() {
             if let Some(p) = f(i, c) {
                 out.set(i, p);
@@ -223,7 +261,8 @@ impl Column {
         out
     }
 
-    /// Keeps only the values that `keep` accepts beside those of `other`. Only for columns without histograms.
+    /// Keeps only the values that `keep` accepts beside those of `other`, which begins at the same step.
+    /// Only for columns without histograms.
     #[inline]
     pub fn retain_floats<T: Copy>(&mut self, other: &[T], keep: impl Fn(f64, T) -> bool) {
         for (v, o) in self.values.iter_mut().zip(other) {
@@ -241,7 +280,7 @@ impl Column {
         }
     }
 
-    /// Applies `f` to every float in place. Only for columns without histograms.
+    /// Applies `f` to every float in place, with its position in `raw`. Only for columns without histograms.
     #[inline]
     pub fn map_floats(&mut self, mut f: impl FnMut(usize, f64) -> f64) {
         for (i, v) in self.values.iter_mut().enumerate().filter(|(_, v)| Self::is_present(**v)) {
@@ -252,7 +291,7 @@ impl Column {
     /// Copies a column of one step to `n` steps.
     pub fn repeat(&self, n: usize) -> Self {
         let hists = self.hists.as_ref().map(|h| vec![h[0].clone(); n]);
-        Self { values: Floats::Heap(vec![self.values[0]; n]), hists }
+        Self { first: 0, values: Floats::Heap(vec![self.values[0]; n]), hists }
     }
 
     /// Number of samples that the column counts as.

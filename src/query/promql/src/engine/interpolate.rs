@@ -111,13 +111,14 @@ impl Ctx<'_> {
     /// its value stays.
     pub(super) fn smoothed_rows(&self, select: &SelectNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         let lookback = self.plan.params.lookback_ms;
+        let frame = self.lookback_windows(select).widened(1, lookback);
         self.each_series(select, |number, labels, columns| {
             let live = (0..columns.len()).filter(|&i| !is_stale(columns.values[i])).collect();
             let smoothed = SmoothedSamples { columns, live, lookback };
             let metric = labels.metric_name();
-            let mut col = Column::absent(tl.n);
+            let mut col = Column::absent(frame.steps(&columns.times, tl));
             let mut next = 0;
-            for i in 0..tl.n {
+            for i in col.steps() {
                 self.count_work(STEP_WORK)?;
                 let t = select.reference(tl.at(i));
                 while next < smoothed.live.len() && columns.times[smoothed.live[next]] <= t {

@@ -159,6 +159,7 @@ fn pushed(key: Labels, row: Row, encoded: Vec<u8>) -> PushdownRow {
         key,
         labels: row.labels,
         drop_name: row.drop_name,
+        first: row.col.steps().start,
         values: row.col.into_floats(),
         encoded: w.0,
     }
@@ -166,10 +167,11 @@ fn pushed(key: Labels, row: Row, encoded: Vec<u8>) -> PushdownRow {
 
 /// The reverse of `pushed`. `None` if the row is malformed.
 fn received(row: PushdownRow, steps: usize, is_partial: bool) -> Option<ReceivedRow> {
-    let mut col = Some(Column::of_raw(row.values)).filter(|col| col.len() == steps)?;
+    let fits = (1..=steps.checked_sub(row.first)?).contains(&row.values.len());
+    let mut col = fits.then(|| Column::of_raw(row.first, row.values))?;
     let mut r = WireReader::new(if is_partial { &[] } else { &row.encoded });
     while !r.is_empty() {
-        let step = r.number::<usize>().filter(|step| *step < steps)?;
+        let step = r.number::<usize>().filter(|step| col.steps().contains(step))?;
         col.set_hist(step, Arc::new(r.histogram()?));
     }
     Some((Row::new(row.labels, row.drop_name, col), if is_partial { row.encoded } else { Vec::new() }))

@@ -113,11 +113,12 @@ fn named(mut row: Row) -> Row {
     row
 }
 
-fn matrix_series(row: Row, tl: &Timeline) -> MatrixSeries {
+fn matrix_series(mut row: Row, tl: &Timeline) -> MatrixSeries {
     let mut out = MatrixSeries { labels: row.labels, ..MatrixSeries::default() };
     if !row.col.has_hists() {
         let present = row.col.raw().iter().filter(|v| FloatPoints::is_point(**v)).count();
         if present > tl.n / SPARSE {
+            row.col.widen(0..tl.n);
             out.floats = FloatPoints::at_steps(tl.start, tl.step, row.col.into_raw());
             return out;
         }

@@ -32,6 +32,7 @@ impl Ctx<'_> {
     pub fn merge_rows(&self, rows: Vec<Row>) -> Res<Vec<Row>> {
         let mut seen: HashMap<Labels, usize> = HashMap::with_capacity(rows.len());
         let mut out: Vec<Row> = Vec::with_capacity(rows.len());
+        let mut charge = self.budget.charge();
         for row in rows {
             self.count_row_work(&row)?;
             match seen.entry(row.labels.clone()) {
@@ -40,7 +41,11 @@ impl Ctx<'_> {
                     out.push(row);
                 }
                 Entry::Occupied(o) => {
-                    if !out[*o.get()].col.merge(&row.col) {
+                    let col = &mut out[*o.get()].col;
+                    // The steps between two rows were not charged when they were collected.
+                    charge.add(col.widen(row.col.steps()).saturating_sub(row.col.len() as u64))?;
+                    self.count_work(col.len())?;
+                    if !col.merge(&row.col) {
                         return Err(same_labelset());
                     }
                 }

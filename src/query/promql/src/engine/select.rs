@@ -85,7 +85,7 @@ impl<'c> Ctx<'c> {
         }
         let frame = self.lookback_windows(select);
         self.each_series(select, |number, labels, columns| {
-            let mut col = Column::absent(tl.n);
+            let mut col = Column::absent(frame.steps(&columns.times, tl));
             let (mut points, values) = (0u64, &columns.values[..]);
             if columns.histograms.is_none() {
                 self.each_piece(&columns.times, tl, &frame, |piece| {

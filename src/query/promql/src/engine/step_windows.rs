@@ -4,6 +4,7 @@
 //! the windows of a series are kept for the next one. Memory: the times of one series and `PIECE_STEPS` windows.
 
 use std::cell::RefCell;
+use std::ops::Range;
 
 use super::{Ctx, Res, Timeline};
 
@@ -26,11 +27,13 @@ pub(crate) struct WindowBounds {
 
 #[derive(Default)]
 struct LastSeries {
-    /// Empty unless `windows` has all steps for these times.
+    /// Empty unless `windows` has all `WindowBounds::steps` for these times.
     times: Vec<i64>,
     windows: Vec<(usize, usize)>,
     samples: usize,
+    /// Those of `steps_with_bounds`.
     bounds: Vec<(i64, i64)>,
+    steps_with_bounds: Range<usize>,
 }
 
 /// The windows of consecutive steps.
@@ -63,19 +66,35 @@ impl WindowBounds {
         let end = self.at.unwrap_or(t).saturating_sub(self.offset);
         (end.saturating_sub(self.range), end)
     }
+
+    /// The steps outside which no window has any of these times. There is at least one.
+    #[inline]
+    pub fn steps(&self, times: &[i64], tl: &Timeline) -> Range<usize> {
+        let (Some(first), Some(last), 2..) = (times.first(), times.last(), tl.n) else { return 0..1 };
+        // A window moves by at most one step at a time, also with `@` and at the limits of time.
+        let within =
+            |ms: i64, most: usize| (ms.max(0) as u64).div_ceil(tl.step as u64).min(most as u64) as usize;
+        let first_end = self.bounds(tl.start).1.saturating_add(self.ahead);
+        let last_start = self.bounds(tl.end()).0.saturating_sub(self.back);
+        let from = within(first.saturating_sub(first_end), tl.n - 1);
+        from..tl.n - within(last_start.saturating_sub(*last), tl.n - 1 - from)
+    }
 }
 
 impl LastSeries {
-    /// Finds the windows of the piece that begins at step `first`. Not inlined, so that its loop has all registers.
+    /// Finds the windows of a piece, searching from the last of `windows` on. Not inlined, so that its loop has all registers.
     #[inline(never)]
-    fn find(&mut self, times: &[i64], tl: &Timeline, first: usize, frame: &WindowBounds) {
-        let (mut from, mut to) = self.windows.last().copied().filter(|_| first > 0).unwrap_or_default();
-        if self.bounds.len() != tl.n {
-            self.bounds = (first..tl.n.min(first + PIECE_STEPS)).map(|i| frame.bounds(tl.at(i))).collect();
-            self.windows.resize(self.bounds.len(), (0, 0));
+    fn find(&mut self, times: &[i64], tl: &Timeline, steps: Range<usize>, frame: &WindowBounds) {
+        let (mut from, mut to) = self.windows.last().copied().unwrap_or_default();
+        let needed = if tl.n <= PIECE_STEPS { 0..tl.n } else { steps.clone() };
+        if self.steps_with_bounds != needed {
+            self.bounds = needed.clone().map(|i| frame.bounds(tl.at(i))).collect();
+            self.steps_with_bounds = needed;
         }
+        self.windows.resize(steps.len(), (0, 0));
         let (back, ahead) = (frame.back, frame.ahead);
-        for (window, (start, end)) in self.windows.iter_mut().zip(&self.bounds) {
+        let bounds = &self.bounds[steps.start - self.steps_with_bounds.start..];
+        for (window, (start, end)) in self.windows.iter_mut().zip(bounds) {
             from = first_after(times, from, start.saturating_sub(back));
             to = first_after(times, to.max(from), end.saturating_add(ahead));
             *window = (from, to);
@@ -89,7 +108,7 @@ impl LastSeries {
 }
 
 impl Ctx<'_> {
-    /// Calls `f` with the windows of all steps for samples at these times, some steps at a time.
+    /// Calls `f` with the windows of all `WindowBounds::steps` for samples at these times, some steps at a time.
     #[inline]
     pub fn each_piece(
         &self,
@@ -100,15 +119,19 @@ impl Ctx<'_> {
     ) -> Res<()> {
         let last = &mut *frame.last.borrow_mut();
         let is_repeated = !times.is_empty() && last.times == times;
-        for first in (0..tl.n).step_by(PIECE_STEPS) {
+        let steps = frame.steps(times, tl);
+        if !is_repeated && let Some(window) = last.windows.last_mut() {
+            *window = (0, 0);
+        }
+        for first in steps.clone().step_by(PIECE_STEPS) {
             if !is_repeated {
-                last.find(times, tl, first, frame);
+                last.find(times, tl, first..steps.end.min(first + PIECE_STEPS), frame);
             }
             self.count_work(STEP_WORK * last.windows.len())?;
             f(WindowPiece {
                 first,
                 windows: &last.windows,
-                bounds: &last.bounds,
+                bounds: &last.bounds[first - last.steps_with_bounds.start..][..last.windows.len()],
                 samples: last.samples,
                 is_repeated,
             })?;
@@ -120,8 +143,12 @@ impl Ctx<'_> {
 /// Position of the first time after `t`, which is not before position `at`.
 #[inline]
 fn first_after(times: &[i64], mut at: usize, t: i64) -> usize {
-    while at < times.len() && times[at] <= t {
-        at += 1;
+    // The last comparison has no branch, which the processor could not predict for irregular times.
+    while let Some(&[first, second]) = times.get(at..at + 2) {
+        if second > t {
+            return at + usize::from(first <= t);
+        }
+        at += 2;
     }
-    at
+    at + usize::from(times.get(at).is_some_and(|last| *last <= t))
 }

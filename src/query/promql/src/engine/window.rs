@@ -73,7 +73,7 @@ impl SeriesSamples {
     /// Creates samples from the result of a subquery. A sample may occur several times there, so counter reset
     /// hints are not valid any more.
     fn from_row(ctx: &Ctx<'_>, row: &Row, tl: &Timeline) -> Res<Self> {
-        let (times, values) = (Vec::with_capacity(tl.n), Vec::with_capacity(tl.n));
+        let (times, values) = (Vec::with_capacity(row.col.len()), Vec::with_capacity(row.col.len()));
         let mut columns = SampleColumns { times, values, ..SampleColumns::default() };
         for (n, (i, c)) in row.col.present().enumerate() {
             if n % WORK_UNSEEN == 0 {
@@ -320,7 +320,7 @@ impl Ctx<'_> {
         frame: &WindowBounds,
         mut f: impl FnMut(usize, Window<'_>) -> Res<Option<CellValue>>,
     ) -> Res<Row> {
-        let mut col = super::Column::absent(tl.n);
+        let mut col = super::Column::absent(frame.steps(&series.samples.times, tl));
         self.each_window(series, tl, frame, |i, w| {
             if let Some(p) = f(i, w)? {
                 col.set(i, p);
@@ -338,7 +338,7 @@ impl Ctx<'_> {
         frame: &WindowBounds,
         mut fill: impl FnMut(&WindowPiece<'_>, &mut super::Column) -> Res<()>,
     ) -> Res<Row> {
-        let mut col = super::Column::absent(tl.n);
+        let mut col = super::Column::absent(frame.steps(&series.samples.times, tl));
         self.each_piece(&series.samples.times, tl, frame, |piece| {
             self.samples_queryable.set(self.samples_queryable.get() + piece.samples as u64);
             fill(&piece, &mut col)
@@ -355,7 +355,7 @@ impl Ctx<'_> {
         frame: &WindowBounds,
         mut f: impl FnMut(usize, &Window<'_>) -> Option<f64>,
     ) -> Res<Row> {
-        let mut col = super::Column::absent(tl.n);
+        let mut col = super::Column::absent(frame.steps(&series.samples.times, tl));
         self.each_window(series, tl, frame, |i, w| {
             if let Some(v) = f(i, &w) {
                 col.set_float(i, v);

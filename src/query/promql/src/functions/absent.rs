@@ -45,7 +45,7 @@ impl Ctx<'_> {
 }
 
 fn emit(arg: &PlanNode, present: &[bool], sink: RowSink<'_>) -> Res<()> {
-    let mut col = Column::absent(present.len());
+    let mut col = Column::absent(0..present.len());
     for (i, _) in present.iter().enumerate().filter(|(_, p)| !**p) {
         col.set_float(i, 1.0);
     }

@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use koios_model::{Labels, LabelsBuilder, METRIC_NAME, Matcher};
 
 use crate::aggregates::Groups;
-use crate::api::EvalError;
+use crate::api::{EvalError, MemoryCharge};
 use crate::binary::go_labels;
 use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
 use crate::plan::{CallNode, PlanNodeKind, SelectNode};
@@ -23,7 +23,15 @@ const IDENTIFYING: [&str; 2] = ["instance", "job"];
 /// An info series, with the time of its sample at each step.
 struct InfoRow {
     labels: Labels,
+    /// The step at which `times` begins.
+    first: usize,
     times: Vec<Option<i64>>,
+}
+
+impl InfoRow {
+    fn time(&self, step: usize) -> Option<i64> {
+        *self.times.get(step.checked_sub(self.first)?)?
+    }
 }
 
 impl Ctx<'_> {
@@ -41,13 +49,13 @@ impl Ctx<'_> {
         let needs_match = wanted.iter().any(|m| !m.matches_empty());
         let names: Vec<&Matcher> = select.matchers.iter().filter(|m| m.name == METRIC_NAME).collect();
         let base = self.collect(&c.args[0], tl)?;
-        let mut out = Groups::new();
+        let (mut out, mut charge) = (Groups::new(), self.budget.charge());
         for row in &base.rows {
             self.count_row_work(row)?;
             // Info series do not get data labels themselves.
             let is_info = names.iter().all(|m| m.matches(row.labels.metric_name()));
             if is_info {
-                add(&mut out, row.labels.clone(), row, 0..tl.n);
+                add(&mut out, row.labels.clone(), row, row.col.steps(), &mut charge)?;
                 continue;
             }
             let id = row.labels.keep(&IDENTIFYING);
@@ -67,7 +75,7 @@ impl Ctx<'_> {
                         l
                     }
                 };
-                add(&mut out, labels, row, step..step + 1);
+                add(&mut out, labels, row, step..step + 1, &mut charge)?;
             }
         }
         out.into_rows().try_for_each(sink)
@@ -78,19 +86,20 @@ impl Ctx<'_> {
         let mut charge = self.budget.charge();
         let frame = self.lookback_windows(select);
         self.each_series(select, |_, labels, columns| {
-            let mut times = vec![None; tl.n];
+            let steps = frame.steps(&columns.times, tl);
+            let (first, mut times) = (steps.start, vec![None; steps.len()]);
             let mut histogram = false;
             self.each_instant(&frame, tl, columns, |i, at| {
                 histogram |= columns.histogram(at).is_some();
-                times[i] = Some(columns.times[at]);
+                times[i - first] = Some(columns.times[at]);
             })?;
             if histogram {
                 let text = format!("this should be an info metric, with float samples: {}", labels);
                 return Err(EvalError::exec(text));
             }
             if times.iter().any(Option::is_some) {
-                charge.add(tl.n as u64)?;
-                infos.push(InfoRow { labels, times });
+                charge.add(times.len() as u64)?;
+                infos.push(InfoRow { labels, first, times });
             }
             Ok(())
         })?;
@@ -99,25 +108,35 @@ impl Ctx<'_> {
 }
 
 /// Adds some steps of a row to the result with other labels.
-fn add(out: &mut Groups<Column>, labels: Labels, row: &Row, steps: Range<usize>) {
-    let g = out.find(labels, row.drop_name, || Column::absent(row.col.len()));
+fn add(
+    out: &mut Groups<Column>,
+    labels: Labels,
+    row: &Row,
+    steps: Range<usize>,
+    charge: &mut MemoryCharge,
+) -> Res<()> {
+    let g = out.find(labels, row.drop_name, || Column::absent(row.col.steps()));
+    if let added @ 1.. = out.list[g].2.widen(row.col.steps()) {
+        charge.add(added)?;
+    }
     for (i, point) in steps.filter_map(|i| Some((i, row.col.get(i).to_point()?))) {
         out.list[g].2.set(i, point);
     }
+    Ok(())
 }
 
 /// For each info metric among the candidates, the series with the newest sample at a step.
 fn newest(infos: &[InfoRow], candidates: &[usize], step: usize) -> Res<Vec<usize>> {
     let mut best: Vec<usize> = Vec::new();
     for &i in candidates {
-        let Some(t) = infos[i].times[step] else {
+        let Some(t) = infos[i].time(step) else {
             continue;
         };
         let name = infos[i].labels.metric_name();
         match best.iter_mut().find(|b| infos[**b].labels.metric_name() == name) {
             None => best.push(i),
             Some(b) => {
-                let other = infos[*b].times[step].unwrap_or(i64::MIN);
+                let other = infos[*b].time(step).unwrap_or(i64::MIN);
                 if other == t {
                     let (a, b) = (go_labels(&infos[*b].labels), go_labels(&infos[i].labels));
                     let text = format!(

@@ -7,7 +7,9 @@ use koios_model::FloatHistogram;
 use koios_model::format::{float_om, parse_go_float};
 
 use crate::aggregates::{Groups, check_label_name};
-use crate::engine::{CellRef, CollectedRows, Column, Ctx, ForcedMonotonicity, Res, Row, RowSink, Timeline};
+use crate::engine::{
+    CellRef, CollectedRows, Column, Ctx, ForcedMonotonicity, Res, Row, RowSink, Timeline, hull,
+};
 use crate::histograms::{ClassicBuckets, NanEffect, classic_fraction, classic_quantile, fraction, quantile};
 use crate::plan::{CallNode, PlanNode};
 use crate::syntax::ast::Span;
@@ -61,7 +63,7 @@ impl Ctx<'_> {
                 for (i, cell) in row.col.present() {
                     self.count_work(row.labels.heap_bytes())?;
                     let labels = row.labels.with(label, &float_om(q[i]));
-                    let g = by_value.find(labels, row.drop_name, || Column::absent(tl.n));
+                    let g = by_value.find(labels, row.drop_name, || Column::absent(row.col.steps()));
                     if let CellRef::Float(v) = cell {
                         by_value.list[g].2.set_float(i, v);
                     }
@@ -156,16 +158,22 @@ impl Ctx<'_> {
                 families.list[g].2.native.push(row);
             }
         }
-        let mut out = Vec::new();
+        let (mut out, mut charge) = (Vec::new(), self.budget.charge());
         let mut buckets = ClassicBuckets::new();
         for (labels, drop_name, mut family) in families.list {
             // So each step finds them in order.
             family.buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
             self.count_work(tl.n)?;
             let metric = labels.metric_name();
-            let mut classic = Column::absent(tl.n);
-            let mut native: Vec<Column> = family.native.iter().map(|_| Column::absent(tl.n)).collect();
-            for i in 0..tl.n {
+            let rows = family.buckets.iter().map(|(_, row)| row).chain(&family.native);
+            let Some(mut classic) = hull(rows.clone().map(|row| row.col.steps())).map(Column::absent) else {
+                continue;
+            };
+            // The steps between the rows were not charged when they were collected.
+            charge.add(classic.len().saturating_sub(rows.map(|row| row.col.len()).sum()) as u64)?;
+            let mut native: Vec<Column> =
+                family.native.iter().map(|row| Column::absent(row.col.steps())).collect();
+            for i in classic.steps() {
                 let (buckets_here, natives) = (family.buckets.len(), family.native.len());
                 self.count_work(BUCKET_WORK * (1 + buckets_here) + NATIVE_WORK * natives)?;
                 buckets.clear();

@@ -28,7 +28,8 @@ impl Ctx<'_> {
             self.notes.sort_in_range(span);
         } else {
             let descending = c.func.name == "sort_desc";
-            let order = |a: &Row, b: &Row| value_order(a.col.raw()[0], b.col.raw()[0], descending);
+            let value = |row: &Row| row.col.get(0).float().unwrap_or(f64::NAN);
+            let order = |a: &Row, b: &Row| value_order(value(a), value(b), descending);
             *rows = sorted(std::mem::take(rows), COMPARISON, self.control, order)?;
         }
         std::mem::take(rows).into_iter().try_for_each(sink)

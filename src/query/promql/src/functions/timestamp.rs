@@ -24,7 +24,7 @@ impl Ctx<'_> {
         let unique = self.stays_unique(arg);
         let frame = self.lookback_windows(select);
         self.each_series(select, |number, labels, columns| {
-            let mut col = Column::absent(tl.n);
+            let mut col = Column::absent(frame.steps(&columns.times, tl));
             self.each_instant(&frame, tl, columns, |i, at| {
                 let t = if start { columns.start(at) } else { columns.times[at] };
                 col.set_float(i, seconds(t));

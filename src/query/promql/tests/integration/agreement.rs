@@ -5,6 +5,7 @@
 //! use the range itself (`start()`, `end()`, `step()`, `range()`) are left out, because their results differ.
 
 mod partitions;
+mod short_lives;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

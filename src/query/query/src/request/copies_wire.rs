@@ -283,6 +283,7 @@ mod tests {
             key: labels("k"),
             labels: labels("l"),
             drop_name: true,
+            first: 300,
             values: vec![-0.0].into(),
             encoded: vec![9],
         };

@@ -257,7 +257,7 @@ impl Ctx<'_> {
             }
             RangeFunction::Variance { root } if plain && tl.n > 1 => self
                 .stepwise_row(series, tl, frame, |piece, col| {
-                    let out = &mut col.raw_mut()[piece.first..];
+                    let out = col.raw_mut(piece.first);
                     self.in_lanes(piece.windows, out, |windows, out| {
                         variance::of_windows(&samples.values, windows, root, out)
                     })
@@ -302,7 +302,7 @@ impl Ctx<'_> {
         frame: &WindowBounds,
     ) -> Res<Row> {
         self.stepwise_row(series, tl, frame, |piece, col| {
-            let out = &mut col.raw_mut()[piece.first..];
+            let out = col.raw_mut(piece.first);
             if !is_mean {
                 sums.sums(piece.windows, out);
                 return Ok(());

@@ -85,7 +85,7 @@ impl FloatRate {
                 self.factors.clear();
                 Extrapolation::of_piece(&samples.times, piece, divisor, &mut self.shapes, &mut self.factors);
             }
-            let cells = &mut col.raw_mut()[piece.first..];
+            let cells = col.raw_mut(piece.first);
             let done = if has_drops {
                 0
             } else {

@@ -7,7 +7,7 @@ use crate::request::missing_range::{MissingRange, Remedy};
 use crate::samples::selected_series::SeriesContent;
 
 /// Raise it when these bytes or the meaning of rows change. Sites with another format send chunks.
-pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 2;
 /// Zstandard at this level is quicker than a link between regions, and removes repeated labels and absent values.
 const LEVEL: i32 = 1;
 /// A change goes unnoticed with a probability of 2^-39. With all eight bytes, versions would be as large as a row.
