@@ -13,6 +13,8 @@ SAMPLES = 180
 MOMENTS = 29
 BOUNDS = ["0.005", "0.01", "0.025", "0.05", "0.1", "0.25", "0.5", "1.0", "2.5", "5.0", "10.0", "+Inf"]
 NATIVE_BUCKETS = 40
+# cAdvisor exposes when it has last looked at a container. That is up to this long before the scrape.
+LAG_MS = 15_000
 
 CPU = 'rate(cpu_seconds_total{image!=""}[5m])'
 QUERIES = {
@@ -75,20 +77,29 @@ def series_of(pod: int, name: str) -> Iterator[Labels]:
         yield from (labels | {"__name__": "classic_seconds_bucket", "le": bound} for bound in BOUNDS)
 
 
-def rounds(pods: int, start: int, ends: list[int]) -> Iterator[list[bytes]]:
+def with_own_times(samples: list[bytes], first_second: int, container: str) -> list[bytes]:
+    """The same values at the times at which cAdvisor has looked at a container."""
+    noise, values = random.Random(container), (struct.unpack_from("<d", sample, 3)[0] for sample in samples)
+    return [encode_sample((first_second + n * INTERVAL) * 1000 - noise.randrange(LAG_MS), value) for n, value in enumerate(values)]
+
+
+def rounds(pods: int, start: int, ends: list[int], has_own_times: bool = False) -> Iterator[list[bytes]]:
     """All encoded series again and again, each time with their further samples before one of the positions in `ends`."""
     noise, moments, series = random.Random(1), [columns(start + n) for n in range(MOMENTS)], []
     for pod in range(pods):
         replaced = [noise.randrange(10, SAMPLES - 10)] * (pod % 2)
         for first, end in itertools.pairwise([0, *replaced, SAMPLES]):
             for labels in series_of(pod, f"app-{pod % 200}-{noise.getrandbits(32):08x}"):
-                series.append((encode_labels(labels), moments[pod % MOMENTS][labels.get("le", labels["__name__"])], first, end))
+                column = moments[pod % MOMENTS][labels.get("le", labels["__name__"])]
+                if has_own_times and "container" in labels:
+                    column = with_own_times(column, start + pod % MOMENTS, labels["pod"] + labels["container"])
+                series.append((encode_labels(labels), column, first, end))
     for at, until in itertools.pairwise([0, *ends]):
         parts = ((labels, column[max(first, at) : min(end, until)]) for labels, column, first, end in series)
         yield [labels + b"".join(samples) for labels, samples in parts if samples]
 
 
-def batches(pods: int, start: int, at_once: int = 10) -> Iterator[list[bytes]]:
+def batches(pods: int, start: int, at_once: int = 10, has_own_times: bool = False) -> Iterator[list[bytes]]:
     """The series of `rounds`, for one request at a time, each with up to `at_once` samples."""
-    for encoded in rounds(pods, start, [*range(at_once, SAMPLES, at_once), SAMPLES]):
+    for encoded in rounds(pods, start, [*range(at_once, SAMPLES, at_once), SAMPLES], has_own_times):
         yield from (encoded[n : n + 1000] for n in range(0, len(encoded), 1000))

@@ -20,7 +20,9 @@ from servers import VICTORIA_METRICS, System, bucket_flag, get
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--pods", type=int, default=1500)
-    pods = parser.parse_args().pods
+    parser.add_argument("--own-times", action="store_true", help="each container has irregular timestamps, as from cAdvisor")
+    args = parser.parse_args()
+    pods = args.pods
     with contextlib.ExitStack() as stack:
         systems = {name: stack.enter_context(System()) for name in ["one node", "three nodes", "Prometheus"]}
         for name, nodes in [("one node", 1), ("three nodes", 3)]:
@@ -32,7 +34,7 @@ def main() -> None:
             systems["VictoriaMetrics"].start("-httpListenAddr", VICTORIA_METRICS, "-search.minStalenessInterval=5m")
 
         end = int(time.time()) - 60
-        for batch in dashboard_load.batches(pods, end - dashboard_load.SAMPLES * dashboard_load.INTERVAL):
+        for batch in dashboard_load.batches(pods, end - dashboard_load.SAMPLES * dashboard_load.INTERVAL, has_own_times=args.own_times):
             for system in systems.values():
                 get(urllib.request.Request(f"{system.url}/api/v1/write", remote_write.request_body(batch), remote_write.HEADERS))
         for system in systems.values():

@@ -4,6 +4,8 @@
 //! chunk that is damaged, or has extreme times, to `XorIter`. Invariant: the result is exactly that of `XorIter`; a
 //! property test compares them.
 
+use std::hint::select_unpredictable;
+
 use koios_model::SampleColumns;
 
 use crate::varbit::signed;
@@ -70,17 +72,28 @@ impl Bits<'_> {
     fn peek_wide(self, at: usize) -> u64 {
         self.peek(at) >> 32 << 32 | self.peek(at + 32) >> 32
     }
+
+    /// At least `width` bits from three after `at`. `word` is the `peek` there.
+    #[inline(always)]
+    fn difference(self, at: usize, word: u64, width: u32) -> u64 {
+        if 3 + width <= PEEK_BITS { word << 3 } else { self.peek_wide(at + 3) }
+    }
+}
+
+/// The first time, value and interval, and the bytes after them.
+#[inline(always)]
+fn read_start(mut body: &[u8]) -> Option<(i64, u64, i64, &[u8])> {
+    let t = get_varint(&mut body).filter(|t| t.unsigned_abs() < TIME_MAX)?;
+    let (first, mut rest) = body.split_first_chunk::<8>()?;
+    Some((t, u64::from_be_bytes(*first), get_uvarint(&mut rest)? as i64, rest))
 }
 
 /// Fills both columns. `None` unless the chunk is valid, has at least two samples, and its times are within the limits.
 fn decode_usual(body: &[u8], repeats: bool, times: &mut [i64], values: &mut [f64]) -> Option<()> {
     let (bits, count) = (Bits { bytes: body, last: u64::from_be_bytes(*body.last_chunk()?) }, times.len());
-    let (values, mut rest) = (values.get_mut(..count)?, body);
-    let mut t = get_varint(&mut rest).filter(|t| t.unsigned_abs() < TIME_MAX)?;
-    let (first, mut rest) = rest.split_first_chunk::<8>()?;
-    let mut v = u64::from_be_bytes(*first);
+    let (values, (mut t, mut v, mut delta, rest)) = (values.get_mut(..count)?, read_start(body)?);
     let is_usual = |delta: &i64| (i64::from(!repeats)..DELTA_MAX).contains(delta);
-    let mut delta = Some(get_uvarint(&mut rest)? as i64).filter(is_usual)?;
+    Some(delta).filter(is_usual)?;
     (*times.first_mut()?, values[0]) = (t, f64::from_bits(v));
     // Before the first difference, the window has all 64 bits.
     let (mut leading, mut width, mut mask) = (0, 64, u64::MAX);
@@ -106,8 +119,7 @@ fn decode_usual(body: &[u8], repeats: bool, times: &mut [i64], values: &mut [f64
                 at += 11;
                 word = bits.peek(at);
             }
-            let diff = if 3 + width <= PEEK_BITS { word << 3 } else { bits.peek_wide(at + 3) };
-            (t, v) = (t + delta, v ^ (diff >> leading & mask));
+            (t, v) = (t + delta, v ^ (bits.difference(at, word, width) >> leading & mask));
             (times[done], values[done]) = (t, f64::from_bits(v));
             (done, at) = (done + 1, at + 3 + width as usize);
         }
@@ -127,15 +139,37 @@ fn decode_usual(body: &[u8], repeats: bool, times: &mut [i64], values: &mut [f64
             (done, at) = (done + 1, at + 3 + width as usize);
             word = bits.peek(at);
         }
-        if word >> 63 != 0 && done < count {
-            let (dod, len) =
-                if word >> 62 == 0b10 { (signed(word << 2 >> 50, 14), 16) } else { wide_dod(bits, at) };
+        // Exporters with timestamps of their own, such as cAdvisor, change the interval with each sample.
+        while word >> 63 != 0 && done < count {
+            let (dod, len) = if word >> 61 == 0b111 { wide_dod(bits, at) } else { narrow_dod(word) };
             delta = Some(delta.wrapping_add(dod)).filter(is_usual)?;
             at += len - 1;
             word = bits.peek(at);
+            if word & 1 << 62 == 0 {
+                at += 2;
+                word = if word & 1 << 61 == 0 { bits.peek(at) } else { word << 2 };
+            } else if word & 1 << 61 == 0 {
+                v ^= bits.difference(at, word, width) >> leading & mask;
+                at += 3 + width as usize;
+                word = bits.peek(at);
+            } else {
+                break;
+            }
+            t += delta;
+            (times[done], values[done], done) = (t, f64::from_bits(v), done + 1);
         }
     }
     (at <= body.len() * 8).then_some(())
+}
+
+/// Like `wide_dod`, for the two shortest classes. They alternate at random where intervals differ by seconds.
+#[inline(always)]
+fn narrow_dod(word: u64) -> (i64, usize) {
+    // The range of a class is shifted by one against two's complement.
+    let of_class =
+        |prefix: u32, width: u32| (word << prefix).wrapping_sub(1 << (64 - width)) as i64 >> (64 - width);
+    let is_longer = word >> 62 & 1;
+    (select_unpredictable(is_longer == 1, of_class(3, 17), of_class(2, 14)) + 1, 16 + 4 * is_longer as usize)
 }
 
 /// The delta of deltas at position `at`, of any class but zero, and its number of bits.

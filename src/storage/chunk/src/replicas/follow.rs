@@ -47,7 +47,7 @@ pub(super) fn follow(runs: &mut [Run], range: (i64, i64), is_counter: bool, out:
         runs[current].at = at + 1;
         runs.iter_mut().for_each(|run| run.at = run.position_after(last));
         let others = runs.iter().enumerate().filter(|(number, _)| *number != current);
-        let fillers = others.filter_map(|(number, run)| Some((run.filler(last, next)?, number)));
+        let fillers = others.filter_map(|(number, run)| Some((run.filler(run.at, last, next)?, number)));
         match fillers.min_by_key(|(at, number)| runs[*number].times()[*at]) {
             Some((at, number)) => {
                 counter.switch_to(&runs[number], last);
@@ -70,7 +70,7 @@ impl Run {
         self.at + count_while(self.times().get(self.at..self.end).unwrap_or_default(), |t| *t <= last)
     }
 
-    /// For how many of the first steps between the `followed` times this run is surely no `filler`.
+    /// For how many of the first steps between the `followed` times this run is no `filler`.
     fn steps_without_gap(&self, followed: &[i64]) -> usize {
         let (times, at) = (self.times(), self.position_after(followed[0]));
         let Some(first) = times[..self.end].get(at) else { return followed.len() - 1 };
@@ -83,20 +83,34 @@ impl Run {
             let is_short = next.wrapping_sub(last) as u64 <= interval.wrapping_add(interval / 2);
             (before < last && last < t && is_short) || (before <= last && next <= t)
         };
-        followed.windows(2).zip(times[from..].windows(3)).take_while(has_no_gap).count().max(before_first)
+        let usual = followed
+            .windows(2)
+            .zip(times[from..].windows(3))
+            .take_while(has_no_gap)
+            .count()
+            .max(before_first);
+        // Irregular times soon break that rule, mostly without a gap.
+        let mut at = self.position_after(followed[usual]);
+        let is_no_filler = |step: &&[i64]| {
+            at += times[at..self.end].iter().take_while(|t| **t <= step[0]).count();
+            self.filler(at, step[0], Some(step[1])).is_none()
+        };
+        usual + followed[usual..].windows(2).take_while(is_no_filler).count()
     }
 
     /// The position at which this run takes over from one that has a sample at `last` and the following one at `next`.
-    fn filler(&self, last: i64, next: Option<i64>) -> Option<usize> {
+    /// `from` is `position_after(last)`.
+    #[inline]
+    fn filler(&self, from: usize, last: i64, next: Option<i64>) -> Option<usize> {
         let times = self.times();
-        let t = *times[..self.end].get(self.at)?;
-        let before = self.at.checked_sub(1).map(|at| times[at]);
+        let t = *times[..self.end].get(from)?;
+        let before = from.checked_sub(1).map(|at| times[at]);
         if before == Some(last) || (before.is_none() && next.is_none()) {
             // The runs have one schedule, or they do not overlap.
-            return next.is_none_or(|next| t < next).then_some(self.at);
+            return next.is_none_or(|next| t < next).then_some(from);
         }
-        let interval = interval_at(times, self.at).unwrap_or(0);
-        let at = self.at + usize::from(t.abs_diff(last) < interval / 2);
+        let interval = interval_at(times, from).unwrap_or(0);
+        let at = from + usize::from(t.abs_diff(last) < interval / 2);
         let filled = *times[..self.end].get(at)?;
         let is_gap = match next {
             Some(next) => {

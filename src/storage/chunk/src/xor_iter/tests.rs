@@ -166,6 +166,20 @@ proptest! {
     }
 
     #[test]
+    fn times_of_an_exporter_round_trip(
+        steps in proptest::collection::vec((prop_oneof![1 => Just(30_000i64), 9 => 1i64..70_000], 0u64..3), 2..130),
+        changed_bits in any::<u64>(),
+    ) {
+        let samples = Vec::from_iter(steps.iter().scan(0, |t, (step, level)| {
+            *t += step;
+            Some((*t, level / 2 * changed_bits))
+        }));
+        let bytes = encode(&Vec::from_iter(samples.iter().map(|&(t, v)| (t, f64::from_bits(v)))));
+        prop_assert_eq!(decode(&bytes), samples);
+        (0..bytes.len()).step_by(7).for_each(|cut| same_both_ways(&bytes[..cut]));
+    }
+
+    #[test]
     fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let mut out = SampleColumns::default();
         let _ = decode_xor(&bytes, &mut out);
