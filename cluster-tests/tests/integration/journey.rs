@@ -10,6 +10,7 @@ use std::time::Duration;
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::recorded::{cases, copy, differing, read_json};
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 use koios_testing::data;
 use serde_json::{Value, json};
@@ -189,4 +190,23 @@ async fn every_sample_is_there_at_each_step() {
     journey.push().await;
 
     journey.restart_all("the upgrade", |spec| NodeSpec { program: None, ..spec }).await;
+}
+
+#[tokio::test]
+async fn no_block_of_a_former_store_is_left_to_nodes_that_never_had_it() {
+    let root = scratch();
+    let (spec, store) = (NodeSpec::new("a", root.path()).without_block_checks(), root.path().join("store"));
+    super::cluster_settings::write_history(&spec, &Vec::from_iter((1..=12).map(|day| day * 24)));
+    std::fs::rename(spec.dir.join("bucket"), &store).unwrap();
+    let config = json!({"type": "FILESYSTEM", "config": {"directory": store}});
+    let mut a = spec.clone().arg(format!("--objstore.config={config}")).start();
+    let others = ["b", "c", "d"].map(|name| NodeSpec::new(name, root.path()).join(&spec).start());
+    until_equal((), async || a.api().all_ready(4).await).await;
+    let (api, query) = (others[0].api().uncached(), "sum(count_over_time(orders[14d]))");
+    let samples = until("the history", TIMEOUT, async || a.api().number(query, now()).await).await;
+    a.kill();
+    let a = spec.start();
+    until_equal(true, async || Ok(a.log().contains("nothing is left in the former bucket"))).await;
+    std::fs::remove_dir_all(&store).unwrap();
+    until_equal(samples, async || api.number(query, now()).await).await;
 }

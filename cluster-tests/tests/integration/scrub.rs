@@ -205,7 +205,9 @@ async fn a_damaged_block_of_a_former_bucket_is_missed_after_its_node_has_left() 
     let mut a = spec.start();
     let b = NodeSpec::new("b", dir.path()).join(&spec).start();
     until_equal((), async || b.api().all_ready(2).await).await;
-    may_not_stop(&a, "false", "former bucket").await;
+    for restart in ["true", "false"] {
+        may_not_stop(&a, restart, "former bucket").await;
+    }
     a.terminate();
     a.wait(std::time::Duration::from_secs(120)).expect("the node stops");
     let found = b.api().vector("last_over_time(orders[1d])", now() - 4.0 * 3600.0).await;

@@ -347,7 +347,10 @@ impl RunningNode {
         components.blocks.import_prometheus(settings, &components.cluster).await?;
         components.ingest.limit_metrics(settings, gossip);
         components.ingest.open_shards(settings, &components.blocks.storage, &components.cluster).await?;
-        components.blocks.open_former_buckets(settings, self.opened.former(), gossip).await;
+        components
+            .blocks
+            .open_former_buckets(settings, self.opened.former(), gossip, api.peers.reports())
+            .await;
         components.blocks.open_catalogue(settings);
         self.opened.follow(&components.runtime.tasks, gossip, &components.blocks.storage.catalogue);
         components.check_bucket(settings);

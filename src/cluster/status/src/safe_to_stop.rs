@@ -99,7 +99,8 @@ fn hand_over_failure(input: &StatusInput<'_>) -> Option<String> {
     if let Some((id, _, why)) = input.catalogue.irreplaceable_damage().next() {
         return Some(format!("block {id} cannot be copied: {why}; {RESTORE_BLOCK}"));
     }
-    second_copies::last_failure(input, &input.view.me)
+    let former = status.first_notice(&[BucketIssue::Former]).map(|notice| notice.cause);
+    former.or_else(|| second_copies::last_failure(input, &input.view.me))
 }
 
 /// Text for a node that waits for another one to stop first.

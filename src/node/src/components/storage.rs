@@ -13,6 +13,7 @@ use koios_node_bucket::known_buckets::KnownBucket;
 use koios_node_bucket::{Installation, InstallationSetup, NodeBucket, NodeBucketSetup};
 use koios_node_storage::catalogue_handle::peers_have_catalogue_now;
 use koios_node_storage::{StorageError, metrics};
+use koios_peer_calls::NodeReports;
 use koios_telemetry::MetricWriter;
 use tokio::runtime::Handle;
 
@@ -53,6 +54,7 @@ impl BlockComponents {
         settings: &Settings,
         known: &[KnownBucket],
         gossip: &Arc<Gossip>,
+        reports: &NodeReports,
     ) {
         let readers = FormerReaders {
             cache_bytes: settings.config.koios.store.disk_cache_size,
@@ -62,7 +64,14 @@ impl BlockComponents {
         let setup = FormerBucketsSetup {
             peers_see: peers_have_catalogue_now(gossip, &self.storage.catalogue.view),
             keep: Duration::from_millis(settings.query_timeout_ms) + Duration::from_secs(30),
-            rank: copier_rank(gossip.clone(), clock, settings.own_bucket, settings.retention.time_ms),
+            rank: copier_rank(
+                gossip.clone(),
+                reports.clone(),
+                known,
+                clock,
+                settings.own_bucket,
+                settings.retention.time_ms,
+            ),
         };
         readers.start(&self.runtime.tasks, known, self.storage.blocks.clone(), setup).await;
     }

@@ -191,7 +191,11 @@ pub struct FormerBuckets {
 impl FormerBuckets {
     /// Moves the blocks of `sources`, which queries already see.
     pub fn new(storage: Arc<BlockStorage>, setup: FormerBucketsSetup, sources: Vec<FormerSource>) -> Self {
-        Self { storage, setup, sources, failures: BTreeMap::new(), error: None }
+        let left = sources.iter().map(|source| source.former.left().blocks().len()).sum();
+        let buckets = Self { storage, setup, sources, failures: BTreeMap::new(), error: None };
+        // The first round may wait long for a bucket.
+        buckets.report_progress(left);
+        buckets
     }
 
     /// Runs until nothing is left.

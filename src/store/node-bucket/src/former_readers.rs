@@ -8,15 +8,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{Gossip, Member, owners};
+use koios_cluster::{Gossip, Member, NodeState, owners};
 use koios_model::Clock;
 use koios_node_storage::BlockStorage;
 use koios_objstore::{Bucket, BucketConfig};
+use koios_peer_calls::{NodeReports, Report};
 use koios_query::coordinator::fragment_plan::{BLOCK_OWNERS, block_key, nodes_on_bucket};
 use koios_runtime::Tasks;
 use koios_store::{
     BlockPool, Catalogue, CatalogueView, FormerBucket, OwnBlocks, VisibilityDelays, recall_blocks,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::bucket_files::{KNOWN_BLOCKS, notes, own_directory, own_directory_id};
 use crate::former_buckets::{CopierRank, FormerBuckets, FormerBucketsSetup, FormerSource};
@@ -107,14 +109,26 @@ impl FormerReaders {
     }
 }
 
+/// The identities of the buckets that a node has used before, and so can read.
+#[derive(Serialize, Deserialize)]
+struct FormerBucketsReport(Vec<String>);
+
+impl Report for FormerBucketsReport {
+    const NAME: &'static str = "former_buckets";
+}
+
 /// Which of several nodes copies a block first. Nobody does while a node still uses the former bucket. Into
-/// directories of single nodes, `BLOCK_OWNERS` nodes copy it, if its samples are within the retention.
+/// directories of single nodes, `BLOCK_OWNERS` of the nodes that know the bucket copy it, if its samples are within
+/// the retention. Tells the peers that this node has the `known` ones.
 pub fn copier_rank(
     gossip: Arc<Gossip>,
+    reports: NodeReports,
+    known: &[KnownBucket],
     clock: Arc<dyn Clock>,
     own_bucket: bool,
     retention_ms: i64,
 ) -> CopierRank {
+    reports.publish(Some(&FormerBucketsReport(known.iter().map(|bucket| bucket.id.clone()).collect())));
     Arc::new(move |former, meta| {
         let view = gossip.view();
         let uses = |m: &Arc<Member>| m.name != view.me && m.is_alive() && m.record.bucket == former;
@@ -125,7 +139,17 @@ pub fn copier_rank(
             return None;
         }
         let stores = if own_bucket {
-            view.ready_members("store")
+            // Earlier versions have no report.
+            let knows = |m: &Arc<Member>| {
+                reports
+                    .get::<FormerBucketsReport>(m)
+                    .is_none_or(|known| known.0.iter().any(|id| id == former))
+            };
+            // A node that stops keeps its share, so that its hand-over fails while any of that is left.
+            let is_stopping =
+                |me: &&Arc<Member>| matches!(me.record.state, NodeState::Draining | NodeState::Leaving);
+            let stopping = view.local_member().filter(is_stopping).cloned();
+            view.ready_members("store").into_iter().filter(knows).chain(stopping).collect()
         } else {
             nodes_on_bucket(&view, &view.local_member()?.record.bucket)
         };
