@@ -15,10 +15,10 @@ from collections.abc import Callable
 TEXT = "text/plain; version=0.0.4"
 
 
-def serve(page: Callable[[str, int], bytes], content_type: str = TEXT) -> str:
-    """Returns the address. `page` gets a path and the current second, once for all servers that ask within it."""
+def serve(page: Callable[[str, int], bytes], content_type: str = TEXT, cached_pages: int = 512) -> str:
+    """Returns the address. `page` gets a path and the current second, once for all servers that ask within it while it is cached."""
 
-    @functools.lru_cache(512)
+    @functools.lru_cache(cached_pages)
     def response(path: str, second: int, takes_gzip: bool) -> bytes:
         body = gzip.compress(page(path, second), 1) if takes_gzip else page(path, second)
         headers = f"Content-Type: {content_type}\r\nContent-Length: {len(body)}\r\n" + "Content-Encoding: gzip\r\n" * takes_gzip

@@ -43,7 +43,9 @@ fn write_head(dir: &Path, times: Range<i64>) -> Shard {
         let series =
             BOTH.map(|name| SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", name)])));
         let entries = series.map(|series| SampleEntry { series, t, v: (t as f64).into() }).into();
-        assert!(shard.append(&AppendBatch { entries }).unwrap().rejected.is_empty());
+        assert!(
+            shard.append(&AppendBatch { entries, ..AppendBatch::default() }).unwrap().rejected.is_empty()
+        );
         if t == times.start.midpoint(times.end) {
             shard.begin_checkpoint().unwrap().run().unwrap();
         }

@@ -513,7 +513,10 @@ pub(super) mod tests {
         let syncer = shard.syncer();
         let (mailbox, stop) = start(shard);
         let series = SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "m")]));
-        let batch = AppendBatch { entries: vec![SampleEntry { series, t: 1_000, v: 1.0.into() }] };
+        let batch = AppendBatch {
+            entries: vec![SampleEntry { series, t: 1_000, v: 1.0.into() }],
+            ..AppendBatch::default()
+        };
         let appended = mailbox.ask(Append(batch), TIMEOUT).await.unwrap().unwrap();
         let synced = async {
             while syncer.durable() < appended.lsn {

@@ -158,7 +158,8 @@ impl ShardWriter for ShardRouter {
         let _running = self.epochs.begin(oldest, newest);
         let mut written = WriteResult { ids: vec![None; if has_labels { len } else { 0 }], rejected };
         let requests = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
-            |(shard, (batch, positions))| async move {
+            |(shard, (mut batch, positions))| async move {
+                batch.names_scraped_series = has_labels && affinity != ShardAffinity::BySeries;
                 (shard, positions, self.shards[shard].ask(Append(batch), TIMEOUT).await)
             },
         );

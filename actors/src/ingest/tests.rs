@@ -49,6 +49,38 @@ async fn a_cached_series_that_the_head_has_removed_is_created_again() {
     stop();
 }
 
+#[actix::test]
+async fn small_and_large_scrapes_mark_their_series() {
+    use koios_heads::shard_routing::RoutedWrites;
+    use koios_heads::{SampleWrite, ShardAffinity, ShardWriter, WriteKey};
+
+    let dir = tempfile::tempdir().unwrap();
+    let (shard, _) = Shard::open(ShardOptions::new(dir.path(), 0), ManualClock::at(9000)).unwrap();
+    let (view, (mailbox, stop)) = (shard.view(), start(shard));
+    let router = ShardRouter::new(vec![mailbox]);
+    for (size, affinity) in [
+        (1, ShardAffinity::BySeries),
+        (2, ShardAffinity::BySource(0)),
+        (2 * PART, ShardAffinity::BySource(0)),
+    ] {
+        let mut routed = RoutedWrites::new(router.shard_count(), size, affinity);
+        for n in 0..size {
+            let labels = Labels::from_pairs([("__name__", format!("m_{size}_{n}"))]);
+            routed.add(SampleWrite {
+                series: WriteKey::Labels(ReplicaSlot::PUSHED, labels),
+                t: 1000,
+                v: 1.0.into(),
+            });
+        }
+        router.append(routed).await.unwrap();
+    }
+    assert_eq!(
+        koios_tsdb::FoundSeries::new(vec![view], &[], koios_chunk::Window::ALL).scraped(),
+        2 + 2 * PART
+    );
+    stop();
+}
+
 fn peer() -> Member {
     let gossip = ([127, 0, 0, 1], 1).into();
     let record = NodeRecord::new("z", gossip, gossip);
@@ -136,7 +168,7 @@ fn batch(name: &str, series: usize) -> AppendBatch {
         t: 1_000,
         v: 1.0.into(),
     };
-    AppendBatch { entries: (0..series).map(entry).collect() }
+    AppendBatch { entries: (0..series).map(entry).collect(), ..AppendBatch::default() }
 }
 
 #[actix::test]

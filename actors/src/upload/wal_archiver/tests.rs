@@ -88,7 +88,13 @@ impl World {
     fn append_at(&mut self, t: i64) {
         let series = SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "m")]));
         let entries = vec![SampleEntry { series, t, v: (t as f64).into() }];
-        assert!(self.shard.append(&AppendBatch { entries }).unwrap().rejected.is_empty());
+        assert!(
+            self.shard
+                .append(&AppendBatch { entries, ..AppendBatch::default() })
+                .unwrap()
+                .rejected
+                .is_empty()
+        );
     }
 
     async fn ship(&self, archiver: &WalArchiverSetup, state: &mut ArchiverState) {

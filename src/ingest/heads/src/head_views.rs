@@ -267,8 +267,8 @@ impl FoundSeries for FoundInShards {
         self.0.hashes()
     }
 
-    fn in_other_slots(&self) -> usize {
-        self.0.in_other_slots()
+    fn scraped(&self) -> usize {
+        self.0.scraped()
     }
 
     fn classes(&self, key: u64, class_of: &dyn Fn(u64) -> u16) -> Vec<u16> {

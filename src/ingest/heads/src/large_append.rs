@@ -46,6 +46,7 @@ impl LargeAppend {
         if !matches!(step, Ok(false))
             && let Some(open) = self.open.take()
         {
+            shard.mark_scraped(&self.batch, &self.done);
             shard.end_parts(open);
         }
         step

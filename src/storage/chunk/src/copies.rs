@@ -52,8 +52,9 @@ pub struct SeriesCopy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CopyTimes {
     /// Of slots with the same, the lowest one is enough. For `up` it covers the values, because there the healthiest slot counts.
+    /// Where the exporter gives the times, a head may take the digest of the samples, which it knows without decoding them.
     pub digest: u64,
-    /// `None` for `up`, in blocks, and for a series with replica labels, since it does not tell the replicas apart.
+    /// `None` then, for `up`, in blocks, and for a series with replica labels, since it does not tell the replicas apart.
     pub grid: Option<TimeGrid>,
 }
 

@@ -126,7 +126,7 @@ fn head(clock: &dyn Clock, series: usize, scrapes: i64, spill: bool) {
             t: START,
             v: value(n, 0).into(),
         });
-        let batch = AppendBatch { entries: entries.collect() };
+        let batch = AppendBatch { entries: entries.collect(), ..AppendBatch::default() };
         let start = cpu_ns();
         refs.extend(shard.append(&batch).expect("append").refs);
         ns += cpu_ns() - start;
@@ -141,7 +141,7 @@ fn head(clock: &dyn Clock, series: usize, scrapes: i64, spill: bool) {
     for part in refs.chunks(TARGET) {
         let entries =
             part.iter().map(|r| SampleEntry { series: SeriesKey::Ref(*r), t: START, v: 0.0.into() });
-        batches.push(AppendBatch { entries: entries.collect() });
+        batches.push(AppendBatch { entries: entries.collect(), ..AppendBatch::default() });
     }
     let own = batches.len() * TARGET * size_of::<SampleEntry>();
     let (mut passes, whole) = (Vec::new(), cpu_ns());

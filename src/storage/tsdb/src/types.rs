@@ -165,6 +165,8 @@ pub struct SampleEntry {
 pub struct AppendBatch {
     /// In the order in which they are appended.
     pub entries: Vec<SampleEntry>,
+    /// Whether it is a scrape in which some entries have labels. See `Shard::mark_scraped`.
+    pub names_scraped_series: bool,
 }
 
 /// One exemplar of one series.

@@ -147,7 +147,7 @@ fn head(dir: &Path, counted_ticks: std::ops::Range<u64>) -> Shard {
             t: time(tick),
             v: value(n, tick).into(),
         };
-        let batch = AppendBatch { entries: (0..TARGET).map(entry).collect() };
+        let batch = AppendBatch { entries: (0..TARGET).map(entry).collect(), ..AppendBatch::default() };
         let mut work = || {
             let appended = shard.append(&batch).expect("an append");
             assert!(appended.rejected.is_empty());

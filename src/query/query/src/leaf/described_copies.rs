@@ -6,13 +6,13 @@ use koios_model::{ReplicaSlot, SampleColumns, cooperative};
 
 use crate::leaf::fragment_reader::{BlockRead, StopReason};
 use crate::leaf::head_copies::{HeldCopies, declined};
-use crate::request::copies::{CopyBits, CopyGroups, GroupSummary, ListedCopy};
+use crate::request::copies::{CopyBits, CopyGroups, DigestKind, GroupSummary, ListedCopy};
 use crate::request::copy_groups::Grouping;
 use crate::request::error::QueryError;
 
 /// Memory that listing a copy takes, bytes.
 const LISTED_BYTES: u64 = 3 * size_of::<ListedCopy>() as u64 + 16;
-/// Pushed series are all in the first slot. Series count as scraped if more than one in this many are not.
+/// Series are grouped by their targets if more than one in this many are known to be scraped.
 const SCRAPED_SHARE: usize = 16;
 
 impl BlockRead {
@@ -57,7 +57,8 @@ impl HeldCopies {
         mut visit: impl FnMut(usize, i64, ListedCopy),
     ) -> Result<(), StopReason> {
         let keys = self.found.keys();
-        self.found.describe(wanted, detail, &mut |at, copy| {
+        // Only pushed series get that digest, and their times would not be enough.
+        self.found.describe(wanted, CopyDetail { samples: true, ..detail }, &mut |at, copy| {
             visit(at, 0, ListedCopy { key: keys[at], is_in_blocks: false, copy })
         });
         self.blocks_by_position().try_for_each(|(first, read)| {
@@ -79,18 +80,20 @@ impl HeldCopies {
         })
     }
 
-    /// Whether the copies are compared by their targets and times. Either way gives the right result.
+    /// Whether the copies are grouped by their targets. Either way gives the right result.
     fn are_scraped(&self) -> bool {
-        let (mut all, mut others) = (self.found.keys().len(), self.found.in_other_slots());
+        let (mut all, mut scraped) = (self.found.keys().len(), self.found.scraped());
+        // Blocks of the first slot do not tell, so they must not outweigh the head.
+        let is_head_scraped = scraped * SCRAPED_SHARE > all;
         for read in &self.in_blocks {
             let slot = read.block.block().slot();
             all += read.rows.len();
-            others += if slot == ReplicaSlot::PUSHED || slot.is_foreign() { 0 } else { read.rows.len() };
+            scraped += if slot == ReplicaSlot::PUSHED || slot.is_foreign() { 0 } else { read.rows.len() };
         }
         let reader = &self.sample_reader;
         let splits_replicas =
             reader.replica_labels.names.iter().any(|name| TARGET_LABELS.contains(&name.as_str()));
-        others * SCRAPED_SHARE > all && !reader.keep_replicas && !splits_replicas
+        (is_head_scraped || scraped * SCRAPED_SHARE > all) && !reader.keep_replicas && !splits_replicas
     }
 
     /// Summarizes all copies.
@@ -111,18 +114,19 @@ impl HeldCopies {
             if copy.times.grid.is_some_and(|grid| !grid.is_full) {
                 decoded.insert(at, copy.times);
             }
-            // A digest of samples covers the slot.
-            let (digest, slot) =
-                if by_target { (copy.times.digest, copy.slot) } else { (copy.samples, ReplicaSlot::PUSHED) };
+            let (digest, kind) = match copy.samples {
+                0 => (copy.times.digest, DigestKind::Times(copy.slot)),
+                digest => (digest, DigestKind::Samples),
+            };
             let (group, position) = (groups[at], &mut positions[usize::from(groups[at])]);
             if summaries.get(usize::from(*position)).is_none_or(|summary| summary.group != group) {
                 *position = summaries.len() as u16;
-                summaries.push(GroupSummary { group, copies: 0, digest: 0, slot: Some(slot) });
+                summaries.push(GroupSummary { group, copies: 0, digest: 0, kind: Some(kind) });
             }
             let summary = &mut summaries[usize::from(*position)];
             summary.copies += 1;
             summary.digest = summary.digest.wrapping_add(digest);
-            summary.slot = summary.slot.filter(|of_others| *of_others == slot && digest != 0);
+            summary.kind = summary.kind.filter(|of_others| *of_others == kind && digest != 0);
             summarized[at] = Some(group);
         })?;
         self.reader.memory.add(decoded.allocation_size() as u64).map_err(QueryError::from)?;

@@ -4,6 +4,7 @@
 //! apart by their key (`koios_chunk::key_of`), so no labels travel before the result, and the replicas of an HA pair stay
 //! together. A **group** is some series that are compared together: those of a target, or pushed ones (`copy_groups`).
 
+use hashbrown::HashSet;
 use koios_chunk::{InternedList, SeriesCopy};
 use koios_model::{BlockId, Matcher, NoMemory, ReplicaSlot};
 use koios_promql::PushdownRows;
@@ -66,8 +67,8 @@ pub(crate) struct BlockShare {
     pub taken: CopyBits,
     /// Its share of the other series, by their keys.
     pub rest: FragmentShard,
-    /// The keys of listed series for which the opposite of `rest` holds, ascending.
-    pub exceptions: Vec<u64>,
+    /// The keys of listed series for which the opposite of `rest` holds.
+    pub exceptions: HashSet<u64>,
 }
 
 impl BlockShare {
@@ -77,7 +78,7 @@ impl BlockShare {
         if self.taken.has(group.into()) {
             return groups.has(group.into());
         }
-        self.rest.contains(key) != self.exceptions.binary_search(&key).is_ok()
+        self.rest.contains(key) != self.exceptions.contains(&key)
     }
 }
 
@@ -110,7 +111,7 @@ pub(crate) enum CopyAnswer {
 /// A summary of all copies of a holder.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CopyGroups {
-    /// Whether the groups are targets, and their digests are of times. The slots of a scraped series never have equal samples.
+    /// Whether the groups are targets.
     pub by_target: bool,
     /// Those of which the holder has anything.
     pub groups: Vec<GroupSummary>,
@@ -123,8 +124,17 @@ pub(crate) struct GroupSummary {
     pub copies: u32,
     /// The sum of their digests.
     pub digest: u64,
-    /// The slot of all; `None` if they have to be listed.
-    pub slot: Option<ReplicaSlot>,
+    /// The same for all; `None` if they have to be listed.
+    pub kind: Option<DigestKind>,
+}
+
+/// What the digest of a copy is of. Of copies with equal digests, one of the least kind is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DigestKind {
+    /// Its samples and its slot.
+    Samples,
+    /// Its times, in this slot. The slots of a scraped series seldom have equal samples.
+    Times(ReplicaSlot),
 }
 
 /// One copy. Its digests are the sums of those of its replicas, and of blocks that begin at the same time.

@@ -7,8 +7,8 @@ use koios_proto::peer as pb;
 use tonic::codegen::Bytes;
 
 use crate::request::copies::{
-    BlockShare, CopyAnswer, CopyBits, CopyGroups, CopyReply, CopyStep, GroupSummary, HolderRows, ListedCopy,
-    ReadOrder,
+    BlockShare, CopyAnswer, CopyBits, CopyGroups, CopyReply, CopyStep, DigestKind, GroupSummary, HolderRows,
+    ListedCopy, ReadOrder,
 };
 use crate::request::copy_groups::{Grouping, RingNode};
 use crate::request::fragment::FragmentShard;
@@ -102,7 +102,7 @@ impl CopyReply {
                     w.number(summary.group.into());
                     w.number(summary.copies.into());
                     w.word(summary.digest);
-                    w.number(summary.slot.map_or(0, |slot| 1 + u64::from(slot.0)));
+                    w.number(kind_number(summary.kind));
                 });
             }
             CopyAnswer::List(list) => {
@@ -151,8 +151,7 @@ impl CopyReply {
             kind @ (0 | 1) => {
                 let groups = r.list(|r| {
                     let (group, copies, digest) = (r.number()?, r.number()?, r.word()?);
-                    let slot = r.number::<u16>()?.checked_sub(1).and_then(|slot| slot.try_into().ok());
-                    Some(GroupSummary { group, copies, digest, slot: slot.map(ReplicaSlot) })
+                    Some(GroupSummary { group, copies, digest, kind: kind_of(r.number()?) })
                 })?;
                 CopyAnswer::Groups(CopyGroups { by_target: kind == 1, groups })
             }
@@ -200,13 +199,31 @@ fn read_listed(r: &mut WireReader<'_>) -> Option<ListedCopy> {
     Some(ListedCopy { key, is_in_blocks, copy: SeriesCopy { slot, times, samples: r.word()? } })
 }
 
+/// The number after those of all slots.
+const OF_SAMPLES: u64 = 257;
+
+fn kind_number(kind: Option<DigestKind>) -> u64 {
+    match kind {
+        None => 0,
+        Some(DigestKind::Times(slot)) => 1 + u64::from(slot.0),
+        Some(DigestKind::Samples) => OF_SAMPLES,
+    }
+}
+
+fn kind_of(number: u64) -> Option<DigestKind> {
+    match number {
+        OF_SAMPLES => Some(DigestKind::Samples),
+        _ => Some(DigestKind::Times(ReplicaSlot(number.checked_sub(1)?.try_into().ok()?))),
+    }
+}
+
 fn write_share(w: &mut WireWriter, share: &BlockShare) {
     let range =
         |w: &mut WireWriter, range: &(i64, i64)| [range.0, range.1].iter().for_each(|t| w.word(*t as u64));
     w.list(&share.ranges, |w, ranges| w.list(ranges, range));
     [share.by_target.into(), share.rest.index, share.rest.count].into_iter().for_each(|n| w.number(n.into()));
     w.bytes(&share.taken.0);
-    w.list(&share.exceptions, |w, key| w.word(*key));
+    w.list(&Vec::from_iter(&share.exceptions), |w, key| w.word(**key));
 }
 
 fn read_share(r: &mut WireReader<'_>) -> Option<BlockShare> {
@@ -215,7 +232,7 @@ fn read_share(r: &mut WireReader<'_>) -> Option<BlockShare> {
         by_target: read_flag(r)?,
         rest: FragmentShard { index: r.number()?, count: r.number()? },
         taken: read_bits(r)?,
-        exceptions: r.list(WireReader::word)?,
+        exceptions: r.list(WireReader::word)?.into_iter().collect(),
     })
 }
 
@@ -240,7 +257,8 @@ mod tests {
     fn steps_survive_the_wire() {
         let bits = || CopyBits::from_iter([3, 70]);
         let (ranges, rest) = (vec![vec![(-1, 2), (5, 6)]], FragmentShard { index: 1, count: 3 });
-        let share = BlockShare { ranges, by_target: true, taken: bits(), rest, exceptions: vec![u64::MAX] };
+        let share =
+            BlockShare { ranges, by_target: true, taken: bits(), rest, exceptions: [u64::MAX].into() };
         let reads = [None, Some(share)].map(|blocks| {
             let order = ReadOrder { groups: bits(), additions: series(), ..Default::default() };
             CopyStep::Read(Box::new(ReadOrder { as_rows: blocks.is_some(), blocks, ..order }))
@@ -290,12 +308,8 @@ mod tests {
         let rows = PushdownRows { rows: vec![row], warnings: vec!["w".into()], ..Default::default() };
         let content =
             SeriesContent { resolution_ms: 300_000, has_other_producers: false, needs_choice: true };
-        let groups = [None, Some(ReplicaSlot(0))].map(|slot| GroupSummary {
-            group: 700,
-            copies: 300,
-            digest: 5,
-            slot,
-        });
+        let groups = [None, Some(DigestKind::Times(ReplicaSlot(255))), Some(DigestKind::Samples)]
+            .map(|kind| GroupSummary { group: 700, copies: 300, digest: 5, kind });
         for answer in [
             CopyAnswer::Groups(CopyGroups { by_target: true, groups: groups.into() }),
             list([4, 5]),

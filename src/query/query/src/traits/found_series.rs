@@ -9,8 +9,8 @@ pub trait FoundSeries: Send + Sync {
     /// `koios_chunk::key_of` each series.
     fn keys(&self) -> &[u64];
 
-    /// About how many series are not in the slot of pushed ones.
-    fn in_other_slots(&self) -> usize;
+    /// About how many series are known to be scraped. These have no digests of their samples.
+    fn scraped(&self) -> usize;
 
     /// The result of `class_of` for each key. A head may remember it for the next call with this `function`.
     fn classes(&self, function: u64, class_of: &dyn Fn(u64) -> u16) -> Vec<u16>;

@@ -240,7 +240,7 @@ impl Node {
                 v: ((mix(id ^ round as u64) % 50) as f64).into(),
             };
             let entries = ((id % 11) as i64..ROUNDS - (id % 17) as i64).map(entry).collect();
-            self.shards[id as usize % 3].append(&AppendBatch { entries }).unwrap();
+            self.shards[id as usize % 3].append(&AppendBatch { entries, ..AppendBatch::default() }).unwrap();
         }
     }
 
@@ -318,7 +318,7 @@ async fn selected_series_outlive_their_labels_in_the_head() {
             SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "b"), ("new", &n.to_string())]))
         };
         let entries = (0..200).map(|n| SampleEntry { series: series(n), t: END_MS, v: 1.0.into() }).collect();
-        shard.append(&AppendBatch { entries }).unwrap();
+        shard.append(&AppendBatch { entries, ..AppendBatch::default() }).unwrap();
         assert_eq!(
             shard.view().label_names(&[]),
             ["__name__", "new"],

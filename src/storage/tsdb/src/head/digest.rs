@@ -49,10 +49,22 @@ pub(super) fn prefetch(series: &SeriesState, window: &Window) {
     }
 }
 
+/// `of_series` together with the hash of its labels. 0 if that is not known.
+#[inline]
+pub(super) fn of_copy(
+    series: &SeriesState,
+    hash: u64,
+    window: &Window,
+    sees: VisibleBatches,
+    settings: (ChunkRule, bool),
+) -> u64 {
+    of_series(series, window, sees, settings).map_or(0, |digest| add_bytes(digest, &hash.to_le_bytes()).get())
+}
+
 /// The digest of what a query uses of a series: of its newest sample if it uses no other, else of whole chunks. With
 /// `has_starts` it may use start timestamps, which only the chunks have. `None` if a chunk does not decode.
 #[inline]
-pub(super) fn of_series(
+fn of_series(
     series: &SeriesState,
     window: &Window,
     sees: VisibleBatches,

@@ -7,10 +7,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use koios_chunk::{CopyDetail, InternedList, SeriesCopy, Window, key_of, target_of};
+use koios_chunk::{CopyDetail, CopyTimes, InternedList, SeriesCopy, Window, key_of, target_of};
 use koios_model::label_table::LabelTable;
 use koios_model::prefetch::prefetch;
-use koios_model::{Matcher, ReplicaSlot, SampleColumns, cooperative};
+use koios_model::{Matcher, SampleColumns, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::classes::KnownClasses;
@@ -29,7 +29,7 @@ pub struct FoundSeries {
     hashes: Vec<u64>,
     /// Stands for the labels that `hashes` leave out.
     left_out: u64,
-    in_other_slots: usize,
+    scraped: usize,
 }
 
 struct FoundInShard {
@@ -73,7 +73,7 @@ impl FoundSeries {
     /// Like `new`, for earlier states of the shards.
     pub fn in_states(states: Vec<HeadState>, matchers: &[Matcher], window: Window) -> Self {
         let (mut shards, mut series, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
-        let mut in_other_slots = 0;
+        let mut scraped = 0;
         for HeadState { view, reader } in states {
             let (first, mut epoch) = (series.len(), 0);
             loop {
@@ -84,7 +84,7 @@ impl FoundSeries {
                     for (ordinal, indexed) in indexed.filter(|(_, s)| s.cell != NO_CELL) {
                         series.push(Found { id: indexed.id, ordinal });
                         hashes.push(indexed.hash);
-                        in_other_slots += usize::from(indexed.slot != ReplicaSlot::PUSHED);
+                        scraped += usize::from(indexed.is_scraped);
                     }
                     Ok(())
                 });
@@ -96,7 +96,7 @@ impl FoundSeries {
             }
             shards.push(FoundInShard { view, reader, epoch, positions: first..series.len() });
         }
-        Self { window, shards, series, hashes, left_out: 0, in_other_slots }
+        Self { window, shards, series, hashes, left_out: 0, scraped }
     }
 
     /// Leaves these labels out of the hashes. The head remembers the results for the next call with the same names.
@@ -116,9 +116,9 @@ impl FoundSeries {
         &self.hashes
     }
 
-    /// About how many series are not in the slot of pushed ones, which alone has digests of samples.
-    pub fn in_other_slots(&self) -> usize {
-        self.in_other_slots
+    /// About how many series are known to be scraped. Only the others have digests of samples.
+    pub fn scraped(&self) -> usize {
+        self.scraped
     }
 
     /// The result of `class_of` for the hash of each series. The head remembers it for the next call with this `key`.
@@ -195,7 +195,7 @@ impl FoundSeries {
                     self.ordinals(piece, wanted, &index),
                     window.mint,
                     |state| {
-                        if detail.samples && !detail.times {
+                        if detail.samples && (!detail.times || state.has_own_times()) {
                             digest::prefetch(state, window);
                         }
                     },
@@ -205,6 +205,7 @@ impl FoundSeries {
                         }
                         let (hash, mut copy) =
                             (indexed.hash, SeriesCopy { slot: indexed.slot, ..SeriesCopy::default() });
+                        let of_samples = || digest::of_copy(state, hash, window, reader.sees, settings);
                         if detail.times {
                             let is_up = health.binary_search(&indexed.id).is_ok();
                             // The choice among replicas also looks at the samples of these chunks outside the window.
@@ -220,13 +221,15 @@ impl FoundSeries {
                             let regular = state
                                 .regular_times(hash, window, reader.sees)
                                 .filter(|_| !is_up && !is_replica);
-                            copy.times = regular.or_else(decoded).unwrap_or_default();
+                            // An exporter gives all slots the same value for a time, so these need no decoding.
+                            let own = || {
+                                state.has_own_times().then(|| CopyTimes { digest: of_samples(), grid: None })
+                            };
+                            copy.times = regular.or_else(own).or_else(decoded).unwrap_or_default();
                             copy.times.grid.take_if(|_| is_replica);
                         }
-                        if detail.samples && indexed.slot == ReplicaSlot::PUSHED {
-                            let of_samples = digest::of_series(state, window, reader.sees, settings);
-                            copy.samples =
-                                of_samples.map_or(0, |d| digest::add_bytes(d, &hash.to_le_bytes()).get());
+                        if detail.samples && !indexed.is_scraped {
+                            copy.samples = of_samples();
                         }
                         visit(at, copy);
                     },
@@ -260,7 +263,11 @@ impl FoundSeries {
                 index.lock_each(
                     self.ordinals(piece, wanted, &index).map(|(at, ordinal)| (self.hashes[at], ordinal)),
                     mint,
-                    |state| state.prefetch_open_chunk(),
+                    |state| {
+                        if has_chunks {
+                            state.prefetch_open_chunk();
+                        }
+                    },
                     |hash, indexed, state| {
                         let first = out.chunks.len();
                         if !has_chunks {

@@ -28,6 +28,8 @@ pub(crate) struct IndexedSeries {
     /// The cell that holds its samples.
     pub(crate) cell: u32,
     pub(crate) slot: ReplicaSlot,
+    /// Whether it is known to be scraped. The first slot has pushed series too.
+    pub(crate) is_scraped: bool,
     /// `Labels::hash64` of its labels. Set when the series is registered.
     pub(crate) hash: u64,
     /// Its label pairs, in label order: see `HeadIndex::pairs_of`.
@@ -80,7 +82,14 @@ impl HeadIndex {
             self.postings[p as usize].push(ordinal);
         }
         let run = Arc::make_mut(&mut self.pairs).add_list(pairs);
-        self.series.push(IndexedSeries { id, cell, slot, hash: 0, run });
+        self.series.push(IndexedSeries {
+            id,
+            cell,
+            slot,
+            is_scraped: slot != ReplicaSlot::PUSHED,
+            hash: 0,
+            run,
+        });
         ordinal
     }
 

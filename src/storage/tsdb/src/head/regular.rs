@@ -4,6 +4,9 @@
 //! intervals, and the interval. A staleness marker is the last sample of its run. Code that changes samples other
 //! than by appending calls `end`; counting then starts again with the next sample.
 
+/// Scrape intervals are multiples of this, with hardly an exception. Milliseconds.
+const INTERVAL_UNIT_MS: u32 = 100;
+
 /// The newest samples of a series that have equal intervals.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Regular {
@@ -47,6 +50,11 @@ impl Regular {
     pub(crate) fn first(&self, last: i64) -> Option<i64> {
         let before = self.samples.unsigned_abs().checked_sub(1)?;
         Some(last - i64::from(before) * i64::from(self.step))
+    }
+
+    /// Whether the last interval is new and no multiple of a scrape interval, as where an exporter gives the times.
+    pub(crate) fn has_own_times(&self) -> bool {
+        self.samples.abs() == 2 && !self.step.is_multiple_of(INTERVAL_UNIT_MS)
     }
 
     pub(crate) fn ends_with_marker(&self) -> bool {

@@ -233,6 +233,12 @@ impl SeriesState {
             .times_of_run(hash, run, is_ended && visible == last, || self.has_between(window.mint, first - 1))
     }
 
+    /// See `Regular::has_own_times`.
+    #[inline]
+    pub(crate) fn has_own_times(&self) -> bool {
+        self.regular.has_own_times()
+    }
+
     /// Removes the samples within `mint..=maxt`.
     ///
     /// # Errors

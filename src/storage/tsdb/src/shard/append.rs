@@ -84,7 +84,7 @@ impl Shard {
     /// `TsdbError::Unavailable` when the WAL cannot be written now: nothing of the batch was stored. `Poisoned`
     /// after a failed sync. `BatchTooLarge`.
     pub fn append(&mut self, batch: &AppendBatch) -> Result<AppendResult, TsdbError> {
-        self.append_entries(&batch.entries, None)
+        self.append_entries(&batch.entries, None).inspect(|appended| self.mark_scraped(batch, appended))
     }
 
     /// Begins a batch that is appended in parts, so that others can be appended in between. It must end with
@@ -110,6 +110,26 @@ impl Shard {
         self.view.isolation.close();
         let mut changes = self.view.changes.lock();
         self.staged.hidden.drain(..).for_each(|(min, max)| changes.record(min, max));
+    }
+
+    /// Notes which series an appended batch has shown to be scraped. That decides only how queries compare their copies.
+    /// It is not stored: after a start, each scraper names its series again. `append` calls it, and `append_part` does not.
+    pub fn mark_scraped(&mut self, batch: &AppendBatch, appended: &AppendResult) {
+        if !batch.names_scraped_series {
+            return;
+        }
+        let named = batch
+            .entries
+            .iter()
+            .zip(&appended.refs)
+            .filter(|(entry, _)| matches!(entry.series, SeriesKey::New(ReplicaSlot::PUSHED, _)));
+        let cells = Vec::from_iter(named.filter_map(|(_, series)| self.table.cell_of(series.0)));
+        for piece in cells.chunks(REGISTER_PIECE) {
+            let mut index = self.view.index.write();
+            for cell in piece {
+                index.series[self.table.hot[*cell as usize].ordinal as usize].is_scraped = true;
+            }
+        }
     }
 
     fn append_entries(

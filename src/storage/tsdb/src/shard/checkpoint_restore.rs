@@ -151,7 +151,7 @@ mod tests {
         assert!(!report.lost_data() && report.checkpoint_series == 1, "{report:?}");
         // The series is found by its labels, so the hash is right.
         let entry = SampleEntry { series: SeriesKey::New(ReplicaSlot(1), labels()), t: 2000, v: 2.0.into() };
-        let done = shard.append(&AppendBatch { entries: vec![entry] }).unwrap();
+        let done = shard.append(&AppendBatch { entries: vec![entry], ..AppendBatch::default() }).unwrap();
         assert_eq!(done.refs, [SeriesRef(7)]);
         let all = shard.view().select(&[], i64::MIN, i64::MAX).unwrap();
         assert_eq!((all[0].labels.clone(), all[0].read(0, 9999).unwrap().values), (labels(), vec![1.5, 2.0]));

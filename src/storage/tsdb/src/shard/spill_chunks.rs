@@ -55,7 +55,13 @@ mod tests {
                 t: scrape * 1000,
                 v: ((scrape * 7919 * (n + 1) % 1013) as f64 / 10.0).into(),
             });
-            assert!(shard.append(&AppendBatch { entries: entries.collect() }).unwrap().rejected.is_empty());
+            assert!(
+                shard
+                    .append(&AppendBatch { entries: entries.collect(), ..AppendBatch::default() })
+                    .unwrap()
+                    .rejected
+                    .is_empty()
+            );
         }
         shard
     }

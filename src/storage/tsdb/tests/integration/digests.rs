@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use koios_chunk::{CopyDetail, InternedList, Window};
+use koios_chunk::{CopyDetail, InternedList, SeriesCopy, Window};
 use koios_model::Matcher;
-use koios_tsdb::{FoundSeries, HeadState, Shard};
+use koios_tsdb::{AppendBatch, FoundSeries, HeadState, Shard};
 use proptest::prelude::*;
 
 use crate::common::{batch, entry, open_late};
@@ -156,5 +156,57 @@ fn found_series_are_read_in_the_state_in_which_they_were_found() {
     for list in [found.read(&|_| true, true).unwrap(), found_later.read(&|_| true, true).unwrap(), selected] {
         let times = list.into_series().map(|s| Vec::from_iter(s.read(0, 9000).unwrap().iter().map(|s| s.t)));
         assert_eq!(Vec::from_iter(times), [[1000], [1000]]);
+    }
+}
+
+fn described(shard: &Shard, window: Window) -> Vec<SeriesCopy> {
+    let (found, mut copies) = (FoundSeries::new(vec![shard.view()], &[], window), Vec::new());
+    found.describe(&|_| true, CopyDetail { times: true, samples: true }, &mut |_, copy| copies.push(copy));
+    copies
+}
+
+#[test]
+fn scrapes_tell_their_series_from_pushed_ones_also_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut shard = open_late(dir.path(), LATE_MS);
+    for t in [1000, 2000] {
+        shard.append(&batch([entry(0, t, 1.0.into())])).unwrap();
+        shard
+            .append(&AppendBatch { names_scraped_series: true, ..batch([entry(1, t, 1.0.into())]) })
+            .unwrap();
+        assert_eq!(FoundSeries::new(vec![shard.view()], &[], Window::ALL).scraped(), 1);
+        let copies = described(&shard, Window { mint: 0, maxt: t, newest_at: None });
+        assert_eq!(Vec::from_iter(copies.iter().map(|copy| copy.samples != 0)), [true, false]);
+        shard = restart(shard, dir.path());
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn the_times_of_an_exporter_have_equal_digests_only_where_they_are_equal(
+        lags in proptest::collection::vec((0i64..15, proptest::bool::weighted(0.03)), 20..60),
+    ) {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let mut shards = dirs.each_ref().map(|dir| open_late(dir.path(), LATE_MS));
+        let (mut times, mut not_decoded) = ([Vec::new(), Vec::new()], 0);
+        for (now, (lag, differs)) in (10_000..).step_by(100).zip(lags) {
+            for (slot, t) in [now - lag, now - lag - i64::from(differs)].into_iter().enumerate() {
+                shards[slot].append(&batch([entry(0, t, 1.0.into())])).unwrap();
+                times[slot].push(t);
+            }
+            for (back, newest_at) in [(250, None), (2000, None), (2000, Some(now - 300)), (2000, Some(now))] {
+                let window = Window { mint: now - back, maxt: now, newest_at };
+                let [a, b] = shards.each_ref().map(|shard| described(shard, window)[0].times);
+                let used = times.each_ref().map(|all| {
+                    let newest = all.iter().rposition(|t| Some(*t) <= newest_at).unwrap_or(0);
+                    &all[newest.max(all.partition_point(|t| *t < window.mint))..]
+                });
+                prop_assert!(if a.digest == b.digest { used[0] == used[1] } else { times[0] != times[1] }, "{window:?}");
+                not_decoded += usize::from(a.grid.is_none());
+            }
+        }
+        prop_assert!(not_decoded > 0);
     }
 }

@@ -134,7 +134,8 @@ fn create(clock: &dyn Clock, shard: &mut Shard, series: usize) -> ToolResult<(Ve
             t: START,
             v: value(n, 0).into(),
         };
-        let batch = AppendBatch { entries: (from..from + TARGET).map(entry).collect() };
+        let batch =
+            AppendBatch { entries: (from..from + TARGET).map(entry).collect(), ..AppendBatch::default() };
         let start = clock.mono_ns();
         let appended = shard.append(&batch)?;
         ns += clock.mono_ns() - start;
@@ -152,7 +153,8 @@ fn append_all(clock: &dyn Clock, shard: &mut Shard, refs: &[SeriesRef], tick: us
             t,
             v: value(part * TARGET + i, tick as u64).into(),
         };
-        let batch = AppendBatch { entries: refs.iter().enumerate().map(entry).collect() };
+        let batch =
+            AppendBatch { entries: refs.iter().enumerate().map(entry).collect(), ..AppendBatch::default() };
         let start = clock.mono_ns();
         let appended = shard.append(&batch)?;
         ns += clock.mono_ns() - start;

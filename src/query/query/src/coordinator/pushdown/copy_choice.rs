@@ -4,6 +4,7 @@
 //! copy is left. If several are, one of their holders gets the others and merges them. So each series counts exactly once,
 //! whichever nodes have it and since when.
 
+use hashbrown::HashMap;
 use koios_model::cooperative;
 
 use crate::request::copies::{CopyBits, ListedCopy};
@@ -35,8 +36,8 @@ pub(super) struct CopyChoice {
     /// By holder.
     pub read: Vec<CopyBits>,
     pub send: Vec<CopyBits>,
-    /// The key of each series with the holder that evaluates it, ascending.
-    pub evaluators: Vec<(u64, usize)>,
+    /// The holder that evaluates each series, by its key.
+    pub evaluators: HashMap<u64, usize>,
 }
 
 /// A listed copy, its holder, and its position in the list of that.
@@ -64,6 +65,7 @@ impl CopyChoice {
         for (holder, list) in lists.iter().enumerate() {
             all.extend(list.iter().enumerate().map(|(at, listed)| (listed, holder, at)));
         }
+        choice.evaluators.reserve(lists.iter().map(Vec::len).max().unwrap_or(0));
         // The lists are sorted, so this only merges them.
         all.sort_by_key(|copy| copy.0.key);
         let (mut needed, mut held) = (Vec::new(), vec![(0, 0); lists.len()]);
@@ -97,7 +99,7 @@ impl CopyChoice {
         let any = || wishes.evaluators[usize::from(number) % wishes.evaluators.len()];
         let evaluator =
             wishes.pick(staying.iter().map(|copy| copy.1).filter(has_most), number).unwrap_or_else(any);
-        self.evaluators.push((key, evaluator));
+        self.evaluators.insert(key, evaluator);
         all().for_each(|copy| held[copy.1] = (0, 0));
         for equal in needed {
             match equal.iter().find(|copy| copy.1 == evaluator) {
@@ -109,7 +111,7 @@ impl CopyChoice {
 
     /// The holder that evaluates a listed series.
     pub(super) fn evaluator_of(&self, key: u64) -> Option<usize> {
-        Some(self.evaluators[self.evaluators.binary_search_by_key(&key, |series| series.0).ok()?].1)
+        self.evaluators.get(&key).copied()
     }
 }
 

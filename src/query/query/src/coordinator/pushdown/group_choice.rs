@@ -1,7 +1,7 @@
 //! Chooses which holder reads which group of copies, from their summaries. Pure.
 
 use super::copy_choice::Wishes;
-use crate::request::copies::{CopyBits, CopyGroups};
+use crate::request::copies::{CopyBits, CopyGroups, DigestKind};
 
 /// What the holders do with their groups.
 #[derive(Debug, Default)]
@@ -28,12 +28,12 @@ impl GroupChoice {
         }
         all.sort_unstable_by_key(|(holder, summary)| (summary.group, *holder));
         for holders in all.chunk_by(|a, b| a.1.group == b.1.group) {
-            let (first, lowest) = (holders[0].1, holders.iter().map(|(_, s)| s.slot).min().flatten());
-            let readers = holders.iter().filter(|(_, s)| s.slot == lowest).map(|(holder, _)| *holder);
+            let (first, lowest) = (holders[0].1, holders.iter().map(|(_, s)| s.kind).min().flatten());
+            let readers = holders.iter().filter(|(_, s)| s.kind == lowest).map(|(holder, _)| *holder);
             // Within one slot, times do not tell whose values count.
             let is_equal = holders.iter().all(|(_, s)| s.digest == first.digest)
                 && lowest.is_some()
-                && !(by_target && readers.clone().count() > 1);
+                && (lowest == Some(DigestKind::Samples) || readers.clone().count() == 1);
             match wishes.pick(readers, first.group).filter(|_| is_comparable && is_equal) {
                 Some(reader) => {
                     choice.read[reader].set(first.group.into());
@@ -72,7 +72,7 @@ mod tests {
             group,
             copies: 2,
             digest,
-            slot: Some(ReplicaSlot(slot)),
+            kind: Some(if by_target { DigestKind::Times(ReplicaSlot(slot)) } else { DigestKind::Samples }),
         };
         CopyGroups { by_target, groups: (0..).zip(groups).map(summary).collect() }
     }
@@ -89,6 +89,13 @@ mod tests {
             chosen(&all, &Wishes { evaluators: vec![0], ..evenly() }),
             "[[0, 1], [], []] [[2], [], [2, 3]]"
         );
+    }
+
+    #[test]
+    fn pushed_targets_beside_scraped_ones_are_not_listed() {
+        let mut mixed = summary(true, &[(0, 7), (0, 8)]);
+        mixed.groups[0].kind = Some(DigestKind::Samples);
+        assert_eq!(chosen(&[mixed.clone(), mixed], &evenly()), "[[0], []] [[1], [1]]");
     }
 
     #[test]

@@ -136,7 +136,7 @@ impl Attempt<'_> {
             evaluators: if readers.is_empty() { (0..links.len()).collect() } else { readers },
         };
         let groups = GroupChoice::new(&summaries, &wishes);
-        let has_slots = groups.by_target || all().any(|group| group.slot.is_none());
+        let has_slots = groups.by_target || all().any(|group| group.kind.is_none());
         let step = |bits: &CopyBits| (!bits.is_empty()).then(|| CopyStep::List(bits.clone(), has_slots));
         let list = |answer| match answer {
             Some(CopyAnswer::List(list)) => Ok(list),
@@ -152,13 +152,13 @@ impl Attempt<'_> {
     /// What each holder reads, if anything. Series that are only in the shared bucket go to those that read it anyway.
     fn orders(&self, groups: GroupChoice, choice: &CopyChoice) -> Vec<Option<ReadOrder>> {
         let mut is_busy = Vec::from_iter(groups.read.iter().map(|bits| !bits.is_empty()));
-        choice.evaluators.iter().for_each(|(_, holder)| is_busy[*holder] = true);
+        choice.evaluators.values().for_each(|holder| is_busy[*holder] = true);
         let mut readers = self.holders.block_readers();
         readers.retain(|at| is_busy[*at] || !is_busy.contains(&true));
         let share = |index: usize| {
             let rest = FragmentShard { index: index as u32, count: readers.len() as u32 };
             let is_exception =
-                |(key, holder): &&(u64, usize)| rest.contains(*key) != (*holder == readers[index]);
+                |&(key, holder): &(&u64, &usize)| rest.contains(*key) != (*holder == readers[index]);
             BlockShare {
                 ranges: self.holders.blocks.values().cloned().collect(),
                 by_target: groups.by_target,
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_sent_copy_without_an_evaluator_ends_the_attempt() {
-        let choice = CopyChoice { evaluators: vec![(1, 0), (2, 1)], ..CopyChoice::default() };
+        let choice = CopyChoice { evaluators: [(1, 0), (2, 1)].into(), ..CopyChoice::default() };
         let is_accepted = |hash| {
             let mut sent = InternedList::default();
             sent.push(&Default::default(), Default::default(), hash, ReplicaSlot(0), 0);

@@ -24,13 +24,19 @@ pub fn find(
     Ok(Box::new(FoundInList { series, keys, window: *window }))
 }
 
+/// A real head knows it of the first slot only if the series has not ended before its start.
+fn is_scraped(series: &SeriesChunks) -> bool {
+    let has_ended = series.chunks.len() == 1;
+    series.slot != ReplicaSlot::PUSHED || (series.labels.value("job") == "scraped" && !has_ended)
+}
+
 impl FoundSeries for FoundInList {
     fn keys(&self) -> &[u64] {
         &self.keys
     }
 
-    fn in_other_slots(&self) -> usize {
-        self.series.iter().filter(|s| s.slot != ReplicaSlot::PUSHED).count()
+    fn scraped(&self) -> usize {
+        self.series.iter().filter(|s| is_scraped(s)).count()
     }
 
     fn classes(&self, _: u64, class_of: &dyn Fn(u64) -> u16) -> Vec<u16> {
@@ -55,7 +61,7 @@ impl FoundSeries for FoundInList {
                 copy.times = self.window.times_of_chunks(hash, is_up, &s.chunks, &mut scratch).unwrap();
                 copy.times.grid.take_if(|_| self.keys[at] != hash);
             }
-            if detail.samples && s.slot == ReplicaSlot::PUSHED {
+            if detail.samples && !is_scraped(s) {
                 copy.samples = s.chunks.iter().fold(hash, |digest, c| xxh3_64_with_seed(&c.data, digest));
             }
             visit(at, copy);

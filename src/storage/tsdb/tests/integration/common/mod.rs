@@ -33,7 +33,7 @@ pub fn entry(n: usize, t: i64, v: HeadValue) -> SampleEntry {
 }
 
 pub fn batch(entries: impl IntoIterator<Item = SampleEntry>) -> AppendBatch {
-    AppendBatch { entries: entries.into_iter().collect() }
+    AppendBatch { entries: entries.into_iter().collect(), ..AppendBatch::default() }
 }
 
 pub fn options(dir: &Path) -> ShardOptions {
