@@ -76,7 +76,13 @@ impl Bits<'_> {
     /// At least `width` bits from three after `at`. `word` is the `peek` there.
     #[inline(always)]
     fn difference(self, at: usize, word: u64, width: u32) -> u64 {
-        if 3 + width <= PEEK_BITS { word << 3 } else { self.peek_wide(at + 3) }
+        if 3 + width <= PEEK_BITS { word << 3 } else { self.wide_difference(at, word) }
+    }
+
+    /// The same for 64 bits.
+    #[inline(always)]
+    fn wide_difference(self, at: usize, word: u64) -> u64 {
+        word << 3 >> 32 << 32 | self.peek(at + 35) >> 32
     }
 }
 
@@ -99,8 +105,7 @@ fn decode_usual(body: &[u8], repeats: bool, times: &mut [i64], values: &mut [f64
     let (mut leading, mut width, mut mask) = (0, 64, u64::MAX);
     // The position of the last bit of a time. `word` has the bits from there, and the value follows in the second one.
     let mut at = (body.len() - rest.len()) * 8 - 1;
-    let mut word = bits.peek(at);
-    let mut done = 1;
+    let (mut word, mut done) = (bits.peek(at), 1);
     while done < count {
         if word & 1 << 62 == 0 {
             // Samples with the same interval and value are two zeros each.
@@ -133,8 +138,7 @@ fn decode_usual(body: &[u8], repeats: bool, times: &mut [i64], values: &mut [f64
         }
         // The same for noisy values, which differ in nearly all bits.
         while word >> 61 == 0b010 && done < count {
-            let diff = word << 3 >> 32 << 32 | bits.peek(at + 35) >> 32;
-            (t, v) = (t + delta, v ^ (diff >> leading & mask));
+            (t, v) = (t + delta, v ^ (bits.wide_difference(at, word) >> leading & mask));
             (times[done], values[done]) = (t, f64::from_bits(v));
             (done, at) = (done + 1, at + 3 + width as usize);
             word = bits.peek(at);

@@ -184,6 +184,13 @@ impl Column {
         self.values[i - self.first] = sane(v);
     }
 
+    /// `set_float` for a loop, which then finds the cells only once.
+    #[inline]
+    pub fn float_setter(&mut self) -> impl FnMut(usize, f64) {
+        let (first, cells) = (self.first, &mut *self.values);
+        move |i, v| cells[i - first] = sane(v)
+    }
+
     #[inline]
     pub fn remove_float(&mut self, i: usize) {
         self.values[i - self.first] = f64::from_bits(ABSENT_BITS);

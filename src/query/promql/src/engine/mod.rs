@@ -1,6 +1,6 @@
 //! Evaluates a query plan.
 //!
-//! A row has the values of one series at all steps. Rows are passed one at a time from selectors through functions
+//! A row has the values of one series over the steps. Rows are passed one at a time from selectors through functions
 //! to the operators above, so the result of a `rate` inside a `sum` is never in memory as a whole. Operators that
 //! need all rows at once collect them, which counts against the memory limit. The result does not depend on the
 //! order of the inputs, see `sorted_input`, nor on the number of threads, see `parallel`.

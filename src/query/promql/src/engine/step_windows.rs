@@ -31,8 +31,9 @@ struct LastSeries {
     times: Vec<i64>,
     windows: Vec<(usize, usize)>,
     samples: usize,
-    /// Those of `steps_with_bounds`.
+    /// Those of `steps_with_bounds`, and the same with `back` and `ahead`.
     bounds: Vec<(i64, i64)>,
+    wide_bounds: Vec<(i64, i64)>,
     steps_with_bounds: Range<usize>,
 }
 
@@ -67,6 +68,12 @@ impl WindowBounds {
         (end.saturating_sub(self.range), end)
     }
 
+    /// The same for the samples that are used.
+    fn wide_bounds(&self, t: i64) -> (i64, i64) {
+        let (start, end) = self.bounds(t);
+        (start.saturating_sub(self.back), end.saturating_add(self.ahead))
+    }
+
     /// The steps outside which no window has any of these times. There is at least one.
     #[inline]
     pub fn steps(&self, times: &[i64], tl: &Timeline) -> Range<usize> {
@@ -74,8 +81,7 @@ impl WindowBounds {
         // A window moves by at most one step at a time, also with `@` and at the limits of time.
         let within =
             |ms: i64, most: usize| (ms.max(0) as u64).div_ceil(tl.step as u64).min(most as u64) as usize;
-        let first_end = self.bounds(tl.start).1.saturating_add(self.ahead);
-        let last_start = self.bounds(tl.end()).0.saturating_sub(self.back);
+        let (first_end, last_start) = (self.wide_bounds(tl.start).1, self.wide_bounds(tl.end()).0);
         let from = within(first.saturating_sub(first_end), tl.n - 1);
         from..tl.n - within(last_start.saturating_sub(*last), tl.n - 1 - from)
     }
@@ -89,14 +95,14 @@ impl LastSeries {
         let needed = if tl.n <= PIECE_STEPS { 0..tl.n } else { steps.clone() };
         if self.steps_with_bounds != needed {
             self.bounds = needed.clone().map(|i| frame.bounds(tl.at(i))).collect();
+            self.wide_bounds = needed.clone().map(|i| frame.wide_bounds(tl.at(i))).collect();
             self.steps_with_bounds = needed;
         }
         self.windows.resize(steps.len(), (0, 0));
-        let (back, ahead) = (frame.back, frame.ahead);
-        let bounds = &self.bounds[steps.start - self.steps_with_bounds.start..];
+        let bounds = &self.wide_bounds[steps.start - self.steps_with_bounds.start..];
         for (window, (start, end)) in self.windows.iter_mut().zip(bounds) {
-            from = first_after(times, from, start.saturating_sub(back));
-            to = first_after(times, to.max(from), end.saturating_add(ahead));
+            from = first_after(times, from, *start);
+            to = first_after(times, to.max(from), *end);
             *window = (from, to);
         }
         self.samples = self.windows.iter().map(|(from, to)| to - from).sum();
@@ -144,9 +150,10 @@ impl Ctx<'_> {
 #[inline]
 fn first_after(times: &[i64], mut at: usize, t: i64) -> usize {
     // The last comparison has no branch, which the processor could not predict for irregular times.
-    while let Some(&[first, second]) = times.get(at..at + 2) {
-        if second > t {
-            return at + usize::from(first <= t);
+    let Some(later) = times.get(1..) else { return 0 };
+    while at < later.len() {
+        if later[at] > t {
+            return at + usize::from(times[at] <= t);
         }
         at += 2;
     }

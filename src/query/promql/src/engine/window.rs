@@ -356,9 +356,10 @@ impl Ctx<'_> {
         mut f: impl FnMut(usize, &Window<'_>) -> Option<f64>,
     ) -> Res<Row> {
         let mut col = super::Column::absent(frame.steps(&series.samples.times, tl));
-        self.each_window(series, tl, frame, |i, w| {
+        let mut set = col.float_setter();
+        self.each_window(series, tl, frame, move |i, w| {
             if let Some(v) = f(i, &w) {
-                col.set_float(i, v);
+                set(i, v);
             }
             Ok(())
         })?;

@@ -132,14 +132,12 @@ impl Ctx<'_> {
         self.emit_merged(rows, sink)
     }
 
-    /// Applies `f` to every histogram at every step.
-    fn over_histograms(
+    /// The rows of each histogram.
+    fn histogram_families<'r>(
         &self,
-        input: &CollectedRows,
+        input: &'r CollectedRows,
         arg: &PlanNode,
-        tl: &Timeline,
-        mut f: impl FnMut(usize, HistogramRef<'_>, &str) -> f64,
-    ) -> Res<Vec<Row>> {
+    ) -> Res<Groups<HistogramRows<'r>>> {
         let mut families: Groups<HistogramRows<'_>> = Groups::new();
         for row in &input.rows {
             self.count_row_work(row)?;
@@ -158,9 +156,20 @@ impl Ctx<'_> {
                 families.list[g].2.native.push(row);
             }
         }
+        Ok(families)
+    }
+
+    /// Applies `f` to every histogram at every step.
+    fn over_histograms(
+        &self,
+        input: &CollectedRows,
+        arg: &PlanNode,
+        tl: &Timeline,
+        mut f: impl FnMut(usize, HistogramRef<'_>, &str) -> f64,
+    ) -> Res<Vec<Row>> {
         let (mut out, mut charge) = (Vec::new(), self.budget.charge());
         let mut buckets = ClassicBuckets::new();
-        for (labels, drop_name, mut family) in families.list {
+        for (labels, drop_name, mut family) in self.histogram_families(input, arg)?.list {
             // So each step finds them in order.
             family.buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
             self.count_work(tl.n)?;

@@ -250,6 +250,9 @@ impl Ctx<'_> {
             {
                 state.rate.row(self, series, tl, frame, counter, per_second).map(Some)
             }
+            RangeFunction::LastTwo { rate } if plain && samples.starts.is_none() => {
+                self.float_row(series, tl, frame, |_, w| rate::last_two_floats(w, rate, false)).map(Some)
+            }
             RangeFunction::Sum { mean }
                 if plain && tl.n > 1 && samples.weights.is_empty() && state.sums.load(&samples.values) =>
             {

@@ -236,6 +236,14 @@ pub(super) fn combine(
     }
 }
 
+/// `last_two` where both are floats.
+#[inline(always)]
+pub(super) fn last_two_floats(w: &Window<'_>, rate: bool, restarted: bool) -> Option<f64> {
+    let (&[x, y], &[from, until]) = (w.values().last_chunk()?, w.times().last_chunk()?);
+    let change = if rate && (y < x || restarted) { y } else { y - x };
+    Some(if rate { change / ((until - from) as f64 / 1000.0) } else { change })
+}
+
 /// The change between the last two samples, per second for a rate.
 #[inline(always)]
 pub(super) fn last_two(w: &Window<'_>, cx: &RangeContext<'_>, rate: bool) -> Option<CellValue> {
@@ -248,10 +256,7 @@ pub(super) fn last_two(w: &Window<'_>, cx: &RangeContext<'_>, rate: bool) -> Opt
         && cx.use_starts
         && reset_by_start(w.samples.times[a], w.start_of(a), w.samples.times[b], w.start_of(b));
     match (w.samples.cell(a), w.samples.cell(b)) {
-        (CellRef::Float(x), CellRef::Float(y)) => {
-            let change = if rate && (y < x || restarted) { y } else { y - x };
-            Some((if rate { change / interval } else { change }).into())
-        }
+        (CellRef::Float(_), CellRef::Float(_)) => last_two_floats(w, rate, restarted).map(Into::into),
         (CellRef::Hist(x), CellRef::Hist(y)) => {
             let gauges = [x, y].map(|h| h.reset_hint == CounterReset::Gauge);
             if rate && gauges.contains(&true) {
