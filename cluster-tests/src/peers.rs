@@ -109,7 +109,8 @@ pub fn alertmanager_pair(
 ) -> [PeerProcess; 2] {
     let (config, [web_a, web_b, gossip_a, gossip_b]) = (dir.join("alertmanager.yml"), free_ports());
     // The second one reads its alerts, then waits for the first. If the first reports a change in that time, the second
-    // reports the old state again. So the wait is shorter than the interval, as by default.
+    // reports the old state again. So the wait is shorter than the interval, as by default. It still happens if a change
+    // reaches the first just before the end of an interval, and the second just after it.
     let route = "route: {receiver: r, group_by: ['...'], group_wait: 500ms, group_interval: 3s}";
     let text = format!("{route}\nreceivers: [{{name: r, webhook_configs: [{{url: 'http://{receiver}'}}]}}]");
     std::fs::write(&config, text).expect("configuration");
