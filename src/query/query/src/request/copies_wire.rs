@@ -18,6 +18,9 @@ use crate::samples::selected_series::SeriesContent;
 
 /// Size of the frames in which a step or a reply travels, bytes. Each copy of a much larger one would get fresh pages.
 const FRAME_BYTES: usize = 128 << 10;
+/// The number of the first step. It changes with the bytes or the meaning of any step or reply, also of rows and digests, so
+/// that nodes of other builds refuse the pushdown instead of misreading it.
+const FIND: u8 = 11;
 
 /// Cuts a message into frames, each with whether it is the last one.
 pub(crate) fn frames(message: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, bool)> {
@@ -33,8 +36,7 @@ impl CopyStep {
         let mut w = WireWriter::default();
         match self {
             Self::Find { grouping, has_replicas, selector } => {
-                // Versions with other steps or replies have other numbers, so they refuse the step.
-                w.0.extend([10, u8::from(*has_replicas), grouping.bits()]);
+                w.0.extend([FIND, u8::from(*has_replicas), grouping.bits()]);
                 w.list(grouping.ring(), |w, node| {
                     w.bytes(node.name.as_bytes());
                     w.number(node.zone.into());
@@ -66,7 +68,7 @@ impl CopyStep {
         let whole = Bytes::from(message);
         let r = &mut WireReader::new(&whole);
         Some(match r.number::<u8>()? {
-            10 => {
+            FIND => {
                 let has_replicas = read_flag(r)?;
                 let node = |r: &mut WireReader<'_>| {
                     Some(RingNode { name: r.text()?, zone: r.number()?, weight: r.number()? })
@@ -278,7 +280,7 @@ mod tests {
             assert!((0..message.len()).all(|len| CopyStep::decode(message[..len].to_vec()).is_none()));
             assert_eq!(format!("{:?}", CopyStep::decode(message)), format!("{:?}", Some(step)));
         }
-        assert!(CopyStep::decode(vec![10, 0, GROUP_BITS_MAX + 1, 0, 0]).is_none());
+        assert!(CopyStep::decode(vec![FIND, 0, GROUP_BITS_MAX + 1, 0, 0]).is_none());
         assert!(
             CopyStep::decode(vec![6, 0]).or(CopyStep::decode(vec![7, 0, 1, 0])).is_none(),
             "steps of 0.2.0"
@@ -338,6 +340,25 @@ mod tests {
             assert_eq!(format!("{:?}", CopyReply::decode(message)), text);
         }
         assert!(CopyReply::decode(CopyReply { answer: list([5, 4]), moved: Vec::new() }.encode()).is_none());
+    }
+
+    #[test]
+    fn the_bytes_of_rows_change_only_with_the_number_of_the_first_step() {
+        let row = koios_promql::PushdownRow {
+            key: Labels::empty(),
+            labels: Labels::empty(),
+            drop_name: false,
+            first: 7,
+            values: vec![0.0].into(),
+            encoded: vec![9],
+        };
+        let rows = vec![PushdownRows { rows: vec![row], samples_read: 3, ..Default::default() }];
+        let answer = CopyAnswer::Rows(HolderRows { rows, series: 5, ..Default::default() });
+        let (before, row) = ([0, 4, 0, 0, 0, 5, 0, 0, 1, 1], [0, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 9]);
+        let bytes = [&before[..], &row, &[0, 0, 3, 0]].concat();
+        assert_eq!((FIND, CopyReply { answer, moved: Vec::new() }.encode()), (11, bytes));
+        let find = |number| CopyStep::decode(vec![number, 0, 0, 0, 0]).is_some();
+        assert_eq!([FIND - 1, FIND, FIND + 1].map(find), [false, true, false]);
     }
 
     #[test]
