@@ -37,7 +37,7 @@ pub fn pushdown_request() -> PushdownRequest {
         scope: FragmentRequest { own: true, ..scope() },
         query: "sum(x)".into(),
         params: QueryParams { lookback_ms: 7, ..QueryParams::range(1, 9, 2) },
-        what: PushdownParts { input: 3, location: (1, 5), partial: true, steps: 0 },
+        what: PushdownParts { input: 3, location: (1, 5), partial: true, ..PushdownParts::default() },
         heads: ["a/7".to_owned()].into(),
     }
 }

@@ -15,6 +15,8 @@ pub struct PushdownParts {
     pub partial: bool,
     /// Most values that are sent for each series, to estimate the size of the result. Other nodes are not told.
     pub steps: usize,
+    /// Whether each series gives one value, with labels of which the operators above read only some. Other nodes are not told.
+    pub is_mostly_labels: bool,
 }
 
 /// One row of a result.

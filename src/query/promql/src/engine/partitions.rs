@@ -100,8 +100,7 @@ impl QueryPlan {
             let (parts, _) = self.parts(|node| node.is_separable(names));
             let (shared, mut charge, mut all) = (ctx.shared.take(), ctx.budget.charge(), Vec::new());
             for part in parts {
-                let is_reduced = part.node.series_select().is_some_and(|select| select.labels.is_some());
-                ctx.reads_all_labels = is_reduced && matches!(part.consumer, Consumer::Rows);
+                ctx.reads_all_labels = part.sends_further_labels();
                 ctx.shared = shared.clone().filter(|_| !ctx.reads_all_labels);
                 ctx.partition_part = Some(part.node);
                 all.push(ctx.partition_rows(&part, &mut charge)?);

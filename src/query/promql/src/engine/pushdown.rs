@@ -45,10 +45,15 @@ pub(crate) fn pushdown_parts(plan: &QueryPlan) -> impl Iterator<Item = (Pushdown
         let span = parts.first()?.node.span;
         let location = (u64::from(span.line), u64::from(span.col));
         let mut per_series = parts.iter().filter(|part| !matches!(part.consumer, Consumer::Partial(_)));
-        let steps = per_series.next().map_or(0, |part| part.tl.n);
+        let first = per_series.next();
+        let steps = first.map_or(0, |part| part.tl.n);
+        // A filter may leave few rows.
+        let is_mostly_labels =
+            steps == 1 && first.is_some_and(|part| part.sends_further_labels() && !part.node.has_filter());
         // Two rows for a series, each with its labels, cost more than its chunks.
         let is_worthwhile = parts.len() == uses && per_series.next().is_none();
-        is_worthwhile.then_some((PushdownParts { input, location, partial: steps == 0, steps }, parts))
+        let what = PushdownParts { input, location, partial: steps == 0, steps, is_mostly_labels };
+        is_worthwhile.then_some((what, parts))
     })
 }
 

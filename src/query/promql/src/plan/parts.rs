@@ -32,6 +32,14 @@ pub(crate) struct Part<'p> {
     pub depth: u32,
 }
 
+impl Part<'_> {
+    /// Whether its rows are sent with all labels, although one node would read only some.
+    pub(crate) fn sends_further_labels(&self) -> bool {
+        matches!(self.consumer, Consumer::Rows)
+            && self.node.series_select().is_some_and(|select| select.labels.is_some())
+    }
+}
+
 impl AggregateNode {
     /// Whether it is `topk` or `bottomk`.
     pub(crate) fn is_ranking(&self) -> bool {

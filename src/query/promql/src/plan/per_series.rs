@@ -39,6 +39,13 @@ impl PlanNode {
         (select.stays_unique || !self.mapping_nodes().any(drops_name)).then_some(select)
     }
 
+    /// Whether a per-series expression has a comparison that removes values.
+    pub fn has_filter(&self) -> bool {
+        self.mapping_nodes().any(
+            |node| matches!(&node.kind, PlanNodeKind::Binary(b) if b.op.is_comparison() && !b.return_bool),
+        )
+    }
+
     /// The select of a per-series expression whose scalars contain no vector. Such an expression must be `is_separable`: a
     /// site cannot evaluate a smaller part than its nodes, because it has only their rows.
     pub fn only_input(&self) -> Option<usize> {

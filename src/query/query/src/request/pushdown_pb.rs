@@ -76,7 +76,7 @@ pub(crate) fn request_from_pb(
         ..QueryParams::range(r.start, r.end, r.step)
     };
     let (input, location) = (r.input as usize, (r.line, r.column));
-    let what = PushdownParts { input, location, partial: r.partial, steps: 0 };
+    let what = PushdownParts { input, location, partial: r.partial, ..PushdownParts::default() };
     let heads = r.heads.into();
     let tenants = || TenantScope::from_peer(&r.tenants, &r.default_tenant, &r.tenant_label).into();
     let (names, slot_label) = (r.replica_labels.into(), r.slot_label.into());

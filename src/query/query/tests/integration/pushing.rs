@@ -15,7 +15,7 @@ use koios_query::{
 };
 use nodes::{Cluster, HOUR, Head, made, want};
 
-const EXPRESSIONS: [&str; 23] = [
+const EXPRESSIONS: [&str; 24] = [
     "count(m)",
     "count by (job) (rate(m[10m]))",
     "min by (job) (m)",
@@ -33,6 +33,7 @@ const EXPRESSIONS: [&str; 23] = [
     "max by (job) (m) == on (job) max by (job) (m) ",
     "sum by (job) (rate(m[10m])) / scalar(sum(rate(m[10m])))",
     "rate(m[10m]) > on (job) group_left () avg by (job) (rate(m[10m]))",
+    "sum by (job) (m * on (n) group_left () m offset 1m)",
     "nothing_here",
     "sum(max_over_time(rate(m[10m])[20m:]))",
     "max_over_time(sum by (job) (m)[30m:7m] offset 1m)",

@@ -87,7 +87,7 @@ pub enum FetchedInput {
 
 impl QueryInput<'_> {
     fn wants_rows(&self, select: &SelectParams) -> bool {
-        self.part.is_some_and(|part| has_small_rows(part.steps, (select.mint, select.maxt)))
+        self.part.is_some_and(|part| are_rows_cheaper(part, (select.mint, select.maxt)))
     }
 
     /// The request for all holders.
@@ -111,10 +111,12 @@ impl QueryInput<'_> {
     }
 }
 
-/// Whether the rows are probably not much larger than the chunks they are computed from.
-fn has_small_rows(steps: usize, range: (i64, i64)) -> bool {
-    let samples = range.1.saturating_sub(range.0) / INTERVAL_MS;
-    (steps as i64).saturating_mul(8) < ROW_FACTOR * samples.saturating_mul(SAMPLE_BYTES).max(CHUNK_BYTES)
+/// Whether rows probably cost less than the chunks they are computed from. The labels of a row are made, sent and sorted
+/// as text. That costs more than a short chunk, whose labels stay numbers until they are read.
+fn are_rows_cheaper(part: &PushdownParts, range: (i64, i64)) -> bool {
+    let chunk_bytes = (range.1.saturating_sub(range.0) / INTERVAL_MS).saturating_mul(SAMPLE_BYTES);
+    let label_bytes = if part.is_mostly_labels { ROW_FACTOR * CHUNK_BYTES } else { 0 };
+    (part.steps as i64).saturating_mul(8).max(label_bytes) < ROW_FACTOR * chunk_bytes.max(CHUNK_BYTES)
 }
 
 impl Coordinator {
@@ -365,13 +367,38 @@ fn trace_silent(select: &SelectParams, silent: &[Arc<Member>], reasons: &HashMap
 
 #[cfg(test)]
 mod tests {
+    use koios_promql::{QueryPlan, parse};
+
     use super::*;
 
     #[test]
     fn rows_are_wanted_where_they_are_few() {
-        let hour = (0, 3_600_000);
-        assert!(has_small_rows(1, hour));
-        assert!(has_small_rows(31, hour));
-        assert!(!has_small_rows(241, hour));
+        let of_hour =
+            |steps| are_rows_cheaper(&PushdownParts { steps, ..Default::default() }, (0, 3_600_000));
+        assert_eq!([1, 31, 241].map(of_hour), [true, true, false]);
+    }
+
+    #[test]
+    fn the_chunks_of_a_short_range_cost_less_than_labels_that_only_give_the_order() {
+        let wants_rows = |query: &str| {
+            let plan = QueryPlan::new(&parse(query).unwrap(), &QueryParams::instant(0)).unwrap();
+            let of_part = |part: &PushdownParts| {
+                let select = &plan.selects()[part.input];
+                let is_wanted = are_rows_cheaper(part, (select.min_time_ms, select.max_time_ms));
+                is_wanted.then(|| select.matchers[0].value.clone())
+            };
+            String::from_iter(plan.pushdown_parts().iter().filter_map(of_part))
+        };
+        for (query, as_rows) in [
+            ("sum by (x) (rate(a[5m]) * on (y) group_left () b)", "b"),
+            ("sum by (x) (rate(a[1h]) * on (y) group_left () b)", "ab"),
+            ("sum(a * on (y) group_left () b)", "ab"),
+            ("a * on (y) group_left () b", "ab"),
+            ("quantile by (x) (0.5, a > bool 1)", ""),
+            ("quantile by (x) (0.5, abs(a > 1))", "a"),
+            ("sum by (x) (a) or b > 1", "ab"),
+        ] {
+            assert_eq!(wants_rows(query), as_rows, "{query}");
+        }
     }
 }
