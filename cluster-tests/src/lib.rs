@@ -64,10 +64,12 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
         assert!(tried < 100_000, "no free port in {PORTS:?}");
         let random = RandomState::new().hash_one(held.len());
         let port = PORTS.start + (random % u64::from(PORTS.end - PORTS.start)) as u16;
-        let tcp = std::net::TcpListener::bind(("127.0.0.1", port));
-        if let (Ok(tcp), Ok(udp)) = (tcp, std::net::UdpSocket::bind(("127.0.0.1", port)))
-            && given.insert(port)
+        // A port that was given must not even be tried: its node may be opening it at this moment.
+        if !given.contains(&port)
+            && let Ok(tcp) = std::net::TcpListener::bind(("127.0.0.1", port))
+            && let Ok(udp) = std::net::UdpSocket::bind(("127.0.0.1", port))
         {
+            given.insert(port);
             held.push((tcp, udp, port));
         }
     }
