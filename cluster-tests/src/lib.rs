@@ -52,28 +52,18 @@ pub fn scratch() -> tempfile::TempDir {
     dir
 }
 
-/// Loopback ports that are free for TCP and UDP. A port is returned only once per process, because the first caller may
-/// not have opened it yet. The ports are outside the range that the system gives to clients, so that a node that is
-/// down for a while finds its port free again.
+/// Loopback ports on which nothing listens for TCP. Nodes use UDP only on such a port. A port is returned only once per
+/// process, because the first caller may not have opened it yet. The ports are outside the range that the system gives to
+/// clients, so that a node that is down for a while finds its port free again.
 pub fn free_ports<const N: usize>() -> [u16; N] {
     let mut given = GIVEN.lock();
-    let mut held = Vec::with_capacity(N);
-    let mut tried = 0;
-    while held.len() < N {
-        tried += 1;
-        assert!(tried < 100_000, "no free port in {PORTS:?}");
-        let random = RandomState::new().hash_one(held.len());
-        let port = PORTS.start + (random % u64::from(PORTS.end - PORTS.start)) as u16;
-        // A port that was given must not even be tried: its node may be opening it at this moment.
-        if !given.contains(&port)
-            && let Ok(tcp) = std::net::TcpListener::bind(("127.0.0.1", port))
-            && let Ok(udp) = std::net::UdpSocket::bind(("127.0.0.1", port))
-        {
-            given.insert(port);
-            held.push((tcp, udp, port));
-        }
-    }
-    std::array::from_fn(|i| held[i].2)
+    std::array::from_fn(|_| {
+        let random = RandomState::new();
+        let ports = (0..100_000).map(|at| PORTS.start + (random.hash_one(at) % PORTS.len() as u64) as u16);
+        // Not by binding: a process that another test starts meanwhile would hold the port for a moment.
+        let is_free = |port: &u16| std::net::TcpStream::connect(("127.0.0.1", *port)).is_err();
+        ports.filter(|port| given.insert(*port)).find(is_free).expect("a free port")
+    })
 }
 
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
