@@ -362,6 +362,33 @@ mod tests {
     }
 
     #[test]
+    fn the_digests_of_a_head_change_only_with_the_number_of_the_first_step() {
+        use koios_chunk::{CopyDetail, Window};
+        use koios_tsdb::{AppendBatch, FoundSeries, SampleEntry, SeriesKey, Shard, ShardOptions};
+
+        let dir = tempfile::tempdir().unwrap();
+        let clock = koios_model::ManualClock::at(1 << 40);
+        let (mut shard, _) = Shard::open(ShardOptions::new(dir.path(), 0), clock).unwrap();
+        // Regular times, those of an exporter, and `up`. Each has a closed chunk and an open one.
+        let entries = (0..200).flat_map(|n: i64| {
+            [("a", 0), ("b", n * n % 97), ("up", 0)].map(|(name, delay)| SampleEntry {
+                series: SeriesKey::New(ReplicaSlot(1), Labels::from_pairs([("__name__", name)])),
+                t: n * 15_000 + delay,
+                v: (n as f64 / 4.0).into(),
+            })
+        });
+        shard.append(&AppendBatch { entries: entries.collect(), ..AppendBatch::default() }).unwrap();
+        let mut all = 0u64;
+        for newest_at in [None, Some(3_000_000)] {
+            let found = FoundSeries::new(vec![shard.view()], &[], Window { newest_at, ..Window::ALL });
+            found.describe(&|_| true, CopyDetail { times: true, samples: true }, &mut |_, copy| {
+                all = (all.rotate_left(1) ^ copy.times.digest).rotate_left(1) ^ copy.samples;
+            });
+        }
+        assert_eq!((FIND, all), (11, 0x0eb2_dd7c_2ba7_2663));
+    }
+
+    #[test]
     fn frames_make_up_their_message() {
         for len in [1, FRAME_BYTES, 2 * FRAME_BYTES + 1] {
             let message: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
