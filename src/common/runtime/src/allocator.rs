@@ -31,7 +31,8 @@ const MAPPED_MIN: i32 = 512 << 10;
 /// together free several megabytes, which the next ones need again.
 const KEPT_MAX: i32 = 8 << 20;
 /// The same from a `trim` until the next look. `malloc_trim` shortens only the first heap; the others shrink in `free`.
-const KEPT_AFTER_TRIM: i32 = 1 << 20;
+/// Most heaps have little in use, and each keeps this much more.
+const KEPT_AFTER_TRIM: i32 = 128 << 10;
 /// How often an allocation that the system refuses is tried again, and the pause before.
 const RETRIES: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
