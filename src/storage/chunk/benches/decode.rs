@@ -44,7 +44,7 @@ fn main() {
                 let (dt, next) = step(&mut seed, v);
                 (t, v) = (t + dt, next);
             }
-            chunks.push(a.into_bytes());
+            chunks.push(a.to_bytes());
         }
         let bytes: usize = chunks.iter().map(Vec::len).sum();
         let mut out = SampleColumns::default();

@@ -1,6 +1,6 @@
 //! A bit stream over bytes, most significant bit first.
 //!
-//! `BitWriter` appends to the bytes of an open chunk, and `WordWriter` writes a whole chunk. `BitReader` gets at
+//! `BitWriter` appends to the bytes of an open histogram or XOR2 chunk, and `WordWriter` writes a whole chunk. `BitReader` gets at
 //! least 57 bits with one unaligned load. Reads after the end return zero bits, and `overrun` reports them, so that
 //! the decoding loop checks once per sample and not once per bit.
 

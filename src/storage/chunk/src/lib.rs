@@ -18,6 +18,7 @@ mod encode_columns;
 mod histogram;
 mod interned;
 mod label_order;
+mod open_bits;
 pub mod replicas;
 mod start_timestamps;
 mod time_grid;

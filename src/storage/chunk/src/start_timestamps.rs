@@ -94,9 +94,9 @@ impl Chunk {
     pub fn without_starts(&self) -> Result<Self, ChunkError> {
         let (encoding, data) = match self.encoding {
             Encoding::Xor2 => {
-                let mut xor = XorAppender::with_capacity(self.data.len());
+                let mut xor = XorAppender::new();
                 xor2::for_each(&self.data, |s, _| xor.append(s.t, s.v))?;
-                (Encoding::Xor, xor.into_bytes())
+                (Encoding::Xor, xor.to_bytes())
             }
             Encoding::HistogramSt => {
                 (Encoding::Histogram, HistogramAppender::<IntCoder>::remove_starts(&self.data)?)

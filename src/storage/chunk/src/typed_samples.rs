@@ -222,7 +222,7 @@ impl ChunkPacker {
             OpenChunkKind::Nothing => {}
             OpenChunkKind::Float(min_time, a) => {
                 let max_time = a.last_time();
-                let data = Bytes::from(a.into_bytes());
+                let data = Bytes::from(a.to_bytes());
                 self.done.push(Chunk { min_time, max_time, encoding: Encoding::Xor, data });
             }
             OpenChunkKind::Xor2(min_time, a) => {

@@ -1,13 +1,11 @@
 //! Writes XOR chunks: delta-of-delta timestamps and XORed values.
 //!
 //! The layout is Prometheus' (`tsdb/docs/format/chunks.md`), which follows Pelkonen et al., "Gorilla: a fast,
-//! scalable, in-memory time series database", VLDB 2015, with wider timestamp classes. Invariant: `to_bytes` and
-//! `into_bytes` return a valid chunk. Only they write the sample count into the first two bytes, so that an append
-//! changes only the end of the bytes.
+//! scalable, in-memory time series database", VLDB 2015, with wider timestamp classes. An open chunk keeps the sample
+//! count apart from its bits, so that an append changes only their end.
 
-use koios_model::prefetch::prefetch;
-
-use crate::bits::{BitSink, BitWriter, WordWriter};
+use crate::bits::{BitSink, WordWriter};
+use crate::open_bits::OpenBits;
 use crate::varint::{get_varint, put_varint, zigzag};
 use crate::xor_float::{Prefix, XorFloat};
 use crate::{ChunkError, XorIter};
@@ -16,10 +14,8 @@ use crate::{ChunkError, XorIter};
 pub(crate) const XOR_HEADER_BYTES: usize = 2;
 /// Maximum size of a sample: ten bytes of time, 13 + 64 bits of value.
 const SAMPLE_BYTES_MAX: usize = 20;
-/// Room that an append needs: `BitWriter` writes up to 8 bytes after those of the sample.
-const APPEND_BYTES_MAX: usize = SAMPLE_BYTES_MAX + 8;
-/// What glibc adds to an allocation before it rounds it up to a multiple of 16.
-const MALLOC_HEADER_BYTES: usize = 8;
+/// `XorAppender::gather` leaves room for about this many samples.
+const ROOM_SAMPLES: usize = 8;
 /// Bits of a delta of deltas after a prefix of one, two, three and four ones.
 pub(crate) const DOD_WIDTHS: [u32; 4] = [14, 17, 20, 64];
 
@@ -79,38 +75,17 @@ fn dod_class(dod: i64, ones: u32) -> Option<Prefix> {
     fits.then_some((((2 << ones) - 2) << width | dod as u64 & ((1 << width) - 1), ones + 1 + width))
 }
 
-/// Capacity for an open chunk of `len` bytes and one more sample. It has four steps for each doubling, because a
-/// million open chunks must not each use twice the memory that they need.
-#[inline]
-fn capacity_to_append(len: usize) -> usize {
-    let needed = len + APPEND_BYTES_MAX + MALLOC_HEADER_BYTES;
-    needed.next_multiple_of((needed.next_power_of_two() / 8).max(16)) - MALLOC_HEADER_BYTES
-}
-
 /// An open XOR chunk.
-#[derive(Clone, Debug)]
+#[derive(Debug, Default)]
 pub struct XorAppender {
-    bits: BitWriter,
+    bits: OpenBits,
     state: XorState,
-}
-
-impl Default for XorAppender {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 impl XorAppender {
     /// Creates an empty chunk.
     pub fn new() -> Self {
-        Self::with_capacity(capacity_to_append(XOR_HEADER_BYTES + SAMPLE_BYTES_MAX))
-    }
-
-    /// Creates an empty chunk with this capacity, for chunks that are closed soon.
-    pub fn with_capacity(bytes: usize) -> Self {
-        let mut bytes = Vec::with_capacity(bytes.max(XOR_HEADER_BYTES));
-        bytes.extend_from_slice(&[0, 0]);
-        Self { bits: BitWriter::from_bytes(bytes, 0), state: XorState::default() }
+        Self::default()
     }
 
     /// Opens an encoded chunk again to append to it. Bytes after the last sample are removed.
@@ -120,9 +95,8 @@ impl XorAppender {
     pub fn resume(bytes: &[u8]) -> Result<Self, ChunkError> {
         let mut it = XorIter::new(bytes)?;
         it.try_for_each(|sample| sample.map(drop))?;
-        let mut own = Vec::with_capacity(capacity_to_append(bytes.len()));
-        own.extend_from_slice(&bytes[..XOR_HEADER_BYTES + it.r.bytes_used()]);
-        Ok(Self { bits: BitWriter::from_bytes(own, it.r.free_bits()), state: it.state })
+        let used = &bytes[XOR_HEADER_BYTES..][..it.r.bytes_used()];
+        Ok(Self { bits: OpenBits::from_bytes(used, it.r.free_bits()), state: it.state })
     }
 
     /// Appends what `from_state` needs beside the encoded chunk: `varint` last interval, the last value in 8 bytes, its
@@ -130,7 +104,7 @@ impl XorAppender {
     pub fn put_state(&self, out: &mut Vec<u8>) {
         put_varint(out, self.state.delta);
         out.extend(self.state.value.to_bytes());
-        out.push(self.bits.free);
+        out.push(self.bits.free());
     }
 
     /// Like `resume`, without decoding the samples. `None` when `state` is not of `put_state`.
@@ -138,9 +112,7 @@ impl XorAppender {
         let (count, delta) = (u16::from_be_bytes(*bytes.first_chunk()?), get_varint(&mut state)?);
         let (value, &[free @ 0..8]) = state.split_first_chunk()? else { return None };
         let state = XorState { t: last_time, delta, value: XorFloat::from_bytes(*value)?, count };
-        let mut own = Vec::with_capacity(capacity_to_append(bytes.len()));
-        own.extend_from_slice(bytes);
-        (count > 0).then(|| Self { bits: BitWriter::from_bytes(own, free), state })
+        (count > 0).then(|| Self { bits: OpenBits::from_bytes(&bytes[XOR_HEADER_BYTES..], free), state })
     }
 
     /// Number of samples, at most 65,535.
@@ -152,32 +124,26 @@ impl XorAppender {
     /// Size of the encoded chunk if it were written now, bytes.
     #[inline]
     pub fn byte_len(&self) -> usize {
-        self.bits.bytes.len()
+        XOR_HEADER_BYTES + self.bits.byte_len()
     }
 
     /// The encoded chunk as it is now.
     pub fn to_bytes(&self) -> Vec<u8> {
-        self.clone().into_bytes()
+        let mut bytes = Vec::with_capacity(self.byte_len());
+        self.copy_to(&mut bytes);
+        bytes
     }
 
     /// Appends the encoded chunk as it is now to `out`.
     #[inline]
     pub fn copy_to(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.state.count.to_be_bytes());
-        out.extend_from_slice(&self.bits.bytes[XOR_HEADER_BYTES..]);
-    }
-
-    /// Returns the encoded chunk without spare capacity.
-    pub fn into_bytes(self) -> Vec<u8> {
-        let mut bytes = self.bits.bytes;
-        bytes[..XOR_HEADER_BYTES].copy_from_slice(&self.state.count.to_be_bytes());
-        bytes.shrink_to_fit();
-        bytes
+        self.bits.copy_to(out);
     }
 
     /// Size on the heap, bytes.
     pub fn heap_bytes(&self) -> usize {
-        self.bits.bytes.capacity()
+        self.bits.heap_bytes()
     }
 
     /// Time of the last sample; 0 when there is none.
@@ -194,23 +160,35 @@ impl XorAppender {
     /// Prefetches the end of the bytes, for an append.
     #[inline]
     pub fn prefetch(&self) {
-        self.bits.bytes.last().inspect(|last| prefetch(*last));
+        self.bits.prefetch_end();
     }
 
     /// Like `prefetch`, for a reader.
     #[inline]
     pub fn prefetch_all(&self) {
-        prefetch(&*self.bits.bytes);
+        self.bits.prefetch_all();
     }
 
     /// Appends one sample. Times must ascend, and the caller must start a new chunk before 65,535 samples.
     #[inline]
     pub fn append(&mut self, t: i64, v: f64) {
-        let bytes = &mut self.bits.bytes;
-        if bytes.capacity() - bytes.len() < APPEND_BYTES_MAX {
-            bytes.reserve_exact(capacity_to_append(bytes.len()) - bytes.len());
-        }
         self.state.put(&mut self.bits, t, v);
+    }
+
+    /// Whether a further sample may need an allocation.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.bits.is_full()
+    }
+
+    /// Moves chunks to one allocation, in which each has room for its next samples. It is freed when all have left it.
+    pub fn gather<'a>(chunks: impl Iterator<Item = &'a mut Self>) {
+        let mut all = Vec::with_capacity(chunks.size_hint().1.unwrap_or(0));
+        all.extend(chunks.map(|chunk| {
+            let room = chunk.byte_len() * ROOM_SAMPLES / usize::from(chunk.count().max(1));
+            (&mut chunk.bits, room)
+        }));
+        OpenBits::gather(&mut all);
     }
 }
 

@@ -53,7 +53,7 @@ fn decoding(clock: &dyn Clock) {
             .map(|c| {
                 let mut a = XorAppender::new();
                 (0..120u64).for_each(|i| a.append(START + i as i64 * INTERVAL, f(c * 120 + i)));
-                a.into_bytes()
+                a.to_bytes()
             })
             .collect();
         let bytes: usize = chunks.iter().map(Vec::len).sum();

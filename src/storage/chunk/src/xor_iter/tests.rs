@@ -8,7 +8,7 @@ use crate::{Chunk, Encoding, XorAppender, XorEncoder, XorIter, decode_xor, encod
 fn encode(samples: &[(i64, f64)]) -> Vec<u8> {
     let mut a = XorAppender::new();
     samples.iter().for_each(|&(t, v)| a.append(t, v));
-    a.into_bytes()
+    a.to_bytes()
 }
 
 fn decode(bytes: &[u8]) -> Vec<(i64, u64)> {
@@ -162,7 +162,7 @@ proptest! {
         let at = cut.index(samples.len() + 1);
         let mut a = XorAppender::resume(&encode(&floats[..at])).unwrap();
         floats[at..].iter().for_each(|&(t, v)| a.append(t, v));
-        prop_assert_eq!(a.into_bytes(), bytes);
+        prop_assert_eq!(a.to_bytes(), bytes);
     }
 
     #[test]

@@ -8,7 +8,8 @@
 //! - `changes`, `exemplars`, `stats` and `totals`.
 //!
 //! There is one writer, the shard, and any number of readers. The writer takes the lock of a series for one
-//! sample at a time. It takes the index lock only to add or remove series, a few at a time.
+//! sample at a time, or to move its open chunk. Only the writer may wait for the lock of a series while it has that of
+//! another. It takes the index lock only to add or remove series, a few at a time.
 
 mod changes;
 mod classes;

@@ -9,7 +9,7 @@ mod late_samples;
 
 use std::num::NonZeroU64;
 
-use koios_chunk::{Chunk, ChunkError, CopyTimes, Window};
+use koios_chunk::{Chunk, ChunkError, CopyTimes, Window, XorAppender};
 use koios_model::is_stale;
 use parking_lot::Mutex;
 
@@ -36,6 +36,10 @@ pub(crate) struct ChunkRule {
 /// Series in one allocation.
 pub(crate) const PAGE: usize = 256;
 
+/// Series whose open chunks share an allocation. All are moved when one is full, so more would cost series with few
+/// active neighbours too much.
+pub(crate) const NEIGHBOURS: usize = 32;
+
 /// Memory for `PAGE` series. It is allocated at once and never moves.
 pub(crate) struct SeriesPage([Mutex<SeriesState>; PAGE]);
 
@@ -46,6 +50,17 @@ impl SeriesPage {
 
     pub(crate) fn cell(&self, i: usize) -> &Mutex<SeriesState> {
         &self.0[i % PAGE]
+    }
+
+    /// Gives the open chunks of a cell and of its neighbours a new allocation. Only the writer may call it, because it waits for
+    /// a lock while it has others.
+    pub(crate) fn gather_chunks(&self, cell: usize) {
+        let mut neighbours =
+            self.0.as_chunks::<NEIGHBOURS>().0[cell % PAGE / NEIGHBOURS].each_ref().map(Mutex::lock);
+        XorAppender::gather(neighbours.iter_mut().filter_map(|series| match &mut series.open {
+            Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) => Some(open),
+            _ => None,
+        }));
     }
 }
 
@@ -134,12 +149,16 @@ impl SeriesState {
         older.clone().find(|(b, _)| !sees.contains(*b)).map_or(self.before_batch, |(_, before)| *before)
     }
 
+    /// The open chunk, if it has the usual encoding.
+    #[inline]
+    pub(crate) fn open_floats(&self) -> Option<&XorAppender> {
+        if let OpenSamples::Xor(open) = &self.open.as_ref()?.samples { Some(open) } else { None }
+    }
+
     /// Prefetches the memory that the next float is written to.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        if let Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) = &self.open {
-            open.prefetch();
-        }
+        self.open_floats().inspect(|open| open.prefetch());
     }
 
     /// The closed chunks that a read from `mint` on has to look at. Most reads begin within the open chunk.
@@ -151,9 +170,7 @@ impl SeriesState {
     /// Prefetches the data that a read copies.
     #[inline]
     pub(crate) fn prefetch_open_chunk(&self) {
-        if let Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) = &self.open {
-            open.prefetch_all();
-        }
+        self.open_floats().inspect(|open| open.prefetch_all());
     }
 
     /// Appends a sample that is newer than all others. Returns the number of chunks that were opened, 0 or 1.

@@ -7,11 +7,13 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
+use koios_chunk::XorAppender;
 use koios_model::{Labels, ReplicaSlot};
 
 use super::Shard;
+use super::append_states::NewestSample;
 use super::out_of_order::StagedOutOfOrder;
-use super::series_table::{CellSample, SeriesAppendState, SeriesTable, series_hash};
+use super::series_table::{CellSample, SeriesTable, series_hash};
 use crate::error::TsdbError;
 use crate::head::out_of_order::BatchVisibility;
 use crate::head::series::{ChunkRule, SeriesState};
@@ -56,8 +58,8 @@ pub(super) struct StagedBatch {
     /// How many of `histograms` are already encoded.
     framed: usize,
     pending: Vec<PendingSeries>,
-    /// Table entries before this batch changed them, in order.
-    undo: Vec<(u32, SeriesAppendState)>,
+    /// The newest samples of cells before this batch changed them, in order.
+    undo: Vec<(u32, NewestSample)>,
     pub(super) late: Vec<StagedOutOfOrder>,
     /// Time ranges of the samples of the open batch, which readers do not see yet.
     hidden: Vec<(i64, i64)>,
@@ -251,7 +253,7 @@ impl Shard {
                 _ => self.stage_out_of_order(cell, t, value, start, bounds),
             };
         }
-        self.staged.undo.push((cell, *hot));
+        self.staged.undo.push((cell, hot.newest()));
         let segment = self.wal.segment();
         self.columns.push(hot.id, t, v, hot.base(segment));
         hot.note_float(t, v, segment);
@@ -288,7 +290,7 @@ impl Shard {
         if hot.last_t > i64::MIN && std::mem::discriminant(&v) != std::mem::discriminant(last) {
             self.encode_staged();
         }
-        self.staged.undo.push((cell, hot));
+        self.staged.undo.push((cell, hot.newest()));
         let segment = self.wal.segment();
         let hot = &mut self.table.hot[cell as usize];
         if let HeadValue::Float(v) = v {
@@ -383,8 +385,8 @@ impl Shard {
                 None => self.table.histograms.remove(&s.cell),
             };
         }
-        for (cell, hot) in self.staged.undo.drain(..).rev() {
-            self.table.hot[cell as usize] = hot;
+        for (cell, before) in self.staged.undo.drain(..).rev() {
+            self.table.hot[cell as usize].undo(before);
         }
         for p in self.staged.pending.drain(..).rev() {
             self.table.release(p.cell);
@@ -425,9 +427,9 @@ impl Shard {
         let isolation = &self.view.isolation;
         let (batch, oldest_reader) =
             open.map_or_else(|| isolation.begin(), |open| isolation.begin_part(open.0));
-        let (rule, closed, merged) = (self.rule(), Vec::new(), Vec::new());
+        let (rule, (closed, full, merged)) = (self.rule(), Default::default());
         let mut apply =
-            BatchApplier { batch, oldest_reader, rule, min: i64::MAX, max: i64::MIN, closed, merged };
+            BatchApplier { batch, oldest_reader, rule, min: i64::MAX, max: i64::MIN, closed, full, merged };
         let mut from = 0;
         for s in &self.staged.histograms {
             apply.floats(&self.table, &self.staged, from..s.after);
@@ -461,6 +463,7 @@ impl Shard {
             apply.closed.push(cell);
         }
         self.spill_cells(&mut apply.closed);
+        self.table.gather_chunks(apply.full);
     }
 }
 
@@ -473,6 +476,8 @@ struct BatchApplier {
     max: i64,
     /// For each chunk that was opened, its cell.
     closed: Vec<u32>,
+    /// Cells whose open chunks have no room left.
+    full: Vec<u32>,
     /// Cells whose out-of-order samples were merged, each with the wrapping change of its number of chunks.
     merged: Vec<(u32, u64)>,
 }
@@ -498,6 +503,9 @@ impl BatchApplier {
         series.begin_batch(self.batch, self.oldest_reader);
         if append(series, self.rule) > 0 {
             self.closed.push(cell);
+        }
+        if series.open_floats().is_some_and(XorAppender::is_full) {
+            self.full.push(cell);
         }
         if series.has_out_of_order() {
             let before = series.chunk_count() as u64;

@@ -4,6 +4,7 @@
 //! after the WAL has the record of the change.
 
 mod append;
+mod append_states;
 mod arrivals;
 mod checkpoint;
 mod checkpoint_restore;

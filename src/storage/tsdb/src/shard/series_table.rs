@@ -1,6 +1,6 @@
 //! The writer's own table of its series: what an append needs, without access to structures shared with readers.
 //!
-//! `SeriesAppendState` holds, per cell, the last sample (to refuse old ones and to encode the WAL), the label hash,
+//! `append_states` holds, per cell, the last sample (to refuse old ones and to encode the WAL), the label hash,
 //! and the series' position in the index. References are mapped to cells through pages of 256, labels through a
 //! hash table of cells. Invariant: a cell in use is in both maps, and its `id` is the reference.
 
@@ -10,60 +10,17 @@ use hashbrown::{HashMap, HashTable};
 use koios_model::{Labels, ReplicaSlot};
 use parking_lot::MutexGuard;
 
+use super::append_states::{AppendStates, FREE, SeriesAppendState};
 use super::head_gc::LabelPairSet;
 use crate::head::HeadView;
 use crate::head::index::{HeadIndex, PairId};
 use crate::head::locking::for_each_locked;
-use crate::head::series::{PAGE, SeriesPage, SeriesState};
+use crate::head::series::{NEIGHBOURS, PAGE, SeriesPage, SeriesState};
 use crate::series_limit::{CountedSeries, SeriesLimit};
 use crate::types::HeadValue;
 
 /// Cell, time and value of a float sample.
 pub(super) type CellSample = (u32, i64, f64);
-
-/// State of one series.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SeriesAppendState {
-    /// Reference of the series, 0 when the cell is free.
-    pub(super) id: u64,
-    pub(super) last_t: i64,
-    pub(super) last_v: f64,
-    hash: u64,
-    /// Segment that has `last_v`, the last float. In that segment the next value is encoded relative to it, in any
-    /// other relative to 0. The top bit is set when the last sample was a histogram, which is in
-    /// `SeriesTable::histograms`.
-    wal: u32,
-    pub(super) ordinal: u32,
-}
-
-const FREE: SeriesAppendState =
-    SeriesAppendState { id: 0, last_t: i64::MIN, last_v: 0.0, hash: 0, wal: 0, ordinal: u32::MAX };
-/// Set in `wal` when the last sample was a histogram.
-const HISTOGRAM: u32 = 1 << 31;
-
-impl SeriesAppendState {
-    /// The value that the next float is encoded relative to.
-    #[inline]
-    pub(super) fn base(&self, segment: u64) -> f64 {
-        if self.wal & !HISTOGRAM == segment as u32 & !HISTOGRAM { self.last_v } else { 0.0 }
-    }
-
-    /// Records a float that is written to `segment`.
-    #[inline]
-    pub(super) fn note_float(&mut self, t: i64, v: f64, segment: u64) {
-        (self.last_t, self.last_v, self.wal) = (t, v, segment as u32 & !HISTOGRAM);
-    }
-
-    pub(super) fn note_histogram(&mut self, t: i64) {
-        self.last_t = t;
-        self.wal |= HISTOGRAM;
-    }
-
-    #[inline]
-    pub(super) fn is_histogram(&self) -> bool {
-        self.wal & HISTOGRAM != 0
-    }
-}
 
 /// Number of gaps among the ordinals up to which the index is not renumbered.
 const GAPS_MAX: usize = 4096;
@@ -77,7 +34,7 @@ static EMPTY_PAGE: LazyLock<Arc<SeriesPage>> = LazyLock::new(|| Arc::new(SeriesP
 
 #[derive(Default)]
 pub(super) struct SeriesTable {
-    pub(super) hot: Vec<SeriesAppendState>,
+    pub(super) hot: AppendStates,
     free: Vec<u32>,
     by_labels: HashTable<u32>,
     /// Cells by reference. The first page begins with reference `first_page` x 256.
@@ -127,9 +84,16 @@ impl SeriesTable {
         for_each_locked(cells, |_| (), SeriesState::prefetch, append);
     }
 
+    /// Makes room in the open chunks of these cells, and in those of their neighbours.
+    pub(super) fn gather_chunks(&self, mut cells: Vec<u32>) {
+        cells.sort_unstable();
+        cells.dedup_by_key(|cell| *cell as usize / NEIGHBOURS);
+        cells.into_iter().for_each(|cell| self.pages[cell as usize / PAGE].gather_chunks(cell as usize));
+    }
+
     /// The cells that are in use.
     pub(super) fn cells(&self) -> impl Iterator<Item = u32> {
-        (0..).zip(&self.hot).filter(|(_, hot)| hot.id != 0).map(|(cell, _)| cell)
+        (0..self.hot.len() as u32).filter(|cell| self.hot[*cell as usize].id != 0)
     }
 
     /// Sets the newest sample of a cell to one that is in no current segment, so that no value is encoded relative to
@@ -209,17 +173,9 @@ impl SeriesTable {
 
     /// Takes a free cell for a new series. The memory for its samples exists after `register`.
     pub(super) fn allocate(&mut self, id: u64, hash: u64) -> u32 {
-        let hot = SeriesAppendState { id, hash, ..FREE };
-        let cell = match self.free.pop() {
-            Some(cell) => {
-                self.hot[cell as usize] = hot;
-                cell
-            }
-            None => {
-                self.hot.push(hot);
-                (self.hot.len() - 1) as u32
-            }
-        };
+        let cell = self.free.pop().unwrap_or_else(|| self.hot.add_cell());
+        let hot = &mut self.hot[cell as usize];
+        (hot.id, hot.hash) = (id, hash);
         self.set_ref(id, cell);
         let hots = &self.hot;
         self.by_labels.insert_unique(hash, cell, |&c| hots[c as usize].hash);
@@ -261,7 +217,6 @@ impl SeriesTable {
     pub(super) fn reserve(&mut self, index: &mut HeadIndex, series: usize) {
         let hots = &self.hot;
         self.by_labels.reserve(series, |&c| hots[c as usize].hash);
-        self.hot.reserve(series);
         index.series.reserve(series);
     }
 
@@ -286,7 +241,7 @@ impl SeriesTable {
     fn free_pages(&mut self, index: &mut HeadIndex, cells: &[u32]) {
         for same in cells.chunk_by(|a, b| *a as usize / PAGE == *b as usize / PAGE) {
             let page = same[0] as usize / PAGE;
-            if self.hot[page * PAGE..].iter().take(PAGE).all(|hot| hot.id == 0) {
+            if self.hot.free_page(page) {
                 (self.pages[page], index.pages[page]) = (EMPTY_PAGE.clone(), EMPTY_PAGE.clone());
             }
         }

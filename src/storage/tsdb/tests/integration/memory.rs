@@ -70,3 +70,26 @@ fn the_parts_of_a_wal_have_all_its_samples() {
     assert!(!Shard::clear(small.clone(), far_clock()).unwrap().lost_data());
     assert_eq!(Shard::open(small, far_clock()).unwrap().1.series, 0);
 }
+
+#[test]
+fn open_chunks_take_little_more_than_their_bytes_beside_neighbours_of_any_pace() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut shard, _) = Shard::open(ShardOptions::new(dir.path(), 0), far_clock()).unwrap();
+    // Some series are constant, some get few samples, and some end early.
+    let value = |n: usize, round: usize| if n.is_multiple_of(3) { 1.0 } else { (n * round) as f64 / 7.0 };
+    let rounds = |n: usize| (0..[100, 100, 100, 9][n % 4]).step_by(1 + n % 5);
+    for round in 0..100 {
+        let due = (0..100).filter(|n| rounds(*n).any(|own| own == round));
+        shard.append(&batch(due.map(|n| new_entry(n as _, round as i64 * 15_000, value(n, round))))).unwrap();
+    }
+    let all = shard.view().select(&[], i64::MIN, i64::MAX).unwrap();
+    let values = all.iter().map(|series| series.read(i64::MIN, i64::MAX).unwrap().values);
+    let expected = (0..100).map(|n| Vec::from_iter(rounds(n).map(|round| value(n, round))));
+    let sorted = |mut lists: Vec<Vec<f64>>| {
+        lists.sort_by(|a, b| a.partial_cmp(b).unwrap());
+        lists
+    };
+    assert_eq!(sorted(values.collect()), sorted(expected.collect()));
+    let bytes: usize = all.iter().flat_map(|series| &series.chunks).map(|chunk| chunk.data.len()).sum();
+    assert!(shard.view().sample_bytes() < bytes + 100 * 60, "{} for {bytes}", shard.view().sample_bytes());
+}

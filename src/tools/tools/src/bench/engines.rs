@@ -170,7 +170,7 @@ fn decode(clock: &dyn Clock) -> ToolResult<(f64, f64)> {
     let chunk = |n: usize| {
         let mut a = XorAppender::new();
         (0..CHUNK).for_each(|i| a.append(START + i as i64 * INTERVAL, value(n, i)));
-        a.into_bytes()
+        a.to_bytes()
     };
     let chunks: Vec<Vec<u8>> = (0..TARGET).map(chunk).collect();
     let samples = (TARGET as u64 * CHUNK) as f64;

@@ -31,7 +31,7 @@ fn xor(chunk: &Chunk) -> RoundTrip {
         a.append(s.t, s.v);
         rows.push(json!([0, s.t, s.v.to_bits()]));
     }
-    (rows, a.into_bytes())
+    (rows, a.to_bytes())
 }
 
 fn xor2(case: &Value, chunk: &Chunk) -> RoundTrip {
