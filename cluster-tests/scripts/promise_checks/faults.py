@@ -1,0 +1,140 @@
+"""Draws the faults and causes them."""
+
+import json
+import math
+import random
+import shutil
+import signal
+import time
+
+from probes import now, wait_for
+from promise_checks.cluster import Node, disturbed, everyone, nodes, outages
+from promise_checks.peers import extra
+from promise_checks.settings import ARGS, LAB, LOOKBACK, SCRAPE, configure
+from promise_checks.verdicts import counts, say, state, verdict
+from promise_checks.writers import silent_senders
+
+FAULTS = "kill kill-zone pause cut cut-zone one-way cut-link wipe join leave restart reload silent-sender".split()
+HARSH = "kill-all two-zones blind".split()  # Only on request. Answers may fail or warn, but they must not be wrong.
+
+
+def sources(group: list[Node]) -> str:
+    return "ip saddr { " + ", ".join(n.ip for n in group) + " }"
+
+
+def is_settled() -> bool:
+    """Whether all nodes are ready, and none says that it alone, or its zone alone, may have more than a second of data."""
+    status, body = nodes[0].call("/api/v1/cluster")
+    members = json.loads(body)["data"]["nodes"] if status == 200 else []
+    doubts = ("singleCopyRanges", "singleZoneRanges", "lostRanges")
+    return bool(members) and all(
+        m["state"] == "ready" and not any(r["until"] - r["from"] > 1000 for kind in doubts for r in m["head"].get(kind, []))
+        for m in members
+    )
+
+
+def stop_and_start(fault: str, hit: list[Node], seconds: float) -> None:
+    if fault in HARSH:  # As in Prometheus, rules then pause, and series that end meanwhile get no staleness marker.
+        outages.append(range(now() - SCRAPE, now() + int(seconds * 1000) + 2 * LOOKBACK))
+    for node in hit:
+        node.stop(signal.SIGTERM if fault == "restart" else signal.SIGKILL)
+    time.sleep(seconds)
+    if fault == "wipe":
+        shutil.rmtree(hit[0].dir)
+    for step in (Node.start, Node.wait):
+        for node in hit:
+            step(node)
+
+
+def pause(one: Node, seconds: float) -> None:
+    one.process.send_signal(signal.SIGSTOP)
+    disturbed.append((one.ip, now()))
+    time.sleep(max(0, seconds - 1))
+    one.serving = True  # Requests wait at the node when it goes on.
+    time.sleep(1)
+    one.process.send_signal(signal.SIGCONT)
+
+
+def drop_packets(fault: str, hit: list[Node], rest: list[Node], seconds: float, rng: random.Random) -> None:
+    deaf, mute = rng.sample([hit, rest], 2)
+    if fault == "blind":  # The node does not reach the targets.
+        hit[0].drop(f"ip saddr {LAB} tcp sport 8000")
+        disturbed.append((hit[0].ip, now()))
+    for node in deaf if fault != "blind" else []:
+        node.drop(sources(mute) + (" th dport { 7946, 10901 }" if fault == "one-way" else ""))
+    for node in mute if fault.startswith("cut") else []:
+        node.drop(sources(deaf))
+    time.sleep(seconds)
+    for node in nodes:
+        node.drop()
+
+
+def reload(seconds: float, rng: random.Random) -> None:
+    has_extra = not extra[-1][1]
+    extra.append((math.inf, has_extra))
+    configure(has_extra)
+    for node in rng.sample(nodes, len(nodes)):
+        verdict("a reload succeeds", node.call("/-/reload", b"")[0] != 200 and node.name)
+        time.sleep(seconds / 10)
+    extra.append((now(), has_extra))
+
+
+def inject(fault: str, rng: random.Random) -> None:
+    one, seconds = rng.choice(nodes), rng.choice([1.5, 4, 9, 16, 22])
+    spared = rng.choice("abc")
+    hit = (
+        [n for n in nodes if n.zone == one.zone]
+        if fault.endswith("-zone")
+        else list(nodes)
+        if fault == "kill-all"
+        else [n for n in nodes if n.zone != spared]
+        if fault == "two-zones"
+        else []
+        if fault in ("join", "reload", "silent-sender")
+        else [one]
+    )
+    rest = [n for n in nodes if n not in hit]
+    if fault == "cut-link":
+        rest = [rng.choice(rest)]
+    affected = hit + rest * (fault == "cut-link")
+    state.hit, state.fault = set(affected), f"{fault} {'+'.join(n.name for n in affected)}".strip()
+    state.strict &= fault not in ("kill-all", "two-zones")
+    if fault == "silent-sender":
+        seconds = 14
+    say(f"{state.fault} for {seconds} s" + ("" if state.strict else "; warnings are allowed"))
+    counts[f"fault {fault}"] += 1
+    if fault in ("kill", "kill-zone", "kill-all", "two-zones", "wipe", "restart"):
+        stop_and_start(fault, hit, seconds)
+    elif fault == "pause":
+        pause(one, seconds)
+    elif fault in ("cut", "cut-zone", "cut-link", "one-way", "blind"):
+        drop_packets(fault, hit, rest, seconds, rng)
+    elif fault == "join" and len(nodes) < 6:
+        node = Node(len(everyone) + 1, one.zone)
+        node.start()
+        node.wait()
+        nodes.append(node)
+    elif fault == "leave" and len(nodes) > 4 and sum(n.zone == one.zone for n in nodes) > 1:
+        if wait_for(lambda: one.call("/-/safe-to-stop")[0] == 200, 30):
+            one.stop(signal.SIGTERM)
+            nodes.remove(one)
+    elif fault == "reload":
+        reload(seconds, rng)
+    elif fault == "silent-sender":
+        silent_senders.add(rng.choice("ab"))
+        time.sleep(seconds)
+        silent_senders.clear()
+    state.fault = "after " + state.fault
+
+
+def disturb() -> None:
+    """A fault that begins in a settled cluster must not show on other nodes. One that follows at once may cause warnings."""
+    rng, end, deck = random.Random(ARGS.seed), time.time() + ARGS.seconds, []
+    while time.time() < end and ARGS.faults != "none":
+        deck = deck or rng.sample(ARGS.faults.split(","), ARGS.faults.count(",") + 1)
+        time.sleep(rng.uniform(2, 6))
+        is_patient = rng.random() < 0.4
+        state.strict = wait_for(is_settled, 60 if is_patient else 0)
+        state.lost |= deck[-1] == "wipe" and not state.strict
+        inject(deck.pop(), random.Random(rng.random()))
+    time.sleep(max(0, end - time.time()))
