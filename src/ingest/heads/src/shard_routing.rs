@@ -1,7 +1,7 @@
 //! Divides a batch of samples among the shards of a node. Pure.
 //!
 //! Owns the routing of series (by a hash of slot and source, or of slot and labels) and the format of a series id: the
-//! shard in the upper 8 bits, the reference within the shard below.
+//! shard in the upper 16 bits, the reference within the shard below.
 
 use koios_model::{Exemplar, Labels, ReplicaSlot};
 use koios_tenant::names::stored_labels;
@@ -10,7 +10,10 @@ use koios_tsdb::{
     SeriesRef,
 };
 
-const SHARD_SHIFT: u32 = 56;
+/// The number of a shard is a `u16`. A data directory keeps all shards that it ever had, so it may exceed `SHARDS_MAX`.
+const SHARD_SHIFT: u32 = u64::BITS - u16::BITS;
+/// Most shards that a node creates. Versions up to 0.3.0 confuse the series of more.
+const SHARDS_MAX: usize = 256;
 
 /// Identifies a series in later writes, without its labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +165,11 @@ impl RoutedWrites {
 pub struct ShardCount(pub usize);
 
 impl ShardCount {
+    /// That of a new data directory.
+    pub fn for_processors(processors: usize) -> Self {
+        Self(processors.min(SHARDS_MAX))
+    }
+
     /// Shard of a series, and its key in that shard.
     #[inline(always)]
     pub fn route(self, series: WriteKey, affinity: ShardAffinity) -> (usize, SeriesKey) {
@@ -198,4 +206,18 @@ impl ShardCount {
 
 fn slot_hash(slot: ReplicaSlot) -> u64 {
     u64::from(slot.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_leads_back_to_its_shard_however_many_there_are() {
+        for shard in [0, 255, 256, 383, usize::from(u16::MAX)] {
+            let reference = SeriesRef(1 << 40);
+            assert_eq!(SeriesId::new(shard, reference).split(), (shard, reference));
+        }
+        assert_eq!([2, 384].map(|processors| ShardCount::for_processors(processors).0), [2, SHARDS_MAX]);
+    }
 }

@@ -87,8 +87,8 @@ impl CopySource {
             labelled.extend(moved.map(|(_, sample)| sample));
             labelled.sort_unstable();
         }
-        // The highest byte of an id is its shard. Those of one shard mostly ascend, which makes the second sort short.
-        numbered.sort_by_key(|(number, _)| *number >> 56);
+        // The two highest bytes of an id are its shard. Those of one shard mostly ascend, which makes the second sort short.
+        numbered.sort_by_key(|(number, _)| *number >> 48);
         numbered.sort_by_key(|(number, _)| *number);
         (numbered, labelled)
     }

@@ -69,7 +69,7 @@ impl Holder {
 
     /// Two shards take turns.
     fn id(position: usize) -> u64 {
-        (position as u64 % 2) << 56 | (position as u64 / 2)
+        (position as u64 % 2) << 48 | (position as u64 / 2)
     }
 
     fn receive(&mut self, message: &[u8]) -> Option<Vec<u8>> {
