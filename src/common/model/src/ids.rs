@@ -1,8 +1,7 @@
 //! Identifiers with their own types, so that they cannot be confused.
 //!
-//! Owns block ids and replica slots. A target is scraped by R independent replicas, and a replica slot is the
-//! number of one of them. Series carry the slot instead of the node's name, so the series continues when the slot
-//! moves to another node.
+//! Owns block ids and replica slots. Where a target was scraped twice in one interval, the two scrapes are stored in
+//! different slots, and the lower one counts. A slot also numbers the holders of a target.
 
 use std::fmt;
 use std::str::FromStr;
@@ -57,7 +56,7 @@ impl FromStr for BlockId {
 }
 
 /// The replica of a scraped target that a series comes from. Shown as the external label `replica`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReplicaSlot(pub u8);
 
 impl ReplicaSlot {
@@ -65,6 +64,9 @@ impl ReplicaSlot {
     pub const MAX: u8 = 8;
     /// The slot of all replicas of a pushed series.
     pub const PUSHED: Self = Self(0);
+    /// For a block that was merged from several slots. It is shown as slot 0 and lies between that and slot 1, so the
+    /// merge does not change which scrape counts beside data that it has not included.
+    pub const MERGED: Self = Self(Self::MAX);
     /// For series that are not from our targets but from another producer, whose own labels distinguish its
     /// replicas.
     pub const FOREIGN: Self = Self(u8::MAX);
@@ -74,13 +76,28 @@ impl ReplicaSlot {
 
     /// Whether another producer wrote the series.
     pub fn is_foreign(self) -> bool {
-        self >= Self::LIVE
+        self.0 >= Self::LIVE.0
+    }
+}
+
+impl Ord for ReplicaSlot {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let rank = |slot: &Self| if *slot == Self::MERGED { 1 } else { 2 * u16::from(slot.0) };
+        rank(self).cmp(&rank(other))
+    }
+}
+
+impl PartialOrd for ReplicaSlot {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
     }
 }
 
 impl fmt::Display for ReplicaSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
+        write!(f, "{}", if *self == Self::MERGED { 0 } else { self.0 })
     }
 }
 

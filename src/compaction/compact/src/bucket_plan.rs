@@ -12,7 +12,7 @@ use std::sync::Arc;
 use koios_block::BlockMeta;
 use koios_block::meta::DEDUPED;
 use koios_model::duration::format_duration;
-use koios_model::{BlockId, Matcher};
+use koios_model::{BlockId, Matcher, ReplicaSlot};
 use koios_tenant::{BLOCK_LABEL, TenantRetention};
 
 use crate::compaction_plan::{CompactionReason, hint_class};
@@ -370,7 +370,7 @@ impl CompactionPolicy {
             .or_else(|| groups.values().find_map(|g| next_superseded(g, failed)))
             .or_else(|| all().find_map(|s| series.next_expired(s)))
             .or_else(|| all().find_map(|s| series.next_rewrite(s)))
-            .or_else(|| groups.iter().find_map(|(key, g)| self.next_merge(key, g, failed, &series)))
+            .or_else(|| groups.iter().find_map(|(key, g)| self.next_merge(key, g, failed, &series, now_ms)))
             .or_else(|| self.next_downsample(&groups, failed, &series))
             .or_else(|| all().find_map(|s| series.next_removal(s)))
             .or_else(|| all().find_map(|s| self.next_expired(s, &series, now_ms)))
@@ -390,6 +390,7 @@ impl CompactionPolicy {
         group: &[&BlockState],
         failed: &BTreeSet<BlockId>,
         series: &SeriesPlanner<'_>,
+        now_ms: i64,
     ) -> Option<CompactionStep> {
         if self.clean {
             let has_deletions =
@@ -413,7 +414,10 @@ impl CompactionPolicy {
             .map(|s| s.meta.ulid)
             .collect();
         let metas: Vec<&BlockMeta> = group.iter().map(|s| &*s.meta).collect();
-        let plan = series.plan_merge(&metas, &|m| left.contains(&m.ulid) || m.compaction.failed)?;
+        let stays = |m: &BlockMeta| {
+            left.contains(&m.ulid) || m.compaction.failed || self.awaits_other_slots(m, now_ms)
+        };
+        let plan = series.plan_merge(&metas, &stays)?;
         if key.resolution > 0 && plan.reason == CompactionReason::Overlap {
             // Two aggregates of one window may include the same samples, which a merge would count twice.
             return Some(CompactionStep::ExcludeFromMerge { block: plan.blocks[0] });
@@ -425,6 +429,16 @@ impl CompactionPolicy {
             how,
             reason: plan.reason,
         })
+    }
+
+    /// Whether a merge would take its slot from a block while heads may still have other scrapes of its time. Slots 0 and 1
+    /// keep their order without waiting (`ReplicaSlot::MERGED`).
+    fn awaits_other_slots(&self, meta: &BlockMeta, now_ms: i64) -> bool {
+        let cut_ms = self.ranges_ms.get(1).copied().unwrap_or(0);
+        !self.replica_labels.is_empty()
+            && !meta.is_foreign()
+            && meta.slot() > ReplicaSlot(1)
+            && now_ms < meta.max_time.saturating_add(2 * cut_ms)
     }
 
     fn next_downsample(

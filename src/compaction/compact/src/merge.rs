@@ -419,6 +419,9 @@ fn lineage(
             .filter(|_| metas.iter().all(|m| extensions(m) == t.extensions.as_ref())),
         ..ThanosMeta::default()
     });
+    if let Some(thanos) = &mut thanos {
+        thanos.inherit_slots(metas);
+    }
     // Older versions do not name the cluster.
     let clusters: BTreeSet<&str> = metas.iter().filter_map(|m| m.cluster()).collect();
     if let (Some(thanos), Some(only), 1) = (&mut thanos, clusters.first(), clusters.len()) {

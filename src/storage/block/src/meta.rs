@@ -31,6 +31,8 @@ const CLUSTER: &str = "koios_cluster";
 const HEAD_COPY: &str = "koios_head_copy";
 /// Key in `extensions` for the name of the slot label.
 const SLOT_LABEL: &str = "koios_slot_label";
+/// Key in `extensions` of a block whose labels say slot 0, and that has samples of other slots.
+const MERGED_SLOTS: &str = "koios_merged_slots";
 /// In the value of the slot label: separates the slot from the name of a writer.
 const WRITER_MARK: &str = "-koios-";
 /// Values of `source` in blocks that no component of Thanos wrote. `test` is a value of Thanos itself.
@@ -247,6 +249,17 @@ impl ThanosMeta {
         }
     }
 
+    /// Declares that a block was merged from these, as far as that concerns its slot.
+    pub fn inherit_slots(&mut self, sources: &[&BlockMeta]) {
+        let mut names = sources.iter().map(|meta| meta.slot_label());
+        if let Some(name) = names.find(|name| *name != REPLICA_LABEL && self.labels.contains_key(*name)) {
+            self.extend(SLOT_LABEL, name.into());
+        }
+        if sources.iter().any(|meta| !meta.is_foreign() && Some(meta.slot()) != self.slot()) {
+            self.extend(MERGED_SLOTS, true.into());
+        }
+    }
+
     fn extend(&mut self, key: &str, value: Value) {
         let extensions = self.extensions.get_or_insert_with(|| Value::Object(Map::new()));
         if let Some(all) = extensions.as_object_mut() {
@@ -331,10 +344,13 @@ impl BlockMeta {
     }
 
     /// The replica slot in the slot label, or 0 without that label. `ReplicaSlot::FOREIGN` for a block of another
-    /// producer.
+    /// producer, and `MERGED` for one of several slots.
     pub fn slot(&self) -> ReplicaSlot {
         if self.is_foreign() {
             return ReplicaSlot::FOREIGN;
+        }
+        if self.thanos.as_ref().and_then(|thanos| thanos.extensions.as_ref()?.get(MERGED_SLOTS)).is_some() {
+            return ReplicaSlot::MERGED;
         }
         self.thanos.as_ref().and_then(ThanosMeta::slot).unwrap_or(ReplicaSlot(0))
     }
