@@ -96,7 +96,7 @@ impl Process {
             return self.block_answered(from, id, holdings);
         };
         let (name, zones) = (&self.common.names[from], &self.common.zones);
-        self.scrapes.ledger.answered(name, zones[from] == zones[self.me], hashes, &holdings, self.wall);
+        self.scrapes.ledger.answered(name, zones[from] == zones[self.me], hashes, &holdings);
         self.scrapes.answered.insert(name.clone());
     }
 }

@@ -50,7 +50,7 @@ pub enum Fault {
     Conflicts { percent: u64 },
     /// The bucket returns outdated lists.
     StaleLists { percent: u64 },
-    /// The scrapes of a node fail.
+    /// A node reaches no target, and stores the scrapes of others as failed, as at its limit of series.
     Blind { node: usize },
     /// No fault: a node imports a block of a month ago.
     Import { node: usize },

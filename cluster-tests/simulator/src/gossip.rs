@@ -170,10 +170,10 @@ impl Process {
             let is_pair = replica_placement::quorum(replica_placement::replication_factor(ring.len())) < 2;
             let others = ready.iter().filter(|m| m.name != self.name()).count();
             let lone = self.view.known.lone();
-            let near = if is_pair || lone.node { 0 } else { others };
+            let near = !is_pair && !lone.node && others > 0;
             self.unreplicated.update_peers(self.wall, near, TAKEOVER_MS);
             let far = ready.iter().filter(|m| m.record.zone != self.common.zones[self.me]).count();
-            let far = if replica_placement::survives_zone_loss(&ring) && !lone.zone { far } else { 0 };
+            let far = replica_placement::survives_zone_loss(&ring) && !lone.zone && far > 0;
             self.zone_unreplicated.update_peers(self.wall, far, TAKEOVER_MS);
         }
         let (scrapes, blocks) = (&self.scrapes.single, Vec::from_iter(self.disk.ledger().single_ranges()));

@@ -1,12 +1,10 @@
-//! Writes in the simulation: pushed batches with placement and quorum, scrapes with handover, both through the WAL.
+//! Writes in the simulation: pushed batches with placement and quorum, and the WAL.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use koios_cluster::ownership::replica_placement;
-use koios_model::ReplicaSlot;
 use koios_placement::quorum_write::{QuorumWrite, ReplicaResult, ReplicaWrite, WriteOutcome};
-use koios_placement::scrape_handover::HandoverAction;
 
 use super::node::{Bug, Process, value};
 use super::types::{Effect, Key, Ms, Msg, NodeObservation, SimReject, SimSample, Timer};
@@ -206,8 +204,7 @@ impl Process {
                         let scraped = NodeObservation::Scraped(key, due, value(key.0, due));
                         self.out.push(Effect::Note(scraped));
                     }
-                    let steps = self.handover.scrape_stored(target, key.1, due);
-                    self.handover_steps(steps);
+                    self.scrape_stored(target, due);
                 }
                 Waiting::Scrape { .. } => {}
             }
@@ -215,59 +212,4 @@ impl Process {
         self.sync();
         worked
     }
-
-    pub(super) fn handover_steps(&mut self, steps: Vec<HandoverAction>) {
-        for step in steps {
-            match step {
-                HandoverAction::Start { key, slot } => {
-                    let epoch = self.fresh_id();
-                    self.loops.insert((key, slot), epoch);
-                    self.arm_scrape(key, slot, epoch);
-                }
-                HandoverAction::Stop { key, slot, mark_stale } => {
-                    assert!(!mark_stale, "P2: a handover of {key} wrote stale markers");
-                    self.loops.remove(&(key, slot));
-                }
-                HandoverAction::NotifyOwner { to, key, slot, since_ms } => {
-                    let to = self.index_of(&to);
-                    self.send(to, Msg::Covered { key, slot, since: since_ms });
-                }
-                HandoverAction::Ask { to, key, slot } => {
-                    self.send(self.index_of(&to), Msg::Awaited { key, slot })
-                }
-            }
-        }
-    }
-
-    /// Sets a timer for the next scheduled scrape, which is at the same time on every node.
-    fn arm_scrape(&mut self, key: u64, slot: ReplicaSlot, epoch: u64) {
-        let Some(target) = self.common.targets.iter().find(|t| t.key == key) else { return };
-        let due = scheduled_after(key, target.interval_ms, self.wall);
-        self.out.push(Effect::Timer(due - self.wall, Timer::Scrape(key, slot, epoch, due)));
-    }
-
-    pub(super) fn scrape(&mut self, target: u64, slot: ReplicaSlot, epoch: u64, due: Ms) {
-        if self.loops.get(&(target, slot)) != Some(&epoch) {
-            return;
-        }
-        let series = self.series_of(target);
-        let key = (series, slot);
-        let known = self.head.get(&key).and_then(|c| c.keys().last()).copied();
-        if self.draining.is_none() && due >= self.disk.refuse_before && known.is_none_or(|k| k < due) {
-            let v = if self.disk.is_blind { koios_model::stale_nan() } else { value(series, due) };
-            if self.disk.append(SimSample { key, t: due, v }).is_some() {
-                self.head_insert(key, due, v);
-                let waiting = Waiting::Scrape { target, key, due, is_up: !self.disk.is_blind };
-                self.waiting.push((self.disk.next_lsn, waiting));
-                self.sync();
-            }
-        }
-        self.arm_scrape(target, slot, epoch);
-    }
-}
-
-/// The first scheduled time of a target after `now`.
-pub(super) fn scheduled_after(key: u64, interval: Ms, now: Ms) -> Ms {
-    let offset = (key % interval as u64) as i64;
-    (now - offset).div_euclid(interval) * interval + interval + offset
 }

@@ -19,6 +19,7 @@ mod oracle;
 mod own_bucket;
 mod query;
 pub mod rng;
+mod scraping;
 mod storage;
 mod types;
 mod workload;

@@ -1,7 +1,7 @@
 //! A simulated node: a process made of the production logic, and a disk that survives the process.
 //!
 //! The process is a state machine: it gets events with the node's own clock times and returns effects. Real code:
-//! replica placement, quorum, scrape handover, ownership freeze, unloading, WAL recovery, second copies, the query plan and its
+//! replica placement, quorum, scrape handover and turns, ownership freeze, unloading, WAL recovery, second copies, the query plan and its
 //! rounds, completeness, reachability, the gossiped record, exact deduplication. Models: the head (maps), the WAL
 //! (`disk`), gossip (each node sends everything it knows to two peers), and the message types. The models follow the
 //! rules of the engine, see `docs/internals/decisions/simulator.md`.
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::view::known_targets::TargetLearner;
 use koios_cluster::{ClusterView, NodeRecord, NodeState, OwnershipFreeze, Reachability, UnreplicatedTracker};
-use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot};
+use koios_model::{BlockId, Clock, Labels, ManualClock};
 use koios_placement::archived_wals::{ArchiveCoverage, WalOrigins};
 use koios_placement::scrape_handover::HandoverTarget;
 use koios_placement::wal_recovery::RecoveryWatcher;
@@ -28,6 +28,7 @@ use super::gossip::Known;
 use super::ingest::{Batch, Waiting};
 use super::query::Query;
 use super::rng::Rng;
+use super::scraping::SimScraper;
 use super::storage::{CutState, LoadingBlocks, RecoveryProgress};
 use super::types::{BlockData, Done, EPOCH, Effect, Key, Ms, Msg, SCRAPED, Tag, Timer};
 
@@ -142,7 +143,7 @@ pub struct Process {
     looked_at: Arc<ClusterView>,
     owning_changed: bool,
     /// Targets that this node knows, and what it has learned of its peers' targets.
-    targets: Vec<HandoverTarget>,
+    pub(super) targets: Vec<HandoverTarget>,
     pub(super) learner: TargetLearner,
     pub(super) freeze: OwnershipFreeze,
     pub(super) clock: Arc<ManualClock>,
@@ -156,7 +157,7 @@ pub struct Process {
     pub(super) batches: BTreeMap<u64, Batch>,
     pub(super) next_id: u64,
     pub(super) handover: ScrapeHandover,
-    pub(super) loops: BTreeMap<(u64, ReplicaSlot), u64>,
+    pub(super) scrapers: BTreeMap<u64, SimScraper>,
     // blocks
     pub(super) catalogue: Arc<CatalogueView>,
     pub(super) catalogue_at: Option<Ms>,
@@ -226,7 +227,7 @@ impl Process {
             batches: BTreeMap::new(),
             next_id: generation << 20,
             handover: ScrapeHandover::default(),
-            loops: BTreeMap::new(),
+            scrapers: BTreeMap::new(),
             catalogue: Arc::default(),
             catalogue_at: None,
             loaded: BTreeMap::new(),
@@ -377,6 +378,7 @@ impl Process {
                 let by = self.common.names[from].clone();
                 self.handover.asked(key, slot, &by);
             }
+            Msg::Scrape { key, due, id, msg } => self.scrape_message(from, key, due, id, msg),
             Msg::WhichTargets => self.send(from, Msg::Targets(self.learner.own())),
             Msg::Targets(keys) => {
                 let name = self.common.names[from].clone();
@@ -416,7 +418,8 @@ impl Process {
             Timer::Tick => self.tick(),
             Timer::Batch(batch) => self.batch_timeout(batch),
             Timer::Query(query, round) => self.query_timeout(query, round),
-            Timer::Scrape(key, slot, epoch, due) => self.scrape(key, slot, epoch, due),
+            Timer::Scrape(key) => self.scrape_timer(key),
+            Timer::ScrapeCall { key, due, id } => self.scrape_call_timeout(key, due, id),
         }
     }
 
@@ -447,7 +450,8 @@ impl Process {
             self.owning_changed |= !Arc::ptr_eq(&ownership_view, &self.ownership_view);
             self.ownership_view = ownership_view;
         }
-        let steps = if std::mem::take(&mut self.owning_changed) {
+        let has_changed = std::mem::take(&mut self.owning_changed);
+        let steps = if has_changed {
             self.handover.update_with_assignments(
                 ns(self.mono),
                 &self.ownership_view,
@@ -459,6 +463,9 @@ impl Process {
             self.handover.wait(ns(self.mono))
         };
         self.handover_steps(steps);
+        if has_changed {
+            self.schedule_scrapes();
+        }
     }
 
     /// Updates which targets this node and its peers know.

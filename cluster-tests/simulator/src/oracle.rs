@@ -15,8 +15,8 @@ use koios_rules::partial_response::PartialStrategy;
 use super::Counts;
 use super::bucket::SimBucket;
 use super::faults::Planned;
-use super::ingest::scheduled_after;
 use super::node::{Common, value};
+use super::scraping::scheduled_after;
 use super::types::{EPOCH, Key, Ms, NodeObservation, ReadAnswer, SCRAPED, SimSample};
 
 /// Clocks differ by at most this when peers notice a lost disk.
@@ -379,20 +379,20 @@ impl Oracle {
         }
     }
 
-    /// Without faults, every slot of every target has every scheduled scrape: the first slot from the time when one
+    /// Without faults, slot 0 of every target has every scheduled scrape: one copy from the time when one
     /// node knows the target, the second one when all do.
     pub fn slots_are_whole(&mut self, common: &Common, faults: &[Planned], until: Ms, nodes: usize) {
         let quiet = |at: Ms| faults.iter().all(|f| at + CLOCKS_MS < f.at || f.ends + AFTER_MS + 20_000 < at);
         for (i, target) in common.targets.iter().enumerate() {
-            for slot in 0..nodes.min(2) as u8 {
+            for copy in 0..nodes.min(2) {
                 let have =
-                    self.covered.get(&(SCRAPED + i as u16, ReplicaSlot(slot))).cloned().unwrap_or_default();
-                let since = if slot == 0 { 45_000 } else { 45_000 + common.rolled_out(i) };
+                    self.covered.get(&(SCRAPED + i as u16, ReplicaSlot(0))).cloned().unwrap_or_default();
+                let since = if copy == 0 { 45_000 } else { 45_000 + common.rolled_out(i) };
                 let mut due = scheduled_after(target.key, target.interval_ms, EPOCH + since);
                 while due < EPOCH + until {
-                    if quiet(due - EPOCH) && !have.contains(&due) {
+                    if quiet(due - EPOCH) && have.iter().filter(|t| **t == due).count() <= copy {
                         self.broken(format!(
-                            "P5: target {i} slot {slot} was not scraped at {due} in quiet times"
+                            "P5: target {i} has {copy} copies of its scrape at {due} in quiet times"
                         ));
                         return;
                     }

@@ -91,6 +91,8 @@ pub enum Msg {
     Covered { key: u64, slot: ReplicaSlot, since: Ms },
     /// The sender keeps scraping this slot until it learns that another node does.
     Awaited { key: u64, slot: ReplicaSlot },
+    /// A call about the scrape of a target, or its answer.
+    Scrape { key: u64, due: Ms, id: u64, msg: super::scraping::ScrapeMsg },
     /// Asks for the targets that the receiver knows.
     WhichTargets,
     /// The answer to `WhichTargets`.
@@ -123,7 +125,9 @@ pub enum Timer {
     /// Time limit for the nodes that were asked in a round of a query.
     Query(u64, u32),
     /// A scrape is due.
-    Scrape(u64, ReplicaSlot, u64, Ms),
+    Scrape(u64),
+    /// Time limit for the nodes that were called about a scrape.
+    ScrapeCall { key: u64, due: Ms, id: u64 },
 }
 
 /// A request to the bucket.

@@ -57,8 +57,7 @@ async fn round(setup: &SecondCopiesSetup, ledger: &Arc<Mutex<ScrapeLedger>>) -> 
     let (storage, view) = (&setup.placement.storage, setup.gossip.view());
     let Some(me) = view.local_member().filter(|me| me.is_ready()) else { return Ok(()) };
     let peers = Vec::from_iter(view.peers().filter(|m| m.can_answer() && m.record.may_hold_from().is_some()));
-    let (now_ms, late_ms, lag_ms) =
-        (storage.clock.now_ms(), (setup.scrape_times)().late_ms, setup.scrape_lag_ms());
+    let (now_ms, late_ms, lag_ms) = (storage.clock.now_ms(), (setup.scrape_late_ms)(), setup.scrape_lag_ms());
     // A node that is alone has declared all that it scrapes.
     let scrapes = if peers.is_empty() { Vec::new() } else { new_scrapes(setup, ledger).await? };
     // After the head was read: only then is it certain that the copy of a declared range has these scrapes.
@@ -76,7 +75,7 @@ async fn round(setup: &SecondCopiesSetup, ledger: &Arc<Mutex<ScrapeLedger>>) -> 
     let (mut ledger, mut contacts) = (ledger.lock(), BTreeMap::new());
     for (peer, holdings, hashes) in answers {
         if let Some(holdings) = holdings {
-            ledger.answered(&peer.name, peer.record.zone == me.record.zone, &hashes, &holdings, now_ms);
+            ledger.answered(&peer.name, peer.record.zone == me.record.zone, &hashes, &holdings);
             contacts.insert(peer.name.as_str(), PeerContact::Answered);
         } else if setup.gossip.health().hears(peer) {
             contacts.insert(peer.name.as_str(), PeerContact::Heard);

@@ -2,15 +2,17 @@
 //!
 //! Messages: `SetJobTargets` from discovery, and `StopPool`. Every 500 ms the pool also checks the version of
 //! the member list that assigns targets to nodes. The pure type `koios_placement::ScrapeHandover` decides which
-//! targets are scraped here for which replica slot. If a target disappears from service discovery, its
+//! targets this node holds. It also runs scrapers for targets whose scrapes come here while a holder is away.
+//! If a target disappears from service discovery, its
 //! scraper stops with stale markers, unless other nodes still know the target. If another node takes over a
 //! slot, the scraper continues with its last configuration until that node reports its first stored scrape
 //! (`handover_notices`), and then stops without stale markers. Bound: 16 messages. After a panic the scrapers
 //! are gone too, and discovery sends the job again.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};
@@ -21,41 +23,36 @@ use koios_model::ReplicaSlot;
 use koios_placement::ScrapeHandover;
 use koios_placement::scrape_balancer::{HeldSlot, SlotAssignments};
 use koios_placement::scrape_handover::{HandoverAction, HandoverTarget};
+use koios_placement::scrape_turns::TargetNodes;
 use koios_runtime::until_tick;
 use koios_scrape::{Fetcher, IngestSettings, Target, TargetSet};
 use koios_targets::failure_log::FailureLog;
 use koios_targets::handover_notices::{Covered, CoveredSlots, HandoverNotice, SLOTS_PER_MESSAGE};
-use koios_targets::job_targets::{ActiveTarget, JobTargets};
-use xxhash_rust::xxh3::xxh3_64;
+use koios_targets::job_targets::JobTargets;
 
 use super::pool_setup::PoolSetup;
-use super::scraper::{self, JobContext, Reconfigure, Scraper, StopScraper};
-use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
+use super::scrape_loop::ScrapeLoop;
+use super::scraper::JobContext;
+use crate::actix_ext::{BoundedMessage, ExitGuard};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 16;
 const FOLLOW: Duration = Duration::from_millis(500);
-
-struct ScrapeLoop {
-    target: Arc<Target>,
-    mailbox: Mailbox<Scraper>,
-    supervisor: Supervisor,
-    active: Arc<ActiveTarget>,
-    /// The last value of `active.stored` that `handover` knows.
-    known_stored: i64,
-}
 
 /// The actor that decides which targets of one job this node scrapes, and runs their scrapers.
 pub struct ScrapePool {
     name: String,
     setup: Arc<PoolSetup>,
     job: Option<(Arc<ScrapeConfig>, Arc<JobContext>, Arc<TargetSet>)>,
-    loops: BTreeMap<(u64, ReplicaSlot), ScrapeLoop>,
+    loops: BTreeMap<u64, ScrapeLoop>,
     handover: ScrapeHandover,
     /// The ring hash, known targets and assignments that the last decision was based on.
     ring_hash: Option<u64>,
     known: Arc<KnownTargets>,
     moves: Arc<SlotAssignments>,
+    all_moves: Arc<SlotAssignments>,
+    /// Number of members then. The ring hash does not show that a dead one was removed.
+    members: usize,
     /// Number of the last view whose ring hash was compared with that. The hash takes time for each node.
     checked_view: Option<u64>,
     _exit_guard: ExitGuard,
@@ -74,6 +71,8 @@ impl ScrapePool {
             checked_view: None,
             known: Arc::default(),
             moves: Arc::default(),
+            all_moves: Arc::default(),
+            members: 0,
             _exit_guard: exit_guard,
         }
     }
@@ -89,13 +88,26 @@ impl ScrapePool {
         self.moves = self.setup.scrape_load.moves();
         let steps =
             self.handover.update_with_assignments(now_ns, &view, self.setup.replicas, &wanted, &self.moves);
+        let now_ms = self.setup.clock.now_ms();
         for step in &steps {
             if let HandoverAction::Start { key, slot } = *step {
-                let started = self.open_loop(slot, Arc::new(targets[&key].clone()), runtime.clone());
-                self.loops.insert((key, slot), started);
+                let start = || {
+                    let at_once =
+                        self.setup.first_scrapes.admit(&view, key, targets[&key].interval_ms, now_ms);
+                    ScrapeLoop::start(&self.setup, &runtime, targets[&key], at_once)
+                };
+                self.loops.entry(key).or_insert_with(start).slots.insert(slot);
             }
         }
         self.stop_and_notify(steps);
+        self.all_moves = self.setup.scrape_load.all_moves();
+        self.members = view.members.len();
+        for (&key, l) in self.loops.iter().filter(|(_, l)| !l.slots.is_empty()) {
+            let target = HandoverTarget { key, interval_ms: l.target.interval_ms };
+            let is_known = targets.contains_key(&key);
+            let nodes = TargetNodes::new(&view, target, is_known, self.setup.replicas, &self.all_moves);
+            l.shared.schedule(&l.target, nodes, now_ms);
+        }
         self.publish();
     }
 
@@ -106,6 +118,26 @@ impl ScrapePool {
         (is_new_view && self.ring_hash != Some(view.ring_hash()))
             || !Arc::ptr_eq(&self.known, &view.known)
             || !Arc::ptr_eq(&self.moves, &self.setup.scrape_load.moves())
+            || !Arc::ptr_eq(&self.all_moves, &self.setup.scrape_load.all_moves())
+            || self.members != view.members.len()
+    }
+
+    /// Starts and stops the scrapers that store scrapes in the place of a holder.
+    fn substitute(&mut self) {
+        let Some((_, runtime, _)) = &self.job else { return };
+        let now_ns = self.setup.clock.mono_ns();
+        self.loops.retain(|_, l| !l.is_unused(now_ns));
+        for substitution in self.setup.exchange.take_substitutions(&self.name) {
+            let target = &substitution.target;
+            self.loops
+                .entry(target.key)
+                .or_insert_with(|| ScrapeLoop::start(&self.setup, runtime, target, false));
+        }
+    }
+
+    /// The position of this node among the holders of a target, unless it is handing the target over.
+    fn own_slot(&self, l: &ScrapeLoop) -> Option<ReplicaSlot> {
+        l.slots.iter().copied().find(|slot| !self.handover.is_lingering(l.target.key, *slot))
     }
 
     /// Stops scrapers, notifies previous owners of slots that are now scraped here, and requests such notices
@@ -117,8 +149,13 @@ impl ScrapePool {
             match step {
                 HandoverAction::Start { .. } => {}
                 HandoverAction::Stop { key, slot, mark_stale } => {
-                    if let Some(mut l) = self.loops.remove(&(key, slot)) {
-                        l.end(mark_stale);
+                    let Entry::Occupied(mut entry) = self.loops.entry(key) else { continue };
+                    entry.get_mut().slots.remove(&slot);
+                    if entry.get().slots.is_empty() {
+                        let stopped = entry.remove();
+                        if mark_stale {
+                            stopped.end_series();
+                        }
                     }
                 }
                 HandoverAction::NotifyOwner { to, key, slot, since_ms } => {
@@ -144,11 +181,10 @@ impl ScrapePool {
     /// stopped.
     fn apply_handover(&mut self) -> bool {
         let mut steps = Vec::new();
-        for (&(key, slot), l) in &mut self.loops {
-            let stored = l.active.stored.load(Ordering::Acquire);
-            if stored > l.known_stored {
-                l.known_stored = stored;
-                steps.extend(self.handover.scrape_stored(key, slot, stored));
+        let now_ns = self.setup.clock.mono_ns();
+        for (&key, l) in &mut self.loops {
+            if let Some(stored) = l.take_stored(now_ns) {
+                steps.extend(l.slots.iter().flat_map(|slot| self.handover.scrape_stored(key, *slot, stored)));
             }
         }
         for c in self.setup.handover_notices.drain(&self.name) {
@@ -158,7 +194,7 @@ impl ScrapePool {
             self.handover.asked(key, slot, &by);
         }
         if self.handover.is_waiting() {
-            steps.extend(self.handover.wait(self.setup.clock.mono_ns()));
+            steps.extend(self.handover.wait(now_ns));
         }
         let ended = steps.iter().any(|s| matches!(s, HandoverAction::Stop { .. }));
         self.stop_and_notify(steps);
@@ -167,50 +203,26 @@ impl ScrapePool {
 
     /// Reports the load of the slots that are assigned to this node.
     fn report_load(&self) {
-        let rate = |l: &ScrapeLoop| {
-            let samples = u32::try_from(l.active.samples.load(Ordering::Relaxed)).ok()?;
-            Some(f64::from(samples) * 1000.0 / l.target.interval_ms.max(1) as f64)
-        };
-        let own = self.loops.iter().filter(|((key, slot), _)| !self.handover.is_lingering(*key, *slot));
-        let held = own.map(|(&(key, slot), l)| HeldSlot { key, slot, rate: rate(l) }).collect();
-        self.setup.scrape_load.set_job_load(&self.name, held);
-    }
-
-    fn open_loop(&self, slot: ReplicaSlot, target: Arc<Target>, job: Arc<JobContext>) -> ScrapeLoop {
-        let active = ActiveTarget::new(&target, slot, &self.setup.external_host);
-        let view = self.setup.views.borrow().clone();
-        let now_ms = self.setup.clock.now_ms();
-        // Cleared by the first scraper, so that a restart does not repeat the extra scrape.
-        let at_once =
-            AtomicBool::new(self.setup.first_scrapes.admit(&view, target.key, target.interval_ms, now_ms));
-        // The targets of a host share connections, and a connection belongs to the thread that has opened it.
-        let arbiter = &self.setup.arbiters
-            [(xxh3_64(target.host().as_bytes()) % self.setup.arbiters.len() as u64) as usize];
-        let mailbox = Mailbox::new("scraper", scraper::BOUND);
-        let (setup, scraped, shown) = (self.setup.clone(), target.clone(), active.clone());
-        let supervisor =
-            Supervisor::start(&self.setup.tasks, mailbox.clone(), arbiter.clone(), move |exit_guard| {
-                let at_once = at_once.swap(false, Ordering::Relaxed);
-                Scraper::new(setup.clone(), job.clone(), scraped.clone(), shown.clone(), at_once, exit_guard)
-            });
-        ScrapeLoop { target, mailbox, supervisor, active, known_stored: i64::MIN }
+        let held =
+            |l: &ScrapeLoop| Some(HeldSlot { key: l.target.key, slot: self.own_slot(l)?, rate: l.rate() });
+        self.setup.scrape_load.set_job_load(&self.name, self.loops.values().filter_map(held).collect());
     }
 
     fn publish(&self) {
         let Some((config, _, known)) = self.job.clone() else { return };
-        let targets = self.loops.values().map(|l| l.active.clone());
-        let (lingering, active) = targets.partition(|t| self.handover.is_lingering(t.key, t.slot));
+        let mut active = Vec::new();
+        let mut lingering = Vec::new();
+        for l in self.loops.values() {
+            let (list, slot) = match (self.own_slot(l), l.slots.first()) {
+                (Some(slot), _) => (&mut active, slot),
+                (None, Some(slot)) => (&mut lingering, *slot),
+                (None, None) => continue,
+            };
+            l.active.slot.store(slot.0, Ordering::Relaxed);
+            list.push(l.active.clone());
+        }
         let external_host = self.setup.external_host.clone();
         self.setup.target_registry.set_job(JobTargets { config, active, lingering, known, external_host });
-    }
-}
-
-impl ScrapeLoop {
-    fn end(&mut self, mark_stale: bool) {
-        if self.mailbox.send(StopScraper { mark_stale }).is_err() {
-            tracing::debug!(url = %self.target.url, "scraper had already stopped");
-        }
-        self.supervisor.stop();
     }
 }
 
@@ -220,18 +232,13 @@ impl Actor for ScrapePool {
     fn started(&mut self, ctx: &mut Context<Self>) {
         follow(ctx);
     }
-
-    fn stopped(&mut self, _: &mut Context<Self>) {
-        for l in self.loops.values_mut() {
-            l.end(false);
-        }
-    }
 }
 
 fn follow(ctx: &mut Context<ScrapePool>) {
     ctx.run_later(until_tick(FOLLOW), |me, ctx| {
         me.report_load();
         let has_stopped_one = me.apply_handover();
+        me.substitute();
         if me.is_outdated() {
             me.reconcile();
         } else if has_stopped_one {
@@ -279,12 +286,10 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
         };
         let is_same_job = self.job.as_ref().is_some_and(|(_, old, _)| Arc::ptr_eq(old, &runtime));
         let targets: BTreeMap<u64, &Target> = set.active.iter().map(|t| (t.key, t)).collect();
-        for ((key, _), l) in &mut self.loops {
+        for (key, l) in &mut self.loops {
             // Service discovery can change interval, timeout and histogram options of a target too.
             if let Some(&target) = targets.get(key).filter(|t| !is_same_job || ***t != *l.target) {
-                l.target = Arc::new(target.clone());
-                l.active.status.lock().reconfigure(target);
-                let _ = l.mailbox.send(Reconfigure { job: runtime.clone(), target: l.target.clone() });
+                l.reconfigure(&runtime, target);
             }
         }
         koios_telemetry::log_state!(level: ERROR, set.limit_error.as_ref(), "cannot scrape any target of this job", job = self.name);
@@ -305,13 +310,15 @@ impl Handler<BoundedMessage<StopPool>> for ScrapePool {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<StopPool>, _: &mut Context<Self>) {
-        for l in self.loops.values_mut() {
-            l.end(m.body.mark_stale);
+        for l in std::mem::take(&mut self.loops).into_values() {
+            if m.body.mark_stale && !l.slots.is_empty() {
+                l.end_series();
+            }
         }
-        self.loops.clear();
         self.handover = ScrapeHandover::default();
         self.job = None;
         self.setup.target_registry.remove(&self.name);
+        self.setup.exchange.take_substitutions(&self.name);
         self.setup.scrape_load.remove(&self.name);
         self.setup.handover_notices.forget(&self.name);
     }

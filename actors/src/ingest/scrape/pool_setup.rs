@@ -7,6 +7,7 @@ use koios_cluster::ClusterView;
 use koios_model::Clock;
 use koios_scrape::fetcher::DirectFetch;
 use koios_targets::first_scrapes::FirstScrapes;
+use koios_targets::scrape_exchange::ScrapeExchange;
 use koios_targets::scrape_writer::WriterSetup;
 use koios_targets::{HandoverNotices, PeerNotifier, ScrapeLoad, TargetRegistry};
 use tokio::runtime::Handle;
@@ -19,10 +20,12 @@ use crate::ingest::ShardRouter;
 pub struct PoolSetup {
     /// The version of the member list that assigns targets to nodes.
     pub views: watch::Receiver<Arc<ClusterView>>,
-    /// Number of nodes that scrape each target.
+    /// Number of nodes that store each target.
     pub replicas: u8,
     /// Knows the settings of the shards, and why they refuse series.
     pub router: ShardRouter,
+    /// Passes scrapes between nodes.
+    pub exchange: Arc<ScrapeExchange>,
     /// Stores the samples.
     pub writer: Arc<WriterSetup>,
     /// Pages are charged to it when they grow.

@@ -31,5 +31,5 @@ pub use exchange::CopyExchange;
 pub use placement::{CopyPlacement, PlacementSetup};
 pub use protocol::Holdings;
 pub use receiver::CopyReceiver;
-pub use second_copies::{ScrapeTimes, SecondCopies, SecondCopiesSetup};
+pub use second_copies::{SecondCopies, SecondCopiesSetup};
 pub use unreplicated::UnreplicatedRanges;

@@ -2,7 +2,7 @@
 //!
 //! The sample of `up` stands for its scrape, so the comparison costs one series for each target. A scrape is open until
 //! another node has its `up` with the same or a better result. It counts as having one copy when the node that usually
-//! has it is away, when it stays open for longer than is usual for its target, and for good when no scrape can be that
+//! has it is away, when it stays open for `DELAY_MS`, and for good when no scrape can be that
 //! late. The times of such scrapes are then handed on, to be compared series by series and copied.
 //!
 //! Only open scrapes that are not overdue count as copied without a comparison. Otherwise every loss of a node would
@@ -18,7 +18,7 @@ use koios_compact::series_holdings::{SampleRank, SeriesBatch};
 use crate::copy_plan::AGE_MS;
 use crate::protocol::Holdings;
 
-/// How long the other scrape may be later than this node's, beyond twice its recent delay, milliseconds.
+/// How much later than this node another one may store a scrape, milliseconds.
 const DELAY_MS: i64 = 3_000;
 /// A scrape stays open for at least this long after it was seen, milliseconds.
 const OPEN_MS: i64 = 5_000;
@@ -87,8 +87,6 @@ struct OpenScrape {
     /// Whether a round has ended since it was seen.
     is_asked: bool,
     is_overdue: bool,
-    /// Whether it has waited for a node that answered no call. Then its delay says nothing about the other scrape.
-    was_unreached: bool,
     /// Whether another node of this zone has it.
     is_in_zone: bool,
     /// Whether it is part of a copy that is made anyway, for the node and for the zone.
@@ -102,8 +100,6 @@ struct Target {
     open: Vec<OpenScrape>,
     /// The node that had the last scrape.
     holder: Option<String>,
-    /// The longest time that a recent other scrape has come after this node's.
-    delay_ms: i64,
     /// Number of the latest scrapes in a row that no other node has.
     misses: u8,
 }
@@ -159,7 +155,6 @@ impl ScrapeLedger {
                     seen_ms,
                     is_asked: false,
                     is_overdue,
-                    was_unreached: false,
                     is_in_zone: false,
                     is_declared,
                 };
@@ -181,23 +176,13 @@ impl ScrapeLedger {
     }
 
     /// Takes the answer of a node to the `question` of this round.
-    pub fn answered(
-        &mut self,
-        node: &str,
-        is_same_zone: bool,
-        hashes: &[u64],
-        holdings: &Holdings,
-        now_ms: i64,
-    ) {
+    pub fn answered(&mut self, node: &str, is_same_zone: bool, hashes: &[u64], holdings: &Holdings) {
         for (hash, lacking) in hashes.iter().zip(holdings) {
             let Some((target, lacking)) = self.targets.get_mut(hash).zip(lacking.as_ref()) else { continue };
-            let Target { open, holder, delay_ms, misses, newest, .. } = target;
+            let Target { open, holder, misses, newest, .. } = target;
             open.retain_mut(|open| {
                 if lacking.iter().any(|r| r.0 <= open.t && open.t <= r.1) {
                     return true;
-                }
-                if !open.is_in_zone && !open.was_unreached {
-                    *delay_ms = (*delay_ms * 7 / 8).max(now_ms - open.seen_ms);
                 }
                 if open.t == *newest {
                     *misses = 0;
@@ -221,16 +206,15 @@ impl ScrapeLedger {
         let now = round.now_ms;
         let mut is_waiting = false;
         for target in self.targets.values_mut() {
-            let Target { open, holder, delay_ms, misses, .. } = target;
+            let Target { open, holder, misses, .. } = target;
             let contact = holder.as_deref().map_or(PeerContact::Answered, contact);
             open.retain_mut(|open| {
                 let is_unreached = contact == PeerContact::Heard && !open.is_overdue;
-                (open.is_asked, open.was_unreached) = (true, open.was_unreached || is_unreached);
+                open.is_asked = true;
                 if is_unreached && now - open.seen_ms < UNREACHED_MS {
                     return true;
                 }
-                open.is_overdue |=
-                    contact == PeerContact::Away || now - open.seen_ms >= DELAY_MS + 2 * *delay_ms;
+                open.is_overdue |= contact == PeerContact::Away || now - open.seen_ms >= DELAY_MS;
                 if now < open.t.saturating_add(round.late_ms).max(open.seen_ms + OPEN_MS) {
                     is_waiting |= open.is_overdue;
                     return true;
@@ -314,7 +298,7 @@ mod tests {
                 let held = (0..=now).step_by(10).filter_map(|t| Some((t * 1000, peer(t, now)??)));
                 let mut lacking = LackingSamples::new(&batch);
                 lacking.add_samples(7, &Vec::from_iter(held));
-                ledger.answered("b", false, &hashes, &lacking.finish(), round.now_ms);
+                ledger.answered("b", false, &hashes, &lacking.finish());
             }
             let due = ledger.end_round(&round, &|_| if answers { PeerContact::Answered } else { silence });
             copied.extend(due.node.iter().map(|r| (r.from / 1000, r.until / 1000)));
@@ -324,9 +308,8 @@ mod tests {
     }
 
     #[test]
-    fn a_scrape_that_comes_as_late_as_usual_has_its_copy() {
-        let delay = |t: i64| if t < 30 { 2 } else { 6 };
-        let peer = |t, now| Some((now >= t + delay(t)).then_some(SampleRank::HEALTHY));
+    fn a_scrape_that_the_peer_stores_a_little_later_has_its_copy() {
+        let peer = |t: i64, now| Some((now >= t + 2).then_some(SampleRank::HEALTHY));
         assert_eq!(run(100, peer), (vec![], vec![]));
     }
 

@@ -1,6 +1,6 @@
 //! Compares declared time ranges with the other nodes, and copies what only this node or its zone holds of them.
 //!
-//! Works on the time ranges of `UnreplicatedTracker`: the first minutes of a cluster, the moments after a node was lost,
+//! Works on the time ranges of `UnreplicatedTracker`: the first minutes of a cluster,
 //! scrapes that a peer lacks, and the time of nodes that were removed for good. `copy_plan` decides what is next. The
 //! part that is in the head is written to a temporary block without removing anything from the head. What other nodes
 //! lack goes to the bucket if another node reads that, otherwise to another node. When a range has its second copy, it
@@ -12,13 +12,11 @@
 //!
 //! Bounds: one block at a time, at the rate limit of `sender`; writing the head takes at most a fifth of the time.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
-use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::{ClusterView, Gossip, Member, NodeProblems, Problem, TimeRange};
 use koios_model::timestamp::rfc3339;
@@ -53,21 +51,10 @@ const PUBLISHED: Duration = Duration::from_secs(10);
 /// enough to change the bucket node by node, and does not fill their disks with its history.
 const LONE_BUCKET_AGE_MS: i64 = 6 * 3_600_000;
 
-/// How much earlier or later than this node hears of it a peer may have stopped scraping, milliseconds.
-const NOTICE_MS: i64 = 5_000;
 /// Pause before ranges are compared again that got no copy in another zone, milliseconds.
 const ZONE_RETRY_MS: i64 = 60_000;
 /// The subject in `NodeProblems`.
 const REFUSED_COPY: &str = "refused copy";
-
-/// The longest times of the scrape jobs, milliseconds.
-#[derive(Clone, Copy, Debug)]
-pub struct ScrapeTimes {
-    /// Between two scrapes.
-    pub interval_ms: i64,
-    /// From the timestamp of a scrape until it is stored.
-    pub late_ms: i64,
-}
 
 /// Dependencies of the loops that make second copies.
 #[derive(Clone)]
@@ -82,9 +69,9 @@ pub struct SecondCopiesSetup {
     pub reports: NodeReports,
     /// Gets the reason while no node takes a copy.
     pub problems: Arc<NodeProblems>,
-    /// The times of the current scrape jobs.
-    pub scrape_times: Arc<dyn Fn() -> ScrapeTimes + Send + Sync>,
-    /// Whether each target is meant to be scraped by several nodes.
+    /// The longest time from the timestamp of a scrape until it is stored, milliseconds.
+    pub scrape_late_ms: Arc<dyn Fn() -> i64 + Send + Sync>,
+    /// Whether each target is meant to be stored by several nodes.
     pub shares: bool,
 }
 
@@ -134,8 +121,6 @@ pub struct SecondCopies {
     is_to_bucket: bool,
     /// A time of the head that is compared although it is not declared.
     doubt: Option<TimeRange>,
-    /// Names and generations of the ready peers.
-    ready: BTreeSet<(String, u64)>,
     losses: LossesOfPeers,
 }
 
@@ -161,7 +146,6 @@ impl SecondCopies {
             zone_retry_ms: 0,
             is_to_bucket: false,
             doubt: None,
-            ready: BTreeSet::new(),
             losses: LossesOfPeers::default(),
         }
     }
@@ -170,7 +154,7 @@ impl SecondCopies {
     pub async fn round(&mut self) -> Duration {
         let lost_holders = self.setup.unreplicated.lost_holders();
         let (view, now) = (self.setup.gossip.view(), self.storage.clock.now_ms());
-        self.add_doubts(&view, now);
+        self.add_doubts(&view);
         let nodes = receivers(&view);
         let is_reader =
             |m: &Arc<Member>| m.is_ready() && view.local_member().is_some_and(|me| me.shares_bucket_with(m));
@@ -223,22 +207,9 @@ impl SecondCopies {
         due
     }
 
-    /// Notes the times of which peers may lack what `up` does not show. One has lost a block, or its process has ended:
-    /// who scrapes in its place does not know the series of the last scrape, and writes no staleness markers for them.
-    fn add_doubts(&mut self, view: &ClusterView, now: i64) {
-        let ready = view.peers().filter(|m| m.is_ready()).map(|m| (m.name.clone(), m.generation)).collect();
-        let has_lost_peer = !std::mem::replace(&mut self.ready, ready).is_subset(&self.ready);
-        let mut doubts = self.losses.new_ones(view, &self.setup.reports);
-        if has_lost_peer
-            && self.setup.shares
-            && view.local_member().is_some_and(|me| me.record.targets != Some(0))
-        {
-            let until = now + (self.setup.scrape_times)().interval_ms + NOTICE_MS;
-            doubts.push(TimeRange { from: now - NOTICE_MS, until });
-            // `Membership` does not see a quick restart. A long interval must not hold up the next one.
-            let first = TimeRange { from: now - NOTICE_MS, until: until.min(now + TAKEOVER_MS) };
-            self.setup.unreplicated.node.lock().declare(&[first]);
-        }
+    /// Notes the times of which a peer has lost a block.
+    fn add_doubts(&mut self, view: &ClusterView) {
+        let doubts = self.losses.new_ones(view, &self.setup.reports);
         let both =
             |a: TimeRange, b: TimeRange| TimeRange { from: a.from.min(b.from), until: a.until.max(b.until) };
         self.doubt = self.doubt.into_iter().chain(doubts).reduce(both);
@@ -268,7 +239,7 @@ impl SecondCopies {
 
     /// How long after its timestamp a sample may be stored.
     fn late_ms(&self) -> i64 {
-        (self.setup.scrape_times)().late_ms + self.setup.scrape_lag_ms()
+        (self.setup.scrape_late_ms)() + self.setup.scrape_lag_ms()
     }
 
     async fn step(

@@ -14,7 +14,7 @@ use koios_block_copies::scrape_ledger::SingleRanges;
 use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
 use koios_cluster::ownership::lost_ranges::kept_from;
 use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
-use koios_cluster::ownership::replica_placement::{FACTOR_MAX, survives_zone_loss, write_ring};
+use koios_cluster::ownership::replica_placement::{survives_zone_loss, write_ring};
 use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
 use koios_heads::HeadViews;
 use koios_model::Clock;
@@ -66,18 +66,12 @@ fn stored_blocks(catalogue: &CatalogueView) -> Option<TimeRange> {
 pub struct StatePublisher {
     setup: MembershipSetup,
     freeze: OwnershipFreeze,
-    /// Whether this node has known a target while it was ready.
-    has_targets: bool,
 }
 
 impl StatePublisher {
     /// Has published nothing yet.
     pub fn new(setup: MembershipSetup) -> Self {
-        Self {
-            freeze: OwnershipFreeze::default().with_settle_time(setup.settled_ns),
-            setup,
-            has_targets: false,
-        }
+        Self { freeze: OwnershipFreeze::default().with_settle_time(setup.settled_ns), setup }
     }
 
     /// Publishes the summary of this node, with `state` if the state changed.
@@ -98,7 +92,6 @@ impl StatePublisher {
         // The member list does not have the new state yet: it follows what is published here.
         let record = self.setup.gossip.record();
         let published = state.unwrap_or(record.state);
-        self.has_targets |= published == NodeState::Ready && record.targets != Some(0);
         let mut head = self.head_summary(&view, &catalogue, published == NodeState::Ready);
         if warmup_state.held_by_others.load(Ordering::Relaxed) {
             let HeadSummary { holes, lost_alone, .. } = head;
@@ -138,7 +131,7 @@ impl StatePublisher {
             // Without new samples, the oldest time of the head cannot move back.
             min_time.map(round_down)
         };
-        let (near, far) = self.peer_counts(view);
+        let (near, far) = self.has_peers(view);
         let (holes, lost_alone) = self.losses(view);
         // Until the bucket is read, older ranges may be in blocks of this node.
         let oldest = min_time.filter(|_| catalogue.was_read());
@@ -150,31 +143,26 @@ impl StatePublisher {
         HeadSummary { min_time, unreplicated, zone_unreplicated, series_log2, holes, lost_alone }
     }
 
-    /// Number of other nodes that share the scraping, and how many of them count as peers in other zones. The
-    /// first is 0 while some target has no second owner. The second is 0 while some target has no second
-    /// owner in another zone, or while remote write may acknowledge samples with all copies in one zone.
-    ///
-    /// Each decrease makes this node compare a part of its head. Without targets it only has samples that a quorum has stored, so
-    /// the loss of one peer among many does not count.
-    fn peer_counts(&self, view: &ClusterView) -> (usize, usize) {
-        let Some(me) = view.local_member().filter(|_| self.setup.replicas > 1) else { return (0, 0) };
+    /// Whether all new samples get a copy on another node, and in another zone. That takes a second holder for each target.
+    /// For zones, remote write must also not acknowledge samples with all copies in one.
+    fn has_peers(&self, view: &ClusterView) -> (bool, bool) {
+        let Some(me) = view.local_member().filter(|_| self.setup.replicas > 1) else { return (false, false) };
         // The copies of a node that only receives are on other receivers.
         let only_receives = me.record.roles.has("receive") && !me.record.roles.has("scrape");
         let ready = view.ready_members(if only_receives { "receive" } else { "scrape" });
-        let near = ready.iter().filter(|m| m.name != me.name).count();
-        let far = ready.iter().filter(|m| m.record.zone != me.record.zone).count();
+        let near = ready.iter().any(|m| m.name != me.name);
+        let far = ready.iter().any(|m| m.record.zone != me.record.zone);
         let outlives = survives_zone_loss(&write_ring(view, self.setup.clock.now_ms()));
         let lone = view.known.lone();
-        let most = if self.has_targets { usize::MAX } else { FACTOR_MAX };
-        (if lone.node { 0 } else { near.min(most) }, if outlives && !lone.zone { far.min(most) } else { 0 })
+        (near && !lone.node, far && outlives && !lone.zone)
     }
 
-    /// Updates the time ranges that have no copy elsewhere, given the number of `others` that have copies.
+    /// Updates the time ranges that have no copy elsewhere, given whether `others` get copies.
     /// `others` is `None` while this node is not ready.
     fn update_tracker(
         &self,
         tracker: &Mutex<UnreplicatedTracker>,
-        others: Option<usize>,
+        others: Option<bool>,
         min_time: Option<i64>,
     ) {
         let mut tracker = tracker.lock();

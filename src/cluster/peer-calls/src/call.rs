@@ -9,6 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Status;
 
+use crate::ChannelPurpose;
+
 /// A call between nodes. `peer_call!` declares one.
 pub trait PeerCall: 'static {
     /// The name on the wire. Nodes of different versions must agree on it.
@@ -46,6 +48,18 @@ pub enum CallKind {
     Action,
     /// Like `Read`, but part of a query, so it takes the connection of queries.
     Query,
+    /// Like `Read`, but with samples, so it takes the connection of writes.
+    Write,
+}
+
+impl CallKind {
+    pub(crate) fn channel(self) -> ChannelPurpose {
+        match self {
+            Self::Read | Self::Action => ChannelPurpose::Control,
+            Self::Query => ChannelPurpose::Queries,
+            Self::Write => ChannelPurpose::Writes,
+        }
+    }
 }
 
 /// A request or a response. Every serde type is one, as JSON.

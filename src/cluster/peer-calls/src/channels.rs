@@ -34,7 +34,7 @@ pub(crate) const PEERS_MAX: usize = 4096;
 pub enum ChannelPurpose {
     /// Fragments of queries.
     Queries,
-    /// Copies of pushed samples.
+    /// Copies of pushed samples and of scrapes.
     Writes,
     /// Typed calls.
     Control,

@@ -126,9 +126,7 @@ impl PeerClients {
         let call = encode::<C>(request);
         async move {
             let call = call?;
-            let purpose =
-                if C::KIND == CallKind::Query { ChannelPurpose::Queries } else { ChannelPurpose::Control };
-            let send = || self.send_call(node, purpose, &call, timeout);
+            let send = || self.send_call(node, C::KIND.channel(), &call, timeout);
             let work = async {
                 let response =
                     if C::KIND == CallKind::Action { send().await } else { repeat_once(send).await };
@@ -154,7 +152,9 @@ impl PeerClients {
         let messages = encode::<C>(request).map(|call| stream::iter([call]).chain(frames));
         async move {
             let request = self.sign(messages?, timeout);
-            let work = async { found(&node.name, self.send_stream(node, C::NAME, request).await) };
+            let work = async {
+                found(&node.name, self.send_stream(node, C::KIND.channel(), C::NAME, request).await)
+            };
             decode(&node.name, self.send_once(node, timeout, work).await??)
         }
     }
@@ -162,11 +162,12 @@ impl PeerClients {
     async fn send_stream(
         &self,
         node: &Member,
+        purpose: ChannelPurpose,
         name: &str,
         request: Request<impl Stream<Item = pb::CallRequest> + Send + 'static>,
     ) -> Result<Vec<u8>, Status> {
         if !self.is_old(node) {
-            match self.client(node, ChannelPurpose::Control).call_stream(request).await {
+            match self.client(node, purpose).call_stream(request).await {
                 Err(status) if legacy::lacks_method(&status) => {}
                 response => return Ok(response?.into_inner().body),
             }

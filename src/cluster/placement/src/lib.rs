@@ -3,7 +3,7 @@
 //! Pure logic that holds no data: each module takes the time as an argument and returns actions, which actors carry
 //! out.
 //!
-//! * Scraping: `scrape_handover`, `scrape_balancer`, `sd_leadership`, `loopback_claims`.
+//! * Scraping: `scrape_handover`, `scrape_turns`, `scrape_balancer`, `sd_leadership`, `loopback_claims`.
 //! * Pushed samples: `quorum_write`, `tenant_shard`.
 //! * Blocks and WALs: `block_warmup`, `block_unload`, `archived_wals`, `wal_recovery`, `deletion_log`.
 //! * Stopping: `stop_permission`.
@@ -17,6 +17,7 @@ pub mod queue_sender;
 pub mod quorum_write;
 pub mod scrape_balancer;
 pub mod scrape_handover;
+pub mod scrape_turns;
 pub mod sd_leadership;
 pub mod stop_permission;
 pub mod tenant_shard;

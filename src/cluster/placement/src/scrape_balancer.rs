@@ -73,6 +73,16 @@ pub struct HeldSlot {
 pub struct SlotAssignments(BTreeMap<SlotKey, (String, String)>);
 
 impl SlotAssignments {
+    /// The slots that a node has given away, each with its receiver.
+    pub fn given_by(&self, node: &str) -> impl Iterator<Item = (SlotKey, &str)> {
+        self.0.iter().filter(move |(_, (from, _))| from == node).map(|(slot, (_, to))| (*slot, to.as_str()))
+    }
+
+    /// Adds the move of a slot that has none yet.
+    pub fn add(&mut self, slot: SlotKey, from: &str, to: String) {
+        self.0.entry(slot).or_insert((from.to_owned(), to));
+    }
+
     /// Node that scrapes a slot whose owner by rank is `owner`.
     pub fn holder<'a>(&'a self, key: u64, slot: ReplicaSlot, owner: &'a str) -> &'a str {
         match self.0.get(&(key, slot)) {

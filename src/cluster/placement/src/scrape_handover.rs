@@ -1,9 +1,11 @@
-//! Decides which node scrapes a replica slot of a target, without a gap when the owner changes. Pure logic without I/O.
+//! Decides which nodes hold a target, without a gap when they change. Pure logic without I/O.
+//!
+//! A slot here is a position among the holders. Which of them asks the target in an interval is up to `scrape_turns`.
 //!
 //! Only nodes that know the target (`known_targets`) can own its slots. A new owner starts when its view changes. After
-//! its first stored scrape it notifies the old owner from when on the slot is covered. The old owner keeps scraping
-//! until then, and asks the new one from time to time in case a message was lost: a duplicate scrape costs nothing, a
-//! gap cannot be repaired. The old owner stops by itself, after two intervals and ten seconds, only where no
+//! its first stored scrape it notifies the old owner from when on the slot is covered. The old owner stays a holder
+//! until then, and asks the new one from time to time in case a message was lost.
+//! The old owner stops by itself, after two intervals and ten seconds, only where no
 //! notification would come: the slot no longer exists, or the new owner runs a version that notifies only once. When an
 //! owner dies, the owner of the slot in the next view starts scraping.
 //!

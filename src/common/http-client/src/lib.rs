@@ -9,6 +9,7 @@ pub mod api;
 pub mod aws;
 pub mod azure;
 pub mod body;
+pub mod contact;
 pub mod credentials;
 pub mod document;
 pub mod google;

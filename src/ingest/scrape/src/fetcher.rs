@@ -11,11 +11,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use koios_config::{EscapingScheme, ScrapeConfig, ScrapeProtocol};
 use koios_http_client::body::{BodyError, read_into};
+use koios_http_client::contact::{Contact, report_contact};
 use koios_http_client::http_client::{HttpClient, reason};
 use koios_model::{Clock, MemoryUse};
 use parking_lot::Mutex;
-use reqwest::Method;
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
+use reqwest::{Method, Response};
 
 use crate::host_limiter::HostLimiter;
 use crate::ingest::ScrapeFailure;
@@ -26,6 +27,8 @@ use crate::target::Target;
 
 /// Maximum number of Unix sockets of a job whose connections are kept.
 const SOCKETS_MAX: usize = 1024;
+/// A connection whose packets are not acknowledged for a third of the timeout, and at least this long, is replaced.
+const SILENCE_MIN: Duration = Duration::from_millis(300);
 /// Prometheus' header that tells the target the scrape timeout.
 const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("x-prometheus-scrape-timeout-seconds");
 
@@ -53,14 +56,18 @@ pub struct Fetcher {
     accept_encoding: &'static str,
     fallback: Option<ScrapeProtocol>,
     body_limit: u64,
+    silence_max: Duration,
     direct: Option<DirectFetch>,
 }
 
 impl Fetcher {
     /// A fetcher for the targets of `job`.
     pub fn new(job: &ScrapeConfig, clock: Arc<dyn Clock>) -> Self {
+        let silence_max = Duration::from_millis(job.scrape_timeout_ms.unsigned_abs() / 3).max(SILENCE_MIN);
+        let http = HttpClient::new(job.http.clone(), clock.clone());
         Self {
-            http: Arc::new(HttpClient::new(job.http.clone(), clock.clone())),
+            http: Arc::new(http.with_settings(move |builder| report_contact(builder, silence_max))),
+            silence_max,
             by_socket: Mutex::default(),
             host_limiter: HostLimiter::default(),
             clock,
@@ -80,16 +87,23 @@ impl Fetcher {
 
     /// Scrapes a target once. Timeout and duration begin after the wait for a connection, which is at most a tick.
     pub async fn fetch(&self, target: &Target, timeout_ms: i64) -> FetchResult {
-        self.fetch_within(target, timeout_ms, MemoryUse::default()).await
+        self.fetch_within(target, timeout_ms, MemoryUse::default(), &Contact::default()).await
     }
 
-    /// Like `fetch`, and charges the page to `memory`.
-    pub async fn fetch_within(&self, target: &Target, timeout_ms: i64, memory: MemoryUse) -> FetchResult {
+    /// Like `fetch`, and charges the page to `memory`. In the end, `contact` is not connected if the cause of a failure may
+    /// lie with this node or its network.
+    pub async fn fetch_within(
+        &self,
+        target: &Target,
+        timeout_ms: i64,
+        memory: MemoryUse,
+        contact: &Contact,
+    ) -> FetchResult {
         let tick = Duration::from_millis(tick_ms(target.interval_ms) as u64);
         let _permit = self.host_limiter.wait(target.host(), tick).await;
         let start = self.clock.mono_ns();
         let deadline = Duration::from_millis(timeout_ms.max(1) as u64);
-        let body = match tokio::time::timeout(deadline, self.get(target, memory)).await {
+        let body = match tokio::time::timeout(deadline, self.get(target, memory, contact)).await {
             Ok(body) => body,
             Err(_) => Err(format!("Get {:?}: context deadline exceeded", target.url.with_query()).into()),
         };
@@ -106,26 +120,51 @@ impl Fetcher {
         clients.entry(path.clone()).or_insert_with(|| Arc::new(self.http.through_socket(path))).clone()
     }
 
-    async fn get(&self, target: &Target, memory: MemoryUse) -> Result<Page, ScrapeFailure> {
-        if let Some(text) = self.direct.as_ref().and_then(|direct| direct(target)) {
-            return Ok(Page { bytes: text.await?, format: ExpositionFormat::Text });
-        }
-        let transport = |why: String| format!("Get {:?}: {why}", target.url.with_query());
+    /// Sends the request, and again whenever the network is silent. The caller sets the time limit.
+    async fn send(&self, target: &Target, contact: &Contact) -> Result<Response, String> {
         let client = self.client(target);
-        let request =
-            client.request(Method::GET, target.url.reveal()).await.map_err(|e| transport(e.to_string()))?;
-        let request = request
-            .header(ACCEPT, &self.accept)
-            .header(ACCEPT_ENCODING, self.accept_encoding)
-            .header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))
-            .header(TIMEOUT_HEADER, (target.timeout_ms as f64 / 1000.0).to_string());
-        let response = client.send(request).await.map_err(|e| transport(reason(&e)))?;
+        let mut is_first = true;
+        loop {
+            let request =
+                client.request(Method::GET, target.url.reveal()).await.map_err(|e| e.to_string())?;
+            let request = request
+                .header(ACCEPT, &self.accept)
+                .header(ACCEPT_ENCODING, self.accept_encoding)
+                .header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))
+                .header(TIMEOUT_HEADER, (target.timeout_ms as f64 / 1000.0).to_string());
+            // An idle connection counts until one has turned out to be dead.
+            contact.set_connected(std::mem::take(&mut is_first));
+            let sent = tokio::time::Instant::now();
+            let response = contact.watch(client.send(request)).await;
+            contact.set_connected(response.is_ok());
+            match response {
+                Err(e) if e.is_timeout() && sent.elapsed() >= self.silence_max / 2 => {}
+                response => return response.map_err(|e| reason(&e)),
+            }
+        }
+    }
+
+    async fn get(
+        &self,
+        target: &Target,
+        memory: MemoryUse,
+        contact: &Contact,
+    ) -> Result<Page, ScrapeFailure> {
+        if let Some(text) = self.direct.as_ref().and_then(|direct| direct(target)) {
+            contact.set_connected(true);
+            let bytes = text.await.inspect_err(|_| contact.set_connected(false))?;
+            return Ok(Page { bytes, format: ExpositionFormat::Text });
+        }
+        let response = self.send(target, contact).await;
+        let response = response.map_err(|why| format!("Get {:?}: {why}", target.url.with_query()))?;
         if response.status() != reqwest::StatusCode::OK {
             return Err(format!("server returned HTTP status {}", response.status()).into());
         }
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let format = ExpositionFormat::from_content_type(content_type, self.fallback);
-        let bytes = read_into(response, self.body_limit, SPARE_BUFFERS.take(), memory).await?;
+        let bytes = read_into(response, self.body_limit, SPARE_BUFFERS.take(), memory).await;
+        contact.set_connected(!matches!(bytes, Err(BodyError::NoMemory(_))));
+        let bytes = bytes?;
         // A target that has no metrics yet is up, whatever the content type.
         let format = if bytes.is_empty() { ExpositionFormat::Text } else { format? };
         Ok(Page { bytes, format })

@@ -30,9 +30,11 @@ pub use ingest::{
     CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLoopState, ScrapeReport, ScrapedSample,
     SharedFamilies,
 };
+pub use koios_http_client::body::BODY_MAX as PAGE_BYTES_MAX;
+pub use koios_http_client::contact::Contact;
 pub use native_histogram::NativeHistogram;
 pub use page::Page;
-pub use schedule::{due_after, next_due, start_time, timeout_when_late, write_time};
+pub use schedule::{next_due, start_time, timeout_when_late, write_time};
 pub use target::{Target, TargetGroup, populate_labels};
 pub use target_set::{GroupList, TargetCache, TargetSet, group_list};
 pub use target_status::{TargetHealth, TargetStatus};

@@ -1,4 +1,4 @@
-//! The scrape schedule: a pure function of the target's key. So replicas on different nodes scrape at the same
+//! The scrape schedule: a pure function of the target's key. So all nodes have the same
 //! scheduled times and use these as timestamps. Nothing is random and nothing is stored.
 //!
 //! Requests begin and samples are written at ticks that all targets have in common, so that a thread wakes once and the
@@ -47,19 +47,6 @@ pub fn next_due(key: u64, interval_ms: i64, now_ms: i64) -> i64 {
     now_ms - since + interval
 }
 
-/// The last scheduled time up to `now_ms`, which is the timestamp of a scrape that starts now.
-fn current_due(key: u64, interval_ms: i64, now_ms: i64) -> i64 {
-    next_due(key, interval_ms, now_ms) - interval_ms.max(1)
-}
-
-/// The scheduled time of the next scrape after one that was due at `last_ms`. A scrape that ends after the next one was
-/// due, because it took its whole timeout, does not replace it: the next one begins late, less than an interval.
-/// Times that have passed before the last one are left out.
-pub fn due_after(key: u64, interval_ms: i64, last_ms: i64, now_ms: i64) -> i64 {
-    let current = current_due(key, interval_ms, now_ms);
-    if current > last_ms { current } else { next_due(key, interval_ms, last_ms.max(now_ms)) }
-}
-
 /// Timeout of a scrape that begins `late_ms` after its scheduled time. It should end before the next one is due, or each
 /// would begin later than the one before. A target loses at most a tenth of its timeout to that.
 pub fn timeout_when_late(timeout_ms: i64, interval_ms: i64, late_ms: i64) -> i64 {
@@ -77,27 +64,12 @@ mod tests {
         assert_eq!(due, 1_700_000_002_345);
         assert_eq!(next_due(12_345, 10_000, due), due + 10_000);
         assert_eq!(next_due(12_345, 10_000, due - 1), due);
-        assert_eq!(current_due(12_345, 10_000, due), due);
-        assert_eq!(current_due(12_345, 10_000, due - 1), due - 10_000);
     }
 
     #[test]
-    fn a_scrape_that_takes_its_timeout_does_not_replace_the_next() {
-        let due = |last, now| due_after(5, 1000, last, now);
-        assert_eq!(due(1005, 1300), 2005);
-        assert_eq!(due(1005, 2007), 2005, "begins 2 ms late");
-        assert_eq!(due(1005, 4900), 4005, "3005 has passed");
-        assert_eq!(due(2005, 2004), 3005, "the clock went back");
-        assert_eq!(due(2005, 900), 3005);
-        // A target that hangs: every time is used, and the delay does not grow.
-        let (mut last, mut now) = (1005, 1005);
-        for n in 1..1000 {
-            let timeout = timeout_when_late(1000, 1000, now - last);
-            let next = due(last, now + timeout + 3);
-            assert_eq!(next, 1005 + n * 1000);
-            (last, now) = (next, next.max(now + timeout + 3));
-        }
-        assert_eq!(now - last, 3);
+    fn the_delay_of_a_target_that_hangs_does_not_grow() {
+        let late = (0..1000).fold(0, |late, _| late + timeout_when_late(1000, 1000, late) + 3 - 1000);
+        assert_eq!(late, 3);
         assert_eq!(timeout_when_late(10_000, 60_000, 5_000), 10_000);
         assert_eq!(timeout_when_late(1000, 1000, 700), 900);
     }

@@ -1,24 +1,24 @@
 //! The targets of one job, and the results of their scrapes.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
 
 use koios_config::ScrapeConfig;
 use koios_model::ReplicaSlot;
 use koios_scrape::{SharedFamilies, Target, TargetSet, TargetStatus};
 use parking_lot::Mutex;
 
-/// A target that is scraped here. Its scraper writes the results; its pool and requests read them.
+/// A target whose scrapes this node stores. Its scraper writes the results; its pool and requests read them.
 pub struct ActiveTarget {
     /// Hash of the target. It selects the nodes that scrape it.
     pub key: u64,
-    /// The replica slot for which it is scraped.
-    pub slot: ReplicaSlot,
+    /// The position of this node among its holders.
+    pub slot: AtomicU8,
     /// The result of the last scrape.
     pub status: Mutex<TargetStatus>,
     /// The metadata of its metrics.
     pub families: SharedFamilies,
-    /// Scheduled time of the last scrape whose samples were stored, milliseconds.
+    /// Scheduled time of the last scrape whose samples were stored, here or by enough other nodes, milliseconds.
     pub stored: AtomicI64,
     /// Number of samples of the last successful scrape; negative before the first scrape.
     pub samples: AtomicI64,
@@ -26,15 +26,19 @@ pub struct ActiveTarget {
 
 impl ActiveTarget {
     /// A target before its first scrape.
-    pub fn new(target: &Target, slot: ReplicaSlot, external_host: &str) -> Arc<Self> {
+    pub fn new(target: &Target, external_host: &str) -> Arc<Self> {
         Arc::new(Self {
             key: target.key,
-            slot,
+            slot: AtomicU8::new(0),
             status: Mutex::new(TargetStatus::new(target, external_host)),
             families: SharedFamilies::default(),
             stored: i64::MIN.into(),
             samples: (-1).into(),
         })
+    }
+
+    pub(crate) fn slot(&self) -> ReplicaSlot {
+        ReplicaSlot(self.slot.load(Ordering::Relaxed))
     }
 }
 
@@ -43,9 +47,9 @@ impl ActiveTarget {
 pub struct JobTargets {
     /// The settings of the job.
     pub config: Arc<ScrapeConfig>,
-    /// Targets scraped here.
+    /// Targets that this node holds.
     pub active: Vec<Arc<ActiveTarget>>,
-    /// Slots that are now assigned to another node and scraped here until that node has started.
+    /// Targets that are now assigned to another node, and held here until that node has started.
     pub lingering: Vec<Arc<ActiveTarget>>,
     /// All targets that service discovery found.
     pub known: Arc<TargetSet>,

@@ -1,7 +1,7 @@
 //! The scrape targets of a node, and what scraping nodes tell each other about them.
 //!
 //! `sources` finds the targets, `TargetRegistry` has their state, and `scrape_writer` stores what they answer. Peers
-//! exchange which targets they know (`target_knowledge`), their load (`scrape_load`) and their handovers
+//! exchange scrapes (`scrape_exchange`), which targets they know (`target_knowledge`), their load (`scrape_load`) and their handovers
 //! (`handover_notices`). Parsing, relabelling and staleness handling are in the scrape crate.
 
 pub mod failing_scrapes;
@@ -14,6 +14,7 @@ pub mod job_targets;
 pub mod loopback_targets;
 pub mod missed_scrapes;
 pub mod peer_messages;
+pub mod scrape_exchange;
 pub mod scrape_jobs;
 pub mod scrape_load;
 pub mod scrape_metrics;

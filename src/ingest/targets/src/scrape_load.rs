@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::{Clock, ReplicaSlot};
-use koios_peer_calls::PeerCalls;
+use koios_peer_calls::{NodeReports, PeerCalls, Report};
 use koios_placement::ScrapeBalancer;
 use koios_placement::scrape_balancer::{HeldSlot, OFFER_MAX, SlotAssignments, SlotKey};
 use parking_lot::Mutex;
@@ -55,11 +55,20 @@ impl SlotMessage {
     }
 }
 
+/// Target, slot and receiver of each slot that a node has given away. The other holders must know where scrapes go.
+#[derive(Serialize, Deserialize)]
+struct GivenSlots(Vec<(HexKey, u8, String)>);
+
+impl Report for GivenSlots {
+    const NAME: &'static str = "given_slots";
+}
+
 #[derive(Default)]
 struct LoadState {
     balance: ScrapeBalancer,
     jobs: BTreeMap<String, Vec<HeldSlot>>,
     moves: Arc<SlotAssignments>,
+    all_moves: Arc<SlotAssignments>,
 }
 
 /// The scrape load of this node, and the slots that were moved because of it.
@@ -69,6 +78,22 @@ pub struct ScrapeLoad {
 }
 
 impl LoadState {
+    /// Publishes the slots that this node has given away, and reads those of its peers.
+    fn share_moves(&mut self, view: &ClusterView, reports: &NodeReports) {
+        let given =
+            self.moves.given_by(&view.me).map(|((key, slot), to)| (HexKey(key), slot.0, to.to_owned()));
+        reports.publish(Some(&GivenSlots(given.collect())));
+        let mut all = (*self.moves).clone();
+        for peer in view.peers().filter(|peer| peer.is_ready()) {
+            for (key, slot, to) in reports.get::<GivenSlots>(peer).into_iter().flat_map(|given| given.0) {
+                all.add((key.0, ReplicaSlot(slot)), &peer.name, to);
+            }
+        }
+        if all != *self.all_moves {
+            self.all_moves = Arc::new(all);
+        }
+    }
+
     fn note_moves(&mut self) {
         let moves = self.balance.assignments();
         if moves != *self.moves {
@@ -99,6 +124,11 @@ impl ScrapeLoad {
         self.inner.lock().moves.clone()
     }
 
+    /// Like `moves`, with those between other nodes as far as they are known.
+    pub fn all_moves(&self) -> Arc<SlotAssignments> {
+        self.inner.lock().all_moves.clone()
+    }
+
     /// The load as published by gossip, samples per second.
     pub fn gossiped_load(&self) -> Option<u32> {
         self.inner.lock().balance.gossiped_load()
@@ -123,6 +153,7 @@ impl ScrapeLoad {
         let held: Vec<HeldSlot> = inner.jobs.values().flatten().copied().collect();
         let offers = inner.balance.update(self.clock.mono_ns(), view, replicas, &held);
         inner.note_moves();
+        inner.share_moves(view, peers.peers.reports());
         drop(inner);
         let Some(me) = view.local_member() else { return };
         for offer in offers {

@@ -90,6 +90,10 @@ pub struct ScrapeMetrics {
     pub missed: Counter,
     /// Set when that keeps happening to a target, and cleared by the report (`missed_scrapes`).
     pub is_behind: AtomicBool,
+    /// Scrapes that were stored in a reserve slot.
+    pub without_majority: Counter,
+    pub(crate) sent_bytes: Counter,
+    pub(crate) failed_sends: Counter,
     pub(crate) file_errors: Counter,
     pub(crate) file_scan_seconds: Summary,
     updates: Mutex<BTreeMap<&'static str, DiscoveryUpdates>>,
@@ -168,6 +172,13 @@ impl ScrapeMetrics {
         }
         let help = "Total number of scheduled scrapes that this node left out because it was late.";
         e.counter("koios_scrape_iterations_missed_total", help, &[], self.missed.get());
+        let help =
+            "Total number of scrapes stored in a reserve slot, because another node may have made one too.";
+        e.counter("koios_scrape_without_majority_total", help, &[], self.without_majority.get());
+        let help = "Total compressed size of the scrape responses passed to other nodes.";
+        e.counter("koios_scrape_sent_bytes_total", help, &[], self.sent_bytes.get());
+        let help = "Total number of failed attempts to pass a scrape to another node.";
+        e.counter("koios_scrape_send_failures_total", help, &[], self.failed_sends.get());
         let help = "Failures to read a target file.";
         e.counter("prometheus_sd_file_read_errors_total", help, &[], self.file_errors.get());
         let (name, help) =

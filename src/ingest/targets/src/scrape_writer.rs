@@ -1,6 +1,6 @@
 //! Turns what a target answered into stored samples.
 //!
-//! Owns the staleness cache of one target and slot. Small scrapes are processed where they arrive. Large ones are parsed
+//! Owns the staleness cache of one target. Small scrapes are processed where they arrive. Large ones are parsed
 //! on the compute pool, because a page of 50 MB takes a second and other targets share the thread. The samples of a scrape
 //! are one batch with the scheduled time as timestamp.
 
@@ -12,17 +12,17 @@ use koios_heads::shard_routing::RoutedWrites;
 use koios_heads::{
     ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, ShardWriter, WriteKey, WriteResult,
 };
-use koios_model::{ReplicaSlot, is_stale};
+use koios_model::{Labels, ReplicaSlot, is_stale};
 use koios_remote_api::DropReason;
 use koios_scheduler::compute_pool::ComputeError;
 use koios_scrape::{
-    CacheIndex, FetchResult, IngestSettings, NativeHistogram, Page, ScrapeLoopState, ScrapeReport,
-    ScrapedSample, Target,
+    CacheIndex, IngestSettings, NativeHistogram, Page, ScrapeLoopState, ScrapeReport, ScrapedSample, Target,
 };
 use koios_tsdb::{HeadValue, RejectReason};
 use tokio::time::Sleep;
 
 use crate::job_targets::ActiveTarget;
+use crate::scrape_exchange::{Scrape, ScrapeOrigin};
 
 /// Most series that are processed on the thread of the scrapers. That takes about a millisecond, or ten when all are new.
 const INLINE_SERIES: usize = 5000;
@@ -73,6 +73,8 @@ pub struct ScrapeOutcome {
     pub stored: Result<(), IngestError>,
     /// Samples that the storage rejected, by reason.
     pub refused: HashMap<RejectReason, u64>,
+    /// The samples that depend on the scrape before, if a peer needs them.
+    pub changes: Vec<(Labels, f64)>,
 }
 
 /// Parses the scrapes of one target and stores their samples.
@@ -107,7 +109,7 @@ impl ScrapeWriter {
         Box::new(Self {
             setup: setup.clone(),
             state,
-            slot: active.slot,
+            slot: ReplicaSlot(0),
             affinity,
             series_bytes: SERIES_BYTES_MIN,
             batch,
@@ -120,27 +122,32 @@ impl ScrapeWriter {
     pub async fn store(
         self: Box<Self>,
         due: i64,
+        slot: ReplicaSlot,
         settings: Arc<IngestSettings>,
-        fetched: FetchResult,
+        scrape: Arc<Scrape>,
         pause: Option<Sleep>,
     ) -> Step<ScrapeOutcome> {
-        let seconds = fetched.seconds;
-        let bytes = fetched.body.as_ref().map_or(0, |page| page.bytes.len());
+        let seconds = scrape.fetched.seconds;
+        let bytes = scrape.fetched.body.as_ref().map_or(0, |page| page.bytes.len());
         let series = bytes / self.series_bytes;
         let read = move |me: &mut Self| {
             me.state.reconfigure(settings);
             me.state.limit_new_series(me.setup.series_limit.offered_max());
             me.batch.clear();
-            let body = fetched.body.as_ref().map(Page::body).map_err(Clone::clone);
+            let body = scrape.fetched.body.as_ref().map(Page::body).map_err(Clone::clone);
             let report = me.state.ingest(due, body, seconds, &mut me.batch);
+            if std::mem::replace(&mut me.slot, slot) != slot {
+                me.state.forget_references();
+            }
+            let changes = me.share_changes(&scrape);
             me.series_bytes =
                 (bytes / report.scraped.max(1) as usize).clamp(SERIES_BYTES_MIN, SERIES_BYTES_MAX);
             // Only new series can be refused because of their number. `up` must show that, so it is written after them.
             let has_new = me.batch.iter().any(|s| me.state.reference(s.series).is_none());
             let reports = if has_new { me.state.split_report(&mut me.batch) } else { Vec::new() };
-            (report, reports)
+            (report, reports, changes)
         };
-        let (me, (report, mut reports)) = self.compute(series, read).await?;
+        let (me, (report, mut reports, changes)) = self.compute(series, read).await?;
         let (mut me, mut stored) = me.write(pause).await?;
         me.count_left_out(due, &report);
         if let Some(up) = reports.first_mut() {
@@ -155,7 +162,20 @@ impl ScrapeWriter {
             me.state.set_exemplars_stored();
         }
         let refused = std::mem::take(&mut me.refused);
-        Ok((me, ScrapeOutcome { report, seconds, stored, refused }))
+        Ok((me, ScrapeOutcome { report, seconds, stored, refused, changes }))
+    }
+
+    /// Returns the changes in the current batch if a peer needs them, or leaves it to the scraper to count added series.
+    fn share_changes(&mut self, scrape: &Scrape) -> Vec<(Labels, f64)> {
+        let added = self.state.series_added();
+        if let ScrapeOrigin::Peer { needs_changes: true } = scrape.origin {
+            self.batch.retain(|sample| Some(sample.series) != added);
+        }
+        if scrape.in_need_of_changes().is_empty() {
+            return Vec::new();
+        }
+        let changes = self.batch.iter().filter(|sample| is_stale(sample.v) || Some(sample.series) == added);
+        changes.map(|sample| (self.state.labels_of(sample.series), sample.v)).collect()
     }
 
     /// Counts the exposed samples that were not offered to the storage. Skipped new series are refused for the same reason

@@ -69,7 +69,7 @@ impl TargetList {
                 for target in targets {
                     let entry = TargetEntry::new(target.status.lock().clone(), target.key);
                     if is_wanted && wanted.active {
-                        list.active.push(TargetEntry { slot: Some(target.slot.0), lingering, ..entry });
+                        list.active.push(TargetEntry { slot: Some(target.slot().0), lingering, ..entry });
                     } else {
                         list.unlisted_keys.push(entry.key);
                     }

@@ -3,10 +3,8 @@
 //! Pools set the lists of targets, scrapers the result of the last scrape. Requests render them as JSON
 //! without a message to any actor.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use koios_cluster::view::known_targets::TargetKeys;
 use koios_config::ScrapeConfig;
@@ -14,7 +12,7 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::timestamp::rfc3339;
 use koios_model::{Matcher, ReplicaSlot};
 use koios_peer_calls::api_calls::{FamilyMetadata, ScrapedSlot, TargetSelection};
-use koios_scrape::{SharedFamilies, TargetHealth, TargetStatus};
+use koios_scrape::{SharedFamilies, Target, TargetHealth, TargetStatus};
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -66,6 +64,12 @@ impl TargetRegistry {
     /// The settings of a job; `None` if this node does not have it.
     pub fn job_config(&self, job: &str) -> Option<Arc<ScrapeConfig>> {
         Some(self.jobs.lock().get(job)?.config.clone())
+    }
+
+    /// A target that service discovery has found, whichever nodes hold it.
+    pub(crate) fn known_target(&self, job: &str, key: u64) -> Option<Target> {
+        let known = self.jobs.lock().get(job)?.known.clone();
+        known.active.iter().find(|target| target.key == key).cloned()
     }
 
     /// Removes a job that no longer exists.
@@ -170,15 +174,9 @@ impl TargetRegistry {
         (up, down)
     }
 
-    /// Each target once, in the slot with its latest scrape. During a handover, the new owner has no metadata yet.
+    /// Also the targets that are being handed over, because their new holder may have no metadata yet.
     fn scraped(&self) -> Vec<Arc<ActiveTarget>> {
-        let of_job = |job: &JobTargets| {
-            let mut all = [&job.active[..], &job.lingering].concat();
-            all.sort_by_cached_key(|t| (t.key, Reverse(t.stored.load(Ordering::Relaxed))));
-            all.dedup_by_key(|t| t.key);
-            all
-        };
-        self.jobs.lock().values().flat_map(of_job).collect()
+        self.jobs.lock().values().flat_map(|job| job.active.iter().chain(&job.lingering).cloned()).collect()
     }
 
     /// The slots that belong to this node.
@@ -192,10 +190,10 @@ impl TargetRegistry {
     pub fn slots(&self, taken: impl Fn(u64, ReplicaSlot) -> Option<(String, i64)>) -> Vec<ScrapedSlot> {
         let line = |t: Arc<ActiveTarget>| {
             let s = t.status.lock();
-            let (taken_from, until) = taken(t.key, t.slot).unzip();
+            let (taken_from, until) = taken(t.key, t.slot()).unzip();
             ScrapedSlot {
                 key: format!("{:016x}", t.key),
-                slot: t.slot.0.into(),
+                slot: t.slot().0.into(),
                 job: s.scrape_pool.clone(),
                 url: s.scrape_url.clone(),
                 labels: Value::from_iter(&s.labels),
@@ -212,7 +210,7 @@ impl TargetRegistry {
     pub fn slot_counts(&self) -> (BTreeMap<u8, usize>, BTreeMap<String, usize>) {
         let (mut slots, mut jobs) = (BTreeMap::new(), BTreeMap::new());
         for (name, job) in self.jobs.lock().iter() {
-            job.active.iter().for_each(|t| *slots.entry(t.slot.0).or_default() += 1);
+            job.active.iter().for_each(|t| *slots.entry(t.slot().0).or_default() += 1);
             jobs.insert(name.clone(), job.active.len());
         }
         (slots, jobs)
@@ -249,7 +247,7 @@ mod tests {
         let labels = Labels::from_pairs(group);
         let made = koios_scrape::populate_labels(&labels, &Labels::empty(), &config).unwrap().unwrap();
         let mut state = ScrapeLoopState::new(made.labels.clone(), IngestSettings::from_job(&config));
-        let target = ActiveTarget::new(&made, ReplicaSlot(0), "h");
+        let target = ActiveTarget::new(&made, "h");
         state.share_families(target.families.clone());
         let view = ScrapeBody { bytes: body.as_bytes(), format: ExpositionFormat::Text };
         assert!(state.ingest(1, Ok(view), 0.0, &mut Vec::new()).up);
@@ -259,16 +257,12 @@ mod tests {
 
     #[test]
     fn metadata_stays_during_a_handover() {
-        // The target goes to another node, or to another slot of this one.
-        for next in [Vec::new(), job("j", "").active] {
-            let (registry, before) = (TargetRegistry::default(), job("j", "# HELP a one\n"));
-            before.active[0].stored.store(1, Ordering::Relaxed);
-            registry.set_job(JobTargets { lingering: before.active.clone(), active: next, ..before });
-            assert!(registry.metadata(None, 9, 9).contains_key("a"));
-            assert_eq!(registry.target_metadata(&[], None, 9).len(), 1);
-            let sizes = registry.families().into_iter().map(|(_, families)| families.lock().all().count());
-            assert_eq!(Vec::from_iter(sizes), [1]);
-        }
+        let (registry, before) = (TargetRegistry::default(), job("j", "# HELP a one\n"));
+        registry.set_job(JobTargets { lingering: before.active.clone(), active: Vec::new(), ..before });
+        assert!(registry.metadata(None, 9, 9).contains_key("a"));
+        assert_eq!(registry.target_metadata(&[], None, 9).len(), 1);
+        let sizes = registry.families().into_iter().map(|(_, families)| families.lock().all().count());
+        assert_eq!(Vec::from_iter(sizes), [1]);
     }
 
     #[test]

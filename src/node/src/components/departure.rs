@@ -7,7 +7,7 @@ use koios_actors::cluster::block_copies;
 use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::compaction::AdminActions;
 use koios_block_copies::departure::DepartureSetup;
-use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, ScrapeTimes, SecondCopiesSetup};
+use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, SecondCopiesSetup};
 use koios_deletion::{DeletionSetup, Deletions};
 use koios_membership::NodeRemoval;
 
@@ -117,13 +117,10 @@ fn second_copies(wiring: Wiring<'_>, copies: &CopyExchange) -> SecondCopiesSetup
         gossip: copies.gossip.clone(),
         reports: cluster.calls.reports().clone(),
         problems: queries.problems.clone(),
-        scrape_times: Arc::new(move || {
+        scrape_late_ms: Arc::new(move || {
             let jobs = applied.lock();
-            let all = || jobs.configured.iter().chain(&jobs.own);
-            ScrapeTimes {
-                interval_ms: all().map(|j| j.scrape_interval_ms).max().unwrap_or(0),
-                late_ms: all().map(|j| j.scrape_timeout_ms).max().unwrap_or(0) + STORING_MS,
-            }
+            let timeouts = jobs.configured.iter().chain(&jobs.own).map(|job| job.scrape_timeout_ms);
+            timeouts.max().unwrap_or(0) + STORING_MS
         }),
         shares: settings.config.koios.scrape.replicas > 1,
     }

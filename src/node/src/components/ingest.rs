@@ -16,10 +16,12 @@ use koios_cluster_config::jobs;
 use koios_config::Config;
 use koios_distributor::metric_limits::NodeMetricLimits;
 use koios_heads::HeadViews;
+use koios_heads::shard_routing::ShardCount;
 use koios_model::Reloadable;
 use koios_node_storage::NodeStorage;
 use koios_scheduler::Work;
 use koios_targets::first_scrapes::FirstScrapes;
+use koios_targets::scrape_exchange::{ExchangeSetup, ScrapeExchange};
 use koios_targets::scrape_jobs::ScrapeJobs;
 use koios_targets::scrape_writer::WriterSetup;
 use koios_targets::{
@@ -71,7 +73,8 @@ impl IngestComponents {
             n => n,
         };
         // The WAL of each shard is replayed, also if the last process had more cores.
-        let count = (cores..).find(|n| !shard_options(settings, *n).dir.exists()).unwrap_or(cores);
+        let least = ShardCount::for_processors(cores).0;
+        let count = (least..).find(|n| !shard_options(settings, *n).dir.exists()).unwrap_or(least);
         let shards = (0..count).map(|_| Mailbox::new("shard", koios_actors::ingest::shard::BOUND)).collect();
         Self {
             tenancy: settings.tenancy.clone(),
@@ -213,9 +216,13 @@ impl IngestComponents {
         let (registry, notifier) = (&self.target_registry, components.notifier.clone());
         job_reports::register(calls, registry, self.scrape_load.clone(), notifier);
         head_reports::register(calls, &self.heads, self.target_registry.clone());
+        let writer = Arc::new(self.writer_setup());
+        let exchange = self.exchange(&peer_notifier, &writer);
+        exchange.register(calls);
         let setup = DiscoverySetup {
             pool: PoolSetup {
-                writer: Arc::new(self.writer_setup()),
+                writer,
+                exchange,
                 tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
@@ -257,6 +264,16 @@ impl IngestComponents {
         self.runtime
             .start_actor(&mailbox, "discovery", move |exit_guard| Discovery::new(setup.clone(), exit_guard));
         mailbox
+    }
+
+    fn exchange(&self, peers: &PeerNotifier, writer: &Arc<WriterSetup>) -> Arc<ScrapeExchange> {
+        ScrapeExchange::new(ExchangeSetup {
+            peers: peers.clone(),
+            registry: self.target_registry.clone(),
+            writer: writer.clone(),
+            memory: self.runtime.memory.clone(),
+            clock: self.runtime.clock.clone(),
+        })
     }
 
     fn writer_setup(&self) -> WriterSetup {
@@ -301,8 +318,8 @@ fn head_limits(config: &Config) -> SetHeadLimits {
     SetHeadLimits { out_of_order_window_ms: config.out_of_order_window_ms(), exemplars_max }
 }
 
-/// Divides a limit for the node by the number of shards. There is one shard per core.
+/// Divides a limit for the node by the number of shards.
 fn of_a_shard(limit: u64) -> u32 {
-    let cores = super::cores() as u64;
-    u32::try_from(limit.div_ceil(cores)).unwrap_or(u32::MAX)
+    let shards = ShardCount::for_processors(super::cores()).0 as u64;
+    u32::try_from(limit.div_ceil(shards)).unwrap_or(u32::MAX)
 }

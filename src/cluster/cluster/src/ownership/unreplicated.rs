@@ -1,6 +1,6 @@
 //! Tracks the time ranges that only this node, or only its zone, may hold.
 //!
-//! While there is no second ready node, and around the moment when one is lost, samples that are scraped here may have
+//! While there is no second ready node, samples that are scraped here may have
 //! no replica. These time ranges are published in gossip and stored on disk, so that peers know what is missing when
 //! this node is down. A second tracker does the same for zones: its peers are the nodes of other zones. A tracker may
 //! report too much, never too little. Pure except for loading and saving; holds at most 64 ranges (the oldest are
@@ -24,7 +24,6 @@ pub const TAKEOVER_MS: i64 = FAILURE_DETECTION_MS + 5_000;
 pub struct UnreplicatedTracker {
     file: StateWriter,
     ranges: Vec<TimeRange>,
-    known_peers: usize,
 }
 
 impl UnreplicatedTracker {
@@ -62,14 +61,14 @@ impl UnreplicatedTracker {
 
     /// A tracker with these ranges; `save` writes to `path`.
     pub fn from_ranges(path: PathBuf, ranges: Vec<TimeRange>) -> Self {
-        Self { file: StateWriter::new(path), ranges, known_peers: 0 }
+        Self { file: StateWriter::new(path), ranges }
     }
 
-    /// Updates the ranges at `now_ms`: `peers` other ready nodes share the scraping, and a new owner needs `linger_ms`
+    /// Updates the ranges at `now_ms`: whether other ready nodes get copies, of which the first needs `linger_ms`
     /// to take over. Returns whether the ranges changed.
-    pub fn update_peers(&mut self, now_ms: i64, peers: usize, linger_ms: i64) -> bool {
+    pub fn update_peers(&mut self, now_ms: i64, has_peers: bool, linger_ms: i64) -> bool {
         let before = self.ranges.clone();
-        if peers == 0 {
+        if !has_peers {
             if !self.ranges.iter().any(|r| r.until == i64::MAX) {
                 self.extend_range(now_ms - FAILURE_DETECTION_MS, i64::MAX);
             }
@@ -77,11 +76,7 @@ impl UnreplicatedTracker {
             for r in self.ranges.iter_mut().filter(|r| r.until == i64::MAX) {
                 r.until = now_ms + linger_ms;
             }
-            if peers < self.known_peers {
-                self.extend_range(now_ms - FAILURE_DETECTION_MS, now_ms + linger_ms);
-            }
         }
-        self.known_peers = peers;
         self.ranges != before
     }
 
@@ -150,9 +145,8 @@ mod tests {
     /// A tracker with the ranges 80 to 212 s and 380 to 412 s.
     fn with_two_ranges(dir: &std::path::Path) -> UnreplicatedTracker {
         let mut t = UnreplicatedTracker::open(dir);
-        for (now, peers) in [(100_000, 0), (200_000, 2), (400_000, 1)] {
-            t.update_peers(now, peers, 12_000);
-        }
+        t.add_range(80_000, 212_000);
+        t.add_range(380_000, 412_000);
         t
     }
 
@@ -160,22 +154,12 @@ mod tests {
     fn a_range_is_open_while_the_node_is_alone() {
         let dir = tempfile::tempdir().unwrap();
         let mut t = UnreplicatedTracker::open(dir.path());
-        assert!(t.update_peers(100_000, 0, 12_000));
+        assert!(t.update_peers(100_000, false, 12_000));
         assert_eq!(t.ranges(), [TimeRange { from: 80_000, until: i64::MAX }]);
-        assert!(!t.update_peers(150_000, 0, 12_000));
-        assert!(t.update_peers(200_000, 2, 12_000));
+        assert!(!t.update_peers(150_000, false, 12_000));
+        assert!(t.update_peers(200_000, true, 12_000));
         assert_eq!(t.ranges(), [TimeRange { from: 80_000, until: 212_000 }]);
-        assert!(!t.update_peers(300_000, 2, 12_000));
-    }
-
-    #[test]
-    fn the_loss_of_a_peer_adds_a_range() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut t = UnreplicatedTracker::open(dir.path());
-        t.update_peers(100_000, 0, 12_000);
-        t.update_peers(200_000, 2, 12_000);
-        assert!(t.update_peers(400_000, 1, 12_000));
-        assert_eq!(t.ranges()[1], TimeRange { from: 380_000, until: 412_000 });
+        assert!(!t.update_peers(300_000, true, 12_000));
     }
 
     #[test]

@@ -323,6 +323,16 @@ impl ScrapeLoopState {
         }
     }
 
+    /// Removes all storage references, because the samples go to other stored series from now on.
+    pub fn forget_references(&mut self) {
+        self.cache.forget_references();
+    }
+
+    /// The series `scrape_series_added`, after the first scrape.
+    pub fn series_added(&self) -> Option<CacheIndex> {
+        self.report_series.get(BASIC_REPORT_SERIES - 1).copied()
+    }
+
     /// New exemplars of the last scrape, each with whether its timestamp was exposed. Otherwise it has that of its sample.
     pub fn exemplars(&self) -> &[(CacheIndex, Exemplar, bool)] {
         &self.exemplars.new

@@ -221,6 +221,12 @@ impl ScrapeCache {
         self.release_labels(series.0);
     }
 
+    pub fn forget_references(&mut self) {
+        for index in Vec::from_iter(self.slots.iter_mut().map(|(index, _)| index)) {
+            self.set_reference(CacheIndex(index), None);
+        }
+    }
+
     /// Number of slots, and of those whose labels are held.
     #[cfg(test)]
     pub fn slot_counts(&self) -> (usize, usize) {

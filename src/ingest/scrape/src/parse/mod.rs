@@ -27,7 +27,8 @@ use crate::native_histogram::NativeHistogram;
 pub use series_text::{ExposedLabels, labels_of_series};
 
 /// Format of a body.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ExpositionFormat {
     /// Prometheus text format, both versions.
     Text,

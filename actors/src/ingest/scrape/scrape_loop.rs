@@ -1,0 +1,107 @@
+//! What a pool keeps of each of its scrapers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use koios_model::ReplicaSlot;
+use koios_placement::scrape_handover::overlap_ms;
+use koios_scrape::Target;
+use koios_targets::job_targets::ActiveTarget;
+use koios_targets::scrape_exchange::SharedTurns;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::pool_setup::PoolSetup;
+use super::scraper::{self, EndSeries, JobContext, Reconfigure, Scraper, ScraperSetup};
+use crate::actix_ext::{Mailbox, Supervisor};
+
+/// A scraper. Dropping it stops the scraper without stale markers.
+pub(super) struct ScrapeLoop {
+    pub target: Arc<Target>,
+    pub active: Arc<ActiveTarget>,
+    pub shared: Arc<SharedTurns>,
+    /// The positions among the holders that this node has or is handing over. None while it substitutes for a holder.
+    pub slots: BTreeSet<ReplicaSlot>,
+    /// The last value of `active.stored` that `take_stored` has returned, and when; monotonic nanoseconds.
+    known_stored: i64,
+    stored_ns: u64,
+    mailbox: Mailbox<Scraper>,
+    _supervisor: Supervisor,
+}
+
+impl ScrapeLoop {
+    /// Starts a scraper without a slot. `at_once`: see `first_scrapes`.
+    pub fn start(pool: &Arc<PoolSetup>, job: &Arc<JobContext>, target: &Target, at_once: bool) -> Self {
+        let setup = ScraperSetup {
+            pool: pool.clone(),
+            job: job.clone(),
+            target: Arc::new(target.clone()),
+            active: ActiveTarget::new(target, &pool.external_host),
+            shared: pool.exchange.open(target),
+        };
+        let ScraperSetup { target, active, shared, .. } = setup.clone();
+        // Cleared by the first scraper, so that a restart does not repeat the extra scrape.
+        let at_once = AtomicBool::new(at_once);
+        // The targets of a host share connections, and a connection belongs to the thread that has opened it.
+        let arbiter =
+            &pool.arbiters[(xxh3_64(target.host().as_bytes()) % pool.arbiters.len() as u64) as usize];
+        let mailbox = Mailbox::new("scraper", scraper::BOUND);
+        let supervisor =
+            Supervisor::start(&pool.tasks, mailbox.clone(), arbiter.clone(), move |exit_guard| {
+                Scraper::new(setup.clone(), at_once.swap(false, Ordering::Relaxed), exit_guard)
+            });
+        Self {
+            target,
+            active,
+            shared,
+            slots: BTreeSet::new(),
+            known_stored: i64::MIN,
+            stored_ns: pool.clock.mono_ns(),
+            mailbox,
+            _supervisor: supervisor,
+        }
+    }
+
+    pub fn reconfigure(&mut self, job: &Arc<JobContext>, target: &Target) {
+        self.target = Arc::new(target.clone());
+        self.active.status.lock().reconfigure(target);
+        let _ = self.mailbox.send(Reconfigure { job: job.clone(), target: self.target.clone() });
+    }
+
+    /// The scheduled time of the last scrape that was stored, if there is a new one.
+    pub fn take_stored(&mut self, now_ns: u64) -> Option<i64> {
+        let stored = self.active.stored.load(Ordering::Acquire);
+        if stored <= self.known_stored {
+            return None;
+        }
+        self.known_stored = stored;
+        self.stored_ns = now_ns;
+        Some(stored)
+    }
+
+    /// Whether it is a substitute that gets no scrapes any more.
+    pub fn is_unused(&self, now_ns: u64) -> bool {
+        let idle_ms = now_ns.saturating_sub(self.stored_ns) / 1_000_000;
+        self.slots.is_empty() && idle_ms > overlap_ms(self.target.interval_ms).unsigned_abs()
+    }
+
+    /// Samples per second; `None` before the first scrape.
+    pub fn rate(&self) -> Option<f64> {
+        let samples = u32::try_from(self.active.samples.load(Ordering::Relaxed)).ok()?;
+        Some(f64::from(samples) * 1000.0 / self.target.interval_ms.max(1) as f64)
+    }
+
+    /// Stops the scraper with stale markers.
+    pub fn end_series(self) {
+        self.shared.stop();
+        if self.mailbox.send(EndSeries).is_err() {
+            tracing::debug!(url = %self.target.url, "scraper had already stopped");
+        }
+    }
+}
+
+impl Drop for ScrapeLoop {
+    fn drop(&mut self) {
+        self.shared.stop();
+    }
+}

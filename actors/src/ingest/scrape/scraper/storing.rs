@@ -1,0 +1,141 @@
+//! How a scraper stores a scrape, and what it then shows on `/targets`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use koios_model::ReplicaSlot;
+use koios_scrape::{next_due, write_time};
+use koios_targets::scrape_exchange::Scrape;
+use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
+use koios_tsdb::RejectReason;
+
+use super::Scraper;
+
+impl Scraper {
+    pub(super) fn store(
+        &mut self,
+        due: i64,
+        slot: ReplicaSlot,
+        scrape: Arc<Scrape>,
+        ctx: &mut Context<Self>,
+    ) {
+        let writer = self.writer.take().unwrap_or_else(|| {
+            ScrapeWriter::new(&self.setup.writer, &self.target, &self.active, self.settings.clone())
+        });
+        self.advance(due, scrape.is_own());
+        self.shared.set_written(&self.target, due, &scrape);
+        if slot != ReplicaSlot(0) {
+            self.setup.target_registry.metrics.without_majority.inc();
+        }
+        let now = self.setup.clock.now_ms();
+        let wait_ms = if self.at_once { 0 } else { write_time(self.target.interval_ms, due, now) - now };
+        let pause = (wait_ms > 0).then(|| tokio::time::sleep(Duration::from_millis(wait_ms as u64)));
+        let receivers = scrape.in_need_of_changes();
+        let work = writer.store(due, slot, self.settings.clone(), scrape, pause);
+        ctx.spawn(work.into_actor(self).map(move |stored, me, ctx| {
+            match stored {
+                Ok((writer, mut outcome)) => {
+                    me.writer = Some(writer);
+                    if !receivers.is_empty() {
+                        let changes = std::mem::take(&mut outcome.changes);
+                        let exchange = me.setup.exchange.clone();
+                        me.setup.net.spawn(exchange.send_changes(
+                            me.target.key,
+                            due,
+                            slot,
+                            receivers,
+                            changes,
+                        ));
+                    }
+                    me.finish(due, outcome);
+                }
+                Err(e) => tracing::error!(err = %e, url = %me.target.url, "internal error while scraping"),
+            }
+            me.at_once = false;
+            me.shared.turns.lock().stored();
+            me.proceed(ctx);
+        }));
+    }
+
+    /// Notes that the interval of `due` has its scrape, and counts those before it that have got none here.
+    pub(super) fn advance(&mut self, due: i64, is_own: bool) {
+        let interval_ms = self.target.interval_ms.max(1);
+        let is_scheduled = self.shared.turns.lock().position().is_some() && !self.at_once;
+        if let Some(expected) =
+            std::mem::replace(&mut self.expected_due, is_scheduled.then_some(due + interval_ms))
+        {
+            let metrics = &self.setup.target_registry.metrics;
+            let missed = (due - expected).max(0) / interval_ms;
+            metrics.missed.inc_by(missed.unsigned_abs());
+            if self.gaps.record(missed * interval_ms) {
+                metrics.is_behind.store(true, Ordering::Relaxed);
+            }
+        }
+        if !is_own {
+            self.last_start_ns = None;
+        }
+        self.last_due = due;
+    }
+
+    fn finish(&mut self, due: i64, outcome: ScrapeOutcome) {
+        let ScrapeOutcome { mut report, seconds, stored, refused, .. } = outcome;
+        match stored {
+            Ok(()) => self.active.stored.store(due, Ordering::Release),
+            Err(e) => {
+                report.up = false;
+                report.error = Some(format!("the samples were not stored: {e}"));
+            }
+        }
+        self.setup.target_registry.metrics.record_scrape(&report);
+        if report.up && !refused.keys().any(|why| why.refuses_series()) {
+            self.shared.usual_bytes.store(report.body_size.max(0) as u64, Ordering::Relaxed);
+        }
+        let rejected = refused.keys().find(|why| !why.refuses_series());
+        koios_telemetry::log_state!(rejected, "samples rejected", url = self.target.url);
+        for (why, samples) in refused {
+            self.setup.target_registry.metrics.record_rejected(why, samples);
+            if why.refuses_series() {
+                // A target is not down because one of its metrics has too many series.
+                report.up &= why != RejectReason::SeriesLimit;
+                let notice = self.setup.router.series_notice().filter(|_| why == RejectReason::SeriesLimit);
+                let why = notice.map_or_else(|| why.to_string(), |notice| notice.to_string());
+                report.error = Some(format!(
+                    "{} could not be stored: {why}",
+                    koios_model::format::counted(samples, "sample")
+                ));
+            }
+        }
+        // A target that is down keeps its last count, because it will probably have as many samples later.
+        let samples = if report.up { report.post_relabel as i64 } else { 0 };
+        if report.up || self.active.samples.load(Ordering::Relaxed) < 0 {
+            self.active.samples.store(samples, Ordering::Relaxed);
+        }
+        // Another node may have made up for it, but this one should show its own trouble.
+        if let Some((_, cause)) = self.unreached.take_if(|(at, _)| *at == due) {
+            report.up = false;
+            report.error = Some(cause);
+        }
+        if let (Some(log), Some(error)) = (&self.job.failure_log, &report.error) {
+            log.record(self.setup.clock.now_ms(), &self.target, error);
+        }
+        self.active.status.lock().update(due, seconds, &report);
+    }
+
+    /// Writes the staleness markers of a removed target.
+    pub(super) fn write_end(&mut self, ctx: &mut Context<Self>) {
+        if !self.ends {
+            return;
+        }
+        let Some(writer) = self.writer.take() else { return };
+        let target = &self.target;
+        let work = writer.end(next_due(target.key, target.interval_ms, self.last_due));
+        ctx.spawn(work.into_actor(self).map(|ended, _, _| {
+            let ended = ended.map_err(|e| e.to_string()).and_then(|(_, e)| e.map_err(|e| e.to_string()));
+            if let Err(err) = ended {
+                tracing::warn!(err, "could not write stale markers for a removed target");
+            }
+        }));
+    }
+}

@@ -1,0 +1,88 @@
+//! The answers of a node to the inquiries and offers of its peers.
+
+use koios_model::ReplicaSlot;
+
+use super::round::{Progress, Round, Stage, Turn};
+use super::{BACKLOG_MS, LastScrape, OfferReply, REMEMBERED, ScrapeTurns};
+
+/// A scrape is taken at most this long, or one interval, before its time by the clock of this node. Milliseconds.
+const EARLY_MS: i64 = 1_000;
+
+impl<S: Clone> ScrapeTurns<S> {
+    /// Whether this node makes a scrape before a peer with this turn and name. `is_connected` is about its running request.
+    pub fn answer_inquiry(
+        &mut self,
+        now_ms: i64,
+        due: i64,
+        peer: (Turn, &str),
+        is_connected: bool,
+    ) -> Progress {
+        self.open_rounds(now_ms);
+        if self.is_final(due) {
+            return Progress::Done;
+        }
+        if self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer) {
+            return Progress::None;
+        }
+        // The peer has tried, so there is no need to wait for it.
+        if let (Turn::Yielded(_), Some(round)) = (peer.0, self.rounds.get_mut(&due))
+            && matches!(round.stage, Stage::Waiting)
+        {
+            round.at_ms = Some(now_ms.min(round.at_ms.unwrap_or(now_ms)));
+        }
+        Progress::Pending
+    }
+
+    /// Takes the scrape of a peer, unless this node has one of that interval.
+    pub fn answer_offer(
+        &mut self,
+        now_ms: i64,
+        due: i64,
+        from: &str,
+        slot: ReplicaSlot,
+        scrape: S,
+    ) -> OfferReply {
+        self.open_rounds(now_ms);
+        let is_early = due > now_ms + self.timing.interval_ms.max(EARLY_MS);
+        match self.rounds.get(&due).map(|round| &round.stage) {
+            _ if self.is_final(due) => OfferReply::Superseded,
+            Some(Stage::Offering { .. }) if self.claim(now_ms, due, true).is_some() => OfferReply::Offering,
+            Some(Stage::Offering { .. } | Stage::Decided { .. }) => OfferReply::Declined,
+            _ if self.is_past(due) || is_early || self.rounds.len() > 2 * REMEMBERED => OfferReply::Declined,
+            None if self.is_stopped => OfferReply::NoTarget,
+            _ => {
+                self.rounds.insert(due, Round::of_peer(slot, Some(scrape)));
+                self.last = LastScrape::TakenFrom(from.to_owned());
+                OfferReply::Taken
+            }
+        }
+    }
+
+    fn is_final(&self, due: i64) -> bool {
+        let stage = self.rounds.get(&due).map(|round| &round.stage);
+        matches!(stage, Some(Stage::Decided { is_final: true, .. })) || self.past.get(&due) == Some(&true)
+    }
+
+    /// The turn of this node. It has none while it is overdue, so that no peer waits for a scraper that hangs.
+    fn claim(&self, now_ms: i64, due: i64, is_connected: bool) -> Option<Turn> {
+        let round = self.rounds.get(&due)?;
+        let patience_ms = self.timing.patience_ms();
+        let elapsed_ms = now_ms - self.time_of(due, round);
+        let (turn, allowed_ms) = match round.stage {
+            Stage::Decided { .. } => return None,
+            // The clock of this node is behind that of the peer.
+            _ if now_ms < due - patience_ms => return None,
+            Stage::Waiting if is_connected && self.rounds.values().any(Round::is_fetching) => {
+                (self.turn(round), self.timing.timeout_ms)
+            }
+            Stage::Waiting => (self.turn(round), 0),
+            Stage::Inquiring => (self.turn(round), patience_ms),
+            Stage::Fetching if !is_connected && elapsed_ms >= patience_ms => {
+                (Turn::Connecting, self.timing.timeout_ms)
+            }
+            Stage::Chosen | Stage::Fetching => (Turn::Working, self.timing.timeout_ms),
+            Stage::Offering { .. } => (Turn::Working, self.timing.timeout_ms.max(BACKLOG_MS)),
+        };
+        (elapsed_ms < allowed_ms + patience_ms).then_some(turn)
+    }
+}

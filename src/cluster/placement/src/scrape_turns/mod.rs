@@ -1,0 +1,224 @@
+//! Decides for each interval which holder asks a target, and which scrape is stored. Pure logic without I/O.
+//!
+//! The node that has made the last scrape leads: it makes the next one at once, and offers it to the other holders
+//! (`offer`). It stops leading when the owner has taken one, so a handover lies between two scrapes. Any other holder
+//! first inquires whether a node with a better `Turn` makes the scrape. A node that cannot reach the target yields to the
+//! others, and stores its failure only if they fail too.
+//!
+//! Invariants: a node has at most one scrape of an interval, stores them in order, and sends one request at a time.
+//! Bounds: the scrapes of `BACKLOG_MS` and two more wait for the storage; `REMEMBERED` past intervals.
+
+mod answers;
+mod nodes;
+mod offer;
+mod round;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use koios_model::ReplicaSlot;
+
+pub use nodes::TargetNodes;
+use offer::OfferCourse;
+pub use offer::OfferReply;
+pub use round::{Progress, Turn};
+use round::{Round, Stage};
+pub use steps::TurnAction;
+
+/// Longest time between the turns of two holders, milliseconds. It is at most a fifth of the interval.
+const STAGGER_MS_MAX: i64 = 500;
+/// For how long scrapes may wait for their copies or for the storage, milliseconds.
+const BACKLOG_MS: i64 = 5_000;
+/// Number of past intervals about which peers get an answer.
+const REMEMBERED: usize = 32;
+
+/// The times of a target, milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrapeTiming {
+    /// Between two scheduled times. Positive.
+    pub interval_ms: i64,
+    /// From a scheduled time until its request begins.
+    pub delay_ms: i64,
+    /// Of a request.
+    pub timeout_ms: i64,
+}
+
+impl ScrapeTiming {
+    fn stagger_ms(self) -> i64 {
+        (self.interval_ms / 5).clamp(1, STAGGER_MS_MAX)
+    }
+
+    /// How long a node may take to answer an inquiry, to begin its scrape, or to connect.
+    pub fn patience_ms(self) -> i64 {
+        2 * self.stagger_ms()
+    }
+
+    fn backlog_max(self) -> usize {
+        REMEMBERED.min(2 + (BACKLOG_MS / self.interval_ms) as usize)
+    }
+}
+
+/// Who has made the last scrape.
+#[derive(Debug, PartialEq, Eq)]
+enum LastScrape {
+    /// There was none, or this node has handed the target over with it.
+    None,
+    Own,
+    TakenFrom(String),
+    /// A node that has not passed it here.
+    Elsewhere,
+}
+
+/// The scrapes of one target on one node. `S` is a response or a failure. Call `poll` after every other method.
+#[derive(Debug)]
+pub struct ScrapeTurns<S> {
+    timing: ScrapeTiming,
+    nodes: Arc<TargetNodes>,
+    /// The first scheduled time without a round. `None` on a node that only takes the scrapes of others.
+    next_due: Option<i64>,
+    /// By scheduled time.
+    rounds: BTreeMap<i64, Round<S>>,
+    /// `is_final` of the rounds that have ended.
+    past: BTreeMap<i64, bool>,
+    last: LastScrape,
+    is_storing: bool,
+    is_stopped: bool,
+}
+
+impl<S: Clone> ScrapeTurns<S> {
+    /// Takes the scrapes of other nodes, and makes none until `schedule` is called.
+    pub fn new(timing: ScrapeTiming) -> Self {
+        Self {
+            timing,
+            nodes: Arc::default(),
+            next_due: None,
+            rounds: BTreeMap::new(),
+            past: BTreeMap::new(),
+            last: LastScrape::None,
+            is_storing: false,
+            is_stopped: false,
+        }
+    }
+
+    /// Makes this node a holder, or tells it of a change. `next_due` is the first scheduled time in the future.
+    pub fn schedule(&mut self, nodes: TargetNodes, timing: ScrapeTiming, next_due: i64) {
+        if self.next_due.is_none() || timing.interval_ms != self.timing.interval_ms {
+            self.drop_unbegun();
+            self.next_due = Some(next_due);
+        }
+        self.timing = timing;
+        self.nodes = Arc::new(nodes);
+    }
+
+    /// Begins no further scrape and takes none. Those that have begun are finished.
+    pub fn stop(&mut self) {
+        self.next_due = None;
+        self.is_stopped = true;
+        self.drop_unbegun();
+    }
+
+    fn drop_unbegun(&mut self) {
+        self.rounds.retain(|_, round| round.is_fetching() || !round.needs_target());
+    }
+
+    /// Gives up the scrapes that have begun and are not decided.
+    pub fn abandon(&mut self) {
+        self.rounds.retain(|_, round| round.is_decided() || round.at_ms.is_none());
+    }
+
+    /// Whether `stop` was called.
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped
+    }
+
+    /// Whether it has stopped, and all scrapes are stored.
+    pub fn is_finished(&self) -> bool {
+        self.is_stopped && self.rounds.is_empty() && !self.is_storing
+    }
+
+    /// The position of this node among the holders; `None` if it makes no scrapes.
+    pub fn position(&self) -> Option<u8> {
+        self.next_due.map(|_| self.nodes.position())
+    }
+
+    /// Whether the result of a `TurnAction::Fetch` is still wanted.
+    pub fn is_fetching(&self, due: i64) -> bool {
+        self.rounds.get(&due).is_some_and(Round::is_fetching)
+    }
+
+    /// Takes the result of `TurnAction::Inquire`.
+    pub fn inquired(&mut self, now_ms: i64, due: i64, progress: Progress) {
+        let Some(round) = self.rounds.get_mut(&due) else { return };
+        if !matches!(round.stage, Stage::Inquiring) {
+            return;
+        }
+        match progress {
+            Progress::None => round.enter(Stage::Chosen, now_ms),
+            Progress::Pending => {
+                let stagger_ms = self.timing.stagger_ms();
+                round.enter(Stage::Waiting, now_ms + ((now_ms - due) / 4).clamp(stagger_ms, 4 * stagger_ms));
+            }
+            Progress::Done => self.leave_to_others(due),
+        }
+    }
+
+    /// Takes the result of `TurnAction::Fetch`. `is_reached`: the target has got the request.
+    pub fn fetched(&mut self, now_ms: i64, due: i64, scrape: S, is_reached: bool) {
+        if let Some(round) = self.rounds.get_mut(&due).filter(|round| round.is_fetching()) {
+            round.scrape = Some(scrape);
+            round.enter(if is_reached { Stage::Chosen } else { Stage::Waiting }, now_ms);
+        }
+    }
+
+    /// Takes the result of `TurnAction::Offer`.
+    pub fn offered(&mut self, now_ms: i64, due: i64, reply: OfferReply) {
+        let Some(round) = self.rounds.get_mut(&due) else { return };
+        let Stage::Offering { offer, awaits_reply } = &mut round.stage else { return };
+        *awaits_reply = false;
+        let stagger_ms = self.timing.stagger_ms();
+        match offer.replied(reply) {
+            OfferCourse::Next => round.at_ms = Some(now_ms),
+            OfferCourse::Repeat => round.at_ms = Some(now_ms + 1 + stagger_ms / 4),
+            OfferCourse::Withdraw => round.enter(Stage::Waiting, now_ms + stagger_ms),
+            OfferCourse::Discard => self.leave_to_others(due),
+        }
+    }
+
+    /// Ends a `TurnAction::Store`.
+    pub fn stored(&mut self) {
+        self.is_storing = false;
+    }
+
+    fn leave_to_others(&mut self, due: i64) {
+        self.rounds.insert(due, Round::of_peer(ReplicaSlot(0), None));
+        self.last = LastScrape::Elsewhere;
+    }
+
+    fn is_past(&self, due: i64) -> bool {
+        self.past.last_key_value().is_some_and(|(last, _)| due <= *last)
+    }
+
+    /// When the next step of a round is due, or when the last one was taken.
+    fn time_of(&self, due: i64, round: &Round<S>) -> i64 {
+        let turns_before = match self.last {
+            LastScrape::Own => 0,
+            // Otherwise two nodes that do not reach each other would go on to scrape at the same moment.
+            LastScrape::Elsewhere => self.nodes.position().max(1),
+            LastScrape::None | LastScrape::TakenFrom(_) => self.nodes.position(),
+        };
+        let wait_ms = (i64::from(turns_before) * self.timing.stagger_ms()).min(self.timing.interval_ms / 2);
+        round.at_ms.unwrap_or(due + self.timing.delay_ms + wait_ms)
+    }
+
+    /// The turn of this node in a round that is waiting or inquiring.
+    fn turn(&self, round: &Round<S>) -> Turn {
+        match (&round.scrape, &self.last) {
+            (Some(_), _) => Turn::Yielded(self.nodes.position()),
+            (None, LastScrape::Own) => Turn::Leading,
+            (None, _) => Turn::Holder(self.nodes.position()),
+        }
+    }
+}

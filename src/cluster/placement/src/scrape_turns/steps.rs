@@ -1,0 +1,167 @@
+//! What a node does next for the scrapes of a target.
+
+use koios_model::ReplicaSlot;
+
+use super::offer::Offer;
+use super::round::{Round, Stage, Turn};
+use super::{LastScrape, REMEMBERED, ScrapeTurns};
+
+/// What the caller must do for the scrape of one scheduled time.
+#[derive(Debug, PartialEq, Eq)]
+pub enum TurnAction<S> {
+    /// Tell these nodes the turn of this one, and call `inquired` with their answer.
+    Inquire(Vec<String>, Turn),
+    /// Ask the target, and call `fetched`.
+    Fetch,
+    /// Offer a node the scrape for a slot, and call `offered`.
+    Offer(String, ReplicaSlot, S),
+    /// Store the scrape in a slot, and call `stored`.
+    Store(ReplicaSlot, S),
+    /// Nothing, because other nodes store the scrape.
+    Skip,
+}
+
+impl<S: Clone> ScrapeTurns<S> {
+    /// The next action and its scheduled time. `is_away` tells which nodes are known not to answer.
+    pub fn poll(&mut self, now_ms: i64, is_away: &dyn Fn(&str) -> bool) -> Option<(i64, TurnAction<S>)> {
+        self.open_rounds(now_ms);
+        loop {
+            if let Some(action) = self.end_round() {
+                return Some(action);
+            }
+            let (_, due) = self.next_steps().find(|(at_ms, _)| *at_ms <= now_ms)?;
+            let mut round = self.rounds.remove(&due)?;
+            // What the target exposes now belongs to a later time.
+            let is_late = now_ms >= due + self.timing.delay_ms + self.timing.interval_ms;
+            if is_late && round.needs_target() && matches!(round.stage, Stage::Chosen) {
+                continue;
+            }
+            let action = self.step(now_ms, &mut round, is_away);
+            self.rounds.insert(due, round);
+            if let Some(action) = action {
+                return Some((due, action));
+            }
+        }
+    }
+
+    /// When to call `poll` again if nothing happens, wall-clock milliseconds.
+    pub fn next_poll_ms(&self) -> Option<i64> {
+        let opening_ms = self.next_due.map(|due| due + self.timing.delay_ms);
+        self.next_steps().map(|(at_ms, _)| at_ms).chain(opening_ms).min()
+    }
+
+    /// Opens the rounds of the current and the next interval, and leaves out those whose interval has passed.
+    pub(super) fn open_rounds(&mut self, now_ms: i64) {
+        let Some(mut due) = self.next_due else { return };
+        let interval_ms = self.timing.interval_ms;
+        let begun = now_ms - self.timing.delay_ms;
+        due += (begun - due).max(0) / interval_ms * interval_ms;
+        while due <= begun + interval_ms {
+            if !self.is_past(due) {
+                self.rounds.entry(due).or_insert_with(Round::waiting);
+            }
+            due += interval_ms;
+        }
+        self.next_due = Some(due);
+        self.rounds
+            .retain(|due, round| begun < due + interval_ms || round.at_ms.is_some() || round.is_decided());
+    }
+
+    /// The time of each possible step, and the scheduled time of its round.
+    fn next_steps(&self) -> impl Iterator<Item = (i64, i64)> {
+        let backlog = self.rounds.values().filter(|round| round.scrape.is_some()).count();
+        let mut may_begin = !self.is_storing && backlog < self.timing.backlog_max();
+        self.rounds.iter().filter_map(move |(due, round)| {
+            let is_possible = match round.stage {
+                Stage::Waiting => may_begin || round.scrape.is_some(),
+                Stage::Chosen => true,
+                Stage::Offering { awaits_reply, .. } => !awaits_reply,
+                Stage::Inquiring | Stage::Fetching | Stage::Decided { .. } => false,
+            };
+            may_begin &= !round.needs_target();
+            is_possible.then(|| (self.time_of(*due, round), *due))
+        })
+    }
+
+    fn step(
+        &mut self,
+        now_ms: i64,
+        round: &mut Round<S>,
+        is_away: &dyn Fn(&str) -> bool,
+    ) -> Option<TurnAction<S>> {
+        let turn = self.turn(round);
+        let (stage, action) = match (&mut round.stage, &round.scrape) {
+            (Stage::Waiting, _) => {
+                let mut nodes = self.possible_scrapers(turn);
+                nodes.retain(|node| !is_away(node));
+                if nodes.is_empty() {
+                    (Stage::Chosen, None)
+                } else {
+                    (Stage::Inquiring, Some(TurnAction::Inquire(nodes, turn)))
+                }
+            }
+            (_, None) => (Stage::Fetching, Some(TurnAction::Fetch)),
+            (Stage::Offering { offer, awaits_reply }, Some(scrape)) => {
+                let slot = offer.slot();
+                if let Some(node) = offer.receiver() {
+                    *awaits_reply = true;
+                    return Some(TurnAction::Offer(node.clone(), slot, scrape.clone()));
+                }
+                self.last = if offer.is_with_owner { LastScrape::None } else { LastScrape::Own };
+                (Stage::Decided { slot, is_final: offer.is_taken || slot == ReplicaSlot(0) }, None)
+            }
+            (_, Some(_)) => {
+                let offer = Offer::new(self.nodes.clone(), is_away);
+                (Stage::Offering { offer, awaits_reply: false }, None)
+            }
+        };
+        round.enter(stage, now_ms);
+        action
+    }
+
+    /// The nodes that may go before this one.
+    fn possible_scrapers(&self, turn: Turn) -> Vec<String> {
+        if turn == Turn::Leading {
+            return Vec::new();
+        }
+        let mut nodes = Vec::from_iter(self.nodes.other_holders().cloned());
+        if let Turn::Holder(_) = turn {
+            // It was a holder before this one joined, or has the scrape of an owner that this one does not reach.
+            nodes.extend(self.nodes.substitutes.first().cloned());
+        }
+        if let LastScrape::TakenFrom(node) = &self.last
+            && !nodes.contains(node)
+        {
+            nodes.push(node.clone());
+        }
+        nodes
+    }
+
+    /// Ends the oldest round if it is decided. While the storage does not keep up, the oldest scrapes are left out.
+    fn end_round(&mut self) -> Option<(i64, TurnAction<S>)> {
+        loop {
+            let decided = self.rounds.values().filter(|round| round.is_decided()).count();
+            let oldest = self.rounds.first_entry()?;
+            let is_full = decided > self.timing.backlog_max();
+            let Stage::Decided { slot, is_final } = oldest.get().stage else {
+                if is_full && oldest.get().needs_target() {
+                    oldest.remove();
+                    continue;
+                }
+                return None;
+            };
+            if self.is_storing && !is_full {
+                return None;
+            }
+            let (due, round) = oldest.remove_entry();
+            self.past.insert(due, is_final);
+            if self.past.len() > REMEMBERED {
+                self.past.pop_first();
+            }
+            if !self.is_storing {
+                self.is_storing = round.scrape.is_some();
+                return Some((due, round.scrape.map_or(TurnAction::Skip, |s| TurnAction::Store(slot, s))));
+            }
+        }
+    }
+}

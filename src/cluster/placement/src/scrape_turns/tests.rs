@@ -1,0 +1,292 @@
+//! Three nodes and a target that numbers its responses, on a simulated network.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use proptest::prelude::*;
+
+use super::*;
+
+const TIMING: ScrapeTiming = ScrapeTiming { interval_ms: 10_000, delay_ms: 40, timeout_ms: 8_000 };
+const END_MS: i64 = 150_000;
+/// Stands for the target in a cut.
+const TARGET: usize = 3;
+
+/// The number of a request, and whether it has reached the target.
+type Scrape = (usize, bool);
+
+#[derive(Debug)]
+enum Event {
+    Poll,
+    View([usize; 3]),
+    Inquiry(Vec<String>, Turn),
+    Inquired(Progress),
+    Fetched(Scrape),
+    Offer(usize, ReplicaSlot, Scrape),
+    Offered(OfferReply),
+    Stored,
+}
+
+#[derive(Default)]
+struct World {
+    nodes: Vec<ScrapeTurns<Scrape>>,
+    /// By time and number: node, scheduled time, and what happens.
+    events: BTreeMap<(i64, usize), (usize, i64, Event)>,
+    count: usize,
+    now: i64,
+    /// Latencies and response times, used in turn.
+    random: Vec<i64>,
+    latency_max: i64,
+    /// When nothing gets from one node to another.
+    cuts: Vec<(usize, usize, Range<i64>)>,
+    /// Whether connections to the target that are cut hang, instead of being refused.
+    hangs: bool,
+    old_version: Option<usize>,
+    is_connected: [bool; 3],
+    /// By scheduled time: the nodes whose requests the target has got, and what each node has stored.
+    requests: BTreeMap<i64, Vec<usize>>,
+    stored: BTreeMap<i64, Vec<(usize, u8, Scrape)>>,
+}
+
+impl World {
+    fn new(order: [usize; 3], random: Vec<i64>) -> Self {
+        let nodes = (0..3).map(|_| ScrapeTurns::new(TIMING)).collect();
+        let mut world = Self { nodes, random, latency_max: 30, ..Self::default() };
+        (0..3).for_each(|node| world.after(0, node, 0, Event::View(order)));
+        world
+    }
+
+    fn isolate(&mut self, node: usize, times: Range<i64>) {
+        self.cuts
+            .extend((0..3).flat_map(|other| [(node, other, times.clone()), (other, node, times.clone())]));
+    }
+
+    fn after(&mut self, ms: i64, node: usize, due: i64, event: Event) {
+        self.count += 1;
+        self.events.insert((self.now + ms, self.count), (node, due, event));
+    }
+
+    fn draw(&self, below: i64) -> i64 {
+        self.random[self.count % self.random.len()] % below
+    }
+
+    fn is_cut(&self, from: usize, to: usize) -> bool {
+        self.cuts.iter().any(|cut| (cut.0, cut.1) == (from, to) && cut.2.contains(&self.now))
+    }
+
+    fn run(mut self) -> Self {
+        while let Some(((now, _), (node, due, event))) = self.events.pop_first() {
+            if now > END_MS + 40_000 {
+                break;
+            }
+            self.now = now;
+            self.handle(node, due, event);
+            (0..3).for_each(|node| self.poll(node));
+        }
+        self
+    }
+
+    fn handle(&mut self, node: usize, due: i64, event: Event) {
+        let (now, name, latency) = (self.now, node.to_string(), self.draw(self.latency_max));
+        match event {
+            Event::Poll => {}
+            Event::View(order) if order[2] == node && self.nodes[node].position().is_none() => {}
+            Event::View(_) if self.old_version == Some(node) => {}
+            Event::View(order) => {
+                let voters = order.map(|node| node.to_string()).to_vec();
+                let substitutes = Vec::from_iter(voters[2..].iter().filter(|other| **other != name).cloned());
+                let (holders, reserve_slot) = (voters[..2].to_vec(), ReplicaSlot(1 + node as u8));
+                let nodes = TargetNodes { me: name, holders, substitutes, copies: 2, voters, reserve_slot };
+                self.nodes[node].schedule(nodes, TIMING, (now / 10_000 + 1) * 10_000);
+            }
+            Event::Inquiry(peers, turn) => {
+                let (mut best, mut wait) = (Progress::None, latency);
+                for peer in peers.iter().map(|peer| peer.parse().unwrap()) {
+                    if self.is_cut(node, peer) || self.is_cut(peer, node) {
+                        wait = TIMING.patience_ms();
+                    } else {
+                        let is_connected = self.is_connected[peer];
+                        best =
+                            best.max(self.nodes[peer].answer_inquiry(now, due, (turn, &name), is_connected));
+                    }
+                }
+                self.after(wait, node, due, Event::Inquired(best));
+            }
+            Event::Offer(to, ..) if self.old_version == Some(to) => {
+                self.after(latency, node, due, Event::Offered(OfferReply::OldVersion));
+            }
+            Event::Offer(to, slot, scrape) => {
+                let reply = (!self.is_cut(node, to))
+                    .then(|| self.nodes[to].answer_offer(now, due, &name, slot, scrape));
+                match reply {
+                    Some(reply) if !self.is_cut(to, node) => {
+                        self.after(latency, node, due, Event::Offered(reply))
+                    }
+                    _ => self.after(1_500, node, due, Event::Offered(OfferReply::NoAnswer)),
+                }
+            }
+            Event::Inquired(progress) => self.nodes[node].inquired(now, due, progress),
+            Event::Fetched(scrape) => self.nodes[node].fetched(now, due, scrape, scrape.1),
+            Event::Offered(reply) => self.nodes[node].offered(now, due, reply),
+            Event::Stored => self.nodes[node].stored(),
+        }
+    }
+
+    fn poll(&mut self, node: usize) {
+        while let Some((due, action)) = self.nodes[node].poll(self.now, &|_| false) {
+            let latency = self.draw(self.latency_max);
+            match action {
+                TurnAction::Inquire(peers, turn) => {
+                    self.after(latency, node, due, Event::Inquiry(peers, turn))
+                }
+                TurnAction::Fetch => {
+                    let is_reached = !self.is_cut(node, TARGET);
+                    self.is_connected[node] = is_reached;
+                    self.requests.entry(due).or_default().extend(is_reached.then_some(node));
+                    let failure_ms = if self.hangs { TIMING.timeout_ms } else { 1 };
+                    let took = if is_reached { self.draw(5_000) } else { failure_ms };
+                    self.after(took, node, due, Event::Fetched((self.count, is_reached)));
+                }
+                TurnAction::Offer(to, slot, scrape) => {
+                    self.after(latency, node, due, Event::Offer(to.parse().unwrap(), slot, scrape));
+                }
+                TurnAction::Store(slot, scrape) => {
+                    let is_in_order = self.stored.range(due..).flat_map(|(_, all)| all).all(|s| s.0 != node);
+                    assert!(is_in_order, "{node} stores {due}");
+                    self.stored.entry(due).or_default().push((node, slot.0, scrape));
+                    self.after(self.draw(300), node, due, Event::Stored);
+                }
+                TurnAction::Skip => {}
+            }
+        }
+        if let Some(at) = self.nodes[node].next_poll_ms() {
+            assert!(at > self.now);
+            self.events.insert((at, 0), (node, 0, Event::Poll));
+        }
+    }
+
+    /// The nodes that have a response in slot 0.
+    fn holders(&self, due: i64) -> BTreeSet<usize> {
+        self.stored[&due].iter().filter(|(_, slot, scrape)| *slot == 0 && scrape.1).map(|s| s.0).collect()
+    }
+}
+
+fn dues() -> impl Iterator<Item = i64> {
+    (10_000..END_MS).step_by(10_000)
+}
+
+fn order() -> impl Strategy<Value = [usize; 3]> {
+    Just([0, 1, 2]).prop_shuffle()
+}
+
+fn random() -> impl Strategy<Value = Vec<i64>> {
+    proptest::collection::vec(prop_oneof![0i64..20, 0i64..100_000], 1..30)
+}
+
+fn times() -> impl Strategy<Value = Range<i64>> {
+    (0i64..60_000, 0i64..40_000).prop_map(|(from, length)| from..from + length)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 500, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_target_gets_one_request_also_while_its_owner_changes(
+        (before, after, random) in (order(), order(), random()),
+        noticed in [30_000i64..60_000, 30_000i64..60_000, 30_000i64..60_000],
+    ) {
+        let mut world = World::new(before, random);
+        (0..3).for_each(|node| world.after(noticed[node], node, 0, Event::View(after)));
+        let world = world.run();
+        for due in dues() {
+            prop_assert!(world.requests[&due].len() == 1 && world.holders(due).len() >= 2, "{due}");
+        }
+        prop_assert_eq!([world.requests[&10_000][0], world.requests[&90_000][0]], [before[0], after[0]]);
+        prop_assert_eq!(world.holders(90_000), [after[0], after[1]].into());
+    }
+
+    #[test]
+    fn two_nodes_store_each_response_while_the_third_is_cut_off(
+        (order, random, times, away) in (order(), random(), times(), 0usize..3),
+    ) {
+        let mut world = World::new(order, random);
+        world.isolate(away, times);
+        let world = world.run();
+        for due in dues() {
+            prop_assert!(world.holders(due).len() >= 2, "{due}: {:?}", world.stored[&due]);
+        }
+    }
+
+    #[test]
+    fn a_failure_is_stored_only_if_no_holder_reaches_the_target(
+        (order, random, hangs) in (order(), random(), any::<bool>()),
+    ) {
+        let mut world = World { hangs, ..World::new(order, random) };
+        world.cuts = vec![(order[0], TARGET, 19_000..99_000), (order[1], TARGET, 49_000..69_000)];
+        let world = world.run();
+        for due in dues() {
+            let is_up = !(49_000..69_000).contains(&due);
+            let stored = Vec::from_iter(world.stored[&due].iter().map(|(_, slot, scrape)| (*slot, scrape.1)));
+            prop_assert_eq!((stored, world.requests[&due].len()), (vec![(0, is_up); 2], usize::from(is_up)));
+        }
+    }
+
+    #[test]
+    fn a_slot_never_has_two_scrapes_of_an_interval(
+        (order, random, hangs) in (order(), random(), any::<bool>()),
+        latency_max in prop_oneof![Just(30), Just(400)],
+        cuts in proptest::collection::vec((0usize..3, 0usize..4, times()), 0..16),
+    ) {
+        let world = World { cuts, hangs, latency_max, ..World::new(order, random) }.run();
+        for due in dues() {
+            let stored = world.stored.get(&due);
+            prop_assert!(stored.is_some(), "nothing at {due}");
+            let mut slots = BTreeMap::new();
+            for (_, slot, scrape) in stored.unwrap() {
+                prop_assert_eq!(*slots.entry(slot).or_insert(scrape), scrape, "{}", due);
+            }
+        }
+        prop_assert_eq!(&world.requests[&140_000], &[order[0]]);
+    }
+}
+
+#[test]
+fn slot_0_is_left_to_an_owner_of_an_old_version() {
+    for (old, stored) in [(0, (1, 2)), (1, (0, 0))] {
+        let world = World { old_version: Some(old), ..World::new([0, 1, 2], vec![7]) }.run();
+        for due in dues() {
+            assert_eq!(Vec::from_iter(world.stored[&due].iter().map(|s| (s.0, s.1))), [stored]);
+        }
+    }
+}
+
+#[test]
+fn scrapes_do_not_pile_up_behind_a_storage_that_hangs() {
+    let mut turns = ScrapeTurns::new(TIMING);
+    let mut stored = Vec::new();
+    for due in dues() {
+        assert_eq!(turns.answer_offer(due, due, "a", ReplicaSlot(0), ()), OfferReply::Taken);
+        stored.extend(turns.poll(due, &|_| false).map(|(due, _)| due));
+    }
+    for _ in 0..5 {
+        turns.stored();
+        stored.extend(turns.poll(END_MS, &|_| false).map(|(due, _)| due));
+    }
+    assert_eq!(stored, [10_000, 130_000, 140_000]);
+    let early = turns.answer_offer(END_MS, END_MS + 20_000, "a", ReplicaSlot(0), ());
+    assert_eq!(early, OfferReply::Declined, "a fast clock would end the scrapes of this node");
+}
+
+#[test]
+fn a_scrape_that_takes_its_timeout_delays_the_next_and_a_pause_leaves_some_out() {
+    let mut turns = ScrapeTurns::new(TIMING);
+    turns.schedule(TargetNodes::default(), TIMING, 10_000);
+    assert_eq!((turns.poll(5_000, &|_| false), turns.next_poll_ms()), (None, Some(10_040)));
+    for (start, due, end) in [(10_040, 10_000, 20_050), (20_050, 20_000, 49_000), (49_000, 40_000, 49_001)] {
+        assert_eq!(turns.poll(start, &|_| false), Some((due, TurnAction::Fetch)));
+        assert_eq!(turns.poll(end, &|_| false), None);
+        turns.fetched(end, due, (), true);
+        assert_eq!(turns.poll(end, &|_| false), Some((due, TurnAction::Store(ReplicaSlot(0), ()))));
+        turns.stored();
+    }
+}

@@ -1,0 +1,94 @@
+//! Answers the calls of peers about scrapes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use koios_heads::shard_routing::RoutedWrites;
+use koios_heads::{SampleWrite, ShardAffinity, WriteKey};
+use koios_model::ReplicaSlot;
+use koios_peer_calls::{CallRefusal, Frames, PeerCalls};
+use koios_placement::scrape_turns::{OfferReply, Progress};
+
+use super::messages::{
+    InquireScrape, Inquiry, OfferHeader, OfferResponse, OfferScrape, ScrapeChanges, StoreChanges,
+};
+use super::{Scrape, ScrapeExchange, ScrapeOrigin, SharedTurns, Substitution};
+
+fn checked_slot(number: u8) -> Result<ReplicaSlot, CallRefusal> {
+    if number < ReplicaSlot::MAX {
+        Ok(ReplicaSlot(number))
+    } else {
+        Err(CallRefusal::failed(format!("slot {number} does not exist")))
+    }
+}
+
+impl ScrapeExchange {
+    /// Answers the peers.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        let exchange = self.clone();
+        calls.register::<InquireScrape, _>(move |inquiry| {
+            std::future::ready(Ok(exchange.answer_inquiry(&inquiry)))
+        });
+        let exchange = self.clone();
+        calls.register_stream::<OfferScrape, _>(move |header, frames| {
+            exchange.clone().answer_offer(header, frames)
+        });
+        let exchange = self.clone();
+        calls.register::<StoreChanges, _>(move |changes| exchange.clone().store_changes(changes));
+    }
+
+    fn answer_inquiry(&self, inquiry: &Inquiry) -> Progress {
+        let Some(shared) = self.find(inquiry.key.0) else { return Progress::None };
+        let is_connected = shared.contact.lock().is_connected();
+        let peer = (inquiry.turn, inquiry.from.as_str());
+        let progress =
+            shared.turns.lock().answer_inquiry(self.setup.clock.now_ms(), inquiry.due, peer, is_connected);
+        shared.changed.notify_one();
+        progress
+    }
+
+    async fn answer_offer(
+        self: Arc<Self>,
+        header: OfferHeader,
+        frames: Frames,
+    ) -> Result<OfferResponse, CallRefusal> {
+        let slot = checked_slot(header.slot)?;
+        let usual_bytes =
+            self.find(header.key.0).map_or(0, |shared| shared.usual_bytes.load(Ordering::Relaxed));
+        let fetched = header.read_scrape(frames, self.setup.memory.request_beyond(usual_bytes * 2)).await?;
+        if header.due < self.started_ms {
+            return Ok(OfferResponse { reply: OfferReply::Declined, needs_changes: false });
+        }
+        let Some(shared) = self.find(header.key.0).or_else(|| self.substitute(&header)) else {
+            return Ok(OfferResponse { reply: OfferReply::NoTarget, needs_changes: false });
+        };
+        let needs_changes = !(header.is_continued && shared.is_continued(header.due, &fetched));
+        let scrape = Arc::new(Scrape { fetched, origin: ScrapeOrigin::Peer { needs_changes } });
+        let now_ms = self.setup.clock.now_ms();
+        let reply = shared.turns.lock().answer_offer(now_ms, header.due, &header.from, slot, scrape);
+        shared.changed.notify_one();
+        Ok(OfferResponse { reply, needs_changes: needs_changes && reply == OfferReply::Taken })
+    }
+
+    /// Begins to take the scrapes of a target that this node knows and does not hold.
+    fn substitute(&self, header: &OfferHeader) -> Option<Arc<SharedTurns>> {
+        let target = self.setup.registry.known_target(&header.job, header.key.0)?;
+        let shared = self.open(&target);
+        let substitution = Substitution { target, _turns: shared.clone() };
+        self.substitutions.lock().entry(header.job.clone()).or_default().push(substitution);
+        Some(shared)
+    }
+
+    async fn store_changes(self: Arc<Self>, changes: ScrapeChanges) -> Result<(), CallRefusal> {
+        let slot = checked_slot(changes.slot)?;
+        let router = &self.setup.writer.router;
+        let affinity = ShardAffinity::BySource(changes.key.0);
+        let mut writes = RoutedWrites::new(router.shard_count(), changes.samples.len(), affinity);
+        for (labels, bits) in changes.samples {
+            let series = WriteKey::Labels(slot, labels);
+            writes.add(SampleWrite { series, t: changes.due, v: f64::from_bits(bits).into() });
+        }
+        let written = router.append(writes).await.map_err(CallRefusal::failed)?;
+        written.rejected.first().map_or(Ok(()), |(_, why)| Err(CallRefusal::failed(why)))
+    }
+}
