@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use koios_chunk::{Chunk, CopyDetail, InternedList, SeriesCopy, Window};
+use koios_chunk::{Chunk, InternedList, SeriesCopy, Window};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Matcher, TextSet};
 use koios_query::{FoundSeries, HeadError, HeadReader};
@@ -279,13 +279,8 @@ impl FoundSeries for FoundInShards {
         self.0.targets()
     }
 
-    fn describe(
-        &self,
-        wanted: &dyn Fn(usize) -> bool,
-        detail: CopyDetail,
-        visit: &mut dyn FnMut(usize, SeriesCopy),
-    ) {
-        self.0.describe(wanted, detail, visit);
+    fn describe(&self, wanted: &dyn Fn(usize) -> bool, visit: &mut dyn FnMut(usize, SeriesCopy)) {
+        self.0.describe(wanted, visit);
     }
 
     fn read(&self, wanted: &dyn Fn(usize) -> bool, has_chunks: bool) -> Result<InternedList, HeadError> {

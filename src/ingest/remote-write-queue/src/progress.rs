@@ -56,7 +56,7 @@ pub struct Progress {
     pub(crate) window: Option<Window>,
     /// Times that are still to be read from the storage, after `window`.
     pub(crate) backlog: TimeRanges,
-    /// Times of samples that only the memory of the sender has.
+    /// Times of unsent samples before the cursors that are not in the backlog yet.
     pub(crate) held: TimeRanges,
     /// Times that were sent while some of their data could not be read.
     pub(crate) incomplete: TimeRanges,

@@ -37,43 +37,31 @@ pub struct Window {
     pub newest_at: Option<i64>,
 }
 
-/// A copy of a series. Its digests cover its labels too, and are 0 where they are not known.
+/// What a query uses of a copy of a series.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SeriesCopy {
-    /// Of two copies with the same timestamp, the lower slot counts.
-    pub slot: ReplicaSlot,
-    /// The times of the samples and staleness markers that the query uses.
-    pub times: CopyTimes,
-    /// Digest of the samples that the query uses. Within one slot, times do not tell whose values count.
-    pub samples: u64,
-}
-
-/// What is known of the times of a copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CopyTimes {
-    /// Of slots with the same, the lowest one is enough. For `up` it covers the values, because there the healthiest slot counts.
-    /// Where the exporter gives the times, a head may take the digest of the samples, which it knows without decoding them.
+pub struct CopyContent {
+    /// Of copies with the same, one is enough. It covers labels and slot too, and is 0 where it is not known. A slot has one
+    /// scrape of each interval, so for a scraped series in a head it need only cover the times and staleness markers.
     pub digest: u64,
-    /// `None` then, for `up`, in blocks, and for a series with replica labels, since it does not tell the replicas apart.
+    /// Only for such a digest, and not for a series with replica labels, since it does not tell the replicas apart.
     pub grid: Option<TimeGrid>,
 }
 
-impl SeriesCopy {
-    /// Whether the times show that the query uses no sample of the `other` copy beside this one.
-    pub fn covers(&self, other: &Self) -> bool {
-        let (own, wins) = (self.times, self.slot < other.slot);
-        (wins && own.digest != 0 && own.digest == other.times.digest)
-            || own.grid.zip(other.times.grid).is_some_and(|(own, other)| own.covers(&other, wins))
-    }
+/// A copy of a series.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SeriesCopy {
+    /// Copies in different slots may have different values for one time.
+    pub slot: ReplicaSlot,
+    /// Its samples.
+    pub content: CopyContent,
 }
 
-/// The digests of a `SeriesCopy` that are asked for. Each takes time to find out.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CopyDetail {
-    /// That of its times.
-    pub times: bool,
-    /// That of its samples.
-    pub samples: bool,
+impl SeriesCopy {
+    /// Whether the times show that this copy has more than the `other` one, and the query needs nothing of that.
+    pub fn covers(&self, other: &Self) -> bool {
+        let grids = self.content.grid.zip(other.content.grid);
+        self.slot == other.slot && grids.is_some_and(|(own, other)| own != other && own.covers(&other))
+    }
 }
 
 /// Hashes only the times at which the interval changes, so regular samples take a constant time.
@@ -107,7 +95,7 @@ impl TimesDigest {
         }
     }
 
-    /// Adds a value that may lose against that of a higher slot.
+    /// Adds a value in which copies may differ.
     #[inline]
     fn add_value(&mut self, v: f64) {
         self.is_full = false;
@@ -115,11 +103,11 @@ impl TimesDigest {
     }
 
     #[inline]
-    fn finish(mut self, window: &Window, has_grid: bool) -> CopyTimes {
+    fn finish(mut self, window: &Window, has_grid: bool) -> CopyContent {
         let Self { first, last, is_full, .. } = self;
         let hides_earlier = window.newest_at.is_some_and(|at| first <= at);
         let step = u32::try_from(self.divisor).ok().filter(|_| has_grid);
-        CopyTimes {
+        CopyContent {
             digest: self.add(0),
             grid: step.map(|step| TimeGrid { first, last, step, is_full, hides_earlier }),
         }
@@ -137,17 +125,18 @@ impl Window {
     /// All samples.
     pub const ALL: Self = Self { mint: i64::MIN, maxt: i64::MAX, newest_at: None };
 
-    /// `SeriesCopy::times` for the chunks of the series with this hash. They are decoded into `samples`.
+    /// Describes the chunks of the scraped series with this hash by their times, or `with_values`. They are decoded into
+    /// `samples`.
     ///
     /// # Errors
     /// When a chunk is damaged or downsampled.
     pub fn times_of_chunks(
         &self,
         series: u64,
-        is_up: bool,
+        with_values: bool,
         chunks: &[Chunk],
         samples: &mut SampleColumns,
-    ) -> Result<CopyTimes, ChunkError> {
+    ) -> Result<CopyContent, ChunkError> {
         samples.clear();
         chunks.iter().try_for_each(|chunk| chunk.read(self.mint, self.maxt, samples))?;
         let from =
@@ -155,11 +144,11 @@ impl Window {
         let mut digest = TimesDigest::new(series, samples.times.get(from).copied().unwrap_or(i64::MIN));
         for (t, v) in samples.times[from..].iter().zip(&samples.values[from..]) {
             digest.add_time(*t);
-            if is_up || is_stale(*v) {
+            if with_values || is_stale(*v) {
                 digest.add_value(*v);
             }
         }
-        Ok(digest.finish(self, !is_up && !samples.is_empty()))
+        Ok(digest.finish(self, !with_values && !samples.is_empty()))
     }
 
     /// The same for samples at `from`, `from + step` and so on until `last`, which may be a staleness marker. `None` if that
@@ -171,7 +160,7 @@ impl Window {
         (from, last, step): (i64, i64, u32),
         ends_with_marker: bool,
         has_earlier: impl Fn() -> bool,
-    ) -> Option<CopyTimes> {
+    ) -> Option<CopyContent> {
         let step = i64::from(step.max(1));
         let at_or_before = |t: i64| if last <= t { last } else { last - (last - t + step - 1) / step * step };
         let start = from.max(self.mint);
@@ -198,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    fn digest(window: &Window, samples: &[(i64, bool)]) -> CopyTimes {
+    fn digest(window: &Window, samples: &[(i64, bool)]) -> CopyContent {
         let mut columns = SampleColumns::default();
         samples
             .iter()
@@ -240,11 +229,7 @@ mod tests {
         for (grid, own) in all.iter().filter(|(grid, _)| grid.is_full) {
             for (other, theirs) in &all {
                 let has_all = theirs.iter().all(|(t, _)| own.contains(&(*t, false)));
-                assert_eq!(
-                    [true, false].map(|wins| grid.covers(other, wins)),
-                    [has_all, false],
-                    "{own:?} {theirs:?}"
-                );
+                assert_eq!(grid.covers(other), has_all, "{own:?} {theirs:?}");
             }
         }
     }

@@ -33,7 +33,7 @@ mod xor_iter;
 
 pub use aggregate::Aggregate;
 pub use chunk::{Chunk, ChunkError, Encoding, SeriesChunks, first_time, read_samples, sample_count};
-pub use copies::{CopyDetail, CopyTimes, SeriesCopy, TARGET_LABELS, Window, key_of, target_of};
+pub use copies::{CopyContent, SeriesCopy, TARGET_LABELS, Window, key_of, target_of};
 pub use encode_columns::{encode, encode_floats, encode_xor};
 pub use histogram::{
     Coder, FloatCoder, HistogramAppender, HistogramIter, IntCoder, IntHistogram, REDUCIBLE_SCHEMAS,

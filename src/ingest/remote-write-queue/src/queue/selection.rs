@@ -1,7 +1,6 @@
 //! Decides which samples of a step are sent: one for each series and time, and none that was sent before.
 //!
-//! Among copies in one step, the rule of queries chooses. A staleness marker or an `up` of 0 may mean that only one of two
-//! nodes cannot reach a target, so it waits for the sample of the other replica slot.
+//! Among copies in one step, the rule of queries chooses. Otherwise the first one counts.
 
 use hashbrown::HashMap;
 use koios_chunk::replicas::wins;
@@ -33,11 +32,6 @@ pub(crate) struct Selection {
 }
 
 impl Series {
-    /// Whether another replica slot may have a better sample for the same time.
-    fn is_doubtful(&self, sample: &Sample) -> bool {
-        is_stale(sample.v) || self.is_up && sample.v == 0.0
-    }
-
     /// Why a sample is not sent, if it is not.
     fn drop_reason(&mut self, sample: &Sample, queue: &Queue) -> Option<Omission> {
         if self.labels.is_empty() {
@@ -89,17 +83,18 @@ impl SeriesTable {
         for sample in samples {
             let Some(series) = self.series.get_mut(sample.series as usize) else { break };
             let at = (sample.t, sample.t);
-            if !(stored.contains(at) || progress.held.contains(at) && series.is_doubtful(&sample)) {
+            // A sender of version 0.3.0 or earlier holds back the samples of failed scrapes.
+            let is_held =
+                progress.held.contains(at) && (is_stale(sample.v) || series.is_up && sample.v == 0.0);
+            if !stored.contains(at) && !is_held {
                 series.sent.insert(sample.t);
             }
         }
     }
 
-    /// Selects among these samples and the held ones, and counts the result as sent. Doubtful samples that are newer than
-    /// `hold_after` are held, unless a later sample of their series is not doubtful.
-    pub(super) fn select(&mut self, mut samples: Vec<Sample>, hold_after: i64) -> Selection {
+    /// Selects among these samples, and counts the result as sent.
+    pub(super) fn select(&mut self, mut samples: Vec<Sample>) -> Selection {
         samples.retain(|sample| sample.series != NO_SERIES);
-        samples.append(&mut self.held);
         let offered = samples.len();
         samples.sort_by_key(|sample| (sample.series, sample.t));
         samples.dedup_by(|other, kept| {
@@ -113,11 +108,11 @@ impl SeriesTable {
         });
         let mut selection = Selection { copies: (offered - samples.len()) as u64, ..Selection::default() };
         for of_series in samples.chunk_by_mut(|a, b| a.series == b.series) {
-            self.select_of_series(of_series, hold_after, &mut selection);
+            self.select_of_series(of_series, &mut selection);
         }
         samples.retain(|sample| sample.series != NO_SERIES);
         // The others are counted when the receiver has answered.
-        let decided = offered - samples.len() - selection.late.len() - self.held.len();
+        let decided = offered - samples.len() - selection.late.len();
         let account = &self.queue.status.account;
         account.count(decided as u64, 0, selection.copies);
         for (reason, (count, series)) in OMISSIONS.into_iter().zip(selection.omitted) {
@@ -127,17 +122,13 @@ impl SeriesTable {
     }
 
     /// Samples that are not sent in order get `NO_SERIES`.
-    fn select_of_series(&mut self, samples: &mut [Sample], hold_after: i64, selection: &mut Selection) {
+    fn select_of_series(&mut self, samples: &mut [Sample], selection: &mut Selection) {
         let number = samples[0].series;
         let series = &mut self.series[number as usize];
         series.is_used = true;
-        let must_wait = |s: &&Sample| s.t > hold_after && series.is_doubtful(s) && s.t > series.sent.newest();
-        let decided = samples.len() - samples.iter().rev().take_while(must_wait).count();
         let (before, mut last_sent) = (series.sent.begin_step(), None);
         for (at, sample) in samples.iter_mut().enumerate() {
-            if at >= decided {
-                self.held.push(sample.clone());
-            } else if let arrival @ (Arrival::InOrder | Arrival::Late) = series.sent.insert(sample.t) {
+            if let arrival @ (Arrival::InOrder | Arrival::Late) = series.sent.insert(sample.t) {
                 match series.drop_reason(sample, &self.queue) {
                     Some(reason) => {
                         self.queue.status.count_dropped(Kind::of(sample), reason, 1);
@@ -163,10 +154,5 @@ impl SeriesTable {
             series.newest_exemplar_ms = exemplars.last().map(|exemplar| exemplar.t);
             selection.exemplars.insert(number, exemplars);
         }
-    }
-
-    /// The times of the held samples.
-    pub(super) fn held_times(&self) -> TimeRanges {
-        self.held.iter().map(|sample| (sample.t, sample.t)).collect()
     }
 }

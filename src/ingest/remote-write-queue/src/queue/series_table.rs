@@ -59,8 +59,6 @@ pub(crate) struct SeriesTable {
     /// Whether a metric name or a series was added since these were last cleared.
     pub(super) has_new_name: bool,
     pub(super) has_new_series: bool,
-    /// Samples that wait for the other replica slot.
-    pub(super) held: Vec<Sample>,
     /// Exemplars that wait for a sample of their series.
     pub(super) exemplars: HashMap<u32, Vec<Exemplar>>,
     since_removal_ms: u64,
@@ -79,7 +77,6 @@ impl SeriesTable {
             names: HashSet::new(),
             has_new_name: false,
             has_new_series: false,
-            held: Vec::new(),
             exemplars: HashMap::new(),
             since_removal_ms: 0,
         }
@@ -151,7 +148,6 @@ impl SeriesTable {
             return;
         }
         self.since_removal_ms = 0;
-        self.held.iter().for_each(|sample| self.series[sample.series as usize].is_used = true);
         let is_used = |number: u32| self.series.get(number as usize).is_some_and(|series| series.is_used);
         self.by_node.retain(|_, (_, references)| references.retain(is_used));
         for (_, waiting) in self.exemplars.extract_if(|number, _| !is_used(*number)) {

@@ -17,8 +17,6 @@ use crate::records::Sample;
 use crate::request::Delivery;
 use crate::{Process, Progress, TimeRanges};
 
-/// How long a doubtful sample waits for the other replica slot, milliseconds: the default of `scrape_timeout`.
-const HOLD_MS: i64 = 10_000;
 /// The last sender may have sent unconfirmed samples that are this much older than its progress, milliseconds.
 const REPEATED_BEFORE_MS: i64 = 60_000;
 
@@ -85,8 +83,7 @@ impl Session {
         } else {
             self.send_logs().await.ok()?
         };
-        self.progress.held = self.table.held_times();
-        self.progress.held.extend(self.lost.iter());
+        self.progress.held = self.lost.clone();
         if self.progress != before {
             self.progress.step += 1;
             self.ask_all(LogContent::Nothing).await.ok()?;
@@ -97,9 +94,7 @@ impl Session {
 
     /// Sends those of the samples that were not sent before, and returns their number.
     pub(super) async fn send(&mut self, samples: Vec<Sample>, is_backlog: bool) -> usize {
-        let is_alone = self.cluster.nodes().len() < 2;
-        let hold_after = if is_alone { i64::MAX } else { self.queue.clock.now_ms() - HOLD_MS };
-        let selection = compute(samples.len(), || self.table.select(samples, hold_after));
+        let selection = compute(samples.len(), || self.table.select(samples));
         if self.queue.is_v2() {
             self.update_metadata(&selection).await;
         }

@@ -1,4 +1,4 @@
-//! Single rules of the sender: replica slots, tenants, the content of requests, responses, and long outages.
+//! Single rules of the sender: copies, tenants, the content of requests, responses, and long outages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,22 +18,20 @@ fn cause(world: &World) -> String {
 }
 
 #[test]
-fn a_failed_scrape_waits_for_the_other_slot_also_when_the_sender_dies() {
+fn a_failed_scrape_is_sent_at_once_and_only_once_also_when_the_sender_dies() {
     for killed in [None, Some(0), Some(1), Some(2)] {
         let mut world = World::new(1, 3, "queue_config: {batch_send_deadline: 1s}");
         world.run(2);
-        let (t, [up, reached, gone]) = (world.now_ms(), ["up", "reached", "gone"].map(metric));
-        for (labels, v) in [(&up, 0.0), (&reached, stale_nan()), (&gone, stale_nan())] {
-            world.append(0, 0, labels, t, v);
+        let (t, [up, gone]) = (world.now_ms(), ["up", "gone"].map(metric));
+        for holder in [0, 1] {
+            world.append(holder, 0, &up, t, 0.0);
+            world.append(holder, 0, &gone, t, stale_nan());
+            world.run(3);
+            assert_eq!(world.received(&up), [(t, 0.0)]);
         }
-        world.run(3);
-        for (labels, v) in [(&up, 1.0), (&reached, 5.0), (&gone, stale_nan())] {
-            world.append(1, 1, labels, t, v);
-        }
-        world.run(3);
         killed.into_iter().for_each(|node| world.kill(node));
         world.run(20);
-        assert_eq!((world.received(&up), world.received(&reached)), (vec![(t, 1.0)], vec![(t, 5.0)]));
+        assert_eq!(world.received(&up), [(t, 0.0)]);
         assert!(matches!(world.received(&gone)[..], [(at, v)] if at == t && is_stale(v)), "{killed:?}");
     }
 }

@@ -1,17 +1,17 @@
 //! The matching series of a block with their labels as numbers, as a head has them.
 //!
 //! The text of each distinct pair of symbols is looked up once. Blocks never change, so a table stays in the index cache, and
-//! with it what comparing its copies has found. Memory: about 110 bytes a series, and the texts.
+//! with it what comparing its copies has found. Memory: about 90 bytes a series, and the texts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use hashbrown::HashMap;
 use koios_block::{Block, BlockError, ChunkRef};
-use koios_chunk::{Chunk, CopyDetail, SeriesCopy, Window, key_of, target_of};
+use koios_chunk::{CopyContent, SeriesCopy, key_of, target_of};
+use koios_model::Labels;
 use koios_model::label_table::{LabelTable, PairId, PairList};
 use koios_model::labels::hash_labels;
-use koios_model::{Labels, METRIC_NAME, SampleColumns};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::request::fragment::FragmentShard;
@@ -33,8 +33,6 @@ pub(crate) struct BlockRow {
     hash: u64,
     pub key: u64,
     pub target: u16,
-    is_up: bool,
-    times: KnownDigest,
     samples: KnownDigest,
 }
 
@@ -57,36 +55,15 @@ impl KnownDigest {
 impl BlockRow {
     /// Describes these chunks of the series, of which there is at least one. Digests are sums over the chunks, so merging
     /// blocks does not change them.
-    pub fn describe(
-        &self,
-        block: &Block,
-        refs: &[ChunkRef],
-        detail: CopyDetail,
-        scratch: &mut SampleColumns,
-    ) -> Result<SeriesCopy, BlockError> {
-        let (slot, of) = (block.slot(), refs[0].reference.rotate_left(20) ^ refs.len() as u64);
-        let sum = |digest: &mut dyn FnMut(&Chunk) -> Option<u64>| {
+    pub fn describe(&self, block: &Block, refs: &[ChunkRef]) -> Result<SeriesCopy, BlockError> {
+        let slot = block.slot();
+        let digest = self.samples.get_or(refs[0].reference.rotate_left(20) ^ refs.len() as u64, || {
             let chunks = block.read_chunks(self.number, refs)?;
-            Ok(chunks
-                .iter()
-                .try_fold(0, |sum: u64, chunk| Some(sum.wrapping_add(digest(chunk)?)))
-                .unwrap_or(0))
-        };
-        let mut copy = SeriesCopy { slot, ..SeriesCopy::default() };
-        if detail.times && !slot.is_foreign() {
-            let mut times = |c: &Chunk| {
-                Window::ALL
-                    .times_of_chunks(self.hash, self.is_up, std::slice::from_ref(c), scratch)
-                    .ok()
-                    .map(|times| times.digest)
-            };
-            copy.times.digest = self.times.get_or(of, || sum(&mut times))?;
-        }
-        if detail.samples {
-            let mut samples = |c: &Chunk| Some(xxh3_64_with_seed(&c.data, self.hash ^ u64::from(slot.0)));
-            copy.samples = self.samples.get_or(of, || sum(&mut samples))?;
-        }
-        Ok(copy)
+            let digests =
+                chunks.iter().map(|chunk| xxh3_64_with_seed(&chunk.data, self.hash ^ u64::from(slot.0)));
+            Ok(digests.fold(0, u64::wrapping_add))
+        })?;
+        Ok(SeriesCopy { slot, content: CopyContent { digest, grid: None } })
     }
 }
 
@@ -141,9 +118,9 @@ impl<'a> TableBuilder<'a> {
         } else {
             key_of(texts.iter().copied(), self.replica_labels)
         };
-        let (is_up, target) = (texts.contains(&(METRIC_NAME, "up")), target_of(texts.into_iter()));
-        let (labels, (times, samples)) = (labels.add_list(pairs), Default::default());
-        self.rows.push(BlockRow { number, labels, hash, key, target, is_up, times, samples });
+        let target = target_of(texts.into_iter());
+        let labels = labels.add_list(pairs);
+        self.rows.push(BlockRow { number, labels, hash, key, target, samples: KnownDigest::default() });
         Ok(true)
     }
 

@@ -1,12 +1,12 @@
 //! What a holder tells the coordinator of its copies: a summary of each group, or a list.
 
 use hashbrown::HashMap;
-use koios_chunk::{CopyDetail, CopyTimes, SeriesCopy, TARGET_LABELS};
-use koios_model::{ReplicaSlot, SampleColumns, cooperative};
+use koios_chunk::{CopyContent, SeriesCopy, TARGET_LABELS};
+use koios_model::cooperative;
 
 use crate::leaf::fragment_reader::{BlockRead, StopReason};
 use crate::leaf::head_copies::{HeldCopies, declined};
-use crate::request::copies::{CopyBits, CopyGroups, DigestKind, GroupSummary, ListedCopy};
+use crate::request::copies::{CopyBits, CopyGroups, GroupSummary, ListedCopy};
 use crate::request::copy_groups::Grouping;
 use crate::request::error::QueryError;
 
@@ -14,6 +14,11 @@ use crate::request::error::QueryError;
 const LISTED_BYTES: u64 = 3 * size_of::<ListedCopy>() as u64 + 16;
 /// Series are grouped by their targets if more than one in this many are known to be scraped.
 const SCRAPED_SHARE: usize = 16;
+
+/// The digest of two copies together; 0 if one is not known.
+fn sum(a: u64, b: u64) -> u64 {
+    if a == 0 || b == 0 { 0 } else { a.wrapping_add(b) }
+}
 
 impl BlockRead {
     /// The group of each row of the table.
@@ -27,13 +32,13 @@ impl BlockRead {
     }
 
     /// As `FoundSeries::describe`, with positions in the table.
-    pub(super) fn describe(
+    fn describe(
         &self,
         wanted: &dyn Fn(usize) -> bool,
-        detail: CopyDetail,
         visit: &mut dyn FnMut(usize, SeriesCopy),
     ) -> Result<(), StopReason> {
-        let (block, mut refs, mut scratch) = (self.block.block(), Vec::new(), SampleColumns::default());
+        let block = self.block.block();
+        let mut refs = Vec::new();
         for (at, row) in self.wanted_rows().filter(|(at, _)| wanted(*at)) {
             cooperative::yield_now();
             block
@@ -41,7 +46,7 @@ impl BlockRead {
                 .chunks_in_range(row.number, self.range.0, self.range.1, &mut refs)
                 .map_err(declined)?;
             if !block.is_deleted(row.number, &refs) {
-                visit(at, row.describe(block, &refs, detail, &mut scratch).map_err(declined)?);
+                visit(at, row.describe(block, &refs).map_err(declined)?);
             }
         }
         Ok(())
@@ -53,17 +58,15 @@ impl HeldCopies {
     fn describe(
         &self,
         wanted: &dyn Fn(usize) -> bool,
-        detail: CopyDetail,
         mut visit: impl FnMut(usize, i64, ListedCopy),
     ) -> Result<(), StopReason> {
         let keys = self.found.keys();
-        // Only pushed series get that digest, and their times would not be enough.
-        self.found.describe(wanted, CopyDetail { samples: true, ..detail }, &mut |at, copy| {
+        self.found.describe(wanted, &mut |at, copy| {
             visit(at, 0, ListedCopy { key: keys[at], is_in_blocks: false, copy })
         });
         self.blocks_by_position().try_for_each(|(first, read)| {
             let start = read.block.block().meta().min_time;
-            read.describe(&|at| wanted(first + at), detail, &mut |at, copy| {
+            read.describe(&|at| wanted(first + at), &mut |at, copy| {
                 visit(
                     first + at,
                     start,
@@ -82,18 +85,12 @@ impl HeldCopies {
 
     /// Whether the copies are grouped by their targets. Either way gives the right result.
     fn are_scraped(&self) -> bool {
-        let (mut all, mut scraped) = (self.found.keys().len(), self.found.scraped());
-        // Blocks of the first slot do not tell, so they must not outweigh the head.
-        let is_head_scraped = scraped * SCRAPED_SHARE > all;
-        for read in &self.in_blocks {
-            let slot = read.block.block().slot();
-            all += read.rows.len();
-            scraped += if slot == ReplicaSlot::PUSHED || slot.is_foreign() { 0 } else { read.rows.len() };
-        }
+        // Blocks do not tell.
+        let is_scraped = self.found.scraped() * SCRAPED_SHARE > self.found.keys().len();
         let reader = &self.sample_reader;
         let splits_replicas =
             reader.replica_labels.names.iter().any(|name| TARGET_LABELS.contains(&name.as_str()));
-        (is_head_scraped || scraped * SCRAPED_SHARE > all) && !reader.keep_replicas && !splits_replicas
+        is_scraped && !reader.keep_replicas && !splits_replicas
     }
 
     /// Summarizes all copies.
@@ -108,25 +105,19 @@ impl HeldCopies {
         let (mut summaries, mut summarized) = (Vec::<GroupSummary>::new(), vec![None; groups.len()]);
         // For each group its position in `summaries`, if it is there.
         let mut positions = vec![0u16; 1 + usize::from(groups.iter().copied().max().unwrap_or(0))];
-        let detail = CopyDetail { times: by_target, samples: !by_target };
         let mut decoded = HashMap::new();
-        self.describe(&|_| true, detail, |at, _, ListedCopy { copy, .. }| {
-            if copy.times.grid.is_some_and(|grid| !grid.is_full) {
-                decoded.insert(at, copy.times);
+        self.describe(&|_| true, |at, _, ListedCopy { copy, .. }| {
+            if copy.content.grid.is_some_and(|grid| !grid.is_full) {
+                decoded.insert(at, copy);
             }
-            let (digest, kind) = match copy.samples {
-                0 => (copy.times.digest, DigestKind::Times(copy.slot)),
-                digest => (digest, DigestKind::Samples),
-            };
             let (group, position) = (groups[at], &mut positions[usize::from(groups[at])]);
             if summaries.get(usize::from(*position)).is_none_or(|summary| summary.group != group) {
                 *position = summaries.len() as u16;
-                summaries.push(GroupSummary { group, copies: 0, digest: 0, kind: Some(kind) });
+                summaries.push(GroupSummary { group, copies: 0, digest: 1 });
             }
             let summary = &mut summaries[usize::from(*position)];
             summary.copies += 1;
-            summary.digest = summary.digest.wrapping_add(digest);
-            summary.kind = summary.kind.filter(|of_others| *of_others == kind && digest != 0);
+            summary.digest = sum(summary.digest, copy.content.digest);
             summarized[at] = Some(group);
         })?;
         self.reader.memory.add(decoded.allocation_size() as u64).map_err(QueryError::from)?;
@@ -141,21 +132,14 @@ impl HeldCopies {
     }
 
     /// Lists the copies of some groups.
-    pub(super) fn list(&mut self, groups: &CopyBits, times: bool) -> Result<Vec<ListedCopy>, StopReason> {
+    pub(super) fn list(&mut self, groups: &CopyBits) -> Result<Vec<ListedCopy>, StopReason> {
         let count = (0..self.groups.len()).filter(|at| self.is_in(groups, *at)).count();
         self.reader.memory.add(LISTED_BYTES * count as u64).map_err(QueryError::from)?;
         let (mut all, mut list) = (Vec::with_capacity(count), Vec::new());
-        let detail = CopyDetail { times: times && !self.sample_reader.keep_replicas, samples: true };
-        for is_decoded in [false, true] {
-            let wanted = |at| self.is_in(groups, at) && self.decoded.contains_key(&at) == is_decoded;
-            self.describe(
-                &wanted,
-                CopyDetail { times: detail.times && !is_decoded, ..detail },
-                |at, start, mut listed| {
-                    listed.copy.times = *self.decoded.get(&at).unwrap_or(&listed.copy.times);
-                    all.push((listed, at as u32, start));
-                },
-            )?;
+        let wanted = |at| self.is_in(groups, at) && !self.decoded.contains_key(&at);
+        self.describe(&wanted, |at, start, listed| all.push((listed, at as u32, start)))?;
+        for (&at, &copy) in self.decoded.iter().filter(|(at, _)| self.is_in(groups, **at)) {
+            all.push((ListedCopy { key: self.found.keys()[at], is_in_blocks: false, copy }, at as u32, 0));
         }
         // Blocks of other times stay apart, so that a gap in one does not make the chunks of all travel.
         let entry = |(listed, _, start): &(ListedCopy, u32, i64)| {
@@ -164,15 +148,13 @@ impl HeldCopies {
         all.sort_unstable_by_key(entry);
         self.listed.clear();
         for parts in all.chunk_by(|a, b| entry(a) == entry(b)) {
-            let (mut sum, add) =
-                (parts[0].0, |a: u64, b: u64| if a == 0 || b == 0 { 0 } else { a.wrapping_add(b) });
+            let mut whole = parts[0].0;
             for (ListedCopy { copy, .. }, ..) in &parts[1..] {
-                sum.copy.times =
-                    CopyTimes { digest: add(sum.copy.times.digest, copy.times.digest), grid: None };
-                sum.copy.samples = add(sum.copy.samples, copy.samples);
+                let digest = sum(whole.copy.content.digest, copy.content.digest);
+                whole.copy.content = CopyContent { digest, grid: None };
             }
             self.listed.extend(parts.iter().map(|(_, at, _)| (*at, list.len() as u32)));
-            list.push(sum);
+            list.push(whole);
         }
         Ok(list)
     }

@@ -1,7 +1,6 @@
 //! The last step of a pushdown on a holder: reads the copies that the coordinator has chosen, as rows or as chunks.
 
-use hashbrown::HashMap;
-use koios_chunk::{CopyDetail, InternedList};
+use koios_chunk::InternedList;
 use koios_promql::SeriesSet;
 
 use crate::leaf::fragment_reader::{BlockRead, StopReason, add_external_labels};
@@ -43,12 +42,9 @@ impl HeldCopies {
     pub(super) fn evaluate(
         &self,
         order: ReadOrder,
-        mut shared: Vec<BlockRead>,
+        shared: Vec<BlockRead>,
         stop: &CancelFlag,
     ) -> Result<CopyAnswer, StopReason> {
-        if !self.sample_reader.keep_replicas {
-            drop_needless_slots(&mut shared)?;
-        }
         let mut list = self.read(&order.groups, &order.listed, shared, stop)?;
         list.append(order.additions);
         if !order.as_rows {
@@ -76,29 +72,4 @@ impl HeldCopies {
         let size = HolderRows { overlap_ms: overlap.get(), ..size };
         Ok(rows.map_or(CopyAnswer::Indivisible, |rows| CopyAnswer::Rows(HolderRows { rows, ..size })))
     }
-}
-
-/// Leaves out the series of a block that another block has at the same times in a lower slot.
-fn drop_needless_slots(blocks: &mut [BlockRead]) -> Result<(), StopReason> {
-    let start = |read: &BlockRead| read.block.block().meta().min_time;
-    let slot = |read: &BlockRead| read.block.block().slot();
-    blocks.sort_by_key(|read| (start(read), slot(read)));
-    for same_time in blocks.chunk_by_mut(|a, b| start(a) == start(b)) {
-        if same_time.iter().all(|read| slot(read) == slot(&same_time[0]) || slot(read).is_foreign()) {
-            continue;
-        }
-        let mut lowest = HashMap::with_capacity(same_time[0].rows.len());
-        for read in same_time {
-            let mut needed = Vec::new();
-            read.describe(&|_| true, CopyDetail { times: true, samples: false }, &mut |at, copy| {
-                if copy.times.digest == 0
-                    || *lowest.entry(copy.times.digest).or_insert(copy.slot) == copy.slot
-                {
-                    needed.push(at as u32);
-                }
-            })?;
-            read.rows = needed;
-        }
-    }
-    Ok(())
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use koios_chunk::{CopyTimes, Window};
+use koios_chunk::{SeriesCopy, Window};
 use koios_model::Matcher;
 use koios_promql::{QueryPlan, Select, parse};
 use koios_store::served_block::match_external_labels;
@@ -42,8 +42,8 @@ pub(crate) struct HeldCopies {
     catalogue: Arc<CatalogueView>,
     /// The group of each copy that has samples.
     pub(super) groups: Vec<Option<u16>>,
-    /// The irregular times that the summary has decoded, by position.
-    pub(super) decoded: HashMap<usize, CopyTimes>,
+    /// The copies with irregular times that the summary has decoded, by position.
+    pub(super) decoded: HashMap<usize, SeriesCopy>,
     /// The positions of the copies that were listed, each with that of its entry in the list.
     pub(super) listed: Vec<(u32, u32)>,
 }
@@ -135,8 +135,8 @@ impl LocalQuerier {
                 self.prepare_find(request, grouping, has_replicas, selector).await?
             }
             (None, _) | (_, CopyStep::Find { .. }) => return Err(declined("the steps are out of order")),
-            (Some(mut held), CopyStep::List(groups, has_times)) => {
-                Box::new(move |_| Ok((CopyAnswer::List(held.list(&groups, has_times)?), held)))
+            (Some(mut held), CopyStep::List(groups)) => {
+                Box::new(move |_| Ok((CopyAnswer::List(held.list(&groups)?), held)))
             }
             (Some(held), CopyStep::Send(listed)) => Box::new(move |stop| {
                 Ok((CopyAnswer::Series(held.read(&CopyBits::default(), &listed, Vec::new(), stop)?), held))

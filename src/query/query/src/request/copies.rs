@@ -6,7 +6,7 @@
 
 use hashbrown::HashSet;
 use koios_chunk::{InternedList, SeriesCopy};
-use koios_model::{BlockId, Matcher, NoMemory, ReplicaSlot};
+use koios_model::{BlockId, Matcher, NoMemory};
 use koios_promql::PushdownRows;
 
 use crate::request::copy_groups::Grouping;
@@ -33,8 +33,8 @@ pub(crate) enum CopyStep {
         /// Matchers beside those of the query, for a client with access by label.
         selector: Vec<Matcher>,
     },
-    /// List the copies of these groups, and whether with the digests of their times.
-    List(CopyBits, bool),
+    /// List the copies of these groups.
+    List(CopyBits),
     /// Send these listed copies.
     Send(CopyBits),
     /// The last step.
@@ -122,22 +122,11 @@ pub(crate) struct CopyGroups {
 pub(crate) struct GroupSummary {
     pub group: u16,
     pub copies: u32,
-    /// The sum of their digests.
+    /// The sum of their digests; 0 if they have to be listed.
     pub digest: u64,
-    /// The same for all; `None` if they have to be listed.
-    pub kind: Option<DigestKind>,
 }
 
-/// What the digest of a copy is of. Of copies with equal digests, one of the least kind is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum DigestKind {
-    /// Its samples and its slot.
-    Samples,
-    /// Its times, in this slot. The slots of a scraped series seldom have equal samples.
-    Times(ReplicaSlot),
-}
-
-/// One copy. Its digests are the sums of those of its replicas, and of blocks that begin at the same time.
+/// One copy. Its digest is the sum of those of its replicas, and of blocks that begin at the same time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListedCopy {
     pub key: u64,

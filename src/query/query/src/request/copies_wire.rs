@@ -1,14 +1,14 @@
 //! The steps of `copies` and their replies as bytes. What a peer sends is checked.
 
-use koios_chunk::{CopyTimes, SeriesCopy, TimeGrid};
+use koios_chunk::{CopyContent, SeriesCopy, TimeGrid};
 use koios_model::{BlockId, NoMemory, ReplicaSlot};
 use koios_promql::{PushdownRows, WireReader, WireWriter};
 use koios_proto::peer as pb;
 use tonic::codegen::Bytes;
 
 use crate::request::copies::{
-    BlockShare, CopyAnswer, CopyBits, CopyGroups, CopyReply, CopyStep, DigestKind, GroupSummary, HolderRows,
-    ListedCopy, ReadOrder,
+    BlockShare, CopyAnswer, CopyBits, CopyGroups, CopyReply, CopyStep, GroupSummary, HolderRows, ListedCopy,
+    ReadOrder,
 };
 use crate::request::copy_groups::{Grouping, RingNode};
 use crate::request::fragment::FragmentShard;
@@ -20,7 +20,7 @@ use crate::samples::selected_series::SeriesContent;
 const FRAME_BYTES: usize = 128 << 10;
 /// The number of the first step. It changes with the bytes or the meaning of any step or reply, also of rows and digests, so
 /// that nodes of other builds refuse the pushdown instead of misreading it.
-const FIND: u8 = 11;
+const FIND: u8 = 12;
 
 /// Cuts a message into frames, each with whether it is the last one.
 pub(crate) fn frames(message: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, bool)> {
@@ -48,8 +48,8 @@ impl CopyStep {
                     w.bytes(m.value.as_bytes());
                 });
             }
-            Self::List(bits, _) | Self::Send(bits) => {
-                w.number(if let Self::List(_, has_times) = self { 1 + u64::from(*has_times) } else { 3 });
+            Self::List(bits) | Self::Send(bits) => {
+                w.number(if let Self::List(_) = self { 1 } else { 3 });
                 w.bytes(&bits.0);
             }
             Self::Read(order) => {
@@ -78,7 +78,7 @@ impl CopyStep {
                     r.list(|r| Some(pb::Matcher { kind: r.number()?, name: r.text()?, value: r.text()? }))?;
                 Self::Find { has_replicas, grouping, selector: matchers_from_pb(&matchers).ok()? }
             }
-            kind @ (1 | 2) => Self::List(read_bits(r)?, kind == 2),
+            1 => Self::List(read_bits(r)?),
             3 => Self::Send(read_bits(r)?),
             4 => Self::Read(Box::new(ReadOrder {
                 as_rows: read_flag(r)?,
@@ -104,7 +104,6 @@ impl CopyReply {
                     w.number(summary.group.into());
                     w.number(summary.copies.into());
                     w.word(summary.digest);
-                    w.number(kind_number(summary.kind));
                 });
             }
             CopyAnswer::List(list) => {
@@ -113,13 +112,12 @@ impl CopyReply {
                     w.word(*key);
                     w.number((*is_in_blocks).into());
                     w.number(copy.slot.0.into());
-                    w.number(copy.times.digest);
-                    w.list(copy.times.grid.as_slice(), |w, grid| {
+                    w.word(copy.content.digest);
+                    w.list(copy.content.grid.as_slice(), |w, grid| {
                         [grid.first, grid.last].iter().for_each(|t| w.word(*t as u64));
                         w.number(grid.step.into());
                         w.0.extend([u8::from(grid.is_full), u8::from(grid.hides_earlier)]);
                     });
-                    w.word(copy.samples);
                 });
             }
             CopyAnswer::Series(list) => {
@@ -152,8 +150,7 @@ impl CopyReply {
         let answer = match r.number::<u8>()? {
             kind @ (0 | 1) => {
                 let groups = r.list(|r| {
-                    let (group, copies, digest) = (r.number()?, r.number()?, r.word()?);
-                    Some(GroupSummary { group, copies, digest, kind: kind_of(r.number()?) })
+                    Some(GroupSummary { group: r.number()?, copies: r.number()?, digest: r.word()? })
                 })?;
                 CopyAnswer::Groups(CopyGroups { by_target: kind == 1, groups })
             }
@@ -191,32 +188,14 @@ fn read_bits(r: &mut WireReader<'_>) -> Option<CopyBits> {
 
 fn read_listed(r: &mut WireReader<'_>) -> Option<ListedCopy> {
     let (key, is_in_blocks, slot) = (r.word()?, read_flag(r)?, ReplicaSlot(r.number()?));
-    let mut times = CopyTimes { digest: r.number()?, grid: None };
+    let mut content = CopyContent { digest: r.word()?, grid: None };
     if read_flag(r)? {
         let (first, last, step) = (r.word()? as i64, r.word()? as i64, r.number()?);
         let grid = TimeGrid { first, last, step, is_full: read_flag(r)?, hides_earlier: read_flag(r)? };
         // Otherwise it could cover itself.
-        times.grid = Some((first <= last).then_some(grid)?);
+        content.grid = Some((first <= last).then_some(grid)?);
     }
-    Some(ListedCopy { key, is_in_blocks, copy: SeriesCopy { slot, times, samples: r.word()? } })
-}
-
-/// The number after those of all slots.
-const OF_SAMPLES: u64 = 257;
-
-fn kind_number(kind: Option<DigestKind>) -> u64 {
-    match kind {
-        None => 0,
-        Some(DigestKind::Times(slot)) => 1 + u64::from(slot.0),
-        Some(DigestKind::Samples) => OF_SAMPLES,
-    }
-}
-
-fn kind_of(number: u64) -> Option<DigestKind> {
-    match number {
-        OF_SAMPLES => Some(DigestKind::Samples),
-        _ => Some(DigestKind::Times(ReplicaSlot(number.checked_sub(1)?.try_into().ok()?))),
-    }
+    Some(ListedCopy { key, is_in_blocks, copy: SeriesCopy { slot, content } })
 }
 
 fn write_share(w: &mut WireWriter, share: &BlockShare) {
@@ -274,7 +253,7 @@ mod tests {
                     selector: vec![koios_model::Matcher::equal("a", "b")],
                 }
             });
-        let others = [CopyStep::List(bits(), true), CopyStep::List(bits(), false), CopyStep::Send(bits())];
+        let others = [CopyStep::List(bits()), CopyStep::Send(bits())];
         for step in finds.into_iter().chain(others).chain(reads) {
             let message = step.encode();
             assert!((0..message.len()).all(|len| CopyStep::decode(message[..len].to_vec()).is_none()));
@@ -290,11 +269,7 @@ mod tests {
     #[test]
     fn replies_survive_the_wire_and_are_not_trusted() {
         let grid = Some(TimeGrid { first: -3, last: 297, step: 300, is_full: true, hides_earlier: false });
-        let copy = SeriesCopy {
-            slot: ReplicaSlot::FOREIGN,
-            times: CopyTimes { digest: u64::MAX, grid },
-            samples: 7,
-        };
+        let copy = SeriesCopy { slot: ReplicaSlot::FOREIGN, content: CopyContent { digest: u64::MAX, grid } };
         let list = |keys: [u64; 2]| {
             CopyAnswer::List(keys.map(|key| ListedCopy { key, is_in_blocks: true, copy }).into())
         };
@@ -310,8 +285,7 @@ mod tests {
         let rows = PushdownRows { rows: vec![row], warnings: vec!["w".into()], ..Default::default() };
         let content =
             SeriesContent { resolution_ms: 300_000, has_other_producers: false, needs_choice: true };
-        let groups = [None, Some(DigestKind::Times(ReplicaSlot(255))), Some(DigestKind::Samples)]
-            .map(|kind| GroupSummary { group: 700, copies: 300, digest: 5, kind });
+        let groups = [0, 5].map(|digest| GroupSummary { group: 700, copies: 300, digest });
         for answer in [
             CopyAnswer::Groups(CopyGroups { by_target: true, groups: groups.into() }),
             list([4, 5]),
@@ -356,14 +330,14 @@ mod tests {
         let answer = CopyAnswer::Rows(HolderRows { rows, series: 5, ..Default::default() });
         let (before, row) = ([0, 4, 0, 0, 0, 5, 0, 0, 1, 1], [0, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 9]);
         let bytes = [&before[..], &row, &[0, 0, 3, 0]].concat();
-        assert_eq!((FIND, CopyReply { answer, moved: Vec::new() }.encode()), (11, bytes));
+        assert_eq!((FIND, CopyReply { answer, moved: Vec::new() }.encode()), (12, bytes));
         let find = |number| CopyStep::decode(vec![number, 0, 0, 0, 0]).is_some();
         assert_eq!([FIND - 1, FIND, FIND + 1].map(find), [false, true, false]);
     }
 
     #[test]
     fn the_digests_of_a_head_change_only_with_the_number_of_the_first_step() {
-        use koios_chunk::{CopyDetail, Window};
+        use koios_chunk::Window;
         use koios_tsdb::{AppendBatch, FoundSeries, SampleEntry, SeriesKey, Shard, ShardOptions};
 
         let dir = tempfile::tempdir().unwrap();
@@ -381,11 +355,11 @@ mod tests {
         let mut all = 0u64;
         for newest_at in [None, Some(3_000_000)] {
             let found = FoundSeries::new(vec![shard.view()], &[], Window { newest_at, ..Window::ALL });
-            found.describe(&|_| true, CopyDetail { times: true, samples: true }, &mut |_, copy| {
-                all = (all.rotate_left(1) ^ copy.times.digest).rotate_left(1) ^ copy.samples;
+            found.describe(&|_| true, &mut |_, copy| {
+                all = all.rotate_left(1) ^ copy.content.digest;
             });
         }
-        assert_eq!((FIND, all), (11, 0x0eb2_dd7c_2ba7_2663));
+        assert_eq!((FIND, all), (12, 0x0eb2_dd7c_2ba7_2663));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What a holder needs from its head to compare copies: series that are found once, and then described and read in parts.
 
-use koios_chunk::{CopyDetail, InternedList, SeriesCopy};
+use koios_chunk::{InternedList, SeriesCopy};
 
 use crate::traits::HeadError;
 
@@ -20,12 +20,7 @@ pub trait FoundSeries: Send + Sync {
 
     /// Calls `visit` with the position and the description of each wanted series that has samples. It must be quick: the
     /// series cannot be written meanwhile.
-    fn describe(
-        &self,
-        wanted: &dyn Fn(usize) -> bool,
-        detail: CopyDetail,
-        visit: &mut dyn FnMut(usize, SeriesCopy),
-    );
+    fn describe(&self, wanted: &dyn Fn(usize) -> bool, visit: &mut dyn FnMut(usize, SeriesCopy));
 
     /// The wanted series, with their keys as hashes. Like `describe`, it sees the head as it was when they were found.
     ///

@@ -99,12 +99,13 @@ impl Hour<'_> {
         SeriesChunks { labels, slot: ReplicaSlot(slot), chunks }
     }
 
-    /// Targets in two slots, some of which are handed over. Each hour has fewer targets and fewer series of each.
+    /// Targets on two holders, some in two slots, and some handed over. Each hour has fewer targets and fewer series of each.
     fn scrape(&mut self, nodes: &mut [Vec<SeriesChunks>]) {
-        for (target, slot) in
+        for (target, holder) in
             (self.number as usize..self.sources).flat_map(|target| [(target, 0u8), (target, 1)])
         {
-            let owner = target + usize::from(slot);
+            let owner = target + usize::from(holder);
+            let slot = if target % 3 == 0 { holder } else { 0 };
             let mut parts = vec![(owner, self.scrapes(6, Scrape::Failed))];
             if self.random.below(4) == 0 {
                 let (mut later, at) = (parts[0].1, 2 + self.random.below(STEPS - 4));
@@ -245,14 +246,14 @@ async fn a_pushdown_is_taken_and_gives_the_bits_of_all_copies() {
     assert!(with_rows.iter().all(|queries| *queries >= ROUNDS / 4), "{with_rows:?}");
 }
 
-/// `b` and `c` scrape for six hours. In one of them, `a` has the slot of `b` for a while.
+/// `b` and `c` scrape for six hours. In one of them, `a` takes the place of `b` for a while.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn without_a_shared_bucket_only_the_blocks_of_a_handover_travel() {
     let (dir, mut random) = (tempfile::tempdir().unwrap(), Random(1));
     for number in 0..6 {
         let mut hour = Hour { random: &mut random, number, resolution: 0, sources: 1 };
         let handover = if number == 2 { 3 } else { 0 };
-        let parts = [("a", 0, 0..handover), ("b", 0, handover..STEPS), ("c", 1, 0..STEPS)];
+        let parts = [("a", 0, 0..handover), ("b", 0, handover..STEPS), ("c", 0, 0..STEPS)];
         for (node, slot, good) in parts.into_iter().filter(|part| !part.2.is_empty()) {
             let mut scrapes = [Scrape::Missing; STEPS];
             scrapes[good].fill(Scrape::Good);

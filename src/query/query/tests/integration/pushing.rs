@@ -401,15 +401,15 @@ async fn limits_hold_for_the_sum_of_all_holders_and_count_one_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn slots_with_equal_times_send_no_chunks() {
+async fn holders_of_a_target_send_chunks_only_for_scrapes_in_another_slot() {
     let (query, params) = ("sum(sum_over_time(m[1h]))", QueryParams::instant(HOUR - 1));
-    // Of three targets, the first `swapped` have their lower slot on the other node.
-    for (swapped, with_gap) in [(0, 0), (1, 0), (0, 2), (1, 2)] {
+    // The first holder has a gap in so many series, and so many in another slot.
+    for (with_gap, in_other_slot) in [(0, 0), (4, 0), (0, 2), (4, 2)] {
         let scraped = |node: usize| {
             Vec::from_iter((0..30).map(|n: usize| {
-                let slot = node ^ usize::from(n % 3 < swapped);
+                let slot = 1 + usize::from(node == 0 && n < in_other_slot);
                 let mut chunks = made(n + 50 * slot, 0).chunks;
-                if slot == 0 && n < with_gap {
+                if node == 0 && n < with_gap {
                     chunks.remove(1);
                 }
                 SeriesChunks { slot: ReplicaSlot(slot as u8), chunks, ..made(n, 0) }
@@ -421,7 +421,7 @@ async fn slots_with_equal_times_send_no_chunks() {
         assert_eq!((got, pushed), (answer(&c, &a, query, &params, Way::AllCopies).await.0, 1));
         let sources = sent(&base.trace);
         let as_chunks = sources.iter().filter(|(source, _)| !source.ends_with("pushdown"));
-        assert_eq!(as_chunks.map(|source| source.1).sum::<u64>(), with_gap as u64, "{sources:?}");
+        assert_eq!(as_chunks.map(|source| source.1).sum::<u64>(), in_other_slot as u64, "{sources:?}");
     }
 }
 

@@ -7,10 +7,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use koios_chunk::{CopyDetail, CopyTimes, InternedList, SeriesCopy, Window, key_of, target_of};
+use koios_chunk::{CopyContent, InternedList, SeriesCopy, Window, key_of, target_of};
 use koios_model::label_table::LabelTable;
+use koios_model::metadata::REPORT_SERIES;
 use koios_model::prefetch::prefetch;
-use koios_model::{Matcher, SampleColumns, cooperative};
+use koios_model::{METRIC_NAME, Matcher, SampleColumns, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::classes::KnownClasses;
@@ -178,24 +179,19 @@ impl FoundSeries {
     }
 
     /// Calls `visit` with the position and the description of each wanted series that has a chunk in the window.
-    pub fn describe(
-        &self,
-        wanted: &dyn Fn(usize) -> bool,
-        detail: CopyDetail,
-        visit: &mut dyn FnMut(usize, SeriesCopy),
-    ) {
+    pub fn describe(&self, wanted: &dyn Fn(usize) -> bool, visit: &mut dyn FnMut(usize, SeriesCopy)) {
         let (window, mut chunks, mut samples) = (&self.window, Vec::new(), SampleColumns::default());
         for shard in &self.shards {
-            let (view, mut health) = (&shard.view, None);
+            let (view, mut reports) = (&shard.view, None);
             let (reader, settings) = (&shard.reader, (view.rule(), view.encodings.start_timestamps));
             for piece in shard.pieces() {
                 let index = view.index.read();
-                let health = health.get_or_insert_with(|| health_series(&index, detail));
+                let reports = reports.get_or_insert_with(|| report_series(&index));
                 index.lock_each(
                     self.ordinals(piece, wanted, &index),
                     window.mint,
                     |state| {
-                        if detail.samples && (!detail.times || state.has_own_times()) {
+                        if 2 * self.scraped < self.series.len() || state.has_own_times() {
                             digest::prefetch(state, window);
                         }
                     },
@@ -203,35 +199,30 @@ impl FoundSeries {
                         if !state.has_visible(window, reader.sees) {
                             return;
                         }
-                        let (hash, mut copy) =
-                            (indexed.hash, SeriesCopy { slot: indexed.slot, ..SeriesCopy::default() });
-                        let of_samples = || digest::of_copy(state, hash, window, reader.sees, settings);
-                        if detail.times {
-                            let is_up = health.binary_search(&indexed.id).is_ok();
-                            // The choice among replicas also looks at the samples of these chunks outside the window.
-                            let is_replica = self.hashes[at] != hash;
-                            let decoded = || {
-                                chunks.clear();
-                                state
-                                    .read(window.mint, window.maxt, reader.sees, settings.0, &mut chunks)
-                                    .ok()?;
-                                let compared = if is_replica { &Window::ALL } else { window };
-                                compared.times_of_chunks(hash, is_up, &chunks, &mut samples).ok()
-                            };
-                            let regular = state
-                                .regular_times(hash, window, reader.sees)
-                                .filter(|_| !is_up && !is_replica);
-                            // An exporter gives all slots the same value for a time, so these need no decoding.
-                            let own = || {
-                                state.has_own_times().then(|| CopyTimes { digest: of_samples(), grid: None })
-                            };
-                            copy.times = regular.or_else(own).or_else(decoded).unwrap_or_default();
-                            copy.times.grid.take_if(|_| is_replica);
-                        }
-                        if detail.samples && !indexed.is_scraped {
-                            copy.samples = of_samples();
-                        }
-                        visit(at, copy);
+                        let hash = indexed.hash ^ u64::from(indexed.slot.0);
+                        let is_report = reports.binary_search(&indexed.id).is_ok();
+                        // The choice among replicas also looks at the samples of these chunks outside the window.
+                        let is_replica = self.hashes[at] != indexed.hash;
+                        let regular = if indexed.is_scraped && !is_report && !is_replica {
+                            state.regular_times(hash, window, reader.sees)
+                        } else {
+                            None
+                        };
+                        let content = regular.or_else(|| {
+                            if !indexed.is_scraped || state.has_own_times() {
+                                let digest = digest::of_copy(state, hash, window, reader.sees, settings);
+                                return Some(CopyContent { digest, grid: None });
+                            }
+                            chunks.clear();
+                            state
+                                .read(window.mint, window.maxt, reader.sees, settings.0, &mut chunks)
+                                .ok()?;
+                            let compared = if is_replica { &Window::ALL } else { window };
+                            compared
+                                .times_of_chunks(hash, is_report || is_replica, &chunks, &mut samples)
+                                .ok()
+                        });
+                        visit(at, SeriesCopy { slot: indexed.slot, content: content.unwrap_or_default() });
                     },
                 );
             }
@@ -241,7 +232,19 @@ impl FoundSeries {
     /// For each position, whether the series has a chunk in the window.
     pub fn with_samples(&self) -> Vec<bool> {
         let mut has_samples = vec![false; self.series.len()];
-        self.describe(&|_| true, CopyDetail::default(), &mut |at, _| has_samples[at] = true);
+        for shard in &self.shards {
+            for piece in shard.pieces() {
+                let index = shard.view.index.read();
+                index.lock_each(
+                    self.ordinals(piece, &|_| true, &index),
+                    self.window.mint,
+                    |_| {},
+                    |at, _, state| {
+                        has_samples[at] = state.has_visible(&self.window, shard.reader.sees);
+                    },
+                );
+            }
+        }
         has_samples
     }
 
@@ -291,10 +294,12 @@ impl FoundSeries {
     }
 }
 
-/// The ascending references of the series named `up`, where the times of copies decide between them.
-fn health_series(index: &HeadIndex, detail: CopyDetail) -> Vec<u64> {
-    let ordinals = if detail.times { index.having("__name__", "up") } else { &[] };
-    ordinals.iter().map(|ordinal| index.series[*ordinal as usize].id).collect()
+/// The ascending references of `up` and the like. Their values also depend on the limits and the configuration of a holder.
+fn report_series(index: &HeadIndex) -> Vec<u64> {
+    let ordinals = REPORT_SERIES.iter().flat_map(|name| index.having(METRIC_NAME, name));
+    let mut references = Vec::from_iter(ordinals.map(|ordinal| index.series[*ordinal as usize].id));
+    references.sort();
+    references
 }
 
 impl FoundInShard {

@@ -9,7 +9,7 @@ mod late_samples;
 
 use std::num::NonZeroU64;
 
-use koios_chunk::{Chunk, ChunkError, CopyTimes, Window, XorAppender};
+use koios_chunk::{Chunk, ChunkError, CopyContent, Window, XorAppender};
 use koios_model::is_stale;
 use parking_lot::Mutex;
 
@@ -234,14 +234,14 @@ impl SeriesState {
             && self.has_between(window.mint, window.maxt)
     }
 
-    /// `SeriesCopy::times` of the visible samples, if it is known without reading them. `hash` is that of the labels.
+    /// `Window::times_of_chunks` of the visible samples, if it is known without reading them. `hash` is that of the labels.
     #[inline]
     pub(crate) fn regular_times(
         &self,
         hash: u64,
         window: &Window,
         sees: VisibleBatches,
-    ) -> Option<CopyTimes> {
+    ) -> Option<CopyContent> {
         let has_late = self.late.as_ref().is_some_and(|l| l.overlaps(window.mint, window.maxt));
         let last = self.last_time().filter(|_| !has_late)?;
         let (first, visible) = (self.regular.first(last)?, last.min(self.visible_until(sees)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use koios_chunk::{CopyDetail, InternedList, SeriesCopy, Window};
+use koios_chunk::{InternedList, SeriesCopy, Window};
 use koios_model::Matcher;
 use koios_tsdb::{AppendBatch, FoundSeries, HeadState, Shard};
 use proptest::prelude::*;
@@ -30,12 +30,13 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-fn apply(shard: &mut Shard, change: &Change, now: i64) {
+fn apply(shard: &mut Shard, change: &Change, now: i64, names_scraped_series: bool) {
     match *change {
         Change::Append(back) => {
             let t = now - back * 100;
             let value = |n| if n == 2 && t % 700 == 0 { koios_model::stale_nan() } else { (t / 300) as f64 };
-            shard.append(&batch((0..SERIES).map(|n| entry(n, t, value(n).into())))).unwrap();
+            let samples = batch((0..SERIES).map(|n| entry(n, t, value(n).into())));
+            shard.append(&AppendBatch { names_scraped_series, ..samples }).unwrap();
         }
         Change::Delete(back) => {
             shard.delete(&[vec![Matcher::equal("job", "job1")]], now - back * 100, now - back * 50).unwrap();
@@ -49,21 +50,14 @@ fn apply(shard: &mut Shard, change: &Change, now: i64) {
 /// The digest and the samples of each series, by its hash.
 fn copies(shard: &Shard, window: Window) -> BTreeMap<u64, (u64, Vec<(i64, u64)>)> {
     let (found, mut copies) = (FoundSeries::new(vec![shard.view()], &[], window), BTreeMap::new());
-    let mut times = BTreeMap::new();
-    found.describe(&|_| true, CopyDetail { times: true, samples: true }, &mut |at, copy| {
-        assert_ne!(copy.samples, 0);
-        times.insert(found.hashes()[at], copy.times);
-        copies.insert(found.hashes()[at], (copy.samples, Vec::new()));
+    found.describe(&|_| true, &mut |at, copy| {
+        assert_ne!(copy.content.digest, 0);
+        copies.insert(found.hashes()[at], (copy.content.digest, Vec::new()));
     });
     for series in found.read(&|_| true, true).unwrap().into_series() {
         let samples = series.read(window.mint, window.maxt).unwrap();
         let copy = copies.get_mut(&series.labels.hash64()).expect("what is read was described");
         copy.1.extend(samples.iter().map(|s| (s.t, s.v.to_bits())));
-        let hash = series.labels.hash64();
-        assert_eq!(
-            window.times_of_chunks(hash, false, &series.chunks, &mut Default::default()),
-            Ok(times[&hash])
-        );
     }
     copies
 }
@@ -78,6 +72,25 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
+    fn the_digest_of_a_scraped_series_is_that_of_its_times(changes in proptest::collection::vec(change(), 20..60)) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut shard = open_late(dir.path(), LATE_MS);
+        for (now, change) in (10_000..).step_by(100).zip(&changes) {
+            apply(&mut shard, change, now, true);
+            for (from, to) in [(0, 0), (300, 0), (1500, 700), (9000, 0)] {
+                let window = Window { mint: now - from, maxt: now - to, newest_at: None };
+                let (found, mut contents) = (FoundSeries::new(vec![shard.view()], &[], window), BTreeMap::new());
+                found.describe(&|_| true, &mut |at, copy| contents.extend([(found.hashes()[at], copy.content)]));
+                for series in found.read(&|_| true, true).unwrap().into_series() {
+                    let hash = series.labels.hash64();
+                    let decoded = window.times_of_chunks(hash, false, &series.chunks, &mut Default::default());
+                    prop_assert_eq!(decoded, Ok(contents[&hash]));
+                }
+            }
+        }
+    }
+
+    #[test]
     fn equal_digests_mean_equal_samples_also_after_a_restart(
         changes in proptest::collection::vec((change(), proptest::bool::weighted(0.03)), 20..60),
         restarts_at in 0usize..40,
@@ -89,9 +102,9 @@ proptest! {
         let has_late = changes.iter().take(restarts_at + 1).any(|(change, _)| matches!(change, Change::Append(1..)));
         for (step, (change, is_missed)) in changes.iter().enumerate() {
             let now = 10_000 + step as i64 * 100;
-            apply(&mut a, change, now);
+            apply(&mut a, change, now, false);
             if !is_missed {
-                apply(&mut b, change, now);
+                apply(&mut b, change, now, false);
             }
             if step == restarts_at {
                 b = restart(b, dirs[1].path());
@@ -118,7 +131,7 @@ proptest! {
 fn the_class_of_a_series_is_computed_once_for_each_function() {
     let dir = tempfile::tempdir().unwrap();
     let mut shard = open_late(dir.path(), LATE_MS);
-    apply(&mut shard, &Change::Append(0), 0);
+    apply(&mut shard, &Change::Append(0), 0, true);
     let window = Window { mint: 0, maxt: 0, newest_at: None };
     let classes = |matchers: &[Matcher], key, class| {
         FoundSeries::new(vec![shard.view()], matchers, window).classes(key, &|_| class)
@@ -134,8 +147,8 @@ fn the_class_of_a_series_is_computed_once_for_each_function() {
         let found = FoundSeries::new(vec![shard.view()], &[], window).with_replica_labels(&[name.to_owned()]);
         let series = found.read(&|_| true, false).unwrap().into_series();
         assert_eq!(Vec::from_iter(series.map(|s| s.labels.without(&[name]).hash64())), found.hashes());
-        let (mut has_grid, detail) = (Vec::new(), CopyDetail { times: true, samples: false });
-        found.describe(&|_| true, detail, &mut |_, copy| has_grid.push(copy.times.grid.is_some()));
+        let mut has_grid = Vec::new();
+        found.describe(&|_| true, &mut |_, copy| has_grid.push(copy.content.grid.is_some()));
         assert_eq!(has_grid, [name == "absent"; SERIES], "one replica must not cover another");
     }
 }
@@ -161,7 +174,7 @@ fn found_series_are_read_in_the_state_in_which_they_were_found() {
 
 fn described(shard: &Shard, window: Window) -> Vec<SeriesCopy> {
     let (found, mut copies) = (FoundSeries::new(vec![shard.view()], &[], window), Vec::new());
-    found.describe(&|_| true, CopyDetail { times: true, samples: true }, &mut |_, copy| copies.push(copy));
+    found.describe(&|_| true, &mut |_, copy| copies.push(copy));
     copies
 }
 
@@ -176,7 +189,7 @@ fn scrapes_tell_their_series_from_pushed_ones_also_after_a_restart() {
             .unwrap();
         assert_eq!(FoundSeries::new(vec![shard.view()], &[], Window::ALL).scraped(), 1);
         let copies = described(&shard, Window { mint: 0, maxt: t, newest_at: None });
-        assert_eq!(Vec::from_iter(copies.iter().map(|copy| copy.samples != 0)), [true, false]);
+        assert_eq!(Vec::from_iter(copies.iter().map(|copy| copy.content.grid.is_none())), [true, false]);
         shard = restart(shard, dir.path());
     }
 }
@@ -193,12 +206,13 @@ proptest! {
         let (mut times, mut not_decoded) = ([Vec::new(), Vec::new()], 0);
         for (now, (lag, differs)) in (10_000..).step_by(100).zip(lags) {
             for (slot, t) in [now - lag, now - lag - i64::from(differs)].into_iter().enumerate() {
-                shards[slot].append(&batch([entry(0, t, 1.0.into())])).unwrap();
+                let scrape = AppendBatch { names_scraped_series: true, ..batch([entry(0, t, 1.0.into())]) };
+                shards[slot].append(&scrape).unwrap();
                 times[slot].push(t);
             }
             for (back, newest_at) in [(250, None), (2000, None), (2000, Some(now - 300)), (2000, Some(now))] {
                 let window = Window { mint: now - back, maxt: now, newest_at };
-                let [a, b] = shards.each_ref().map(|shard| described(shard, window)[0].times);
+                let [a, b] = shards.each_ref().map(|shard| described(shard, window)[0].content);
                 let used = times.each_ref().map(|all| {
                     let newest = all.iter().rposition(|t| Some(*t) <= newest_at).unwrap_or(0);
                     &all[newest.max(all.partition_point(|t| *t < window.mint))..]

@@ -1,6 +1,6 @@
 //! Chooses which holder reads which copy of each series.
 //!
-//! Pure. A copy is not needed if another one has the same slot and samples, or covers it by its times. Usually one
+//! Pure. A copy is not needed if another one has the same digest, or covers it by its times. Usually one
 //! copy is left. If several are, one of their holders gets the others and merges them. So each series counts exactly once,
 //! whichever nodes have it and since when.
 
@@ -45,16 +45,13 @@ type Candidate<'a> = (&'a ListedCopy, usize, usize);
 
 /// Sets `needed` to the runs of equal copies of a series that no other copy covers.
 fn find_needed<'a, 'b>(copies: &'a mut [Candidate<'b>], needed: &mut Vec<&'a [Candidate<'b>]>) {
-    let times = |(listed, ..): &Candidate<'_>| listed.is_in_blocks.then_some(listed.copy.times.digest);
-    let content = |(listed, ..): &Candidate<'_>| (listed.copy.slot, listed.copy.samples);
-    copies.sort_unstable_by_key(|copy| (times(copy), content(copy)));
+    let content = |(listed, ..): &Candidate<'_>| (listed.is_in_blocks, listed.copy.content.digest);
+    copies.sort_unstable_by_key(content);
+    // There may be hundreds of blocks, and none covers another copy.
+    let heads = &copies[..copies.partition_point(|copy| !copy.0.is_in_blocks)];
+    let runs = copies.chunk_by(|a, b| content(a) == content(b) && content(a).1 != 0);
     needed.clear();
-    for comparable in copies.chunk_by(|a, b| times(a) == times(b)) {
-        // There may be hundreds of blocks. Only the lowest slot with the same times covers one.
-        let covering = if comparable[0].0.is_in_blocks { &comparable[..1] } else { comparable };
-        let runs = comparable.chunk_by(|a, b| content(a) == content(b) && content(a).1 != 0);
-        needed.extend(runs.filter(|equal| !covering.iter().any(|c| c.0.copy.covers(&equal[0].0.copy))));
-    }
+    needed.extend(runs.filter(|equal| !heads.iter().any(|head| head.0.copy.covers(&equal[0].0.copy))));
 }
 
 impl CopyChoice {
@@ -85,7 +82,7 @@ impl CopyChoice {
             let (in_blocks, in_head) = &mut held[*holder];
             *if listed.is_in_blocks { in_blocks } else { in_head } += 1;
         }
-        // The holder with the most needed blocks, or else slots, keeps them. Among those, the copy on which most holders agree
+        // The holder with the most needed blocks, or else copies in heads, keeps them. Among those, the copy on which most holders agree
         // stays, or else that of the coordinator: what is sent passes through it anyway.
         let most = all().map(|copy| held[copy.1]).max();
         let has_most = |holder: &usize| Some(held[*holder]) == most;
@@ -119,17 +116,19 @@ impl CopyChoice {
 mod tests {
     use std::collections::BTreeMap;
 
-    use koios_chunk::{CopyTimes, SeriesCopy, Window, encode_xor};
+    use koios_chunk::{CopyContent, SeriesCopy, Window, encode_xor};
     use koios_model::{ReplicaSlot, SampleColumns, stale_nan};
     use proptest::prelude::*;
 
     use super::*;
 
     /// What a holder would tell of samples at these times; `None` is a staleness marker.
-    fn times_of(samples: &BTreeMap<i64, Option<u8>>, window: &Window) -> CopyTimes {
+    fn times_of(slot: u8, samples: &BTreeMap<i64, Option<u8>>, window: &Window) -> CopyContent {
         let mut columns = SampleColumns::default();
         samples.iter().for_each(|(t, v)| columns.push(*t, v.map_or(stale_nan(), f64::from)));
-        window.times_of_chunks(1, false, &encode_xor(&columns, 120), &mut SampleColumns::default()).unwrap()
+        window
+            .times_of_chunks(slot.into(), false, &encode_xor(&columns, 120), &mut SampleColumns::default())
+            .unwrap()
     }
 
     /// What a query sees: at each evaluation the newest sample, or all of them.
@@ -177,9 +176,9 @@ mod tests {
         })
     }
 
-    fn listed(key: u64, slot: u8, digest: u64, samples: u64) -> ListedCopy {
-        let times = CopyTimes { digest, grid: None };
-        ListedCopy { key, is_in_blocks: false, copy: SeriesCopy { slot: ReplicaSlot(slot), times, samples } }
+    fn listed(key: u64, slot: u8, digest: u64) -> ListedCopy {
+        let content = CopyContent { digest, grid: None };
+        ListedCopy { key, is_in_blocks: false, copy: SeriesCopy { slot: ReplicaSlot(slot), content } }
     }
 
     proptest! {
@@ -200,11 +199,14 @@ mod tests {
             for (content, later, holder, is_in_blocks) in placed {
                 let number = content % contents.len();
                 let (slot, samples) = (contents[number].0 + later, contents[number].1.iter());
-                let samples = BTreeMap::from_iter(samples.map(|(t, v)| (*t, v.map(|v| v ^ slot))));
-                let times = times_of(&samples, if is_in_blocks { &Window::ALL } else { &window });
-                let digest = if is_in_blocks { 9 + number } else if slot == 0 { 1 + number } else { 0 };
-                let times = CopyTimes { grid: times.grid.filter(|_| !is_in_blocks), ..times };
-                let copy = SeriesCopy { slot: ReplicaSlot(slot), times, samples: digest as u64 };
+                // A slot of a head has one value for each time. Pushed samples and old blocks may have any.
+                let is_scraped = !is_in_blocks && (slot, number) != (0, 0);
+                let value = |t: i64, v: u8| slot ^ if is_scraped { t as u8 } else { v };
+                let samples = BTreeMap::from_iter(samples.map(|(t, v)| (*t, v.map(|v| value(*t, v)))));
+                let mut copy = listed(key, slot, 1 + number as u64 + 4 * u64::from(slot)).copy;
+                if is_scraped {
+                    copy.content = times_of(slot, &samples, &window);
+                }
                 lists[holder].push(ListedCopy { key, is_in_blocks, copy });
                 held[holder].push((slot, samples));
             }
@@ -231,7 +233,7 @@ mod tests {
 
     #[test]
     fn equal_copies_are_divided_evenly_and_only_one_that_differs_is_sent() {
-        let copy = |n: u64, digest| listed(xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()), 0, 0, digest);
+        let copy = |n: u64, digest| listed(xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()), 0, digest);
         let of_node = |node: u64| (0..6000).filter(move |n| (n + node) % 6 < 3);
         let lists = Vec::from_iter((0..6).map(|node| {
             Vec::from_iter(of_node(node).map(|n| copy(n, if (n, node) == (12, 1) { 8 } else { 7 })))
@@ -246,34 +248,23 @@ mod tests {
         assert_eq!((counts(&own.read)[2], counts(&spared.read)[3]), (3000, 0));
     }
 
+    /// Holder 0 has all scrapes. Holder 1 was killed, and holder 2 took its place meanwhile.
     #[test]
-    fn a_whole_slot_is_read_alone_and_one_that_ended_early_is_merged() {
-        let a = vec![listed(1, 0, 100, 0), listed(2, 1, 100, 0), listed(3, 0, 50, 0)];
-        let b = vec![listed(1, 1, 100, 0), listed(2, 0, 100, 0), listed(3, 1, 100, 0), listed(4, 1, 90, 0)];
-        let choice = CopyChoice::new(&[a, b], &evenly(2));
-        assert_eq!(positions(&choice.read), [vec![0], vec![1, 2, 3]]);
-        assert_eq!((positions(&choice.send), choice.evaluator_of(3)), (vec![vec![2], vec![]], Some(1)));
-    }
-
-    /// Holder 0 has scraped throughout. Holder 1 was killed, and holder 2 had its slot meanwhile.
-    #[test]
-    fn after_a_kill_chunks_travel_only_for_a_gap_in_the_first_slot() {
-        let senders = |killed_slot: u8, window: Window| {
-            let scrapes = [
-                (1 - killed_slot, &[0, 1, 2, 3, 4, 5, 6][..]),
-                (killed_slot, &[0, 1, 5, 6]),
-                (killed_slot, &[3, 4]),
-            ];
+    fn after_a_kill_no_chunks_travel_but_those_of_another_slot() {
+        let senders = |substitute_slot: u8, window: Window| {
+            let scrapes =
+                [(0, &[0, 1, 2, 3, 4, 5, 6][..]), (0, &[0, 1, 5, 6]), (substitute_slot, &[2, 3, 4])];
             let lists = scrapes.map(|(slot, scrapes)| {
-                let mut one = listed(1, slot, 0, 0);
-                one.copy.times = times_of(&scrapes.iter().map(|n| (n * 15, Some(slot))).collect(), &window);
+                let mut one = listed(1, slot, 0);
+                one.copy.content =
+                    times_of(slot, &scrapes.iter().map(|n| (n * 15, Some(slot))).collect(), &window);
                 vec![one]
             });
-            let choice = CopyChoice::new(&lists, &Wishes { preferred: Some(1), ..evenly(3) });
+            let choice = CopyChoice::new(&lists, &Wishes { preferred: Some(0), ..evenly(3) });
             Vec::from_iter((0..3).filter(|holder| choice.send[*holder].has(0)))
         };
-        let now = Window { mint: 0, maxt: 100, newest_at: Some(100) };
-        assert_eq!([senders(1, Window::ALL), senders(0, Window::ALL)], [vec![], vec![0, 2]]);
-        assert_eq!([senders(1, now), senders(0, now)].concat(), [0; 0]);
+        for window in [Window::ALL, Window { mint: 0, maxt: 100, newest_at: Some(100) }] {
+            assert_eq!([senders(0, window), senders(1, window)], [vec![], vec![2]]);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Chooses which holder reads which group of copies, from their summaries. Pure.
 
 use super::copy_choice::Wishes;
-use crate::request::copies::{CopyBits, CopyGroups, DigestKind};
+use crate::request::copies::{CopyBits, CopyGroups};
 
 /// What the holders do with their groups.
 #[derive(Debug, Default)]
@@ -28,12 +28,9 @@ impl GroupChoice {
         }
         all.sort_unstable_by_key(|(holder, summary)| (summary.group, *holder));
         for holders in all.chunk_by(|a, b| a.1.group == b.1.group) {
-            let (first, lowest) = (holders[0].1, holders.iter().map(|(_, s)| s.kind).min().flatten());
-            let readers = holders.iter().filter(|(_, s)| s.kind == lowest).map(|(holder, _)| *holder);
-            // Within one slot, times do not tell whose values count.
-            let is_equal = holders.iter().all(|(_, s)| s.digest == first.digest)
-                && lowest.is_some()
-                && (lowest == Some(DigestKind::Samples) || readers.clone().count() == 1);
+            let first = holders[0].1;
+            let readers = holders.iter().map(|(holder, _)| *holder);
+            let is_equal = first.digest != 0 && holders.iter().all(|(_, s)| s.digest == first.digest);
             match wishes.pick(readers, first.group).filter(|_| is_comparable && is_equal) {
                 Some(reader) => {
                     choice.read[reader].set(first.group.into());
@@ -50,7 +47,6 @@ impl GroupChoice {
 
 #[cfg(test)]
 mod tests {
-    use koios_model::ReplicaSlot;
 
     use super::*;
     use crate::request::copies::GroupSummary;
@@ -66,21 +62,15 @@ mod tests {
         [read, differing].map(|sets| format!("{:?}", Vec::from_iter(sets.iter().map(positions)))).join(" ")
     }
 
-    /// Each group has a slot and a digest.
-    fn summary(by_target: bool, groups: &[(u8, u64)]) -> CopyGroups {
-        let summary = |(group, &(slot, digest))| GroupSummary {
-            group,
-            copies: 2,
-            digest,
-            kind: Some(if by_target { DigestKind::Times(ReplicaSlot(slot)) } else { DigestKind::Samples }),
-        };
+    /// Each group has a digest.
+    fn summary(by_target: bool, groups: &[u64]) -> CopyGroups {
+        let summary = |(group, &digest)| GroupSummary { group, copies: 2, digest };
         CopyGroups { by_target, groups: (0..).zip(groups).map(summary).collect() }
     }
 
     #[test]
     fn groups_are_read_once_where_all_their_holders_agree() {
-        let all = [&[(0, 7), (0, 8), (0, 9)][..], &[], &[(0, 7), (0, 8), (0, 5), (0, 4)]]
-            .map(|g| summary(false, g));
+        let all = [&[7, 8, 9][..], &[], &[7, 8, 5, 4]].map(|g| summary(false, g));
         assert_eq!(chosen(&all, &evenly()), "[[0], [], [1, 3]] [[2], [], [2]]");
         for wishes in [Wishes { preferred: Some(0), ..evenly() }, Wishes { spared: Some(2), ..evenly() }] {
             assert_eq!(chosen(&all, &wishes), "[[0, 1], [], [3]] [[2], [], [2]]");
@@ -92,23 +82,9 @@ mod tests {
     }
 
     #[test]
-    fn pushed_targets_beside_scraped_ones_are_not_listed() {
-        let mut mixed = summary(true, &[(0, 7), (0, 8)]);
-        mixed.groups[0].kind = Some(DigestKind::Samples);
-        assert_eq!(chosen(&[mixed.clone(), mixed], &evenly()), "[[0], []] [[1], [1]]");
-    }
-
-    #[test]
-    fn a_target_is_read_in_its_lowest_slot_if_the_others_have_the_same_times() {
-        let (a, b) = (summary(true, &[(0, 100), (2, 100), (0, 90), (1, 100)]), summary(true, &[(1, 100); 4]));
-        assert_eq!(
-            chosen(&[a.clone(), b, CopyGroups::default()], &evenly()),
-            "[[0], [1], []] [[2, 3], [2, 3], []]"
-        );
-        assert_eq!(
-            chosen(&[a, summary(false, &[(0, 1)])], &evenly()),
-            "[[], []] [[0, 1, 2, 3], [0]]",
-            "other groups"
-        );
+    fn groups_without_a_digest_or_of_another_kind_are_listed() {
+        let targets = summary(true, &[7, 0]);
+        assert_eq!(chosen(&[targets.clone(), targets.clone()], &evenly()), "[[0], []] [[1], [1]]");
+        assert_eq!(chosen(&[targets, summary(false, &[7])], &evenly()), "[[], []] [[0, 1], [0]]");
     }
 }

@@ -136,8 +136,7 @@ impl Attempt<'_> {
             evaluators: if readers.is_empty() { (0..links.len()).collect() } else { readers },
         };
         let groups = GroupChoice::new(&summaries, &wishes);
-        let has_slots = groups.by_target || all().any(|group| group.kind.is_none());
-        let step = |bits: &CopyBits| (!bits.is_empty()).then(|| CopyStep::List(bits.clone(), has_slots));
+        let step = |bits: &CopyBits| (!bits.is_empty()).then(|| CopyStep::List(bits.clone()));
         let list = |answer| match answer {
             Some(CopyAnswer::List(list)) => Ok(list),
             Some(_) => Err(Setback::unexpected()),

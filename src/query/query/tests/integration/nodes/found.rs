@@ -1,6 +1,6 @@
 //! What the heads of tests find: series in a list, described as a real head describes them.
 
-use koios_chunk::{CopyDetail, InternedList, SeriesChunks, SeriesCopy, Window, key_of, target_of};
+use koios_chunk::{InternedList, SeriesChunks, SeriesCopy, Window, key_of, target_of};
 use koios_model::{Matcher, ReplicaSlot, SampleColumns};
 use koios_query::{FoundSeries, HeadError, HeadReader};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -47,22 +47,18 @@ impl FoundSeries for FoundInList {
         self.series.iter().map(|s| target_of(s.labels.iter())).collect()
     }
 
-    fn describe(
-        &self,
-        wanted: &dyn Fn(usize) -> bool,
-        detail: CopyDetail,
-        visit: &mut dyn FnMut(usize, SeriesCopy),
-    ) {
+    fn describe(&self, wanted: &dyn Fn(usize) -> bool, visit: &mut dyn FnMut(usize, SeriesCopy)) {
         let mut scratch = SampleColumns::default();
         for (at, s) in self.series.iter().enumerate().filter(|(at, _)| wanted(*at)) {
-            let (hash, is_up) = (s.labels.hash64(), s.labels.metric_name() == "up");
+            let hash = s.labels.hash64() ^ u64::from(s.slot.0);
+            let with_values = s.labels.metric_name() == "up" || self.keys[at] != s.labels.hash64();
             let mut copy = SeriesCopy { slot: s.slot, ..SeriesCopy::default() };
-            if detail.times {
-                copy.times = self.window.times_of_chunks(hash, is_up, &s.chunks, &mut scratch).unwrap();
-                copy.times.grid.take_if(|_| self.keys[at] != hash);
-            }
-            if detail.samples && !is_scraped(s) {
-                copy.samples = s.chunks.iter().fold(hash, |digest, c| xxh3_64_with_seed(&c.data, digest));
+            if is_scraped(s) {
+                copy.content =
+                    self.window.times_of_chunks(hash, with_values, &s.chunks, &mut scratch).unwrap();
+            } else {
+                copy.content.digest =
+                    s.chunks.iter().fold(hash, |digest, c| xxh3_64_with_seed(&c.data, digest));
             }
             visit(at, copy);
         }
