@@ -1,5 +1,5 @@
 # Configuration for all nodes of a cluster. Start the nodes in any order. The list `join` may contain the node itself.
-# The targets are distributed among the nodes. Two nodes scrape each target.
+# The targets are distributed among the nodes. One node scrapes each target, and two store its samples.
 
 global:
   scrape_interval: 15s
@@ -52,7 +52,7 @@ koios:
     dead_node_retention: 10m   # how long gossip keeps a dead node. The file cluster/peers.json keeps it for 14 days
     # zone: a                  # availability zone; copies go to different zones. Usually set per node with --zone
   scrape:
-    replicas: 2                # number of nodes that scrape each target
+    replicas: 2                # number of nodes that store the samples of each target
   storage:
     objstore_config_file: bucket.yml   # Thanos' object storage configuration; without it, blocks are kept on the local disk
     wal_archive: auto          # auto | always | never: upload the WAL to the bucket

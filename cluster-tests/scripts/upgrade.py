@@ -2,7 +2,7 @@
 """Upgrades three nodes one at a time under load, with rules, tenants and a bucket, as docs/operate/upgrades.md says.
 
 Fails on a failed or wrong answer, a lost sample, an alert that is resolved although its cause lasts, and if
-/cluster does not report the mixed versions meanwhile. Everything listens on loopback.
+/cluster does not report the mixed versions meanwhile. No scrape may be missing. Everything listens on loopback.
 """
 
 import argparse
@@ -32,6 +32,7 @@ import remote_write  # noqa: E402
 DEFAULT_TENANT = "default-tenant"
 TENANTS = [DEFAULT_TENANT, "shop", "billing"]
 SERIES = 100
+TARGETS = 12
 INTERVAL_SECONDS = 2
 MIXED = "different versions"
 
@@ -39,7 +40,7 @@ CONFIG = """
 global: {{scrape_interval: {interval}s, evaluation_interval: {interval}s, external_labels: {{cluster: upgrade}}}}
 rule_files: [rules.yml]
 alerting: {{alertmanagers: [{{static_configs: [{{targets: ['127.0.0.1:{port}']}}]}}]}}
-scrape_configs: [{{job_name: target, static_configs: [{{targets: ['127.0.0.1:{port}']}}]}}]
+scrape_configs: [{{job_name: target, static_configs: {targets}}}]
 # Blocks are cut within two minutes.
 storage: {{tsdb: {{out_of_order_time_window: 20s}}}}
 koios: {{storage: {{block_range: 1m}}}}
@@ -319,14 +320,17 @@ def repeated(actions: list[Callable[[], None]], report: Report) -> Iterator[None
             thread.join()
 
 
-def check_gaps(node: Node, tenant: str, name: str, span: tuple[float, float], report: Report) -> None:
-    """A series that nodes make may lack one sample when its owner changes, but not two in a row."""
+def check_gaps(node: Node, tenant: str, name: str, count: int, missed: int, span: tuple[float, float], report: Report) -> None:
+    """There must be `count` series of this name, none of which lacks more than `missed` samples in a row."""
     result = node.query(tenant, f"{name}[{span[1] - span[0]:.0f}s]", span[1])
-    times = [span[0], *(seconds for series in result for seconds, _ in series["values"]), span[1]]
-    gap, since = max((b - a, a) for a, b in itertools.pairwise(times))
-    if len(result) != 1 or gap > 2.5 * INTERVAL_SECONDS:
-        text = f"{len(result)} series, no sample for {gap:.1f} s from {since:.3f}"
-        report.fail("lost sample", f"{node.name}, {tenant}, {name}: {text}")
+    if len(result) != count:
+        report.fail("lost sample", f"{node.name}, {tenant}, {name}: {len(result)} series")
+    for series in result:
+        times = [span[0], *(seconds for seconds, _ in series["values"]), span[1]]
+        gap, since = max((b - a, a) for a, b in itertools.pairwise(times))
+        report.count("samples without a gap", len(series["values"]))
+        if gap > (missed + 1.5) * INTERVAL_SECONDS:
+            report.fail("lost sample", f"{node.name}, {tenant}, {series['metric']}: no sample for {gap:.1f} s from {since:.3f}")
 
 
 def check_versions(nodes: list[Node], are_mixed: bool, report: Report) -> None:
@@ -352,22 +356,24 @@ def upgrade(nodes: list[Node], alertmanager: Alertmanager, options: argparse.Nam
         wait_until("the bucket has blocks", lambda: any((nodes[0].root / "bucket").glob("*/meta.json")))
         report.say("alerts fire and the bucket has blocks")
         begun = time.time()
-        for node in nodes:
+        for binary, node in itertools.product([options.later, options.earlier][: 1 + options.back], nodes):
             ask = ["cluster", "safe-to-stop", "--restart", "--wait=5m", f"--url=http://127.0.0.1:{node.port}"]
             subprocess.run([options.earlier, *ask], check=True, stdout=subprocess.DEVNULL)
             report.say(f"{node.name} stops")
             with balancer.without(node):
                 node.stop()
-                node.start(options.later)
-            report.say(f"{node.name} is upgraded and ready")
+                node.start(binary)
+            report.say(f"{node.name} is ready with {binary}")
             check_versions(nodes, node is not nodes[-1], report)
             time.sleep(options.pause)
     span = (begun, time.time() - 2 * INTERVAL_SECONDS)
     for node in nodes:
         for tenant in tenants:
             tenant.compare_all(node)
-        for name, series in [(DEFAULT_TENANT, "temperature"), (DEFAULT_TENANT, "orders:count"), ("shop", "orders:count")]:
-            check_gaps(node, name, series, span, report)
+        check_gaps(node, DEFAULT_TENANT, "temperature", TARGETS, 0, span, report)
+        # A rule may leave out one evaluation when its owner changes.
+        for name in [DEFAULT_TENANT, "shop"]:
+            check_gaps(node, name, "orders:count", 1, 1, span, report)
     if len(alertmanager.ends) != 2:
         report.fail('false "resolved"', f"not the two alerts fire at the end: {list(alertmanager.ends)}")
 
@@ -384,6 +390,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("earlier", type=binary, help="the binary that the nodes start with")
     parser.add_argument("later", type=binary, help="the binary that they are upgraded to")
+    parser.add_argument("--back", action="store_true", help="then returns to the earlier binary in the same way")
     parser.add_argument("--pause", type=float, default=30, help="seconds of load after each node (default: 30)")
     options = parser.parse_args()
 
@@ -391,7 +398,9 @@ def main() -> int:
     alertmanager = Alertmanager(report)
     threading.Thread(target=alertmanager.serve_forever, daemon=True).start()
     (root / "bucket").mkdir()
-    (root / "koios.yml").write_text(CONFIG.format(interval=INTERVAL_SECONDS, port=alertmanager.server_port))
+    port = alertmanager.server_port
+    targets = json.dumps([{"targets": [f"127.0.0.1:{port}"], "labels": {"instance": str(n)}} for n in range(TARGETS)])
+    (root / "koios.yml").write_text(CONFIG.format(interval=INTERVAL_SECONDS, port=port, targets=targets))
     (root / "rules.yml").write_text(json.dumps({"groups": [GROUP]}))
     ports = free_ports(9)
     nodes = [Node(f"n{n}", root, ports[3 * n : 3 * n + 3], ports[2]) for n in range(3)]

@@ -6,7 +6,7 @@ use koios_block::BlockMeta;
 use koios_block::meta::KOIOS_SOURCE;
 use koios_compact::coordination::cleanup::find_replacement;
 use koios_compact::downsample::source_resolution;
-use koios_model::BlockId;
+use koios_model::{BlockId, ReplicaSlot};
 
 use super::block_links::SeenBlock;
 
@@ -24,9 +24,12 @@ pub enum SourceBlocks {
     Unseen(String),
 }
 
-/// The replica slot of a block; 0 if it has none.
+/// A number that orders the replica slots of blocks. One of merged slots lies between the first two.
 pub fn slot_of(meta: &BlockMeta) -> u8 {
-    meta.thanos.as_ref().and_then(|thanos| thanos.slot()).map_or(0, |slot| slot.0)
+    if meta.slot() == ReplicaSlot::MERGED {
+        return 1;
+    }
+    meta.thanos.as_ref().and_then(|thanos| thanos.slot()).map_or(0, |slot| 2 * slot.0)
 }
 
 /// Whether Koios made this block from others during the test.

@@ -192,26 +192,28 @@ async fn a_block_is_copied_again_if_its_new_holder_is_lost_during_the_repair() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scrapes_that_the_other_owner_fails_at_are_reported_and_copied() {
+async fn scrapes_that_the_other_holder_does_not_store_are_reported_and_copied() {
     let (dir, target) = (scratch(), Exporter::start("t", Behaviour::Series(10)).await);
     let config = format!(
-        "{{global: {{scrape_interval: 1s}}, scrape_configs: [{{job_name: probe, \
-         authorization: {{credentials_file: token}}, static_configs: [{{targets: ['{}']}}]}}]}}",
+        "{{global: {{scrape_interval: 1s}}, scrape_configs: [{{job_name: probe, sample_limit: 99, \
+         static_configs: [{{targets: ['{}']}}]}}]}}",
         target.addr
     );
     let specs = specs(dir.path(), 2, &config);
-    let token = |n: usize| dir.path().join(format!("config{n}/token"));
-    (0..2).for_each(|n| std::fs::write(token(n), "token").expect("a token"));
     let mut nodes = Vec::from_iter(specs.iter().map(NodeSpec::start));
     settle(&nodes).await;
 
-    std::fs::remove_file(token(1)).expect("the token");
+    let set_limit = |node: &Node, limit| {
+        std::fs::write(dir.path().join("config1/koios.yml"), config.replace("limit: 99", limit)).unwrap();
+        node.signal("-HUP");
+    };
+    set_limit(&nodes[1], "limit: 1");
     let (begun, survivor) = (now(), nodes[1].api());
     until("the first node says that it has the only copy", TIMEOUT, || async {
         survivor.has_two_copies().await.err().map(drop).ok_or_else(String::new)
     })
     .await;
-    std::fs::write(token(1), "token").expect("a token");
+    set_limit(&nodes[1], "limit: 99");
     settle(&nodes).await;
     let (end, query) =
         (now() - 3.0, |what: &str| format!("sum(sum_over_time({what}[{:.0}s]))", now() - begun + 9.0));

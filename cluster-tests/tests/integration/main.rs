@@ -71,6 +71,7 @@ mod notifier;
 mod object_stores;
 mod old_names;
 mod one_away;
+mod one_scrape;
 mod otlp;
 mod ownership;
 mod prometheus_import;

@@ -65,10 +65,15 @@ async fn a_node_that_cannot_reach_a_target_is_named() {
     lab.hosts[2].space.enter();
     let target = Exporter::start_at((lab.hosts[2].v4(), 0).into(), "shop", Behaviour::Series(1)).await;
     lab.net.observer().space.enter();
-    lab.configure(&format!("{{job_name: shop, static_configs: [{{targets: ['{}']}}]}}", target.addr));
+    // Only the owner of a target tries it, so there are enough for both nodes to own some.
+    let groups = (0..24).map(|n| format!("{{targets: ['{}'], labels: {{n: '{n}'}}}}", target.addr));
+    lab.configure(&format!("{{job_name: shop, static_configs: [{}]}}", Vec::from_iter(groups).join(", ")));
     lab.net.router.between(&[1], &[2], &Link::cut(Cut::All));
     let nodes = lab.cluster(&[lab.spec(0), lab.spec(1)]).await;
-    page_says(&nodes[1], "n1 fails to scrape 1 target that n0 scrapes with success").await;
+    page_says(&nodes[1], "n1 fails to scrape").await;
+    page_says(&nodes[1], "that n0 scrapes with success").await;
+    until_equal(24.0, async || nodes[1].api().number("sum(min_over_time(up{job='shop'}[5s]))", now()).await)
+        .await;
     lab.net.router.heal();
     until_equal(false, async || Ok(nodes[1].api().get("/cluster", &[]).await?.1.contains("fails to scrape")))
         .await;

@@ -39,7 +39,7 @@ pub struct MembershipSetup {
     pub unreplicated: UnreplicatedRanges,
     /// Time ranges that this node lost with a part of its WAL.
     pub losses: Arc<Mutex<LostRanges>>,
-    /// Number of nodes that scrape each target.
+    /// Number of nodes that store each target.
     pub replicas: u8,
     /// Receives the version of the member list that assigns targets and blocks to nodes.
     pub ownership_view: watch::Sender<Arc<ClusterView>>,

@@ -241,7 +241,7 @@ impl ScrapeHandover {
     }
 
     /// A peer reports that it covers the slot since `since_ms`. This counts only if the slot belongs to another node in
-    /// this node's own view. With an outdated view both nodes scrape for a while, but never none.
+    /// this node's own view. With an outdated view both nodes hold the target for a while, but never none.
     pub fn covered_by_peer(&mut self, key: u64, slot: ReplicaSlot, since_ms: i64) -> Vec<HandoverAction> {
         if let Some(l) = self.loops.get_mut(&(key, slot)) {
             l.covered_ms = Some(l.covered_ms.map_or(since_ms, |t| t.min(since_ms)));

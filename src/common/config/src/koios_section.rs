@@ -49,7 +49,7 @@ default_by_reading!(ClusterSection, cluster);
 /// `koios.scrape`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScrapeSection {
-    /// Number of nodes that scrape each target. If the cluster has fewer nodes, all of them scrape it.
+    /// Number of nodes that store each target. If the cluster has fewer nodes, all of them do.
     pub replicas: u8,
 }
 

@@ -1,5 +1,5 @@
-//! The scrape schedule: a pure function of the target's key. So all nodes have the same
-//! scheduled times and use these as timestamps. Nothing is random and nothing is stored.
+//! The scrape schedule: a pure function of the target's key. So all nodes have the same scheduled times and use these as
+//! timestamps. Nothing is random and nothing is stored.
 //!
 //! Requests begin and samples are written at ticks that all targets have in common, so that a thread wakes once and the
 //! WAL is synced once for many scrapes.

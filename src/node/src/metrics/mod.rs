@@ -95,18 +95,18 @@ impl MetricSources {
 }
 
 fn replica_slots(e: &mut MetricWriter, targets: &TargetRegistry) {
-    let help = "Replica slots that this node scrapes only until the new node has started.";
+    let help = "Number of targets that this node holds only until their new holder has started.";
     e.gauge("koios_scrape_replica_slots_in_handover", help, &[], targets.lingering() as f64);
     for (slot, count) in targets.slot_counts().0 {
         let labels = [("slot", &*slot.to_string())];
         e.gauge(
             "koios_scrape_replica_slots",
-            "Number of targets scraped by this node, by replica slot.",
+            "Number of targets that this node holds, by its position among their holders; the owner has 0.",
             &labels,
             count as f64,
         );
     }
-    let help = "Number of replica slots scraped by this node, over all targets.";
+    let help = "Number of targets that this node holds.";
     e.gauge("koios_scrape_target_replicas", help, &[], targets.active() as f64);
 }
 

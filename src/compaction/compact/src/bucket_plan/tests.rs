@@ -333,3 +333,16 @@ fn failing_steps_end_no_plan_and_cost_no_time_range() {
         }
     }
 }
+
+#[test]
+fn a_reserve_slot_is_merged_only_when_no_head_has_its_time_any_more() {
+    let policy = CompactionPolicy { how: DedupMode::Exact, ..deduplicating() };
+    let mut bucket = TestBucket::default();
+    for slot in ["0", "1", "2"] {
+        bucket.add((0, 2), 0, &[("cluster", "c"), ("replica", slot)], KOIOS_SOURCE);
+    }
+    bucket.settle(&policy, 3 * HOUR_MS);
+    assert_eq!(bucket.ranges(0), [(0, 2), (0, 2)]);
+    bucket.settle(&policy, 7 * HOUR_MS);
+    assert_eq!(bucket.ranges(0), [(0, 2)]);
+}

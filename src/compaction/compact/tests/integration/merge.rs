@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 
 use common::{Data, bury, edit, float, id, int, labels, meaning, read, write};
 use koios_block::Block;
+use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
 use koios_chunk::{IntHistogram, StoredValue};
 use koios_compact::{CompactError, MergeOptions, delete_from_block, merge_blocks};
-use koios_model::{Matcher, is_stale, stale_nan};
+use koios_model::{Matcher, ReplicaSlot, is_stale, stale_nan};
 use proptest::prelude::*;
 
 fn merged(blocks: &[Block], dir: &std::path::Path, n: u64) -> Option<Block> {
@@ -208,4 +209,27 @@ fn a_deletion_takes_every_downsampled_window_that_it_touches() {
     let number = block.index().select(&only_a[0]).unwrap()[0];
     let left = block.read_chunks(number, &block.index().series(number).unwrap().chunks).unwrap();
     assert_eq!(Vec::from_iter(left.iter().map(|chunk| chunk.min_time / 300_000)), [2]);
+}
+
+#[test]
+fn the_first_slot_counts_whichever_blocks_were_merged_before_it_came() {
+    let dir = tempfile::tempdir().unwrap();
+    // Slots 0 and 1 have both scraped at the time 1, and slots 1 and 2 at the time 2.
+    let scrapes = [vec![(1, 10.0)], vec![(1, 30.0), (2, 20.0)], vec![(2, 40.0)]];
+    let block = |slot: usize| {
+        let samples = scrapes[slot].iter().map(|(t, v)| (*t, StoredValue::Float(*v))).collect();
+        let block = write(dir.path(), slot as u64 + 1, (0, 10), &Data::from([("used".into(), samples)]), 120);
+        edit(&block, |thanos| *thanos = ThanosMeta::new(KOIOS_SOURCE, [("replica", &*slot.to_string())]))
+    };
+    let labels = BTreeMap::from([("replica".to_owned(), "0".to_owned())]);
+    let merge = |blocks: &[Block], n| {
+        let options =
+            MergeOptions { labels: Some(labels.clone()), ..MergeOptions::new(dir.path(), id(n), &|| false) };
+        merge_blocks(blocks, &options).unwrap();
+        common::open(dir.path(), id(n))
+    };
+    let early = merge(&[block(1), block(2)], 4);
+    assert_eq!(early.slot(), ReplicaSlot::MERGED);
+    let all = read(&merge(&[early, block(0)], 5));
+    assert_eq!(Vec::from_iter(all["used"].values().map(StoredValue::value)), [10.0, 20.0]);
 }

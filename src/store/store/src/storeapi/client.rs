@@ -32,8 +32,8 @@ use crate::served_block::REPLICA_LABEL;
 use crate::storeapi::api_resources::ApiResource;
 use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, frame_labels, labels_from_pb};
 use crate::storeapi::{
-    PeerAccess, RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest,
-    SidecarSource, VIA_HEADER, WithWarnings, matchers_to_pb,
+    PeerAccess, RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SLOTS_HEADER, STORED_MERGED_SLOT,
+    STORED_SLOT_LABEL, SeriesRequest, SidecarSource, VIA_HEADER, WithWarnings, matchers_to_pb,
 };
 use koios_peer_calls::cancelled_calls::may_cancel;
 use koios_peer_calls::peer_connector::Dialer;
@@ -480,9 +480,12 @@ fn sort_dedup_chunks(chunks: &mut Vec<Chunk>) {
 
 /// Separates the replica slot from the labels of another Koios cluster's series.
 fn extract_replica_slot(labels: Labels, slot_label: Option<&str>) -> (Labels, ReplicaSlot) {
-    let slot = slot_label.and_then(|name| labels.get(name)?.parse::<u8>().ok());
-    match slot.filter(|s| *s < ReplicaSlot::MAX) {
-        Some(slot) => (labels.without(slot_label.as_slice()), ReplicaSlot(slot)),
+    let slot = slot_label.and_then(|name| match labels.get(name)? {
+        STORED_MERGED_SLOT => Some(ReplicaSlot::MERGED),
+        number => number.parse().ok().filter(|number| *number < ReplicaSlot::MAX).map(ReplicaSlot),
+    });
+    match slot {
+        Some(slot) => (labels.without(slot_label.as_slice()), slot),
         None => (labels, ReplicaSlot::FOREIGN),
     }
 }
@@ -517,6 +520,15 @@ mod tests {
     fn request(mint: i64, maxt: i64, name: &str, value: &str) -> SeriesRequest {
         let matchers = vec![Matcher::new(MatchType::Equal, name, value).unwrap()];
         SeriesRequest { mint, maxt, matchers, ..SeriesRequest::default() }
+    }
+
+    #[test]
+    fn the_slots_of_another_cluster_keep_their_order() {
+        let slot = |value| {
+            extract_replica_slot(Labels::from_pairs([(STORED_SLOT_LABEL, value)]), Some(STORED_SLOT_LABEL)).1
+        };
+        assert!(["0", STORED_MERGED_SLOT, "1", "7", "8"].map(slot).is_sorted_by(|a, b| a < b));
+        assert_eq!(STORED_MERGED_SLOT.parse(), Ok(0u8));
     }
 
     #[test]

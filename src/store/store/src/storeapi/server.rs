@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use koios_chunk::{Aggregate, SeriesChunks};
-use koios_model::{Clock, Matcher};
+use koios_model::{Clock, Matcher, ReplicaSlot};
 use koios_proto::thanos as pb;
 use koios_proto::thanos::store_server::{Store, StoreServer};
 use koios_scheduler::request_admission::RequestPermit;
@@ -23,8 +23,8 @@ use crate::series_shard::SeriesShard;
 use crate::storeapi::client_admission::ClientAdmission;
 use crate::storeapi::series_frames::{aggregates_from_pb, chunk_to_pb, frames};
 use crate::storeapi::{
-    ApiSource, ApiSources, ClusterSource, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest, WithWarnings,
-    matchers_from_pb, visited_clusters,
+    ApiSource, ApiSources, ClusterSource, SLOTS_HEADER, STORED_MERGED_SLOT, STORED_SLOT_LABEL, SeriesRequest,
+    WithWarnings, matchers_from_pb, visited_clusters,
 };
 
 /// Maximum number of concurrent requests. Others wait: a single Querier of Thanos sends up to 80.
@@ -191,7 +191,8 @@ impl SeriesResponseOptions {
     fn encode_series(&self, s: SeriesChunks) -> Result<Vec<pb::Series>, Status> {
         let mut labels = s.labels;
         if self.keeps_slots && !s.slot.is_foreign() {
-            labels = labels.with(STORED_SLOT_LABEL, &s.slot.to_string());
+            let slot = if s.slot == ReplicaSlot::MERGED { STORED_MERGED_SLOT } else { &s.slot.to_string() };
+            labels = labels.with(STORED_SLOT_LABEL, slot);
         }
         let chunks = s.chunks.iter().map(|c| chunk_to_pb(c, &self.wanted)).collect::<Result<Vec<_>, _>>();
         let chunks = chunks.map_err(|e| Status::data_loss(format!("{labels}: {e}")))?;

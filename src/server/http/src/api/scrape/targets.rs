@@ -1,6 +1,6 @@
 //! `/api/v1/targets`: the targets of the whole cluster and of external endpoints, each once.
 //!
-//! Several nodes scrape a target, one per replica slot. The entry shows the lowest slot that is up, and
+//! Several nodes hold a target, one per replica slot. The entry shows the lowest slot that is up, and
 //! `scrapers` lists all slots. Targets of external endpoints have no such list. A target that is known but
 //! not scraped has the health `unknown` and an error with the reason (`unscraped`). If a node or an endpoint
 //! does not report, a warning names it.
