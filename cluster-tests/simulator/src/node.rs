@@ -14,7 +14,7 @@ use std::sync::Arc;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::view::known_targets::TargetLearner;
 use koios_cluster::{ClusterView, NodeRecord, NodeState, OwnershipFreeze, Reachability, UnreplicatedTracker};
-use koios_model::{BlockId, Clock, Labels, ManualClock};
+use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot};
 use koios_placement::archived_wals::{ArchiveCoverage, WalOrigins};
 use koios_placement::scrape_handover::HandoverTarget;
 use koios_placement::wal_recovery::RecoveryWatcher;
