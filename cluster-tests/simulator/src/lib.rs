@@ -147,12 +147,13 @@ pub fn killed_after_rolling_restart(seed: u64, nodes: usize, bug: Bug) -> Outcom
     finish(seed, world)
 }
 
-/// Simulates three nodes, of which one is killed while another restarts, so that some of its samples have no second
-/// copy. Results may lack these, but a minute later rules must be evaluated again.
+/// Simulates three nodes, of which one is killed while another restarts and the third stores failed scrapes, so that
+/// some of its samples have no second copy. Results may lack these, but a minute later rules must be evaluated again.
 pub fn killed_during_restart(seed: u64) -> Outcome {
     let node = seed as usize % 3;
     let plan = vec![
-        Planned { at: 100_000, ends: 120_000, fault: Fault::Restart { node } },
+        Planned { at: 90_000, ends: 120_000, fault: Fault::Restart { node } },
+        Planned { at: 90_000, ends: 115_000, fault: Fault::Blind { node: (node + 2) % 3 } },
         Planned { at: 110_000, ends: 400_000, fault: Fault::Crash { node: (node + 1) % 3, on_ack: false } },
     ];
     let mut world = World::drawn(seed, Shape { first: 3, nodes: 3, zones: 1 }, plan);

@@ -308,7 +308,7 @@ impl Process {
 
     /// Times of the samples of a series in the head.
     pub fn head_times(&self, series: u16, range: (Ms, Ms)) -> impl Iterator<Item = Ms> + '_ {
-        let slots = (series, ReplicaSlot(0))..=(series, ReplicaSlot(ReplicaSlot::MAX));
+        let slots = (series, ReplicaSlot(0))..=(series, ReplicaSlot::FOREIGN);
         self.head.range(slots).flat_map(move |(_, c)| c.range(range.0..=range.1)).map(|(t, _)| *t)
     }
 

@@ -173,7 +173,7 @@ impl Process {
     fn chunks(&self, data: &BlockData, series: &[u16], range: (Ms, Ms), answer: &mut FragmentResponse) {
         let mut found = Vec::new();
         for s in series {
-            for (key, samples) in data.range((*s, ReplicaSlot(0))..=(*s, ReplicaSlot(ReplicaSlot::MAX))) {
+            for (key, samples) in data.range((*s, ReplicaSlot(0))..=(*s, ReplicaSlot::FOREIGN)) {
                 let mut columns = SampleColumns::default();
                 samples.range(range.0..=range.1).for_each(|(t, v)| columns.push(*t, *v));
                 if !columns.is_empty() {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use koios_model::ReplicaSlot;
 use koios_placement::scrape_handover::{HandoverAction, HandoverTarget};
 use koios_placement::scrape_turns::{
-    OfferReply, Progress, ScrapeTiming, ScrapeTurns, TargetNodes, Turn, TurnAction,
+    OfferReply, Progress, ScrapePriority, ScrapeTiming, ScrapeTurns, TargetNodes, TurnAction,
 };
 
 use super::ingest::Waiting;
@@ -18,7 +18,7 @@ const OFFER_MS: Ms = 1_500;
 /// A message about one scrape.
 #[derive(Clone, Copy, Debug)]
 pub enum ScrapeMsg {
-    Inquiry(Turn),
+    Inquiry(ScrapePriority),
     Progress(Progress),
     Offer(ReplicaSlot, bool),
     Reply(OfferReply),

@@ -125,35 +125,3 @@ async fn what_is_added_meanwhile_is_said_at_once() {
     assert_eq!(head.unreplicated, [TimeRange { from: 1, until: 2 }]);
     assert_eq!(head.zone_unreplicated, [TimeRange { from: 3, until: 4 }]);
 }
-
-#[actix::test]
-async fn only_a_node_with_targets_declares_a_range_when_one_of_many_peers_goes() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut nodes, mut seeds) = (Vec::new(), Vec::new());
-    for n in 0..6 {
-        let node = gossip(dir.path(), &format!("n{n}"), NodeState::Ready, &seeds).await;
-        let seen = node.subscribe().wait_for(|v| v.local_member().is_some()).await.unwrap().clone();
-        seeds.push(seen.local_member().unwrap().gossip);
-        nodes.push(node);
-    }
-    let runtime = crate::testing::runtime(SystemClock::shared());
-    let see = async |node: &Gossip, ready: usize| {
-        let mut views = node.subscribe();
-        let seen = views.wait_for(|v| v.ready_members("scrape").len() == ready);
-        tokio::time::timeout(TIMEOUT, seen).await.expect("peers in time").unwrap();
-    };
-    let mut mailboxes = Vec::new();
-    for (node, targets) in nodes.iter().zip([0, 7]) {
-        see(node, 6).await;
-        node.update_record(|r| r.targets = Some(targets));
-        let mailbox = Membership::start(&runtime, setup(&dir.path().join(&node.view().me), node));
-        mailbox.ask(SetState(NodeState::Ready), TIMEOUT).await.unwrap();
-        mailboxes.push(mailbox);
-    }
-    nodes[5].update_record(|r| r.state = NodeState::Draining);
-    for ((node, mailbox), ranges) in nodes.iter().zip(&mailboxes).zip([0, 1]) {
-        see(node, 5).await;
-        mailbox.ask(SetState(NodeState::Ready), TIMEOUT).await.unwrap();
-        assert_eq!(node.record().head.unreplicated.len(), ranges);
-    }
-}

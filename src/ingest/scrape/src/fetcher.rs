@@ -134,11 +134,12 @@ impl Fetcher {
                 .header(TIMEOUT_HEADER, (target.timeout_ms as f64 / 1000.0).to_string());
             // An idle connection counts until one has turned out to be dead.
             contact.set_connected(std::mem::take(&mut is_first));
-            let sent = tokio::time::Instant::now();
+            let sent_ns = self.clock.mono_ns();
             let response = contact.watch(client.send(request)).await;
             contact.set_connected(response.is_ok());
+            let waited = Duration::from_nanos(self.clock.mono_ns().saturating_sub(sent_ns));
             match response {
-                Err(e) if e.is_timeout() && sent.elapsed() >= self.silence_max / 2 => {}
+                Err(e) if e.is_timeout() && waited >= self.silence_max / 2 => {}
                 response => return response.map_err(|e| reason(&e)),
             }
         }

@@ -56,10 +56,6 @@ pub(crate) struct SentTimes {
 }
 
 impl SentTimes {
-    pub fn newest(&self) -> i64 {
-        self.newest.map_or(i64::MIN, |run| run.last)
-    }
-
     pub fn insert(&mut self, t: i64) -> Arrival {
         let Some(newest) = &mut self.newest else {
             self.newest = Some(Run::at(t));

@@ -16,7 +16,7 @@ use super::Queue;
 use super::references::References;
 use super::sent_times::SentTimes;
 use crate::drops::Omission;
-use crate::records::{Sample, source_of};
+use crate::records::source_of;
 use crate::request::encode_labels;
 use crate::status::Kind;
 

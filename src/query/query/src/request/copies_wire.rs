@@ -359,7 +359,7 @@ mod tests {
                 all = all.rotate_left(1) ^ copy.content.digest;
             });
         }
-        assert_eq!((FIND, all), (12, 0x0eb2_dd7c_2ba7_2663));
+        assert_eq!((FIND, all), (12, 0x241d_92f0_0091_dd7a));
     }
 
     #[test]

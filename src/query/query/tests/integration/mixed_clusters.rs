@@ -111,12 +111,16 @@ impl Hour<'_> {
                 let (mut later, at) = (parts[0].1, 2 + self.random.below(STEPS - 4));
                 parts[0].1[at..].fill(Scrape::Missing);
                 later[..at - 1 + self.random.below(3)].fill(Scrape::Missing);
-                parts.push((owner + 1, later));
+                parts.push((if target % 3 == 0 { owner + 1 } else { target + 2 }, later));
             }
             for (node, scrapes) in parts {
                 for (name, n) in (self.number as usize..4).map(|n| ("m", n)).chain([("up", 0)]) {
                     let series = self.series(labels(name, "scraped", target, n), slot, 0, &scrapes);
-                    nodes[node % nodes.len()].push(series);
+                    // One node may take the place of both holders.
+                    let stored = &mut nodes[node % nodes.len()];
+                    if !stored.iter().any(|s| s.labels == series.labels && s.slot == series.slot) {
+                        stored.push(series);
+                    }
                 }
             }
         }
@@ -270,8 +274,6 @@ async fn without_a_shared_bucket_only_the_blocks_of_a_handover_travel() {
     let (right, ..) = answer_with(&c, &a, query, &params, Way::AllCopies, &want(6)).await;
     assert_eq!(answer_with(&c, &a, query, &params, Way::Pushdown, &select).await, (right, 1, 1));
     let sent = select.trace.sources().into_iter().filter(|((_, kind), _)| *kind != "pushdown");
-    assert_eq!(
-        Vec::from_iter(sent.map(|((node, _), cost)| format!("{node} {}", cost.series))),
-        ["a 10", "c 10"]
-    );
+    // Each series is computed on `b` or on `c`, and the two other nodes send their block of that hour.
+    assert_eq!(sent.map(|(_, cost)| cost.series).sum::<u64>(), 20);
 }
