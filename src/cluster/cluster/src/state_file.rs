@@ -1,4 +1,4 @@
-//! Reads the JSON files in which a node keeps its state.
+//! Reads and writes the JSON files in which a node keeps its state.
 //!
 //! A node starts without a file that it cannot read, and soon writes a new one. So the old one first gets a second name,
 //! under which it stays until the operator deletes it. `/cluster` shows it meanwhile.
@@ -8,9 +8,11 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::Problem;
+use crate::join::identity::{replace_file, state_error};
+use crate::{ClusterError, Problem};
 
 const SUFFIX: &str = "unreadable";
 
@@ -24,6 +26,26 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     let kept = set_aside(path);
     tracing::error!(file = %path.display(), err = %error, kept = %kept.display(), "cannot read a state file; going on without it");
     None
+}
+
+/// Replaces a file, and returns its size in bytes. Blocks. A failure is logged, so a caller that goes on may drop it.
+///
+/// # Errors
+/// When the file cannot be written.
+pub fn write(path: &Path, content: &impl Serialize) -> Result<usize, ClusterError> {
+    let json = serde_json::to_string(content).map_err(|e| state_error(path, &e.to_string()));
+    let written = json.and_then(|json| replace_file(path, &json).map(|()| json.len()));
+    log_write(path, written.as_ref().err());
+    written
+}
+
+pub(crate) fn log_write(path: &Path, error: Option<&impl std::fmt::Display>) {
+    koios_telemetry::log_state!(
+        advice: "make the storage directory writable. Until then, a restart loses this state",
+        error,
+        "cannot save a state file",
+        file = path.display()
+    );
 }
 
 /// Returns the second name. The same file always gets the same one. A link needs neither space nor the right to read.
@@ -48,7 +70,6 @@ pub fn problem(node: &str, dir: &Path) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::join::identity::replace_file;
 
     #[test]
     fn a_file_that_cannot_be_read_outlasts_the_next_write_and_is_shown() {

@@ -51,12 +51,7 @@ impl StateFile {
     }
 
     fn finish(&self, version: u64, error: Option<std::io::Error>) {
-        koios_telemetry::log_state!(
-            advice: "make the storage directory writable. Until then, a restart loses this state",
-            error.as_ref(),
-            "cannot save a state file",
-            file = self.path.display()
-        );
+        crate::state_file::log_write(&self.path, error.as_ref());
         self.outcome.send_replace(Outcome { version, error: error.map(|e| e.to_string()) });
     }
 }

@@ -25,7 +25,8 @@
 //! `legacy` lists the name, the kind and the request of every call that nodes of version 0.1.0 know. The calls that
 //! the HTTP API sends are declared in `api_calls`. Handlers are registered before the gRPC server starts.
 //!
-//! No subject calls all peers at intervals: what every node must know of every other one is a `Report`.
+//! No subject calls all peers at intervals: what every node must know of every other one is a `Report`. `PeerStates` uses
+//! reports to follow state that all nodes merge.
 //!
 //! Knows nothing of queries: `QueryService` serves them.
 
@@ -43,6 +44,7 @@ mod health_schedule;
 mod legacy;
 pub mod peer_auth;
 pub mod peer_connector;
+mod peer_states;
 pub mod protocol;
 mod registry;
 mod reports;
@@ -55,6 +57,7 @@ pub use call_batches::CallStreams;
 pub use channels::ChannelPurpose;
 pub use clients::{CallError, PeerClients, continue_request};
 pub use coalescing_stream::CoalescingStream;
+pub use peer_states::PeerStates;
 pub use registry::{Frames, PeerCalls};
 pub use reports::{NodeReports, Report};
 pub use server::{Addressee, PeerService, QueryService, ReplicaWriter, Replies, WRITES_MAX, sender};

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use koios_cluster::error::ClusterError;
-use koios_cluster::join::identity::replace_file;
 use koios_cluster::state_file;
 
 /// How long a deletion is known, milliseconds. Longer than peers remember a dead node.
@@ -205,7 +204,7 @@ impl DeletionLog {
         let mut content = self.content.clone();
         content.make_room(&entry.deletion, settled_until_ms);
         content.insert(entry);
-        replace_file(&self.path, &serde_json::to_string(&content).unwrap_or_default())?;
+        state_file::write(&self.path, &content)?;
         (self.content, self.revision) = (content, self.revision + 1);
         Ok(())
     }
@@ -294,7 +293,7 @@ impl DeletionLog {
             return Ok(());
         }
         self.revision += 1;
-        replace_file(&self.path, &serde_json::to_string(&self.content).unwrap_or_default())
+        state_file::write(&self.path, &self.content).map(drop)
     }
 }
 

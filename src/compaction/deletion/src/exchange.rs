@@ -4,13 +4,12 @@
 //! ready, before peers read its data and before it cuts a block. Later it asks each peer that reports another list than
 //! last time, because it may have been cut off. A list travels only when it has changed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::Member;
 use koios_node_storage::BlockStorage;
-use koios_peer_calls::{PeerCalls, Report};
+use koios_peer_calls::{CallError, PeerCalls, PeerStates, Report};
 use koios_placement::KnownDeletion;
 use serde::{Deserialize, Serialize};
 
@@ -83,36 +82,21 @@ impl Deletions {
         self.setup.peers.reports().publish(Some(&own));
     }
 
-    /// Takes the lists of the living peers. `seen` has the summary of each one's last list. Returns whether all answered.
-    async fn request_lists(&self, seen: &mut BTreeMap<String, ListSummary>) -> bool {
-        let view = self.setup.gossip.view();
-        seen.retain(|name, _| view.members.contains_key(name));
+    /// Takes the lists of the living peers that have changed. Returns whether all answered.
+    async fn request_lists(&self, seen: &mut PeerStates<ListSummary>) -> bool {
+        let (view, peers) = (self.setup.gossip.view(), &self.setup.peers);
+        let own = &summary(self.log.lock().all());
         // A node that starts needs the present lists, and a report may be some seconds old.
-        let (is_caught_up, own) = (*self.caught_up.borrow(), summary(self.log.lock().all()));
-        let is_seen = |peer: &Member| {
-            let Some(seen) = seen.get(&peer.name) else {
-                return is_caught_up && self.setup.peers.reports().get(peer).as_ref() == Some(&own);
-            };
-            !is_caught_up || self.setup.peers.reports().get(peer).as_ref() == Some(seen)
-        };
-        let requests =
-            Vec::from_iter(
-                view.living_peers().filter(|peer| !is_seen(peer)).map(|peer| {
-                    let known = seen.get(&peer.name).unwrap_or(&own).clone();
-                    async move {
-                        (peer, self.setup.peers.call::<ListCall>(peer, &known, LIST_TIMEOUT).await, known)
-                    }
-                }),
-            );
-        let responses = futures::future::join_all(requests).await;
-        let have_all_responded = responses.iter().all(|(_, response, _)| response.is_ok());
-        for (peer, response, known) in responses {
-            let Ok(list) = response else { continue };
-            seen.insert(peer.name.clone(), list.as_ref().map_or(known, |list| summary(list.iter())));
-            if let Some(list) = list.filter(|list| !list.is_empty()) {
+        let is_caught_up = *self.caught_up.borrow();
+        let fetch = |peer: Arc<Member>, reported: Option<ListSummary>| async move {
+            if !(is_caught_up && reported.as_ref() == Some(own))
+                && let Some(list) = peers.call::<ListCall>(&peer, own, LIST_TIMEOUT).await?
+            {
                 self.log.learn(list);
             }
-        }
+            Ok::<(), CallError>(())
+        };
+        let have_all_responded = seen.fetch_changed(&view, peers.reports(), usize::MAX, fetch).await;
         self.publish_summary();
         have_all_responded
     }
@@ -129,7 +113,7 @@ impl Deletions {
 
     async fn run(self: Arc<Self>, waits: bool) {
         let BlockStorage { clock, cutting, .. } = &*self.storage.blocks;
-        let mut seen = BTreeMap::new();
+        let mut seen = PeerStates::default();
         if !*self.caught_up.borrow() {
             let no_cut = cutting.lock().await;
             self.fetch_lists(waits, &mut seen).await;
@@ -151,7 +135,7 @@ impl Deletions {
         }
     }
 
-    async fn fetch_lists(&self, waits: bool, seen: &mut BTreeMap<String, ListSummary>) {
+    async fn fetch_lists(&self, waits: bool, seen: &mut PeerStates<ListSummary>) {
         if waits {
             tokio::select! {
                 () = self.setup.gossip.first_peer() => {}

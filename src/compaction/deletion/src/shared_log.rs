@@ -23,8 +23,8 @@ impl SharedLog {
     }
 
     pub fn learn(&self, deletions: Vec<KnownDeletion>) {
-        let saved = self.lock().learn(deletions, self.clock.now_ms());
-        koios_telemetry::log_state!(saved.err(), "could not save which series the other nodes deleted");
+        // Without the file they come again after a restart.
+        let _ = self.lock().learn(deletions, self.clock.now_ms());
     }
 }
 

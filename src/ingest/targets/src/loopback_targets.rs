@@ -4,14 +4,12 @@
 //! ownership needs no rule of its own. The claims are a `Report`, and are saved in `cluster/loopback-claims.json`. A node
 //! that advertises a loopback address has all its peers on its machine, and changes nothing.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use koios_cluster::join::identity::replace_file;
 use koios_cluster::view::known_targets::machine_bound_key;
 use koios_cluster::{ClusterView, Problem, state_file};
 use koios_config::ScrapeConfig;
-use koios_peer_calls::{NodeReports, Report};
+use koios_peer_calls::{NodeReports, PeerStates, Report};
 use koios_placement::loopback_claims::{
     LoopbackClaims, LoopbackUse, Machines, has_file_on_machine, share_machine,
 };
@@ -39,8 +37,7 @@ pub struct LoopbackTargets {
     claims: LoopbackClaims,
     /// The claims that are saved and published.
     published: Option<LoopbackClaims>,
-    /// Generation and version of the last report of each peer that was merged.
-    merged: BTreeMap<String, (u64, u64)>,
+    merged: PeerStates<ClaimsReport>,
     /// Since when the report of some peer is missing.
     waiting_since_ms: Option<i64>,
 }
@@ -54,7 +51,7 @@ impl LoopbackTargets {
             file,
             claims: saved.unwrap_or_default(),
             published: None,
-            merged: BTreeMap::new(),
+            merged: PeerStates::default(),
             waiting_since_ms: None,
         }
     }
@@ -70,17 +67,11 @@ impl LoopbackTargets {
         // A node that knows claims is waiting for its address, as during the start of its machine.
         let has_claims = self.claims != LoopbackClaims::default();
         let me = view.local_member().filter(|me| has_claims || !me.record.rpc.ip().is_loopback())?;
-        self.merged.retain(|name, _| view.members.contains_key(name));
         let mut is_waiting = false;
-        for peer in view.living_peers() {
-            let Some(version) = reports.version::<ClaimsReport>(peer).map(|v| (peer.generation, v)) else {
-                is_waiting |= !share_machine(me, peer);
-                continue;
-            };
-            if self.merged.insert(peer.name.clone(), version) != Some(version)
-                && let Some(ClaimsReport(claims)) = reports.get(peer)
-            {
-                self.claims.merge(claims);
+        for (peer, report) in self.merged.changed(view, reports, usize::MAX) {
+            match report {
+                Some(ClaimsReport(claims)) => self.claims.merge(claims),
+                None => is_waiting |= !share_machine(me, &peer),
             }
         }
         self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));
@@ -126,11 +117,8 @@ impl LoopbackTargets {
         if self.published.as_ref() == Some(&self.claims) {
             return;
         }
-        if self.claims != LoopbackClaims::default()
-            && let Err(why) =
-                replace_file(&self.file, &serde_json::to_string(&self.claims).unwrap_or_default())
-        {
-            tracing::warn!(err = %why, "cannot save which machines the loopback targets belong to");
+        if self.claims != LoopbackClaims::default() {
+            let _ = state_file::write(&self.file, &self.claims);
         }
         reports.publish(Some(&ClaimsReport(self.claims.clone())));
         self.published = Some(self.claims.clone());

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::assignment::RuleGroups;
 use crate::group_report::group_report;
 use crate::node_rules::NodeRules;
-use crate::stored::{StoreRules, StoreRulesError};
+use crate::stored::{FetchRules, StoreRules, StoreRulesError};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -240,6 +240,10 @@ impl NodeRules {
         calls.reports().publish_from(move || Some(rules.progress_report()));
         let rules = self.clone();
         calls.register_blocking::<RuleStatus>(move |request| Ok(rules.status_page(&request)));
+        let rules = self.clone();
+        calls.register_blocking::<FetchRules>(move |()| Ok(rules.stored.current().as_ref().clone()));
+        let rules = self.clone();
+        calls.reports().publish_from(move || Some(rules.stored.digest()));
         let rules = self.clone();
         calls.register::<StoreRules, _>(move |change| rules.clone().store_for_peer(change));
     }

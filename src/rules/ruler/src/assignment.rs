@@ -1,6 +1,6 @@
 //! Learns which rule groups the peers know and how far they are, and gives the groups their owners.
 //!
-//! Progress comes with the reports of the peers. A peer is called when its list of groups or its stored rules have changed,
+//! Progress comes with the reports of the peers. A peer is called when its list of groups has changed,
 //! for some seconds after this node's have, and always if it has no report. A node that has no rules and takes none through
 //! the API calls no peer. Nodes of versions without rules do not respond, and so own nothing.
 
@@ -14,6 +14,7 @@ use koios_rules::assignment::{ClusterGroups, GroupProgress, GroupsReport};
 use serde::{Deserialize, Serialize};
 
 use crate::node_rules::NodeRules;
+use crate::stored::StoredDigest;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that is not ejected has answered some node within about this time, nanoseconds.
@@ -29,6 +30,9 @@ koios_peer_calls::peer_call! {
 pub struct GroupsRequest {
     /// The revision of the node's list that the caller has.
     have: Option<u64>,
+    /// The caller fetches the stored rules by themselves. Versions up to 0.3.0 need them in the response.
+    #[serde(default)]
+    without_stored: bool,
 }
 
 /// The progress of the groups that a node evaluates, and the revision of its list.
@@ -42,24 +46,23 @@ impl Report for ProgressReport {
 impl NodeRules {
     /// One assignment. `cluster` has what earlier ones have learned.
     pub async fn assign(&self, cluster: &mut ClusterGroups) {
+        if self.accepts_changes {
+            self.fetch_stored().await;
+        }
         let view = self.gossip.view();
         let takes_part = self.accepts_changes || !self.sources.known().groups.is_empty();
         let peers = view.members.values().filter(|m| takes_part && m.name != view.me && m.can_answer());
         let is_reloading = cluster.is_reloading(&self.sources.known().groups, self.clock.mono_ns());
         let called = Vec::from_iter(peers.filter(|peer| is_reloading || !self.take_report(cluster, peer)));
         let calls = called.into_iter().map(|peer| {
-            let request = GroupsRequest { have: cluster.revision_of(peer) };
+            let without_stored = self.peers.reports().version::<StoredDigest>(peer).is_some();
+            let request = GroupsRequest { have: cluster.revision_of(peer), without_stored };
             async move { (peer, self.peers.call::<RuleGroups>(peer, &request, CALL_TIMEOUT).await) }
         });
         for (peer, response) in futures::future::join_all(Vec::from_iter(calls)).await {
             let Ok(mut report) = response else { continue };
             if let Some(stored) = report.stored.take().filter(|_| self.accepts_changes) {
-                let merged = self.stored.merge(stored, false).await;
-                koios_telemetry::log_state!(
-                    merged.err(),
-                    "cannot take the stored rules of a peer",
-                    node = peer.name
-                );
+                self.take_stored(peer, stored).await;
             }
             cluster.record_answer(peer, report, self.clock.mono_ns());
         }
@@ -109,7 +112,7 @@ impl NodeRules {
         }
         progress.extend(self.progress());
         GroupsReport {
-            stored: is_new.then(|| self.stored.current().as_ref().clone()),
+            stored: (is_new && !request.without_stored).then(|| self.stored.current().as_ref().clone()),
             ..GroupsReport::new(known.revision, &known.groups, &progress, is_new)
         }
     }

@@ -1,28 +1,42 @@
-//! Keeps the rules that came through the API in `cluster/rules.json` and in a shared bucket.
+//! Keeps the rules that came through the API in `cluster/rules.json`, on the peers and in a shared bucket.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
-use koios_cluster::join::identity::replace_file;
+use koios_cluster::{Member, state_file};
 use koios_model::Clock;
 use koios_node_storage::bucket_mirror::{BucketMirror, MirroredContent, parse_or_default};
 use koios_node_storage::{BlockStorage, StorageError};
-use koios_peer_calls::CallError;
+use koios_peer_calls::{CallError, PeerStates, Report};
 use koios_rules::RuleError;
 use koios_rules::stored_rules::StoredRules;
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
+use crate::node_rules::NodeRules;
 use crate::sources::RuleSources;
 
 /// Name of the file, and of the object in the bucket.
 pub const STORED_FILE: &str = "rules.json";
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 koios_peer_calls::peer_call! {
     /// Saves a change of the stored rules.
     pub StoreRules = Action("stored_rules", StoredRules) -> ();
+    /// All stored rules of a node.
+    pub(crate) FetchRules = Read("all_stored_rules", ()) -> StoredRules;
+}
+
+/// Equal on nodes that have the same stored rules.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredDigest(u64);
+
+impl Report for StoredDigest {
+    const NAME: &'static str = "stored_rules";
 }
 
 /// Why a change of the stored rules is not acknowledged.
@@ -50,6 +64,8 @@ pub struct RuleStore {
     /// Locked for a whole change.
     path: Mutex<PathBuf>,
     rules: ArcSwap<StoredRules>,
+    digest: Mutex<StoredDigest>,
+    taken: tokio::sync::Mutex<PeerStates<StoredDigest>>,
     sources: Arc<RuleSources>,
     clock: Arc<dyn Clock>,
 }
@@ -58,18 +74,32 @@ impl RuleStore {
     /// Reads the file. A damaged one is kept under another name, and the rules come back from the peers.
     pub fn open(storage: &Path, sources: Arc<RuleSources>, clock: Arc<dyn Clock>) -> Arc<Self> {
         let path = storage.join("cluster").join(STORED_FILE);
-        let mut error = None;
-        let read = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice::<StoredRules>(&text)?));
-        if let Some(why) = read.as_ref().err().filter(|e| e.kind() != std::io::ErrorKind::NotFound) {
-            // A file that cannot be opened can still be renamed.
-            let kept = path.with_extension("damaged");
-            let _ = std::fs::copy(&path, &kept).map(drop).or_else(|_| std::fs::rename(&path, &kept));
-            let what = format!("{why}. If no other node has these rules, store them again");
-            error = Some(Err(RuleError { file: path.display().to_string(), what }));
-        }
-        let rules = read.unwrap_or_default();
-        sources.set_stored(rules.texts().into_iter().map(Ok).chain(error));
-        Arc::new(Self { path: path.into(), rules: ArcSwap::from_pointee(rules), sources, clock })
+        let has_file = path.exists();
+        let rules = state_file::read(&path);
+        let what = "it cannot be read. If no other node has these rules, store them again".to_owned();
+        let error =
+            (has_file && rules.is_none()).then(|| RuleError { file: path.display().to_string(), what });
+        let store = Self {
+            path: path.into(),
+            rules: ArcSwap::default(),
+            digest: StoredDigest(0).into(),
+            taken: Default::default(),
+            sources,
+            clock,
+        };
+        store.set(rules.unwrap_or_default(), error);
+        Arc::new(store)
+    }
+
+    fn set(&self, rules: StoredRules, error: Option<RuleError>) {
+        let (digest, texts) = (StoredDigest(rules.digest()), rules.texts());
+        self.rules.store(Arc::new(rules));
+        *self.digest.lock() = digest;
+        self.sources.set_stored(texts.into_iter().map(Ok).chain(error.map(Err)));
+    }
+
+    pub(crate) fn digest(&self) -> StoredDigest {
+        *self.digest.lock()
     }
 
     /// Keeps the rules in the shared bucket, and takes those that are there.
@@ -103,17 +133,36 @@ impl RuleStore {
             let mut merged = StoredRules::clone(&store.current());
             merged.merge(other, store.clock.now_ms());
             if merged != *store.current() {
-                match replace_file(&path, &merged.to_json()) {
-                    Err(e) if must_save => return Err(StoreRulesError::Save(e.into())),
-                    Err(e) => tracing::warn!(err = %e, "cannot save the stored rules; they are evaluated"),
-                    Ok(()) => {}
+                if let Err(why) = state_file::write(&path, &merged)
+                    && must_save
+                {
+                    return Err(StoreRulesError::Save(why.into()));
                 }
-                store.rules.store(Arc::new(merged));
-                store.sources.set_stored(store.current().texts().into_iter().map(Ok));
+                store.set(merged, None);
             }
             Ok(())
         };
         koios_scheduler::compute(merge).await?
+    }
+}
+
+impl NodeRules {
+    /// Takes the changes that this node has missed. Peers without a report send theirs with their groups.
+    pub(crate) async fn fetch_stored(&self) {
+        let fetch = |peer: Arc<Member>, reported: Option<StoredDigest>| async move {
+            if reported.is_some_and(|digest| digest != self.stored.digest()) {
+                let rules = self.peers.call::<FetchRules>(&peer, &(), FETCH_TIMEOUT).await?;
+                self.take_stored(&peer, rules).await;
+            }
+            Ok::<(), CallError>(())
+        };
+        let mut taken = self.stored.taken.lock().await;
+        taken.fetch_changed(&self.gossip.view(), self.peers.reports(), usize::MAX, fetch).await;
+    }
+
+    pub(crate) async fn take_stored(&self, peer: &Member, rules: StoredRules) {
+        let merged = self.stored.merge(rules, false).await;
+        koios_telemetry::log_state!(merged.err(), "cannot take the stored rules of a peer", node = peer.name);
     }
 }
 

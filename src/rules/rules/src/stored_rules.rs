@@ -225,6 +225,11 @@ impl StoredRules {
         self.namespaces().into_iter().map(text).collect()
     }
 
+    /// Equal for equal sets.
+    pub fn digest(&self) -> u64 {
+        xxhash_rust::xxh64::xxh64(self.to_json().as_bytes(), 0)
+    }
+
     /// The form on disk. Equal sets give equal texts.
     pub fn to_json(&self) -> String {
         json!(self).to_string()

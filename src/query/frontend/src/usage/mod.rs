@@ -1,6 +1,6 @@
 //! Keeps this node's record of which metrics are read: in the file `metric-usage.json`, and on the peers.
 //!
-//! Each node takes the record of one peer after the other, so that little is lost with a disk. `report` asks all of them.
+//! Each node takes the changed records of its peers, one after the other, so that little is lost with a disk. `report` asks all of them.
 
 mod cost;
 pub mod report;
@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::Member;
+use koios_cluster::{Member, state_file};
 use koios_metric_usage::UsageRecord;
-use koios_model::atomic_file;
-use koios_peer_calls::{CallError, Json, PeerCalls};
+use koios_peer_calls::{CallError, Json, PeerCalls, PeerStates, Report};
 use koios_runtime::Tasks;
+use serde::{Deserialize, Serialize};
 
 use crate::frontend::Frontend;
 
@@ -29,13 +29,20 @@ koios_peer_calls::peer_call! {
     Usage = Read("metric_usage", Option<String>) -> Json<UsageRecord>;
 }
 
+/// Changes with the record of a node.
+#[derive(Serialize, Deserialize)]
+struct UsageRevision(u64);
+
+impl Report for UsageRevision {
+    const NAME: &'static str = "metric_usage";
+}
+
 impl Frontend {
     /// Reads the file, answers peers, and starts the loops that save and exchange the record. `has_run_before` says that
     /// the storage directory is not new.
     pub fn keep_usage(self: &Arc<Self>, tasks: &Tasks, calls: &PeerCalls, has_run_before: bool) {
         let (path, now_ms) = (self.settings.dir.join(FILE), self.clock.now_ms());
-        let saved =
-            std::fs::read(&path).ok().and_then(|text| serde_json::from_slice::<UsageRecord>(&text).ok());
+        let saved: Option<UsageRecord> = state_file::read(&path);
         // An earlier version has answered queries without a record, or the file is damaged.
         self.querier.usage().merge(&UsageRecord::begun(now_ms, has_run_before && saved.is_none()), now_ms);
         self.querier.usage().merge(&saved.unwrap_or_default(), now_ms);
@@ -60,39 +67,26 @@ impl Frontend {
         loop {
             let (revision, mut pauses) = (self.querier.usage().revision(), 1);
             if saved != Some(revision) {
+                self.querier.coordinator().peers.reports().publish(Some(&UsageRevision(revision)));
                 let (querier, path) = (self.querier.clone(), path.clone());
-                let write = move || {
-                    let text = serde_json::to_vec(&querier.usage().copy(None)).unwrap_or_default();
-                    (text.len(), atomic_file::write(&path, &text))
-                };
-                let Ok((bytes, written)) = tokio::task::spawn_blocking(write).await else {
-                    tokio::time::sleep(SAVE_PAUSE).await;
-                    continue;
-                };
-                koios_telemetry::log_state!(
-                    written.as_ref().err(),
-                    "cannot save which metrics are read, will retry"
-                );
-                saved = written.is_ok().then_some(revision);
-                pauses += (bytes / BYTES_PER_PAUSE) as u32;
+                let write = move || state_file::write(&path, &querier.usage().copy(None));
+                if let Ok(Ok(bytes)) = tokio::task::spawn_blocking(write).await {
+                    saved = Some(revision);
+                    pauses += (bytes / BYTES_PER_PAUSE) as u32;
+                }
             }
             tokio::time::sleep(SAVE_PAUSE * pauses).await;
         }
     }
 
     async fn exchange_usage(self: Arc<Self>) {
-        let mut round = 0;
+        let mut taken = PeerStates::<UsageRevision>::default();
+        let (frontend, reports) = (&*self, self.querier.coordinator().peers.reports());
         loop {
             tokio::time::sleep(EXCHANGE_INTERVAL).await;
-            let view = self.querier.view();
-            let peers = Vec::from_iter(view.peers().filter(|peer| peer.can_answer()));
-            // Nodes begin with their successors, so that each record is taken about once in a round.
-            let successor = peers.iter().filter(|peer| peer.name < view.me).count();
-            if let Some(peer) = peers.get((successor + round) % peers.len().max(1)) {
-                // The next report names a peer that does not answer.
-                let _ = self.take_usage(peer, None).await;
-            }
-            round += 1;
+            let fetch = |peer: Arc<Member>, _| async move { frontend.take_usage(&peer, None).await };
+            // One record in a round, because it may be large.
+            taken.fetch_changed(&self.querier.view(), reports, 1, fetch).await;
         }
     }
 
