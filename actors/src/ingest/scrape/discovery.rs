@@ -18,28 +18,28 @@ use koios_cluster::{ClusterView, NodeProblems, Problem};
 use koios_config::{GlobalConfig, ScrapeConfig};
 use koios_kubernetes::operator::{OperatorObjects, OperatorOptions};
 use koios_notifier::Notifier;
-use koios_placement::loopback_claims::{LoopbackUse, Machines};
+use koios_placement::loopback_claims::LoopbackUse;
 use koios_runtime::until_tick;
-use koios_scrape::{TargetCache, group_list};
+use koios_scrape::group_list;
 use koios_targets::failing_scrapes::FailingScrapes;
-use koios_targets::loopback_targets::{self, LoopbackTargets, LoopbackUses};
+use koios_targets::job_versions::JobVersions;
+use koios_targets::loopback_targets::{self, LoopbackTargets};
 use koios_targets::scrape_jobs::{ScrapeJobs, own_group};
 use koios_targets::scrape_metrics::{NOTIFY, SCRAPE};
 use koios_targets::sources::alertmanager_discovery::AlertmanagerDiscovery;
-use koios_targets::sources::job_sources::{DiscoveredGroups, JobSources};
+use koios_targets::sources::job_sources::DiscoveredGroups;
 use koios_targets::{SharedSources, TargetKnowledge};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::pool::{self, ScrapePool, SetJobTargets, StopPool};
+use super::discovered_job::DiscoveredJob;
+use super::pool::StopPool;
 use super::pool_setup::PoolSetup;
-use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
+use crate::actix_ext::{BoundedMessage, ExitGuard};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 8;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a changed job goes on as it was while a new source has not answered, so that no series ends meanwhile.
-const PENDING_NS: u64 = 15_000_000_000;
 
 /// Dependencies of discovery.
 #[derive(Clone)]
@@ -62,24 +62,10 @@ pub struct DiscoverySetup {
     pub notifier: Arc<Notifier>,
     /// Gets the failures of sources, for `/cluster`.
     pub problems: Arc<NodeProblems>,
+    /// Decides which targets give way to other versions of their job.
+    pub versions: Arc<Mutex<JobVersions>>,
     /// The directory with the state of the cluster.
     pub state_dir: PathBuf,
-}
-
-struct DiscoveredJob {
-    sources: JobSources,
-    mailbox: Mailbox<ScrapePool>,
-    supervisor: Supervisor,
-    cache: TargetCache,
-    /// What the pool got last.
-    last: Option<DiscoveredGroups>,
-    posted_restarts: u64,
-    pending_until_ns: u64,
-    /// Hashes of the targets that the pool got last.
-    keys: Vec<u64>,
-    loopback: LoopbackUses,
-    /// The job is no longer in the configuration.
-    is_leaving: bool,
 }
 
 /// The actor that finds the targets of all jobs and gives them to the pools.
@@ -129,42 +115,17 @@ impl Discovery {
             match self.jobs.get_mut(&name) {
                 Some(job) if job.sources.config == config && !job.is_leaving => {}
                 Some(job) => {
-                    (job.sources, job.is_leaving) = (JobSources::new(config, &self.setup.sources), false);
-                    (job.cache, job.last) = (TargetCache::default(), None);
-                    job.pending_until_ns = self.setup.pool.clock.mono_ns() + PENDING_NS;
+                    job.reconfigure(config, &self.setup);
                     metrics.pool_reloads.inc();
                 }
                 None => {
-                    let job = self.open(&name, config);
+                    let job = DiscoveredJob::open(config, &self.setup);
                     metrics.pools.inc();
                     self.jobs.insert(name, job);
                 }
             }
         }
         self.update_sources();
-    }
-
-    fn open(&self, name: &str, config: Arc<ScrapeConfig>) -> DiscoveredJob {
-        let mailbox = Mailbox::new("scrape-pool", pool::BOUND);
-        let (pool_setup, pool_name) = (self.setup.pool.clone(), name.to_owned());
-        let supervisor = Supervisor::start(
-            &self.setup.pool.tasks,
-            mailbox.clone(),
-            self.setup.arbiter.clone(),
-            move |exit_guard| ScrapePool::new(pool_name.clone(), pool_setup.clone(), exit_guard),
-        );
-        DiscoveredJob {
-            sources: JobSources::new(config, &self.setup.sources),
-            mailbox,
-            supervisor,
-            cache: TargetCache::default(),
-            last: None,
-            posted_restarts: 0,
-            pending_until_ns: 0,
-            keys: Vec::new(),
-            loopback: Vec::new(),
-            is_leaving: false,
-        }
     }
 
     /// Starts the shared sources that jobs and Alertmanagers need, and stops the others.
@@ -213,7 +174,16 @@ impl Discovery {
             if jobs.own.as_ref().is_some_and(|o| o.job_name == *name) {
                 found.lists.push(group_list([own_group(&view)], &[]));
             }
-            changed |= job.post(found, &self.setup.pool, &mut self.loopback, machines.as_ref());
+            job.take_groups(found, &self.setup.pool, &mut self.loopback, machines.as_ref());
+        }
+        let versions = self.jobs.iter().map(|(name, job)| (name.as_str(), job.version())).collect();
+        let changes = self.setup.versions.lock().update(
+            &versions,
+            &self.setup.problems,
+            self.setup.pool.clock.now_ms(),
+        );
+        for (job, changes) in self.jobs.values_mut().zip(changes) {
+            changed |= job.post(changes);
         }
         self.loopback.publish(reports, self.jobs.values().map(|job| &job.loopback));
         self.report_peers(&members, &jobs);
@@ -258,9 +228,7 @@ impl Discovery {
         let target_registry = &self.setup.pool.target_registry;
         let jobs = self.jobs.len();
         self.jobs.retain(|name, job| {
-            let is_over = job.is_leaving
-                && job.last.as_ref().is_some_and(|l| l.lists.is_empty())
-                && target_registry.is_idle(name);
+            let is_over = job.has_left() && target_registry.is_idle(name);
             if is_over {
                 let _ = job.mailbox.send(StopPool { mark_stale: true });
                 job.supervisor.stop();
@@ -270,49 +238,6 @@ impl Discovery {
             !is_over
         });
         self.jobs.len() < jobs
-    }
-}
-
-impl DiscoveredJob {
-    /// Sends the targets to the pool if they changed. Returns whether they were sent.
-    fn post(
-        &mut self,
-        found: DiscoveredGroups,
-        pool: &PoolSetup,
-        loopback: &mut LoopbackTargets,
-        machines: Option<&Machines<'_>>,
-    ) -> bool {
-        if found.is_pending && pool.clock.mono_ns() < self.pending_until_ns {
-            return false;
-        }
-        let restarts = self.supervisor.restarts();
-        let is_posted = self.posted_restarts == restarts && loopback.is_current(&self.loopback, machines);
-        if is_posted && self.last.as_ref().is_some_and(|last| last.is_same(&found)) {
-            self.last = Some(found);
-            return false;
-        }
-        let (config, metrics) = (&self.sources.config, &pool.target_registry.metrics);
-        let name = &config.job_name;
-        metrics.record_discovered(SCRAPE, name, found.count(), pool.clock.now_ms());
-        let seconds = metrics.jobs.lock().entry(name.clone()).or_default().sync_seconds.clone();
-        let mut set = seconds.time(|| self.cache.update(config, &found.lists));
-        let uses = loopback.apply(config, &mut set, machines);
-        metrics.target_limit_exceeded.inc_by(u64::from(set.limit_error.is_some()));
-        if let Some(job) = metrics.jobs.lock().get_mut(name) {
-            job.syncs += 1;
-            job.invalid_targets += set.errors.len();
-            job.target_limit = config.limits.targets;
-        }
-        let invalid =
-            set.errors.first().map(|(labels, e)| format!("{labels}: {e} (1 of {})", set.errors.len()));
-        koios_telemetry::log_state!(invalid, "invalid target, skipped", job = name);
-        let keys = set.active.iter().map(|t| t.key).collect();
-        let is_sent = self.mailbox.send(SetJobTargets { config: config.clone(), set: Arc::new(set) }).is_ok();
-        if is_sent {
-            (self.last, self.keys, self.posted_restarts) = (Some(found), keys, restarts);
-            self.loopback = uses;
-        }
-        is_sent
     }
 }
 

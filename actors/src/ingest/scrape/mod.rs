@@ -4,7 +4,9 @@
 //! holds. One `Scraper` per target makes its scrapes on a deterministic schedule, or takes them from another
 //! holder. These actors only coordinate: the work is in `koios_targets` and `koios_scrape`.
 
+mod discovered_job;
 pub mod discovery;
+mod ending_loops;
 pub mod pool;
 pub mod pool_setup;
 mod scrape_loop;

@@ -29,7 +29,9 @@ use koios_scrape::{Fetcher, IngestSettings, Target, TargetSet};
 use koios_targets::failure_log::FailureLog;
 use koios_targets::handover_notices::{Covered, CoveredSlots, HandoverNotice, SLOTS_PER_MESSAGE};
 use koios_targets::job_targets::JobTargets;
+use koios_targets::job_versions::JobChanges;
 
+use super::ending_loops::EndingLoops;
 use super::pool_setup::PoolSetup;
 use super::scrape_loop::ScrapeLoop;
 use super::scraper::JobContext;
@@ -45,6 +47,10 @@ pub struct ScrapePool {
     setup: Arc<PoolSetup>,
     job: Option<(Arc<ScrapeConfig>, Arc<JobContext>, Arc<TargetSet>)>,
     loops: BTreeMap<u64, ScrapeLoop>,
+    ending: EndingLoops,
+    /// `JobChanges::begins_ms`, and whether running scrapers wait for it to take new settings.
+    begins_ms: i64,
+    has_new_settings: bool,
     handover: ScrapeHandover,
     /// The ring hash, known targets and assignments that the last decision was based on.
     ring_hash: Option<u64>,
@@ -66,6 +72,9 @@ impl ScrapePool {
             setup: Arc::new(setup),
             job: None,
             loops: BTreeMap::new(),
+            ending: EndingLoops::default(),
+            begins_ms: 0,
+            has_new_settings: false,
             handover: ScrapeHandover::default(),
             ring_hash: None,
             checked_view: None,
@@ -89,6 +98,16 @@ impl ScrapePool {
         let steps =
             self.handover.update_with_assignments(now_ns, &view, self.setup.replicas, &wanted, &self.moves);
         let now_ms = self.setup.clock.now_ms();
+        if self.take_new_settings(now_ms) {
+            for (key, l) in &mut self.loops {
+                // Service discovery can change interval, timeout and histogram options of a target too.
+                let has_changed =
+                    |target: &&&Target| !Arc::ptr_eq(&l.job, &runtime) || ***target != *l.target;
+                if let Some(&target) = targets.get(key).filter(has_changed) {
+                    l.reconfigure(&runtime, target);
+                }
+            }
+        }
         for step in &steps {
             if let HandoverAction::Start { key, slot } = *step {
                 let start = || {
@@ -106,9 +125,21 @@ impl ScrapePool {
             let target = HandoverTarget { key, interval_ms: l.target.interval_ms };
             let is_known = targets.contains_key(&key);
             let nodes = TargetNodes::new(&view, target, is_known, self.setup.replicas, &self.all_moves);
+            let first = if l.last_stored() == i64::MIN { self.begins_ms.saturating_add(1) } else { i64::MIN };
+            l.shared.turns.lock().limit_times(first..=i64::MAX);
             l.shared.schedule(&l.target, nodes, now_ms);
         }
         self.publish();
+    }
+
+    fn take_new_settings(&mut self, now_ms: i64) -> bool {
+        let is_due = self.are_settings_due(now_ms);
+        self.has_new_settings &= !is_due;
+        is_due
+    }
+
+    fn are_settings_due(&self, now_ms: i64) -> bool {
+        self.has_new_settings && self.begins_ms <= now_ms
     }
 
     /// Whether the assignment of targets to nodes may have changed.
@@ -154,7 +185,7 @@ impl ScrapePool {
                     if entry.get().slots.is_empty() {
                         let stopped = entry.remove();
                         if mark_stale {
-                            stopped.end_series();
+                            stopped.end_series(None);
                         }
                     }
                 }
@@ -211,7 +242,7 @@ impl ScrapePool {
     fn publish(&self) {
         let Some((config, _, known)) = self.job.clone() else { return };
         let mut active = Vec::new();
-        let mut lingering = Vec::new();
+        let mut lingering = Vec::from_iter(self.ending.loops().map(|l| l.active.clone()));
         for l in self.loops.values() {
             let (list, slot) = match (self.own_slot(l), l.slots.first()) {
                 (Some(slot), _) => (&mut active, slot),
@@ -237,9 +268,10 @@ impl Actor for ScrapePool {
 fn follow(ctx: &mut Context<ScrapePool>) {
     ctx.run_later(until_tick(FOLLOW), |me, ctx| {
         me.report_load();
-        let has_stopped_one = me.apply_handover();
+        let now_ms = me.setup.clock.now_ms();
+        let has_stopped_one = me.apply_handover() | me.ending.end_due(now_ms);
         me.substitute();
-        if me.is_outdated() {
+        if me.is_outdated() || me.are_settings_due(now_ms) {
             me.reconcile();
         } else if has_stopped_one {
             me.publish();
@@ -254,15 +286,17 @@ fn follow(ctx: &mut Context<ScrapePool>) {
 pub struct SetJobTargets {
     /// Configuration.
     pub config: Arc<ScrapeConfig>,
-    /// Targets found by service discovery.
+    /// Targets found by service discovery, without those that give way.
     pub set: Arc<TargetSet>,
+    /// When targets begin and end.
+    pub changes: Arc<JobChanges>,
 }
 
 impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<SetJobTargets>, _: &mut Context<Self>) {
-        let SetJobTargets { config, set } = m.body;
+        let SetJobTargets { config, set, changes } = m.body;
         let config = if self.setup.router.stores_start_timestamps() {
             Arc::new(config.with_start_timestamps())
         } else {
@@ -284,14 +318,12 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
                 Arc::new(JobContext { fetcher, builds_clients, settings, refused, failure_log })
             }
         };
-        let is_same_job = self.job.as_ref().is_some_and(|(_, old, _)| Arc::ptr_eq(old, &runtime));
-        let targets: BTreeMap<u64, &Target> = set.active.iter().map(|t| (t.key, t)).collect();
-        for (key, l) in &mut self.loops {
-            // Service discovery can change interval, timeout and histogram options of a target too.
-            if let Some(&target) = targets.get(key).filter(|t| !is_same_job || ***t != *l.target) {
-                l.reconfigure(&runtime, target);
-            }
+        for key in self.ending.update(&changes.ends, &mut self.loops) {
+            self.handover.forget(key);
         }
+        self.ending.end_due(self.setup.clock.now_ms());
+        self.begins_ms = changes.begins_ms;
+        self.has_new_settings = true;
         koios_telemetry::log_state!(level: ERROR, set.limit_error.as_ref(), "cannot scrape any target of this job", job = self.name);
         self.job = Some((config, runtime, set));
         self.reconcile();
@@ -312,9 +344,10 @@ impl Handler<BoundedMessage<StopPool>> for ScrapePool {
     fn handle(&mut self, m: BoundedMessage<StopPool>, _: &mut Context<Self>) {
         for l in std::mem::take(&mut self.loops).into_values() {
             if m.body.mark_stale && !l.slots.is_empty() {
-                l.end_series();
+                l.end_series(None);
             }
         }
+        self.ending.end_due(i64::MAX);
         self.handover = ScrapeHandover::default();
         self.job = None;
         self.setup.target_registry.remove(&self.name);

@@ -8,6 +8,7 @@ use koios_model::ReplicaSlot;
 use koios_placement::scrape_handover::overlap_ms;
 use koios_scrape::Target;
 use koios_targets::job_targets::ActiveTarget;
+use koios_targets::job_versions::TargetEnd;
 use koios_targets::scrape_exchange::SharedTurns;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,6 +18,7 @@ use crate::actix_ext::{Mailbox, Supervisor};
 
 /// A scraper. Dropping it stops the scraper without stale markers.
 pub(super) struct ScrapeLoop {
+    pub job: Arc<JobContext>,
     pub target: Arc<Target>,
     pub active: Arc<ActiveTarget>,
     pub shared: Arc<SharedTurns>,
@@ -51,6 +53,7 @@ impl ScrapeLoop {
                 Scraper::new(setup.clone(), at_once.swap(false, Ordering::Relaxed), exit_guard)
             });
         Self {
+            job: job.clone(),
             target,
             active,
             shared,
@@ -63,6 +66,7 @@ impl ScrapeLoop {
     }
 
     pub fn reconfigure(&mut self, job: &Arc<JobContext>, target: &Target) {
+        self.job = job.clone();
         self.target = Arc::new(target.clone());
         self.active.status.lock().reconfigure(target);
         let _ = self.mailbox.send(Reconfigure { job: job.clone(), target: self.target.clone() });
@@ -70,13 +74,18 @@ impl ScrapeLoop {
 
     /// The scheduled time of the last scrape that was stored, if there is a new one.
     pub fn take_stored(&mut self, now_ns: u64) -> Option<i64> {
-        let stored = self.active.stored.load(Ordering::Acquire);
+        let stored = self.last_stored();
         if stored <= self.known_stored {
             return None;
         }
         self.known_stored = stored;
         self.stored_ns = now_ns;
         Some(stored)
+    }
+
+    /// The scheduled time of the last scrape that was stored; `i64::MIN` before the first.
+    pub fn last_stored(&self) -> i64 {
+        self.active.stored.load(Ordering::Acquire)
     }
 
     /// Whether it is a substitute that gets no scrapes any more.
@@ -92,9 +101,9 @@ impl ScrapeLoop {
     }
 
     /// Stops the scraper with stale markers.
-    pub fn end_series(self) {
+    pub fn end_series(self, end: Option<TargetEnd>) {
         self.shared.stop();
-        if self.mailbox.send(EndSeries).is_err() {
+        if self.mailbox.send(EndSeries(end)).is_err() {
             tracing::debug!(url = %self.target.url, "scraper had already stopped");
         }
     }

@@ -258,6 +258,11 @@ impl ScrapeHandover {
         }
     }
 
+    /// Forgets the loops of a target whose end the caller takes care of.
+    pub fn forget(&mut self, key: u64) {
+        (0..ReplicaSlot::MAX).for_each(|slot| _ = self.loops.remove(&(key, ReplicaSlot(slot))));
+    }
+
     /// Whether any loop is being handed over.
     pub fn is_waiting(&self) -> bool {
         self.loops.values().any(|l| l.leaving.is_some())

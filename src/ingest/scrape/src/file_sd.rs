@@ -18,7 +18,7 @@ use crate::target::{ADDRESS, TargetGroup};
 /// Maximum size of a target file, in bytes.
 const FILE_MAX: u64 = 64 << 20;
 /// Label with the path of the file that contained a target.
-const FILE_PATH: &str = "__meta_filepath";
+pub const FILE_PATH: &str = "__meta_filepath";
 
 /// The target groups in the configuration of a job.
 pub fn static_groups(job: &ScrapeConfig) -> Vec<TargetGroup> {

@@ -116,7 +116,7 @@ pub enum TargetError {
 }
 
 /// The labels that a target gets from its job, unless it has them.
-pub(crate) fn job_labels(job: &ScrapeConfig) -> Labels {
+pub fn job_labels(job: &ScrapeConfig) -> Labels {
     let mut b = LabelsBuilder::new();
     let mut default = |name: &str, value: &str| _ = b.set(name, value);
     default("job", &job.job_name);

@@ -21,6 +21,7 @@ use koios_model::Reloadable;
 use koios_node_storage::NodeStorage;
 use koios_scheduler::Work;
 use koios_targets::first_scrapes::FirstScrapes;
+use koios_targets::job_versions::JobVersions;
 use koios_targets::scrape_exchange::{ExchangeSetup, ScrapeExchange};
 use koios_targets::scrape_jobs::ScrapeJobs;
 use koios_targets::scrape_writer::WriterSetup;
@@ -219,6 +220,8 @@ impl IngestComponents {
         let writer = Arc::new(self.writer_setup());
         let exchange = self.exchange(&peer_notifier, &writer);
         exchange.register(calls);
+        let state_dir = settings.args.storage_path.join("cluster");
+        let versions = Arc::new(JobVersions::open(&state_dir, peer_notifier.clone(), calls).into());
         let setup = DiscoverySetup {
             pool: PoolSetup {
                 writer,
@@ -257,7 +260,8 @@ impl IngestComponents {
             knowledge,
             notifier: components.notifier.clone(),
             problems: components.queries.problems.clone(),
-            state_dir: settings.args.storage_path.join("cluster"),
+            versions,
+            state_dir,
         };
         let mailbox = Mailbox::new("discovery", discovery::BOUND);
         // A thread of its own, because relabelling a large job takes seconds.

@@ -17,6 +17,7 @@ use koios_placement::scrape_turns::{OfferReply, Progress, TurnAction};
 use koios_scrape::{Fetcher, IngestSettings, Target};
 use koios_targets::failure_log::FailureLog;
 use koios_targets::job_targets::ActiveTarget;
+use koios_targets::job_versions::TargetEnd;
 use koios_targets::missed_scrapes::RecentGaps;
 use koios_targets::scrape_exchange::{Scrape, SharedTurns};
 use koios_targets::scrape_writer::ScrapeWriter;
@@ -78,7 +79,7 @@ pub(super) struct Scraper {
     /// The settings of the job as they apply to this target.
     settings: Arc<IngestSettings>,
     /// Staleness markers are to be written after the last scrape.
-    ends: bool,
+    end: Option<EndSeries>,
     _exit_guard: ExitGuard,
 }
 
@@ -106,7 +107,7 @@ impl Scraper {
             gaps: RecentGaps::default(),
             last_start_ns: None,
             timer: None,
-            ends: false,
+            end: None,
             _exit_guard: exit_guard,
         }
     }
@@ -207,16 +208,16 @@ impl Handler<BoundedMessage<Reconfigure>> for Scraper {
     }
 }
 
-/// Has a scraper that was stopped write stale markers, because its target has disappeared from service discovery.
-#[derive(Message)]
+/// Has a scraper that was stopped write stale markers, because its target is gone or has a successor.
+#[derive(Clone, Copy, Message)]
 #[rtype(result = "()")]
-pub struct EndSeries;
+pub struct EndSeries(pub Option<TargetEnd>);
 
 impl Handler<BoundedMessage<EndSeries>> for Scraper {
     type Result = ();
 
-    fn handle(&mut self, _: BoundedMessage<EndSeries>, ctx: &mut Context<Self>) {
-        self.ends = true;
+    fn handle(&mut self, m: BoundedMessage<EndSeries>, ctx: &mut Context<Self>) {
+        self.end = Some(m.body);
         self.shared.turns.lock().abandon();
         self.proceed(ctx);
     }

@@ -11,7 +11,7 @@ use koios_targets::scrape_exchange::Scrape;
 use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use koios_tsdb::RejectReason;
 
-use super::Scraper;
+use super::{EndSeries, Scraper};
 
 impl Scraper {
     pub(super) fn store(
@@ -125,12 +125,11 @@ impl Scraper {
 
     /// Writes the staleness markers of a removed target.
     pub(super) fn write_end(&mut self, ctx: &mut Context<Self>) {
-        if !self.ends {
-            return;
-        }
+        let Some(EndSeries(end)) = self.end else { return };
         let Some(writer) = self.writer.take() else { return };
         let target = &self.target;
-        let work = writer.end(next_due(target.key, target.interval_ms, self.last_due));
+        let next = || next_due(target.key, target.interval_ms, self.last_due);
+        let work = writer.end(end.map_or_else(next, |end| end.time(self.last_due)));
         ctx.spawn(work.into_actor(self).map(|ended, _, _| {
             let ended = ended.map_err(|e| e.to_string()).and_then(|(_, e)| e.map_err(|e| e.to_string()));
             if let Err(err) = ended {

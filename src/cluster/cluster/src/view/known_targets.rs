@@ -31,7 +31,8 @@ pub fn machine_bound_key(key: u64) -> u64 {
     MACHINE_BOUND << 40 | key >> 24
 }
 
-fn is_machine_bound(key: u64) -> bool {
+/// Whether a key is the result of `machine_bound_key`.
+pub fn is_machine_bound(key: u64) -> bool {
     key >> 40 == MACHINE_BOUND
 }
 

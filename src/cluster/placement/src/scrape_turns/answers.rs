@@ -2,7 +2,7 @@
 
 use koios_model::ReplicaSlot;
 
-use super::round::{Progress, Round, Stage, Turn};
+use super::round::{Progress, Round, ScrapePriority, Stage};
 use super::{BACKLOG_MS, LastScrape, OfferReply, REMEMBERED, ScrapeTurns};
 
 /// A scrape is taken at most this long, or one interval, before its time by the clock of this node. Milliseconds.
@@ -14,7 +14,7 @@ impl<S: Clone> ScrapeTurns<S> {
         &mut self,
         now_ms: i64,
         due: i64,
-        peer: (Turn, &str),
+        peer: (ScrapePriority, &str),
         is_connected: bool,
     ) -> Progress {
         self.open_rounds(now_ms);
@@ -25,7 +25,7 @@ impl<S: Clone> ScrapeTurns<S> {
             return Progress::None;
         }
         // The peer has tried, so there is no need to wait for it.
-        if let (Turn::Yielded(_), Some(round)) = (peer.0, self.rounds.get_mut(&due))
+        if let (ScrapePriority::Yielded(_), Some(round)) = (peer.0, self.rounds.get_mut(&due))
             && matches!(round.stage, Stage::Waiting)
         {
             round.at_ms = Some(now_ms.min(round.at_ms.unwrap_or(now_ms)));
@@ -64,7 +64,7 @@ impl<S: Clone> ScrapeTurns<S> {
     }
 
     /// The turn of this node. It has none while it is overdue, so that no peer waits for a scraper that hangs.
-    fn claim(&self, now_ms: i64, due: i64, is_connected: bool) -> Option<Turn> {
+    fn claim(&self, now_ms: i64, due: i64, is_connected: bool) -> Option<ScrapePriority> {
         let round = self.rounds.get(&due)?;
         let patience_ms = self.timing.patience_ms();
         let elapsed_ms = now_ms - self.time_of(due, round);
@@ -78,10 +78,10 @@ impl<S: Clone> ScrapeTurns<S> {
             Stage::Waiting => (self.turn(round), 0),
             Stage::Inquiring => (self.turn(round), patience_ms),
             Stage::Fetching if !is_connected && elapsed_ms >= patience_ms => {
-                (Turn::Connecting, self.timing.timeout_ms)
+                (ScrapePriority::Connecting, self.timing.timeout_ms)
             }
-            Stage::Chosen | Stage::Fetching => (Turn::Working, self.timing.timeout_ms),
-            Stage::Offering { .. } => (Turn::Working, self.timing.timeout_ms.max(BACKLOG_MS)),
+            Stage::Chosen | Stage::Fetching => (ScrapePriority::Working, self.timing.timeout_ms),
+            Stage::Offering { .. } => (ScrapePriority::Working, self.timing.timeout_ms.max(BACKLOG_MS)),
         };
         (elapsed_ms < allowed_ms + patience_ms).then_some(turn)
     }

@@ -2,7 +2,7 @@
 //!
 //! The node that has made the last scrape leads: it makes the next one at once, and offers it to the other holders
 //! (`offer`). It stops leading when the owner has taken one, so a handover lies between two scrapes. Any other holder
-//! first inquires whether a node with a better `Turn` makes the scrape. A node that cannot reach the target yields to the
+//! first inquires whether a node with a better `ScrapePriority` makes the scrape. A node that cannot reach the target yields to the
 //! others, and stores its failure only if they fail too.
 //!
 //! Invariants: a node has at most one scrape of an interval, stores them in order, and sends one request at a time.
@@ -17,6 +17,7 @@ mod steps;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use koios_model::ReplicaSlot;
@@ -24,7 +25,7 @@ use koios_model::ReplicaSlot;
 pub use nodes::TargetNodes;
 use offer::OfferCourse;
 pub use offer::OfferReply;
-pub use round::{Progress, Turn};
+pub use round::{Progress, ScrapePriority};
 use round::{Round, Stage};
 pub use steps::TurnAction;
 
@@ -79,6 +80,8 @@ pub struct ScrapeTurns<S> {
     nodes: Arc<TargetNodes>,
     /// The first scheduled time without a round. `None` on a node that only takes the scrapes of others.
     next_due: Option<i64>,
+    /// The scheduled times at which this node may ask the target.
+    times: RangeInclusive<i64>,
     /// By scheduled time.
     rounds: BTreeMap<i64, Round<S>>,
     /// `is_final` of the rounds that have ended.
@@ -95,6 +98,7 @@ impl<S: Clone> ScrapeTurns<S> {
             timing,
             nodes: Arc::default(),
             next_due: None,
+            times: i64::MIN..=i64::MAX,
             rounds: BTreeMap::new(),
             past: BTreeMap::new(),
             last: LastScrape::None,
@@ -111,6 +115,11 @@ impl<S: Clone> ScrapeTurns<S> {
         }
         self.timing = timing;
         self.nodes = Arc::new(nodes);
+    }
+
+    /// Begins only scrapes of these scheduled times, because another version of the target has the others.
+    pub fn limit_times(&mut self, times: RangeInclusive<i64>) {
+        self.times = times;
     }
 
     /// Begins no further scrape and takes none. Those that have begun are finished.
@@ -214,11 +223,11 @@ impl<S: Clone> ScrapeTurns<S> {
     }
 
     /// The turn of this node in a round that is waiting or inquiring.
-    fn turn(&self, round: &Round<S>) -> Turn {
+    fn turn(&self, round: &Round<S>) -> ScrapePriority {
         match (&round.scrape, &self.last) {
-            (Some(_), _) => Turn::Yielded(self.nodes.position()),
-            (None, LastScrape::Own) => Turn::Leading,
-            (None, _) => Turn::Holder(self.nodes.position()),
+            (Some(_), _) => ScrapePriority::Yielded(self.nodes.position()),
+            (None, LastScrape::Own) => ScrapePriority::Leading,
+            (None, _) => ScrapePriority::Holder(self.nodes.position()),
         }
     }
 }

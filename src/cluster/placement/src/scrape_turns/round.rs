@@ -8,7 +8,7 @@ use super::offer::Offer;
 /// The claim of a node to make the scrape of an interval. The least one goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Turn {
+pub enum ScrapePriority {
     /// It waits for the response of the target, or passes it on.
     Working,
     /// It has made the last scrape, and has not handed the target over.

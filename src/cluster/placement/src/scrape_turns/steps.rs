@@ -3,14 +3,14 @@
 use koios_model::ReplicaSlot;
 
 use super::offer::Offer;
-use super::round::{Round, Stage, Turn};
+use super::round::{Round, ScrapePriority, Stage};
 use super::{LastScrape, REMEMBERED, ScrapeTurns};
 
 /// What the caller must do for the scrape of one scheduled time.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TurnAction<S> {
     /// Tell these nodes the turn of this one, and call `inquired` with their answer.
-    Inquire(Vec<String>, Turn),
+    Inquire(Vec<String>, ScrapePriority),
     /// Ask the target, and call `fetched`.
     Fetch,
     /// Offer a node the scrape for a slot, and call `offered`.
@@ -63,8 +63,8 @@ impl<S: Clone> ScrapeTurns<S> {
             due += interval_ms;
         }
         self.next_due = Some(due);
-        self.rounds
-            .retain(|due, round| begun < due + interval_ms || round.at_ms.is_some() || round.is_decided());
+        let may_begin = |due: &i64| begun < due + interval_ms && (begun < *due || self.times.contains(due));
+        self.rounds.retain(|due, round| may_begin(due) || round.at_ms.is_some() || round.is_decided());
     }
 
     /// The time of each possible step, and the scheduled time of its round.
@@ -120,12 +120,12 @@ impl<S: Clone> ScrapeTurns<S> {
     }
 
     /// The nodes that may go before this one.
-    fn possible_scrapers(&self, turn: Turn) -> Vec<String> {
-        if turn == Turn::Leading {
+    fn possible_scrapers(&self, turn: ScrapePriority) -> Vec<String> {
+        if turn == ScrapePriority::Leading {
             return Vec::new();
         }
         let mut nodes = Vec::from_iter(self.nodes.other_holders().cloned());
-        if let Turn::Holder(_) = turn {
+        if let ScrapePriority::Holder(_) = turn {
             // It was a holder before this one joined, or has the scrape of an owner that this one does not reach.
             nodes.extend(self.nodes.substitutes.first().cloned());
         }

@@ -19,7 +19,7 @@ type Scrape = (usize, bool);
 enum Event {
     Poll,
     View([usize; 3]),
-    Inquiry(Vec<String>, Turn),
+    Inquiry(Vec<String>, ScrapePriority),
     Inquired(Progress),
     Fetched(Scrape),
     Offer(usize, ReplicaSlot, Scrape),

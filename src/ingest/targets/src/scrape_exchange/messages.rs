@@ -2,7 +2,7 @@
 
 use koios_model::{Labels, MemoryUse};
 use koios_peer_calls::{CallRefusal, Frames};
-use koios_placement::scrape_turns::{OfferReply, Progress, Turn};
+use koios_placement::scrape_turns::{OfferReply, Progress, ScrapePriority};
 use koios_scrape::parse::ExpositionFormat;
 use koios_scrape::{FetchResult, PAGE_BYTES_MAX, Page, ScrapeFailure};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub(super) struct Inquiry {
     pub from: String,
     pub key: HexKey,
     pub due: i64,
-    pub turn: Turn,
+    pub turn: ScrapePriority,
 }
 
 #[derive(Serialize, Deserialize)]

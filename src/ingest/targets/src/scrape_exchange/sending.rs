@@ -7,7 +7,7 @@ use futures::future::join_all;
 use koios_cluster::Member;
 use koios_model::{Labels, ReplicaSlot};
 use koios_peer_calls::CallError;
-use koios_placement::scrape_turns::{OfferReply, Progress, Turn};
+use koios_placement::scrape_turns::{OfferReply, Progress, ScrapePriority};
 use koios_scrape::Target;
 
 use super::messages::{
@@ -41,7 +41,7 @@ impl ScrapeExchange {
         target: Arc<Target>,
         due: i64,
         nodes: Vec<String>,
-        turn: Turn,
+        turn: ScrapePriority,
     ) -> Progress {
         let peers = &self.setup.peers;
         let inquiry = Inquiry { from: peers.gossip.view().me.clone(), key: HexKey(target.key), due, turn };

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use koios_config::ScrapeConfig;
-use koios_scrape::file_sd::FileProblem;
+use koios_scrape::file_sd::{FILE_PATH, FileProblem};
 use koios_scrape::{GroupList, group_list, source_key, static_groups};
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::file_sources::TargetFiles;
 use super::kubernetes_sources::SharedView;
@@ -69,6 +70,17 @@ impl JobSources {
             config,
             shared: shared.clone(),
         }
+    }
+
+    /// A digest of the static targets and the target files. It is the same on all nodes, wherever their files are.
+    pub fn lists_digest(&self) -> u64 {
+        let of_files = self.files.as_deref().map(|files| files.lock().groups.clone());
+        let groups = self.static_groups.iter().chain(of_files.iter().flat_map(|groups| groups.iter()));
+        let of_targets = groups.flat_map(|group| {
+            let shared = group.labels.without(&[FILE_PATH]).hash64();
+            group.targets.iter().map(move |target| xxh3_64_with_seed(&target.hash64().to_le_bytes(), shared))
+        });
+        of_targets.fold(0, u64::wrapping_add)
     }
 
     /// Adds a message for each source that fails to `warnings`. `kind` says what has the sources.

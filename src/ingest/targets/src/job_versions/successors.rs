@@ -1,0 +1,175 @@
+//! Finds the target that takes the place of another one in a new version of the jobs. Pure.
+
+use std::collections::{HashMap, HashSet};
+
+use koios_config::{RelabelRule, ScrapeConfig};
+use koios_model::Labels;
+use koios_scrape::{Target, next_due};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// Time for the samples of a scrape to be stored after its response, milliseconds.
+const STORING_MS: i64 = 1_000;
+/// The last scrape of a target is at most this long before the first of its successor, so that they do not overtake each
+/// other. At most a quarter of the interval. Milliseconds.
+const DISTANCE_MS: i64 = 1_000;
+
+/// Digests of what a successor may have in common with a target, the most certain first: its labels, URL and `instance`,
+/// `job` and `instance`, or its URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetNames([u64; 4]);
+
+impl TargetNames {
+    /// Those of a target with these labels and this URL.
+    pub fn of(labels: &Labels, url: &str) -> Self {
+        let url = xxh3_64(url.as_bytes());
+        let instance = |seed| xxh3_64_with_seed(labels.value("instance").as_bytes(), seed);
+        Self([labels.hash64(), instance(url), instance(xxh3_64(labels.value("job").as_bytes())), url])
+    }
+}
+
+/// Takes the targets that have `ended` and their successors among those that have `begun` out of both lists.
+pub fn take_successions<T>(
+    ended: &mut Vec<T>,
+    begun: &mut Vec<T>,
+    names: impl Fn(&T) -> TargetNames,
+) -> Vec<(T, T)> {
+    let mut left = Vec::from_iter(begun.drain(..).map(Some));
+    let mut pairs = Vec::new();
+    for kind in 0..4 {
+        let mut by_name: HashMap<u64, Vec<usize>> = HashMap::new();
+        for (at, one) in left.iter().enumerate().filter_map(|(at, one)| Some((at, one.as_ref()?))) {
+            by_name.entry(names(one).0[kind]).or_default().push(at);
+        }
+        for one in std::mem::take(ended) {
+            match by_name.get_mut(&names(&one).0[kind]).and_then(Vec::pop).and_then(|at| left[at].take()) {
+                Some(successor) => pairs.push((one, successor)),
+                None => ended.push(one),
+            }
+        }
+    }
+    begun.extend(left.into_iter().flatten());
+    pairs
+}
+
+/// What tells whether two targets are the same, or versions of one. It reveals neither labels nor URLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetMark {
+    pub(super) key: u64,
+    /// Digest of the settings that change its series or their times, and not its key.
+    form: u64,
+    names: TargetNames,
+    interval_ms: i64,
+    timeout_ms: i64,
+    honors_labels: bool,
+}
+
+fn rules(rules: &[RelabelRule]) -> Value {
+    let fields = |r: &RelabelRule| {
+        let (regex, action) = (r.regex.as_str(), r.action.as_str());
+        json!([r.source_labels, r.separator, regex, r.modulus, r.target_label, r.replacement, action])
+    };
+    rules.iter().map(fields).collect()
+}
+
+fn form_of(job: &ScrapeConfig) -> u64 {
+    let fields = json!([job.honor_labels, job.honor_timestamps, rules(&job.metric_relabel_configs)]);
+    xxh3_64(fields.to_string().as_bytes())
+}
+
+/// `JobDigest::settings`. It is the same on all nodes, wherever their files are.
+pub fn settings_digest(job: &ScrapeConfig) -> u64 {
+    let histograms = [
+        job.scrape_native_histograms,
+        job.convert_classic_histograms_to_nhcb,
+        job.always_scrape_classic_histograms,
+    ];
+    let url = json!([job.scheme.as_str(), job.metrics_path, job.params]);
+    let fields = json!([job.scrape_interval_ms, url, histograms, rules(&job.relabel_configs)]);
+    xxh3_64_with_seed(fields.to_string().as_bytes(), form_of(job)).max(1)
+}
+
+impl TargetMark {
+    /// Those of the targets of a job.
+    pub fn of_job(job: &ScrapeConfig, targets: &[Target]) -> Vec<Self> {
+        let form = form_of(job);
+        let mark = |target: &Target| {
+            let kinds = target.histograms;
+            let kinds = [kinds.native, kinds.convert_classic, kinds.classic].map(u8::from);
+            Self {
+                key: target.key,
+                form: xxh3_64_with_seed(&kinds, form.wrapping_add_signed(target.interval_ms)),
+                names: TargetNames::of(&target.labels, target.url.reveal()),
+                interval_ms: target.interval_ms,
+                timeout_ms: target.timeout_ms,
+                honors_labels: job.honor_labels,
+            }
+        };
+        targets.iter().map(mark).collect()
+    }
+
+    /// Changes with any of the marks.
+    pub(super) fn digest(marks: &[Self]) -> u64 {
+        marks.iter().fold(0, |sum, mark| sum.wrapping_add(mark.key ^ mark.form))
+    }
+}
+
+/// How a target gives way to its successor: its series end with the first scrape of that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TargetEnd {
+    pub(super) target: TargetMark,
+    pub(super) successor: TargetMark,
+    /// The successor is scraped after this time, Unix milliseconds.
+    pub(super) from_ms: i64,
+    /// False if a node with another job goes on scraping the target.
+    pub marks_stale: bool,
+    /// This node is stopping, so it cannot wait.
+    pub(super) is_urgent: bool,
+}
+
+impl TargetEnd {
+    /// The timestamp of the staleness markers, after a last scrape at `last_ms`.
+    pub fn time(&self, last_ms: i64) -> i64 {
+        next_due(self.successor.key, self.successor.interval_ms, self.from_ms.max(last_ms))
+    }
+
+    /// The latest time of a scrape.
+    pub fn last_scrape_ms(&self) -> i64 {
+        let interval_ms = self.target.interval_ms;
+        (self.time(i64::MIN) - DISTANCE_MS.min(interval_ms / 4)).min(self.from_ms.saturating_add(interval_ms))
+    }
+
+    /// When to write the markers. A head refuses a sample for the time of a marker, so they come after the samples of a
+    /// successor that may continue the series.
+    pub fn write_ms(&self, last_ms: i64) -> i64 {
+        let (old, new) = (self.target, self.successor);
+        let may_continue = old.key != new.key && (old.names.0[0] == new.names.0[0] || new.honors_labels);
+        match (self.is_urgent, may_continue) {
+            (true, _) => i64::MIN,
+            (false, true) => self.time(last_ms) + new.timeout_ms + STORING_MS,
+            (false, false) => self.time(last_ms),
+        }
+    }
+}
+
+/// Pairs targets that only `old` has with those that only `new` has, each at most once. `J` names the job.
+pub(super) fn successions<J: Copy>(
+    old: &[(J, TargetMark)],
+    new: &[(J, TargetMark)],
+    from_ms: i64,
+) -> Vec<(J, J, TargetEnd)> {
+    let only = |these: &[(J, TargetMark)], others: &[(J, TargetMark)]| {
+        let others: HashSet<_> = others.iter().map(|(_, mark)| (mark.key, mark.form)).collect();
+        let mut left =
+            Vec::from_iter(these.iter().filter(|(_, m)| !others.contains(&(m.key, m.form))).copied());
+        // All nodes must make the same pairs.
+        left.sort_by_key(|(_, mark)| mark.key);
+        left
+    };
+    let pairs = take_successions(&mut only(old, new), &mut only(new, old), |(_, mark)| mark.names);
+    let end = |((job, target), (next_job, successor))| {
+        (job, next_job, TargetEnd { target, successor, from_ms, marks_stale: true, is_urgent: false })
+    };
+    pairs.into_iter().map(end).collect()
+}

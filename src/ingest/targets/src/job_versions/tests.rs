@@ -1,0 +1,86 @@
+use std::collections::BTreeMap;
+
+use koios_model::Labels;
+use proptest::prelude::*;
+
+use super::history::{JobDigest, JobHistory};
+use super::{TargetNames, take_successions};
+
+const JOB: &str = "api";
+
+/// Gives a node the job with these settings, or removes it.
+fn change(node: &mut JobHistory, settings: Option<u64>, peers: &[&JobHistory], now_ms: i64) {
+    let jobs = BTreeMap::from_iter(settings.map(|settings| (JOB, JobDigest { settings, lists: 1 })));
+    node.record(&jobs, peers, now_ms);
+}
+
+fn node(settings: u64) -> JobHistory {
+    let mut node = JobHistory::default();
+    change(&mut node, Some(settings), &[], 0);
+    node
+}
+
+#[test]
+fn jobs_that_have_always_differed_do_not_replace_each_other() {
+    let (mut a, b) = (node(1), node(2));
+    change(&mut a, Some(3), &[&b], 1_000);
+    assert!(!a.replaces(&b, JOB) && !b.replaces(&a, JOB));
+}
+
+#[test]
+fn a_version_stays_replaced_after_the_node_that_replaced_it_has_left() {
+    let (mut first, returning) = (node(1), node(1));
+    change(&mut first, Some(2), &[], 1_000);
+    let mut joined = node(2);
+    assert!(!joined.replaces(&returning, JOB));
+    joined.learn(&first);
+    assert!(joined.replaces(&returning, JOB));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_last_change_wins_whatever_the_clocks_say(
+        clocks in [-60_000..60_000i64, -60_000..60_000i64, -60_000..60_000i64],
+        steps in proptest::collection::vec((0..3usize, proptest::option::of(1..5u64)), 1..40),
+    ) {
+        let mut nodes = [1, 1, 1].map(node);
+        let mut versions = [Some(1); 3];
+        for (now_ms, (at, version)) in (100_000..).step_by(10_000).zip(steps) {
+            if std::mem::replace(&mut versions[at], version) == version {
+                continue;
+            }
+            let before = nodes.clone();
+            change(&mut nodes[at], version, &Vec::from_iter(&before), now_ms + clocks[at]);
+            let told = nodes.clone();
+            nodes.iter_mut().for_each(|node| told.iter().for_each(|peer| node.learn(peer)));
+            for other in 0..3 {
+                prop_assert_eq!(nodes[at].replaces(&nodes[other], JOB), versions[other] != version);
+                prop_assert!(!nodes[other].replaces(&nodes[at], JOB));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_successor_is_found_by_labels_then_by_instance_and_url() {
+    let target = |name, instance, team, url| {
+        let labels = Labels::from_pairs([("instance", instance), ("job", JOB), ("team", team)]);
+        (name, TargetNames::of(&labels, url))
+    };
+    let mut ended = vec![
+        target("old path", "a", "x", "a/1"),
+        target("old label", "b", "x", "b/1"),
+        target("gone", "c", "x", "c/1"),
+    ];
+    let mut begun = vec![
+        target("new", "d", "x", "d/1"),
+        target("new label", "b", "y", "b/1"),
+        target("new path", "a", "x", "a/2"),
+    ];
+    let pairs = take_successions(&mut ended, &mut begun, |(_, names)| *names);
+    let pairs = Vec::from_iter(pairs.iter().map(|(old, new)| (old.0, new.0)));
+    assert_eq!(pairs, [("old path", "new path"), ("old label", "new label")]);
+    assert_eq!((ended[0].0, begun[0].0, ended.len(), begun.len()), ("gone", "new", 1, 1));
+}
