@@ -27,9 +27,7 @@ pub fn run(files: &[PathBuf], is_syntax_only: bool) -> ExitCode {
             Ok(config) => {
                 let (found, mut faults) =
                     if is_syntax_only { Default::default() } else { named_files(&config) };
-                faults.extend(
-                    retention_rules(&config.koios.compact.retention_by_series).err().map(|e| e.to_string()),
-                );
+                faults.extend(refused_by_reload(&config));
                 let state = if faults.is_empty() { "ok, " } else { "" };
                 println!("{}: {state}{} scrape jobs", file.display(), config.scrape_configs.len());
                 let notes = unsupported_config::unsupported_settings(&config);
@@ -44,6 +42,14 @@ pub fn run(files: &[PathBuf], is_syntax_only: bool) -> ExitCode {
         }
     }
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+/// What a reload refuses in a configuration that can be read.
+pub(crate) fn refused_by_reload(config: &Config) -> Vec<String> {
+    let mistakes =
+        config.discovery_mistakes().into_iter().map(|(part, why)| format!("{part} has a mistake in {why}"));
+    let retention = retention_rules(&config.koios.compact.retention_by_series).err();
+    mistakes.chain(retention.map(|e| e.to_string())).collect()
 }
 
 /// `koios check web-config`, with the output of promtool.

@@ -25,6 +25,15 @@ pub enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Try a configuration against a running cluster.
+    Config {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: ConfigCommand,
+        /// How to connect to the node.
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Ask a running node for samples, series or labels.
     Query(crate::query::QueryArgs),
     /// Work with the rules of a running cluster.
@@ -210,6 +219,14 @@ pub enum ClusterCommand {
     RetentionPreview(crate::reports::retention_preview::RetentionPreviewArgs),
     /// Rename stored series or change their labels. Dry run by default.
     Rewrite(crate::reports::rewrite::ClusterRewriteArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Show what a configuration file would change. Nothing is changed.
+    ///
+    /// The exit status is 1 if a reload would refuse the file, and 3 if targets, rules or history would be lost.
+    Plan(crate::reports::plan::PlanArgs),
 }
 
 #[derive(Debug, Subcommand)]

@@ -9,7 +9,7 @@ use crate::ToolResult;
 use crate::bench;
 use crate::bucket;
 use crate::check_config;
-use crate::cli::{CheckCommand, ClusterCommand, Command, PromqlCommand, TestCommand};
+use crate::cli::{CheckCommand, ClusterCommand, Command, ConfigCommand, PromqlCommand, TestCommand};
 use crate::client::ClientArgs;
 use crate::tsdb;
 use crate::{check, debug_bundle, demo, doctor, help, output, query, times};
@@ -55,6 +55,7 @@ fn dispatch(command: Command, program: &Program<'_>) -> ExitCode {
         Command::Check { what: CheckCommand::WebConfig { files } } => check_config::web(&files),
         Command::Certs(args) => exit_code(crate::certs::run(args).map(|()| true)),
         Command::Cluster { what, client } => run_async(cluster(what, &client)),
+        Command::Config { what: ConfigCommand::Plan(args), client } => run_with_code(args.run(&client)),
         Command::Query(args) => run_async(query::run(args)),
         Command::Test { what: TestCommand::Promql { files } } => test_promql(&files),
         Command::Test { what: TestCommand::Rules(args) } => rule_files::test(&args),

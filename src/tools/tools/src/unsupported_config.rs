@@ -3,6 +3,7 @@
 //! They are logged at each load of the configuration and shown by `koios check config`. Their syntax is
 //! checked like that of all other settings.
 
+use koios_bucket_compaction::policy::switched_off;
 use koios_config::{Config, MinTlsVersion, ScrapeConfig};
 
 /// Returns one message per setting without effect, and one per key with an old name.
@@ -24,7 +25,11 @@ pub fn unsupported_settings(config: &Config) -> Vec<String> {
         .chain(sets)
         .flat_map(|job| [job.discovery_warning(), old_tls(job)])
         .flatten();
-    notes.chain(of_jobs).chain(config.renamed_keys().iter().cloned()).collect()
+    notes
+        .chain(of_jobs)
+        .chain(switched_off(config, false))
+        .chain(config.renamed_keys().iter().cloned())
+        .collect()
 }
 
 fn old_tls(job: &ScrapeConfig) -> Option<String> {

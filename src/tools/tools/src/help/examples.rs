@@ -22,6 +22,7 @@ koios cluster safe-to-stop --url=koios-2 --wait=5m
 koios cluster unused-metrics --url=koios-1
 koios cluster retention-preview planned.yml
 koios cluster rewrite --match=old_name --relabel-config-file=rename.yml
+koios config plan prometheus.yml --url=koios-1
 koios query instant 'up==0'
 koios query range --start=6h 'sum(rate(http_requests_total[5m]))'
 koios query series --start=1h '{job="node"}'

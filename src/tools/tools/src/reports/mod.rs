@@ -1,6 +1,7 @@
 //! The subcommands that ask a node for one report and print it as tables.
 
 pub mod backtest;
+pub mod plan;
 pub mod retention_preview;
 pub mod rewrite;
 pub mod unused_metrics;

@@ -43,7 +43,7 @@ impl RetentionPreviewArgs {
     }
 }
 
-fn text(data: &Value) -> String {
+pub(super) fn text(data: &Value) -> String {
     let [saved, stored] =
         ["savedBytes", "storedBytes"].map(|field| indicatif::HumanBytes(data[field].as_u64().unwrap_or(0)));
     let first = format!("Saves about {saved} of {stored} in blocks ({}%)", saved.0 * 100 / stored.0.max(1));

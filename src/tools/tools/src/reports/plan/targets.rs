@@ -1,0 +1,101 @@
+//! The targets that a planned configuration adds, removes or changes.
+
+use std::collections::BTreeSet;
+
+use koios_config::{Config, ScrapeConfig};
+use koios_model::Labels;
+use koios_scrape::file_sd::FILE_PATH;
+use koios_scrape::target::job_labels;
+use koios_scrape::{FileDiscovery, TargetGroup, TargetSet, TargetStatus, static_groups};
+use koios_targets::job_versions::{TargetNames, take_successions};
+use serde_json::Value;
+
+use super::{Plan, Section};
+use crate::ToolResult;
+use crate::reports::list;
+
+/// The labels and the URL of a target.
+type ShownTarget = (Labels, String);
+
+fn labels_of(object: &Value) -> Labels {
+    let pairs = object.as_object().into_iter().flatten();
+    Labels::from_pairs(pairs.map(|(name, value)| (name.as_str(), value.as_str().unwrap_or_default())))
+}
+
+/// The entries of service discovery that ask a server, without secrets and paths.
+fn servers(job: &ScrapeConfig) -> Vec<String> {
+    let providers = job.providers.iter().map(|provider| provider.identity().to_owned());
+    let kubernetes =
+        job.kubernetes_sd_configs.iter().map(|sd| format!("{:?}", (sd.role, &sd.namespaces, &sd.selectors)));
+    providers.chain(kubernetes).chain(job.http_sd_configs.iter().map(|sd| sd.url.to_string())).collect()
+}
+
+/// What the servers of a running job have found, without the labels that come from the job.
+fn found_by(job: &ScrapeConfig, all: &Value) -> TargetGroup {
+    let defaults = job_labels(job);
+    let targets = list(&all["activeTargets"]).chain(list(&all["droppedTargets"]));
+    let targets =
+        targets.filter(|t| t["scrapePool"] == *job.job_name).map(|t| labels_of(&t["discoveredLabels"]));
+    let is_of_server =
+        |labels: &Labels| labels.iter().any(|(name, _)| name.starts_with("__meta_") && name != FILE_PATH);
+    let own = |labels: Labels| {
+        Labels::from_pairs(labels.iter().filter(|(name, value)| defaults.get(name) != Some(value)))
+    };
+    TargetGroup { targets: targets.filter(is_of_server).map(own).collect(), ..TargetGroup::default() }
+}
+
+impl Plan<'_> {
+    pub(super) async fn targets(&self) -> ToolResult<Vec<Section>> {
+        let all = self.fetch("/api/v1/targets", &[]).await?;
+        let (mut planned, mut unknown) = (BTreeSet::<ShownTarget>::new(), Vec::new());
+        for job in &self.planned.scrape_configs {
+            let mut groups =
+                [static_groups(job), FileDiscovery::new(&job.file_sd_configs).poll().groups].concat();
+            let wanted = servers(job);
+            let same = self.running.scrape_configs.iter().filter(|running| servers(running) == wanted);
+            match same.max_by_key(|running| running.job_name == job.job_name) {
+                _ if wanted.is_empty() => {}
+                Some(running) => groups.push(found_by(running, &all)),
+                None => {
+                    unknown.push(job.job_name.clone());
+                    continue;
+                }
+            }
+            let targets = TargetSet::from_groups(job, &groups).active;
+            planned.extend(
+                targets
+                    .iter()
+                    .map(|target| (target.labels.clone(), TargetStatus::new(target, "").scrape_url)),
+            );
+        }
+        // Those of the Prometheus operator have a slash in their name, and are in no file.
+        let names =
+            |config: &Config, name: &str| config.scrape_configs.iter().any(|job| job.job_name == name);
+        let is_compared = |target: &&Value| {
+            let job = target["scrapePool"].as_str().unwrap_or_default();
+            let is_of_file = !job.contains('/') || names(&self.running, job) || names(&self.planned, job);
+            is_of_file && target.get("scrapers").is_some() && !unknown.iter().any(|name| name == job)
+        };
+        let shown = |target: &Value| {
+            (labels_of(&target["labels"]), target["scrapeUrl"].as_str().unwrap_or_default().to_owned())
+        };
+        let running = BTreeSet::from_iter(list(&all["activeTargets"]).filter(is_compared).map(shown));
+
+        let mut ended = Vec::from_iter(running.difference(&planned));
+        let mut begun = Vec::from_iter(planned.difference(&running));
+        let changed = take_successions(&mut ended, &mut begun, |(labels, url)| TargetNames::of(labels, url));
+        let line = |(labels, url): &ShownTarget| format!("{url} {labels}");
+        Ok(vec![
+            Section::change("Targets that come", begun.into_iter().map(line)),
+            Section::loss("Targets that go", ended.into_iter().map(line)),
+            Section::change(
+                "Targets that get other labels or another URL",
+                changed.into_iter().map(|(old, new)| format!("{} becomes {}", line(old), line(new))),
+            ),
+            Section::change(
+                "Jobs whose targets are known only after the reload, because their discovery is new",
+                unknown,
+            ),
+        ])
+    }
+}
