@@ -33,6 +33,7 @@ fn check(mut args: RunArgs) -> Result<(), Box<dyn Error>> {
         .map_err(|e| format!("--config.check: {e}. Set TMPDIR to a writable directory"))?;
     storage.path().clone_into(&mut args.storage_path);
     let settings = Settings::read_at_start(&args)?;
+    settings.configuration.check_discovery()?;
     let name = settings.node_name.clone().unwrap_or_else(hostname);
     init_logging(LogFormat::Logfmt, settings.log_level(), &name, koios_traces::layer())?;
     crate::components::security::open(&settings, &name, SystemClock::shared())?;

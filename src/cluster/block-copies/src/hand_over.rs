@@ -1,20 +1,22 @@
 //! Copies the blocks of a node that leaves the cluster to the remaining nodes.
 //!
 //! This is needed only if the bucket belongs to this node alone, because all nodes can read the blocks of a
-//! shared bucket. A node that will restart with its data directory copies nothing.
+//! shared bucket. A node that will restart with its data directory copies only the time since which it alone scrapes
+//! some target.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
+use koios_cluster::TimeRange;
 use koios_cluster::view::departure::Departure;
 use koios_store::BucketIssue;
 
-use crate::departure::DepartureState;
+use crate::departure::{DepartureSetup, DepartureState};
 use crate::error::CopyError;
 use crate::placement::CopyPlacement;
-use crate::second_copies::receivers;
+use crate::second_copies::{receivers, wait_until_published};
 
 /// Number of attempts. Between two attempts, a missing node may return.
 const ATTEMPTS: u32 = 3;
@@ -24,6 +26,8 @@ const PERMANENT_STOP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// A stop without `safe-to-stop` is usually a restart, and the supervisor kills the process after 30 s
 /// (Kubernetes) or 90 s (systemd).
 const UNANNOUNCED_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Enough for the blocks of a head.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 /// If the permission is granted within this time, no blocks are copied before the head is written.
 const EARLY_COPY_DELAY: Duration = Duration::from_secs(2);
 
@@ -41,6 +45,11 @@ impl DepartureState {
             });
         }
         let has_remaining_node = self.wait_for_permission().await;
+        if self.setup.local.is_some() && !self.copies_blocks() {
+            let is_open =
+                self.setup.unreplicated.declared().node.last().is_some_and(|range| range.until == i64::MAX);
+            return StopPlan { copy_limit: (has_remaining_node && is_open).then_some(RESTART_TIMEOUT) };
+        }
         let limit = if self.leaves.load(Ordering::Acquire) {
             PERMANENT_STOP_TIMEOUT
         } else {
@@ -94,18 +103,58 @@ impl DepartureState {
         })
     }
 
-    /// Copies all blocks within `limit`, after the head was written to blocks.
-    pub async fn hand_over_blocks(self: Arc<Self>, limit: Duration) -> Result<(), CopyError> {
-        // Asked first, because a block that arrives from a former bucket during the copying is not copied.
-        let former =
-            self.setup.storage.view().status().first_notice(&[BucketIssue::Former, BucketIssue::Moving]);
-        let copied = tokio::time::timeout(limit, self.copy_blocks()).await;
-        let blocks = copied.map_err(|_| CopyError::TimedOut(limit.as_secs()))??;
+    /// Gives a second copy to the blocks of the times that only this node may hold.
+    async fn copy_unreplicated(&self) -> Result<(), CopyError> {
+        let DepartureSetup { storage, gossip, placement, unreplicated, local, .. } = &self.setup;
+        let view = gossip.view();
+        let Some((local, me)) = local.as_ref().zip(view.local_member()) else { return Ok(()) };
+        local.stop();
+        let catalogue = storage.catalogue.refresh().await?;
+        unreplicated.follow_blocks(&catalogue, storage.clock.now_ms());
+        let lost_holders = unreplicated.lost_holders();
+        let ranges = unreplicated.all().node;
+        let to = CopyPlacement::new(placement.clone(), receivers(&view));
+        for meta in catalogue.active_blocks().filter(|m| ranges.iter().any(|r| m.overlaps(r.from, r.until))) {
+            let placed = to.place(&local.root.join(meta.ulid.to_string()), meta, Some(me)).await;
+            if placed.copies == 0 {
+                return Err(CopyError::Refused(format!("block {}: {}", meta.ulid, placed.faults.join("; "))));
+            }
+            for (node, from) in &placed.receivers {
+                wait_until_published(gossip, node, *from).await?;
+            }
+            if !placed.is_zone_safe {
+                unreplicated.declare_zone(TimeRange { from: meta.min_time, until: meta.max_time })?;
+            }
+            unreplicated.set_compared(meta.ulid, lost_holders);
+        }
+        self.check_head_is_cut()?;
+        unreplicated.set_scrapes(Default::default());
+        unreplicated.node.lock().clear();
+        let write = unreplicated.node.lock().save();
+        Ok(write.saved().await?)
+    }
+
+    fn check_head_is_cut(&self) -> Result<(), CopyError> {
         if self.setup.storage.heads.stats().is_some_and(|head| head.min_time <= head.max_time) {
             return Err(CopyError::refused(
                 "the head was not written to a block, so its samples are only on this node",
             ));
         }
+        Ok(())
+    }
+
+    /// Copies the blocks within `limit`, after the head was written to blocks.
+    pub async fn hand_over_blocks(self: Arc<Self>, limit: Duration) -> Result<(), CopyError> {
+        if !self.copies_blocks() {
+            let copied = tokio::time::timeout(limit, self.copy_unreplicated()).await;
+            return copied.map_err(|_| CopyError::TimedOut(limit.as_secs()))?;
+        }
+        // Asked first, because a block that arrives from a former bucket during the copying is not copied.
+        let former =
+            self.setup.storage.view().status().first_notice(&[BucketIssue::Former, BucketIssue::Moving]);
+        let copied = tokio::time::timeout(limit, self.copy_blocks()).await;
+        let blocks = copied.map_err(|_| CopyError::TimedOut(limit.as_secs()))??;
+        self.check_head_is_cut()?;
         if let Some(notice) = former {
             return Err(CopyError::Refused(notice.cause));
         }

@@ -1,7 +1,7 @@
 //! Compares declared time ranges with the other nodes, and copies what only this node or its zone holds of them.
 //!
-//! Works on the time ranges of `UnreplicatedTracker`: the first minutes of a cluster,
-//! scrapes that a peer lacks, and the time of nodes that were removed for good. `copy_plan` decides what is next. The
+//! Works on the time ranges of `UnreplicatedTracker`: the first minutes of a cluster, scrapes that a peer lacks, and
+//! the time of nodes that were removed for good. `copy_plan` decides what is next. The
 //! part that is in the head is written to a temporary block without removing anything from the head. What other nodes
 //! lack goes to the bucket if another node reads that, otherwise to another node. When a range has its second copy, it
 //! is removed from the tracker on disk, then in gossip, so peers no longer count it as missing when this node is down.
@@ -477,7 +477,7 @@ fn is_moving(catalogue: &CatalogueView, range: TimeRange) -> bool {
 
 /// Waits until this node sees that `node` may hold data since `from`. Before that, a query that lacks both nodes would
 /// not count the copy as missing.
-async fn wait_until_published(gossip: &Gossip, node: &str, from: i64) -> Result<(), CopyError> {
+pub(crate) async fn wait_until_published(gossip: &Gossip, node: &str, from: i64) -> Result<(), CopyError> {
     let mut views = gossip.subscribe();
     let holds = |v: &Arc<ClusterView>| {
         // A copy in a bucket that other nodes read does not depend on its receiver.

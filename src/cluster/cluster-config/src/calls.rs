@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, ConfigurationRecord, ConfigurationSource};
+use koios_cluster::{ClusterView, ConfigurationRecord, ConfigurationSource, Member};
 use koios_peer_calls::api_calls::ConfigurationReport;
 use koios_peer_calls::api_calls::Configurations;
 use koios_peer_calls::{CallRefusal, Json, PeerCalls, PeerClients, Report};
@@ -60,6 +60,14 @@ impl NodeConfiguration {
     /// Requests the summary from peers whose configuration differs or is incomplete.
     pub(crate) async fn compare(&self, view: &ClusterView, peers: &PeerClients) {
         let own = self.record();
+        let version = |node: &Arc<Member>| {
+            let record =
+                node.record.configuration.filter(|record| is_configured(*record) && node.is_alive())?;
+            Some(
+                json!({ "node": node.name, "source": record.source.as_str(), "digest": format!("{:016x}", record.digest) }),
+            )
+        };
+        self.loaded.lock().nodes = view.members.values().filter_map(version).collect();
         let open: Vec<_> = {
             let others = &mut self.others.lock().0;
             let is_notable = |r: &ConfigurationRecord| {
@@ -88,8 +96,10 @@ impl NodeConfiguration {
         let from = self.described();
         let own = self.state.lock().summary();
         let others = self.others.lock();
+        let loaded = self.loaded.lock();
         let node = |(name, (r, reported)): (&String, &(ConfigurationRecord, ConfigurationSummary))| {
-            let differs = if is_configured(record) { differences(&own, reported) } else { Vec::new() };
+            let differs =
+                if is_configured(record) { differences(&own.parts, &reported.parts) } else { Vec::new() };
             let mut node = json!({ "leftOut": reported.left_out, "problem": reported.problem });
             node["node"] = json!(name);
             node["source"] = json!(r.source.as_str());
@@ -104,6 +114,8 @@ impl NodeConfiguration {
             from,
             digest: format!("{:016x}", record.digest),
             others: others.0.iter().map(node).collect(),
+            nodes: loaded.nodes.clone(),
+            changes: json!(loaded.changes),
             lines: lines(&own, is_configured(record), &others),
         }
     }

@@ -15,7 +15,7 @@ use koios_store::CatalogueView;
 
 use crate::calls;
 use crate::content::ConfigurationContent;
-use crate::error::{ApplyError, ConfigurationError};
+use crate::error::{ApplyError, ConfigurationError, DiscoveryMistakes};
 use crate::state::{LoadStatus, NodeConfiguration};
 use crate::stored::ConfigurationOrigin;
 
@@ -27,6 +27,9 @@ pub trait ConfigurableNode: Send + Sync {
     /// Reads the configuration file and the files that flags name, and applies what can change without a restart.
     /// Returns the configuration and its state.
     async fn reload_files(&self) -> Result<(Config, Arc<NodeConfiguration>), ApplyError>;
+
+    /// Fails if the node could not start with its files as they are now.
+    fn check_start(&self) -> Result<(), ApplyError>;
 
     /// Applies a configuration that came from the cluster, after it has changed what flags override.
     async fn apply_cluster_config(&self, config: &mut Config) -> Result<(), ApplyError>;
@@ -71,11 +74,15 @@ impl ConfigLoaderSetup {
     pub fn record_start(&self, config: &Config) {
         let configuration = &self.configuration;
         let now_ms = self.clock.now_ms();
-        *configuration.status.lock() =
-            LoadStatus { is_ok: self.rules.check_files().is_ok(), loaded_ms: now_ms };
+        *configuration.status.lock() = LoadStatus {
+            is_ok: self.rules.check_files().is_ok() && configuration.check_discovery().is_ok(),
+            loaded_ms: now_ms,
+        };
         *configuration.yaml.lock() = config.redacted_yaml();
         *configuration.offered_rules.lock() = self.rules.files();
         configuration.record_file_time(now_ms);
+        configuration.loaded.lock().at_start = Some(Arc::new(config.clone()));
+        self.record_active(config);
         calls::register(&self.calls, configuration);
     }
 
@@ -96,6 +103,7 @@ impl ConfigLoaderSetup {
     pub async fn reload(&self) -> Result<(), ConfigurationError> {
         let result = self.load_files().await;
         self.record_load(result.is_ok());
+        self.record_reload(&result);
         result
     }
 
@@ -108,6 +116,7 @@ impl ConfigLoaderSetup {
         }
         self.configuration.replace_with(&reloaded, self.clock.now_ms());
         self.load_rules(&config).await;
+        self.record_active(&config);
         self.rules.check_files()?;
         tracing::info!("configuration reloaded");
         Ok(())
@@ -131,6 +140,7 @@ impl ConfigLoaderSetup {
                 self.record_load(true);
                 self.record_applied(&config, Arc::new(content), origin);
                 self.load_rules(&config).await;
+                self.record_active(&config);
             }
             Err(error) => {
                 // This revision is not requested again.
@@ -150,6 +160,15 @@ impl ConfigLoaderSetup {
     ) -> Result<Config, ApplyError> {
         let dir = &self.configuration.dir;
         let mut config = dir.config(content)?;
+        // Its node has started with a mistake, and had no good version of that part.
+        let kept = self.configuration.state.lock().kept.clone();
+        if let Some(active) = kept.and_then(|kept| dir.config(&kept).ok()) {
+            let mut mistakes = DiscoveryMistakes::of(&config);
+            mistakes.0.retain(|(part, _)| active.discovery_mistakes().iter().all(|(known, _)| known != part));
+            if !mistakes.0.is_empty() {
+                return Err(mistakes.into());
+            }
+        }
         dir.save(content)?;
         dir.save_origin(origin)?;
         self.node.apply_cluster_config(&mut config).await?;

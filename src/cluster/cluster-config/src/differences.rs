@@ -30,11 +30,11 @@ pub struct PeerConfigurations(pub BTreeMap<String, (ConfigurationRecord, Configu
 
 /// The parts in which another configuration differs, and how.
 pub(crate) fn differences(
-    own: &ConfigurationSummary,
-    other: &ConfigurationSummary,
+    own: &BTreeMap<String, u64>,
+    other: &BTreeMap<String, u64>,
 ) -> Vec<(String, &'static str)> {
-    let missing = own.parts.keys().filter(|p| !other.parts.contains_key(*p)).map(|p| (p.clone(), "missing"));
-    let there = other.parts.iter().filter_map(|(part, digest)| match own.parts.get(part) {
+    let missing = own.keys().filter(|p| !other.contains_key(*p)).map(|p| (p.clone(), "missing"));
+    let there = other.iter().filter_map(|(part, digest)| match own.get(part) {
         None => Some((part.clone(), "additional")),
         Some(own) if own != digest => Some((part.clone(), "changed")),
         Some(_) => None,
@@ -47,7 +47,7 @@ pub(crate) fn differences(
 pub(crate) fn lines(own: &ConfigurationSummary, has_one: bool, others: &PeerConfigurations) -> Vec<String> {
     let mut same: BTreeMap<Vec<(String, &str)>, Vec<&str>> = BTreeMap::new();
     for (name, (_, reported)) in others.0.iter().filter(|_| has_one) {
-        same.entry(differences(own, reported)).or_default().push(name);
+        same.entry(differences(&own.parts, &reported.parts)).or_default().push(name);
     }
     same.remove(&Vec::new());
     let differ = same.into_iter().map(|(parts, nodes)| {

@@ -19,3 +19,14 @@ pub enum ConfigurationError {
     #[error(transparent)]
     Loader(#[from] AskError),
 }
+
+/// Mistakes in service discovery, which only a start tolerates. Each comes after the name of its part.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", Vec::from_iter(.0.iter().map(|(part, why)| format!("{part} has a mistake in {why}"))).join("\n"))]
+pub struct DiscoveryMistakes(pub(crate) Vec<(String, String)>);
+
+impl DiscoveryMistakes {
+    pub(crate) fn of(config: &koios_config::Config) -> Self {
+        Self(config.discovery_mistakes().into_iter().map(|(part, why)| (part, why.to_owned())).collect())
+    }
+}

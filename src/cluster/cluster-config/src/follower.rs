@@ -75,6 +75,11 @@ impl ConfigFollower {
         }
         if self.checks_files() {
             self.update_offer(&view).await;
+            self.setup.compare_queues(&view);
+            if self.setup.configuration.loaded.lock().failure.is_some() {
+                let setup = self.setup.clone();
+                let _ = tokio::task::spawn_blocking(move || setup.report_failure()).await;
+            }
         }
         let ConfigLoaderSetup { configuration, gossip, peers, .. } = &*self.setup;
         let offered =

@@ -8,14 +8,17 @@
 //! The settings that decide which samples are kept may also come from flags, and are followed one by one: `node_settings`.
 
 mod calls;
+mod change_log;
 mod changes;
 mod content;
 mod differences;
 mod error;
 mod follower;
 pub mod jobs;
+mod last_good;
 mod limit_files;
 mod node_settings;
+mod problems;
 mod restart;
 mod secrets;
 pub mod setting_choice;
@@ -27,7 +30,7 @@ mod stored;
 
 pub use changes::{ConfigLoaderSetup, ConfigurableNode};
 pub use content::ConfigurationContent;
-pub use error::{ApplyError, ConfigurationError};
+pub use error::{ApplyError, ConfigurationError, DiscoveryMistakes};
 pub use follower::{ChangeQueue, ConfigFollower};
 pub use limit_files::{LimitFileError, LimitFiles};
 pub use node_settings::NodeSettings;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, Member, Problem};
+use koios_cluster::{ClusterView, ConfigurationIssue, Member, Problem};
 use koios_runtime::{Tasks, Ticker};
 
 use crate::changes::ConfigLoaderSetup;
@@ -168,7 +168,11 @@ impl SettingsFollower {
         let pending = settings.pending().join(", ");
         let cause = format!("a new value takes effect only after a restart: {pending}");
         let note = Problem::note(&cause, "restart the nodes, one at a time".to_owned());
-        problems.set("pending settings", Some(note).filter(|_| !pending.is_empty()));
+        problems.set_configuration(
+            ConfigurationIssue::NeedsRestart,
+            "pending settings",
+            Some(note).filter(|_| !pending.is_empty()),
+        );
         Ok(())
     }
 }

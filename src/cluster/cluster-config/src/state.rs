@@ -11,8 +11,11 @@ use koios_config::Config;
 use koios_rules::RuleText;
 use parking_lot::Mutex;
 
+use crate::change_log::{Change, ChangeLog};
 use crate::content::{self, ConfigurationContent, ConfigurationOffer, OmittedPart};
 use crate::differences::{ConfigurationSummary, PeerConfigurations};
+use crate::error::DiscoveryMistakes;
+use crate::last_good::LastGood;
 use crate::node_settings::NodeSettings;
 use crate::stored::{ConfigurationDir, ConfigurationOrigin};
 
@@ -48,8 +51,25 @@ pub struct NodeConfiguration {
     pub(crate) status: Mutex<LoadStatus>,
     /// The active configuration as YAML with masked secrets.
     pub(crate) yaml: Mutex<String>,
+    pub(crate) last_good: LastGood,
+    pub(crate) change_log: ChangeLog,
+    pub(crate) loaded: Mutex<LoadedState>,
     /// The rule files that followers get. They are not read from the disk, where they may be changed or broken.
     pub(crate) offered_rules: Mutex<Vec<RuleText>>,
+}
+
+/// What the loads so far have left for `/cluster` and `/config`.
+#[derive(Default)]
+pub(crate) struct LoadedState {
+    /// The configuration that the process has started with.
+    pub at_start: Option<Arc<Config>>,
+    /// Why the last reload has failed.
+    pub failure: Option<String>,
+    /// The URLs of `remote_write`, without secrets.
+    pub queues: Vec<String>,
+    pub changes: Vec<Change>,
+    /// See `ConfigurationReport::nodes`.
+    pub nodes: Vec<serde_json::Value>,
 }
 
 #[derive(Default)]
@@ -57,6 +77,8 @@ pub(crate) struct State {
     pub source: ConfigurationSource,
     /// The configuration from the file.
     own: Option<Arc<Config>>,
+    /// The mistakes in that file.
+    mistakes: Vec<(String, String)>,
     /// The configuration from the cluster.
     pub kept: Option<Arc<ConfigurationContent>>,
     pub origin: ConfigurationOrigin,
@@ -84,6 +106,8 @@ impl NodeConfiguration {
         let mut state = State::default();
         if config.file.is_some() {
             state.source = ConfigurationSource::File;
+            state.mistakes = DiscoveryMistakes::of(config).0;
+            LastGood::below(storage).restore(config);
             state.parts = content::parts(config);
             state.digest = content::digest(&state.parts);
             state.own = Some(Arc::new(config.clone()));
@@ -121,6 +145,9 @@ impl NodeConfiguration {
             others: Mutex::default(),
             status: Mutex::default(),
             yaml: Mutex::default(),
+            last_good: LastGood::below(storage),
+            change_log: ChangeLog::below(storage),
+            loaded: Mutex::default(),
             offered_rules: Mutex::default(),
         }
     }
@@ -170,6 +197,15 @@ impl NodeConfiguration {
     /// Takes the changed files with the limits of tenants.
     pub fn set_tenant_limits(&self, texts: Vec<String>, now_ms: i64) {
         self.settings.lock().configure(|config| config.set_tenant_limits(texts), now_ms);
+    }
+
+    /// Fails if the file has mistakes that only a start tolerates.
+    ///
+    /// # Errors
+    /// All of them.
+    pub fn check_discovery(&self) -> Result<(), DiscoveryMistakes> {
+        let mistakes = self.state.lock().mistakes.clone();
+        if mistakes.is_empty() { Ok(()) } else { Err(DiscoveryMistakes(mistakes)) }
     }
 
     /// Whether the last load succeeded, and when one last did.

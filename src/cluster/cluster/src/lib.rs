@@ -34,6 +34,6 @@ pub use ownership::{owners, ranked};
 pub use view::cluster_view::{ClusterView, Liveness, Member, pause_factor};
 pub use view::configuration::{ConfigurationRecord, ConfigurationSource};
 pub use view::events::EventLog;
-pub use view::notice::{NodeProblems, Notice, Problem};
+pub use view::notice::{ConfigurationIssue, NodeProblems, Notice, Problem};
 pub use view::reachability::{HealthReport, Reachability};
 pub use view::removed_nodes::{CopyRecord, RemovedNode};

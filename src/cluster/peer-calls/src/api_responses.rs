@@ -125,6 +125,10 @@ pub struct ConfigurationReport {
     pub digest: String,
     /// The peers and their differences.
     pub others: Vec<Value>,
+    /// The living nodes, each with the digest of its configuration.
+    pub nodes: Vec<Value>,
+    /// The last changes on this node, the newest first.
+    pub changes: Value,
     /// Messages for `/cluster`.
     pub lines: Vec<String>,
 }

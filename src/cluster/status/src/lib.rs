@@ -29,7 +29,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use koios_cluster::{ClusterView, Liveness, Member, Problem};
+use koios_cluster::{ClusterView, ConfigurationIssue, Liveness, Member, Problem};
 use koios_scheduler::QueueLength;
 use koios_store::CatalogueView;
 
@@ -60,6 +60,8 @@ pub struct StatusInput<'a> {
     pub endpoints: &'a [AbsentEndpoint],
     /// Problems that the nodes report of themselves.
     pub problems: &'a [Problem],
+    /// Those of this node with its configuration.
+    pub configuration: &'a [(ConfigurationIssue, Problem)],
     /// Wall clock, milliseconds.
     pub now_ms: i64,
 }
@@ -119,7 +121,8 @@ pub fn with_status_input<T>(
     let of_peers = peers.map(|m| (m.name.as_str(), coordinator.peers.health_of(m).problems));
     let problems = &all_problems(local.health().problems, of_peers)[..];
     let (view, catalogue, ejected, queue) = (&view, &catalogue, &ejected, &queue);
-    compute(&StatusInput { view, catalogue, ejected, queue, endpoints, problems, now_ms })
+    let configuration = &local.problems.of_configuration()[..];
+    compute(&StatusInput { view, catalogue, ejected, queue, endpoints, problems, configuration, now_ms })
 }
 
 /// The problems of this node and of its peers. One that several nodes have, such as an absent bucket, comes once.

@@ -198,6 +198,11 @@ fn health(e: &mut MetricWriter, input: &StatusInput<'_>) {
         let help = "Time of the last six hours for which data may be missing, or has only one copy.";
         e.gauge("koios_cluster_coverage_minutes", help, &[("cover", cover.as_str())], n as f64);
     }
+    for (issue, kind) in koios_cluster::ConfigurationIssue::NAMES {
+        let count = input.configuration.iter().filter(|(found, _)| *found == issue).count();
+        let help = "Number of problems with the configuration of this node, by kind.";
+        e.gauge("koios_configuration_problems", help, &[("kind", kind)], count as f64);
+    }
     let help = "Whether this node can be stopped without missing data or failing writes.";
     let safe = crate::safe_to_stop::blocking_reasons(input).is_empty();
     e.gauge("koios_safe_to_stop", help, &[], f64::from(u8::from(safe)));

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use koios_cluster::view::departure::Departure;
-use koios_cluster::{ClusterView, Liveness, Member};
+use koios_cluster::{ClusterView, ConfigurationIssue, Liveness, Member};
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_query::request::missing_range::RESTORE_BLOCK;
@@ -20,8 +20,8 @@ use super::{StatusInput, second_copies};
 use koios_query::coordinator::completeness::{AbsentNode, missing_ranges};
 
 /// For data that keeps coming with one copy, so that waiting may not help.
-const LASTING_CAUSES: &str = "if that lasts, look on /cluster for a target that only this node scrapes, or a job that \
-     differs between nodes. Without --restart, the node hands over its data when it stops";
+const LASTING_CAUSES: &str = "if that lasts, look on /cluster for a job that differs between nodes, or a node that \
+     stores nothing. Without --restart, the node hands over its data when it stops";
 
 /// Why this node should not leave now; empty when it may.
 pub fn blocking_reasons(input: &StatusInput<'_>) -> Vec<String> {
@@ -58,6 +58,9 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
             out.push(format!("no other ready node has the role {role}: start one that has"));
         }
     }
+    let obstacle = if returns { ConfigurationIssue::BlocksStart } else { ConfigurationIssue::OnOneNode };
+    let obstacles = input.configuration.iter().filter(|(issue, _)| *issue == obstacle);
+    out.extend(obstacles.map(|(_, problem)| format!("{}; {}", problem.plain_cause(), problem.advice)));
     if let Err(why) = quorum(input, &|m| m.name != view.me) {
         let away =
             view.peers().filter(|m| m.record.roles.has("receive") && others.iter().all(|o| o.name != m.name));
@@ -76,7 +79,11 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
     let copies = |m: &Member| m.record.departure != Departure::Unsupported;
     let (status, failure) = (input.catalogue.status(), hand_over_failure(input));
     // A node with a shared bucket accepts copies, but sends none when it stops.
-    let hands_over = !returns && !status.is_shared() && copies(me) && others.iter().any(|m| copies(m));
+    // One that returns copies only a range without an end, for which waiting would not help.
+    let has_copies = !returns || me.record.head.unreplicated.iter().map(|range| range.until).eq([i64::MAX]);
+    let is_alone_away = !returns || input.absent().is_empty();
+    let hands_over =
+        has_copies && is_alone_away && !status.is_shared() && copies(me) && others.iter().any(|m| copies(m));
     // Blocks outside the bucket are neither uploaded nor handed over at a stop.
     let outside = [BucketIssue::Former, BucketIssue::Moving, BucketIssue::Import];
     if let Some(notice) = status.first_notice(&outside).filter(|_| !returns) {

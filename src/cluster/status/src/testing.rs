@@ -20,5 +20,5 @@ pub fn view(me: &str, members: Vec<Member>) -> ClusterView {
 /// An input in which all peers answer, nothing waits and nobody reports a problem.
 pub fn quiet<'a>(view: &'a ClusterView, catalogue: &'a CatalogueView, now_ms: i64) -> StatusInput<'a> {
     let (ejected, queue) = (&|_: &Member| false, &|_: &Member| Default::default());
-    StatusInput { view, catalogue, ejected, queue, endpoints: &[], problems: &[], now_ms }
+    StatusInput { view, catalogue, ejected, queue, endpoints: &[], problems: &[], configuration: &[], now_ms }
 }

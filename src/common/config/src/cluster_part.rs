@@ -113,6 +113,17 @@ impl ClusterPart {
         first.into_iter().filter(|(_, text)| !text.is_empty()).chain(security).chain(jobs)
     }
 
+    /// Name and text of the sections that `shown` leaves out.
+    pub fn shown_sections(&self) -> impl Iterator<Item = (String, &str)> {
+        self.sections().map(|section| (section.name.clone(), &*section.shown))
+    }
+
+    fn sections(&self) -> impl Iterator<Item = &SharedJob> {
+        [&self.alerting, &self.remote_write, &self.remote_read, &self.otlp, &self.tracing]
+            .into_iter()
+            .flatten()
+    }
+
     /// YAML that contains secrets. It has the jobs and sections where `takes` is true, and the rule files
     /// if `with_rules` is set.
     pub fn text(&self, with_rules: bool, takes: &dyn Fn(&SharedJob) -> bool) -> String {
@@ -128,10 +139,7 @@ impl ClusterPart {
             let files = self.rule_files.iter().map(|p| scalar(p.to_string_lossy().into_owned(), false));
             write_map(&mut out, &[entry("rule_files", YamlKind::Seq(files.collect()))], 0);
         }
-        let sections = [&self.alerting, &self.remote_write, &self.remote_read, &self.otlp, &self.tracing]
-            .into_iter()
-            .flatten();
-        out.extend(sections.filter(|section| takes(section)).map(|section| section.text.reveal()));
+        out.extend(self.sections().filter(|section| takes(section)).map(|section| section.text.reveal()));
         out.push_str("scrape_configs:\n");
         self.jobs.iter().filter(|j| takes(j)).for_each(|j| out.push_str(j.text.reveal()));
         out

@@ -1,6 +1,6 @@
 //! The whole configuration: reading a file, the files it includes, and the checks that span sections.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -62,7 +62,9 @@ pub struct Config {
     /// Those that concern only this node: it neither follows them nor passes them on.
     pub local_settings: BTreeSet<&'static str>,
     redacted: String,
-    cluster_part: Arc<ClusterPart>,
+    pub(crate) cluster_part: Arc<ClusterPart>,
+    /// The keys of the section `koios` as they are written, without secrets.
+    pub(crate) koios_keys: BTreeMap<String, String>,
     renamed_keys: Vec<String>,
 }
 
@@ -164,6 +166,7 @@ fn read_file(ctx: Ctx<'_>, env: &dyn Fn(&str) -> Option<String>) -> Result<Confi
             CLUSTER_SETTINGS.iter().filter(|s| s.is_in(&root, &config)).map(|s| s.name).collect();
     }
     config.redacted = redacted_yaml::render(&root, &config, &marks.secrets);
+    config.koios_keys = crate::config_changes::koios_keys(&root, &marks.secrets);
     config.cluster_part = Arc::new(ClusterPart::of(&root, &config, &marks));
     Ok(config)
 }
@@ -190,6 +193,7 @@ fn read(s: &mut Section<'_>, env: &dyn Fn(&str) -> Option<String>) -> Config {
         local_settings: BTreeSet::new(),
         redacted: String::new(),
         cluster_part: Arc::default(),
+        koios_keys: BTreeMap::new(),
         renamed_keys: Vec::new(),
     }
 }

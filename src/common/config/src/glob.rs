@@ -15,6 +15,12 @@ pub fn expand_globs(patterns: &[PathBuf]) -> Vec<PathBuf> {
     patterns.iter().flat_map(|pattern| expand(pattern)).collect()
 }
 
+/// Whether the last element of a path matches that of a pattern.
+pub fn matches_file_name(pattern: &Path, path: &Path) -> bool {
+    let (wanted, name) = (pattern.file_name().unwrap_or_default(), path.file_name().unwrap_or_default());
+    matcher(&wanted.to_string_lossy()).map_or(wanted == name, |matcher| matcher.is_match(name))
+}
+
 fn expand(pattern: &Path) -> Vec<PathBuf> {
     let matchers = Vec::from_iter(pattern.iter().map(|name| (name, matcher(&name.to_string_lossy()))));
     if matchers.iter().all(|(_, matcher)| matcher.is_none()) {

@@ -17,6 +17,7 @@ mod cloud_logins;
 mod cluster_part;
 pub mod cluster_settings;
 mod compaction;
+mod config_changes;
 mod config_file;
 mod error;
 mod file_digest;
@@ -50,7 +51,7 @@ pub use compaction::{
 pub use config_file::{Config, load, load_with_overlays, parse, parse_files, parse_with_env};
 pub use error::{ConfigError, ConfigErrors, GeneratedJobError, RelatedLocation, SourceLocation};
 pub use file_digest::digest_files;
-pub use glob::expand_globs;
+pub use glob::{expand_globs, matches_file_name};
 pub use global::{GlobalConfig, ScrapeLimits};
 pub use http_client::{
     Authorization, BasicAuth, HttpClientConfig, HttpHeader, MinTlsVersion, ProxyConfig, SecretSource,
@@ -65,7 +66,7 @@ pub use kubernetes_sd::{
 };
 pub use name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 pub use oauth2::{JwtGrant, OAuth2};
-pub use providers::ProviderConfig;
+pub use providers::{DiscoveryProblem, ProviderConfig};
 pub use relabel::{RelabelAction, RelabelRule, parse_relabel_list};
 pub use remote::{
     MetadataConfig, QueueConfig, RemoteReadConfig, RemoteWriteConfig, RemoteWriteProtocol, SigV4,

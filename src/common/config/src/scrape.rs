@@ -7,7 +7,7 @@ use crate::global::{GlobalConfig, ScrapeLimits, default_protocols, protocols, ti
 use crate::http_client::HttpClientConfig;
 use crate::kubernetes_sd::{self, KubernetesSd};
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
-use crate::providers::{self, ProviderConfig};
+use crate::providers::{self, DiscoveryProblem, ProviderConfig};
 use crate::reader::document::read_document;
 use crate::reader::section_reader::{Section, SpannedText, scalar};
 use crate::reader::yaml::{YamlEntry, YamlError, YamlKind, YamlSpan};
@@ -99,7 +99,7 @@ pub struct ScrapeConfig {
     /// Targets from DNS, clouds and registries.
     pub providers: Vec<ProviderConfig>,
     /// Entries of service discovery that are left out, each with its mistake.
-    pub discovery_problems: Vec<String>,
+    pub discovery_problems: Vec<DiscoveryProblem>,
     /// Log file for failed scrapes.
     pub scrape_failure_log_file: Option<PathBuf>,
     /// Relabel rules for targets.
@@ -156,9 +156,15 @@ impl ScrapeConfig {
                  `file_sd_configs` or `http_sd_configs`"
             )
         });
-        let all: Vec<_> = unsupported.chain(self.discovery_problems.iter().cloned()).collect();
+        let all: Vec<_> =
+            unsupported.chain(self.discovery_problems.iter().map(|problem| problem.text.clone())).collect();
         (!all.is_empty())
             .then(|| format!("job {:?} has no targets from {}", self.job_name, all.join("; nor from ")))
+    }
+
+    /// Whether Prometheus would refuse an entry of its service discovery.
+    pub fn has_discovery_mistake(&self) -> bool {
+        self.discovery_problems.iter().any(|problem| problem.is_mistake)
     }
 
     /// Reads a generated job, which is one mapping in flow style.

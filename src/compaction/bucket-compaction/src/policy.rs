@@ -46,6 +46,17 @@ pub fn compaction_policy(config: &Config) -> Result<CompactionPolicy, StorageErr
     Ok(policy)
 }
 
+/// Says which work is not done because the settings of compaction contradict each other.
+pub fn switched_off(config: &Config, own_bucket: bool) -> Option<String> {
+    let why = compaction_policy(config).err().filter(|_| config.koios.compact.enabled)?;
+    let what = if own_bucket {
+        "downsampling and the retention by resolution are"
+    } else {
+        "the compaction of a shared bucket is"
+    };
+    Some(format!("{what} switched off: {why}"))
+}
+
 /// The slot label of the blocks of this node. Only Koios reads the bucket of a single node.
 pub fn slot_naming(config: &Config, own_bucket: bool) -> SlotNaming {
     let koios = &config.koios;

@@ -304,8 +304,9 @@ struct GroupKey {
 /// The retention of a resolution ends before its blocks are downsampled.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "--retention.resolution-{resolution} is shorter than {span}, so blocks would be deleted before they are \
-     downsampled to {next_resolution}. Set at least {span}, or use --downsampling.disable",
+    "koios.compact.retention_{resolution} or --retention.resolution-{resolution} is shorter than {span}, so blocks would be \
+     deleted before they are downsampled to {next_resolution}. Set at least {span}, or turn downsampling off with \
+     `downsampling: false` or --downsampling.disable",
     span = format_duration(*.span_ms)
 )]
 pub struct RetentionTooShort {

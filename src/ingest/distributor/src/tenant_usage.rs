@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{Gossip, Member, NodeProblems, Problem};
+use koios_cluster::{ClusterView, ConfigurationIssue, Gossip, Member, NodeProblems, Problem};
 use koios_heads::HeadViews;
 use koios_peer_calls::{PeerCalls, PeerClients, Report};
 use koios_runtime::{Tasks, next_tick};
@@ -30,6 +30,28 @@ impl Report for UsageReport {
     const NAME: &'static str = "tenant_samples";
 }
 
+/// The flags of a node that decide which tenant a sample belongs to, with their values.
+#[derive(Serialize, Deserialize)]
+struct TenantFlags(BTreeMap<String, String>);
+
+impl Report for TenantFlags {
+    const NAME: &'static str = "tenant_flags";
+}
+
+impl TenantFlags {
+    fn of(tenancy: &Tenancy) -> Self {
+        let flags = [
+            ("--tenants.default", tenancy.default_tenant.clone()),
+            (
+                "--tenants.header",
+                Vec::from_iter(BTreeSet::from_iter(tenancy.headers.iter().map(String::as_str))).join(","),
+            ),
+            ("--receive.split-tenant-label-name", tenancy.split_label.clone().unwrap_or_default()),
+        ];
+        Self(flags.into_iter().map(|(flag, value)| (flag.to_owned(), value)).collect())
+    }
+}
+
 /// The last counts of a peer.
 struct PeerUsage {
     /// The version of the report that had them; `None` if they are the answer to a call.
@@ -51,6 +73,7 @@ fn sample_counts(tenancy: &Tenancy) -> SampleCounts {
 pub fn register(calls: &PeerCalls, tenancy: Arc<Tenancy>) {
     let own = tenancy.clone();
     calls.register_blocking::<TenantSamples>(move |()| Ok(sample_counts(&own)));
+    calls.reports().publish(Some(&TenantFlags::of(&tenancy)));
     calls.reports().publish_from(move || {
         tenancy.limits.get().has(Resource::SampleRate).then(|| UsageReport(sample_counts(&tenancy)))
     });
@@ -102,7 +125,8 @@ impl UsageExchange {
                 cause: format!("tenants are not enabled on {without}"),
                 advice: "start every node with --tenants.enabled".to_owned(),
             });
-            self.problems.set("nodes without tenants", problem);
+            let differences = problem.into_iter().chain(self.differing_flags(&view));
+            self.problems.set_configuration(ConfigurationIssue::Differs, "flags of tenants", differences);
             if !self.tenancy.limits.get().has(Resource::SampleRate) {
                 continue;
             }
@@ -113,6 +137,27 @@ impl UsageExchange {
             }));
             last.extend(futures::future::join_all(updates).await.into_iter().flatten());
         }
+    }
+
+    /// One problem for each flag in which the receiving nodes differ. All nodes word it alike.
+    fn differing_flags(&self, view: &ClusterView) -> Vec<Problem> {
+        let mut nodes: BTreeMap<String, BTreeMap<String, &str>> = BTreeMap::new();
+        for node in view.members.values().filter(|node| node.can_answer() && node.record.roles.has("receive"))
+        {
+            for (flag, value) in
+                self.peers.reports().get::<TenantFlags>(node).into_iter().flat_map(|flags| flags.0)
+            {
+                nodes.entry(flag).or_default().entry(value).or_insert(&node.name);
+            }
+        }
+        let problem = |(flag, values): (String, BTreeMap<String, &str>)| {
+            let values =
+                Vec::from_iter(values.iter().map(|(value, node)| format!("{value:?} on {node}"))).join(", ");
+            let cause =
+                format!("samples may go to the wrong tenant, because the nodes differ in {flag}: {values}");
+            Problem::degraded(&cause, "start every node with the same value")
+        };
+        nodes.into_iter().filter(|(_, values)| values.len() > 1).map(problem).collect()
     }
 
     /// Counts what a peer has admitted since `before`. Returns the base for the next time.

@@ -8,8 +8,9 @@ use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::configuration::ConfigLoaderHandle;
 use koios_actors::ingest::remote_write::RemoteWriteQueues;
 use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
+use koios_bucket_compaction::policy::switched_off;
 use koios_bucket_compaction::series_retention::SeriesRetention;
-use koios_cluster::{EventLog, KeyRing};
+use koios_cluster::{ConfigurationIssue, EventLog, KeyRing, Problem};
 use koios_cluster_config::{
     ApplyError, ConfigLoaderSetup, ConfigurableNode, NodeConfiguration, jobs, reload_secrets,
 };
@@ -39,6 +40,14 @@ pub fn start_loader(
 ) -> ConfigLoaderHandle {
     let Wiring { settings, components, gossip, peers, frontend, .. } = wiring;
     let events = &components.events;
+    let compacts = settings.own_bucket || settings.roles.has("compact");
+    let off = switched_off(&settings.config, settings.own_bucket).filter(|_| compacts);
+    let off = off.map(|cause| Problem::degraded(&cause, "correct these settings, and restart the node"));
+    components.queries.problems.set_configuration(
+        ConfigurationIssue::SwitchedOff,
+        "compaction settings",
+        off,
+    );
     let setup = ConfigLoaderSetup {
         configuration: settings.configuration.clone(),
         node: Box::new(ConfiguredComponents {
@@ -144,6 +153,7 @@ impl ConfiguredComponents {
 impl ConfigurableNode for ConfiguredComponents {
     async fn reload_files(&self) -> Result<(Config, Arc<NodeConfiguration>), ApplyError> {
         let settings = Settings::read(self.args.clone())?;
+        settings.configuration.check_discovery()?;
         if let Some(file) = &settings.secret_file {
             reload_secrets(&self.ring, file, &self.node, &self.events)?;
         }
@@ -159,6 +169,10 @@ impl ConfigurableNode for ConfiguredComponents {
         }
         log_unsupported(&settings.config);
         Ok((settings.config, settings.configuration))
+    }
+
+    fn check_start(&self) -> Result<(), ApplyError> {
+        Ok(Settings::read(self.args.clone()).map(drop)?)
     }
 
     async fn apply_cluster_config(&self, config: &mut Config) -> Result<(), ApplyError> {

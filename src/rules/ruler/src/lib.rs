@@ -15,6 +15,7 @@ mod node_rules;
 mod problems;
 mod query;
 pub mod running;
+mod saved_files;
 mod sources;
 mod stored;
 

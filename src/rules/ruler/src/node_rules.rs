@@ -142,7 +142,7 @@ impl NodeRules {
             generator_url: setup.generator_url,
             metrics: RuleMetrics::register(registry, running.clone()),
         };
-        let sources = RuleSources::new(setup.files, config, runtime.clock.clone(), registry);
+        let sources = RuleSources::new(setup.files, config, &setup.storage, runtime.clock.clone(), registry);
         let stored = RuleStore::open(&setup.storage, sources.clone(), runtime.clock.clone());
         let options = Arc::new(setup.options);
         let rules = Arc::new(Self {

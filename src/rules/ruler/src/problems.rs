@@ -1,6 +1,6 @@
 //! Reports on `/cluster` why rules are not evaluated as they are written, or why their alerts do not arrive.
 
-use koios_cluster::Problem;
+use koios_cluster::{ConfigurationIssue, Problem};
 use koios_rules::{RuleFailure, RuleGroup};
 
 use crate::node_rules::NodeRules;
@@ -19,10 +19,22 @@ impl NodeRules {
         let set = |subject, causes: Vec<String>, advice: &str| {
             self.problems.set(subject, causes.iter().map(|cause| Problem::degraded(cause, advice)));
         };
+        let set_configuration = |issue, subject, causes: Vec<String>, advice: &str| {
+            self.problems.set_configuration(
+                issue,
+                subject,
+                causes.iter().map(|cause| Problem::degraded(cause, advice)),
+            );
+        };
         let known = self.sources.known();
         let assigned = self.assigned.load();
         let invalid = known.errors.iter().map(|e| format!("rule file {} cannot be loaded", e.file));
-        set("rule files", invalid.collect(), "see the rules page, correct the file and reload");
+        set_configuration(
+            ConfigurationIssue::Invalid,
+            "rule files",
+            invalid.collect(),
+            "see the rules page, correct the file and reload",
+        );
         let unmatched = self.sources.unmatched().into_iter();
         let unmatched = unmatched.map(|path| format!("no rule file matches {}", path.display()));
         set(
@@ -36,7 +48,17 @@ impl NodeRules {
         let outdated = assigned.values().filter(|a| a.is_outdated);
         let what = "differs between nodes, and the version of another node is evaluated";
         let advice = "give all nodes the same file and reload them";
-        set("rule versions", outdated.map(|a| named(&a.loaded.group, what)).collect(), advice);
+        set_configuration(
+            ConfigurationIssue::Differs,
+            "rule versions",
+            outdated.map(|a| named(&a.loaded.group, what)).collect(),
+            advice,
+        );
+        let me = &self.gossip.view().me;
+        let lone = assigned.values().filter(|a| a.is_only_here && a.owner.is_some()).map(|a| &a.loaded.group);
+        let lone = lone
+            .map(|group| Problem::only_here(me, &format!("rule group {:?} of {}", group.name, group.file)));
+        self.problems.set_configuration(ConfigurationIssue::OnOneNode, "rules of one node", lone);
         set("rule evaluation", self.failing_groups(), "the rules page has the errors");
         let advice = "the rules page has the time of each rule; raise the interval, or split the group";
         set("slow rules", self.slow_groups(), advice);

@@ -3,7 +3,7 @@
 //! The functions that load block while they parse. Readers get a published list and never wait.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -15,6 +15,8 @@ use koios_runtime::Tasks;
 use koios_telemetry::{Gauge, Registry};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+
+use crate::saved_files::SavedFiles;
 
 /// Names of the sources. They are part of the keys of groups, so all versions must have the same.
 const FILES: &str = "files";
@@ -55,6 +57,7 @@ pub struct RuleSources {
     sets: Mutex<BTreeMap<&'static str, RuleSet>>,
     known: ArcSwap<KnownRules>,
     unmatched: Mutex<Vec<PathBuf>>,
+    saved: Mutex<SavedFiles>,
     invalid: Gauge,
 }
 
@@ -68,6 +71,7 @@ impl RuleSources {
     pub(crate) fn new(
         options: RuleFileOptions,
         config: &Config,
+        storage: &Path,
         clock: Arc<dyn Clock>,
         registry: &Registry,
     ) -> Arc<Self> {
@@ -78,6 +82,7 @@ impl RuleSources {
             sets: Mutex::default(),
             known: ArcSwap::default(),
             unmatched: Mutex::default(),
+            saved: SavedFiles::open(storage).into(),
             invalid: registry
                 .gauge("koios_rule_files_invalid", "Number of rule files that could not be loaded."),
         })
@@ -94,6 +99,12 @@ impl RuleSources {
         let configured = if config.file.is_some() { &config.rule_files[..] } else { &[] };
         let mut paths = BTreeSet::new();
         let mut unmatched = Vec::new();
+        let mut awaited = Vec::new();
+        let mut by_pattern = Vec::new();
+        let mut saved = self.saved.lock();
+        if saved.is_of_last_process {
+            self.sets.lock().entry(FILES).or_default().load(saved.texts().map(Ok));
+        }
         for pattern in configured.iter().chain(&self.options.patterns) {
             let mut found = expand_globs(std::slice::from_ref(pattern));
             // Directories match patterns too, such as `..data` in a mounted ConfigMap.
@@ -103,11 +114,23 @@ impl RuleSources {
                 tracing::warn!(file = %pattern.display(), "there is no such rule file");
                 unmatched.push(pattern.clone());
             }
+            let mut names = Vec::from_iter(found.iter().map(|path| path.display().to_string()));
+            if found.is_empty() {
+                let absent = saved.awaited(pattern);
+                names.extend(absent.iter().map(|error| error.file.clone()));
+                awaited.extend(absent);
+            }
+            by_pattern.push((pattern.to_string_lossy().into_owned(), BTreeSet::from_iter(names)));
             paths.extend(found);
         }
         *self.unmatched.lock() = unmatched;
         let read = paths.iter().map(|path| RuleText::read(path));
-        self.load(FILES, followed.into_iter().map(Ok).chain(read));
+        self.load(FILES, followed.into_iter().map(Ok).chain(read).chain(awaited.into_iter().map(Err)));
+        let in_force = self.files();
+        let of_pattern = |(pattern, names): (String, BTreeSet<String>)| {
+            (pattern, in_force.iter().filter(|text| names.contains(&text.file)).cloned().collect())
+        };
+        saved.save(by_pattern.into_iter().map(of_pattern).collect());
     }
 
     /// The rule files in force.

@@ -80,6 +80,8 @@ pub struct GroupAssignment {
     pub owner: Option<String>,
     /// The owner has a newer version.
     pub is_outdated: bool,
+    /// There are other ready nodes, and none of them could go on with the group.
+    pub is_only_here: bool,
     /// The last evaluation by any node.
     pub progress: Option<GroupProgress>,
     /// The peers that know the group only by its short key.
@@ -252,6 +254,8 @@ impl ClusterGroups {
             .filter_map(|name| Some((name, self.peers.get(name)?.matched.as_ref()?)))
             .collect();
         let ready = view.ready_members("rules");
+        let knows_peers = view.peers().any(|peer| peer.is_ready())
+            && ready.iter().all(|node| node.name == view.me || on_peers.contains_key(&node.name));
         let assign = |loaded: &Arc<LoadedGroup>| {
             let on = |node: &Member| on_peers.get(&node.name)?.by_key.get(&loaded.key);
             let version_on = |node: &Member| {
@@ -268,6 +272,7 @@ impl ClusterGroups {
                 loaded: loaded.clone(),
                 owner: owners(&candidates, shared_key, 1).first().map(|node| node.name.clone()),
                 is_outdated: newest.is_some_and(|digest| digest != loaded.digest),
+                is_only_here: knows_peers && !ready.iter().any(|node| on(node).is_some()),
                 progress: None,
                 by_short_key,
             }

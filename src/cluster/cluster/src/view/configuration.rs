@@ -84,11 +84,17 @@ pub struct Followed {
     /// When the last of them died, wall-clock milliseconds; `None` while one is alive, and when one has left in order
     /// or has another file now.
     pub orphaned_ms: Option<i64>,
+    /// Those that had it as a file, and have another one now.
+    #[serde(default)]
+    pub former: BTreeSet<String>,
 }
 
 impl Followed {
     /// Updates which nodes have the configuration as a file.
     pub fn update(&mut self, view: &ClusterView) {
+        let had_it = |m: &Member| self.holders.contains(&m.name) || self.former.contains(&m.name);
+        let former = files(view).filter(|(m, r)| r.digest != self.digest && had_it(m));
+        self.former = former.map(|(m, _)| m.name.clone()).take(HOLDERS_MAX).collect();
         let holders: Vec<&Member> =
             files(view).filter(|(_, r)| r.digest == self.digest).map(|(m, _)| m).collect();
         if holders.is_empty() {
@@ -139,9 +145,14 @@ pub fn choose(view: &ClusterView, followed: Option<&Followed>) -> Option<u64> {
     let Some(followed) = followed else {
         return followed_by_others(view).or_else(|| most_frequent(files(view), &Followed::default()));
     };
+    // A version that a node has replaced gets no votes from nodes that are away.
+    let is_replaced = !followed.former.is_empty();
+    let files =
+        |view| files(view).filter(move |(m, r)| m.is_alive() || !is_replaced || r.digest != followed.digest);
     let is_held = files(view).any(|(_, r)| r.digest == followed.digest);
     // The last holder died: a different file that existed at that time does not succeed it.
-    let changed_after = followed.orphaned_ms.filter(|_| !is_held).map_or(i64::MIN, |t| t - SKEW_MS);
+    let changed_after =
+        followed.orphaned_ms.filter(|_| !is_held && !is_replaced).map_or(i64::MIN, |t| t - SKEW_MS);
     most_frequent(files(view).filter(|(_, r)| r.since > changed_after), followed).or(Some(followed.digest))
 }
 
@@ -154,7 +165,7 @@ fn most_frequent<'a>(
         let v = votes.entry(r.digest).or_insert((0, false, 0, i64::MIN, Reverse(r.digest)));
         v.0 += 1;
         v.1 = r.digest == followed.digest;
-        v.2 += usize::from(followed.holders.contains(&m.name));
+        v.2 += usize::from(followed.holders.contains(&m.name) || followed.former.contains(&m.name));
         v.3 = v.3.max(r.since);
     }
     votes.into_iter().max_by_key(|(_, v)| *v).map(|(digest, _)| digest)

@@ -48,6 +48,14 @@ impl Problem {
         Self { is_failing: false, cause: cause.to_owned(), advice: advice.to_owned() }
     }
 
+    /// Says that a part of the configuration would leave with a node. A note, because files may differ on purpose.
+    pub fn only_here(node: &str, part: &str) -> Self {
+        Self::note(
+            &format!("only {node} has {part}"),
+            "give another node that part of the configuration".to_owned(),
+        )
+    }
+
     /// Says why no other node has taken a copy of the data of `node`. A note, because the next attempt may succeed.
     pub fn copy_refused(node: &str, why: &str) -> Self {
         Self::note(&format!("{COPY_REFUSED} {node}: {why}"), "remove the cause; it is tried again".to_owned())
@@ -58,19 +66,78 @@ impl Problem {
         Some(self.cause.split_once(&format!("{COPY_REFUSED} {node}: "))?.1)
     }
 
+    /// The cause without the mark of a note.
+    pub fn plain_cause(&self) -> &str {
+        self.cause.strip_prefix(NOTE).unwrap_or(&self.cause)
+    }
+
     /// Whether it is a `note`.
     pub fn is_note(&self) -> bool {
         self.cause.starts_with(NOTE)
     }
 }
 
+/// The kinds of problems with the configuration of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigurationIssue {
+    /// A file has a mistake, and what worked before goes on.
+    Invalid,
+    /// The same, but the node could not start with that file.
+    BlocksStart,
+    /// Settings contradict each other, so some work is not done.
+    SwitchedOff,
+    /// A key takes effect only after a restart.
+    NeedsRestart,
+    /// Another node has another value, or a later version.
+    Differs,
+    /// A job, a rule or a queue would leave with the node.
+    OnOneNode,
+}
+
+impl ConfigurationIssue {
+    /// Each with its name in metrics.
+    pub const NAMES: [(Self, &'static str); 6] = [
+        (Self::Invalid, "invalid"),
+        (Self::BlocksStart, "blocks_start"),
+        (Self::SwitchedOff, "switched_off"),
+        (Self::NeedsRestart, "needs_restart"),
+        (Self::Differs, "differs"),
+        (Self::OnOneNode, "on_one_node"),
+    ];
+}
+
+#[derive(Debug)]
+struct SubjectProblems {
+    issue: Option<ConfigurationIssue>,
+    problems: Vec<Problem>,
+}
+
 /// The current problems of this node, by subject.
 #[derive(Debug, Default)]
-pub struct NodeProblems(Mutex<BTreeMap<&'static str, Vec<Problem>>>);
+pub struct NodeProblems(Mutex<BTreeMap<&'static str, SubjectProblems>>);
 
 impl NodeProblems {
     /// Replaces the problems of a subject. Of too many, the last one that is kept says how many more there are.
     pub fn set(&self, subject: &'static str, problems: impl IntoIterator<Item = Problem>) {
+        self.replace(None, subject, problems);
+    }
+
+    /// The same for problems with the configuration.
+    pub fn set_configuration(
+        &self,
+        issue: ConfigurationIssue,
+        subject: &'static str,
+        problems: impl IntoIterator<Item = Problem>,
+    ) {
+        self.replace(Some(issue), subject, problems);
+    }
+
+    fn replace(
+        &self,
+        issue: Option<ConfigurationIssue>,
+        subject: &'static str,
+        problems: impl IntoIterator<Item = Problem>,
+    ) {
         let mut problems = problems.into_iter();
         let mut kept = Vec::from_iter(problems.by_ref().take(PROBLEMS_MAX));
         for Problem { cause, .. } in &mut kept {
@@ -79,12 +146,21 @@ impl NodeProblems {
         if let (Some(last), more @ 1..) = (kept.last_mut(), problems.count()) {
             last.cause += &format!(" (and {more} more)");
         }
-        self.0.lock().insert(subject, kept);
+        self.0.lock().insert(subject, SubjectProblems { issue, problems: kept });
     }
 
     /// The problems in the order of their subjects.
     pub fn list(&self) -> Vec<Problem> {
-        self.0.lock().values().flatten().cloned().collect()
+        self.0.lock().values().flat_map(|subject| subject.problems.clone()).collect()
+    }
+
+    /// Those with the configuration.
+    pub fn of_configuration(&self) -> Vec<(ConfigurationIssue, Problem)> {
+        let all = self.0.lock();
+        let subjects = all.values().filter_map(|subject| Some((subject.issue?, &subject.problems)));
+        subjects
+            .flat_map(|(issue, problems)| problems.iter().map(move |problem| (issue, problem.clone())))
+            .collect()
     }
 }
 

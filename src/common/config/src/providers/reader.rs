@@ -1,12 +1,13 @@
 //! Reads the entries of all mechanisms in a job.
 //!
-//! Released versions accept these entries unread. So an entry with mistakes is left out with a warning, and the file
-//! stays valid. For the same reason secrets are masked by their key, as in those versions: nodes compare masked texts.
+//! Released versions start with mistakes in these entries. So such an entry is left out and the file is read; a reload
+//! refuses it (`Config::discovery_mistakes`). For the same reason secrets are masked by their key, as in those versions: nodes compare masked texts.
 
 use super::mechanisms::{Client, Kind, MECHANISMS, Mechanism};
-use super::unsupported_discovery::check_aws_role;
-use super::{ProviderConfig, Setting};
+use super::unsupported_discovery::{check_aws_role, has_unsupported_role};
+use super::{DiscoveryProblem, ProviderConfig, Setting};
 use crate::cluster_part::{has_secret, resolve};
+use crate::error::ConfigError;
 use crate::http_client::{HttpClientConfig, SecretSource, source, tls, url};
 use crate::reader::section_reader::{Section, one_of};
 use crate::reader::yaml::{YamlKind, YamlNode};
@@ -15,7 +16,7 @@ use crate::secrets::secret::MaskedUrl;
 use crate::yaml_writer::field_text;
 
 /// The valid entries, and a message for each mistake in the others.
-pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<String>) {
+pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<DiscoveryProblem>) {
     let (mut providers, mut problems) = (Vec::new(), Vec::new());
     for mechanism in MECHANISMS {
         providers
@@ -28,17 +29,24 @@ pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<String>) 
 pub(crate) fn valid_entries<T>(
     job: &mut Section<'_>,
     key: &'static str,
-    problems: &mut Vec<String>,
+    problems: &mut Vec<DiscoveryProblem>,
     read: &dyn Fn(&mut Section<'_>) -> Option<T>,
 ) -> Vec<T> {
     let (ctx, mut valid) = (job.ctx, Vec::new());
     if !job.mark_secrets(key) {
         return valid;
     }
-    let (entries, mut errors) = ctx.apart(|| job.sections(key));
+    let (entries, errors) = ctx.apart(|| job.sections(key));
+    let mut report = |errors: Vec<ConfigError>, is_mistake| {
+        for ConfigError { location: at, cause, fix, .. } in errors {
+            let text = format!("an entry of `{key}` ({}:{}): {cause}; {fix}", at.file, at.line);
+            problems.push(DiscoveryProblem { text, is_mistake });
+        }
+    };
     if !errors.is_empty() {
         job.skip(key);
     }
+    report(errors, true);
     for section in entries {
         let written = section.entries;
         let (entry, mistakes) = ctx.apart(|| section.read(read));
@@ -46,13 +54,7 @@ pub(crate) fn valid_entries<T>(
             crate::secrets::secret_marks::mark_unchecked_entries(ctx, written);
         }
         valid.extend(entry.filter(|_| mistakes.is_empty()));
-        errors.extend(mistakes);
-    }
-    for e in errors {
-        problems.push(format!(
-            "an entry of `{key}` ({}:{}): {}; {}",
-            e.location.file, e.location.line, e.cause, e.fix
-        ));
+        report(mistakes, !has_unsupported_role(key, written));
     }
     valid
 }

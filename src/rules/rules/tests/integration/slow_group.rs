@@ -72,8 +72,14 @@ async fn firing_alerts_are_repeated_unless_the_group_has_gone_on_elsewhere_or_is
     let progress = |minute| Some(GroupProgress { t_ms: START + minute * MINUTE, schedule_hash: 0 });
     let [_slow, paused, removed] = ["Slow", "Paused", "Removed"].map(|name| {
         let (owner, is_outdated, by_short_key) = Default::default();
-        let assigned =
-            GroupAssignment { loaded: group(name), progress: progress(0), owner, is_outdated, by_short_key };
+        let assigned = GroupAssignment {
+            loaded: group(name),
+            progress: progress(0),
+            owner,
+            is_outdated,
+            by_short_key,
+            is_only_here: false,
+        };
         let (sender, assignments) = watch::channel(assigned.clone());
         tokio::spawn(GroupTask::new(context.clone(), &assigned).0.run(assignments));
         sender
@@ -99,7 +105,14 @@ async fn an_alert_is_repeated_although_its_series_was_refused() {
     let context = GroupContext { host, options: Arc::default(), clock: clock.clone() };
     let (owner, is_outdated, by_short_key) = Default::default();
     let progress = Some(GroupProgress { t_ms: START, schedule_hash: 0 });
-    let assigned = GroupAssignment { loaded: group("Refused"), progress, owner, is_outdated, by_short_key };
+    let assigned = GroupAssignment {
+        loaded: group("Refused"),
+        progress,
+        owner,
+        is_outdated,
+        by_short_key,
+        is_only_here: false,
+    };
     let (sender, assignments) = watch::channel(assigned.clone());
     tokio::spawn(GroupTask::new(context, &assigned).0.run(assignments));
     for event in ["Refused until 4", "hangs", "Refused until 6"] {

@@ -258,6 +258,7 @@ mod tests {
             queue: &|_| Default::default(),
             endpoints: &[],
             problems: &[],
+            configuration: &[],
             now_ms: 0,
         };
         let evil = |t: &str| format!("<img src=x onerror=\"{t}\">'&\u{1b}");

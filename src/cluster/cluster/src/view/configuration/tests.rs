@@ -92,6 +92,19 @@ fn who_has_left_in_order_has_no_say_when_it_is_forgotten() {
     assert_eq!(choose(&forgotten, Some(&f)), Some(9));
 }
 
+#[test]
+fn a_node_that_is_away_does_not_outvote_a_change_of_the_same_file() {
+    for state in [NodeState::Ready, NodeState::Leaving] {
+        let mut f = followed(1, &view(&[("a", FILE, 1, 10), ("b", FILE, 1, 20)]));
+        let mut changed = view(&[("a", FILE, 1, 10), ("b", FILE, 2, 30)]);
+        f.update(&changed);
+        assert_eq!(choose(&changed, Some(&f)), Some(1));
+        dies(&mut changed, "a", 1_000_000, state);
+        f.update(&changed);
+        assert_eq!(choose(&changed, Some(&f)), Some(2));
+    }
+}
+
 proptest! {
     #[test]
     fn one_more_file_changes_nothing(
