@@ -118,6 +118,19 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{alertname="KoiosConfigReloadFailed",job="koios"}', value: 1}]
 
+  - name: KoiosConfigurationProblem
+    interval: 1m
+    input_series:
+      - *node
+      - {series: 'koios_configuration_problems{job="koios",instance="a",kind="invalid"}', values: 0x29 1x59 0x240}
+      - {series: 'koios_configuration_problems{job="koios",instance="a",kind="differs"}', values: 0x59 1x25 0x244}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosConfigurationProblem",job="koios"}', value: 1}]
+
   - name: KoiosDiscoveryFailing
     interval: 1m
     input_series:

@@ -156,6 +156,7 @@ scenario("status pages", async ({ page, open, sees, inspect }) => {
   for (const [path, text] of [
     ["status", "succeeded"],
     ["config", "password: <secret>"],
+    ["config", /added .*job /],
     ["flags?search=web.", "/koios"],
     ["tsdb-status", "app_memory_bytes"],
     ["cluster", /updated \d+ s ago/],

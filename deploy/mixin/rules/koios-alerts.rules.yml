@@ -77,6 +77,14 @@ groups:
           summary: A Koios node could not load its configuration.
           description: '{{ $labels.instance }} still uses the previous configuration.'
           runbook: docs/operate/runbooks/KoiosConfigReloadFailed.md
+      - alert: KoiosConfigurationProblem
+        expr: koios_configuration_problems > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: A part of the configuration of a Koios node is not in force, or is only on that node.
+          description: '{{ $labels.instance }} has a problem of the kind {{ $labels.kind }}. /cluster names it.'
+          runbook: docs/operate/runbooks/KoiosConfigurationProblem.md
   - name: koios-ingestion
     rules:
       - alert: KoiosDiscoveryFailing

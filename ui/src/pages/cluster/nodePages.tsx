@@ -7,6 +7,7 @@ import { CopyButton, FilterInput, Toggle } from "../../components/inputs";
 import { Card, Properties } from "../../components/layout";
 import { Badge, Time } from "../../components/values";
 import { useParam } from "../../lib/location";
+import { ConfigVersions } from "./ConfigVersions";
 
 type Fields = Record<string, string>;
 
@@ -76,13 +77,16 @@ export function ConfigPage() {
       ),
     );
   return (
-    <Loaded from={useApi<{ yaml: string }>("status/config")}>
-      {({ yaml }) => (
-        <Card title="Active on this node, without secrets" aside={<CopyButton text={() => yaml}>Copy</CopyButton>}>
-          <pre>{yaml.length > HIGHLIGHTED_LENGTH_MAX ? yaml : highlight(yaml)}</pre>
-        </Card>
-      )}
-    </Loaded>
+    <>
+      <ConfigVersions />
+      <Loaded from={useApi<{ yaml: string }>("status/config")}>
+        {({ yaml }) => (
+          <Card title="Active on this node, without secrets" aside={<CopyButton text={() => yaml}>Copy</CopyButton>}>
+            <pre>{yaml.length > HIGHLIGHTED_LENGTH_MAX ? yaml : highlight(yaml)}</pre>
+          </Card>
+        )}
+      </Loaded>
+    </>
   );
 }
 
