@@ -128,6 +128,7 @@ SETUP: dict[str, dict[str, Setup]] = {
     "docs/operate/cardinality.md": {"": shop_with_user_ids},
     "docs/operate/slow-queries.md": {"": shop_with_user_ids},
     "docs/operate/certificates.md": {"": run("ln -s koios-ca/cluster-secret koios-ca/join-token .")},
+    "docs/operate/change-the-configuration.md": {"": run(copy("config/minimal.yml", "koios.yml"), ONE_NODE, has_samples("up"))},
     "docs/operate/diagnosis.md": {"": run(ONE_NODE)},
     "docs/operate/cluster-page.md": {"": run(node(1), node(2), node(3))},
     "docs/operate/maintenance.md": {"": run(node(1), node(2), node(3)), "When a node is lost": kill_third_node},

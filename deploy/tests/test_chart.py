@@ -143,6 +143,15 @@ class Target(http.server.BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\nprobe 1\n")
 
 
+def configuration(labels_by_job: dict[str, dict[str, str]]) -> str:
+    jobs = []
+    for name, labels in labels_by_job.items():
+        groups = [{"targets": [f"{HOST}:9100"], "labels": labels | {"n": str(n)}} for n in range(TARGETS)]
+        jobs.append({"job_name": name, "scrape_interval": f"{INTERVAL_MS}ms", "static_configs": groups})
+    head = "global: {scrape_interval: 5s, external_labels: {country: NO}}\nrule_files: [/team/*.yml]\n"
+    return head + yaml.safe_dump({"scrape_configs": jobs})
+
+
 class Release(unittest.TestCase):
     def setUp(self):
         self.kubelet, self.acknowledged, self.done = Kubelet(plane), [], threading.Event()
@@ -150,12 +159,9 @@ class Release(unittest.TestCase):
         target = http.server.ThreadingHTTPServer((HOST, 9100), Target)
         for work in (target.serve_forever, self.write):
             threading.Thread(target=work, daemon=True).start()
-        groups = [{"targets": [f"{HOST}:9100"], "labels": {"n": str(n)}} for n in range(TARGETS)]
-        jobs = [{"job_name": "probe", "scrape_interval": f"{INTERVAL_MS}ms", "static_configs": groups}]
-        config = "global: {scrape_interval: 5s, external_labels: {country: NO}}\nrule_files: [/team/*.yml]\n"
         self.values = {
             "minReadySeconds": 0,
-            "config": config + yaml.safe_dump({"scrape_configs": jobs}),
+            "config": configuration({"probe": {}, "retired": {}}),
             "resources": {kind: {"memory": f"{MEMORY_MIB}Mi"} for kind in ("requests", "limits")},
             "sites": {"tlsSecret": "sites", "serve": True},
             "extraArgs": ["--config.auto-reload", "--config.auto-reload-interval=1s"],
@@ -207,8 +213,8 @@ class Release(unittest.TestCase):
 
             pushed = times('{__name__=~"pushed_.*"}[1h]')
             self.assertEqual([acknowledged - set(series) for series in pushed], [set()] * len(SERIES))
-            until("newer scrapes", lambda: query(pod.http, f"min(timestamp(probe)) > {until_ms / 1000}"))
-            scraped = times('up{job="probe"}[1h]')
+            until("newer scrapes", lambda: query(pod.http, f"min(timestamp(probe{{team='a'}})) > {until_ms / 1000}"))
+            scraped = times('up{job="probe",team="a"}[1h]')
             self.assertEqual(len(scraped), TARGETS)
             for series in scraped:
                 first = since_ms + (series[0] - since_ms) % INTERVAL_MS
@@ -266,9 +272,21 @@ class Release(unittest.TestCase):
         }
         run("helm", "install", "global", CHART, "-f-", input=json.dumps(values))
         [pod] = until("the pod of the other site", lambda: self.kubelet.serving("global"))
-        until("the series of the first site", lambda: len(query(pod.http, 'probe{country="NO"}')) == TARGETS)
+        until("the series of the first site", lambda: len(query(pod.http, 'probe{country="NO",job="probe"}')) == TARGETS)
         until("the Alertmanager", lambda: api(pod.http, "alertmanagers")["activeAlertmanagers"])
         run("helm", "uninstall", "global")
+
+    def a_new_label_and_a_removed_job_count_once(self) -> None:
+        pods = self.kubelet.serving()
+        until("both jobs", lambda: len(query(pods[0].http, "probe")) == 2 * TARGETS)
+        since = time.time()
+        node = self.deploy(3, config=configuration({"probe": {"team": "a"}}))
+        self.assertEqual({(pod.hook.returncode, pod.process.returncode) for pod in pods}, {(0, 0)})
+        until("the new label", lambda: len(query(node, 'probe{team="a"}')) == TARGETS)
+        until("the end of the job", lambda: all(t["scrapePool"] != "retired" for t in api(node, "targets")["activeTargets"]))
+        steps = f'(sum(probe{{job="probe"}}) or vector(0))[{int(time.time() - since)}s:250ms]'
+        for extreme in ("min", "max"):
+            self.assertEqual(query(node, f"{extreme}_over_time({steps})")[0]["value"][1], str(TARGETS), extreme)
 
     def life_of_a_release(self):
         self.deploy(3)
@@ -276,6 +294,7 @@ class Release(unittest.TestCase):
         self.nodes_follow_a_config_map()
         self.a_node_keeps_within_its_memory_limit()
         self.another_site_queries_with_mutual_tls()
+        self.a_new_label_and_a_removed_job_count_once()
         node = self.kubelet.serving()[0].http
         until("all targets", lambda: len(query(node, 'up{job=~"koios|probe"} == 1')) == 3 + TARGETS)
         since_ms, first = int(time.time() * 1000), self.kubelet.serving()
@@ -301,7 +320,6 @@ class Release(unittest.TestCase):
         self.assert_nothing_lost(since_ms)
         if os.environ.get("KOIOS_TEST_ALL_CASES") == "1":
             # A restart of two pods, a single pod, and pods that come back to the volumes that they left.
-            # The restart removes a job, so the last pod that scrapes it waits until its hook gives up.
             for replicas in (2, 1, 3):
                 self.deploy(replicas, scrape={"self": False})
                 self.assert_nothing_lost(since_ms)

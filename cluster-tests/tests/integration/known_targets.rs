@@ -159,6 +159,8 @@ async fn targets_stay_with_the_node_that_knows_them_and_are_missed_without_it() 
     until("nothing lingers", TIMEOUT, || async { nothing_lingers(&[&a, &b, &c]).await }).await;
     is_whole(&b.api(), "shop", i64::MAX).await.expect("no scrape was left out");
     assert!(!issues(&b.api()).await.expect("issues").contains("scraped by nobody"));
+    let only_here = "koios_configuration_problems{kind=\"on_one_node\"}";
+    until_equal(1.0, async || a.api().metric(only_here).await).await;
     a.kill();
     until("the targets are missed", TIMEOUT, || async {
         let said = issues(&b.api()).await?;

@@ -9,6 +9,7 @@ mod backup;
 mod balance;
 mod blocks;
 mod bucket_away;
+mod changed_configuration;
 mod changed_labels;
 mod cluster_overview;
 mod cluster_settings;
