@@ -12,6 +12,7 @@ mod change_log;
 mod changes;
 mod content;
 mod differences;
+mod elapsed_time;
 mod error;
 mod follower;
 pub mod jobs;

@@ -85,6 +85,11 @@ impl NodeSettings {
         CLUSTER_SETTINGS.iter().filter_map(|setting| Some((setting, self.states().0.get(setting.name)?)))
     }
 
+    /// The path of another state file.
+    pub(crate) fn file_beside(&self, name: &str) -> PathBuf {
+        self.file.with_file_name(name)
+    }
+
     pub(crate) fn states(&self) -> &SettingStates {
         &self.state.settings
     }
@@ -154,10 +159,18 @@ impl NodeSettings {
                 |peer: &SettingState| peer.source != ValueSource::Default && peer.value != state.value;
             deletes_blocks(setting) && (pending.contains(&setting.name) || theirs(setting.name).any(differs))
         };
+        let limits = |state: &SettingState| keeps(&CLUSTER_SETTINGS[0], &state.value).unwrap_or_default();
+        let has_more_room = |own, peer: &SettingState| {
+            let mut sizes = limits(peer).into_iter().zip(limits(own)).skip(1);
+            peer.source == ValueSource::Own && sizes.any(|(theirs, own)| theirs > own)
+        };
+        let followed = own.filter(|own| own.source != ValueSource::Own);
         RetentionHold {
+            latest_ms: None,
             time_ms: i64::try_from(longest).unwrap_or(i64::MAX),
             // A size of its own protects the disk of the node, whatever others want.
-            ignores_size: !is_known && own.is_some_and(|own| own.source != ValueSource::Own),
+            ignores_size: followed
+                .is_some_and(|own| !is_known || theirs(RETENTION).any(|peer| has_more_room(own, peer))),
             keeps_resolutions: !is_agreed || self.each().any(is_disputed),
         }
     }
@@ -247,6 +260,22 @@ mod tests {
         assert_eq!(other.hold(&peer(""), true).time_ms, 15 * DAY_MS);
         assert_eq!(other.hold(&peer(short), true), RetentionHold::default());
         assert_eq!(other.hold(&peer(short), false).time_ms, i64::MAX);
+    }
+
+    #[test]
+    fn the_size_of_one_disk_deletes_nothing_on_a_follower_while_another_node_keeps_more() {
+        let (dir, mut peers) =
+            (tempfile::tempdir().unwrap(), peer("storage: {tsdb: {retention: {size: 1MB}}}"));
+        let mut node = open("", dir.path());
+        node.state.settings = SettingStates(peers["b"].0.clone());
+        node.state.settings.0.values_mut().for_each(|state| state.source = ValueSource::Cluster);
+        assert!(!node.hold(&peers, true).ignores_size);
+        peers.extend(
+            peer("storage: {tsdb: {retention: {time: 2y}}}")
+                .into_values()
+                .map(|states| ("c".to_owned(), states)),
+        );
+        assert!(node.hold(&peers, true).ignores_size);
     }
 
     #[test]

@@ -1,15 +1,20 @@
 //! Exchanges the settings of the cluster with the peers, and carries out what `NodeSettings` makes of them.
 //!
 //! The values of each node are a `Report`. A node that joins also asks a few peers, so that it has their values before it
-//! is ready. Until the values of all living peers are known, the retention deletes nothing.
+//! is ready. Until the values of all living peers are known, and more than half of the members are alive, nothing is
+//! deleted by age. `ElapsedTime` limits the time from which ages are counted.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, ConfigurationIssue, Member, Problem};
+use koios_cluster::{ClusterView, ConfigurationIssue, Member, Problem, state_file};
+use koios_compact::retention::RetentionHold;
+use koios_model::timestamp::rfc3339;
 use koios_runtime::{Tasks, Ticker};
 
 use crate::changes::ConfigLoaderSetup;
+use crate::elapsed_time::ElapsedTime;
 use crate::error::ApplyError;
 use crate::node_settings::{PeerSettings, SettingStates};
 
@@ -18,6 +23,8 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const DIFFERENCE_ROUNDS: u32 = 6;
 /// The same for values that are not known.
 const UNKNOWN_ROUNDS: u32 = 120;
+/// The elapsed time is saved this often, nanoseconds. A restart forgets what has passed since.
+const SAVE_INTERVAL_NS: u64 = 600_000_000_000;
 const ASKED_MAX: usize = 8;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -43,11 +50,17 @@ struct Progress {
     /// What `/cluster` shows if nothing changes for a while.
     difference: Option<Problem>,
     is_known: bool,
+    /// What the values of the peers hold back; `None` before they were taken.
+    hold: Option<RetentionHold>,
+    /// With the monotonic time until which it has advanced, nanoseconds.
+    elapsed: Option<(ElapsedTime, u64)>,
+    elapsed_saved_ns: Option<u64>,
 }
 
 /// Follows the settings of the cluster.
 pub struct SettingsFollower {
     setup: Arc<ConfigLoaderSetup>,
+    elapsed_file: PathBuf,
     progress: tokio::sync::Mutex<Progress>,
 }
 
@@ -56,7 +69,8 @@ impl SettingsFollower {
     pub fn start(tasks: &Tasks, setup: Arc<ConfigLoaderSetup>) -> Arc<Self> {
         let own = setup.configuration.clone();
         setup.calls.register_blocking::<FetchSettings>(move |()| Ok(own.settings.lock().states().clone()));
-        let follower = Arc::new(Self { setup, progress: tokio::sync::Mutex::default() });
+        let elapsed_file = setup.configuration.settings.lock().file_beside("elapsed-time.json");
+        let follower = Arc::new(Self { setup, elapsed_file, progress: tokio::sync::Mutex::default() });
         // Before the head is opened, by which the next start would take this node for an upgraded one.
         let _ = follower.setup.configuration.settings.lock().save();
         tasks.supervise("settings-follower", follower.clone(), |follower| async move {
@@ -107,6 +121,10 @@ impl SettingsFollower {
                 }
             }
         }
+        let latest_ms = Some(self.advance_time(&mut progress, &view.me));
+        if let Some(hold) = progress.hold {
+            self.setup.hold.set(RetentionHold { latest_ms, ..hold });
+        }
         progress.unchanged_rounds = progress.unchanged_rounds.saturating_add(1);
         if progress.difference.is_none() || progress.unchanged_rounds > DIFFERENCE_ROUNDS {
             problems.set("settings", progress.difference.clone());
@@ -131,6 +149,28 @@ impl SettingsFollower {
         }
     }
 
+    /// Returns the latest time from which ages are counted.
+    fn advance_time(&self, progress: &mut Progress, me: &str) -> i64 {
+        let (wall_ms, mono_ns) = (self.setup.clock.now_ms(), self.setup.clock.mono_ns());
+        let saved = || state_file::read(&self.elapsed_file).unwrap_or(ElapsedTime::starting_at(wall_ms));
+        let (elapsed, until_ns) = progress.elapsed.get_or_insert_with(|| (saved(), mono_ns));
+        let passed_ms = mono_ns.saturating_sub(*until_ns) / 1_000_000;
+        *until_ns += passed_ms * 1_000_000;
+        elapsed.advance(passed_ms as i64, wall_ms);
+        let elapsed = *elapsed;
+        if progress.elapsed_saved_ns.is_none_or(|saved_ns| mono_ns - saved_ns >= SAVE_INTERVAL_NS) {
+            progress.elapsed_saved_ns = Some(mono_ns);
+            let _ = state_file::write(&self.elapsed_file, &elapsed);
+        }
+        let note = elapsed.doubted_until_ms(wall_ms).map(|until_ms| {
+            let until = rfc3339(until_ms - until_ms % 3_600_000 + 3_600_000);
+            let cause = format!("{me} has been stopped for a while, or its clock has jumped ahead. Until {until}, its retention does not count that time");
+            Problem::note(&cause, "check its clock".to_owned())
+        });
+        self.setup.problems.set("elapsed time", note);
+        elapsed.latest_ms()
+    }
+
     /// Takes the values of the peers, and applies those that need no restart.
     async fn follow(
         &self,
@@ -153,8 +193,11 @@ impl SettingsFollower {
             progress.applied = settings.states().clone();
         }
         let is_waiting = progress.expects_peers == Some(true) && settings.waits_for_peers();
-        progress.is_known = !is_waiting && view.living_peers().all(|peer| peers.contains_key(&peer.name));
-        self.setup.hold.set(settings.hold(peers, progress.is_known));
+        let members = view.peers().filter(|peer| peer.shown_state() != "left").count() + 1;
+        let has_majority = 2 * (view.living_peers().count() + 1) > members;
+        progress.is_known =
+            !is_waiting && has_majority && view.living_peers().all(|peer| peers.contains_key(&peer.name));
+        progress.hold = Some(settings.hold(peers, progress.is_known));
         progress.difference = settings.differences(&view.me, peers).or_else(|| {
             let unaware =
                 view.living_peers().find(|peer| peer.is_ready() && !peers.contains_key(&peer.name))?;

@@ -21,7 +21,7 @@ impl LocalBucket {
         let choose = move || {
             let sizes = me.sizes(&blocks);
             me.stats.bytes.store(sizes.iter().map(|e| e.bytes).sum(), Ordering::Relaxed);
-            me.expired(&sizes, me.setup.policy.hold.get().limit(me.block_retention()))
+            me.expired(&sizes, me.block_retention())
         };
         let gone = self.storage.pool.run(choose).await??;
         for (id, why) in &gone {
@@ -87,6 +87,13 @@ impl LocalBucket {
         blocks: &[BlockSize],
         limits: Retention,
     ) -> Result<Vec<(BlockId, ExpiryReason)>, StorageError> {
+        let hold = self.setup.policy.hold.get();
+        let mut limits = hold.limit(limits);
+        if let Some(newest_ms) =
+            blocks.iter().map(|block| block.max_time).max().filter(|_| limits.time_ms > 0)
+        {
+            limits.time_ms = hold.extend(limits.time_ms, newest_ms);
+        }
         let disk = if limits.percentage > 0.0 {
             file_system_bytes(&self.root).map_err(StorageError::other)?
         } else {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use koios_cluster::join::identity::replace_file;
 use koios_cluster::state_file;
+use koios_compact::retention::RetentionHold;
 use koios_compact::series_changes::{RetentionPlan, RetentionRule, SeriesPolicy};
 use koios_config::{Config, SeriesRetentionConfig};
-use koios_model::Matcher;
+use koios_model::{Matcher, Reloadable};
 use koios_node_storage::{BlockStorage, StorageError};
 use koios_promql::ParseError;
 use koios_store::installations::BlockOwner;
@@ -120,6 +121,7 @@ pub struct SeriesRetention {
     pub applies_to: BlockFilter,
     pub(crate) storage: Arc<BlockStorage>,
     tenants: TenantRetention,
+    hold: Reloadable<RetentionHold>,
     file: PathBuf,
     state: Mutex<RetentionState>,
 }
@@ -129,6 +131,7 @@ impl SeriesRetention {
     pub fn open(
         storage: Arc<BlockStorage>,
         tenants: TenantRetention,
+        hold: Reloadable<RetentionHold>,
         config: &Config,
         local_ms: i64,
     ) -> Arc<Self> {
@@ -146,6 +149,7 @@ impl SeriesRetention {
             state: Mutex::new(RetentionState { history: saved.clone(), saved, ..RetentionState::default() }),
             storage,
             tenants,
+            hold,
             file,
         };
         retention.configure(config, local_ms);
@@ -177,7 +181,7 @@ impl SeriesRetention {
 
     fn update(&self, state: &mut RetentionState) {
         let now_ms = self.storage.clock.now_ms();
-        state.history.advance(&state.configured, now_ms, state.grace_ms);
+        state.history.advance(&state.configured, now_ms, self.hold.get().extend(state.grace_ms, now_ms));
         let is_on = state.history != History::default();
         if state.history != state.applied {
             let read = |text| {

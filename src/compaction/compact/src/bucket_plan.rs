@@ -486,15 +486,16 @@ impl CompactionPolicy {
         now_ms: i64,
     ) -> Option<CompactionStep> {
         let labels = state.meta.external_labels();
-        let (age_ms, tenant) =
-            (now_ms.saturating_sub(state.meta.max_time), labels.get(BLOCK_LABEL).map(String::as_str));
+        let hold = self.hold.get();
+        let age_ms = hold.limit_time(now_ms).saturating_sub(state.meta.max_time);
+        let tenant = labels.get(BLOCK_LABEL).map(String::as_str);
         let (kept, has_passed) =
             (&self.retention_for(&labels)[level_of(&state.meta)..], |keep: &i64| (1..age_ms).contains(keep));
         // After a failure, the block is all that is left for the retentions of the coarser resolutions.
         let is_old =
             has_passed(&kept[0]) && (kept.iter().all(has_passed) || !series.has_failed_downsampling(state));
         let over = !state.held && (is_old || self.tenant_retention.has_expired(tenant, age_ms));
-        let is_agreed = !self.hold.get().keeps_resolutions;
+        let is_agreed = !hold.keeps_resolutions;
         (over && is_agreed && series.allows_block_retention(state))
             .then_some(CompactionStep::Mark { block: state.meta.ulid, why: MarkReason::Expired })
     }

@@ -38,11 +38,24 @@ pub struct RetentionHold {
     pub ignores_size: bool,
     /// Whether the retention by resolution and that of tenants delete nothing.
     pub keeps_resolutions: bool,
+    /// Ages are counted from no later time, whatever the wall clock or a block says. Unix milliseconds.
+    pub latest_ms: Option<i64>,
 }
 
 impl RetentionHold {
     /// Nothing is deleted.
-    pub const ALL: Self = Self { time_ms: i64::MAX, ignores_size: true, keeps_resolutions: true };
+    pub const ALL: Self =
+        Self { time_ms: i64::MAX, ignores_size: true, keeps_resolutions: true, latest_ms: Some(i64::MIN) };
+
+    /// The time from which ages are counted, if a clock or the newest block says `now_ms`.
+    pub fn limit_time(&self, now_ms: i64) -> i64 {
+        self.latest_ms.map_or(now_ms, |latest_ms| now_ms.min(latest_ms))
+    }
+
+    /// The duration to count back from `now_ms`, so that `kept_ms` before `limit_time` are kept.
+    pub fn extend(&self, kept_ms: i64, now_ms: i64) -> i64 {
+        kept_ms.saturating_add(now_ms.saturating_sub(self.limit_time(now_ms)))
+    }
 
     /// What may be applied of a retention.
     pub fn limit(&self, own: Retention) -> Retention {
@@ -134,6 +147,14 @@ mod tests {
         );
         assert_eq!(gone(&blocks, i64::MAX, 0, 0), []);
         assert_eq!(gone(&[], 1, 1, 1), []);
+    }
+
+    #[test]
+    fn a_block_of_the_future_ends_no_other() {
+        let blocks = [extent(1, 100, 0), extent(2, 200, 0), extent(3, 9_000, 0)];
+        let hold = RetentionHold { latest_ms: Some(300), ..RetentionHold::default() };
+        assert_eq!(gone(&blocks, hold.extend(150, 9_000), 0, 0), [(1, ExpiryReason::Time)]);
+        assert_eq!(gone(&blocks, RetentionHold::ALL.extend(150, 9_000), 0, 0), []);
     }
 
     #[test]

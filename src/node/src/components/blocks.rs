@@ -120,7 +120,7 @@ impl BlockComponents {
         });
         let shards = Box::new(ingest.router.clone());
         let (retention, hold) = (Reloadable::from(settings.retention), Reloadable::from(RetentionHold::ALL));
-        let series = super::compaction::series_retention(settings, &runtime, &blocks);
+        let series = super::compaction::series_retention(settings, &runtime, &blocks, &hold);
         Self {
             compaction: super::compaction::open(settings, me, &runtime, &blocks, &retention, &hold, &series),
             series_retention: series,

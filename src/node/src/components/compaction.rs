@@ -31,9 +31,10 @@ pub(super) fn series_retention(
     settings: &Settings,
     runtime: &NodeRuntime,
     storage: &Arc<BlockStorage>,
+    hold: &Reloadable<RetentionHold>,
 ) -> Arc<SeriesRetention> {
     let (tenants, local_ms) = (settings.tenant_retention(), settings.retention.time_ms);
-    let retention = SeriesRetention::open(storage.clone(), tenants, &settings.config, local_ms);
+    let retention = SeriesRetention::open(storage.clone(), tenants, hold.clone(), &settings.config, local_ms);
     runtime.tasks.supervise("series-retention", retention.clone(), SeriesRetention::run);
     retention
 }

@@ -98,7 +98,7 @@ impl<'a> SeriesPlanner<'a> {
         // A no-downsample mark is not enough, because a failure sets one too.
         let is_enough = |level: &usize| !self.policy.downsample || self.is_downsampled(meta, level + 1);
         let level = (level_of(meta)..COARSEST).find(is_enough).unwrap_or(COARSEST);
-        Some(BlockExpiry::new(&self.plans, meta, level, self.now_ms))
+        Some(BlockExpiry::new(&self.plans, meta, level, hold.limit_time(self.now_ms)))
     }
 
     /// What a step leaves out of its output.
