@@ -1,3 +1,5 @@
+//! Tests of the history of jobs, and of the choice of successors.
+
 use std::collections::BTreeMap;
 
 use koios_model::Labels;
