@@ -43,7 +43,9 @@ fn rules(version: Version) -> String {
 
 /// The label `team` and the URL of each target, by instance.
 async fn shown_targets(api: &Api) -> Result<BTreeMap<String, Vec<String>>, String> {
-    let data = api.data("/api/v1/targets", &[("state", "active")]).await?;
+    // A mistake in a file is a warning here.
+    let (_, body) = api.get("/api/v1/targets", &[("state", "active")]).await?;
+    let data = &serde_json::from_str::<serde_json::Value>(&body).map_err(|e| e.to_string())?["data"];
     let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for target in data["activeTargets"].as_array().into_iter().flatten().filter(|t| t["health"] == "up") {
         let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();

@@ -13,6 +13,8 @@ use serde_json::Value;
 
 const SHOPS: usize = 12;
 const INTERVAL_MS: i64 = 1_000;
+/// Time until a change of a job takes effect, and with it the new jobs of the same file.
+const LEAD_MS: i64 = 5_000;
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Writes jobs with twelve targets each, given by name and by the value of the label `version` that all their targets
@@ -110,8 +112,9 @@ async fn a_new_configuration_reaches_nodes_one_after_the_other() {
     for n in &nodes {
         write_config(&file(&n.spec.name), exporter.addr, &[("old", 2), ("new", 1)]);
         reload(n).await;
-        since_ms = if since_ms == 0 { (now() * 1000.0) as i64 + 4 * INTERVAL_MS } else { since_ms };
-        until("the new job is scraped at once", TIMEOUT, || is_whole(&api, "new", since_ms)).await;
+        since_ms = if since_ms == 0 { (now() * 1000.0) as i64 + LEAD_MS + 4 * INTERVAL_MS } else { since_ms };
+        until("the new job is scraped with the first node", TIMEOUT, || is_whole(&api, "new", since_ms))
+            .await;
         is_whole(&api, "old", i64::MAX).await.expect("the old job is scraped all the while");
         for n in &nodes {
             until("everybody lists it", TIMEOUT, || async { lists(&n.api(), "new", SHOPS).await }).await;

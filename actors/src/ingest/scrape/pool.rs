@@ -242,7 +242,7 @@ impl ScrapePool {
     fn publish(&self) {
         let Some((config, _, known)) = self.job.clone() else { return };
         let mut active = Vec::new();
-        let mut lingering = Vec::from_iter(self.ending.loops().map(|l| l.active.clone()));
+        let mut lingering = Vec::new();
         for l in self.loops.values() {
             let (list, slot) = match (self.own_slot(l), l.slots.first()) {
                 (Some(slot), _) => (&mut active, slot),
@@ -253,7 +253,15 @@ impl ScrapePool {
             list.push(l.active.clone());
         }
         let external_host = self.setup.external_host.clone();
-        self.setup.target_registry.set_job(JobTargets { config, active, lingering, known, external_host });
+        let ending = self.ending.loops().map(|l| l.active.clone()).collect();
+        self.setup.target_registry.set_job(JobTargets {
+            config,
+            active,
+            lingering,
+            ending,
+            known,
+            external_host,
+        });
     }
 }
 

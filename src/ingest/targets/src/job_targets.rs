@@ -51,6 +51,8 @@ pub struct JobTargets {
     pub active: Vec<Arc<ActiveTarget>>,
     /// Targets that are now assigned to another node, and held here until that node has started.
     pub lingering: Vec<Arc<ActiveTarget>>,
+    /// Targets that give way to another version, until their series have ended. That version is listed in their place.
+    pub ending: Vec<Arc<ActiveTarget>>,
     /// All targets that service discovery found.
     pub known: Arc<TargetSet>,
     /// Name of this machine in `globalUrl`.

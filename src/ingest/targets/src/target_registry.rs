@@ -89,7 +89,10 @@ impl TargetRegistry {
 
     /// Whether no target of a job is scraped here.
     pub fn is_idle(&self, job: &str) -> bool {
-        self.jobs.lock().get(job).is_none_or(|j| j.active.is_empty() && j.lingering.is_empty())
+        self.jobs
+            .lock()
+            .get(job)
+            .is_none_or(|j| j.active.is_empty() && j.lingering.is_empty() && j.ending.is_empty())
     }
 
     /// Entries as in `list` for those of the targets `keys` that this node knows, whichever node scrapes
@@ -176,7 +179,11 @@ impl TargetRegistry {
 
     /// Also the targets that are being handed over, because their new holder may have no metadata yet.
     fn scraped(&self) -> Vec<Arc<ActiveTarget>> {
-        self.jobs.lock().values().flat_map(|job| job.active.iter().chain(&job.lingering).cloned()).collect()
+        self.jobs
+            .lock()
+            .values()
+            .flat_map(|job| job.active.iter().chain(&job.lingering).chain(&job.ending).cloned())
+            .collect()
     }
 
     /// The slots that belong to this node.
@@ -251,8 +258,8 @@ mod tests {
         state.share_families(target.families.clone());
         let view = ScrapeBody { bytes: body.as_bytes(), format: ExpositionFormat::Text };
         assert!(state.ingest(1, Ok(view), 0.0, &mut Vec::new()).up);
-        let (lingering, known, external_host) = Default::default();
-        JobTargets { config: config.into(), active: vec![target], lingering, known, external_host }
+        let (lingering, ending, known, external_host) = Default::default();
+        JobTargets { config: config.into(), active: vec![target], lingering, ending, known, external_host }
     }
 
     #[test]

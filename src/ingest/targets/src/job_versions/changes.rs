@@ -106,6 +106,8 @@ impl OwnJobs {
         for (job, successor_job, end) in successions(&old, &new, from_ms) {
             // With the same key, its scraper takes the new settings.
             if end.target.key != end.successor.key {
+                // One that has given way to a peer must not begin again.
+                let end = *self.replaced.get(job).and_then(|ends| ends.get(&end.target.key)).unwrap_or(&end);
                 let (job, successor_job) = (job.to_owned(), successor_job.to_owned());
                 self.former.push(FormerTarget { job, successor_job, end, is_of_version });
             }
