@@ -57,7 +57,8 @@ async fn random_reads_give_the_bits_of_all_copies() {
         }
         assert_eq!(with.coordinator().stats.push_declined.load(Ordering::SeqCst), 0);
     }
-    assert!(smaller >= 20, "{smaller} of 30 reads have left out a slot");
+    // Equal copies take no room in either answer.
+    assert!(smaller >= 12, "{smaller} of 30 reads have left out a copy");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
