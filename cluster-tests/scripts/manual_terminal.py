@@ -13,7 +13,9 @@ TIMEOUT = 180
 COMPONENTS = "sidecar|store|query|query-frontend|receive|rule|compact"
 SERVER = re.compile(rf"(\S*/)?(koios|prometheus|thanos)(?P<component> ({COMPONENTS}))?(\s+--(?!version|config\.check)|$)")
 # Commands that change nothing, so that they can be repeated until the cluster has the printed state.
-READS = re.compile(r"curl (?!.*(-X|/admin/))|(\S*/)?koios (query|cluster (status|explain)|bucket (ls|inspect)) ?|amtool |grep |ls ")
+READS = re.compile(
+    r"curl (?!.*(-X|/admin/))|(\S*/)?koios (query|config plan|cluster (status|explain)|bucket (ls|inspect)) ?|amtool |grep |ls "
+)
 QUERY = re.compile(r"(\S*/)?koios query \w+(?=\s)(?!.*(\s-o | \| ))", re.S)
 HTTP_PORT = re.compile(r"--(?:web\.listen-address|http-address)=\S*:(\d+)")
 

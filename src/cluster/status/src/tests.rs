@@ -167,7 +167,7 @@ fn stopping_is_safe_with_a_quorum_and_replicas_only() {
     );
     a.record.head.unreplicated[0].until = i64::MAX;
     let lasting = with(&agreed(vec![a.clone(), node("b"), node("c")]), &[], safe_to_stop::reasons_to_return);
-    assert!(lasting[0].contains("a target that only this node scrapes"), "{lasting:?}");
+    assert!(lasting[0].contains("a job that differs between nodes"), "{lasting:?}");
     let mut b = node("b");
     b.record.bucket.clone_from(&a.record.bucket);
     assert_eq!(reasons(&agreed(vec![a, b, node("c")])), Vec::<String>::new(), "a drain uploads it for b");
