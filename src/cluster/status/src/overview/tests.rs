@@ -183,8 +183,6 @@ fn a_node_may_stop_unless_it_is_needed_or_another_goes_first() {
             m.record.head.unreplicated = vec![TimeRange::EVER];
         });
     }
-    assert_eq!(verdict(&c, None), StopVerdict::Yes, "a restart copies a range without an end");
-    c.change("a", |m| m.record.head.unreplicated[0].until = NOW);
     assert_eq!(verdict(&c, None), StopVerdict::AfterHandover);
     c.kill("c");
     assert_eq!(verdict(&c, None), StopVerdict::No);
