@@ -109,6 +109,7 @@ impl Discovery {
             .collect();
         for (_, job) in self.jobs.iter_mut().filter(|(name, _)| !wanted.contains_key(*name)) {
             job.is_leaving = true;
+            job.sources.close();
         }
         let metrics = &self.setup.pool.target_registry.metrics;
         for (name, config) in wanted {

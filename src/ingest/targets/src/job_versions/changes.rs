@@ -16,6 +16,8 @@ use super::successors::{TargetEnd, TargetMark, successions};
 
 /// The same for a change that needs no agreement: on a single node, or by service discovery. Milliseconds.
 const OWN_LEAD_MS: i64 = 1_000;
+/// Added after the start of a node, because its peers may need some seconds to reach it. Milliseconds.
+const START_LEAD_MS: i64 = 3_000;
 /// How long the end of a former target is kept after its markers were due, milliseconds.
 const KEPT_MS: i64 = 5_000;
 
@@ -70,7 +72,9 @@ fn effective_ms(node: &Member, changed_ms: i64, now_ms: i64) -> i64 {
     let is_starting = matches!(node.record.state, NodeState::Starting | NodeState::Joining);
     let since_ms = if is_starting { now_ms } else { node.record.since };
     // A time far in the future is from a wrong clock.
-    [changed_ms, since_ms].into_iter().filter(|ms| *ms <= now_ms + LEAD_MS).max().unwrap_or(0) + LEAD_MS
+    let times = [(changed_ms, 0), (since_ms, if is_stopping(node) { 0 } else { START_LEAD_MS })];
+    let times = times.into_iter().filter(|(ms, _)| *ms <= now_ms + LEAD_MS);
+    times.map(|(ms, added_ms)| ms + added_ms).max().unwrap_or(0) + LEAD_MS
 }
 
 fn is_stopping(node: &Member) -> bool {
@@ -156,7 +160,7 @@ impl OwnJobs {
         let others = std::collections::HashSet::<u64>::from_iter(others.iter().map(|(_, mark)| mark.key));
         theirs.retain(|(_, mark)| !others.contains(&mark.key));
         let ends = successions(&own, &theirs, from_ms).into_iter();
-        ends.map(|(job, _, end)| (job.to_owned(), TargetEnd { is_urgent: is_stopping(me), ..end })).collect()
+        ends.map(|(job, _, end)| (job.to_owned(), end)).collect()
     }
 
     /// Finds the targets that give way to those of peers.
@@ -192,16 +196,16 @@ impl OwnJobs {
             let changed_ms = self.history.replaced_ms(peer.history)?;
             Some(effective_ms(view.local_member()?, changed_ms, now_ms))
         };
-        let differing =
-            peers.iter().filter(|peer| peer.member.is_ready() && !peer.history.shares(&self.history, job));
+        let differing = peers.iter().filter(|peer| !peer.history.shares(&self.history, job));
         let of_former =
             self.former.iter().filter(|former| former.successor_job == job).map(|former| former.end.from_ms);
         let begins = differing.filter_map(of_peer).chain(of_former).chain(self.resumed_ms.get(job).copied());
 
         let former = self.former.iter().filter(|former| former.job == job).map(|former| former.end);
+        let is_urgent = view.local_member().is_some_and(|me| is_stopping(me));
         let mut ends = BTreeMap::new();
         for end in former.chain(self.replaced.get(job).into_iter().flat_map(|ends| ends.values().copied())) {
-            ends.insert(end.target.key, end);
+            ends.insert(end.target.key, TargetEnd { is_urgent, ..end });
         }
         let is_related = |node: &Member| {
             peers

@@ -26,10 +26,14 @@ pub struct JobDigest {
 }
 
 /// A digest, and others that came before or after it. The latest ones come first.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Lineage {
     current: u64,
     related: Vec<u64>,
+    /// Orders related digests: when any node has last changed to this one, but later than all that it knew. Milliseconds.
+    rank_ms: i64,
+    /// When this node has changed to it, Unix milliseconds; 0 for the first one.
+    changed_ms: i64,
 }
 
 impl Lineage {
@@ -48,17 +52,31 @@ impl Lineage {
         }
     }
 
-    fn set(&mut self, digest: u64) {
+    /// Returns whether the digest is another one.
+    fn set(&mut self, digest: u64, ranks: impl Iterator<Item = i64>, now_ms: i64) -> bool {
         let before = std::mem::replace(&mut self.current, digest);
-        self.relate(before);
+        if before != digest {
+            self.relate(before);
+            self.rank_ms = now_ms.max(ranks.fold(self.rank_ms, i64::max).saturating_add(1));
+            self.changed_ms = now_ms;
+        }
+        before != digest
     }
 
-    /// Takes the past of an equal version as far as there is room, so that two nodes do not displace each other's for ever.
-    fn inherit(&mut self, other: &Self) {
+    fn learn(&mut self, other: &Self) {
+        if self.current != other.current {
+            return self.relate(other.current);
+        }
+        // Only as far as there is room, so that two nodes do not displace each other's past for ever.
         for digest in other.all() {
             if self.related.len() < RELATED_MAX && !self.has(digest) {
                 self.related.push(digest);
             }
+        }
+        self.rank_ms = self.rank_ms.max(other.rank_ms);
+        // Nodes that make a change together must agree on when it takes effect.
+        if (self.changed_ms - LEAD_MS..self.changed_ms).contains(&other.changed_ms) {
+            self.changed_ms = other.changed_ms;
         }
     }
 }
@@ -67,10 +85,6 @@ impl Lineage {
 struct JobVersion {
     settings: Lineage,
     lists: Lineage,
-    /// Orders related versions: when any node has last changed to this one, but later than all that it knew. Milliseconds.
-    rank_ms: i64,
-    /// When this node has changed to it, Unix milliseconds; 0 for the first version.
-    changed_ms: i64,
 }
 
 impl JobVersion {
@@ -83,8 +97,12 @@ impl JobVersion {
             && self.lists.all().any(|digest| other.lists.has(digest))
     }
 
-    fn replaces(&self, other: &Self) -> bool {
-        self.rank_ms > other.rank_ms && self.digest() != other.digest() && self.is_related(other)
+    /// When this node has replaced the `other` version, if it has. A target file that changes on a node with earlier
+    /// settings must not bring these back.
+    fn replaced_ms(&self, other: &Self) -> Option<i64> {
+        let parts = [(&self.settings, &other.settings), (&self.lists, &other.lists)];
+        let (own, theirs) = parts.into_iter().find(|(own, theirs)| own.current != theirs.current)?;
+        (own.rank_ms > theirs.rank_ms && self.is_related(other)).then_some(own.changed_ms)
     }
 }
 
@@ -99,27 +117,19 @@ impl JobHistory {
         for (name, version) in &mut self.0 {
             let removed = JobDigest { settings: REMOVED, ..version.digest() };
             let digest = jobs.get(name.as_str()).copied().unwrap_or(removed);
-            if digest != version.digest() {
-                version.settings.set(digest.settings);
-                version.lists.set(digest.lists);
-                let ranks = peers.iter().filter_map(|peer| Some(peer.0.get(name)?.rank_ms));
-                version.rank_ms = now_ms.max(ranks.fold(version.rank_ms, i64::max).saturating_add(1));
-                version.changed_ms = now_ms;
-                has_changed = true;
-            }
+            let theirs = || peers.iter().filter_map(|peer| peer.0.get(name));
+            has_changed |=
+                version.settings.set(digest.settings, theirs().map(|v| v.settings.rank_ms), now_ms);
+            has_changed |= version.lists.set(digest.lists, theirs().map(|v| v.lists.rank_ms), now_ms);
         }
         for (name, digest) in jobs {
-            let first = |current| Lineage { current, related: Vec::new() };
-            let version = || JobVersion {
-                settings: first(digest.settings),
-                lists: first(digest.lists),
-                rank_ms: 0,
-                changed_ms: 0,
-            };
+            let first = |current| Lineage { current, ..Lineage::default() };
+            let version = || JobVersion { settings: first(digest.settings), lists: first(digest.lists) };
             self.0.entry((*name).to_owned()).or_insert_with(version);
         }
         let removed = self.0.iter().filter(|(_, version)| version.settings.current == REMOVED);
-        let mut removed = Vec::from_iter(removed.map(|(name, version)| (version.rank_ms, name.clone())));
+        let mut removed =
+            Vec::from_iter(removed.map(|(name, version)| (version.settings.rank_ms, name.clone())));
         removed.sort_unstable();
         for (_, name) in removed.iter().rev().skip(REMOVED_MAX) {
             self.0.remove(name);
@@ -131,24 +141,14 @@ impl JobHistory {
     pub fn learn(&mut self, peer: &Self) {
         for (name, own) in &mut self.0 {
             let Some(other) = peer.0.get(name).filter(|other| own.is_related(other)) else { continue };
-            if own.digest() != other.digest() {
-                own.settings.relate(other.settings.current);
-                own.lists.relate(other.lists.current);
-                continue;
-            }
-            own.settings.inherit(&other.settings);
-            own.lists.inherit(&other.lists);
-            own.rank_ms = own.rank_ms.max(other.rank_ms);
-            // Nodes that make a change together must agree on when it takes effect.
-            if (own.changed_ms - LEAD_MS..own.changed_ms).contains(&other.changed_ms) {
-                own.changed_ms = other.changed_ms;
-            }
+            own.settings.learn(&other.settings);
+            own.lists.learn(&other.lists);
         }
     }
 
     /// Whether this node has replaced the version of a job that the `other` one has.
     pub fn replaces(&self, other: &Self, job: &str) -> bool {
-        self.both(other, job).is_some_and(|(own, other)| own.replaces(other))
+        self.both(other, job).is_some_and(|(own, other)| own.replaced_ms(other).is_some())
     }
 
     /// Whether both have the same version of a job.
@@ -167,12 +167,16 @@ impl JobHistory {
 
     /// The time of the last change by which this node has replaced a version of the `other` one.
     pub fn replaced_ms(&self, other: &Self) -> Option<i64> {
-        self.0.iter().filter(|(job, _)| self.replaces(other, job)).map(|(_, own)| own.changed_ms).max()
+        self.0.iter().filter_map(|(job, own)| own.replaced_ms(other.0.get(job)?)).max()
     }
 
     /// The time of the last change of any job.
     pub fn changed_ms(&self) -> i64 {
-        self.0.values().map(|version| version.changed_ms).max().unwrap_or(0)
+        self.0
+            .values()
+            .map(|version| version.settings.changed_ms.max(version.lists.changed_ms))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Equal for nodes that have the same versions now.

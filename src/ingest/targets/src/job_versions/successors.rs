@@ -15,17 +15,20 @@ const STORING_MS: i64 = 1_000;
 /// other. At most a quarter of the interval. Milliseconds.
 const DISTANCE_MS: i64 = 1_000;
 
-/// Digests of what a successor may have in common with a target, the most certain first: its labels, URL and `instance`,
-/// `job` and `instance`, or its URL.
+const NAME_KINDS: usize = 5;
+
+/// Digests of what a successor may have in common with a target, the most certain first: its labels; URL, `job` and
+/// `instance`; URL and `instance`; `job` and `instance`; or its URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetNames([u64; 4]);
+pub struct TargetNames([u64; NAME_KINDS]);
 
 impl TargetNames {
     /// Those of a target with these labels and this URL.
     pub fn of(labels: &Labels, url: &str) -> Self {
         let url = xxh3_64(url.as_bytes());
         let instance = |seed| xxh3_64_with_seed(labels.value("instance").as_bytes(), seed);
-        Self([labels.hash64(), instance(url), instance(xxh3_64(labels.value("job").as_bytes())), url])
+        let job = xxh3_64(labels.value("job").as_bytes());
+        Self([labels.hash64(), instance(url ^ job), instance(url), instance(job), url])
     }
 }
 
@@ -37,7 +40,7 @@ pub fn take_successions<T>(
 ) -> Vec<(T, T)> {
     let mut left = Vec::from_iter(begun.drain(..).map(Some));
     let mut pairs = Vec::new();
-    for kind in 0..4 {
+    for kind in 0..NAME_KINDS {
         let mut by_name: HashMap<u64, Vec<usize>> = HashMap::new();
         for (at, one) in left.iter().enumerate().filter_map(|(at, one)| Some((at, one.as_ref()?))) {
             by_name.entry(names(one).0[kind]).or_default().push(at);

@@ -39,6 +39,25 @@ fn a_version_stays_replaced_after_the_node_that_replaced_it_has_left() {
     assert!(joined.replaces(&returning, JOB));
 }
 
+#[test]
+fn a_changed_target_file_does_not_bring_earlier_settings_back() {
+    let (mut new, mut old) = (node(1), node(1));
+    change(&mut new, Some(2), &[&old], 1_000);
+    old.record(&[(JOB, JobDigest { settings: 1, lists: 2 })].into(), &[&new], 2_000);
+    assert_eq!((new.replaced_ms(&old), old.replaced_ms(&new)), (Some(1_000), None));
+}
+
+#[test]
+fn a_removed_job_does_not_take_the_successor_of_a_changed_one() {
+    let target = |job, team| {
+        let labels = Labels::from_pairs([("instance", "a"), ("job", job), ("team", team)]);
+        (job, TargetNames::of(&labels, "a/metrics"))
+    };
+    let mut ended = vec![target("removed", "x"), target(JOB, "x")];
+    take_successions(&mut ended, &mut vec![target(JOB, "y")], |(_, names)| *names);
+    assert_eq!(ended, [target("removed", "x")]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 

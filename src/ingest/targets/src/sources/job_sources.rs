@@ -72,6 +72,12 @@ impl JobSources {
         }
     }
 
+    /// Ends the watches of a job that was removed.
+    pub fn close(&mut self) {
+        self.files = None;
+        self.kubernetes.clear();
+    }
+
     /// A digest of the static targets and the target files. It is the same on all nodes, wherever their files are.
     pub fn lists_digest(&self) -> u64 {
         let of_files = self.files.as_deref().map(|files| files.lock().groups.clone());
