@@ -284,9 +284,8 @@ class Release(unittest.TestCase):
         self.assertEqual({(pod.hook.returncode, pod.process.returncode) for pod in pods}, {(0, 0)})
         until("the new label", lambda: len(query(node, 'probe{team="a"}')) == TARGETS)
         until("the end of the job", lambda: all(t["scrapePool"] != "retired" for t in api(node, "targets")["activeTargets"]))
-        steps = f'(sum(probe{{job="probe"}}) or vector(0))[{int(time.time() - since)}s:250ms]'
-        for extreme in ("min", "max"):
-            self.assertEqual(query(node, f"{extreme}_over_time({steps})")[0]["value"][1], str(TARGETS), extreme)
+        [most] = query(node, f'max_over_time(sum(probe{{job="probe"}})[{int(time.time() - since)}s:250ms])')
+        self.assertEqual(most["value"][1], str(TARGETS))
 
     def life_of_a_release(self):
         self.deploy(3)

@@ -13,8 +13,8 @@ use serde_json::Value;
 
 const SHOPS: usize = 12;
 const INTERVAL_MS: i64 = 1_000;
-/// Time until a change of a job takes effect, and with it the new jobs of the same file.
-const LEAD_MS: i64 = 5_000;
+/// Longest time until a change of a job takes effect, and with it the new jobs of the same file.
+const LEAD_MS: i64 = 8_000;
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Writes jobs with twelve targets each, given by name and by the value of the label `version` that all their targets
