@@ -28,7 +28,8 @@ def is_settled() -> bool:
     members = json.loads(body)["data"]["nodes"] if status == 200 else []
     doubts = ("singleCopyRanges", "singleZoneRanges", "lostRanges")
     return bool(members) and all(
-        m["state"] == "ready" and not any(r["until"] - r["from"] > 1000 for kind in doubts for r in m["head"].get(kind, []))
+        m["state"] == "ready"
+        and not any(r["until"] is None or r["until"] - r["from"] > 1000 for kind in doubts for r in m["head"].get(kind, []))
         for m in members
     )
 
