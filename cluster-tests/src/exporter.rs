@@ -16,6 +16,8 @@ use tokio::task::{JoinHandle, JoinSet};
 pub enum Behaviour {
     /// This number of series.
     Series(usize),
+    /// One series, whose label `n` is another one in each response.
+    Changing,
     /// These bytes as the whole HTTP response; then the connection is closed.
     Raw(Vec<u8>),
     /// A body that never ends.
@@ -89,6 +91,10 @@ async fn answer(mut stream: TcpStream, name: String, behaviour: Behaviour, scrap
                 for i in 0..*n {
                     body.push_str(&format!("probe_value{{target=\"{name}\",n=\"{i}\"}} {count}\n"));
                 }
+                format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
+            }
+            Behaviour::Changing => {
+                let body = format!("probe_value{{target=\"{name}\",n=\"{count}\"}} {count}\n");
                 format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
             }
             Behaviour::Raw(bytes) => {

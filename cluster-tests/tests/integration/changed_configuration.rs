@@ -267,23 +267,28 @@ async fn run(seed: u64, with_files: usize, has_secret: bool) {
     let ended = now() - 6.0;
     let whole = async |query| until("a whole answer", TIMEOUT, || steps(&api, query, begun, ended)).await;
     let moments = whole("vector(1)").await.remove(0);
-    // The first scrape of a target that only one node knows may be one interval late.
-    let counts = whole("max_over_time(count by (target) (probe_value{target!='extra'})[3500ms:250ms])").await;
-    assert_eq!(counts, vec![moments.clone(); LASTING_TARGETS], "seed {seed}, from {begun}");
+    let counts = whole("count by (target) (probe_value{target!='extra'})").await;
+    let wrong = "count by (target) (probe_value{target!='extra'}) != 1 \
+        or (count by (target) (last_over_time(probe_value{target!='extra'}[1h])) * 0 unless on (target) probe_value)";
+    let when = steps(&api, &format!("timestamp({wrong})"), begun, ended).await;
+    assert!(counts == vec![moments.clone(); LASTING_TARGETS], "seed {seed}: not once at {when:?}");
     assert!(whole("count(probe_value{target='extra'}) > 1").await.is_empty(), "seed {seed}");
     assert!(whole("resets(probe_value[1m]) > 0").await.is_empty(), "seed {seed}");
     assert_eq!(whole("ALERTS{alertname='Lasting',alertstate='firing'}").await, [moments], "seed {seed}");
     assert_eq!(alerts(&api).await.expect("alerts").last_key_value(), lasting.last_key_value(), "seed {seed}");
 }
 
-fn seeds() -> std::ops::RangeInclusive<u64> {
-    1..=if all_cases() { 4 } else { 1 }
+/// The first seed of a kind of cluster, or the first four.
+fn seeds(first: u64) -> std::ops::Range<u64> {
+    let chosen = std::env::var("KOIOS_TEST_SEED").ok().map(|seed| seed.parse().expect("a number"));
+    let first = first + chosen.unwrap_or(0);
+    first..first + if all_cases() { 4 } else { 1 }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an idle machine"]
 async fn nodes_with_files_of_their_own() {
-    for seed in seeds() {
+    for seed in seeds(1) {
         run(seed, 3, seed % 2 == 0).await;
     }
 }
@@ -291,7 +296,7 @@ async fn nodes_with_files_of_their_own() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an idle machine"]
 async fn nodes_with_followers() {
-    for seed in seeds() {
-        run(100 + seed, 1 + seed as usize % 2, seed % 4 < 2).await;
+    for seed in seeds(101) {
+        run(seed, 1 + seed as usize % 2, seed % 4 < 2).await;
     }
 }

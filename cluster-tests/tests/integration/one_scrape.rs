@@ -8,6 +8,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::netns::lab::{self, Lab};
 use koios_cluster_tests::netns::{Cut, Link};
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -22,12 +23,16 @@ type Scrapes = BTreeMap<String, Vec<(i64, i64)>>;
 
 /// The targets, and their job.
 async fn targets(at: SocketAddr) -> (Vec<Exporter>, String) {
+    targets_with(at, &Behaviour::Series(2), INTERVAL_MS).await
+}
+
+async fn targets_with(at: SocketAddr, behaviour: &Behaviour, interval_ms: i64) -> (Vec<Exporter>, String) {
     let mut targets = Vec::new();
     for n in 0..TARGETS {
-        targets.push(Exporter::start_at(at, &format!("t{n}"), Behaviour::Series(2)).await);
+        targets.push(Exporter::start_at(at, &format!("t{n}"), behaviour.clone()).await);
     }
     let addresses = Vec::from_iter(targets.iter().map(|target| target.addr.to_string()));
-    let times = format!("scrape_interval: {INTERVAL_MS}ms, scrape_timeout: {INTERVAL_MS}ms");
+    let times = format!("scrape_interval: {interval_ms}ms, scrape_timeout: {interval_ms}ms");
     (targets, format!("{{job_name: probe, {times}, static_configs: [{{targets: {addresses:?}}}]}}"))
 }
 
@@ -120,6 +125,35 @@ async fn each_interval_has_one_response_through_a_kill_a_rolling_restart_and_a_j
     let whole = (begun, asked_once(&api).await);
     all_have(&nodes, whole, &scrapes(&api, whole.0, whole.1).await.unwrap()).await;
     all_have(&nodes, calm, &before).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_that_restarts_between_two_scrapes_gets_their_staleness_markers() {
+    let dir = scratch();
+    let (targets, job) = targets_with(([127, 0, 0, 1], 0).into(), &Behaviour::Changing, 10_000).await;
+    let file = dir.path().join("koios.yml");
+    std::fs::write(&file, format!("scrape_configs: [{job}]")).unwrap();
+    let first = NodeSpec::new("n0", dir.path()).config(&file);
+    let mut nodes = vec![first.start(), NodeSpec::new("n1", dir.path()).config(&file).join(&first).start()];
+    let two_more_scrapes = async || {
+        for (target, before) in Vec::from_iter(targets.iter().map(|target| (target, target.scrapes()))) {
+            until_equal(true, async || Ok(target.scrapes() >= before + 2)).await;
+        }
+    };
+    settle(&nodes).await;
+    two_more_scrapes().await;
+    nodes[1].kill();
+    nodes[1] = nodes[1].spec.start();
+    two_more_scrapes().await;
+    settle(&nodes).await;
+    let (api, ended) = (nodes[1].api(), now().to_string());
+    nodes[0].kill();
+
+    // Whether the answer warns of the other node does not matter here.
+    let query = "max(max_over_time(count by (target) (probe_value)[30s:1s]))";
+    let (_, body) = api.get("/api/v1/query", &[("query", query), ("time", &ended)]).await.unwrap();
+    let answer: serde_json::Value = serde_json::from_str(&body).unwrap();
+    assert_eq!(answer["data"]["result"][0]["value"][1], "1", "{answer}");
 }
 
 #[tokio::test]

@@ -48,9 +48,10 @@ pub struct ScrapePool {
     job: Option<(Arc<ScrapeConfig>, Arc<JobContext>, Arc<TargetSet>)>,
     loops: BTreeMap<u64, ScrapeLoop>,
     ending: EndingLoops,
-    /// `JobChanges::begins_ms`, and whether running scrapers wait for it to take new settings.
+    /// `JobChanges::begins_ms`.
     begins_ms: i64,
-    has_new_settings: bool,
+    /// When running scrapers take new settings, if there are any. Unix milliseconds.
+    settings_due_ms: Option<i64>,
     handover: ScrapeHandover,
     /// The ring hash, known targets and assignments that the last decision was based on.
     ring_hash: Option<u64>,
@@ -74,7 +75,7 @@ impl ScrapePool {
             loops: BTreeMap::new(),
             ending: EndingLoops::default(),
             begins_ms: 0,
-            has_new_settings: false,
+            settings_due_ms: None,
             handover: ScrapeHandover::default(),
             ring_hash: None,
             checked_view: None,
@@ -98,7 +99,7 @@ impl ScrapePool {
         let steps =
             self.handover.update_with_assignments(now_ns, &view, self.setup.replicas, &wanted, &self.moves);
         let now_ms = self.setup.clock.now_ms();
-        if self.take_new_settings(now_ms) {
+        if self.settings_due_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
             for (key, l) in &mut self.loops {
                 // Service discovery can change interval, timeout and histogram options of a target too.
                 let has_changed =
@@ -121,25 +122,17 @@ impl ScrapePool {
         self.stop_and_notify(steps);
         self.all_moves = self.setup.scrape_load.all_moves();
         self.members = view.members.len();
-        for (&key, l) in self.loops.iter().filter(|(_, l)| !l.slots.is_empty()) {
+        for (&key, l) in self.loops.iter_mut().filter(|(_, l)| !l.slots.is_empty()) {
             let target = HandoverTarget { key, interval_ms: l.target.interval_ms };
             let is_known = targets.contains_key(&key);
             let nodes = TargetNodes::new(&view, target, is_known, self.setup.replicas, &self.all_moves);
-            let first = if l.last_stored() == i64::MIN { self.begins_ms.saturating_add(1) } else { i64::MIN };
+            // A later change does not put off a target that is waiting for an earlier one.
+            l.begins_ms = l.begins_ms.min(self.begins_ms);
+            let first = if l.last_stored() == i64::MIN { l.begins_ms.saturating_add(1) } else { i64::MIN };
             l.shared.turns.lock().limit_times(first..=i64::MAX);
             l.shared.schedule(&l.target, nodes, now_ms);
         }
         self.publish();
-    }
-
-    fn take_new_settings(&mut self, now_ms: i64) -> bool {
-        let is_due = self.are_settings_due(now_ms);
-        self.has_new_settings &= !is_due;
-        is_due
-    }
-
-    fn are_settings_due(&self, now_ms: i64) -> bool {
-        self.has_new_settings && self.begins_ms <= now_ms
     }
 
     /// Whether the assignment of targets to nodes may have changed.
@@ -279,7 +272,7 @@ fn follow(ctx: &mut Context<ScrapePool>) {
         let now_ms = me.setup.clock.now_ms();
         let has_stopped_one = me.apply_handover() | me.ending.end_due(now_ms);
         me.substitute();
-        if me.is_outdated() || me.are_settings_due(now_ms) {
+        if me.is_outdated() || me.settings_due_ms.is_some_and(|due_ms| due_ms <= now_ms) {
             me.reconcile();
         } else if has_stopped_one {
             me.publish();
@@ -331,7 +324,7 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
         }
         self.ending.end_due(self.setup.clock.now_ms());
         self.begins_ms = changes.begins_ms;
-        self.has_new_settings = true;
+        self.settings_due_ms = Some(self.settings_due_ms.unwrap_or(i64::MAX).min(changes.begins_ms));
         koios_telemetry::log_state!(level: ERROR, set.limit_error.as_ref(), "cannot scrape any target of this job", job = self.name);
         self.job = Some((config, runtime, set));
         self.reconcile();

@@ -24,6 +24,8 @@ pub(super) struct ScrapeLoop {
     pub shared: Arc<SharedTurns>,
     /// The positions among the holders that this node has or is handing over. None while it substitutes for a holder.
     pub slots: BTreeSet<ReplicaSlot>,
+    /// It asks the target only after this time, Unix milliseconds.
+    pub begins_ms: i64,
     /// The last value of `active.stored` that `take_stored` has returned, and when; monotonic nanoseconds.
     known_stored: i64,
     stored_ns: u64,
@@ -58,6 +60,7 @@ impl ScrapeLoop {
             active,
             shared,
             slots: BTreeSet::new(),
+            begins_ms: i64::MAX,
             known_stored: i64::MIN,
             stored_ns: pool.clock.mono_ns(),
             mailbox,

@@ -165,10 +165,10 @@ impl ScrapeWriter {
         Ok((me, ScrapeOutcome { report, seconds, stored, refused, changes }))
     }
 
-    /// Returns the changes in the current batch if a peer needs them, or leaves it to the scraper to count added series.
+    /// Returns the changes in the current batch if a peer needs them. Only the scraper counts added series then.
     fn share_changes(&mut self, scrape: &Scrape) -> Vec<(Labels, f64)> {
         let added = self.state.series_added();
-        if let ScrapeOrigin::Peer { needs_changes: true } = scrape.origin {
+        if let ScrapeOrigin::Peer { needs_changes: true, .. } = scrape.origin {
             self.batch.retain(|sample| Some(sample.series) != added);
         }
         if scrape.in_need_of_changes().is_empty() {

@@ -20,6 +20,8 @@ const OWN_LEAD_MS: i64 = 1_000;
 const START_LEAD_MS: i64 = 3_000;
 /// How long the end of a former target is kept after its markers were due, milliseconds.
 const KEPT_MS: i64 = 5_000;
+/// For how long after its change a version may be waiting to take effect, milliseconds. A node may need that to start.
+const RECENT_MS: i64 = 60_000;
 
 /// The targets of a node, by job.
 pub type JobMarks = BTreeMap<String, Arc<Vec<TargetMark>>>;
@@ -190,16 +192,26 @@ impl OwnJobs {
         self.replaced = replaced;
     }
 
+    /// When this node's version of a job takes effect: as soon as that of any node that has it does. `None` if no node can
+    /// still be scraping the version before.
+    fn in_force_ms(&self, job: &str, me: &Member, peers: &[PeerJobs<'_>], now_ms: i64) -> Option<i64> {
+        let is_ahead = |peer: &PeerJobs<'_>| {
+            !peer.history.shares(&self.history, job) && self.history.replaced_ms(peer.history).is_some()
+        };
+        let is_recent = self.history.has_changed_since(job, now_ms - RECENT_MS);
+        let sharing =
+            peers.iter().filter(|peer| peer.member.is_ready() && peer.history.shares(&self.history, job));
+        let of_peers = sharing.map(|peer| effective_ms(peer.member, peer.history.changed_ms(), now_ms));
+        let earliest_ms = of_peers.fold(effective_ms(me, self.history.changed_ms(), now_ms), i64::min);
+        peers.iter().any(|peer| is_recent || is_ahead(peer)).then_some(earliest_ms)
+    }
+
     /// What follows for a job, also for one that was removed.
     pub fn changes(&self, job: &str, view: &ClusterView, peers: &[PeerJobs<'_>], now_ms: i64) -> JobChanges {
-        let of_peer = |peer: &PeerJobs<'_>| {
-            let changed_ms = self.history.replaced_ms(peer.history)?;
-            Some(effective_ms(view.local_member()?, changed_ms, now_ms))
-        };
-        let differing = peers.iter().filter(|peer| !peer.history.shares(&self.history, job));
+        let in_force_ms = view.local_member().and_then(|me| self.in_force_ms(job, me, peers, now_ms));
         let of_former =
             self.former.iter().filter(|former| former.successor_job == job).map(|former| former.end.from_ms);
-        let begins = differing.filter_map(of_peer).chain(of_former).chain(self.resumed_ms.get(job).copied());
+        let begins = of_former.chain(in_force_ms).chain(self.resumed_ms.get(job).copied());
 
         let former = self.former.iter().filter(|former| former.job == job).map(|former| former.end);
         let is_urgent = view.local_member().is_some_and(|me| is_stopping(me));

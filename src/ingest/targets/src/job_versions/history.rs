@@ -92,6 +92,10 @@ impl JobVersion {
         JobDigest { settings: self.settings.current, lists: self.lists.current }
     }
 
+    fn changed_ms(&self) -> i64 {
+        self.settings.changed_ms.max(self.lists.changed_ms)
+    }
+
     fn is_related(&self, other: &Self) -> bool {
         self.settings.all().any(|digest| other.settings.has(digest))
             && self.lists.all().any(|digest| other.lists.has(digest))
@@ -172,11 +176,12 @@ impl JobHistory {
 
     /// The time of the last change of any job.
     pub fn changed_ms(&self) -> i64 {
-        self.0
-            .values()
-            .map(|version| version.settings.changed_ms.max(version.lists.changed_ms))
-            .max()
-            .unwrap_or(0)
+        self.0.values().map(JobVersion::changed_ms).max().unwrap_or(0)
+    }
+
+    /// Whether this node has changed a job after that time.
+    pub fn has_changed_since(&self, job: &str, since_ms: i64) -> bool {
+        self.0.get(job).is_some_and(|version| version.changed_ms() > since_ms.max(0))
     }
 
     /// Equal for nodes that have the same versions now.

@@ -17,7 +17,7 @@ koios_peer_calls::peer_call! {
     pub(super) InquireScrape = Read("scrape_inquiry", Inquiry) -> Progress;
     /// A scrape for the called node to store. The frames are its page.
     pub(super) OfferScrape = Write("scrape_offer", OfferHeader) -> OfferResponse;
-    /// What a scrape has changed, for a node that has taken it without the one before.
+    /// What a scrape has changed, between two nodes of which one lacks the scrape before.
     pub(super) StoreChanges = Write("scrape_changes", ScrapeChanges) -> ();
 }
 

@@ -63,7 +63,8 @@ impl ScrapeExchange {
             return Ok(OfferResponse { reply: OfferReply::NoTarget, needs_changes: false });
         };
         let needs_changes = !(header.is_continued && shared.is_continued(header.due, &fetched));
-        let scrape = Arc::new(Scrape { fetched, origin: ScrapeOrigin::Peer { needs_changes } });
+        let origin = ScrapeOrigin::Peer { scraper: header.from.clone(), needs_changes };
+        let scrape = Arc::new(Scrape { fetched, origin });
         let now_ms = self.setup.clock.now_ms();
         let reply = shared.turns.lock().answer_offer(now_ms, header.due, &header.from, slot, scrape);
         shared.changed.notify_one();

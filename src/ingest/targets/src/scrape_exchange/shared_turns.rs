@@ -16,10 +16,10 @@ pub struct Scrape {
 }
 
 /// Staleness markers and `scrape_series_added` are the **changes** of a scrape: they depend on the one before. Unless both
-/// nodes have that, the scraper sends its changes too, so that the copies are equal.
+/// nodes have that, the scraper sends its changes and the receiver its markers, so that the copies are equal.
 pub(crate) enum ScrapeOrigin {
     Own { is_continued: bool, in_need_of_changes: Mutex<Vec<String>> },
-    Peer { needs_changes: bool },
+    Peer { scraper: String, needs_changes: bool },
 }
 
 impl Scrape {
@@ -32,7 +32,8 @@ impl Scrape {
     pub fn in_need_of_changes(&self) -> Vec<String> {
         match &self.origin {
             ScrapeOrigin::Own { in_need_of_changes, .. } => in_need_of_changes.lock().clone(),
-            ScrapeOrigin::Peer { .. } => Vec::new(),
+            ScrapeOrigin::Peer { scraper, needs_changes: true } => vec![scraper.clone()],
+            ScrapeOrigin::Peer { needs_changes: false, .. } => Vec::new(),
         }
     }
 }
