@@ -93,10 +93,12 @@ impl Rollouts {
     }
 
     async fn reload(&self, n: usize) -> u16 {
+        println!("at {:.1}: n{n} reloads", now());
         self.nodes[n].api().post_form("/-/reload", "").await.expect("a response").0
     }
 
     async fn restart(&mut self, n: usize) {
+        println!("at {:.1}: n{n} restarts", now());
         self.nodes[n].terminate();
         assert!(self.nodes[n].wait(TIMEOUT).is_some_and(|status| status.success()));
         self.nodes[n] = self.nodes[n].spec.start();
@@ -268,10 +270,13 @@ async fn run(seed: u64, with_files: usize, has_secret: bool) {
     let whole = async |query| until("a whole answer", TIMEOUT, || steps(&api, query, begun, ended)).await;
     let moments = whole("vector(1)").await.remove(0);
     let counts = whole("count by (target) (probe_value{target!='extra'})").await;
-    let wrong = "count by (target) (probe_value{target!='extra'}) != 1 \
-        or (count by (target) (last_over_time(probe_value{target!='extra'}[1h])) * 0 unless on (target) probe_value)";
-    let when = steps(&api, &format!("timestamp({wrong})"), begun, ended).await;
-    assert!(counts == vec![moments.clone(); LASTING_TARGETS], "seed {seed}: not once at {when:?}");
+    let samples = api.query(&format!("probe_value[{:.0}s]", now() - begun), now()).await;
+    assert_eq!(
+        counts,
+        vec![moments.clone(); LASTING_TARGETS],
+        "seed {seed}, from {begun}: {}",
+        samples.unwrap_or_default()
+    );
     assert!(whole("count(probe_value{target='extra'}) > 1").await.is_empty(), "seed {seed}");
     assert!(whole("resets(probe_value[1m]) > 0").await.is_empty(), "seed {seed}");
     assert_eq!(whole("ALERTS{alertname='Lasting',alertstate='firing'}").await, [moments], "seed {seed}");
