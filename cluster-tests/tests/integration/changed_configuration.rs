@@ -34,6 +34,8 @@ struct Rollouts {
     nodes: Vec<Node>,
     /// The first nodes have a file, and the others follow.
     with_files: usize,
+    /// Without a secret, followers get no job that names a file.
+    has_target_files: bool,
 }
 
 fn rules(version: Version) -> String {
@@ -72,8 +74,14 @@ impl Rollouts {
     /// Writes the files of one node. The rule file has one path for all, as on machines of their own.
     fn write(&self, dir: &Path, name: &str, version: Version, mistake: &str) -> PathBuf {
         let Version { team, path, .. } = version;
+        let groups = format!("[{{\"targets\": {:?}}}]", self.addresses(version));
+        let targets = if self.has_target_files {
+            format!("file_sd_configs: [{{files: [{name}.json]}}]")
+        } else {
+            format!("static_configs: {groups}")
+        };
         let job = format!(
-            "{{job_name: probe, metrics_path: /m{path}, {mistake}file_sd_configs: [{{files: [{name}.json]}}], \
+            "{{job_name: probe, metrics_path: /m{path}, {mistake}{targets}, \
              relabel_configs: [{{target_label: team, replacement: t{team}}}]}}"
         );
         let file = dir.join(format!("{name}.yml"));
@@ -83,10 +91,7 @@ impl Rollouts {
                 .and_then(|()| fs::rename(dir.join("next"), path))
                 .expect("a file");
         };
-        replace(
-            &dir.join(format!("{name}.json")),
-            format!("[{{\"targets\": {:?}}}]", self.addresses(version)),
-        );
+        replace(&dir.join(format!("{name}.json")), groups);
         replace(&dir.join("rules.yml"), rules(version));
         replace(&file, format!("{global}\nrule_files: [rules.yml]\nscrape_configs: [{job}]"));
         file
@@ -225,6 +230,7 @@ async fn run(seed: u64, with_files: usize, has_secret: bool) {
         targets,
         nodes: Vec::new(),
         with_files,
+        has_target_files: has_secret || with_files == 3,
     };
     fs::write(dir.path().join("secret"), "the secret of the cluster of this test").expect("a file");
     let mut versions = vec![Version::default()];

@@ -79,6 +79,12 @@ fn effective_ms(node: &Member, changed_ms: i64, now_ms: i64) -> i64 {
     times.map(|(ms, added_ms)| ms + added_ms).max().unwrap_or(0) + LEAD_MS
 }
 
+impl PeerJobs<'_> {
+    fn effective_ms(&self, now_ms: i64) -> i64 {
+        effective_ms(self.member, self.history.changed_ms(), now_ms)
+    }
+}
+
 fn is_stopping(node: &Member) -> bool {
     matches!(node.record.state, NodeState::Draining | NodeState::Leaving)
 }
@@ -108,7 +114,8 @@ impl OwnJobs {
                 has_changed(&former.job) && new.iter().any(|(_, mark)| mark.key == former.end.target.key);
             !is_back && now_ms < former.end.write_ms(i64::MIN) + KEPT_MS
         });
-        let from_ms = now_ms + if is_of_version { LEAD_MS } else { OWN_LEAD_MS };
+        // `compare` finds the exact time of a version.
+        let from_ms = now_ms + if is_of_version { LEAD_MS + START_LEAD_MS } else { OWN_LEAD_MS };
         for (job, successor_job, end) in successions(&old, &new, from_ms) {
             // With the same key, its scraper takes the new settings.
             if end.target.key != end.successor.key {
@@ -118,15 +125,12 @@ impl OwnJobs {
                 self.former.push(FormerTarget { job, successor_job, end, is_of_version });
             }
         }
-        let agreed_ms = self.history.changed_ms() + LEAD_MS;
-        for former in self.former.iter_mut().filter(|former| former.is_of_version) {
-            former.end.from_ms = former.end.from_ms.min(agreed_ms);
-        }
+        self.replaced.retain(|job, _| !(is_of_version && has_changed(job)));
     }
 
     /// Whether the targets of a peer are needed, because one of the two has replaced a version of the other.
     pub fn needs_marks(&self, peer: &JobHistory) -> bool {
-        peer.replaced_ms(&self.history).or_else(|| self.history.replaced_ms(peer)).is_some()
+        peer.replaces_any(&self.history) || self.history.replaces_any(peer)
     }
 
     /// Whether a job of this node gives way to the version of a peer. The latest version does so if it stops with this node.
@@ -145,9 +149,10 @@ impl OwnJobs {
         now_ms: i64,
     ) -> Vec<(String, TargetEnd)> {
         let gives_way = |job: &str| self.gives_way(job, me, peer, peers);
-        let from_ms = match peer.history.replaced_ms(&self.history) {
-            Some(changed_ms) => effective_ms(peer.member, changed_ms, now_ms),
-            None => effective_ms(me, 0, now_ms),
+        let from_ms = if peer.history.replaces_any(&self.history) {
+            peer.effective_ms(now_ms)
+        } else {
+            effective_ms(me, 0, now_ms)
         };
         let Some(marks) = peer.marks else {
             let kept = self.replaced.iter().filter(|(job, _)| gives_way(job));
@@ -170,7 +175,7 @@ impl OwnJobs {
         let mut replaced: BTreeMap<String, BTreeMap<u64, TargetEnd>> = BTreeMap::new();
         let mut compared = Vec::new();
         let mut by_age = Vec::from_iter(peers.iter());
-        by_age.sort_by_key(|peer| effective_ms(peer.member, peer.history.changed_ms(), now_ms));
+        by_age.sort_by_key(|peer| peer.effective_ms(now_ms));
         for peer in by_age {
             let is_wanted = self.history.jobs().any(|job| self.gives_way(job, me, peer, peers));
             if !is_wanted || compared.contains(&peer.history.digest()) {
@@ -186,24 +191,31 @@ impl OwnJobs {
         self.resumed_ms.retain(|_, from_ms| now_ms < *from_ms);
         for job in self.replaced.keys().filter(|job| !replaced.contains_key(*job)) {
             let related = peers.iter().filter(|peer| peer.history.is_related(&self.history, job));
-            let times = related.map(|peer| effective_ms(peer.member, peer.history.changed_ms(), now_ms));
+            let times = related.map(|peer| peer.effective_ms(now_ms));
             self.resumed_ms.insert(job.clone(), times.max().unwrap_or(0));
         }
         self.replaced = replaced;
+        let mut former = std::mem::take(&mut self.former);
+        for former in former.iter_mut().filter(|former| former.is_of_version) {
+            let in_force_ms = self.in_force_ms(&former.successor_job, me, peers, now_ms);
+            former.end.from_ms = former.end.from_ms.min(in_force_ms.unwrap_or(now_ms + OWN_LEAD_MS));
+        }
+        self.former = former;
     }
 
     /// When this node's version of a job takes effect: as soon as that of any node that has it does. `None` if no node can
     /// still be scraping the version before.
     fn in_force_ms(&self, job: &str, me: &Member, peers: &[PeerJobs<'_>], now_ms: i64) -> Option<i64> {
         let is_ahead = |peer: &PeerJobs<'_>| {
-            !peer.history.shares(&self.history, job) && self.history.replaced_ms(peer.history).is_some()
+            !peer.history.shares(&self.history, job) && self.history.replaces_any(peer.history)
         };
         let is_recent = self.history.has_changed_since(job, now_ms - RECENT_MS);
         let sharing =
             peers.iter().filter(|peer| peer.member.is_ready() && peer.history.shares(&self.history, job));
-        let of_peers = sharing.map(|peer| effective_ms(peer.member, peer.history.changed_ms(), now_ms));
+        let of_peers = sharing.map(|peer| peer.effective_ms(now_ms));
         let earliest_ms = of_peers.fold(effective_ms(me, self.history.changed_ms(), now_ms), i64::min);
-        peers.iter().any(|peer| is_recent || is_ahead(peer)).then_some(earliest_ms)
+        let may_lag = |peer: &PeerJobs<'_>| is_recent && peer.history.is_related(&self.history, job);
+        peers.iter().any(|peer| may_lag(peer) || is_ahead(peer)).then_some(earliest_ms)
     }
 
     /// What follows for a job, also for one that was removed.

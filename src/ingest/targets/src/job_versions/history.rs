@@ -9,8 +9,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::LEAD_MS;
-
 const RELATED_MAX: usize = 16;
 const REMOVED_MAX: usize = 256;
 /// The digest of the settings of a job that was removed.
@@ -74,10 +72,6 @@ impl Lineage {
             }
         }
         self.rank_ms = self.rank_ms.max(other.rank_ms);
-        // Nodes that make a change together must agree on when it takes effect.
-        if (self.changed_ms - LEAD_MS..self.changed_ms).contains(&other.changed_ms) {
-            self.changed_ms = other.changed_ms;
-        }
     }
 }
 
@@ -101,12 +95,12 @@ impl JobVersion {
             && self.lists.all().any(|digest| other.lists.has(digest))
     }
 
-    /// When this node has replaced the `other` version, if it has. A target file that changes on a node with earlier
-    /// settings must not bring these back.
-    fn replaced_ms(&self, other: &Self) -> Option<i64> {
+    /// Whether this node has replaced the `other` version. A target file that changes on a node with earlier settings must
+    /// not bring these back.
+    fn replaces(&self, other: &Self) -> bool {
         let parts = [(&self.settings, &other.settings), (&self.lists, &other.lists)];
-        let (own, theirs) = parts.into_iter().find(|(own, theirs)| own.current != theirs.current)?;
-        (own.rank_ms > theirs.rank_ms && self.is_related(other)).then_some(own.changed_ms)
+        let differing = parts.into_iter().find(|(own, theirs)| own.current != theirs.current);
+        differing.is_some_and(|(own, theirs)| own.rank_ms > theirs.rank_ms) && self.is_related(other)
     }
 }
 
@@ -152,7 +146,7 @@ impl JobHistory {
 
     /// Whether this node has replaced the version of a job that the `other` one has.
     pub fn replaces(&self, other: &Self, job: &str) -> bool {
-        self.both(other, job).is_some_and(|(own, other)| own.replaced_ms(other).is_some())
+        self.both(other, job).is_some_and(|(own, other)| own.replaces(other))
     }
 
     /// Whether both have the same version of a job.
@@ -169,9 +163,9 @@ impl JobHistory {
         self.0.get(job).zip(other.0.get(job))
     }
 
-    /// The time of the last change by which this node has replaced a version of the `other` one.
-    pub fn replaced_ms(&self, other: &Self) -> Option<i64> {
-        self.0.iter().filter_map(|(job, own)| own.replaced_ms(other.0.get(job)?)).max()
+    /// Whether this node has replaced the version of any job that the `other` one has.
+    pub fn replaces_any(&self, other: &Self) -> bool {
+        self.jobs().any(|job| self.replaces(other, job))
     }
 
     /// The time of the last change of any job.

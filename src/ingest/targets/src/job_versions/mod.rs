@@ -114,7 +114,6 @@ impl JobVersions {
             history,
             marks: fetched.get(&history.digest()).and_then(Option::as_deref),
         }));
-        let mut is_waiting = false;
         if let Some(me) = view.local_member() {
             self.own.compare(me, &peers, now_ms);
             let lacks_any =
@@ -122,12 +121,11 @@ impl JobVersions {
                     || fetched.values().any(Option::is_none);
             self.has_begun |=
                 me.is_ready() && (!lacks_any || now_ms.abs_diff(me.record.since) >= WAITING_MS as u64);
-            is_waiting = lacks_any && !self.has_begun;
         }
         problems::report(&self.own, &view, &peers, problems, now_ms);
         let changes = |job: &&str| {
             let changes = self.own.changes(job, &view, &peers, now_ms);
-            if is_waiting { JobChanges { begins_ms: i64::MAX, ..changes } } else { changes }
+            if self.has_begun { changes } else { JobChanges { begins_ms: i64::MAX, ..changes } }
         };
         jobs.keys().map(changes).collect()
     }

@@ -44,7 +44,7 @@ fn a_changed_target_file_does_not_bring_earlier_settings_back() {
     let (mut new, mut old) = (node(1), node(1));
     change(&mut new, Some(2), &[&old], 1_000);
     old.record(&[(JOB, JobDigest { settings: 1, lists: 2 })].into(), &[&new], 2_000);
-    assert_eq!((new.replaced_ms(&old), old.replaced_ms(&new)), (Some(1_000), None));
+    assert!(new.replaces(&old, JOB) && !old.replaces(&new, JOB));
 }
 
 #[test]
