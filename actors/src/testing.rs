@@ -80,6 +80,12 @@ pub fn storage_on(runtime: &NodeRuntime, dir: &Path, bucket: Bucket) -> BlockSto
         recently_cut: RecentlyCutBlocks::open(dir.join("moved"), runtime.clock.clone()),
         block_ledger: UnreplicatedRanges::open(dir, false, 0).blocks,
         block_pool: Arc::new(BlockPool::new(bucket.clone(), dir.join("cache"), Labels::empty())),
+        removed: koios_node_storage::removed_blocks::RemovedBlocks::open(
+            dir,
+            bucket.clone(),
+            true,
+            runtime.clock.clone(),
+        ),
         bucket,
         own_bucket: true,
         catalogue: CatalogueHandle::new(CatalogueActor::mailbox()),
@@ -162,6 +168,7 @@ pub fn leases(storage: &BlockStorage) -> Arc<LeaseManager> {
 /// What a node needs to compact a shared bucket.
 pub fn worker_context(storage: &BlockStorage) -> WorkerContext {
     WorkerContext {
+        removed: None,
         bucket: storage.bucket.clone(),
         clock: storage.clock.clone(),
         pool: storage.pool.clone(),

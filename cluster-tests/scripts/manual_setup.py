@@ -119,7 +119,8 @@ SETUP: dict[str, dict[str, Setup]] = {
     "docs/use/federation.md": {"": run(ONE_NODE)},
     "docs/use/querying.md": {"": run(ONE_NODE)},
     "docs/operate/backup-and-restore.md": {
-        "": run(BUCKET_FILE),
+        "": run(BUCKET_FILE, "koios --web.enable-admin-api", has_samples("up")),
+        "Replace all nodes": lose_disk,
         "Back up a shared bucket": lose_disk,
         "Restore a shared bucket": run("rm -r bucket"),
         "Take a snapshot": run("rm -r backup", "koios --web.enable-admin-api", has_samples("up")),

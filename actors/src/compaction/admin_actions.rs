@@ -11,8 +11,6 @@ use koios_bucket_compaction::CompactionStats;
 use koios_deletion::{AdminError, Deletions};
 use koios_model::timestamp::rfc3339;
 use koios_node_storage::NodeStorage;
-use koios_node_storage::block_ids::block_id;
-use koios_node_storage::head_parts::HeadPart;
 use koios_peer_calls::{CallRefusal, PeerCalls, api_calls};
 
 use super::local_compactor::{CleanTombstones, LocalCompactor, SnapshotBlocks};
@@ -47,11 +45,14 @@ impl AdminActions {
         });
     }
 
-    /// Rewrites the blocks of this node that have tombstones.
+    /// Rewrites the blocks of this node that have tombstones, and erases what was kept for an undo.
     async fn clean_tombstones(&self) -> Result<(), AdminError> {
         if !self.deletions.setup.enabled {
             return Err(AdminError::Disabled(self.deletions.setup.gossip.view().me.clone()));
         }
+        // Blocks that were kept for another change may have the deleted series too.
+        let removed = self.storage.removed.clone();
+        tokio::task::spawn_blocking(move || removed.erase(|_| true)).await?;
         let Some(compactor) = &self.compactor else {
             // Blocks in a shared bucket are rewritten by the node that holds the lease of their group, in its
             // next rounds.
@@ -97,21 +98,7 @@ impl AdminActions {
             }
         }
         if head {
-            let views = self.storage.heads.all().map_err(AdminError::storage)?;
-            let stats =
-                self.storage.heads.stats().ok_or_else(|| AdminError::storage("the head is not open yet"))?;
-            let (mint, maxt) = (stats.min_time, stats.max_time.saturating_add(1));
-            for part in HeadPart::all(&views) {
-                let id = block_id(&part.origin(&dir.display().to_string()), part.slot, (mint, maxt), 0);
-                let (views, dir, extras) =
-                    (views.clone(), dir.to_path_buf(), part.extras(&self.storage.external.get()));
-                let cut = self
-                    .storage
-                    .pool
-                    .run(move || koios_tsdb::cut_block(&views, part.series(), mint, maxt, &dir, id, extras))
-                    .await;
-                cut.map_err(AdminError::storage)?.map_err(AdminError::storage)?;
-            }
+            self.storage.copy_head(dir).await?;
         }
         let Some(compactor) = &self.compactor else { return Ok(()) };
         compactor.ask(SnapshotBlocks(dir.to_path_buf()), COMPACTOR_TIMEOUT).await??;

@@ -129,8 +129,9 @@ impl World {
     /// The same with a planted bug, and the source of chance.
     pub fn made(seed: u64, mut rng: Rng, shape: Shape, plan: Vec<Planned>, bug: Bug) -> Self {
         let Shape { first, nodes, zones } = shape;
-        let targets =
-            (0..2).map(|_| HandoverTarget { key: rng.next_number(), interval_ms: 15_000 }).collect();
+        let targets = (0..2)
+            .map(|_| HandoverTarget { key: rng.next_number(), interval_ms: 15_000, is_of_new_version: false })
+            .collect();
         let series = 0..SCRAPED + 2;
         let labels =
             series.map(|s| (s, Labels::from_pairs([("__name__", format!("s{s}").as_str())]))).collect();

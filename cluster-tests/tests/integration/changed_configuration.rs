@@ -180,6 +180,11 @@ impl Rollouts {
         self.write(&self.dir, &format!("n{n}"), version, "");
         assert_eq!(self.reload(n).await, 200);
         until_equal(0.0, async || api.metric(invalid).await).await;
+        // Without a secret, followers do not get a job with an unknown key, which may be a misspelt password.
+        for api in self.nodes.iter().map(Node::api) {
+            until_equal(true, async || Ok(api.get("/api/v1/status/config", &[]).await?.1.contains("probe")))
+                .await;
+        }
     }
 
     async fn roll_out(&mut self, version: Version) {

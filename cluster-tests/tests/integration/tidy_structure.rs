@@ -31,6 +31,30 @@ const START_THREADS: &[(&str, &str)] = &[
     ("src/cluster/cluster/src/state_writer.rs", "it ends when one file is written"),
 ];
 
+const REMOVAL_GATE: &str = "src/compaction/bucket-compaction/src/removal_gate/";
+/// What deletes a block or marks it for deletion, and the files outside the gate that may name it, each with the reason.
+const REMOVALS: &[(&str, &[(&str, &str)])] = &[
+    (
+        "delete_block(",
+        &[
+            ("src/store/objstore/src/block_transfer.rs", "defines it"),
+            ("src/store/store/src/block_import/publish.rs", "an own upload that has not become a block"),
+            ("src/compaction/bucket-compaction/src/shared_bucket/cleanup.rs", "files without a meta.json"),
+            ("src/tools/import-export/src/backup/destination.rs", "old backups, not a bucket"),
+        ],
+    ),
+    (
+        "remove_block(",
+        &[
+            ("src/storage/block/src/block_dir.rs", "defines it"),
+            ("src/store/node-bucket/src/former_buckets.rs", "blocks that have moved to the present bucket"),
+        ],
+    ),
+    (".retire(", &[]),
+    (".withdraw(", &[]),
+    ("mark(BlockMark::Deletion", &[]),
+];
+
 /// The files of the product, without their tests.
 pub fn product_sources() -> impl Iterator<Item = (String, String)> {
     let is_product = |path: &str| {
@@ -149,4 +173,19 @@ fn no_thread_is_started_without_a_supervisor() {
 fn spawned_loops_are_found() {
     let text = "async fn follow() {\n    loop {\n    }\n}\nspawn(a.follow());\nspawn(once());\nspawn(async { loop {} });";
     assert_eq!(spawned_loops(text, &looping_functions(text)), [5, 7]);
+}
+
+#[test]
+fn only_the_gate_marks_or_removes_blocks() {
+    let mut faults = Vec::new();
+    for (call, allowed) in REMOVALS {
+        let users =
+            Vec::from_iter(product_sources().filter(|(_, text)| text.contains(call)).map(|(path, _)| path));
+        assert!(users.iter().any(|path| path.starts_with(REMOVAL_GATE)), "the gate no longer has `{call}`");
+        let others = users
+            .iter()
+            .filter(|path| !path.starts_with(REMOVAL_GATE) && allowed.iter().all(|(file, _)| file != path));
+        faults.extend(others.map(|path| format!("{path}: `{call}` belongs in {REMOVAL_GATE}")));
+    }
+    report(faults);
 }

@@ -9,7 +9,7 @@ use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::configuration::ConfigLoaderHandle;
 use koios_actors::ingest::scrape::Discovery;
 use koios_block_copies::stop_permission::StopAnswer;
-use koios_bucket_compaction::policy::{raw_retention, retention_text};
+use koios_bucket_compaction::policy::retention_text;
 use koios_cluster::Gossip;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog};
 use koios_cluster_config::NodeConfiguration;
@@ -31,8 +31,6 @@ pub struct NodeApiHandler {
     pub storage: PathBuf,
     /// `None` with a shared bucket.
     pub retention: Option<Reloadable<Retention>>,
-    /// `koios.compact.retention_raw`, milliseconds; 0 if it is not applied.
-    pub raw_retention_ms: i64,
     pub registry: Arc<Registry>,
     pub gossip: Arc<Gossip>,
     pub peers: Arc<PeerClients>,
@@ -64,10 +62,10 @@ impl NodeApi for NodeApiHandler {
             reload_ok: status.is_ok,
             config_time_ms: status.loaded_ms,
             corruptions: self.ingest.wal_corruptions.load(Ordering::Relaxed),
-            retention: retention_text(&raw_retention(
-                self.retention.as_ref().map(Reloadable::get),
-                self.raw_retention_ms,
-            )),
+            retention: retention_text(
+                &self.deletions().setup.retention.plan(),
+                self.retention.as_ref().map(Reloadable::get).unwrap_or_default(),
+            ),
         }
     }
 
@@ -123,6 +121,10 @@ impl NodeApi for NodeApiHandler {
 
     fn deletions(&self) -> Arc<koios_deletion::Deletions> {
         self.departure.admin.deletions.clone()
+    }
+
+    fn copies(&self) -> Arc<koios_block_copies::CopyExchange> {
+        self.departure.copies.clone()
     }
 
     async fn snapshot(&self, head: bool) -> Result<String, ApiError> {

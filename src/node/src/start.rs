@@ -205,13 +205,11 @@ impl RunningNode {
         let discovery = components.ingest.open_discovery(wiring, &sources);
         tenants::register(settings, &components.cluster.calls);
         components.blocks.register_calls(&components.cluster.calls);
-        let compact = &settings.config.koios.compact;
         let api = Arc::new(NodeApiHandler {
             ingest: components.ingest.clone(),
             registry: registry.clone(),
             storage: settings.args.storage_path.clone(),
             retention: settings.own_bucket.then(|| components.blocks.retention.clone()),
-            raw_retention_ms: if compact.enabled { compact.retention_ms[0] } else { 0 },
             gossip: gossip.clone(),
             peers: peers.clone(),
             loader: start_loader(wiring, &rules.rules, &discovery, &queues),

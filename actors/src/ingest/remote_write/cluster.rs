@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use koios_bucket_compaction::LocalBucket;
+use koios_bucket_compaction::series_retention::SeriesRetention;
 use koios_cluster::{ClusterView, Gossip, Member};
 use koios_heads::HeadViews;
 use koios_model::metadata::MetricMetadata;
@@ -102,8 +103,7 @@ pub(super) struct NodeCluster {
     pub peers: Arc<PeerClients>,
     pub calls: PeerCalls,
     pub querier: Arc<Querier>,
-    /// `koios.compact.retention_raw`; 0 keeps everything.
-    pub raw_retention_ms: AtomicI64,
+    pub retention: Arc<SeriesRetention>,
 }
 
 impl NodeCluster {
@@ -135,8 +135,12 @@ impl Cluster for NodeCluster {
     }
 
     fn is_past_retention(&self, tenant: Option<&str>, age_ms: i64) -> bool {
-        (1..age_ms).contains(&self.raw_retention_ms.load(Ordering::Relaxed))
-            || self.querier.tenancy().is_some_and(|tenancy| tenancy.retention().has_expired(tenant, age_ms))
+        self.retention.plan().shortest_ms(tenant) < age_ms
+    }
+
+    fn shortest_series_retention_ms(&self, tenant: Option<&str>) -> Option<i64> {
+        let plan = self.retention.plan();
+        (!plan.rules.is_empty()).then(|| plan.shortest_ms(tenant))
     }
 
     async fn select(&self, select: StoredSelect<'_>) -> Result<StoredSeries, SelectError> {

@@ -9,7 +9,6 @@ mod cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_bucket_compaction::LocalBucket;
@@ -74,6 +73,8 @@ pub struct SendingSetup {
     pub targets: Arc<TargetRegistry>,
     /// Knows what the retention has deleted, if the node has no shared bucket.
     pub own_bucket: Option<Arc<LocalBucket>>,
+    /// Says what is kept.
+    pub retention: Arc<koios_bucket_compaction::series_retention::SeriesRetention>,
     /// What `/cluster` shows.
     pub problems: Arc<NodeProblems>,
     /// The storage directory.
@@ -115,6 +116,7 @@ impl RemoteWriteQueues {
             heads,
             targets,
             own_bucket,
+            retention,
             problems,
             storage,
             flush_deadline,
@@ -128,7 +130,7 @@ impl RemoteWriteQueues {
             log,
             head,
             accounts: runtime.accounts.clone(),
-            cluster: Arc::new(NodeCluster { gossip, peers, calls, querier, raw_retention_ms: 0.into() }),
+            cluster: Arc::new(NodeCluster { gossip, peers, calls, querier, retention }),
             problems,
             flush_deadline,
             tasks: runtime.tasks.clone(),
@@ -150,7 +152,6 @@ impl RemoteWriteQueues {
     pub fn apply(self: &Arc<Self>, config: &Config) {
         let default_tenant = self.cluster.querier.tenancy().map(|tenancy| tenancy.default_tenant.as_str());
         let default_tenant = default_tenant.unwrap_or(koios_tenant::DEFAULT_TENANT);
-        self.cluster.raw_retention_ms.store(config.koios.compact.retention_ms[0], Ordering::Relaxed);
         let (all, mut running) = (QueueIdentity::of_entries(&config.remote_write), self.running.lock());
         let ids = self.announce(&all);
         let mut before = std::mem::take(&mut *running);

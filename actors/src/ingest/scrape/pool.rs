@@ -48,8 +48,7 @@ pub struct ScrapePool {
     job: Option<(Arc<ScrapeConfig>, Arc<JobContext>, Arc<TargetSet>)>,
     loops: BTreeMap<u64, ScrapeLoop>,
     ending: EndingLoops,
-    /// `JobChanges::begins_ms`.
-    begins_ms: i64,
+    changes: Arc<JobChanges>,
     /// When running scrapers take new settings, if there are any. Unix milliseconds.
     settings_due_ms: Option<i64>,
     handover: ScrapeHandover,
@@ -74,7 +73,7 @@ impl ScrapePool {
             job: None,
             loops: BTreeMap::new(),
             ending: EndingLoops::default(),
-            begins_ms: 0,
+            changes: Arc::default(),
             settings_due_ms: None,
             handover: ScrapeHandover::default(),
             ring_hash: None,
@@ -91,8 +90,9 @@ impl ScrapePool {
         let Some((_, runtime, set)) = self.job.clone() else { return };
         let view = self.setup.views.borrow().clone();
         (self.ring_hash, self.known) = (Some(view.ring_hash()), view.known.clone());
-        let wanted: Vec<HandoverTarget> =
-            set.active.iter().map(|t| HandoverTarget { key: t.key, interval_ms: t.interval_ms }).collect();
+        let is_of_new_version = self.changes.is_new_version;
+        let held = |t: &Target| HandoverTarget { key: t.key, interval_ms: t.interval_ms, is_of_new_version };
+        let wanted = Vec::from_iter(set.active.iter().map(held));
         let targets: BTreeMap<u64, &Target> = set.active.iter().map(|t| (t.key, t)).collect();
         let now_ns = self.setup.clock.mono_ns();
         self.moves = self.setup.scrape_load.moves();
@@ -123,11 +123,11 @@ impl ScrapePool {
         self.all_moves = self.setup.scrape_load.all_moves();
         self.members = view.members.len();
         for (&key, l) in self.loops.iter_mut().filter(|(_, l)| !l.slots.is_empty()) {
-            let target = HandoverTarget { key, interval_ms: l.target.interval_ms };
+            let target = held(&l.target);
             let is_known = targets.contains_key(&key);
             let nodes = TargetNodes::new(&view, target, is_known, self.setup.replicas, &self.all_moves);
             // A later change does not put off a target that is waiting for an earlier one.
-            l.begins_ms = l.begins_ms.min(self.begins_ms);
+            l.begins_ms = l.begins_ms.min(self.changes.begins_ms);
             let first = if l.last_stored() == i64::MIN { l.begins_ms.saturating_add(1) } else { i64::MIN };
             l.shared.turns.lock().limit_times(first..=i64::MAX);
             l.shared.schedule(&l.target, nodes, now_ms);
@@ -323,8 +323,8 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
             self.handover.forget(key);
         }
         self.ending.end_due(self.setup.clock.now_ms());
-        self.begins_ms = changes.begins_ms;
         self.settings_due_ms = Some(self.settings_due_ms.unwrap_or(i64::MAX).min(changes.begins_ms));
+        self.changes = changes;
         koios_telemetry::log_state!(level: ERROR, set.limit_error.as_ref(), "cannot scrape any target of this job", job = self.name);
         self.job = Some((config, runtime, set));
         self.reconcile();

@@ -1,6 +1,7 @@
 //! Retention by series, its preview, and rewrites of history.
 
 mod commands;
+mod mistakes;
 mod model;
 
 use std::collections::BTreeMap;

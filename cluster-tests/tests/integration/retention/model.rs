@@ -6,12 +6,12 @@ use koios_cluster_tests::{all_cases, scratch, until};
 
 use super::*;
 
-const RESOLUTIONS: [i64; 3] = [0, 300_000, HOUR];
-const HOURS: i64 = 96;
+pub(super) const RESOLUTIONS: [i64; 3] = [0, 300_000, HOUR];
+pub(super) const HOURS: i64 = 96;
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 type Selector = (&'static str, fn(&Labels) -> bool);
-const SELECTORS: [Selector; 5] = [
+pub(super) const SELECTORS: [Selector; 5] = [
     ("a", |l| l.metric_name() == "a"),
     (r#"{__name__=~"b|c",pod!="1"}"#, |l| l.metric_name() != "a" && l.value("pod") != "1"),
     (r#"{env=~"dev.*"}"#, |l| l.value("env").starts_with("dev")),
@@ -20,7 +20,7 @@ const SELECTORS: [Selector; 5] = [
 ];
 
 type Relabel = (&'static str, fn(&Labels) -> Labels);
-const RELABELS: [Relabel; 4] = [
+pub(super) const RELABELS: [Relabel; 4] = [
     ("[{target_label: __name__, replacement: c}]", |l| l.with("__name__", "c")),
     ("[{action: labeldrop, regex: pod}]", |l| l.without(&["pod"])),
     // Shows a rewrite that is applied twice.
@@ -30,20 +30,20 @@ const RELABELS: [Relabel; 4] = [
     ("[{target_label: env, replacement: prod}]", |l| l.with("env", "prod")),
 ];
 
-struct Run {
-    random: QueryRng,
-    root: PathBuf,
-    is_shared: bool,
-    nodes: Vec<Node>,
+pub(super) struct Run {
+    pub random: QueryRng,
+    pub root: PathBuf,
+    pub is_shared: bool,
+    pub nodes: Vec<Node>,
     start: i64,
     /// The samples that each resolution stands for.
-    model: [Samples; 3],
+    pub model: [Samples; 3],
     /// Each selector with the oldest time of each resolution.
-    rules: Vec<(Selector, [i64; 3])>,
+    pub rules: Vec<(Selector, [i64; 3])>,
 }
 
 /// Compaction looks for work every few seconds.
-fn config(is_shared: bool, compact: &str, storage: &str) -> String {
+pub(super) fn config(is_shared: bool, compact: &str, storage: &str) -> String {
     let range = if is_shared { "2h" } else { "10s" };
     format!(
         "koios: {{storage: {{block_range: {range}, {storage}}}, compact: {{lease: 3s, delete_delay: 20s, \
@@ -62,7 +62,7 @@ fn counts(all: &Samples, window: i64) -> Samples {
 }
 
 impl Run {
-    fn new(root: &Path, is_shared: bool, seed: u64) -> Self {
+    pub(super) fn new(root: &Path, is_shared: bool, seed: u64) -> Self {
         println!("seed {seed}");
         let (nodes, model, rules) = Default::default();
         Self {
@@ -76,7 +76,7 @@ impl Run {
         }
     }
 
-    async fn grow_to(&mut self, count: usize) {
+    pub(super) async fn grow_to(&mut self, count: usize) {
         for n in self.nodes.len()..count {
             // The files of a block stay for as long as a query may take.
             let mut spec = node(&format!("n{n}"), &self.root, &config(self.is_shared, "", ""))
@@ -92,13 +92,13 @@ impl Run {
         self.all_ready().await;
     }
 
-    async fn all_ready(&self) {
+    pub(super) async fn all_ready(&self) {
         for node in &self.nodes {
             until("all are ready", TIMEOUT, || async { node.api().all_ready(self.nodes.len()).await }).await;
         }
     }
 
-    fn buckets(&self) -> Vec<PathBuf> {
+    pub(super) fn buckets(&self) -> Vec<PathBuf> {
         if self.is_shared {
             vec![self.root.join("bucket")]
         } else {
@@ -111,7 +111,7 @@ impl Run {
     }
 
     /// Blocks of 8 hours. Without a shared bucket, each goes to two nodes.
-    fn write(&mut self, pods: &[&str], hours: std::ops::Range<i64>) {
+    pub(super) fn write(&mut self, pods: &[&str], hours: std::ops::Range<i64>) {
         let kinds = [("a", "dev"), ("a", "prod"), ("b", "dev"), ("b", "prod")];
         let of_pod = |pod| {
             kinds.map(|(name, env)| Labels::from_pairs([("__name__", name), ("env", env), ("pod", pod)]))
@@ -130,7 +130,7 @@ impl Run {
         }
     }
 
-    async fn configure(&mut self, compact: &str, storage: &str) {
+    pub(super) async fn configure(&mut self, compact: &str, storage: &str) {
         let text = config(self.is_shared, compact, storage);
         println!("{text}");
         let (status, body) = reload(&self.nodes[0], &text).await;
@@ -139,6 +139,12 @@ impl Run {
 
     /// Gives one node a new retention, which the others follow.
     async fn set_retention(&mut self, grace: &str) {
+        let (compact, storage) = self.choose_retention(grace);
+        self.configure(&compact, &storage).await;
+    }
+
+    /// Gives the model a new retention. Returns its keys for `config`.
+    pub(super) fn choose_retention(&mut self, grace: &str) -> (String, String) {
         self.rules.clear();
         for kind in 0..3 {
             let mut from = [self.any_hour(), self.any_hour(), self.any_hour()];
@@ -160,8 +166,7 @@ impl Run {
             list += &format!("{{selector: '{{}}', {}}}", std::mem::take(&mut storage));
         }
         self.rules.push((("{}", |_| true), [others; 3]));
-        self.configure(&format!("retention_grace_period: {grace}, retention_by_series: [{list}]"), &storage)
-            .await;
+        (format!("retention_grace_period: {grace}, retention_by_series: [{list}]"), storage)
     }
 
     fn unexpired(&self, level: usize) -> Samples {
@@ -179,7 +184,7 @@ impl Run {
     }
 
     /// One node is killed during the rewrite, or is away when it begins.
-    async fn rewrite(&mut self, (rules, relabel): Relabel) {
+    pub(super) async fn rewrite(&mut self, (rules, relabel): Relabel) {
         let changing = (0..1000).find_map(|_| {
             let ((selector, matches), from) =
                 (SELECTORS[self.random.below(SELECTORS.len())], self.any_hour());
@@ -222,14 +227,14 @@ impl Run {
         self.restart(away).await;
     }
 
-    async fn kill_with_copies(&mut self, at: usize) {
+    pub(super) async fn kill_with_copies(&mut self, at: usize) {
         for node in &self.nodes {
             until("all has two copies", TIMEOUT, || async { node.api().has_two_copies().await }).await;
         }
         self.nodes[at].kill();
     }
 
-    async fn restart(&mut self, at: usize) {
+    pub(super) async fn restart(&mut self, at: usize) {
         tokio::time::sleep(Duration::from_millis(self.random.below(3000) as u64)).await;
         self.nodes[at].kill();
         self.nodes[at] = self.nodes[at].spec.start();
@@ -267,7 +272,7 @@ impl Run {
         Ok(all)
     }
 
-    async fn check_answers(&self) {
+    pub(super) async fn check_answers(&self) {
         let wanted = counts(&self.unexpired(2), HOUR);
         for (resolution, node) in ["", "5m", "1h"].into_iter().zip(self.nodes.iter().cycle()) {
             slowly(async || {
@@ -278,7 +283,7 @@ impl Run {
     }
 
     /// Waits until the blocks have exactly the unexpired raw samples, and no other windows than those of the model.
-    async fn check_blocks(&mut self) {
+    pub(super) async fn check_blocks(&mut self) {
         self.model = [0, 1, 2].map(|level| self.unexpired(level));
         slowly(async || same("raw blocks", &stored(&self.buckets(), 0)?, &self.model[0])).await;
         for (all, window) in self.model.iter().zip(RESOLUTIONS).skip(1) {
@@ -322,7 +327,7 @@ impl Run {
 }
 
 /// Waits for a condition that is costly to check.
-async fn slowly(check: impl AsyncFn() -> Result<(), String>) {
+pub(super) async fn slowly(check: impl AsyncFn() -> Result<(), String>) {
     until("the cluster agrees with the model", TIMEOUT, || async {
         let result = check().await;
         if let Err(why) = &result {

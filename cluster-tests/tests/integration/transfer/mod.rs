@@ -1,5 +1,6 @@
-//! `koios import`, `export` and `compare` with real nodes and servers.
+//! `koios import`, `export`, `backup`, `restore` and `compare` with real nodes and servers.
 
+mod backup;
 mod files;
 mod refusals;
 mod servers;

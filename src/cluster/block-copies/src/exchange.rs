@@ -73,6 +73,7 @@ pub struct CopyExchange {
 impl CopyExchange {
     /// Answers the calls of senders.
     pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        self.register_backup(calls);
         let exchange = self.clone();
         calls.register_blocking::<OfferCall>(move |offer| Ok(exchange.receiver.offer(&offer)));
         let exchange = self.clone();

@@ -7,7 +7,9 @@
 //! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
 //!   the messages of `protocol` between nodes.
 //! - A node that leaves requests the `stop_permission`, and copies all its blocks (`hand_over`).
+//! - `backup` sends blocks to `koios backup`, and takes those of `koios restore`.
 
+pub mod backup;
 pub mod copy_plan;
 pub mod departure;
 pub mod error;

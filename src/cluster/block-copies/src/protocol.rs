@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use koios_compact::series_holdings::{Lacking, SeriesBatch};
 use koios_model::BlockId;
 use koios_node_storage::block_ids::block_text;
+use koios_store::block_import::backup_list::is_block_file;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -136,13 +137,6 @@ pub trait CopyTarget: Send + Sync {
     /// # Errors
     /// Why the node did not record it.
     async fn alone(&self, alone: &CopyAlone) -> Result<(), CopyError>;
-}
-
-/// Whether `path` is a valid path of a file in a block.
-pub(crate) fn is_block_file(path: &str) -> bool {
-    let segment =
-        path.strip_prefix("chunks/").is_some_and(|n| n.len() == 6 && n.bytes().all(|b| b.is_ascii_digit()));
-    segment || ["index", "tombstones", koios_block::meta::META_FILE].contains(&path)
 }
 
 /// The files of a block to copy.

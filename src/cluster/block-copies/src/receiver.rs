@@ -19,13 +19,14 @@ use koios_compact::retention::BlockSize;
 use koios_model::BlockId;
 use koios_node_storage::{NodeStorage, StorageError};
 use koios_store::BucketIssue;
+use koios_store::block_import::backup_list::is_block_file;
 use koios_store::block_import::{BlockSource, Check, ImportError};
 use koios_store::disk_room::FileSystemRoom;
 
 use crate::error::CopyError;
 use crate::holdings;
 use crate::protocol::{
-    CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, Holdings, HoldingsRequest, file_sizes, is_block_file,
+    CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, Holdings, HoldingsRequest, file_sizes,
 };
 
 const FOLDER: &str = "copies";
@@ -171,6 +172,11 @@ impl CopyReceiver {
     /// # Errors
     /// What is wrong with the block. Its files are deleted then, and it can be sent again.
     pub async fn end(&self, end: CopyEnd) -> Result<(), CopyError> {
+        self.take(end, |meta| self.storage.expect_copy(meta)).await
+    }
+
+    /// As `end`. `announce` gets the block before it is in the bucket.
+    pub(crate) async fn take(&self, end: CopyEnd, announce: impl Fn(&BlockMeta)) -> Result<(), CopyError> {
         let (id, dir) = (end.block, self.dir(end.block));
         if !self.holds(id) {
             let max_time = BlockMeta::read(&dir).ok().map(|meta| meta.max_time);
@@ -183,7 +189,7 @@ impl CopyReceiver {
             checked?;
             self.set_aside_damaged(id, &dir).await?;
             // An unreadable description fails the import.
-            BlockMeta::read(&dir).iter().for_each(|meta| self.storage.expect_copy(meta));
+            BlockMeta::read(&dir).iter().for_each(announce);
             match self.storage.import(BlockSource::Directory(&dir, Check::Samples), None).await {
                 Err(ImportError::Unreadable(e)) => {
                     let _ = fs::remove_dir_all(&dir);

@@ -45,6 +45,28 @@ impl ElapsedTime {
     }
 }
 
+/// `ElapsedTime::latest_ms` of a node, rounded down so that it seldom changes.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) struct LatestTime(i64);
+
+impl koios_peer_calls::Report for LatestTime {
+    const NAME: &'static str = "latest_time";
+}
+
+impl LatestTime {
+    pub fn new(latest_ms: i64) -> Self {
+        Self(latest_ms - latest_ms.rem_euclid(TOLERANCE_MS / 6))
+    }
+
+    /// The latest time that this node, and with it more than half of all nodes, have reached. `None` while too few `peers`
+    /// have told theirs. A node without a disk has no earlier time by which it could doubt its own clock.
+    pub fn agreed_ms(self, peers: impl Iterator<Item = Option<Self>>) -> Option<i64> {
+        let mut times = Vec::from_iter(peers.chain([Some(self)]).map(|time| time.map(|time| time.0)));
+        times.sort_unstable();
+        times[(times.len() - 1) / 2].map(|agreed_ms| agreed_ms.min(self.0))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -65,6 +87,18 @@ mod tests {
             time.advance(1, DAY + jump);
             assert_eq!(time, ElapsedTime::starting_at(DAY + jump));
         }
+    }
+
+    #[test]
+    fn no_minority_moves_the_time() {
+        let agreed =
+            |own, peers: &[Option<i64>]| LatestTime(own).agreed_ms(peers.iter().map(|ms| ms.map(LatestTime)));
+        assert_eq!(
+            [agreed(9, &[]), agreed(9, &[Some(2)]), agreed(9, &[Some(1), Some(2)])],
+            [Some(9), Some(2), Some(2)]
+        );
+        assert_eq!([agreed(2, &[Some(9), Some(9)]), agreed(9, &[None, Some(2)])], [Some(2); 2]);
+        assert_eq!([agreed(9, &[None]), agreed(9, &[None, None])], [None; 2]);
     }
 
     #[test]

@@ -151,8 +151,10 @@ impl NodeSettings {
         let times =
             others.map(|peer| keeps(&CLUSTER_SETTINGS[0], &peer.value).map_or(u64::MAX, |kept| kept[0]));
         let selectors = self.states().0.get(RETENTION_BY_SERIES).map(|own| &own.value);
-        let is_agreed = is_known && theirs(RETENTION_BY_SERIES).all(|peer| Some(&peer.value) == selectors);
-        let longest = if is_agreed { times.max().unwrap_or(0) } else { u64::MAX };
+        let has_same_selectors = theirs(RETENTION_BY_SERIES).all(|peer| Some(&peer.value) == selectors);
+        let is_agreed = is_known && has_same_selectors;
+        let longest_of_others = times.max().unwrap_or(0);
+        let longest = if is_agreed { longest_of_others } else { u64::MAX };
         let pending = self.pending();
         let is_disputed = |(setting, state): (&'static ClusterSetting, &SettingState)| {
             let differs =
@@ -160,18 +162,24 @@ impl NodeSettings {
             deletes_blocks(setting) && (pending.contains(&setting.name) || theirs(setting.name).any(differs))
         };
         let limits = |state: &SettingState| keeps(&CLUSTER_SETTINGS[0], &state.value).unwrap_or_default();
-        let has_more_room = |own, peer: &SettingState| {
-            let mut sizes = limits(peer).into_iter().zip(limits(own)).skip(1);
-            peer.source == ValueSource::Own && sizes.any(|(theirs, own)| theirs > own)
+        let has_more_room = |peer: &SettingState| {
+            own.is_some_and(|own| {
+                limits(peer).into_iter().zip(limits(own)).skip(1).any(|(theirs, own)| theirs > own)
+            })
         };
+        let keeps_longer =
+            own.is_some_and(|own| limits(own).first().is_some_and(|own_ms| *own_ms < longest_of_others));
         let followed = own.filter(|own| own.source != ValueSource::Own);
         RetentionHold {
             latest_ms: None,
             time_ms: i64::try_from(longest).unwrap_or(i64::MAX),
             // A size of its own protects the disk of the node, whatever others want.
-            ignores_size: followed
-                .is_some_and(|own| !is_known || theirs(RETENTION).any(|peer| has_more_room(own, peer))),
+            ignores_size: followed.is_some()
+                && (!is_known
+                    || theirs(RETENTION).any(|peer| peer.source == ValueSource::Own && has_more_room(peer))),
             keeps_resolutions: !is_agreed || self.each().any(is_disputed),
+            is_disputed: !has_same_selectors || keeps_longer || self.each().any(is_disputed),
+            others_keep_more: theirs(RETENTION).any(has_more_room),
         }
     }
 

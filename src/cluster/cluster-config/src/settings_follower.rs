@@ -2,7 +2,7 @@
 //!
 //! The values of each node are a `Report`. A node that joins also asks a few peers, so that it has their values before it
 //! is ready. Until the values of all living peers are known, and more than half of the members are alive, nothing is
-//! deleted by age. `ElapsedTime` limits the time from which ages are counted.
+//! deleted by age. `ElapsedTime` and `LatestTime` limit the time from which ages are counted.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use koios_model::timestamp::rfc3339;
 use koios_runtime::{Tasks, Ticker};
 
 use crate::changes::ConfigLoaderSetup;
-use crate::elapsed_time::ElapsedTime;
+use crate::elapsed_time::{ElapsedTime, LatestTime};
 use crate::error::ApplyError;
 use crate::node_settings::{PeerSettings, SettingStates};
 
@@ -55,6 +55,7 @@ struct Progress {
     /// With the monotonic time until which it has advanced, nanoseconds.
     elapsed: Option<(ElapsedTime, u64)>,
     elapsed_saved_ns: Option<u64>,
+    published_time: Option<LatestTime>,
 }
 
 /// Follows the settings of the cluster.
@@ -121,17 +122,21 @@ impl SettingsFollower {
                 }
             }
         }
-        let latest_ms = Some(self.advance_time(&mut progress, &view.me));
+        let own_time = LatestTime::new(self.advance_time(&mut progress, &view.me));
+        if progress.published_time.replace(own_time) != Some(own_time) {
+            reports.publish(Some(&own_time));
+        }
+        let agreed_ms = own_time.agreed_ms(members().map(|peer| reports.get(peer)));
         if let Some(hold) = progress.hold {
-            self.setup.hold.set(RetentionHold { latest_ms, ..hold });
+            self.setup.hold.set(RetentionHold { latest_ms: agreed_ms.or(Some(i64::MIN)), ..hold });
         }
         progress.unchanged_rounds = progress.unchanged_rounds.saturating_add(1);
         if progress.difference.is_none() || progress.unchanged_rounds > DIFFERENCE_ROUNDS {
             problems.set("settings", progress.difference.clone());
         }
-        let is_paused =
-            progress.peers.is_some() && !progress.is_known && progress.unchanged_rounds > UNKNOWN_ROUNDS;
-        let cause = "nothing is deleted by age, because the retention of some nodes is not known";
+        let is_known = progress.is_known && agreed_ms.is_some();
+        let is_paused = progress.peers.is_some() && !is_known && progress.unchanged_rounds > UNKNOWN_ROUNDS;
+        let cause = "nothing is deleted by age, because the retention or the time of some nodes is not known";
         problems.set(
             "unknown settings",
             is_paused.then(|| Problem::note(cause, "start and upgrade all nodes".to_owned())),

@@ -4,7 +4,7 @@
 //! Bounds: 30 days, 1,000 deletions, 1 MiB. To make room, only deletions that every node has applied are forgotten;
 //! otherwise the new one is refused. A node that is away for more than 30 days brings deleted series back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -45,15 +45,26 @@ pub struct KnownDeletion {
 }
 
 /// A change of the labels of stored series.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownRewrite {
     /// Selectors of the series; one must match.
     pub selectors: Vec<String>,
     /// A list of relabel rules, as YAML.
     pub rules: String,
+    /// The external labels of the cluster, which the rules see.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub external_labels: BTreeMap<String, String>,
+    /// Set if the entry takes back the change with this id. `selectors` is empty then, so that no version rewrites anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<String>,
 }
 
 impl KnownDeletion {
+    /// The id of the change that this entry takes back.
+    pub fn undoes(&self) -> Option<&str> {
+        self.rewrite.as_ref()?.undoes.as_deref()
+    }
+
     /// Size of the selectors.
     pub fn bytes(&self) -> usize {
         let of_rewrite =

@@ -57,6 +57,15 @@ pub struct HandoverTarget {
     pub key: u64,
     /// Time between scrapes, milliseconds.
     pub interval_ms: i64,
+    /// Whether it is of a new version of its job, which reaches the nodes one after the other.
+    pub is_of_new_version: bool,
+}
+
+impl HandoverTarget {
+    /// Whether a peer may own this target of this node. One that service discovery has just found is expected there too.
+    pub(crate) fn may_be_owned_by(&self, peer: &str, view: &ClusterView) -> bool {
+        view.known.may_own_soon(peer, self.key, if self.is_of_new_version { 0 } else { self.interval_ms })
+    }
 }
 
 /// What the caller must do for a scrape loop.
@@ -165,9 +174,7 @@ impl ScrapeHandover {
         for t in targets {
             intervals.insert(t.key, t.interval_ms);
             // The view's data about this node itself can be slightly outdated.
-            let knows = |m: &&Arc<Member>| {
-                m.name == view.me || view.known.may_own_soon(&m.name, t.key, t.interval_ms)
-            };
+            let knows = |m: &&Arc<Member>| m.name == view.me || t.may_be_owned_by(&m.name, view);
             let candidates: Vec<_> = ready.iter().filter(knows).cloned().collect();
             for (i, m) in among(&candidates, t.key, replicas).iter().enumerate() {
                 let slot = ReplicaSlot(i as u8);

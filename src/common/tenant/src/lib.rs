@@ -7,6 +7,7 @@
 //! Invariant: data of the default tenant has no mark, so it is stored as without tenants. See
 //! `docs/internals/decisions/tenants.md`.
 
+mod external_labels;
 mod limit_files;
 mod limits;
 pub mod names;
@@ -16,6 +17,7 @@ mod shares;
 mod tenancy;
 mod usage;
 
+pub use external_labels::with_external_labels;
 pub use limit_files::LimitsError;
 pub use limits::{HaOverrides, Limit, LimitTable, Resource, TenantRetention, lowest};
 pub use names::{BLOCK_LABEL, DEFAULT_TENANT, STORED_LABEL};

@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use koios_block::{Block, BlockError, BlockMeta};
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep, MarkReason};
-use koios_compact::coordination::cleanup::{self, MarkedBlockAction};
 use koios_compact::estimate::{MergeEstimate, SourceStats, estimate_downsample, estimate_merge};
 use koios_compact::{CompactError, CompactionReason, MergeOptions, downsample_block, merge_blocks};
-use koios_model::{BlockId, Clock, RequestMemory, failpoint};
+use koios_model::{BlockId, Clock, RequestMemory};
 use koios_node_storage::StorageError;
+use koios_node_storage::removed_blocks::RemovedBlocks;
 use koios_objstore::Bucket;
-use koios_store::block_import::publish::list_block_objects;
-use koios_store::write_marks::{BlockMark, MarkDetails, UNREADABLE_REASON, put_mark, requests_data_removal};
+use koios_store::write_marks::{BlockMark, MarkDetails, UNREADABLE_REASON, put_mark};
 
 use crate::activity::{StepProgress, backlog};
-use crate::series_steps::{EXPIRED_BY_AGE, StepChanges};
+use crate::local_bucket::LocalBucket;
+use crate::series_steps::StepChanges;
 use crate::work_report::WorkReport;
 
 /// Most steps per run.
@@ -100,6 +100,14 @@ pub trait CompactionBackend: Send + Sync {
     /// Memory that queries and other requests leave.
     fn memory(&self) -> &RequestMemory;
 
+    /// Keeps blocks for an undo; `None` outside a node.
+    fn removed(&self) -> Option<&Arc<RemovedBlocks>>;
+
+    /// The node's own bucket, if the blocks are there.
+    fn own_bucket(&self) -> Option<&LocalBucket> {
+        None
+    }
+
     /// Whether a step may start.
     ///
     /// # Errors
@@ -133,16 +141,13 @@ pub trait CompactionBackend: Send + Sync {
         block: BlockId,
         why: &CompactError,
     ) -> impl Future<Output = Result<bool, WorkStopped>> + Send;
-
-    /// Deletes a block.
-    fn remove(&mut self, block: BlockId) -> impl Future<Output = Result<(), WorkStopped>> + Send;
 }
 
 /// Compaction of one group of blocks.
 pub struct GroupWorker<B> {
     /// Carries out the steps.
     pub backend: B,
-    policy: CompactionPolicy,
+    pub(crate) policy: CompactionPolicy,
     /// The blocks, with the changes of the steps that are done.
     pub blocks: BTreeMap<BlockId, BlockState>,
     /// Blocks that are skipped and that replace no other block.
@@ -266,14 +271,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
             CompactionStep::Mark { block, why: MarkReason::Superseded(by) } => {
                 self.supersede(*block, by).await
             }
-            CompactionStep::Mark { block, why: MarkReason::Expired } => {
-                let details = if self.changes.has_retention {
-                    "all series of the block have expired"
-                } else {
-                    EXPIRED_BY_AGE
-                };
-                self.mark_for_removal(*block, details).await
-            }
+            CompactionStep::Mark { block, why: MarkReason::Expired } => self.expire(*block).await,
             CompactionStep::Delete { block } => self.delete(*block).await,
         }
     }
@@ -387,35 +385,6 @@ impl<B: CompactionBackend> GroupWorker<B> {
         Ok(())
     }
 
-    /// Marks a block for deletion, after checking that the blocks that replace it are complete.
-    async fn supersede(&mut self, block: BlockId, by: &[BlockId]) -> Result<(), WorkStopped> {
-        for id in by {
-            if !self.is_sound(*id).await? {
-                // An incomplete block replaces nothing. The plan continues without it.
-                self.did.passed_over.insert(*id, "files of the block are missing".to_owned());
-                self.failed.insert(*id);
-                return Ok(());
-            }
-        }
-        let ids: Vec<String> = by.iter().map(ToString::to_string).collect();
-        let details = format!("source of compacted block {}", ids.join(" "));
-        let details = MarkDetails { details: &details, reason: "", replaced_by: by };
-        self.mark(BlockMark::Deletion, block, &details).await?;
-        failpoint::crash_point("compaction marked");
-        Ok(())
-    }
-
-    /// Marks a block for deletion because its samples are no longer wanted.
-    async fn mark_for_removal(&mut self, block: BlockId, details: &str) -> Result<(), WorkStopped> {
-        // Its sources would come back without it, and under earlier labels they may not have expired.
-        let gone = self.blocks.get(&block).filter(|_| B::IS_SHARED && self.changes.has_retention);
-        let sources = self.blocks.values().filter(|s| gone.is_some_and(|gone| gone.meta.supersedes(&s.meta)));
-        for id in Vec::from_iter(sources.map(|s| s.meta.ulid).chain([block])) {
-            self.mark(BlockMark::Deletion, id, &MarkDetails { details, ..MarkDetails::default() }).await?;
-        }
-        Ok(())
-    }
-
     pub(crate) async fn mark(
         &mut self,
         mark: BlockMark,
@@ -423,18 +392,12 @@ impl<B: CompactionBackend> GroupWorker<B> {
         details: &MarkDetails<'_>,
     ) -> Result<(), WorkStopped> {
         self.backend.check()?;
-        if mark == BlockMark::Deletion && !B::IS_SHARED {
-            tracing::info!(%block, reason = details.details, "block will be deleted");
-            self.backend.remove(block).await?;
-        } else {
-            put_mark(self.backend.bucket(), mark, block, details, self.backend.clock().now_ms()).await?;
-        }
-        self.did.marked += usize::from(mark == BlockMark::Deletion);
+        put_mark(self.backend.bucket(), mark, block, details, self.backend.clock().now_ms()).await?;
         self.record_mark(mark, block);
         Ok(())
     }
 
-    fn record_mark(&mut self, mark: BlockMark, block: BlockId) {
+    pub(crate) fn record_mark(&mut self, mark: BlockMark, block: BlockId) {
         // The mark file has whole seconds.
         let now_ms = self.backend.clock().now_ms() / 1000 * 1000;
         let Some(state) = self.blocks.get_mut(&block) else { return };
@@ -444,78 +407,6 @@ impl<B: CompactionBackend> GroupWorker<B> {
             BlockMark::NoDownsample => state.no_downsample = true,
             BlockMark::Hold => state.held = true,
         }
-    }
-
-    /// Deletes a marked block, if other blocks still replace it.
-    async fn delete(&mut self, block: BlockId) -> Result<(), WorkStopped> {
-        let Some(seen) = self.blocks.get(&block) else { return Ok(()) };
-        let (meta, bucket) = (seen.meta.clone(), self.backend.bucket().clone());
-        let path = BlockMark::Deletion.path(block);
-        let Some(mark) = bucket.find(&path).await? else {
-            // The mark was removed meanwhile.
-            self.unmark(block);
-            return Ok(());
-        };
-        let ordered = requests_data_removal(&mark);
-        let files = list_block_objects(&bucket, block).await?.check_files(Some(&meta));
-        let replaced = !ordered && self.is_replaced(&meta).await?;
-        match cleanup::marked_block_action(files, ordered, replaced) {
-            MarkedBlockAction::Delete => {
-                self.backend.check()?;
-                self.backend.remove(block).await?;
-                self.blocks.remove(&block);
-                self.did.deleted += 1;
-            }
-            MarkedBlockAction::Unmark => {
-                tracing::warn!(
-                    %block,
-                    "block was marked for deletion, but no other block has its data. Removing the mark"
-                );
-                bucket.delete(&path).await?;
-                self.unmark(block);
-            }
-            MarkedBlockAction::Keep => {
-                self.failed.insert(block);
-                self.did
-                    .passed_over
-                    .insert(block, "files are missing, and no other block has its data".to_owned());
-            }
-        }
-        Ok(())
-    }
-
-    fn unmark(&mut self, block: BlockId) {
-        if let Some(state) = self.blocks.get_mut(&block) {
-            state.deletion_ms = None;
-        }
-    }
-
-    async fn is_replaced(&self, meta: &BlockMeta) -> Result<bool, WorkStopped> {
-        let mut unsound = BTreeSet::new();
-        loop {
-            let counts = |s: &&BlockState| {
-                s.deletion_ms.is_none()
-                    && !self.failed.contains(&s.meta.ulid)
-                    && !unsound.contains(&s.meta.ulid)
-            };
-            let live = self.blocks.values().filter(counts).map(|s| &*s.meta);
-            let Some(by) = cleanup::find_replacement(meta, live) else { return Ok(false) };
-            let before = unsound.len();
-            for id in by {
-                if !self.is_sound(id).await? {
-                    unsound.insert(id);
-                }
-            }
-            if unsound.len() == before {
-                return Ok(true);
-            }
-        }
-    }
-
-    /// Whether a block has all its files in the bucket now, so that it can replace others.
-    async fn is_sound(&self, id: BlockId) -> Result<bool, WorkStopped> {
-        let Some(seen) = self.blocks.get(&id) else { return Ok(false) };
-        Ok(list_block_objects(self.backend.bucket(), id).await?.check_files(Some(&seen.meta)).is_complete())
     }
 
     /// Excludes the block that a step could not process, so that the next steps continue without it.

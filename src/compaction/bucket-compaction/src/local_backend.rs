@@ -19,6 +19,7 @@ use koios_compact::{CompactError, MergeOptions};
 use koios_model::{BlockId, Clock, RequestMemory};
 use koios_node_storage::StorageError;
 use koios_node_storage::block_ids::derived_block_id;
+use koios_node_storage::removed_blocks::RemovedBlocks;
 use koios_objstore::Bucket;
 use koios_store::CatalogueView;
 use koios_store::block_visibility::deletion_mark_time;
@@ -161,6 +162,14 @@ impl CompactionBackend for LocalBackend {
         &self.local.setup.memory
     }
 
+    fn removed(&self) -> Option<&Arc<RemovedBlocks>> {
+        Some(&self.local.storage.removed)
+    }
+
+    fn own_bucket(&self) -> Option<&LocalBucket> {
+        Some(&self.local)
+    }
+
     fn check(&self) -> Result<(), WorkStopped> {
         if self.may_stop && self.local.should_stop() { Err(WorkStopped::Stopped) } else { Ok(()) }
     }
@@ -233,10 +242,5 @@ impl CompactionBackend for LocalBackend {
             self.local.storage.block_pool.mark_damaged(block, why.to_string());
         }
         Ok(false)
-    }
-
-    /// The block leaves the list, and its files are deleted when no query reads them any more.
-    async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {
-        Ok(self.local.retire(&[block]).await?)
     }
 }

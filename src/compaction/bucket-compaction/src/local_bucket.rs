@@ -1,10 +1,7 @@
-//! The bucket directory of this node. Only one change runs at a time, and no block is deleted while a query
-//! reads it.
+//! The bucket directory of this node, in which only one change runs at a time.
 //!
-//! Owns the retired blocks. A block without a replacement is first removed from the list of blocks; a block
-//! with one is already hidden. Its files are deleted after the time `keep`, which is longer than any query.
-//! After a crash in between, the next round finds the same blocks again. Only the default bucket of a node is
-//! handled here. A configured bucket may be shared with other nodes, see `shared_bucket`.
+//! Only the default bucket of a node is handled here. A configured bucket may be shared with other nodes, see
+//! `shared_bucket`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -12,20 +9,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use koios_block::{BlockEntry, remove_block};
+use koios_block::BlockEntry;
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::retention::Retention;
 use koios_model::{BlockId, Reloadable, RequestMemory};
 use koios_node_storage::{BlockStorage, StorageError};
 use koios_store::CatalogueView;
-use koios_store::block_import::publish::list_block_objects;
-use koios_store::disk_room::FileSystemRoom;
 use parking_lot::Mutex;
 
 use crate::activity::CompactionActivity;
 use crate::failures::CompactionFailures;
+use crate::removal_gate::RetiredBlock;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// The folder of a snapshot with the downsampled blocks, which Prometheus cannot read.
+pub const DOWNSAMPLED_FOLDER: &str = "downsampled";
 
 /// Settings of the local bucket.
 pub struct LocalBucketSetup {
@@ -58,15 +55,6 @@ pub struct LocalBucketStats {
     pub bytes: AtomicU64,
 }
 
-/// A block that will be deleted.
-#[derive(Clone, Copy, Debug)]
-struct RetiredBlock {
-    /// Time of retirement, monotonic nanoseconds.
-    since: u64,
-    /// No other block replaces it, so it was removed from the list of blocks.
-    withdrawn: bool,
-}
-
 /// The local bucket and its pending changes. One instance per process.
 pub struct LocalBucket {
     /// The blocks of this node.
@@ -83,7 +71,7 @@ pub struct LocalBucket {
     /// Number of changes that wait for the lock. A running merge stops for them.
     waiting: AtomicUsize,
     stopped: AtomicBool,
-    leaving: Mutex<BTreeMap<BlockId, RetiredBlock>>,
+    pub(crate) leaving: Mutex<BTreeMap<BlockId, RetiredBlock>>,
     /// Blocks that a merge could not process since the start of the process.
     pub(crate) failed: Mutex<BTreeSet<BlockId>>,
     pub(crate) failures: CompactionFailures,
@@ -137,86 +125,6 @@ impl LocalBucket {
         }
     }
 
-    /// Retires the blocks that another block in the list replaces.
-    pub(crate) fn retire_superseded(&self, view: &CatalogueView) {
-        let since = self.storage.clock.mono_ns();
-        let mut leaving = self.leaving.lock();
-        for id in view.blocks().keys().filter(|id| view.is_superseded(**id)) {
-            leaving.entry(*id).or_insert(RetiredBlock { since, withdrawn: false });
-        }
-    }
-
-    /// Retires blocks without a replacement: queries that start later do not see them. Blocks that they had
-    /// replaced are retired too, because they would become visible again.
-    pub(crate) async fn retire(&self, ids: &[BlockId]) -> Result<(), StorageError> {
-        let (since, view) = (self.storage.clock.mono_ns(), self.storage.view());
-        self.storage.block_ledger.lock().retire(ids);
-        let gone: Vec<_> = ids.iter().filter_map(|id| view.blocks().get(id)).collect();
-        let replaced =
-            view.blocks().values().filter(|m| gone.iter().any(|g| g.supersedes(m))).map(|m| m.ulid);
-        let withdrawn: Vec<BlockId> = {
-            let mut leaving = self.leaving.lock();
-            for id in ids.iter().copied().chain(replaced) {
-                leaving.entry(id).or_insert(RetiredBlock { since, withdrawn: true }).withdrawn = true;
-            }
-            leaving.iter().filter(|(_, l)| l.withdrawn).map(|(id, _)| *id).collect()
-        };
-        if withdrawn.is_empty() {
-            return Ok(());
-        }
-        // Always sends all of them, because the catalogue loses this list when it restarts.
-        Ok(self.storage.catalogue.actor.withdraw(withdrawn, TIMEOUT).await?)
-    }
-
-    /// Deletes the files of blocks that were retired long enough ago. Returns their number.
-    pub(crate) async fn remove_retired_files(&self, view: &CatalogueView) -> Result<usize, StorageError> {
-        // On a full disk new samples matter more than a running query, which keeps the blocks that it has opened.
-        let is_full = FileSystemRoom::of(&self.root).is_ok_and(|room| room.is_full());
-        let (now, keep) =
-            (self.storage.clock.mono_ns(), if is_full { 0 } else { self.setup.keep.as_nanos() as u64 });
-        let due: Vec<BlockId> = {
-            let mut leaving = self.leaving.lock();
-            // The replacement of a block may have turned out to be corrupted meanwhile.
-            let needed = |id: &BlockId| view.blocks().contains_key(id) && !view.is_superseded(*id);
-            leaving.retain(|id, l| l.withdrawn || !needed(id));
-            leaving.iter().filter(|(_, l)| now - l.since >= keep).map(|(id, _)| *id).collect()
-        };
-        let (mut removed, mut outcome) = (0, Ok(()));
-        for id in due {
-            outcome =
-                outcome.and(self.remove_files(view, id).await.map(|is_gone| removed += usize::from(is_gone)));
-        }
-        outcome.map(|()| removed)
-    }
-
-    async fn remove_files(&self, view: &CatalogueView, id: BlockId) -> Result<bool, StorageError> {
-        if !self.is_dispensable(view, id).await? {
-            return Ok(false);
-        }
-        let root = self.root.clone();
-        self.storage.pool.run(move || remove_block(&root, id).map_err(StorageError::from)).await??;
-        // The space of a file is free only when it is no longer mapped.
-        self.storage.block_pool.close_for_reload(id);
-        self.leaving.lock().remove(&id);
-        self.stats.removed.fetch_add(1, Ordering::Relaxed);
-        tracing::info!(block = %id, "block deleted");
-        Ok(true)
-    }
-
-    /// False if a retired block is still listed, and all blocks that replace it lack files.
-    async fn is_dispensable(&self, view: &CatalogueView, id: BlockId) -> Result<bool, StorageError> {
-        let Some(retired) = view.blocks().get(&id) else { return Ok(true) };
-        let mut is_dispensable = true;
-        for other in view.blocks().values().filter(|other| other.supersedes(retired)) {
-            let objects = list_block_objects(&self.storage.bucket, other.ulid).await?;
-            is_dispensable = objects.check_files(Some(other)).complete;
-            if is_dispensable {
-                break;
-            }
-        }
-        Ok(is_dispensable)
-    }
-
     /// Moves a damaged block out of the bucket, into `quarantine/` below the storage path.
     pub async fn set_aside(&self, id: BlockId) -> Result<(), StorageError> {
         let _lock = self.lock_for_change().await;
@@ -232,11 +140,6 @@ impl LocalBucket {
         self.storage.block_pool.forget(id);
         self.storage.catalogue.refresh().await?;
         Ok(())
-    }
-
-    /// Ids of the retired blocks.
-    pub(crate) fn retired_blocks(&self) -> BTreeSet<BlockId> {
-        self.leaving.lock().keys().copied().collect()
     }
 
     /// Creates the directory `dir` and links all visible blocks into it. A damaged one still has its sound series.
@@ -258,7 +161,9 @@ impl LocalBucket {
                 std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
                 for id in linked {
                     let entry = BlockEntry { id, path: root.join(id.to_string()) };
-                    koios_block::link_block(&entry, &dir)?;
+                    let is_downsampled = view.blocks().get(&id).is_some_and(|meta| meta.resolution() > 0);
+                    let folder = if is_downsampled { dir.join(DOWNSAMPLED_FOLDER) } else { dir.clone() };
+                    koios_block::link_block(&entry, &folder)?;
                 }
                 Ok::<(), StorageError>(())
             })

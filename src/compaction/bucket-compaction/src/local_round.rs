@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_compact::bucket_plan::CompactionPolicy;
+use koios_compact::series_changes::SeriesPolicy;
 use koios_model::BlockId;
 use koios_node_storage::StorageError;
 use koios_store::BucketIssue;
@@ -46,21 +48,35 @@ impl LocalBucket {
         round
     }
 
+    /// The policy that removes the samples that a retention by series has ended for, without a grace period.
+    fn freeing_policy(&self) -> Option<CompactionPolicy> {
+        let usual = &self.setup.policy;
+        let present = usual.series.retention.get().into_iter().next()?;
+        let series = SeriesPolicy { retention: vec![present].into(), ..usual.series.clone() };
+        Some(CompactionPolicy { merge: false, series, ..usual.clone() })
+    }
+
     async fn run_steps(self: &Arc<Self>) -> Result<CompactionReport, StorageError> {
         let view = self.storage.catalogue.refresh().await?;
         self.check_on_start(&view).await;
         // Reads the list again, because opening the blocks may have found corrupted ones.
         let mut view = self.storage.catalogue.refresh().await?;
         let (mut report, mut outcome) = (CompactionReport::default(), Ok(()));
+        let mut freeing = self.freeing_policy();
         loop {
             self.retire_superseded(&view);
-            report.expired += self.apply_retention(&view).await?;
+            let (expired, is_too_large) = self.apply_retention(&view, freeing.is_some()).await?;
+            report.expired += expired;
             outcome = outcome.and(self.remove_retired_files(&view).await.map(|n| report.removed += n));
             view = self.storage.catalogue.refresh().await?;
             if self.should_stop() {
                 break;
             }
-            let Some(step) = self.take_step(&view, &self.setup.policy, &self.failures, true).await? else {
+            let policy = freeing.as_ref().filter(|_| is_too_large).unwrap_or(&self.setup.policy);
+            let Some(step) = self.take_step(&view, policy, &self.failures, true).await? else {
+                if is_too_large && !self.should_stop() && freeing.take().is_some() {
+                    continue;
+                }
                 break;
             };
             outcome = outcome.and(step.map(|step| report.made.extend(step.made)));

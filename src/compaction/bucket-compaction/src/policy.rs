@@ -2,6 +2,7 @@
 
 use koios_compact::bucket_plan::{CompactionPolicy, scaled_ranges};
 use koios_compact::retention::Retention;
+use koios_compact::series_changes::RetentionPlan;
 use koios_compact::{DedupMode, level_ranges};
 use koios_config::Config;
 use koios_model::duration::format_duration;
@@ -91,24 +92,17 @@ pub fn shared_config(config: &Config, own: CompactionPolicy) -> CompactionConfig
     }
 }
 
-/// The retention as `/api/v1/status/runtimeinfo` shows it, e.g. `15d or 10GiB`.
-pub fn retention_text(r: &Retention) -> String {
-    let mut parts = Vec::new();
-    if r.time_ms > 0 {
-        parts.push(format_duration(r.time_ms));
-    }
+/// The retention of raw samples as `/api/v1/status/runtimeinfo` shows it, e.g. `15d or 10GiB`. `r` has the limit of size.
+pub fn retention_text(plan: &RetentionPlan, r: Retention) -> String {
+    let of_other_series = plan.rules_of_tenant(None).last().map(|(_, ms)| ms[0]).filter(|ms| *ms < i64::MAX);
+    let mut parts = Vec::from_iter(of_other_series.map(format_duration));
     if r.percentage > 0.0 {
         parts.push(format!("{}%", r.percentage));
     } else if r.bytes > 0 {
         parts.push(format_size(r.bytes));
     }
+    parts.extend((!plan.rules.is_empty()).then(|| "by series".to_owned()));
     parts.join(" or ")
-}
-
-/// How long raw samples are kept. `own` is the retention of the node's own bucket, which does not apply to a shared one.
-pub fn raw_retention(own: Option<Retention>, raw_ms: i64) -> Retention {
-    let own = own.unwrap_or(Retention { time_ms: 0, bytes: 0, percentage: 0.0 });
-    Retention { time_ms: [own.time_ms, raw_ms].into_iter().filter(|ms| *ms > 0).min().unwrap_or(0), ..own }
 }
 
 /// The compaction policy for the node's own blocks. It is the same as for a shared bucket, except that

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use koios_block::{Block, BlockError, BlockMeta, SeriesExpiry};
-use koios_compact::series_changes::{BlockExpiry, RetentionPlan};
+use koios_compact::series_changes::{BlockExpiry, RetentionPlan, level_of};
 use koios_model::{BlockId, cooperative};
 use koios_node_storage::StorageError;
 use koios_store::own_blocks::tenant_of;
@@ -91,9 +91,7 @@ fn expired_share(block: &Block, sample: &[[u32; 2]], expiry: &SeriesExpiry) -> R
         all += labels;
         expired += labels * share.floor();
     }
-    // The symbols, which come before the series, all stay.
-    let of_symbols = block.index().series_section().start as f64 / block.bytes() as f64;
-    Ok(expired / f64::max(all, 1.0) * (1.0 - of_symbols))
+    Ok(expired / f64::max(all, 1.0))
 }
 
 impl SeriesRetention {
@@ -109,7 +107,10 @@ impl SeriesRetention {
         let (count, mut sum) =
             ((SERIES_MAX / blocks.len().max(1)).max(BLOCK_SERIES_MIN), SavedBytes::default());
         for meta in blocks {
-            match self.measure(meta, BlockExpiry::hidden(&plan, meta, now_ms).series, count).await {
+            match self
+                .measure(meta, BlockExpiry::hidden(&plan, meta, level_of(meta), now_ms).series, count)
+                .await
+            {
                 Ok((bytes, share)) => {
                     (sum.stored, sum.saved) = (sum.stored + bytes, sum.saved + (bytes as f64 * share) as u64)
                 }

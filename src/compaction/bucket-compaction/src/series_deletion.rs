@@ -17,6 +17,7 @@ use koios_compact::coordination::lease::LeaseWatcher;
 use koios_compact::{DeletionScope, add_deletions};
 use koios_model::matcher::MatchType;
 use koios_model::{BlockId, Labels, Matcher};
+use koios_node_storage::removed_blocks::RemovedBlocks;
 use koios_node_storage::{DataError, StorageError};
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::{META, fetch_file};
@@ -25,7 +26,7 @@ use koios_store::block_visibility::TOMBSTONES;
 use koios_store::installations::BlockOwner;
 use koios_store::served_block::{ExternalLabelMode, match_external_labels};
 use koios_store::write_marks::is_given_up;
-use koios_store::{BlockPool, OwnBlocks, PrefetchDepth, PrefetchRequest};
+use koios_store::{BlockPool, CatalogueView, OwnBlocks, PrefetchDepth, PrefetchRequest};
 use koios_tsdb::HeadDeletion;
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +55,20 @@ pub struct SeriesDeletion {
     /// The blocks to delete from; `None` for all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<DeletionScope>,
+    /// Set if it can be undone.
+    #[serde(skip)]
+    pub undo: Option<DeletionUndo>,
+}
+
+/// How the blocks of a deletion are kept.
+#[derive(Clone, Debug)]
+pub struct DeletionUndo {
+    /// The id of the deletion.
+    pub change: String,
+    /// Gets each block before its tombstones.
+    pub removed: Arc<RemovedBlocks>,
+    /// The blocks in use. Those that others replace are not kept.
+    pub view: Arc<CatalogueView>,
 }
 
 impl SeriesDeletion {
@@ -63,7 +78,7 @@ impl SeriesDeletion {
         let one = |m: &Matcher| (m.kind.as_str().to_owned(), m.name.clone(), m.value.clone());
         let sets = sets.iter().map(|set| set.iter().map(one).collect()).collect();
         let labels = own.labels().iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
-        Self { sets, own: labels, cluster: own.cluster(), range, requested_ms: None, scope: None }
+        Self { sets, own: labels, cluster: own.cluster(), range, requested_ms: None, scope: None, undo: None }
     }
 
     fn matchers(&self) -> Result<Vec<Vec<Matcher>>, StorageError> {
@@ -216,6 +231,9 @@ async fn delete_in(
     };
     let (touched, tombstones) = match_block(bucket, block_pool, &meta, deletion).await?;
     if touched > 0 {
+        if let Some(undo) = deletion.undo.as_ref().filter(|undo| !undo.view.is_superseded(id)) {
+            undo.removed.keep(&undo.change, id).await?;
+        }
         bucket.put(&format!("{id}/{TOMBSTONES}"), tombstones.encode()).await?;
         block_pool.reload_tombstones(id).await?;
     }

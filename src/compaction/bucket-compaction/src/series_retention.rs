@@ -1,127 +1,58 @@
-//! A node's retention by series: the present one for queries, and with it the earlier ones for compaction.
+//! A node's retention by time: the present one for all that ask what is kept, and with it the earlier ones for compaction.
 //!
-//! Compaction removes only what no retention of the last grace period keeps, so a change can be taken back. The file
-//! `cluster/retention.json` has them. What came before the first one is not known, and counts as keeping everything.
+//! Under a retention by series, compaction removes only what no retention of the last grace period keeps. Whole blocks go at
+//! once, and `RemovedBlocks` keeps them for that time.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::join::identity::replace_file;
-use koios_cluster::state_file;
+use koios_cluster::{Problem, state_file};
 use koios_compact::retention::RetentionHold;
-use koios_compact::series_changes::{RetentionPlan, RetentionRule, SeriesPolicy};
-use koios_config::{Config, SeriesRetentionConfig};
-use koios_model::{Matcher, Reloadable};
+use koios_compact::series_changes::{DownsampledSources, RetentionPlan, SeriesPolicy};
+use koios_config::Config;
+use koios_config::cluster_settings::{CLUSTER_SETTINGS, RETENTION};
+use koios_model::Reloadable;
+use koios_model::timestamp::rfc3339;
+use koios_node_storage::removed_blocks::GracePeriod;
 use koios_node_storage::{BlockStorage, StorageError};
-use koios_promql::ParseError;
 use koios_store::installations::BlockOwner;
 use koios_store::{BlockFilter, ExpiredSamples};
 use koios_tenant::TenantRetention;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
-const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
-/// After more changes within a grace period, nothing is removed until it has ended.
-const EARLIER_MAX: usize = 16;
+use crate::retention_history::{PlanText, RetentionHistory};
+use crate::retention_list::{entry_warnings, retention_rules};
 
-/// Parses a series selector, also one that matches the empty label set.
-///
-/// # Errors
-/// That of the text as it is.
-pub fn parse_any_selector(text: &str) -> Result<Vec<Matcher>, ParseError> {
-    const ADDED: &str = "__koios_any__";
-    koios_promql::parse_selector(text).or_else(|error| {
-        let mut matchers = koios_promql::parse_selector(&text.replacen('{', &format!("{{{ADDED}!=\"\","), 1))
-            .or(Err(error))?;
-        matchers.retain(|m| m.name != ADDED);
-        Ok(matchers)
-    })
-}
-
-/// Reads the entries of `retention_by_series`.
-///
-/// # Errors
-/// The first invalid selector or tenant.
-pub fn retention_rules(entries: &[SeriesRetentionConfig]) -> Result<Vec<RetentionRule>, StorageError> {
-    let rule = |entry: &SeriesRetentionConfig| {
-        let place = || format!("retention_by_series: {}", entry.selector);
-        let matchers = parse_any_selector(&entry.selector).map_err(|e| StorageError::context(place(), e))?;
-        entry
-            .tenant
-            .iter()
-            .try_for_each(|name| koios_tenant::names::check(name))
-            .map_err(|e| StorageError::context(place(), e))?;
-        Ok(RetentionRule { matchers, tenant: entry.tenant.clone(), retention_ms: entry.retention_ms })
-    };
-    entries.iter().map(rule).collect()
-}
-
-/// The entries as a YAML list; empty if there are none.
-pub fn rules_text(entries: &[SeriesRetentionConfig]) -> String {
-    if entries.is_empty() {
-        String::new()
-    } else {
-        koios_config::to_yaml(&entries.iter().map(SeriesRetentionConfig::to_value).collect())
-    }
-}
-
-/// The stored form of a `RetentionPlan`.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct PlanText {
-    rules: String,
-    local_ms: i64,
-    of_blocks: Vec<(String, [i64; 3])>,
-}
-
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct History {
-    present: PlanText,
-    /// Each with the time at which it was replaced, milliseconds.
-    earlier: Vec<(PlanText, i64)>,
-}
-
-impl History {
-    fn all(&self) -> impl Iterator<Item = &PlanText> {
-        [&self.present].into_iter().chain(self.earlier.iter().map(|(text, _)| text))
-    }
-
-    /// Takes the configured retention. Without any selector, nothing is remembered.
-    fn advance(&mut self, configured: &PlanText, now_ms: i64, grace_ms: i64) {
-        if self.present != *configured {
-            let replaced = std::mem::replace(&mut self.present, configured.clone());
-            self.earlier.push((replaced, now_ms));
-        }
-        self.earlier.retain(|(text, at_ms)| text != configured && now_ms.saturating_sub(*at_ms) < grace_ms);
-        if self.earlier.len() > EARLIER_MAX {
-            let keeps_all = PlanText { rules: "[]".to_owned(), ..PlanText::default() };
-            self.earlier = vec![(keeps_all, now_ms)];
-        }
-        if self.all().all(|text| text.rules.is_empty()) {
-            *self = Self::default();
-        }
-    }
-}
+/// How often a change of the blocks or of the agreement is looked for, and how often time is taken into account.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const UPDATE_CHECKS: u32 = 10;
+const MINUTE_MS: i64 = 60_000;
+const HOUR_MS: i64 = 60 * MINUTE_MS;
 
 #[derive(Default)]
 struct RetentionState {
-    configured: PlanText,
-    grace_ms: i64,
-    history: History,
+    config: Config,
+    local_ms: i64,
+    history: RetentionHistory,
     /// The history that the policy has, and that in the file.
-    applied: History,
-    saved: History,
+    applied: RetentionHistory,
+    saved: RetentionHistory,
+    problems: Vec<Problem>,
 }
 
-/// The retention by series of this node.
+/// The retention by time of this node.
 pub struct SeriesRetention {
     /// What its compaction follows.
     pub policy: SeriesPolicy,
     /// The blocks that it applies to.
     pub applies_to: BlockFilter,
+    /// What the other nodes agree to.
+    pub hold: Reloadable<RetentionHold>,
     pub(crate) storage: Arc<BlockStorage>,
+    present: Reloadable<Arc<RetentionPlan>>,
     tenants: TenantRetention,
-    hold: Reloadable<RetentionHold>,
     file: PathBuf,
     state: Mutex<RetentionState>,
 }
@@ -136,7 +67,7 @@ impl SeriesRetention {
         local_ms: i64,
     ) -> Arc<Self> {
         let file = storage.dir.join("cluster").join("retention.json");
-        let saved: History = state_file::read(&file).unwrap_or_default();
+        let saved: RetentionHistory = state_file::read(&file).unwrap_or_default();
         let (own, takes_others) =
             (storage.own_blocks().clone(), storage.own_bucket || config.koios.compact.include_thanos_blocks);
         let retention = Self {
@@ -147,6 +78,7 @@ impl SeriesRetention {
                 BlockOwner::Other => false,
             }),
             state: Mutex::new(RetentionState { history: saved.clone(), saved, ..RetentionState::default() }),
+            present: Reloadable::default(),
             storage,
             tenants,
             hold,
@@ -156,48 +88,82 @@ impl SeriesRetention {
         Arc::new(retention)
     }
 
+    /// The retention in force.
+    pub fn plan(&self) -> Arc<RetentionPlan> {
+        self.present.get()
+    }
+
+    /// Whether no series of a block is kept, neither now nor by a retention that may still be returned to.
+    pub fn has_ended_for(&self, meta: &koios_block::BlockMeta) -> bool {
+        let mut plans = self.policy.retention.get().into_iter().chain([self.plan()]);
+        plans.all(|plan| plan.keeps_nothing_of(meta, self.now_ms()))
+    }
+
+    /// What `/cluster` says of the retention by series.
+    pub fn problems(&self) -> Vec<Problem> {
+        self.state.lock().problems.clone()
+    }
+
     /// Takes a new configuration. `local_ms` is the retention by time of a node's own bucket.
     pub fn configure(&self, config: &Config, local_ms: i64) {
-        let (compact, is_local, mut state) =
-            (&config.koios.compact, self.storage.own_bucket, self.state.lock());
-        let of_blocks =
-            compact.retention_overrides.iter().cloned().chain([("{}".to_owned(), compact.retention_ms)]);
-        state.configured = PlanText {
-            rules: rules_text(&compact.retention_by_series),
-            local_ms: if is_local { local_ms } else { 0 },
-            of_blocks: of_blocks.filter(|_| compact.enabled || !is_local).collect(),
-        };
-        state.grace_ms = compact.retention_grace_ms;
+        let mut state = self.state.lock();
+        let compact = &config.koios.compact;
+        let is_default = compact.retention_by_series.is_empty()
+            && compact.retention_grace_ms == Config::default().koios.compact.retention_grace_ms;
+        let now_ms = self.storage.clock.now_ms();
+        state.history.configure(&self.text(config, local_ms), compact.retention_grace_ms, is_default, now_ms);
+        (state.config, state.local_ms) = (config.clone(), local_ms);
         self.update(&mut state);
     }
 
     /// Lets samples expire, and grace periods end, as time passes.
     pub async fn run(self: Arc<Self>) {
-        loop {
-            koios_runtime::next_tick(UPDATE_INTERVAL).await;
-            self.update(&mut self.state.lock());
+        let mut seen = None;
+        for check in (0..UPDATE_CHECKS).cycle() {
+            koios_runtime::next_tick(CHECK_INTERVAL).await;
+            let now = Some((self.hold.get().is_disputed, self.storage.view().digest()));
+            if std::mem::replace(&mut seen, now) != now || check == 0 {
+                self.update(&mut self.state.lock());
+            }
         }
     }
 
-    fn update(&self, state: &mut RetentionState) {
+    fn text(&self, config: &Config, local_ms: i64) -> PlanText {
+        PlanText::new(config, self.storage.own_bucket.then_some(local_ms))
+    }
+
+    /// The time from which queries count ages. Until the nodes have agreed on one, it is that of the clock.
+    fn now_ms(&self) -> i64 {
         let now_ms = self.storage.clock.now_ms();
-        state.history.advance(&state.configured, now_ms, self.hold.get().extend(state.grace_ms, now_ms));
-        let is_on = state.history != History::default();
-        if state.history != state.applied {
-            let read = |text| {
-                let plan = self.read(text).inspect_err(
+        Some(self.hold.get().limit_time(now_ms)).filter(|ms| *ms > i64::MIN).unwrap_or(now_ms)
+    }
+
+    fn update(&self, state: &mut RetentionState) {
+        let (hold, now_ms) = (self.hold.get(), self.storage.clock.now_ms());
+        if hold.is_disputed {
+            state.history.postpone(now_ms - now_ms % MINUTE_MS);
+        }
+        state.history.advance(hold.limit_time(now_ms));
+        let history = &state.history;
+        self.storage
+            .removed
+            .grace
+            .set(GracePeriod { length_ms: history.grace_ms, retention_changed_ms: history.changed_ms() });
+        if !history.all().eq(state.applied.all()) {
+            let read = |text: &PlanText| {
+                let plan = text.read(&self.tenants).inspect_err(
                     |why| tracing::error!(err = %why, "invalid retention; all samples are kept"),
                 );
                 Arc::new(plan.unwrap_or_default())
             };
-            self.policy.retention.set(state.history.all().filter(|_| is_on).map(read).collect());
-            state.applied = state.history.clone();
-            let until = state
-                .history
-                .earlier
-                .last()
-                .map(|(_, at_ms)| koios_model::timestamp::rfc3339(at_ms.saturating_add(state.grace_ms)));
-            tracing::info!(reversible_until = until, "retention by series applied");
+            let plans = Vec::from_iter(history.all().map(read));
+            self.present.set(plans[0].clone());
+            self.policy.retention.set(if history.has_selectors() { plans } else { Vec::new() });
+            if history.has_selectors() {
+                let until = history.changed_ms().map(|at_ms| rfc3339(at_ms.saturating_add(history.grace_ms)));
+                tracing::info!(reversible_until = until, "retention by series applied");
+            }
+            state.applied = history.clone();
         }
         if state.history != state.saved {
             let saved = replace_file(&self.file, &serde_json::to_string(&state.history).unwrap_or_default());
@@ -210,80 +176,73 @@ impl SeriesRetention {
                 "cannot save the retention by series, will retry"
             );
         }
-        let present = self.policy.retention.get().into_iter().next();
-        let expired = present.map(|plan| ExpiredSamples::new(plan, now_ms, self.applies_to.clone()));
-        self.storage.view().status().expired.set(expired.clone());
+        // Another node may keep what this one would hide, and answers are made of the blocks of both.
+        self.hide(state.history.has_selectors() && !hold.is_disputed, &state.config);
+        let of_entries = entry_warnings(&state.config)
+            .into_iter()
+            .map(|cause| Problem::note(&cause, "correct the list".to_owned()));
+        state.problems = of_entries.chain(self.grace_note(&state.history)).collect();
+    }
+
+    fn hide(&self, is_on: bool, config: &Config) {
+        let view = self.storage.view();
+        let expired = is_on.then(|| {
+            let sound = view.active_blocks().filter(|meta| !view.damaged_blocks().contains_key(&meta.ulid));
+            let downsamples = config.koios.compact.enabled && config.koios.compact.downsampling;
+            let downsampled = downsamples.then(|| DownsampledSources::of(sound.map(|meta| &**meta)));
+            ExpiredSamples::new(self.plan(), self.now_ms(), self.applies_to.clone(), downsampled)
+        });
+        view.status().expired.set(expired.clone());
         self.storage.block_pool.hide(expired);
     }
 
-    fn read(&self, text: &PlanText) -> Result<RetentionPlan, StorageError> {
-        let entries =
-            koios_config::parse_series_retention(&text.rules, "rules").map_err(StorageError::other)?;
-        let of_blocks =
-            text.of_blocks.iter().map(|(selector, ms)| parse_any_selector(selector).map(|set| (set, *ms)));
-        Ok(RetentionPlan {
-            rules: retention_rules(&entries)?,
-            local_ms: text.local_ms,
-            of_blocks: of_blocks.collect::<Result<_, _>>().map_err(StorageError::other)?,
-            tenants: if text.of_blocks.is_empty() && entries.is_empty() {
-                TenantRetention::default()
-            } else {
-                self.tenants.clone()
-            },
-        })
+    /// Says what the end of the grace period will remove. All nodes word it alike, so that `/cluster` shows it once.
+    fn grace_note(&self, history: &RetentionHistory) -> Option<Problem> {
+        let (plans, view, now_ms) = (self.policy.retention.get(), self.storage.view(), self.now_ms());
+        let (present, earlier) = plans.split_first().filter(|_| history.changed_ms().is_some())?;
+        let blocks = view.active_blocks().filter(|meta| (self.applies_to)(meta));
+        let losing =
+            blocks.filter(|meta| earlier.iter().any(|plan| plan.keeps_more_than(present, meta, now_ms)));
+        let oldest_ms = losing.map(|meta| meta.min_time).min()?;
+        let end_ms = history.changed_ms()?.saturating_add(history.grace_ms);
+        let cause = format!(
+            "the retention has changed and keeps less. From {} on, it removes samples back to {} for good",
+            rfc3339(end_ms - end_ms % HOUR_MS),
+            rfc3339(oldest_ms - oldest_ms.rem_euclid(24 * HOUR_MS))
+        );
+        let advice = "`koios cluster retention-preview` shows who reads them. To keep them, put the earlier retention back";
+        Some(Problem::note(&cause, advice.to_owned()))
     }
 
-    /// The retention with these entries, as YAML, in place of the configured ones.
+    /// The retention with other values for some settings of the cluster, and with these entries as YAML in place of the
+    /// configured ones. Also returns the warnings about its entries.
     ///
     /// # Errors
     /// When they are invalid.
-    pub fn planned(&self, rules: Option<&str>) -> Result<RetentionPlan, StorageError> {
-        let configured = self.state.lock().configured.clone();
-        self.read(&PlanText { rules: rules.unwrap_or(&configured.rules).to_owned(), ..configured })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_retention_counts_for_a_grace_period_after_its_end() {
-        let mut history = History::default();
-        let mut after = |rules: &str, now_ms| {
-            history.advance(
-                &PlanText { rules: rules.to_owned(), local_ms: 7, of_blocks: Vec::new() },
-                now_ms,
-                10,
-            );
-            Vec::from_iter(history.all().map(|text| format!("{}{}", text.rules, text.local_ms))).join(" ")
+    pub fn planned(
+        &self,
+        rules: Option<&str>,
+        settings: &serde_json::Map<String, serde_json::Value>,
+    ) -> Result<(RetentionPlan, Vec<String>), StorageError> {
+        let (mut config, mut local_ms) = {
+            let state = self.state.lock();
+            (state.config.clone(), state.local_ms)
         };
-        for (rules, now_ms, kept) in [
-            ("", 0, "0"),
-            ("a", 1, "a7 0"),
-            ("b", 5, "b7 0 a7"),
-            ("b", 11, "b7 a7"),
-            ("a", 14, "a7 b7"),
-            ("", 30, "7 a7"),
-            ("", 40, "0"),
-        ] {
-            assert_eq!(after(rules, now_ms), kept, "at {now_ms}");
+        for (name, value) in settings {
+            if !CLUSTER_SETTINGS.iter().any(|setting| setting.name == name && setting.set(&mut config, value))
+            {
+                return Err(format!("`{name}` is no setting of the cluster, or its value is invalid").into());
+            }
+            if name == RETENTION {
+                local_ms = config.storage.tsdb.retention_time_ms.unwrap_or(0);
+            }
         }
-        (0..EARLIER_MAX).for_each(|n| drop(after(&n.to_string(), 50)));
-        assert_eq!(after("", 50), "7 []0");
-    }
-
-    #[test]
-    fn a_selector_may_match_everything() {
-        for (text, count) in [
-            ("{}", Some(0)),
-            ("{a!=\"b\"}", Some(1)),
-            ("up", Some(1)),
-            ("", None),
-            ("{a=}", None),
-            ("{}[1m]", None),
-        ] {
-            assert_eq!(parse_any_selector(text).ok().map(|set| set.len()), count, "{text}");
+        if let Some(rules) = rules {
+            let entries =
+                koios_config::parse_series_retention(rules, "rules").map_err(StorageError::other)?;
+            retention_rules(&entries)?;
+            config.koios.compact.retention_by_series = entries;
         }
+        Ok((self.text(&config, local_ms).read(&self.tenants)?, entry_warnings(&config)))
     }
 }

@@ -93,10 +93,15 @@ impl<B: CompactionBackend> GroupWorker<B> {
         });
         let made = match read.await?.map(move |_| second_pass.try_recv().ok().flatten()) {
             Ok(None) => return self.mark_checked(block, &change).await,
-            Ok(Some(write)) => self.make(step, Some(estimate_merge(&stats)), write).await?,
+            Ok(Some(write)) => {
+                self.keep_for_undo(block, self.changes.rewrite.as_ref().map(|rewrite| &*rewrite.id)).await?;
+                self.make(step, Some(estimate_merge(&stats)), write).await?
+            }
             Err(error) => Err(error),
         };
         match made {
+            // The output lacks a deletion that came meanwhile. In a node's own bucket, that would have stopped the step.
+            Ok(_) if B::IS_SHARED && self.is_rewrite_outdated() => Err(WorkStopped::LeaseLost),
             Ok(made) => self.publish_with_marks(block, made).await,
             Err(error) => {
                 if B::IS_SHARED
@@ -107,6 +112,11 @@ impl<B: CompactionBackend> GroupWorker<B> {
                 self.set_aside(&[block], BlockMark::NoCompact, &error).await
             }
         }
+    }
+
+    fn is_rewrite_outdated(&self) -> bool {
+        let present = self.policy.series.rewrites.get();
+        self.changes.rewrite.as_ref().is_some_and(|begun| !present.iter().any(|now| Arc::ptr_eq(now, begun)))
     }
 
     async fn publish_with_marks(&mut self, source: BlockId, made: Vec<BlockMeta>) -> Result<(), WorkStopped> {

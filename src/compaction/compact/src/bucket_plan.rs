@@ -376,7 +376,8 @@ impl CompactionPolicy {
             .or_else(|| all().find_map(|s| series.next_removal(s)))
             .or_else(|| all().find_map(|s| self.next_expired(s, &series, now_ms)))
             .or_else(|| {
-                let due = |t: i64| now_ms.saturating_sub(t) >= self.delete_delay_ms;
+                let agreed_ms = self.hold.get().limit_time(now_ms);
+                let due = |t: i64| agreed_ms.saturating_sub(t) >= self.delete_delay_ms;
                 let gone = blocks
                     .values()
                     .filter(|s| s.may_be_marked())

@@ -38,14 +38,24 @@ pub struct RetentionHold {
     pub ignores_size: bool,
     /// Whether the retention by resolution and that of tenants delete nothing.
     pub keeps_resolutions: bool,
+    /// Whether another node is known to have another retention by time.
+    pub is_disputed: bool,
+    /// Whether another node has a higher limit of size, or none.
+    pub others_keep_more: bool,
     /// Ages are counted from no later time, whatever the wall clock or a block says. Unix milliseconds.
     pub latest_ms: Option<i64>,
 }
 
 impl RetentionHold {
     /// Nothing is deleted.
-    pub const ALL: Self =
-        Self { time_ms: i64::MAX, ignores_size: true, keeps_resolutions: true, latest_ms: Some(i64::MIN) };
+    pub const ALL: Self = Self {
+        time_ms: i64::MAX,
+        ignores_size: true,
+        keeps_resolutions: true,
+        is_disputed: false,
+        others_keep_more: false,
+        latest_ms: Some(i64::MIN),
+    };
 
     /// The time from which ages are counted, if a clock or the newest block says `now_ms`.
     pub fn limit_time(&self, now_ms: i64) -> i64 {

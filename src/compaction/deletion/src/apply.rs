@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use koios_bucket_compaction::series_deletion::DeletionUndo;
 use koios_bucket_compaction::shared_bucket::delete_series::delete_series;
 use koios_bucket_compaction::{BucketCompaction, SeriesDeletion};
 use koios_cluster::Problem;
@@ -118,8 +119,8 @@ impl Deletions {
 
     async fn apply(&self, entry: &DeletionEntry, _: &NoCut<'_>) -> Result<(), AdminError> {
         let deletion = &entry.deletion;
+        self.publish_rewrites();
         if deletion.rewrite.is_some() {
-            self.publish_rewrites();
             return Ok(self.log.lock().finish(&deletion.id)?);
         }
         let sets = matcher_sets(deletion)?;
@@ -132,6 +133,7 @@ impl Deletions {
         } else {
             let arrived_until_ms = entry.received_ms.unwrap_or(deletion.at);
             let in_head = Arc::new(HeadDeletion { sets: sets.clone(), mint, maxt, arrived_until_ms });
+            self.storage.keep_deleted(&deletion.id, &in_head).await?;
             series = self.storage.shards.delete(in_head).await.map_err(AdminError::storage)?;
             let scope = async {
                 // From here on, a recovery of a WAL finds the deletion. The blocks of an earlier one are in the scope.
@@ -205,6 +207,9 @@ impl Deletions {
         let is_done = scope.0.is_empty() && entry.received_ms.is_none();
         let mut deletion = SeriesDeletion::new(&sets, (mint, maxt), self.storage.own_blocks());
         (deletion.requested_ms, deletion.scope) = (Some(entry.deletion.at), Some(scope));
+        let change = entry.deletion.id.clone();
+        deletion.undo =
+            Some(DeletionUndo { change, removed: self.storage.removed.clone(), view: self.storage.view() });
         let touched = match &self.setup.compaction {
             _ if is_done => 0,
             BucketCompaction::Own(local) => local.delete(&deletion).await?,

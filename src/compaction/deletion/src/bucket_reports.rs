@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use koios_bucket_compaction::retention_preview::SavedBytes;
 use koios_bucket_compaction::shared_bucket::bucket_scanner::BucketScanner;
+use koios_cluster::Member;
 use koios_compact::bucket_plan::BlockState;
 use koios_compact::series_changes::SeriesMarks;
 use koios_peer_calls::{CallRefusal, PeerCall, PeerCalls};
@@ -27,6 +28,9 @@ koios_peer_calls::peer_call! {
 pub struct PreviewRequest {
     /// The entries of `retention_by_series` as YAML; `None` for the configured ones.
     pub rules: Option<String>,
+    /// Other values for settings of the cluster, by their names.
+    #[serde(default)]
+    pub settings: serde_json::Map<String, serde_json::Value>,
     /// The only tenant whose blocks count.
     pub tenant: Option<String>,
 }
@@ -48,7 +52,9 @@ impl Deletions {
         calls.register::<RetentionPreview, _>(move |request| {
             let retention = retention.clone();
             async move {
-                let plan = retention.planned(request.rules.as_deref()).map_err(CallRefusal::failed)?;
+                let (plan, _) = retention
+                    .planned(request.rules.as_deref(), &request.settings)
+                    .map_err(CallRefusal::failed)?;
                 Ok(retention.saved_bytes(plan.into(), request.tenant.as_deref()).await)
             }
         });
@@ -99,23 +105,47 @@ impl Deletions {
         calls: &PeerCalls,
         request: &C::Request,
     ) -> (Vec<C::Response>, Vec<String>) {
-        let view = &self.setup.gossip.view();
-        let mut nodes = Vec::from_iter(
-            view.members
-                .values()
-                .filter(|m| m.name == view.me || (m.shown_state() != "left" && !m.record.bucket.is_empty())),
-        );
-        nodes.sort_by_key(|m| (&m.record.bucket, m.name != view.me, !m.can_answer()));
+        let mut nodes = self.storing_nodes();
         nodes.dedup_by(|a, b| a.record.bucket == b.record.bucket);
+        self.ask::<C>(nodes, calls, request).await
+    }
+
+    /// The same for each node.
+    pub async fn ask_nodes<C: PeerCall>(
+        &self,
+        calls: &PeerCalls,
+        request: &C::Request,
+    ) -> (Vec<C::Response>, Vec<String>) {
+        self.ask::<C>(self.storing_nodes(), calls, request).await
+    }
+
+    /// By bucket, and of each the best one to ask first.
+    fn storing_nodes(&self) -> Vec<Arc<Member>> {
+        let view = self.setup.gossip.view();
+        let stores = |m: &&Arc<Member>| {
+            m.name == view.me || (m.shown_state() != "left" && !m.record.bucket.is_empty())
+        };
+        let mut nodes = Vec::from_iter(view.members.values().filter(stores).cloned());
+        nodes.sort_by_cached_key(|m| (m.record.bucket.clone(), m.name != view.me, !m.can_answer()));
+        nodes
+    }
+
+    async fn ask<C: PeerCall>(
+        &self,
+        nodes: Vec<Arc<Member>>,
+        calls: &PeerCalls,
+        request: &C::Request,
+    ) -> (Vec<C::Response>, Vec<String>) {
+        let view = &self.setup.gossip.view();
         let asked = Vec::from_iter(nodes.into_iter().map(|m| async move {
             let answer = if m.name == view.me {
                 calls.call::<C>(request).await.map_err(|e| e.to_string())
             } else if m.can_answer() {
-                self.setup.peers.call::<C>(m, request, TIMEOUT).await.map_err(|e| e.to_string())
+                self.setup.peers.call::<C>(&m, request, TIMEOUT).await.map_err(|e| e.to_string())
             } else {
                 Err(format!("it is {}", m.shown_state()))
             };
-            answer.map_err(|why| format!("the blocks of node {} are not counted: {why}", m.name))
+            answer.map_err(|why| format!("the blocks of node {} are left out: {why}", m.name))
         }));
         let (mut answers, mut warnings) = (Vec::new(), Vec::new());
         for answer in futures::future::join_all(asked).await {

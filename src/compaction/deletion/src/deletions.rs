@@ -76,6 +76,10 @@ pub struct Deletions {
     pub is_alone: Notify,
     /// Locked from the check of a request until it is recorded, so that two do not take the same room.
     pub(crate) admission: tokio::sync::Mutex<()>,
+    /// The ids of the entries of which the rewrites for compaction were made.
+    pub(crate) published: parking_lot::Mutex<Vec<String>>,
+    /// Why the last attempt of an undo has failed.
+    pub(crate) undo_failure: parking_lot::Mutex<Option<String>>,
 }
 
 impl Deletions {
@@ -93,6 +97,8 @@ impl Deletions {
             caught_up: watch::Sender::new(!setup.enabled),
             is_alone: Notify::new(),
             admission: tokio::sync::Mutex::default(),
+            published: parking_lot::Mutex::default(),
+            undo_failure: parking_lot::Mutex::default(),
             storage,
             setup,
         }

@@ -86,6 +86,9 @@ pub enum AdminError {
     /// A deletion has to be repeated for blocks that are on their way.
     #[error("blocks are still being copied from its former bucket")]
     BlocksAreMoving,
+    /// An undo would bring back what the retention ends.
+    #[error("the retention would remove it again. Put the earlier retention back")]
+    StillExpired,
     /// A file of a snapshot cannot be written.
     #[error("{what}: {source}")]
     File {

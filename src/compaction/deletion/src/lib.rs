@@ -6,7 +6,7 @@
 //! `--web.enable-admin-api` a node deletes nothing, also nothing that it missed.
 //!
 //! The same log has the `rewrites` of labels. `bucket_reports` asks all buckets how far these are, and what a retention
-//! would save.
+//! would save. `undo` takes a change back.
 
 mod apply;
 pub mod bucket_reports;
@@ -16,6 +16,7 @@ mod exchange;
 mod request;
 pub mod rewrites;
 mod shared_log;
+pub mod undo;
 
 pub use deletions::{DeletionSetup, Deletions};
 pub use error::AdminError;

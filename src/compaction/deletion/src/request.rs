@@ -209,6 +209,7 @@ impl Deletions {
     /// Answers the calls of the peer that has received a request.
     pub fn register_requests(self: &Arc<Self>, calls: &PeerCalls) {
         self.register_bucket_reports(calls);
+        self.start_undo(calls);
         let deletions = self.clone();
         calls.register::<SettleWrites, _>(move |()| {
             let deletions = deletions.clone();

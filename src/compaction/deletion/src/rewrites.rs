@@ -1,15 +1,16 @@
 //! Rewrites of labels: what one would do to a list of series, and those of the log for compaction.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use koios_block::Interval;
-use koios_compact::series_changes::SeriesRewrite;
-use koios_config::{RelabelRule, parse_relabel_list, relabel};
+use koios_compact::series_changes::{LaterChanges, SeriesRewrite};
+use koios_config::{RelabelRule, parse_relabel_list};
 use koios_model::Labels;
 use koios_placement::KnownDeletion;
-use koios_placement::deletion_log::KEPT_MS;
+use koios_placement::deletion_log::{KEPT_MS, KnownRewrite};
 
+use crate::deletions::matcher_sets;
 use crate::{AdminError, Deletions};
 
 /// What relabel rules do to some series.
@@ -24,11 +25,11 @@ pub struct RewriteEffect {
 }
 
 impl RewriteEffect {
-    /// The effect on the selected series.
-    pub fn of(rules: &[RelabelRule], selected: Vec<Labels>) -> Self {
+    /// The effect on the selected series of a cluster with these external labels.
+    pub fn of(rules: &[RelabelRule], external: &Labels, selected: Vec<Labels>) -> Self {
         let mut effect = Self::default();
         for old in selected {
-            match relabel::process(&old, rules) {
+            match SeriesRewrite::relabel_with(rules, &old, external) {
                 Some(new) if new == old => {}
                 Some(new) if !new.metric_name().is_empty() => {
                     effect.sources.entry(new.clone()).or_default().push(old.clone());
@@ -55,42 +56,67 @@ impl RewriteEffect {
     }
 }
 
-fn compile(known: &KnownDeletion) -> Result<SeriesRewrite, AdminError> {
-    let selectors = known.rewrite.iter().flat_map(|rewrite| &rewrite.selectors);
-    let rules = known.rewrite.as_ref().map_or("", |rewrite| &rewrite.rules);
+fn compile(known: &KnownDeletion, rewrite: &KnownRewrite) -> Result<SeriesRewrite, AdminError> {
     Ok(SeriesRewrite {
         id: known.id.clone(),
-        selectors: koios_promql::parse_selectors(selectors.map(String::as_str))?,
+        selectors: koios_promql::parse_selectors(rewrite.selectors.iter().map(String::as_str))?,
         range: Interval { mint: known.mint, maxt: known.maxt },
-        rules: parse_relabel_list(rules, "relabel_configs").map_err(AdminError::storage)?,
-        deletions: Vec::new(),
+        rules: parse_relabel_list(&rewrite.rules, "relabel_configs").map_err(AdminError::storage)?,
+        external_labels: Labels::from_pairs(&rewrite.external_labels),
+        later: LaterChanges::default(),
         blocks: None,
     })
+}
+
+/// The rewrites of a log, each with what follows it. What was undone selects nothing.
+fn compile_all(log: &[KnownDeletion]) -> Vec<Arc<SeriesRewrite>> {
+    let undone = BTreeSet::from_iter(log.iter().filter_map(KnownDeletion::undoes));
+    let (mut rewrites, mut later) = (Vec::new(), LaterChanges::default());
+    for known in log.iter().rev().filter(|known| known.undoes().is_none()) {
+        let is_undone = undone.contains(&*known.id);
+        let Some(rewrite) = &known.rewrite else {
+            let range = Interval { mint: known.mint, maxt: known.maxt.min(known.at) };
+            let sets = matcher_sets(known).unwrap_or_default().into_iter().filter(|_| !is_undone);
+            later.deletions.extend(sets.map(|set| (set, range)));
+            continue;
+        };
+        let compiled = compile(known, rewrite);
+        koios_telemetry::log_state!(compiled.as_ref().err(), "cannot read a rewrite, so it is not applied");
+        let following = std::mem::take(&mut later);
+        match compiled {
+            Ok(compiled) => {
+                let selectors = if is_undone { Vec::new() } else { compiled.selectors };
+                later.rewrite = Some(Arc::new(SeriesRewrite { selectors, later: following, ..compiled }));
+                rewrites.extend(later.rewrite.clone());
+            }
+            // Later ones may depend on it.
+            Err(_) => rewrites.clear(),
+        }
+    }
+    rewrites.reverse();
+    rewrites
 }
 
 impl Deletions {
     /// Gives compaction the rewrites of the log.
     pub(crate) fn publish_rewrites(&self) {
-        let (log, now_ms, published) =
-            (self.log.lock(), self.storage.clock.now_ms(), &self.setup.retention.policy.rewrites);
-        let before = published.get();
-        let compiled = |known: &KnownDeletion| match before.iter().find(|old| old.id == known.id) {
-            Some(old) => Some(old.clone()),
-            None => {
-                let rewrite = compile(known);
-                koios_telemetry::log_state!(
-                    rewrite.as_ref().err(),
-                    "cannot read a rewrite, so it is not applied"
-                );
-                rewrite.ok().map(Arc::new)
-            }
-        };
-        // Later ones may depend on one that cannot be read.
-        published.set(
-            log.all()
-                .filter(|known| known.rewrite.is_some() && now_ms - known.at < KEPT_MS)
-                .map_while(compiled)
-                .collect(),
-        );
+        let (log, now_ms) = (self.log.lock(), self.storage.clock.now_ms());
+        let is_needless = |known: &&KnownDeletion| known.rewrite.is_none() || now_ms - known.at >= KEPT_MS;
+        let needed = Vec::from_iter(log.all().skip_while(is_needless));
+        let mut published = self.published.lock();
+        if !published.iter().eq(needed.iter().map(|known| &known.id)) {
+            *published = needed.iter().map(|known| known.id.clone()).collect();
+            self.setup
+                .retention
+                .policy
+                .rewrites
+                .set(compile_all(&Vec::from_iter(needed.into_iter().cloned())));
+        }
+    }
+
+    /// The external labels of other producers, which no rewrite can change.
+    pub fn labels_of_producers(&self) -> BTreeSet<Labels> {
+        let view = self.storage.view();
+        view.active_blocks().map(|meta| self.storage.own_blocks().visible_labels(meta)).collect()
     }
 }

@@ -19,6 +19,7 @@ use koios_model::Reloadable;
 use koios_node_bucket::bucket_files::KNOWN_BLOCKS;
 use koios_node_storage::catalogue_handle::peers_have_catalogue_now;
 use koios_node_storage::recently_cut::RecentlyCutBlocks;
+use koios_node_storage::removed_blocks::RemovedBlocks;
 use koios_node_storage::shared_listing::{self, SharedListing};
 use koios_node_storage::{BlockStorage, CatalogueHandle, NodeStorage, WarmupState};
 use koios_objstore::Bucket;
@@ -109,6 +110,7 @@ impl BlockComponents {
             cutting: Arc::default(),
             recently_cut: RecentlyCutBlocks::open(dir.join("cluster").join("moved"), runtime.clock.clone()),
             block_ledger,
+            removed: RemovedBlocks::open(dir, bucket.clone(), settings.own_bucket, runtime.clock.clone()),
             bucket,
             own_bucket: settings.own_bucket,
             catalogue,

@@ -113,6 +113,7 @@ impl BlockComponents {
             (self.storage.block_pool.clone(), settings.args.overrides.compacts_all_blocks);
         let setup = SharedCompactorSetup {
             worker: WorkerContext {
+                removed: Some(self.storage.removed.clone()),
                 bucket: self.storage.bucket.clone(),
                 clock: self.runtime.clock.clone(),
                 pool: self.runtime.pool.clone(),

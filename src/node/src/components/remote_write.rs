@@ -131,6 +131,7 @@ pub fn start_queues(wiring: Wiring<'_>) -> Arc<RemoteWriteQueues> {
         querier: querier.clone(),
         heads: components.ingest.heads.clone(),
         targets: components.ingest.target_registry.clone(),
+        retention: components.blocks.series_retention.clone(),
         own_bucket: components.blocks.compaction.own().cloned(),
         problems: components.queries.problems.clone(),
         storage: settings.args.storage_path.clone(),

@@ -60,7 +60,7 @@ impl BlockComponents {
             cache_bytes: settings.config.koios.store.disk_cache_size,
             visibility: settings.visibility,
         };
-        let clock = self.runtime.clock.clone();
+        let retention = self.series_retention.clone();
         let setup = FormerBucketsSetup {
             peers_see: peers_have_catalogue_now(gossip, &self.storage.catalogue.view),
             keep: Duration::from_millis(settings.query_timeout_ms) + Duration::from_secs(30),
@@ -68,9 +68,8 @@ impl BlockComponents {
                 gossip.clone(),
                 reports.clone(),
                 known,
-                clock,
                 settings.own_bucket,
-                settings.retention.time_ms,
+                Arc::new(move |meta| retention.has_ended_for(meta)),
             ),
         };
         readers.start(&self.runtime.tasks, known, self.storage.blocks.clone(), setup).await;
@@ -128,7 +127,7 @@ impl NodeComponents {
             importer,
             &settings.config,
             retention.clone(),
-            settings.tenant_retention(),
+            self.blocks.series_retention.clone(),
             account,
         )
     }

@@ -126,7 +126,8 @@ mod tests {
     fn read(flags: &[&str], yaml: &str) -> Result<String, String> {
         let args = crate::settings::cli::Cli::parse_from([&["koios"], flags].concat()).run;
         let config = koios_config::parse(yaml, "test").map_err(|e| e.to_string())?;
-        retention(&args, &config).map(|r| retention_text(&r))
+        let plan = |local_ms| koios_compact::series_changes::RetentionPlan { local_ms, ..Default::default() };
+        retention(&args, &config).map(|r| retention_text(&plan(r.time_ms), r))
     }
 
     #[test]

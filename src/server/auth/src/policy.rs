@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{Digest, SHA256, digest};
 use koios_config::{AccessConfig, Credential, PrincipalConfig};
-use koios_model::Clock;
+use koios_model::{Clock, Labels};
 use koios_tls::Certificate;
 
 use crate::authenticator::Refusal;
@@ -29,6 +29,8 @@ fn token_digest(token: &str) -> Result<Digest, String> {
 pub struct AccessPolicy {
     /// As it was read.
     pub config: AccessConfig,
+    /// Those of the cluster, which selectors see.
+    pub external_labels: Labels,
     /// Positions in `config.principals`, with the digests of their tokens.
     tokens: Vec<(usize, FileValue<Digest, String>)>,
     oidc: Option<Arc<Oidc>>,
@@ -37,13 +39,14 @@ pub struct AccessPolicy {
 
 impl AccessPolicy {
     /// Reads the files of tokens. A token that cannot be used admits nobody; `check_files` reports it.
-    pub fn new(config: AccessConfig, clock: &Arc<dyn Clock>) -> Self {
+    pub fn new(config: AccessConfig, external_labels: Labels, clock: &Arc<dyn Clock>) -> Self {
         let tokens = config.principals.iter().enumerate().filter_map(|(at, principal)| {
             let Credential::Token(source) = principal.credential.clone() else { return None };
             Some((at, FileValue::new(move |files| token_digest(files.secret(&source)?.trim()))))
         });
         let oidc = config.oidc.clone().map(|c| Arc::new(Oidc::new(c, clock.clone())));
-        Self { tokens: tokens.collect(), oidc, selectors: ParsedSelectors::new(&config), config }
+        let selectors = ParsedSelectors::new(&config, &external_labels);
+        Self { tokens: tokens.collect(), oidc, selectors, config, external_labels }
     }
 
     /// Keeps the keys that `earlier` has fetched, if the identity provider is the same.

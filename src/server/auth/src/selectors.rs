@@ -3,23 +3,26 @@
 use std::collections::BTreeMap;
 
 use koios_config::{AccessConfig, Grant};
-use koios_model::Matcher;
+use koios_model::{Labels, Matcher};
 use koios_promql::parse_selector;
 use koios_tenant::names::{FEDERATION_LABEL, STORED_LABEL};
+use koios_tenant::with_external_labels;
 
-/// Each selector of a policy by its text, or why it is invalid.
-pub(crate) struct ParsedSelectors(BTreeMap<String, Result<Vec<Matcher>, String>>);
+/// Each selector of a policy by its text, as selectors for stored series, or why it is invalid.
+pub(crate) struct ParsedSelectors(BTreeMap<String, Result<Vec<Vec<Matcher>>, String>>);
 
 impl ParsedSelectors {
-    pub(crate) fn new(config: &AccessConfig) -> Self {
+    pub(crate) fn new(config: &AccessConfig, external: &Labels) -> Self {
         let grants = config.principals.iter().map(|entry| &entry.grant).chain([&config.anonymous]);
-        Self(grants.flat_map(|grant| &grant.selectors).map(|text| (text.clone(), parse(text))).collect())
+        let read =
+            |text: &String| (text.clone(), parse(text).map(|set| with_external_labels(&set, external)));
+        Self(grants.flat_map(|grant| &grant.selectors).map(read).collect())
     }
 
     /// `None` if the entry has no selectors. An invalid one shows no series.
     pub(crate) fn of(&self, grant: &Grant) -> Option<Vec<Vec<Matcher>>> {
         let valid = grant.selectors.iter().filter_map(|text| self.0.get(text)?.clone().ok());
-        (!grant.selectors.is_empty()).then(|| valid.collect())
+        (!grant.selectors.is_empty()).then(|| valid.flatten().collect())
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = String> {

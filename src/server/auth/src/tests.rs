@@ -15,7 +15,7 @@ use super::*;
 
 fn policy(access: &str, clock: Arc<dyn Clock>) -> AccessPolicy {
     let config = koios_config::parse(&format!("koios: {{security: {{access: {access}}}}}"), "k.yml").unwrap();
-    AccessPolicy::new(config.koios.security.access.unwrap(), &clock)
+    AccessPolicy::new(config.koios.security.access.unwrap(), koios_model::Labels::empty(), &clock)
 }
 
 #[tokio::test]

@@ -82,6 +82,8 @@ pub trait NodeApi: Send + Sync + 'static {
     async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError>;
     /// The log of deletions and rewrites, with the retention by series.
     fn deletions(&self) -> Arc<koios_deletion::Deletions>;
+    /// Sends and receives blocks.
+    fn copies(&self) -> Arc<koios_block_copies::CopyExchange>;
     /// Why `/-/ready` reports this node as not ready although it has started.
     fn not_ready_reason(&self) -> Option<String>;
     /// Asks the other nodes for permission to stop. `returns` means that this node will restart with its

@@ -8,7 +8,9 @@ use actix_web::middleware::{Next, from_fn};
 use actix_web::{Error, FromRequest, Handler, HttpResponse, Resource, Responder, web};
 
 use koios_model::{ErrorCode, Regexp};
+use koios_store::block_import::backup_list::{BACKUP_PATH, RESTORE_PATH};
 
+use crate::api::admin_tsdb::backup;
 use crate::api_state::{ApiState, Readiness};
 use crate::codec::response::ApiError;
 use crate::{api, drain, lifecycle, pages};
@@ -87,6 +89,11 @@ fn api_routes(config: &mut web::ServiceConfig) {
     config.service(post_and_put("/admin/tsdb/clean_tombstones", api::admin_tsdb::clean_tombstones));
     config.service(post_and_put("/admin/tsdb/rewrite", api::admin_tsdb::rewrite::start));
     config.service(web::resource("/admin/tsdb/rewrite_status").get(api::admin_tsdb::rewrite::status));
+    config.service(
+        post_and_put("/admin/tsdb/undo", api::admin_tsdb::undo::start).get(api::admin_tsdb::undo::list),
+    );
+    config.service(web::resource(BACKUP_PATH).post(backup::list).get(backup::piece).delete(backup::end));
+    config.service(web::resource(RESTORE_PATH).post(backup::restore));
     config.service(post_and_put("/admin/tsdb/snapshot", api::admin_tsdb::snapshot));
     config.service(web::resource(koios_remote_api::import::PATH).post(api::admin_tsdb::import::handle));
     config.service(post_and_put("/cluster/forget", api::cluster::forget::handle));

@@ -136,7 +136,10 @@ impl NodeSecurity {
         if !has_certificate && section.zones.as_ref().is_some_and(|zones| zones.needs_certificate()) {
             return Err(SecurityError::ZonesWithoutCertificate);
         }
-        let policy = section.access.clone().map(|access| AccessPolicy::new(access, &self.clock));
+        let policy = section
+            .access
+            .clone()
+            .map(|access| AccessPolicy::new(access, config.external_labels().clone(), &self.clock));
         policy
             .and_then(|p| p.check_files().pop())
             .map_or(Ok(()), |why| Err(SecurityError::in_setting("koios.security.access", why)))
@@ -146,10 +149,16 @@ impl NodeSecurity {
     pub fn apply(&self, config: &Config) {
         let section = &config.koios.security;
         let earlier = self.access.load_full();
-        if let Some(unchanged) = earlier.as_ref().filter(|p| Some(&p.config) == section.access.as_ref()) {
+        let is_same = |p: &&Arc<AccessPolicy>| {
+            Some(&p.config) == section.access.as_ref() && p.external_labels == *config.external_labels()
+        };
+        if let Some(unchanged) = earlier.as_ref().filter(is_same) {
             unchanged.check_files();
         } else {
-            let policy = section.access.clone().map(|access| AccessPolicy::new(access, &self.clock));
+            let policy = section
+                .access
+                .clone()
+                .map(|access| AccessPolicy::new(access, config.external_labels().clone(), &self.clock));
             self.access.store(policy.map(|policy| Arc::new(policy.with_keys_of(earlier.as_deref()))));
         }
         self.peers.set_policy(section.zones.clone());

@@ -94,8 +94,7 @@ impl MergeBlockWriter {
     /// `BlockError::Io`, `Write`, `Damaged` when the bytes read differ from those written. The temporary directory
     /// is then removed.
     pub fn close(self) -> Result<UnpublishedBlock, BlockError> {
-        let series_max = self.index.series_max;
-        let index_bytes = self.index.finish()?;
+        let (index_bytes, series_max) = self.index.finish_with_used_symbols()?;
         let found = read_index(&self.draft.dir().join(INDEX_FILE))?;
         self.draft.close(index_bytes, Some((series_max, found)))
     }

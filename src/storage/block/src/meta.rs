@@ -225,6 +225,13 @@ impl ThanosMeta {
         self.extend(HEAD_COPY, head.into());
     }
 
+    /// Removes what says that the block is a part of a split one, or the copy of a head.
+    pub fn forget_origin(&mut self) {
+        if let Some(all) = self.extensions.as_mut().and_then(Value::as_object_mut) {
+            all.retain(|key, _| ![PART, HEAD_COPY].contains(&key.as_str()));
+        }
+    }
+
     /// Name of the external label with the replica slot.
     pub fn slot_label(&self) -> &str {
         self.extensions.as_ref().and_then(|all| all.get(SLOT_LABEL)?.as_str()).unwrap_or(REPLICA_LABEL)

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, Member, NodeState, owners};
-use koios_model::Clock;
 use koios_node_storage::BlockStorage;
 use koios_objstore::{Bucket, BucketConfig};
 use koios_peer_calls::{NodeReports, Report};
 use koios_query::coordinator::fragment_plan::{BLOCK_OWNERS, block_key, nodes_on_bucket};
 use koios_runtime::Tasks;
 use koios_store::{
-    BlockPool, Catalogue, CatalogueView, FormerBucket, OwnBlocks, VisibilityDelays, recall_blocks,
+    BlockFilter, BlockPool, Catalogue, CatalogueView, FormerBucket, OwnBlocks, VisibilityDelays,
+    recall_blocks,
 };
 use serde::{Deserialize, Serialize};
 
@@ -124,18 +124,15 @@ pub fn copier_rank(
     gossip: Arc<Gossip>,
     reports: NodeReports,
     known: &[KnownBucket],
-    clock: Arc<dyn Clock>,
     own_bucket: bool,
-    retention_ms: i64,
+    has_expired: BlockFilter,
 ) -> CopierRank {
     reports.publish(Some(&FormerBucketsReport(known.iter().map(|bucket| bucket.id.clone()).collect())));
     Arc::new(move |former, meta| {
         let view = gossip.view();
         let uses = |m: &Arc<Member>| m.name != view.me && m.is_alive() && m.record.bucket == former;
         let is_used = view.members.values().any(uses);
-        let is_expired =
-            own_bucket && retention_ms > 0 && meta.max_time <= clock.now_ms().saturating_sub(retention_ms);
-        if is_used || is_expired {
+        if is_used || (own_bucket && has_expired(meta)) {
             return None;
         }
         let stores = if own_bucket {

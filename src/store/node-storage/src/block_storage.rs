@@ -16,6 +16,7 @@ use tokio::sync::Mutex;
 use crate::block_ledger::BlockLedger;
 use crate::catalogue_handle::CatalogueHandle;
 use crate::recently_cut::RecentlyCutBlocks;
+use crate::removed_blocks::RemovedBlocks;
 
 /// One instance per process. It exists before the bucket is read.
 pub struct BlockStorage {
@@ -33,6 +34,8 @@ pub struct BlockStorage {
     pub recently_cut: RecentlyCutBlocks,
     /// Which blocks of the own bucket are known to have a second copy.
     pub block_ledger: Arc<parking_lot::Mutex<BlockLedger>>,
+    /// What recent changes have removed.
+    pub removed: Arc<RemovedBlocks>,
     /// The current bucket.
     pub bucket: Bucket,
     /// Whether the bucket belongs to this node alone. Otherwise other nodes read it and clean it up.

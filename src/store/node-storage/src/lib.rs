@@ -15,6 +15,7 @@ pub mod metrics;
 pub mod node_storage;
 pub mod objects;
 pub mod recently_cut;
+pub mod removed_blocks;
 pub mod shared_listing;
 pub mod wal_blocks;
 pub mod warmup_state;

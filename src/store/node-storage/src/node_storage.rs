@@ -1,14 +1,19 @@
 //! The head of a node together with its blocks, for the work that needs both.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use koios_block::BlockMetaExtras;
 use koios_heads::{HeadViews, IngestError};
-use koios_model::{Labels, ReplicaSlot};
-use koios_tsdb::{HeadDeletion, WalSyncer};
+use koios_model::{BlockId, Labels, Matcher, ReplicaSlot};
+use koios_tsdb::{CutSeries, HeadDeletion, HeadView, WalSyncer, cut_block};
 
+use crate::StorageError;
+use crate::block_ids::block_id;
 use crate::block_storage::BlockStorage;
+use crate::head_parts::HeadPart;
 
 /// What the work on stored samples requests of the actors that own the shards of the head.
 #[async_trait]
@@ -35,6 +40,70 @@ pub struct NodeStorage {
     pub heads: Arc<HeadViews>,
     /// The shards of the head.
     pub shards: Box<dyn HeadShards>,
+}
+
+impl NodeStorage {
+    /// Writes the samples of the head as blocks below `dir`. The head does not change.
+    ///
+    /// # Errors
+    /// When the head is not open, or a block cannot be written.
+    pub async fn copy_head(&self, dir: &Path) -> Result<(), StorageError> {
+        for cut in self.head_cuts(&[], (i64::MIN, i64::MAX))? {
+            let dir = dir.to_owned();
+            self.pool.run(move || cut.write(&dir)).await??;
+        }
+        Ok(())
+    }
+
+    /// Keeps the samples of the head that a deletion is about to remove.
+    ///
+    /// # Errors
+    /// As `copy_head`.
+    pub async fn keep_deleted(&self, change: &str, deletion: &HeadDeletion) -> Result<(), StorageError> {
+        for set in &deletion.sets {
+            let cuts = self.head_cuts(set, (deletion.mint, deletion.maxt))?;
+            let (removed, change) = (self.removed.clone(), change.to_owned());
+            let keep = move |cut: HeadCut| removed.keep_with(&change, cut.id, |dir| cut.write(dir));
+            self.pool.run(move || cuts.into_iter().try_for_each(keep)).await??;
+        }
+        Ok(())
+    }
+
+    /// One for each part of the head, with an id that no other call gives.
+    fn head_cuts(
+        &self,
+        matchers: &[Matcher],
+        (first, last): (i64, i64),
+    ) -> Result<Vec<HeadCut>, StorageError> {
+        let views = self.heads.all().map_err(StorageError::other)?;
+        let stats = self.heads.stats().ok_or("the head is not open yet")?;
+        let range = (stats.min_time.max(first), stats.max_time.min(last).saturating_add(1));
+        let origin = format!("{} {} {} {matchers:?}", self.node, self.clock.now_ms(), self.clock.mono_ns());
+        let cut = |part: HeadPart| {
+            let mut series = part.series();
+            series.matchers.extend_from_slice(matchers);
+            let id = block_id(&part.origin(&origin), part.slot, range, 0);
+            HeadCut { views: views.to_vec(), series, range, id, extras: part.extras(&self.external.get()) }
+        };
+        Ok(HeadPart::all(&views).into_iter().filter(|_| range.0 < range.1).map(cut).collect())
+    }
+}
+
+/// A block that is to be written from the head.
+struct HeadCut {
+    views: Vec<Arc<HeadView>>,
+    series: CutSeries,
+    range: (i64, i64),
+    id: BlockId,
+    extras: BlockMetaExtras,
+}
+
+impl HeadCut {
+    /// Returns whether it has samples.
+    fn write(self, dir: &Path) -> Result<bool, StorageError> {
+        let Self { views, series, range, id, extras } = self;
+        Ok(cut_block(&views, series, range.0, range.1, dir, id, extras)?.is_some())
+    }
 }
 
 impl std::ops::Deref for NodeStorage {

@@ -49,6 +49,17 @@ pub enum TransferError {
         /// What may help.
         fault: Fault,
     },
+    /// One block cannot be restored.
+    #[error("block {id} is left out: {why}")]
+    Block {
+        /// Its id in the backup.
+        id: koios_model::BlockId,
+        /// What is wrong with it, or why the node refuses it.
+        why: String,
+    },
+    /// The place of the backups cannot be read or written.
+    #[error(transparent)]
+    Bucket(#[from] koios_objstore::ObjstoreError),
     /// A series cannot be stored.
     #[error(transparent)]
     Series(#[from] ImportError),

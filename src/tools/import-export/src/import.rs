@@ -103,7 +103,9 @@ impl Import {
         };
         let state = checkpoint.finish();
         node.report(&state.skipped).await;
-        node.wait_for_copies().await;
+        if let Some(range) = node.sent {
+            wait_for_copies(&node.server, range, reporter).await;
+        }
         Ok((state.counts.samples, state.skipped))
     }
 }
@@ -244,25 +246,43 @@ impl<'a> Uploader<'a> {
             self.reporter.note(&format!("warning: the node has not counted the skipped samples: {why}"));
         }
     }
+}
 
-    /// Waits until every node answers with the samples, and no longer than half a minute.
-    async fn wait_for_copies(&self) {
-        let Some((first, last)) = self.sent else { return };
-        self.reporter.begin("waiting for the other nodes", None, 0);
-        let range = [("start", rfc3339(first)), ("end", rfc3339(last))];
-        for _ in 0..REPLICATION_CHECKS {
-            if post(&self.server, &range, Bytes::new())
-                .await
-                .is_ok_and(|reply| reply["data"]["isReplicated"] == true)
-            {
-                return;
-            }
-            tokio::time::sleep(REPLICATION_INTERVAL).await;
+/// Waits until every node answers with the samples of a time range, and no longer than half a minute. Returns what the
+/// node says of their retention.
+pub(crate) async fn wait_for_copies(
+    server: &Server,
+    (first, last): (i64, i64),
+    reporter: &dyn Reporter,
+) -> Vec<String> {
+    reporter.begin("waiting for the other nodes", None, 0);
+    let (range, mut reply) = ([("start", rfc3339(first)), ("end", rfc3339(last))], Value::Null);
+    for _ in 0..REPLICATION_CHECKS {
+        match post(server, &range, Bytes::new()).await {
+            Ok(last) => reply = last,
+            Err(why) if why.fault() != Fault::Temporary => break,
+            Err(_) => {}
         }
-        self.reporter.note(
+        if reply["data"]["isReplicated"] == true {
+            break;
+        }
+        tokio::time::sleep(REPLICATION_INTERVAL).await;
+    }
+    if reply["data"]["isReplicated"] != true {
+        reporter.note(
             "the node is still passing the samples on to the others. `koios cluster status` shows that",
         );
     }
+    warnings(&reply).collect()
+}
+
+fn warnings(reply: &Value) -> impl Iterator<Item = String> {
+    reply["warnings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .map(|text| one_line(text, usize::MAX))
 }
 
 impl Sink for Uploader<'_> {
@@ -295,9 +315,9 @@ impl Sink for Uploader<'_> {
         let (body, job) = (Bytes::from(body), [("job", state.job.clone())]);
         let reply = retrying(self.reporter, async || post(&self.server, &job, body.clone()).await).await?;
         state.counts.samples += samples;
-        for warning in reply["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            if self.warnings.insert(warning.to_owned()) {
-                self.reporter.note(&format!("warning: {}", one_line(warning, usize::MAX)));
+        for warning in warnings(&reply) {
+            if self.warnings.insert(warning.clone()) {
+                self.reporter.note(&format!("warning: {warning}"));
             }
         }
         Ok(())

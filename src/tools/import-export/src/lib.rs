@@ -1,13 +1,16 @@
-//! Moving history into and out of a cluster, and comparing two servers: `koios import`, `export` and `compare`.
+//! Moving history into and out of a cluster, and comparing two servers: `koios import`, `export`, `backup`, `restore` and
+//! `compare`.
 //!
 //! Samples come from files (`lines`, `text`) or from a running server (`source`). `selection` chooses and
 //! renames their series, and `sorter` brings them into order with bounded memory. `copy` reads a server one time window
 //! after another. The series go to a node (`import`) or into text (`export`, `openmetrics`), and `checkpoint` remembers
 //! how far they have come. `skipped` lists what they cannot take. `compare` shares only `lines` and `server` with these.
+//! `backup` moves whole blocks.
 //!
 //! Has no flags and prints nothing. Invariants: memory does not grow with the size of the input. A checkpoint never names
 //! a time before which a sample is missing.
 
+pub mod backup;
 mod checkpoint;
 pub mod compare;
 mod copy;

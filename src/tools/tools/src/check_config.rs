@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use koios_bucket_compaction::series_retention::retention_rules;
+use koios_bucket_compaction::retention_list::retention_rules;
 use koios_config::{Config, expand_globs};
 use koios_http_client::HttpClient;
 use koios_scrape::target::ADDRESS;
@@ -120,8 +120,14 @@ pub fn named_files(config: &Config) -> (Vec<String>, Vec<String>) {
         }
     }
     if let Some(access) = config.koios.security.access.clone() {
-        faults
-            .extend(koios_auth::AccessPolicy::new(access, &koios_model::SystemClock::shared()).check_files());
+        faults.extend(
+            koios_auth::AccessPolicy::new(
+                access,
+                config.external_labels().clone(),
+                &koios_model::SystemClock::shared(),
+            )
+            .check_files(),
+        );
     }
     (found, faults)
 }

@@ -54,6 +54,16 @@ pub enum Command {
     ///
     /// With --output, the same command goes on after an interruption.
     Export(crate::transfer::ExportArgs),
+    /// Back up all data of a running cluster to a directory or a bucket.
+    ///
+    /// Only new blocks are copied, and each is verified. The same command goes on after an interruption. The exit status
+    /// is 3 if some data is missing. The nodes need --web.enable-admin-api.
+    Backup(crate::transfer::BackupArgs),
+    /// Bring the samples of a backup into a running cluster.
+    ///
+    /// It also reads a copy of a bucket, or a snapshot. Nothing in the cluster is removed. The same command goes on after
+    /// an interruption. The exit status is 3 if some data is missing. The node needs --web.enable-admin-api.
+    Restore(crate::transfer::RestoreArgs),
     /// Ask two servers the same queries and list the differences.
     ///
     /// The exit status is 0 if all answers are equal, 1 if some differ, and 2 if not all could be compared.
@@ -213,12 +223,16 @@ pub enum ClusterCommand {
     ///
     /// It shows their cost and the relabel rule that drops them.
     UnusedMetrics(crate::reports::unused_metrics::UnusedMetricsArgs),
-    /// Show what a retention by series would save.
+    /// Show what a retention would save.
     ///
     /// It also lists the rules and dashboards that read further back.
     RetentionPreview(crate::reports::retention_preview::RetentionPreviewArgs),
     /// Rename stored series or change their labels. Dry run by default.
     Rewrite(crate::reports::rewrite::ClusterRewriteArgs),
+    /// Take back a deletion, a rewrite or a shorter retention.
+    ///
+    /// That is possible for a day. Put the earlier retention back first. The nodes need --web.enable-admin-api.
+    Undo(crate::reports::undo::UndoArgs),
 }
 
 #[derive(Debug, Subcommand)]

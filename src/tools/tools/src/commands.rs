@@ -63,6 +63,8 @@ fn dispatch(command: Command, program: &Program<'_>) -> ExitCode {
         Command::Rules { what, client } => run_async(rule_backfill::run(what, &client)),
         Command::Import(args) => run_with_code(args.run()),
         Command::Export(args) => run_with_code(args.run()),
+        Command::Backup(args) => run_with_code(args.run()),
+        Command::Restore(args) => run_with_code(args.run()),
         Command::Compare(args) => args.run(),
         Command::Tsdb { what } => exit_code(tsdb::run(what).map(|()| true)),
         Command::Bucket { what } => exit_code(bucket::run(what).map(|()| true)),
@@ -126,6 +128,7 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> 
         ClusterCommand::UnusedMetrics(args) => return args.run(client).await.map(|()| true),
         ClusterCommand::RetentionPreview(args) => return args.run(client).await.map(|()| true),
         ClusterCommand::Rewrite(args) => return args.run(client).await,
+        ClusterCommand::Undo(args) => return args.run(client).await,
         ClusterCommand::SafeToStop(args) => return safe_to_stop::run(&args, client).await,
         ClusterCommand::Status { url, watch, node, time } => {
             let params = Vec::from_iter(

@@ -33,7 +33,7 @@ const OTHER_FLAGS: &str = "General flags";
 /// The lines of commands in `-h`. Commands that are not named here stand in the last one.
 const COMMAND_GROUPS: &[(&str, &str)] = &[
     ("Try and diagnose", "demo doctor debug bench"),
-    ("Use a cluster", "query cluster rules unused-metrics import export compare"),
+    ("Use a cluster", "query cluster rules unused-metrics import export backup restore compare"),
     ("Check files", "check test promql"),
     ("Work on files", "tsdb bucket certs"),
     ("Other", ""),

@@ -1,5 +1,6 @@
 //! The flags and the output of `koios import`, `export` and `compare`. `koios_import_export` does their work.
 
+mod backup;
 mod compare;
 
 use std::cell::RefCell;
@@ -14,6 +15,7 @@ use koios_import_export::{GivenTime, Reporter, Selection, ServerAddress, Skipped
 use koios_model::Labels;
 use koios_model::format::counted;
 
+pub use self::backup::{BackupArgs, RestoreArgs};
 pub use self::compare::CompareArgs;
 use crate::ToolResult;
 use crate::client::{ClientArgs, has_port, node_url, read_config};

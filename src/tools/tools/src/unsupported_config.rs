@@ -28,6 +28,7 @@ pub fn unsupported_settings(config: &Config) -> Vec<String> {
     notes
         .chain(of_jobs)
         .chain(switched_off(config, false))
+        .chain(koios_bucket_compaction::retention_list::entry_warnings(config))
         .chain(config.renamed_keys().iter().cloned())
         .collect()
 }

@@ -1,12 +1,15 @@
 //! The node's side of `koios import`: stores a part, and says what will become of its samples.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use koios_block_copies::second_copies::receivers;
 use koios_bucket_compaction::policy::{compaction_policy, local_policy};
+use koios_bucket_compaction::series_retention::SeriesRetention;
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::disk_usage::{dir_bytes, file_system_bytes};
 use koios_compact::retention::Retention;
+use koios_compact::series_changes::RetentionPlan;
 use koios_config::Config;
 use koios_heads::write_limits;
 use koios_model::duration::format_duration;
@@ -18,8 +21,7 @@ use koios_remote_api::import::{
 };
 use koios_remote_api::read::checked_chunks::count_samples;
 use koios_remote_api::{SampleAccount, WriteLimits};
-use koios_store::block_import::cluster_labels;
-use koios_tenant::{TenantRetention, TenantScope};
+use koios_tenant::TenantScope;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
@@ -52,9 +54,10 @@ impl HasErrorCode for HistoryImportError {
 pub struct HistoryImport {
     importer: SeriesImporter,
     limits: WriteLimits,
-    /// How the bucket is compacted, and which retentions it has besides `retention`.
+    /// How the bucket is compacted.
     policy: CompactionPolicy,
-    /// Retention of the node's own bucket.
+    by_time: Arc<SeriesRetention>,
+    /// Has the limit of size of the node's own bucket.
     retention: Reloadable<Retention>,
     account: SampleAccount,
     recent_parts: Mutex<VecDeque<u128>>,
@@ -66,7 +69,7 @@ impl HistoryImport {
         importer: SeriesImporter,
         config: &Config,
         retention: Reloadable<Retention>,
-        tenant_retention: TenantRetention,
+        by_time: Arc<SeriesRetention>,
         account: SampleAccount,
     ) -> Self {
         let policy = if importer.storage.own_bucket {
@@ -75,14 +78,7 @@ impl HistoryImport {
             compaction_policy(config).unwrap_or_default()
         };
         let limits = write_limits(&config.koios.receive);
-        Self {
-            importer,
-            limits,
-            policy: CompactionPolicy { tenant_retention, ..policy },
-            retention,
-            account,
-            recent_parts: Mutex::default(),
-        }
+        Self { importer, limits, policy, by_time, retention, account, recent_parts: Mutex::default() }
     }
 
     /// Stores the series of the request. Returns `data` and `warnings` of the response.
@@ -155,33 +151,42 @@ impl HistoryImport {
 
     /// One sentence for each retention by time that has ended for a sample of the time `t`.
     fn age_warnings(&self, tenant: Option<&str>, t: i64) -> Vec<String> {
-        let storage = &self.importer.storage;
-        let age_ms = storage.clock.now_ms().saturating_sub(t);
-        if let Some(expired) = storage.view().status().expired.get() {
-            let rules = expired.plan.rules_for(&cluster_labels(storage.own_blocks(), tenant));
-            let warning = "the retention will delete the oldest imported samples of some series, unless an entry of \
-                retention_by_series in koios.compact keeps them long enough";
-            return Vec::from_iter(rules.iter().any(|(_, ms)| ms[0] < age_ms).then(|| warning.to_owned()));
-        }
-        let local_ms = if storage.own_bucket { self.retention.get().time_ms } else { 0 };
-        let [raw_ms, ..] = *self.policy.retention_for(&cluster_labels(storage.own_blocks(), tenant));
-        let limits = [
-            (local_ms, "samples", "--storage.tsdb.retention.time"),
-            (raw_ms, "raw samples", "retention_raw in koios.compact"),
-        ];
-        let ended = limits.into_iter().filter(|(keep_ms, ..)| (1..age_ms).contains(keep_ms));
-        let mut warnings = Vec::from_iter(ended.map(|(keep_ms, what, setting)| {
+        let (plan, age_ms) = (self.by_time.plan(), self.importer.storage.clock.now_ms().saturating_sub(t));
+        let parts = if plan.rules.is_empty() {
+            let none =
+                RetentionPlan { external_labels: plan.external_labels.clone(), ..RetentionPlan::default() };
+            vec![
+                (
+                    RetentionPlan { local_ms: plan.local_ms, ..none.clone() },
+                    "samples",
+                    "--storage.tsdb.retention.time on all nodes",
+                ),
+                (
+                    RetentionPlan { of_blocks: plan.of_blocks.clone(), ..none.clone() },
+                    "raw samples",
+                    "retention_raw in koios.compact on all nodes",
+                ),
+                (
+                    RetentionPlan { tenants: plan.tenants.clone(), ..none },
+                    "samples",
+                    "the retention of the tenant in its limits",
+                ),
+            ]
+        } else {
+            vec![(
+                (*plan).clone(),
+                "samples of some series",
+                "their entry of retention_by_series in koios.compact on all nodes",
+            )]
+        };
+        let limits = parts.into_iter().map(|(part, what, setting)| (part.shortest_ms(tenant), what, setting));
+        Vec::from_iter(limits.filter(|(keep_ms, ..)| *keep_ms < age_ms).map(|(keep_ms, what, setting)| {
             let keep = format_duration(keep_ms);
             format!(
-                "the retention will delete the imported {what} that are older than {keep}. To keep them, raise \
-                 {setting} on all nodes and import again"
+                "the retention will delete the imported {what} that are older than {keep}. To keep them, raise {setting} and \
+                 import again"
             )
-        }));
-        let of_tenant = "the retention of the tenant will delete the oldest imported samples. To keep them, raise it \
-            in the limits of the tenant and import again";
-        warnings
-            .extend(self.policy.tenant_retention.has_expired(tenant, age_ms).then(|| of_tenant.to_owned()));
-        warnings
+        }))
     }
 
     async fn size_warning(&self) -> Result<Option<String>, StorageError> {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use koios_block::{BlockEntry, BlockMeta, list_blocks};
+use koios_bucket_compaction::local_bucket::DOWNSAMPLED_FOLDER;
 use koios_cluster::join::identity::replace_file;
 use koios_model::BlockId;
 use koios_node_storage::StorageError;
@@ -81,6 +82,10 @@ impl ImportedBlocks {
         let is_new =
             |sources: Vec<BlockId>| sources.is_empty() || sources.iter().any(|s| !self.ids.contains(s));
         let mut blocks = list_blocks(&self.root)?;
+        let downsampled = self.root.join(DOWNSAMPLED_FOLDER);
+        if downsampled.is_dir() {
+            blocks.extend(list_blocks(&downsampled)?);
+        }
         blocks.retain(|block| !self.ids.contains(&block.id) && is_new(sources(block)));
         Ok(blocks)
     }

@@ -126,7 +126,7 @@ impl WalRecovery {
         if decisions::commit_recovered_blocks(bucket, log, &mine).await? != mine {
             // Blocks without a `meta.json` are never visible.
             for (_, id, _) in &made {
-                block_transfer::delete_block(bucket, *id).await?;
+                koios_store::block_import::publish::discard_upload(bucket, *id).await?;
             }
             return Ok(RecoveryOutcome::ByAnother);
         }

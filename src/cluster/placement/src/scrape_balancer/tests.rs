@@ -51,7 +51,10 @@ impl Cluster {
     }
 
     fn targets(&self) -> Vec<HandoverTarget> {
-        self.rates.keys().map(|key| HandoverTarget { key: *key, interval_ms: 15_000 }).collect()
+        self.rates
+            .keys()
+            .map(|key| HandoverTarget { key: *key, interval_ms: 15_000, is_of_new_version: false })
+            .collect()
     }
 
     /// Simulates one second: every node updates its view, scrapes and offers slots.

@@ -29,7 +29,7 @@ fn knowing(view: ClusterView, key: u64, knowing: &[&str]) -> ClusterView {
 }
 
 fn target(key: u64) -> [HandoverTarget; 1] {
-    [HandoverTarget { key, interval_ms: 15_000 }]
+    [HandoverTarget { key, interval_ms: 15_000, is_of_new_version: false }]
 }
 
 /// Hash of a target whose slot 0 moves from a to b when b joins.

@@ -40,10 +40,10 @@ impl TargetNodes {
         replicas: u8,
         moves: &SlotAssignments,
     ) -> Self {
-        let HandoverTarget { key, interval_ms } = target;
+        let key = target.key;
         let knows = |member: &Member| match (member.name == view.me, is_known_here) {
             (true, _) => is_known_here,
-            (false, true) => view.known.may_own_soon(&member.name, key, interval_ms),
+            (false, true) => target.may_be_owned_by(&member.name, view),
             (false, false) => view.known.has(&member.name, key),
         };
         let scrapes = |m: &&Arc<Member>| m.record.state == NodeState::Ready && m.record.roles.has("scrape");

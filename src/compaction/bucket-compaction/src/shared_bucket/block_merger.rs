@@ -27,6 +27,8 @@ use crate::group_worker::{StepOutput, WorkStopped, WriteBlocks};
 /// Shared by all runs on a bucket.
 #[derive(Clone)]
 pub struct WorkerContext {
+    /// Keeps blocks for an undo; `None` outside a node.
+    pub removed: Option<Arc<koios_node_storage::removed_blocks::RemovedBlocks>>,
     /// The bucket that all nodes compact together.
     pub bucket: Bucket,
     /// Source of the current time.

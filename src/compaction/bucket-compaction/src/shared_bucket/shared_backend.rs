@@ -5,6 +5,7 @@
 //! decide what to compact.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use koios_block::BlockMeta;
@@ -13,8 +14,9 @@ use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_model::timestamp::rfc3339;
 use koios_model::{BlockId, Clock, ErrorCode, HasErrorCode, Labels, RequestMemory, failpoint};
 use koios_node_storage::StorageError;
+use koios_node_storage::removed_blocks::RemovedBlocks;
 use koios_objstore::Bucket;
-use koios_objstore::block_transfer::{delete_block, upload_data};
+use koios_objstore::block_transfer::upload_data;
 use koios_store::READ_WINDOWS_BYTES;
 use koios_store::block_import::publish::{BlockOrigin, PublishOutcome, commit_block, write_meta};
 use koios_store::block_visibility::TOMBSTONES;
@@ -25,6 +27,7 @@ use super::leases::LeaseGuard;
 use super::publish::complete_publish;
 use super::released_deletions::list_due;
 use crate::group_worker::{CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkStopped};
+use crate::removal_gate::discard_output;
 use crate::work_report::WorkReport;
 
 /// A run on one group of a shared bucket.
@@ -129,6 +132,10 @@ impl CompactionBackend for SharedBackend {
         &self.context.memory
     }
 
+    fn removed(&self) -> Option<&Arc<RemovedBlocks>> {
+        self.context.removed.as_ref()
+    }
+
     fn check(&self) -> Result<(), WorkStopped> {
         match (self.context.stop.load(Ordering::Relaxed), self.guard.is_valid()) {
             (true, _) => Err(WorkStopped::Stopped),
@@ -185,7 +192,7 @@ impl CompactionBackend for SharedBackend {
             && commit_block(bucket, &meta, &self.origin).await? == PublishOutcome::Published
             && self.are_sources_unchanged().await?;
         if !is_valid {
-            delete_block(bucket, meta.ulid).await?;
+            discard_output(bucket, meta.ulid).await?;
             return Ok(None);
         }
         write_meta(bucket, meta.ulid, &meta.to_json()).await?;
@@ -206,11 +213,7 @@ impl CompactionBackend for SharedBackend {
             _ => true,
         };
         // The next attempt uses other source blocks.
-        delete_block(&self.context.bucket, self.begun).await?;
+        discard_output(&self.context.bucket, self.begun).await?;
         Ok(is_of_data)
-    }
-
-    async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {
-        delete_block(&self.context.bucket, block).await.map_err(Into::into)
     }
 }

@@ -4,6 +4,7 @@
 //! instead of being written again. So the `planner` finds what is left from the bucket alone, after any crash.
 //! `docs/internals/decisions/series-retention.md` gives the reasons.
 
+mod downsampled;
 mod planner;
 mod retention;
 mod rewrite;
@@ -12,14 +13,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use koios_block::{BlockMeta, BlockMetaExtras};
-use koios_model::{Matcher, Reloadable};
-use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
+use koios_model::{Labels, Matcher, Reloadable};
+use koios_tenant::{BLOCK_LABEL, STORED_LABEL, with_external_labels};
 use serde::{Deserialize, Serialize};
 
+pub use downsampled::DownsampledSources;
 pub use planner::{SeriesPlanner, lacks_samples};
-pub(crate) use retention::level_of;
-pub use retention::{BlockExpiry, RetentionPlan, RetentionRule, has_expired_samples};
-pub use rewrite::{ChangedSeries, SeriesChange, SeriesRewrite};
+pub use retention::{BlockExpiry, RetentionPlan, RetentionRule, has_expired_samples, level_of};
+pub use rewrite::{ChangedSeries, LaterChanges, SeriesChange, SeriesRewrite};
 
 /// Key of `AppliedChanges` in the `thanos` section. It is no extension, because merges drop all of those if one differs.
 const RECORD: &str = "koios_applied";
@@ -114,8 +115,21 @@ impl AppliedChanges {
     }
 }
 
-/// The matchers that are left for the series of a block; `None` if its external labels rule them out. As in queries, the
-/// series of Koios do not have those labels.
+/// The external labels that the cluster had when it wrote a block. Empty for a block of another producer.
+fn labels_of_cluster(meta: &BlockMeta) -> Labels {
+    let labels = meta.thanos.iter().filter(|_| meta.is_from_koios()).flat_map(|thanos| &thanos.labels);
+    Labels::from_pairs(labels.filter(|(name, _)| ![meta.slot_label(), BLOCK_LABEL].contains(&name.as_str())))
+}
+
+/// The selectors for the stored series of a block that match one of `sets` with the external labels of that block.
+pub fn selectors_in_block(meta: &BlockMeta, sets: &[Vec<Matcher>]) -> Vec<Vec<Matcher>> {
+    let external = labels_of_cluster(meta);
+    let inner = sets.iter().filter_map(|set| inner_matchers(meta, set));
+    inner.flat_map(|set| with_external_labels(&set, &external)).collect()
+}
+
+/// The matchers that are left for the series of a block; `None` if its tenant or the external labels of another producer
+/// rule them out.
 fn inner_matchers(meta: &BlockMeta, matchers: &[Matcher]) -> Option<Vec<Matcher>> {
     let external = |name: &str| meta.thanos.as_ref()?.labels.get(name);
     let mut inner = Vec::new();

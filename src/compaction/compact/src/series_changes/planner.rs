@@ -11,7 +11,7 @@ use koios_block::BlockMeta;
 use koios_model::BlockId;
 
 use super::retention::{COARSEST, level_of};
-use super::{AppliedChanges, BlockExpiry, RetentionPlan, SeriesMarks, SeriesRewrite};
+use super::{AppliedChanges, BlockExpiry, DownsampledSources, RetentionPlan, SeriesMarks, SeriesRewrite};
 use crate::bucket_plan::{BlockState, CompactionPolicy, CompactionStep, MarkReason};
 use crate::compaction_plan::{MergePlan, plan_group};
 use crate::merge::merged_meta;
@@ -21,9 +21,6 @@ const DAY_MS: i64 = 86_400_000;
 /// A block is usually merged before it is this many times as old as it is long. It needs no pass of its own until then.
 const MERGE_WAIT_FACTOR: i64 = 6;
 
-/// A level of resolution, a part, and a source block.
-type DownsampledSource = (usize, Option<(u64, u64)>, BlockId);
-
 /// Answers for one state of a bucket.
 pub struct SeriesPlanner<'a> {
     policy: &'a CompactionPolicy,
@@ -32,7 +29,7 @@ pub struct SeriesPlanner<'a> {
     now_ms: i64,
     plans: Vec<Arc<RetentionPlan>>,
     rewrites: Vec<Arc<SeriesRewrite>>,
-    downsampled: BTreeSet<DownsampledSource>,
+    downsampled: DownsampledSources,
 }
 
 /// Whether samples may have been removed from a block that a coarser resolution keeps.
@@ -49,9 +46,7 @@ impl<'a> SeriesPlanner<'a> {
         now_ms: i64,
     ) -> Self {
         let sound = blocks.values().filter(|s| s.deletion_ms.is_none() && s.is_sound(failed));
-        let coarse = sound.map(|s| &s.meta).filter(|m| m.resolution() > 0);
-        let downsampled =
-            coarse.flat_map(|m| m.compaction.sources.iter().map(|id| (level_of(m), m.part(), *id))).collect();
+        let downsampled = DownsampledSources::of(sound.map(|s| &*s.meta));
         Self {
             policy,
             blocks,
@@ -68,10 +63,6 @@ impl<'a> SeriesPlanner<'a> {
         !self.plans.is_empty()
     }
 
-    fn is_downsampled(&self, meta: &BlockMeta, level: usize) -> bool {
-        meta.compaction.sources.iter().all(|id| self.downsampled.contains(&(level, meta.part(), *id)))
-    }
-
     /// Whether no sound block has its samples at a coarser resolution, and damage may be the cause: in the block, in its
     /// downsampled one, or in a neighbour without which it stays too short.
     pub(crate) fn has_failed_downsampling(&self, state: &BlockState) -> bool {
@@ -85,7 +76,7 @@ impl<'a> SeriesPlanner<'a> {
         };
         // Downsampling may be left to another program or command.
         (policy.downsample || self.blocks.values().any(|other| other.meta.resolution() > 0))
-            && !(level + 1..=COARSEST).any(|coarser| self.is_downsampled(meta, coarser))
+            && !(level + 1..=COARSEST).any(|coarser| self.downsampled.has(meta, coarser))
             && self.blocks.values().any(|other| !other.is_sound(self.failed) && is_near(&other.meta))
     }
 
@@ -96,8 +87,8 @@ impl<'a> SeriesPlanner<'a> {
             return None;
         }
         // A no-downsample mark is not enough, because a failure sets one too.
-        let is_enough = |level: &usize| !self.policy.downsample || self.is_downsampled(meta, level + 1);
-        let level = (level_of(meta)..COARSEST).find(is_enough).unwrap_or(COARSEST);
+        let level =
+            if self.policy.downsample { self.downsampled.retention_level(meta) } else { level_of(meta) };
         Some(BlockExpiry::new(&self.plans, meta, level, hold.limit_time(self.now_ms)))
     }
 
@@ -198,7 +189,8 @@ impl<'a> SeriesPlanner<'a> {
     /// Whether a block is `span_ms` long, or queries already need its next resolution.
     pub(crate) fn is_ready_for_downsampling(&self, state: &BlockState, span_ms: i64) -> bool {
         let meta = &state.meta;
-        let is_needed = |plan| BlockExpiry::hidden(plan, meta, self.now_ms).coarser_until.is_some();
+        let is_needed =
+            |plan| BlockExpiry::hidden(plan, meta, level_of(meta), self.now_ms).coarser_until.is_some();
         (meta.max_time - meta.min_time >= span_ms || self.plans.first().is_some_and(is_needed))
             && !lacks_samples(meta)
             && !self.awaits_rewrite(state)
@@ -215,7 +207,7 @@ impl<'a> SeriesPlanner<'a> {
             plan_group(group, ranges, &|m| is_left(m) || lacking.contains(&m.ulid)).or_else(|| {
                 lacking.first()?;
                 let is_done =
-                    |m: &BlockMeta| lacking.contains(&m.ulid) || self.is_downsampled(m, level_of(m) + 1);
+                    |m: &BlockMeta| lacking.contains(&m.ulid) || self.downsampled.has(m, level_of(m) + 1);
                 plan_group(group, ranges, &|m| is_left(m) || !is_done(m))
             })
         };

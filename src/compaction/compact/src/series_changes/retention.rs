@@ -1,4 +1,4 @@
-//! Which samples of a block have expired under a retention with selectors.
+//! What the retentions by time keep: of a series, and of a block.
 //!
 //! Samples expire by whole hours, so that no downsampled window is divided, and cached results stay valid in between.
 
@@ -8,9 +8,9 @@ use std::sync::Arc;
 use koios_block::{Block, BlockMeta, SequentialReader, SeriesExpiry};
 use koios_chunk::replicas::{FIVE_MINUTES, HOUR, window_start};
 use koios_model::{Labels, Matcher, cooperative};
-use koios_tenant::{BLOCK_LABEL, TenantRetention};
+use koios_tenant::{BLOCK_LABEL, TenantRetention, with_external_labels};
 
-use super::{AppliedChanges, inner_matchers};
+use super::{AppliedChanges, inner_matchers, labels_of_cluster};
 use crate::series_iterator::READ_BYTES_MAX;
 use crate::{CompactError, MergeOptions};
 
@@ -39,6 +39,8 @@ pub struct RetentionPlan {
     pub of_blocks: Vec<(Vec<Matcher>, [i64; 3])>,
     /// Also limits the rules that do not name the tenant.
     pub tenants: TenantRetention,
+    /// The external labels of the cluster. `None` for a retention of version 0.3.0 or earlier, whose rules saw none.
+    pub external_labels: Option<Labels>,
 }
 
 fn unlimited(ms: i64) -> i64 {
@@ -46,7 +48,7 @@ fn unlimited(ms: i64) -> i64 {
 }
 
 /// Position of a block's resolution in a list of retentions.
-pub(crate) fn level_of(meta: &BlockMeta) -> usize {
+pub fn level_of(meta: &BlockMeta) -> usize {
     usize::from(meta.resolution() > 0) + usize::from(meta.resolution() > FIVE_MINUTES)
 }
 
@@ -71,6 +73,58 @@ impl RetentionPlan {
             self.of_blocks.iter().find(|(set, _)| set.iter().all(matches)).map_or([0; 3], |(_, ms)| *ms);
         rules.chain([(&[][..], limited(others, limit_ms.min(unlimited(self.local_ms))))]).collect()
     }
+
+    /// The same for the blocks that the cluster writes for a tenant today.
+    pub fn rules_of_tenant(&self, tenant: Option<&str>) -> Vec<(&[Matcher], [i64; 3])> {
+        let labels = self.external_labels.iter().flatten().chain(tenant.map(|name| (BLOCK_LABEL, name)));
+        self.rules_for(&labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// Whether a series, as queries show it, satisfies the matchers of a rule.
+    pub fn selects(&self, matchers: &[Matcher], series: &Labels) -> bool {
+        let value = |name| series.get(name).or_else(|| self.external_labels.as_ref()?.get(name));
+        matchers.iter().all(|m| m.matches(value(&m.name).unwrap_or_default()))
+    }
+
+    /// The retentions of each series of a tenant.
+    pub fn of_series(&self, tenant: Option<&str>) -> impl Fn(&Labels) -> [i64; 3] + use<'_> {
+        let rules = self.rules_of_tenant(tenant);
+        move |series| {
+            rules.iter().find(|(set, _)| self.selects(set, series)).map_or([i64::MAX; 3], |(_, ms)| *ms)
+        }
+    }
+
+    /// The shortest retention of any raw sample of a tenant, milliseconds; `i64::MAX` for no limit.
+    pub fn shortest_ms(&self, tenant: Option<&str>) -> i64 {
+        self.rules_of_tenant(tenant).iter().map(|(_, ms)| ms[0]).min().unwrap_or(i64::MAX)
+    }
+
+    /// Whether no series of a block is kept, at any resolution.
+    pub fn keeps_nothing_of(self: &Arc<Self>, meta: &BlockMeta, now_ms: i64) -> bool {
+        let expiry = BlockExpiry::new(std::slice::from_ref(self), meta, COARSEST, now_ms).series;
+        expiry.is_some_and(|expiry| expiry.earliest() >= meta.max_time)
+    }
+
+    /// Whether the `next` plan may end samples of a block that this one keeps.
+    pub fn keeps_more_than(self: &Arc<Self>, next: &Arc<Self>, meta: &BlockMeta, now_ms: i64) -> bool {
+        let expiry = |plan| BlockExpiry::new(std::slice::from_ref(plan), meta, level_of(meta), now_ms).series;
+        let (Some(own), Some(next)) = (expiry(self), expiry(next)) else { return expiry(next).is_some() };
+        let pairs = || own.0.iter().flatten().zip(next.0.iter().flatten());
+        if pairs().all(|(own, next)| own.0 == next.0) {
+            pairs().any(|(own, next)| own.1 < next.1)
+        } else {
+            own.earliest() < next.latest()
+        }
+    }
+
+    /// The external labels with which the rules see the stored series of a block. If those of the cluster have changed, a
+    /// sample stays while either keep it, so that one wrong file ends no history.
+    fn external_labels_of(&self, meta: &BlockMeta) -> Vec<Labels> {
+        let today = self.external_labels.clone().filter(|_| meta.is_from_koios());
+        let mut all = today.map_or(vec![Labels::empty()], |today| vec![labels_of_cluster(meta), today]);
+        all.dedup();
+        all
+    }
 }
 
 /// What has expired of one block.
@@ -85,9 +139,9 @@ pub struct BlockExpiry {
 }
 
 impl BlockExpiry {
-    /// What queries do not show of a block.
-    pub fn hidden(plan: &Arc<RetentionPlan>, meta: &BlockMeta, now_ms: i64) -> Self {
-        let mut hidden = Self::new(std::slice::from_ref(plan), meta, level_of(meta), now_ms);
+    /// What queries do not show of a block, to which the retention of the resolution with the position `level` applies.
+    pub fn hidden(plan: &Arc<RetentionPlan>, meta: &BlockMeta, level: usize, now_ms: i64) -> Self {
+        let mut hidden = Self::new(std::slice::from_ref(plan), meta, level, now_ms);
         let is_final = |all: &SeriesExpiry| {
             all.0.iter().flatten().all(|rule| [meta.min_time, meta.max_time].contains(&rule.1))
         };
@@ -103,10 +157,15 @@ impl BlockExpiry {
         };
         let (labels, mut lists, mut stages, mut coarser_until) =
             (meta.external_labels(), Vec::new(), BTreeSet::new(), None);
-        for plan in plans {
+        let views =
+            plans.iter().flat_map(|plan| plan.external_labels_of(meta).into_iter().map(move |e| (plan, e)));
+        for (plan, external) in views {
             let (mut list, mut stage) = (Vec::new(), String::new());
-            for (matchers, retention_ms) in plan.rules_for(&labels) {
-                let Some(inner) = inner_matchers(meta, matchers) else { continue };
+            let rules = plan.rules_for(&labels).into_iter().flat_map(|(matchers, retention_ms)| {
+                let sets = inner_matchers(meta, matchers).map(|set| with_external_labels(&set, &external));
+                sets.into_iter().flatten().map(move |set| (set, retention_ms))
+            });
+            for (inner, retention_ms) in rules {
                 let (from, matches_all) = (kept_from(retention_ms[level]), inner.is_empty());
                 coarser_until =
                     coarser_until.max(Some(from).filter(|from| *from > kept_from(retention_ms[COARSEST])));

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use koios_block::{
     Block, BlockError, BlockMeta, BlockWriter, CREATION_SUFFIX, ChunkRef, Interval, Tombstones,
@@ -13,8 +14,8 @@ use koios_block::{
 use koios_chunk::Chunk;
 use koios_config::{RelabelRule, relabel};
 use koios_model::{BlockId, Labels, Matcher};
-use koios_tenant::STORED_LABEL;
 use koios_tenant::names::stored_labels;
+use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 
 use super::{AppliedChanges, inner_matchers};
 use crate::bucket_plan::BlockState;
@@ -38,12 +39,34 @@ pub struct SeriesRewrite {
     pub selectors: Vec<Vec<Matcher>>,
     /// Other samples keep their labels.
     pub range: Interval,
-    /// They neither see nor change the tenant and the external labels.
+    /// They see the external labels, and change neither those nor the tenant.
     pub rules: Vec<RelabelRule>,
-    /// What is deleted afterwards. As in Thanos, no matcher matches a missing label.
-    pub deletions: Vec<(Vec<Matcher>, Interval)>,
+    /// Those of the cluster when it began.
+    pub external_labels: Labels,
+    /// What follows it.
+    pub later: LaterChanges,
     /// The blocks to change; `None` for all.
     pub blocks: Option<BTreeSet<BlockId>>,
+}
+
+/// The changes after a rewrite. A deletion may have come before the series had the labels that it names, so the rewrite
+/// carries it out.
+#[derive(Clone, Debug, Default)]
+pub struct LaterChanges {
+    /// What is deleted before the next rewrite.
+    pub deletions: Vec<(Vec<Matcher>, Interval)>,
+    /// The next rewrite.
+    pub rewrite: Option<Arc<SeriesRewrite>>,
+}
+
+fn selects(set: &[Matcher], labels: &Labels) -> bool {
+    set.iter().all(|m| m.matches(labels.value(&m.name)))
+}
+
+/// The times that both have.
+fn common(a: Interval, b: Interval) -> Option<Interval> {
+    Some(Interval { mint: a.mint.max(b.mint), maxt: a.maxt.min(b.maxt) })
+        .filter(|both| both.mint <= both.maxt)
 }
 
 /// What becomes of a series within the range of a rewrite.
@@ -66,19 +89,59 @@ impl SeriesRewrite {
             && !AppliedChanges::of(meta).rewrites.contains(&self.id)
     }
 
-    /// The change of a selected series with these chunks, if there is one.
-    pub fn change(&self, old: &Labels, refs: &[ChunkRef]) -> Option<SeriesChange> {
+    /// The new labels of a stored series in a block; `None` if it is dropped.
+    fn relabel(&self, old: &Labels, meta: &BlockMeta) -> Option<Labels> {
+        let of_producer = Labels::from_pairs(meta.external_labels()).without(&[BLOCK_LABEL]);
+        let external = if meta.is_from_koios() { &self.external_labels } else { &of_producer };
+        let new = Self::relabel_with(&self.rules, &old.without(&[STORED_LABEL]), external)?;
+        Some(stored_labels(new, old.get(STORED_LABEL)))
+    }
+
+    /// What rules make of a series, when they also see the `external` labels that it lacks. `None` if it is dropped.
+    pub fn relabel_with(rules: &[RelabelRule], old: &Labels, external: &Labels) -> Option<Labels> {
+        let added = external.filtered(|name| old.get(name).is_none());
+        let new = relabel::process(&Labels::from_pairs(old.iter().chain(&added)), rules)?;
+        Some(new.filtered(|name| new.get(name) != added.get(name))).filter(|new| !new.is_empty())
+    }
+
+    /// The times that later deletions take from a series to which this rewrite has given these labels.
+    fn deleted_later(&self, labels: &Labels, meta: &BlockMeta) -> Vec<Interval> {
+        let mut parts = vec![(labels.clone(), self.range)];
+        let mut deleted = Vec::new();
+        let mut later = &self.later;
+        let is_selected =
+            |set, labels: &Labels| inner_matchers(meta, set).is_some_and(|set| selects(&set, labels));
+        loop {
+            for (set, range) in &later.deletions {
+                let selected = parts.iter().filter(|(labels, _)| is_selected(set, labels));
+                deleted.extend(selected.filter_map(|(_, times)| common(*times, *range)));
+            }
+            let Some(next) = &later.rewrite else { return deleted };
+            for (labels, times) in std::mem::take(&mut parts) {
+                let moved = common(times, next.range)
+                    .filter(|_| next.selectors.iter().any(|set| is_selected(set, &labels)));
+                let Some(moved) = moved else {
+                    parts.push((labels, times));
+                    continue;
+                };
+                parts.extend(next.relabel(&labels, meta).map(|new| (new, moved)));
+                let before = (times.mint < moved.mint).then(|| Interval { maxt: moved.mint - 1, ..times });
+                let after = (moved.maxt < times.maxt).then(|| Interval { mint: moved.maxt + 1, ..times });
+                parts.extend(before.into_iter().chain(after).map(|rest| (labels.clone(), rest)));
+            }
+            later = &next.later;
+        }
+    }
+
+    /// The change of a selected series of a block with these chunks, if there is one.
+    pub fn change(&self, old: &Labels, refs: &[ChunkRef], meta: &BlockMeta) -> Option<SeriesChange> {
         refs.iter().find(|at| touches(&self.range, at))?;
-        let new = relabel::process(&old.without(&[STORED_LABEL]), &self.rules).filter(|new| !new.is_empty());
-        let labels = new.map(|new| stored_labels(new, old.get(STORED_LABEL)));
-        let matches = |m: &Matcher| {
-            labels.as_ref().and_then(|new| new.get(&m.name)).is_some_and(|value| m.matches(value))
-        };
-        let deletions = self
-            .deletions
-            .iter()
-            .filter(|(set, range)| set.iter().all(matches) && refs.iter().any(|at| touches(range, at)));
-        let deleted = Vec::from_iter(deletions.map(|(_, range)| *range));
+        let labels = self.relabel(old, meta);
+        // A deletion on a running cluster has found the series that keep their labels.
+        let needs_deletions = |new: &&Labels| *new != old || self.blocks.is_some();
+        let mut deleted =
+            labels.as_ref().filter(needs_deletions).map_or(Vec::new(), |new| self.deleted_later(new, meta));
+        deleted.retain(|range| refs.iter().any(|at| touches(range, at)));
         (labels.as_ref() != Some(old) || !deleted.is_empty()).then_some(SeriesChange { labels, deleted })
     }
 
@@ -105,8 +168,9 @@ impl SeriesRewrite {
             && let Some(one) = series.blocks_with_series().next()
         {
             let old = one.label_set().map_err(&of)?;
-            let is_selected = sets.iter().any(|set| set.iter().all(|m| m.matches(old.value(&m.name))));
-            let Some(change) = is_selected.then(|| self.change(&old, one.chunk_refs())).flatten() else {
+            let is_selected = sets.iter().any(|set| selects(set, &old));
+            let Some(change) = is_selected.then(|| self.change(&old, one.chunk_refs(), meta)).flatten()
+            else {
                 continue;
             };
             changed.moved.add(one.series(), self.range);

@@ -119,9 +119,15 @@ impl Session {
     }
 
     /// Reports the beginning of a window if the retention has deleted it: the retention reaches so far, and neither that time
-    /// nor the time before it has a sample.
+    /// nor the time before it has a sample. Under a retention by series, the samples of other series show nothing.
     async fn report_expired(&self, window: Window, stored: &StoredSeries, logs: &[NodeReply]) {
         let from = window.range.0;
+        if let Some(kept_ms) = self.cluster.shortest_series_retention_ms(self.queue.tenant.as_deref())
+            && let until = window.range.1.min(self.queue.clock.now_ms().saturating_sub(kept_ms))
+            && from <= until
+        {
+            return self.queue.report_gap(GapReason::Retention, (from, until));
+        }
         let first = stored.series.iter().flat_map(|series| &series.chunks).map(|chunk| chunk.min_time).min();
         let mut until = window.range.1.min(first.map_or(i64::MAX, |first| first.saturating_sub(1)));
         let age_ms = self.queue.clock.now_ms().saturating_sub(from);

@@ -122,6 +122,11 @@ pub trait Cluster: Send + Sync {
     /// Whether the retention of a tenant, or that of raw blocks, allows deleting samples of this age.
     fn is_past_retention(&self, tenant: Option<&str>, age_ms: i64) -> bool;
 
+    /// The shortest retention of a tenant in milliseconds, if its series have different ones.
+    fn shortest_series_retention_ms(&self, _tenant: Option<&str>) -> Option<i64> {
+        None
+    }
+
     /// Reads heads and blocks.
     async fn select(&self, select: StoredSelect<'_>) -> Result<StoredSeries, SelectError>;
 }

@@ -18,6 +18,9 @@ use super::successors::{TargetEnd, TargetMark, successions};
 const OWN_LEAD_MS: i64 = 1_000;
 /// Added after the start of a node, because its peers may need some seconds to reach it. Milliseconds.
 const START_LEAD_MS: i64 = 3_000;
+/// A node that stops waits this long before it ends series in advance, because a peer may just have taken its version.
+/// Milliseconds.
+const STOP_WAIT_MS: i64 = 1_500;
 /// How long the end of a former target is kept after its markers were due, milliseconds.
 const KEPT_MS: i64 = 5_000;
 /// For how long after its change a version may be waiting to take effect, milliseconds. A node may need that to start.
@@ -31,6 +34,8 @@ pub type JobMarks = BTreeMap<String, Arc<Vec<TargetMark>>>;
 pub struct JobChanges {
     /// Targets that were not scraped here yet, and new settings, begin after this time. Unix milliseconds.
     pub begins_ms: i64,
+    /// Whether peers may lack its targets, because they have not got this version yet.
+    pub is_new_version: bool,
     /// By key: the targets that give way.
     pub ends: BTreeMap<u64, TargetEnd>,
 }
@@ -226,7 +231,8 @@ impl OwnJobs {
         let begins = of_former.chain(in_force_ms).chain(self.resumed_ms.get(job).copied());
 
         let former = self.former.iter().filter(|former| former.job == job).map(|former| former.end);
-        let is_urgent = view.local_member().is_some_and(|me| is_stopping(me));
+        let is_urgent =
+            view.local_member().is_some_and(|me| is_stopping(me) && now_ms >= me.record.since + STOP_WAIT_MS);
         let mut ends = BTreeMap::new();
         for end in former.chain(self.replaced.get(job).into_iter().flat_map(|ends| ends.values().copied())) {
             ends.insert(end.target.key, TargetEnd { is_urgent, ..end });
@@ -243,7 +249,7 @@ impl OwnJobs {
         {
             ends.iter_mut().for_each(|(key, end)| end.marks_stale &= !view.known.has(&other.name, *key));
         }
-        JobChanges { begins_ms: begins.max().unwrap_or(0), ends }
+        JobChanges { begins_ms: begins.max().unwrap_or(0), is_new_version: in_force_ms.is_some(), ends }
     }
 
     /// The number of targets of a job that give way to those of peers.

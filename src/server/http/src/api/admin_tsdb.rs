@@ -3,8 +3,10 @@
 //! Every node of the cluster deletes and cleans. If a node fails, the error names it.
 //! A snapshot contains only the data of the node that received the request.
 
+pub mod backup;
 pub mod import;
 pub mod rewrite;
+pub mod undo;
 
 use std::time::Duration;
 

@@ -5,7 +5,6 @@
 //! with one byte and a bit in memory for each. The postings are collected in runs of `RUN_BYTES` (`spool`).
 //!
 //! Memory: one run, and a byte per symbol. Additional disk space: the symbols, the postings, and the postings table.
-//! Symbols that no series has do no harm.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +14,7 @@ use koios_model::Labels;
 
 use super::spool::{ALL_SERIES, Label, PostingsSpool, Spool};
 use super::tables::Symbols;
+use super::used_symbols::{SymbolSet, keep_only};
 use super::writer::{IndexFile, encode_chunks, in_order, out_of_order};
 use super::{ChunkRef, HEADER_BYTES, INDEX_FILE, MAGIC, SERIES_ALIGN, Toc, VERSION};
 use crate::crc::crc32c;
@@ -38,7 +38,8 @@ pub struct MergeIndexWriter {
     pub(crate) series_start: u64,
     symbols: Arc<Symbols>,
     postings: PostingsSpool,
-    values: SymbolSet,
+    /// The symbols that are names or values of labels.
+    used: SymbolSet,
     /// Labels of the last series. `None` before the first series.
     last: Option<Vec<Label>>,
     entry: Vec<u8>,
@@ -80,7 +81,7 @@ impl MergeIndexWriter {
             out,
             symbols,
             postings: PostingsSpool::new(dir, RUN_BYTES),
-            values: SymbolSet::default(),
+            used: SymbolSet::default(),
             last: None,
             entry: Vec::new(),
             scratch: Vec::new(),
@@ -117,7 +118,8 @@ impl MergeIndexWriter {
             put_uvarint(&mut self.entry, u64::from(name));
             put_uvarint(&mut self.entry, u64::from(value));
             self.postings.push((name, value), number)?;
-            self.values.add(value);
+            self.used.add(name);
+            self.used.add(value);
         }
         self.entry.extend_from_slice(chunks);
         // The length precedes the entry in the file, but is known only now.
@@ -158,7 +160,16 @@ impl MergeIndexWriter {
     /// for each label of each series, and for each value a list and a table entry.
     pub fn bytes(&self) -> u64 {
         let text = self.symbols.bytes.len() as u64 / u64::from(self.symbols.count);
-        self.out.at + self.postings.entries * 4 + self.values.count * (LIST_BYTES + text * 2)
+        self.out.at + self.postings.entries * 4 + self.used.count * (LIST_BYTES + text * 2)
+    }
+
+    /// As `finish`, but leaves out the symbols that no series has. Also returns the size of the largest series entry.
+    pub(crate) fn finish_with_used_symbols(mut self) -> Result<(u64, u64), BlockError> {
+        let used = std::mem::take(&mut self.used);
+        let has_unused = used.count + 1 < u64::from(self.symbols.count);
+        let (dir, series_max) = (self.dir.clone(), self.series_max);
+        let bytes = self.finish()?;
+        if has_unused { keep_only(&used, &dir) } else { Ok((bytes, series_max)) }
     }
 
     /// Writes the rest of the file, syncs it, and returns its size.
@@ -203,24 +214,6 @@ fn spool_symbols<'a>(
     }
     let bytes = spool.finish()?;
     Symbols::scan(&bytes, BlockDecoder::new(&bytes, SYMBOLS_SPOOL, 0)?, count)
-}
-
-/// The set of symbols that are label values. A value of several labels counts once.
-#[derive(Default)]
-struct SymbolSet {
-    bits: Vec<u64>,
-    count: u64,
-}
-
-impl SymbolSet {
-    fn add(&mut self, text: u32) {
-        let (word, bit) = (text as usize / 64, 1 << (text % 64));
-        if word >= self.bits.len() {
-            self.bits.resize(word + 1, 0);
-        }
-        self.count += u64::from(self.bits[word] & bit == 0);
-        self.bits[word] |= bit;
-    }
 }
 
 /// Writes all postings lists. Returns their number and the entries of the postings table.

@@ -11,6 +11,7 @@ mod merge_writer;
 mod reader;
 mod spool;
 mod tables;
+mod used_symbols;
 mod writer;
 
 pub(crate) use matching_series::MatchPlan;

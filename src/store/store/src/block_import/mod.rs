@@ -5,6 +5,7 @@
 //! renaming a directory, or by writing `meta.json`. The source is never changed, and after any failure or crash the
 //! call can be repeated. Bounds: `CHECKS_AT_ONCE` blocks are read at a time; between object stores one file is on disk.
 
+pub mod backup_list;
 mod labelling;
 pub mod publish;
 mod source;

@@ -12,10 +12,21 @@ use koios_block::BlockMeta;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
 use koios_compact::coordination::decision::{self, BlockDecision};
 use koios_model::{BlockId, failpoint};
-use koios_objstore::Bucket;
 use koios_objstore::block_transfer::{self, META};
+use koios_objstore::{Bucket, ObjstoreError};
 
 use crate::error::StoreError;
+
+/// Deletes the files of an upload that this process gives up. A block that was published meanwhile stays.
+///
+/// # Errors
+/// Those of the object store.
+pub async fn discard_upload(bucket: &Bucket, id: BlockId) -> Result<(), ObjstoreError> {
+    if bucket.find(&format!("{id}/{META}")).await?.is_none() {
+        block_transfer::delete_block(bucket, id).await?;
+    }
+    Ok(())
+}
 
 /// Which node wrote a block, and under which lease. For users.
 #[derive(Clone, Debug, Default)]

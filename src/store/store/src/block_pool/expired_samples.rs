@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use koios_block::{BlockMeta, SeriesExpiry};
-use koios_compact::series_changes::{BlockExpiry, RetentionPlan};
+use koios_compact::series_changes::{BlockExpiry, DownsampledSources, RetentionPlan, level_of};
 use koios_model::BlockId;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -18,21 +18,30 @@ pub type BlockFilter = Arc<dyn Fn(&BlockMeta) -> bool + Send + Sync>;
 
 /// The samples that have expired at one moment.
 pub struct ExpiredSamples {
-    /// The retention.
-    pub plan: Arc<RetentionPlan>,
+    plan: Arc<RetentionPlan>,
     now_ms: i64,
     applies_to: BlockFilter,
+    /// `None` if nothing is downsampled.
+    downsampled: Option<DownsampledSources>,
     known: Mutex<HashMap<BlockId, Option<BlockExpiry>>>,
 }
 
 impl ExpiredSamples {
-    /// Those of the blocks that pass the filter.
-    pub fn new(plan: Arc<RetentionPlan>, now_ms: i64, applies_to: BlockFilter) -> Arc<Self> {
-        Arc::new(Self { plan, now_ms, applies_to, known: Mutex::default() })
+    /// Those of the blocks that pass the filter. Samples that wait to be `downsampled` do not expire before that.
+    pub fn new(
+        plan: Arc<RetentionPlan>,
+        now_ms: i64,
+        applies_to: BlockFilter,
+        downsampled: Option<DownsampledSources>,
+    ) -> Arc<Self> {
+        Arc::new(Self { plan, now_ms, applies_to, downsampled, known: Mutex::default() })
     }
 
     pub(crate) fn of(&self, meta: &BlockMeta) -> Option<BlockExpiry> {
-        let find = || (self.applies_to)(meta).then(|| BlockExpiry::hidden(&self.plan, meta, self.now_ms));
+        let find = || {
+            let level = self.downsampled.as_ref().map_or(level_of(meta), |all| all.retention_level(meta));
+            (self.applies_to)(meta).then(|| BlockExpiry::hidden(&self.plan, meta, level, self.now_ms))
+        };
         self.known.lock().entry(meta.ulid).or_insert_with(find).clone()
     }
 }

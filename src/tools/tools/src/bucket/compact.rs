@@ -208,6 +208,7 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
     });
     let leases = lease_manager("compact", &bucket, &clock);
     let context = WorkerContext {
+        removed: None,
         bucket,
         clock: clock.clone(),
         pool: ComputePool::new(1, 1),

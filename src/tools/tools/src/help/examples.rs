@@ -21,6 +21,8 @@ koios cluster forget koios-3 --url=koios-1
 koios cluster safe-to-stop --url=koios-2 --wait=5m
 koios cluster unused-metrics --url=koios-1
 koios cluster retention-preview planned.yml
+koios cluster undo
+koios cluster undo retention
 koios cluster rewrite --match=old_name --relabel-config-file=rename.yml
 koios config plan prometheus.yml --url=koios-1
 koios query instant 'up==0'
@@ -33,6 +35,11 @@ koios import http://prometheus:9090 --url=koios-1 --start=90d
 koios import grpc://thanos-query:10901 --drop-label=replica
 koios import sales.csv --csv.label=shop_id --csv.local-time
 koios export --match='{job="node"}' --start=1d --output=node.om.gz
+koios backup /backups/koios --url=koios-1:9090
+koios backup --backup.config-file=backups.yml --keep=7
+koios restore /backups/koios --list
+koios restore /backups/koios --match='{job="shop"}' --backup=2d
+koios restore /backups/koios --output=prometheus-data
 koios compare prometheus:9090 koios-1:9090 rules/ dashboards/
 koios certs init
 koios certs issue koios-1

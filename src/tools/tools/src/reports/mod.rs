@@ -4,6 +4,7 @@ pub mod backtest;
 pub mod plan;
 pub mod retention_preview;
 pub mod rewrite;
+pub mod undo;
 pub mod unused_metrics;
 
 use std::time::Duration;

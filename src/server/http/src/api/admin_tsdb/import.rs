@@ -59,7 +59,7 @@ fn refused(error: ImportError) -> ApiError {
     ApiError::bad_data(error.to_string())
 }
 
-async fn collect(
+pub(super) async fn collect(
     request: &HttpRequest,
     mut body: web::Payload,
     memory: &MemoryUse,

@@ -7,10 +7,12 @@ use actix_web::{HttpResponse, web};
 use koios_deletion::bucket_reports::{BucketRewrites, RewriteStatus};
 use koios_deletion::rewrites::RewriteEffect;
 use koios_metric_usage::any_name;
+use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
 use koios_model::{HasErrorCode, Labels, METRIC_NAME, MatchType, Matcher};
 use koios_placement::deletion_log::KnownRewrite;
 use koios_query::{MetadataRequest, QueryOptions};
+use koios_tenant::{STORED_LABEL, TenantScope, with_external_labels};
 use serde_json::{Value, json};
 
 use super::{disabled, selector_texts};
@@ -21,67 +23,153 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::tenants;
 
 const HOUR_MS: i64 = 3_600_000;
+/// Samples of this age may be in a head, where they wait for their rewrites. Milliseconds.
+const HEAD_MS: i64 = 3 * HOUR_MS;
 /// Entries of each list in the response, and series that are named for one collision.
 const SHOWN_MAX: usize = 20;
 const NAMED_MAX: usize = 3;
 const RULES_BYTES_MAX: usize = 64 << 10;
 
-async fn buckets(state: &ApiState) -> Result<(Vec<BucketRewrites>, Vec<String>), ApiError> {
+pub(super) async fn buckets(state: &ApiState) -> Result<(Vec<BucketRewrites>, Vec<String>), ApiError> {
     let (deletions, calls) = (state.node.deletions(), state.calls.clone());
     state.on_network(async move { deletions.ask_buckets::<RewriteStatus>(&calls, &()).await }).await
 }
 
-/// The requested range, and warnings. A downsampled window cannot be divided, and raw samples must go where their window
+/// The requested range, and a warning. A downsampled window cannot be divided, and raw samples must go where their window
 /// goes. Otherwise queries would find them under both names.
-async fn time_range(state: &ApiState, params: &Params) -> Result<((i64, i64), Vec<String>), ApiError> {
+fn time_range(
+    state: &ApiState,
+    params: &Params,
+    all: &[BucketRewrites],
+) -> Result<((i64, i64), Option<String>), ApiError> {
     let now_ms = state.clock.now_ms();
     let asked =
         (params.metadata_time("start", MIN_TIME_MS)?, params.metadata_time("end", now_ms)?.min(now_ms));
     if asked.0 > asked.1 {
         return Err(invalid("start", "it must be before the end, and in the past"));
     }
-    let (all, mut warnings) = buckets(state).await?;
     let is_coarse = |t: i64| t > MIN_TIME_MS && all.iter().any(|bucket| Some(t) < bucket.downsampled_until);
     let hour = |t: i64| t - t.rem_euclid(HOUR_MS);
     let start = if is_coarse(asked.0) { hour(asked.0) } else { asked.0 };
     let end = if is_coarse(asked.1) { hour((asked.1 - 1).max(start)) + HOUR_MS - 1 } else { asked.1 };
-    if start < asked.0 || end > asked.1 {
-        warnings
-            .push("the time range is widened to whole hours, because its samples are downsampled".to_owned());
+    let warning = "the time range is widened to whole hours, because its samples are downsampled";
+    Ok(((start, end), (start < asked.0 || end > asked.1).then(|| warning.to_owned())))
+}
+
+async fn stored_series(
+    state: &ApiState,
+    params: &Params,
+    selectors: Vec<Vec<Matcher>>,
+    (mint, maxt): (i64, i64),
+) -> Result<Vec<Labels>, ApiError> {
+    let options = QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() };
+    let request = MetadataRequest { selectors, mint, maxt, partial: Some(false), options };
+    let querier = state.querier.clone();
+    Ok(state.run_on_network(async move { querier.series(&request, usize::MAX).await }).await?.0)
+}
+
+/// The series that earlier rewrites are still going to make in a time range.
+async fn coming_series(
+    state: &ApiState,
+    params: &Params,
+    (mint, maxt): (i64, i64),
+    buckets: &[BucketRewrites],
+) -> Result<Vec<Labels>, ApiError> {
+    let tenant = params.tenants().and_then(TenantScope::mark).unwrap_or_default();
+    let mut coming: Vec<Labels> = Vec::new();
+    for earlier in state.node.deletions().setup.retention.policy.rewrites.get() {
+        let is_pending = buckets.iter().any(|bucket| bucket.pending.contains_key(&earlier.id));
+        let oldest_ms = if is_pending { mint } else { mint.max(state.clock.now_ms() - HEAD_MS) };
+        let range = (oldest_ms.max(earlier.range.mint), maxt.min(earlier.range.maxt));
+        let of_tenant = earlier
+            .selectors
+            .iter()
+            .filter(|set| set.iter().all(|m| m.name != STORED_LABEL || m.matches(tenant)));
+        let sets = Vec::from_iter(
+            of_tenant.map(|set| Vec::from_iter(set.iter().filter(|m| m.name != STORED_LABEL).cloned())),
+        );
+        if range.0 <= range.1 && !sets.is_empty() {
+            let mut selected =
+                Vec::from_iter(coming.iter().filter(|labels| is_selected(&sets, labels)).cloned());
+            selected.extend(stored_series(state, params, sets, range).await?);
+            let effect = tenants::compute(move || {
+                RewriteEffect::of(&earlier.rules, &earlier.external_labels, selected)
+            });
+            coming.extend(effect.await?.sources.into_keys());
+        }
     }
-    Ok(((start, end), warnings))
+    Ok(coming)
+}
+
+fn is_selected(sets: &[Vec<Matcher>], labels: &Labels) -> bool {
+    sets.iter().any(|set| set.iter().all(|m| m.matches(labels.value(&m.name))))
 }
 
 async fn effect(
     state: &ApiState,
     params: &Params,
     selectors: Vec<Vec<Matcher>>,
-    (mint, maxt): (i64, i64),
+    range: (i64, i64),
+    mut coming: Vec<Labels>,
 ) -> Result<RewriteEffect, ApiError> {
-    let series = async |selectors| {
-        let options = QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() };
-        let (request, querier) =
-            (MetadataRequest { selectors, mint, maxt, partial: Some(false), options }, state.querier.clone());
-        state
-            .run_on_network(async move { querier.series(&request, usize::MAX).await })
-            .await
-            .map(|(series, _)| series)
-    };
     let text = params.required("relabel_configs")?.to_owned();
     if text.len() > RULES_BYTES_MAX {
         return Err(invalid("relabel_configs", "it is longer than 64 KiB. Divide it into several rewrites"));
     }
     let rules = tenants::compute(move || koios_config::parse_relabel_list(&text, "relabel_configs")).await?;
-    let (rules, selected) = (rules.map_err(|e| ApiError::bad_data(e.to_string()))?, series(selectors).await?);
-    let mut effect = tenants::compute(move || RewriteEffect::of(&rules, selected)).await?;
+    let rules = rules.map_err(|e| ApiError::bad_data(e.to_string()))?;
+    let mut selected = BTreeSet::from_iter(coming.extract_if(.., |labels| is_selected(&selectors, labels)));
+    selected.extend(stored_series(state, params, selectors, range).await?);
+    let external = state.node_info.external.get();
+    let mut effect =
+        tenants::compute(move || RewriteEffect::of(&rules, &external, Vec::from_iter(selected))).await?;
     let names = Vec::from_iter(BTreeSet::from_iter(effect.sources.keys().map(Labels::metric_name)));
     let sets = names
         .chunks(256)
         .map(|names| Matcher::new(MatchType::Regex, METRIC_NAME, any_name(names)).map(|m| vec![m]));
+    let sets = sets.collect::<Result<_, _>>().map_err(|e| ApiError::bad_data(e.to_string()))?;
     let existing =
-        series(sets.collect::<Result<_, _>>().map_err(|e| ApiError::bad_data(e.to_string()))?).await?;
-    effect.add_existing(existing);
+        BTreeSet::from_iter(stored_series(state, params, sets, range).await?.into_iter().chain(coming));
+    effect.add_existing(Vec::from_iter(existing));
     Ok(effect)
+}
+
+/// Refuses what compaction would not do as it is shown.
+fn check(state: &ApiState, effect: &RewriteEffect) -> Result<(), ApiError> {
+    if !effect.dropped.is_empty() {
+        let why = format!(
+            "the rules leave no metric name to {}. To delete series, use delete_series",
+            named(&effect.dropped)
+        );
+        return Err(ApiError::bad_data(why));
+    }
+    for external in state.node.deletions().labels_of_producers() {
+        let has_all = |labels: &Labels| external.iter().all(|(name, value)| labels.value(name) == value);
+        if let Some((old, _)) = effect.changed.iter().find(|(old, new)| has_all(old) && !has_all(new)) {
+            return Err(ApiError::bad_data(format!(
+                "the rules change one of the labels {external} of {old}. These are external labels of its blocks, so leave them as they are"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Says if series get a shorter retention with their new labels.
+fn retention_warning(state: &ApiState, params: &Params, effect: &RewriteEffect) -> Option<String> {
+    let plan = state.node.deletions().setup.retention.plan();
+    let retention = plan.of_series(params.tenants().and_then(TenantScope::mark));
+    let mut shortened = effect.changed.iter().filter_map(|(old, new)| {
+        let (_, kept_ms) =
+            retention(old).into_iter().zip(retention(new)).rfind(|(before, after)| after < before)?;
+        Some((new, kept_ms))
+    });
+    let (example, kept_ms) = shortened.next()?;
+    Some(format!(
+        "the new labels give a shorter retention to {} series: {example} is kept for {}. To keep their history, first add \
+         an entry to retention_by_series",
+        1 + shortened.count(),
+        format_duration(kept_ms)
+    ))
 }
 
 fn named(series: &[Labels]) -> String {
@@ -101,16 +189,22 @@ pub async fn start(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
     let flag = |name| params.boolean(name).map(|set| set == Some(true)).map_err(|why| invalid(name, &why));
     let (merges, applies) = (flag("merge")?, flag("apply")?);
     let sets = params.selectors().map_err(|why| invalid("match[]", &why))?;
+    let external = state.node_info.external.get();
+    let sets = Vec::from_iter(sets.iter().flat_map(|set| with_external_labels(set, &external)));
+    // PromQL takes no selector that matches a series without labels.
+    let named_series = |mut set: Vec<Matcher>| {
+        let matches_empty = set.iter().all(|m| m.matches(""));
+        set.extend(Matcher::new(MatchType::NotEqual, METRIC_NAME, "").into_iter().filter(|_| matches_empty));
+        set
+    };
+    let sets = Vec::from_iter(sets.into_iter().map(named_series));
     let selectors = selector_texts(&Vec::from_iter(sets.iter().map(Vec::as_slice)), params.tenants());
-    let (range, warnings) = time_range(&state, &params).await?;
-    let effect = effect(&state, &params, sets, range).await?;
-    if !effect.dropped.is_empty() {
-        let why = format!(
-            "the rules leave no metric name to {}. To delete series, use delete_series",
-            named(&effect.dropped)
-        );
-        return Err(ApiError::bad_data(why));
-    }
+    let (all, mut warnings) = buckets(&state).await?;
+    let (range, widened) = time_range(&state, &params, &all)?;
+    let coming = coming_series(&state, &params, range, &all).await?;
+    let effect = effect(&state, &params, sets, range, coming).await?;
+    check(&state, &effect)?;
+    warnings.extend(widened.into_iter().chain(retention_warning(&state, &params, &effect)));
     if let Some((new, sources)) = effect.collisions().next().filter(|_| applies && !merges) {
         let sources = named(sources);
         return Err(ApiError::bad_data(format!(
@@ -119,7 +213,10 @@ pub async fn start(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
     }
     let mut id = None;
     if applies && !effect.changed.is_empty() {
-        let rewrite = KnownRewrite { selectors, rules: params.required("relabel_configs")?.to_owned() };
+        let rules = params.required("relabel_configs")?.to_owned();
+        let external_labels =
+            external.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let rewrite = KnownRewrite { selectors, rules, external_labels, undoes: None };
         let begun = state.on_network(state.node.deletions().request_rewrite(rewrite, range)).await?;
         id = Some(begun.map_err(|e| ApiError { code: e.code(), message: e.to_string() })?);
     }

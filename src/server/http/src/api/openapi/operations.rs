@@ -78,6 +78,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
     route(ADMIN, "/admin/tsdb/delete_series", &["match[]! start end"], "", "Delete samples on all nodes"),
     route(ADMIN, "/admin/tsdb/clean_tombstones", &[], "", "Remove deleted samples from blocks"),
     route(ADMIN, "/admin/tsdb/rewrite", &["match[]! relabel_configs! start end merge apply"], "Object", "Change the labels of stored series"),
+    route("get", "/admin/tsdb/undo", &[], "Object", "Changes that can be taken back"),
+    route(ADMIN, "/admin/tsdb/undo", &["change!"], "Object", "Take back a deletion, a rewrite or a changed retention"),
     route("get", "/admin/tsdb/rewrite_status", &["rewrite!"], "Object", "Blocks that wait for a rewrite"),
     route(ADMIN, "/admin/tsdb/snapshot", &["skip_head"], "Labels", "Copy this node's data"),
     route("post", "/admin/rules/backfill", &["rule! start! end! dry_run"], "Object", "Fill the past of a recording rule"),
@@ -101,7 +103,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     route("get", "/cluster/queries", &[], "Object", "Running queries"),
     route("delete", "/cluster/queries/{id}", &["id!"], "Object", "Stop a query"),
     route("get", "/cluster/unused-metrics", &["unused_for ignore_selector[] limit"], "Object", "Metrics that nothing reads"),
-    route("get", "/cluster/retention-preview", &["retention_by_series"], "Object", "What a retention would save, and who reads further back"),
+    route("get", "/cluster/retention-preview", &["retention_by_series settings"], "Object", "What a retention would save, and who reads further back"),
     route("get", "/cluster/query_stats", &["limit"], "Object", "Most expensive queries"),
     route(ADMIN, "/cluster/forget", &["name!"], "Object", "Remove a node that never comes back"),
 ];

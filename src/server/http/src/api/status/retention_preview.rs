@@ -1,27 +1,32 @@
 //! `/api/v1/cluster/retention-preview`: the bytes that a retention by series would save, and the rules and dashboards
 //! that read further back than it keeps their series.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use actix_web::{HttpResponse, web};
+use koios_compact::series_changes::RetentionPlan;
 use koios_deletion::bucket_reports::{PreviewRequest, RetentionPreview};
 use koios_metric_usage::tenant_key;
-use koios_model::{Labels, Matcher};
+use koios_model::{Labels, METRIC_NAME, MatchType, Matcher};
 use koios_promql::{QueryParams, QueryPlan};
 use koios_proto::thanos::RulesRequest;
 use koios_query::{MetadataRequest, QueryOptions};
-use koios_tenant::{BLOCK_LABEL, TenantScope};
+use koios_tenant::{TenantScope, with_external_labels};
 use serde_json::{Value, json};
 
 use crate::api::admin_tsdb::selector_texts;
 use crate::api_state::ApiState;
-use crate::codec::params::Params;
+use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::rule_api::GroupReport;
 use crate::tenants;
 
 /// Each costs a request for series.
 const READERS_MAX: usize = 500;
+const ENTRIES_MAX: usize = 100;
+/// Of each entry, up to this many series of this last time are counted.
+const SERIES_MAX: usize = 10_000;
+const COUNTED_MS: i64 = 7 * 86_400_000;
 
 /// A selector of a rule, a dashboard or other queries.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +80,7 @@ async fn affected(
     state: &ApiState,
     params: &Params,
     reader: &SelectorReader,
-    rules: &[(&[Matcher], [i64; 3])],
+    plan: &Arc<RetentionPlan>,
 ) -> Result<Option<Value>, ApiError> {
     let (querier, now_ms) = (state.querier.clone(), state.clock.now_ms());
     let request = MetadataRequest {
@@ -86,12 +91,10 @@ async fn affected(
         options: QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() },
     };
     let (series, _) = state.run_on_network(async move { querier.series(&request, usize::MAX).await }).await?;
-    let (rules, age_ms) = (Vec::from_iter(rules.iter().map(|(set, ms)| (set.to_vec(), *ms))), reader.age_ms);
+    let (plan, age_ms) = (plan.clone(), reader.age_ms);
+    let tenant = params.tenants().and_then(TenantScope::mark).map(str::to_owned);
     let too_short = tenants::compute(move || {
-        let kept = |labels: &Labels| {
-            rules.iter().find(|(set, _)| set.iter().all(|m| m.matches(labels.value(&m.name))))
-        };
-        Vec::from_iter(series.iter().filter_map(kept).map(|(_, ms)| *ms).filter(|ms| ms[0] < age_ms))
+        Vec::from_iter(series.iter().map(plan.of_series(tenant.as_deref())).filter(|ms| ms[0] < age_ms))
     })
     .await?;
     Ok(too_short.iter().min().map(|ms| {
@@ -103,21 +106,55 @@ async fn affected(
     }))
 }
 
+/// For each entry that applies to the tenant, the number of recent series that get its retention.
+async fn entries(state: &ApiState, params: &Params, plan: &RetentionPlan) -> Result<Vec<Value>, ApiError> {
+    let rules = plan.rules_of_tenant(params.tenants().and_then(TenantScope::mark));
+    let (external, now_ms) = (state.node_info.external.get(), state.clock.now_ms());
+    let mut listed = Vec::new();
+    for (at, (matchers, retention_ms)) in rules[..rules.len() - 1].iter().enumerate().take(ENTRIES_MAX) {
+        let mut selectors = with_external_labels(matchers, &external);
+        selectors.iter_mut().for_each(|set| set.extend(Matcher::new(MatchType::NotEqual, METRIC_NAME, "")));
+        let options = QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() };
+        let request = MetadataRequest {
+            selectors,
+            mint: now_ms - COUNTED_MS,
+            maxt: now_ms,
+            partial: Some(true),
+            options,
+        };
+        let querier = state.querier.clone();
+        let (series, _) =
+            state.run_on_network(async move { querier.series(&request, SERIES_MAX).await }).await?;
+        let is_first =
+            |labels: &&Labels| !rules[..at].iter().any(|(earlier, _)| plan.selects(earlier, labels));
+        listed.push(json!({
+            "selector": selector_texts(&[matchers], None).concat(),
+            "keptSeconds": Some(retention_ms[2] / 1000).filter(|_| retention_ms[2] < i64::MAX),
+            "series": series.iter().filter(is_first).count(),
+            "hasMore": series.len() >= SERIES_MAX,
+        }));
+    }
+    Ok(listed)
+}
+
 /// Answers GET.
 ///
 /// # Errors
 /// `bad_data` for an invalid list.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let only = params.access().filter(|access| !access.is_operator).and_then(|access| access.scope.single());
+    let settings = params.first("settings").map(serde_json::from_str).transpose();
     let request = PreviewRequest {
+        settings: settings.map_err(|e| invalid("settings", &e.to_string()))?.unwrap_or_default(),
         rules: params.first("retention_by_series").map(str::to_owned),
         tenant: only.map(str::to_owned),
     };
     let (deletions, calls) = (state.node.deletions(), state.calls.clone());
-    let (retention, text) = (deletions.setup.retention.clone(), request.rules.clone());
-    let plan = tenants::compute(move || retention.planned(text.as_deref()))
-        .await?
-        .map_err(|e| ApiError::bad_data(e.to_string()))?;
+    let (retention, planned) = (deletions.setup.retention.clone(), request.clone());
+    let (plan, of_entries) =
+        tenants::compute(move || retention.planned(planned.rules.as_deref(), &planned.settings))
+            .await?
+            .map_err(|e| ApiError::bad_data(e.to_string()))?;
     let (buckets, mut warnings) = state
         .on_network(async move { deletions.ask_buckets::<RetentionPreview>(&calls, &request).await })
         .await?;
@@ -128,12 +165,11 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         warnings.push("the bytes are those of all tenants, the readers those of the default tenant. Name another one in a header".to_owned());
     }
 
-    let (external, tenant) = (state.node_info.external.get(), params.tenants().and_then(TenantScope::mark));
-    let labels = external.iter().chain(tenant.map(|name| (BLOCK_LABEL, name)));
-    let rules =
-        plan.rules_for(&BTreeMap::from_iter(labels.map(|(name, value)| (name.to_owned(), value.to_owned()))));
+    warnings.extend(of_entries.into_iter().filter(|_| only.is_none()));
+    let plan = Arc::new(plan);
+    let shortest_ms = plan.shortest_ms(params.tenants().and_then(TenantScope::mark));
     let (mut all, mut listed) = (readers(&state, &params, &mut warnings).await?, Vec::new());
-    all.retain(|reader| rules.iter().any(|(_, ms)| ms[0] < reader.age_ms));
+    all.retain(|reader| shortest_ms < reader.age_ms);
     if all.len() > READERS_MAX {
         warnings.push(format!(
             "only {READERS_MAX} of the {} selectors that read this far back were checked",
@@ -141,7 +177,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         ));
     }
     for reader in all.iter().take(READERS_MAX) {
-        match affected(&state, &params, reader, &rules).await {
+        match affected(&state, &params, reader, &plan).await {
             Ok(entry) => listed.extend(entry),
             Err(why) => warnings.push(format!(
                 "{} {} was not checked for {}: {}",
@@ -149,6 +185,10 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
             )),
         }
     }
-    let data = json!({ "storedBytes": stored, "savedBytes": saved, "readers": listed });
+    let entries = entries(&state, &params, &plan).await.unwrap_or_else(|why| {
+        warnings.push(format!("the series of the entries are not counted: {}", why.message));
+        Vec::new()
+    });
+    let data = json!({ "storedBytes": stored, "savedBytes": saved, "readers": listed, "entries": entries });
     Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
 }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use clap::Args;
 use koios_block::Interval;
+use koios_bucket_compaction::retention_list::parse_any_selector;
 use koios_bucket_compaction::retention_preview::open_index;
-use koios_bucket_compaction::series_retention::parse_any_selector;
 use koios_bucket_compaction::shared_bucket::bucket_scanner::BucketScanner;
 use koios_compact::coordination::cleanup::find_replacement;
-use koios_compact::series_changes::SeriesRewrite;
-use koios_model::{BlockId, Labels, SystemClock};
+use koios_compact::series_changes::{LaterChanges, SeriesRewrite};
+use koios_model::{BlockId, Labels, MatchType, Matcher, SystemClock};
 use koios_objstore::Bucket;
 use koios_store::BlockPool;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
@@ -66,8 +66,11 @@ impl BlockRewriteArgs {
         let rules = koios_config::parse_relabel_list(&relabel, "--rewrite.to-relabel-config")?;
         let mut deletions = Vec::new();
         for one in koios_config::parse_thanos_deletions(&delete, "--rewrite.to-delete-config")? {
-            let set = parse_any_selector(&one.matchers)
+            let mut set = parse_any_selector(&one.matchers)
                 .map_err(|e| format!("--rewrite.to-delete-config: {}: {e}", one.matchers))?;
+            // As in Thanos, no matcher matches a missing label.
+            let present = set.iter().filter_map(|m| Matcher::new(MatchType::NotEqual, &*m.name, "").ok());
+            set.extend(Vec::from_iter(present));
             let ranges = one.intervals.iter().map(|&(mint, maxt)| Interval { mint, maxt });
             deletions.extend(
                 ranges.chain(one.intervals.is_empty().then_some(ALL_TIMES)).map(|range| (set.clone(), range)),
@@ -85,7 +88,8 @@ impl BlockRewriteArgs {
             selectors: vec![Vec::new()],
             range: ALL_TIMES,
             rules,
-            deletions,
+            external_labels: Labels::empty(),
+            later: LaterChanges { deletions, rewrite: None },
             blocks: Some(self.id.iter().copied().collect()),
         })
     }
@@ -167,7 +171,7 @@ async fn print_changes(
     let (block, mut count) = (open_index(pool, id, Some(numbers.clone())).await?, 0);
     for number in numbers.iter() {
         let old = block.block().index().series(*number)?;
-        let Some(change) = rewrite.change(&old.labels, &old.chunks) else { continue };
+        let Some(change) = rewrite.change(&old.labels, &old.chunks, block.block().meta()) else { continue };
         count += 1;
         let Some(new) = change.labels.filter(|_| !change.deleted.contains(&ALL_TIMES)) else {
             write_line(out, &format!("Deleted {}", old.labels))?;

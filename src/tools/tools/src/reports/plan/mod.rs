@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use koios_bucket_compaction::series_retention::rules_text;
+use koios_bucket_compaction::retention_list::rules_text;
 use koios_config::Config;
 use koios_config::cluster_settings::{CLUSTER_SETTINGS, RETENTION, RETENTION_BY_RESOLUTION};
 use koios_model::duration::parse_duration;
@@ -90,11 +90,12 @@ impl Plan<'_> {
         }
         let [before, after] =
             [&running, &self.planned].map(|config| rules_text(&config.koios.compact.retention_by_series));
-        if before != after {
-            let is_empty = self.planned.koios.compact.retention_by_series.is_empty();
-            let params = [("retention_by_series", if is_empty { "[]".to_owned() } else { after })];
-            let preview = self.fetch("/api/v1/cluster/retention-preview", &params).await?;
-            lines.push(format!("the retention by series changes. {}", retention_preview::text(&preview)));
+        if before != after || !lines.is_empty() {
+            let preview = self
+                .fetch("/api/v1/cluster/retention-preview", &retention_preview::params(&self.planned))
+                .await?;
+            let what = if before == after { "the new retention" } else { "the retention by series changes" };
+            lines.push(format!("{what}. {}", retention_preview::text(&preview)));
         }
         Ok(Section::loss("History that would be removed", lines))
     }

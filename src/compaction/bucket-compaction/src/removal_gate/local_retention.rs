@@ -12,18 +12,28 @@ use koios_store::CatalogueView;
 use crate::local_bucket::LocalBucket;
 
 impl LocalBucket {
-    /// Retires the blocks that exceed the retention. Returns their number.
+    /// Retires the blocks that exceed the retention. Returns their number, and whether the limit of size is exceeded. That
+    /// deletes nothing while expired samples `may_be_freed`.
     pub(crate) async fn apply_retention(
         self: &Arc<Self>,
         view: &CatalogueView,
-    ) -> Result<usize, StorageError> {
+        may_be_freed: bool,
+    ) -> Result<(usize, bool), StorageError> {
         let (me, blocks) = (self.clone(), self.staying_blocks(view));
         let choose = move || {
             let sizes = me.sizes(&blocks);
-            me.stats.bytes.store(sizes.iter().map(|e| e.bytes).sum(), Ordering::Relaxed);
+            let bytes = sizes.iter().map(|e| e.bytes).sum();
+            me.stats.bytes.store(bytes, Ordering::Relaxed);
+            if let bytes_max @ 1.. = me.bytes_max(me.setup.policy.hold.get().limit(me.block_retention()))? {
+                me.storage
+                    .removed
+                    .give_way(|_| bytes_max.saturating_sub(bytes + dir_bytes(&me.storage.head_dir())));
+            }
             me.expired(&sizes, me.block_retention())
         };
-        let gone = self.storage.pool.run(choose).await??;
+        let mut gone = self.storage.pool.run(choose).await??;
+        let is_too_large = gone.iter().any(|(_, why)| *why == ExpiryReason::Size);
+        gone.retain(|(_, why)| !(may_be_freed && *why == ExpiryReason::Size));
         for (id, why) in &gone {
             let (counter, reason) = match why {
                 ExpiryReason::Time => (&self.stats.expired_by_time, "time"),
@@ -36,11 +46,21 @@ impl LocalBucket {
                 "deleting a block because of the retention"
             );
         }
-        for block in view.active_blocks().filter(|block| gone.iter().any(|(id, _)| *id == block.ulid)) {
+        let (mut retired, mut missed) = (Vec::new(), Vec::new());
+        let others_keep_more = self.setup.policy.hold.get().others_keep_more;
+        for (block, why) in gone.iter().filter_map(|(id, why)| Some((view.blocks().get(id)?, *why))) {
             self.stats.expired_until_ms.fetch_max(block.max_time, Ordering::Relaxed);
+            if why == ExpiryReason::Time {
+                self.storage.removed.keep_expired(block).await?;
+            }
+            let is_missed = why == ExpiryReason::Size && others_keep_more;
+            if is_missed { &mut missed } else { &mut retired }.push(block.ulid);
         }
-        self.retire(&gone.iter().map(|(id, _)| *id).collect::<Vec<_>>()).await?;
-        Ok(gone.len())
+        self.retire(&retired).await?;
+        if !missed.is_empty() {
+            self.withdraw(&missed).await?;
+        }
+        Ok((gone.len(), is_too_large))
     }
 
     /// A retention by series applies the time itself, to the series that no selector matches.
@@ -94,13 +114,17 @@ impl LocalBucket {
         {
             limits.time_ms = hold.extend(limits.time_ms, newest_ms);
         }
+        // The WAL counts for the size, but is not deleted.
+        let wal_bytes = dir_bytes(&self.storage.head_dir());
+        Ok(expired_blocks(blocks, limits.time_ms, self.bytes_max(limits)?, wal_bytes))
+    }
+
+    fn bytes_max(&self, limits: Retention) -> Result<u64, StorageError> {
         let disk = if limits.percentage > 0.0 {
             file_system_bytes(&self.root).map_err(StorageError::other)?
         } else {
             0
         };
-        // The WAL counts for the size, but is not deleted.
-        let wal_bytes = dir_bytes(&self.storage.head_dir());
-        Ok(expired_blocks(blocks, limits.time_ms, limits.bytes_max(disk), wal_bytes))
+        Ok(limits.bytes_max(disk))
     }
 }
