@@ -124,6 +124,7 @@ async fn labels_travel_once_and_again_after_a_cut() {
     let cache = || Arc::new(SeriesCache::new(clock.clone()));
     let shards = LocalPush::new(ShardRouter::new(vec![mailbox.clone()]), cache(), Arc::default());
     let writer = LocalReplicaWriter {
+        disk_hangs: Arc::default(),
         local: Arc::new(shards.clone()),
         elections: Arc::new(HaElections::new(
             Arc::new(shards.clone()),

@@ -20,9 +20,10 @@ pub fn start(
     endpoints: &Arc<EndpointSet>,
     gossip: &Arc<Gossip>,
     problems: &Arc<NodeProblems>,
+    replica_labels: Arc<[String]>,
 ) {
-    let state = (endpoints.clone(), gossip.clone(), problems.clone());
-    tasks.supervise("endpoints", state, |(endpoints, gossip, problems)| async move {
+    let state = (endpoints.clone(), gossip.clone(), problems.clone(), replica_labels);
+    tasks.supervise("endpoints", state, |(endpoints, gossip, problems, replica_labels)| async move {
         loop {
             if !endpoints.is_empty() {
                 endpoints.refresh().await;
@@ -32,6 +33,7 @@ pub fn start(
                 let causes = endpoints.lookup_problems();
                 problems.set("endpoint lookup", causes.iter().map(|cause| Problem::degraded(cause, advice)));
                 problems.set("unused endpoints", unused_endpoints(&endpoints));
+                problems.set("labels of sites", endpoints.label_problems(&replica_labels));
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -64,7 +66,7 @@ fn publish_sidecar(endpoints: &EndpointSet, gossip: &Gossip) {
 /// Those of which results do not warn. They may have been shut down for good, so this is only a note.
 fn unused_endpoints(endpoints: &EndpointSet) -> Option<Problem> {
     let view = endpoints.view();
-    let mut unused = view.values().filter(|e| !endpoints.must_report_missing(e));
+    let mut unused = view.values().filter(|e| !e.must_report_missing());
     let (first, why) = unused.find_map(|e| Some((e.client.address(), e.error.as_ref()?)))?;
     let all = counted(1 + unused.count(), "endpoint");
     Some(Problem::note(

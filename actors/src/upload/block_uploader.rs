@@ -13,8 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
+use futures::StreamExt;
 use koios_block_upload::early_cut::EarlyCuts;
-use koios_block_upload::head_cut::{cut_part, next_range, wait_until_visible};
+use koios_block_upload::head_cut::{BLOCKS_AT_ONCE, cut_part, next_range, wait_until_visible};
 use koios_model::BlockId;
 use koios_node_storage::catalogue_handle::wait_for_peers;
 use koios_node_storage::head_parts::HeadPart;
@@ -233,12 +234,14 @@ impl BlockUploaderSetup {
             shard.ask(RefuseBefore(maxt), TIMEOUT).await??;
         }
         let views = self.storage.heads.all().map_err(StorageError::other)?;
-        let mut made = Vec::new();
-        for part in HeadPart::all(&views) {
-            made.extend(
-                cut_part(&self.storage, &self.writer, &views, &part, part.series(), (mint, maxt)).await?,
-            );
-        }
+        let parts = HeadPart::all(&views);
+        let cuts =
+            Vec::from_iter(parts.iter().map(|part| {
+                cut_part(&self.storage, &self.writer, &views, part, part.series(), (mint, maxt))
+            }));
+        // None is given up when another fails, because its files would go on being written.
+        let cuts: Vec<_> = futures::stream::iter(cuts).buffered(BLOCKS_AT_ONCE).collect().await;
+        let made = cuts.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
         let truncate = |_| if is_stopping { Truncate::AtStop(maxt) } else { Truncate::Before(maxt) };
         self.truncate(made, (mint, maxt), report, &truncate).await
     }

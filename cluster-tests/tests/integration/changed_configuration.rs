@@ -225,8 +225,7 @@ async fn steps(api: &Api, query: &str, start: f64, end: f64) -> Result<Vec<Vec<f
 async fn run(seed: u64, with_files: usize, has_secret: bool) {
     let dir = scratch();
     let mut targets = Vec::new();
-    for n in 0..=LASTING_TARGETS {
-        let name = if n < LASTING_TARGETS { format!("t{n}") } else { "extra".to_owned() };
+    for name in (0..LASTING_TARGETS).map(|n| format!("t{n}")).chain(["extra".to_owned()]) {
         targets.push(Exporter::start(&name, Behaviour::Series(1)).await);
     }
     let mut cluster = Rollouts {

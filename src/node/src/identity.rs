@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-use koios_cluster::join::identity::{Generation, next_generation, node_name, replace_file};
+use koios_cluster::join::identity::{Generation, given_name, next_generation, node_name, replace_file};
 use koios_model::Clock;
 use koios_store::disk_cache::make_room_before_start;
 
@@ -39,7 +39,7 @@ impl Identity {
         }
         let state = dir.join("cluster");
         let name = match &settings.node_name {
-            Some(name) => name.clone(),
+            Some(name) => given_name(&state, name).map_err(|e| e.to_string())?,
             None => node_name(&state).map_err(|e| e.to_string())?,
         };
         let generation = next_generation(&state, clock).map_err(|e| e.to_string())?;

@@ -88,6 +88,12 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     let start_ns = clock.mono_ns();
     let me = Identity::acquire(&settings, &*clock)?;
     start_log(&settings, &me.name)?;
+    if let Some(given) = settings.node_name.as_ref().filter(|given| **given != me.name) {
+        tracing::warn!(
+            given,
+            "this node keeps its earlier name, because its peers know its data by that one"
+        );
+    }
     settings.features.apply_float_encoding(&settings.config);
     crate::kubernetes_pod::apply_zone(&mut settings).await?;
     let security = crate::components::security::open(&settings, &me.name, clock.clone())?;
@@ -331,7 +337,9 @@ impl RunningNode {
             components.cluster.peer_bytes.clone(),
         )?;
         let (queries, gossip) = (&components.queries, &self.gossiping.gossip);
-        endpoints::start(&components.runtime.tasks, &queries.endpoints, gossip, &queries.problems);
+        let (set, replica_labels) = (queries.endpoints.clone(), settings.replica_labels().names);
+        endpoints::start(&components.runtime.tasks, &set, gossip, &queries.problems, replica_labels);
+        components.cluster.security.watch_client_certificate(move || set.client_certificate());
         Ok(())
     }
 

@@ -40,6 +40,10 @@ use crate::actix_ext::{BoundedMessage, ExitGuard};
 /// Bound of the mailbox.
 pub const BOUND: usize = 16;
 const FOLLOW: Duration = Duration::from_millis(500);
+/// Scrapers wait for a clock that was set back by less than this, milliseconds.
+const CLOCK_STEP_MS: i64 = 10_000;
+/// A change that begins later than this was made under a clock that was ahead, milliseconds.
+const BEGINNING_MS_MAX: i64 = 600_000;
 
 /// The actor that decides which targets of one job this node scrapes, and runs their scrapers.
 pub struct ScrapePool {
@@ -61,6 +65,8 @@ pub struct ScrapePool {
     members: usize,
     /// Number of the last view whose ring hash was compared with that. The hash takes time for each node.
     checked_view: Option<u64>,
+    /// The wall clock less the monotonic one at the last check, milliseconds.
+    clock_offset_ms: i64,
     _exit_guard: ExitGuard,
 }
 
@@ -82,6 +88,7 @@ impl ScrapePool {
             moves: Arc::default(),
             all_moves: Arc::default(),
             members: 0,
+            clock_offset_ms: i64::MIN,
             _exit_guard: exit_guard,
         }
     }
@@ -122,17 +129,35 @@ impl ScrapePool {
         self.stop_and_notify(steps);
         self.all_moves = self.setup.scrape_load.all_moves();
         self.members = view.members.len();
+        let begins_ms = self.begins_ms();
         for (&key, l) in self.loops.iter_mut().filter(|(_, l)| !l.slots.is_empty()) {
             let target = held(&l.target);
             let is_known = targets.contains_key(&key);
             let nodes = TargetNodes::new(&view, target, is_known, self.setup.replicas, &self.all_moves);
             // A later change does not put off a target that is waiting for an earlier one.
-            l.begins_ms = l.begins_ms.min(self.changes.begins_ms);
+            l.begins_ms = l.begins_ms.min(begins_ms);
             let first = if l.last_stored() == i64::MIN { l.begins_ms.saturating_add(1) } else { i64::MIN };
             l.shared.turns.lock().limit_times(first..=i64::MAX);
             l.shared.schedule(&l.target, nodes, now_ms);
         }
         self.publish();
+    }
+
+    fn begins_ms(&self) -> i64 {
+        let latest_ms = self.setup.clock.now_ms().saturating_add(BEGINNING_MS_MAX);
+        Some(self.changes.begins_ms).filter(|ms| *ms <= latest_ms).unwrap_or_default()
+    }
+
+    /// Starts all scrapers anew if the clock was set back. They would wait for the time of their last scrape.
+    fn follow_clock(&mut self) {
+        let offset_ms = self.setup.clock.now_ms() - (self.setup.clock.mono_ns() / 1_000_000) as i64;
+        if offset_ms + CLOCK_STEP_MS < std::mem::replace(&mut self.clock_offset_ms, offset_ms) {
+            tracing::warn!(job = self.name, "the clock was set back; scraping goes on at the new time");
+            self.loops.clear();
+            self.ending.end_due(i64::MAX);
+            self.handover = ScrapeHandover::default();
+            self.reconcile();
+        }
     }
 
     /// Whether the assignment of targets to nodes may have changed.
@@ -268,6 +293,7 @@ impl Actor for ScrapePool {
 
 fn follow(ctx: &mut Context<ScrapePool>) {
     ctx.run_later(until_tick(FOLLOW), |me, ctx| {
+        me.follow_clock();
         me.report_load();
         let now_ms = me.setup.clock.now_ms();
         let has_stopped_one = me.apply_handover() | me.ending.end_due(now_ms);
@@ -323,8 +349,8 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
             self.handover.forget(key);
         }
         self.ending.end_due(self.setup.clock.now_ms());
-        self.settings_due_ms = Some(self.settings_due_ms.unwrap_or(i64::MAX).min(changes.begins_ms));
         self.changes = changes;
+        self.settings_due_ms = Some(self.settings_due_ms.unwrap_or(i64::MAX).min(self.begins_ms()));
         koios_telemetry::log_state!(level: ERROR, set.limit_error.as_ref(), "cannot scrape any target of this job", job = self.name);
         self.job = Some((config, runtime, set));
         self.reconcile();

@@ -35,15 +35,20 @@ impl Run {
         tokio::time::sleep(Duration::from_secs(7)).await;
     }
 
-    async fn fast_clock(&mut self) {
-        let (at, days) = (self.random.below(3), 7 + self.random.below(400));
-        self.kill_with_copies(at).await;
+    fn start_with_fast_clock(&mut self, at: usize) {
         self.nodes[at] = self.nodes[at].spec.start_with(&[
             ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1".to_owned()),
-            ("FAKETIME", format!("+{days}d")),
+            ("FAKETIME", format!("+{}d", 15 + self.random.below(400))),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
         ]);
-        self.works_while(at, PAUSED).await;
+    }
+
+    async fn fast_clock(&mut self) {
+        let at = self.random.below(3);
+        self.kill_with_copies(at).await;
+        self.start_with_fast_clock(at);
+        self.works_while(at, "ahead of those of its peers, so it waits").await;
+        assert!(self.nodes[at].api().ready().await.is_err());
         self.restart(at).await;
     }
 
@@ -56,12 +61,14 @@ impl Run {
         self.restart(at).await;
     }
 
+    /// With an old file and a fast clock.
     async fn start_alone(&mut self) {
         let at = self.follower();
         self.nodes.iter_mut().for_each(Node::kill);
         self.write_file(at, OLD_RETENTION);
-        self.nodes[at] = self.nodes[at].spec.start();
+        self.start_with_fast_clock(at);
         self.works_while(at, PAUSED).await;
+        assert_eq!(self.nodes[at].api().nodes().await.unwrap().len(), 3, "it has not forgotten the others");
         self.nodes[at].kill();
         self.write_file(at, "");
         self.nodes.iter_mut().for_each(|node| *node = node.spec.start());

@@ -4,6 +4,7 @@
 //! `JoinProblem`.
 
 pub mod advertised_addresses;
+pub mod clocks;
 pub mod cluster_id;
 pub mod duplicate_name;
 pub mod founding;

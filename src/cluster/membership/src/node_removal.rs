@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use koios_block_copies::UnreplicatedRanges;
 use koios_block_copies::scrape_ledger::SingleRanges;
+use koios_cluster::view::minority_time::MinorityTime;
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
 use koios_cluster::{ClusterError, ClusterView, Gossip};
@@ -66,9 +67,10 @@ impl NodeRemoval {
         let removed = removed_nodes::load(&self.state_dir);
         self.gossip.update_record(|r| r.copies.get_or_insert_default().removed = removed);
         tasks.supervise("node-removal", self.clone(), |removal| async move {
+            let mut minority = MinorityTime::default();
             loop {
                 next_tick(FOLLOW_INTERVAL).await;
-                removal.follow();
+                removal.follow(&mut minority);
             }
         });
     }
@@ -96,12 +98,12 @@ impl NodeRemoval {
     }
 
     /// Removes nodes that have been dead for long enough, and follows what other nodes have removed.
-    fn follow(&self) {
+    fn follow(&self, minority: &mut MinorityTime) {
         let (view, now) = (self.gossip.view(), self.clock.now_ms());
-        let own = self.listed();
+        let (own, dead_ms_max) = (self.listed(), minority.dead_ms_max(&view, self.clock.mono_ns()));
         let mut new = removed_nodes::listed_by_others(&view, &own, now);
         if new.is_empty() {
-            new = removed_nodes::due(&view, &own, now, self.after_ms);
+            new = removed_nodes::due(&view, &own, now, self.after_ms, dead_ms_max);
         }
         let is_back = own.iter().any(|r| removed_nodes::is_alive(&view, r));
         if is_back || !new.is_empty() {

@@ -4,15 +4,19 @@
 use std::io::{self, Write};
 
 use flate2::write::MultiGzDecoder;
+use koios_config::Secret;
 use koios_model::size::format_size;
 use koios_model::{MemoryUse, NoMemory};
-use reqwest::Response;
-use reqwest::header::CONTENT_ENCODING;
+use reqwest::header::{CONTENT_ENCODING, CONTENT_LENGTH, TRANSFER_ENCODING};
+use reqwest::{Response, Version};
 
 use crate::http_client::reason;
+use crate::transport_error::lacks_close_notify;
 
 /// Maximum size of any decompressed body in bytes, whatever the caller allows.
-pub const BODY_MAX: u64 = 256 << 20;
+pub const BODY_MAX: u64 = 2 << 30;
+/// The same for a caller that names no limit.
+const BODY_USUAL_MAX: u64 = 256 << 20;
 /// Maximum number of decompressed bytes per compressed byte, once a body is larger than `RATIO_FLOOR`. Real bodies stay
 /// below 100; a decompression bomb reaches 1,000.
 const RATIO_MAX: u64 = 250;
@@ -32,9 +36,9 @@ pub enum BodyError {
     /// The body reaches the limit of the caller.
     #[error("body size limit exceeded")]
     Limit,
-    /// The body exceeds `BODY_MAX`.
-    #[error("body size limit exceeded: more than {}, the maximum for any scrape", format_size(BODY_MAX))]
-    HardLimit,
+    /// The body exceeds `BODY_MAX`, or `BODY_USUAL_MAX` where that applies.
+    #[error("body size limit exceeded: more than {}. body_size_limit allows up to {}", format_size(*.0), format_size(BODY_MAX))]
+    HardLimit(u64),
     /// The body is a decompression bomb.
     #[error("body size limit exceeded: it decompresses to more than {} times its compressed size", RATIO_MAX)]
     Ratio,
@@ -46,11 +50,11 @@ pub enum BodyError {
 impl BodyError {
     /// Whether one of the three limits was the cause.
     pub fn is_too_big(&self) -> bool {
-        matches!(self, Self::Limit | Self::HardLimit | Self::Ratio)
+        matches!(self, Self::Limit | Self::HardLimit(_) | Self::Ratio)
     }
 }
 
-/// Reads and decompresses a body of at most `limit` bytes (0: only the hard limit applies).
+/// Reads and decompresses a body of at most `limit` bytes (0: 256 MiB).
 ///
 /// # Errors
 /// Too large, a decompression bomb, invalid gzip, or truncated.
@@ -74,7 +78,7 @@ pub async fn read_into(
         response.headers().get(CONTENT_ENCODING).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"gzip"));
     let mut sink = BoundedBody { bytes: buffer, limit, received: 0, memory };
     if !gzip {
-        while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
+        while let Some(chunk) = next_chunk(&mut response).await? {
             sink.received += chunk.len() as u64;
             sink.push(&chunk)?;
         }
@@ -83,15 +87,39 @@ pub async fn read_into(
     // The decoder passes the errors of the sink on.
     let failed = |error: io::Error| error.downcast().unwrap_or_else(BodyError::Gzip);
     let mut decoder = MultiGzDecoder::new(sink);
-    while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
+    while let Some(chunk) = next_chunk(&mut response).await? {
         decoder.get_mut().received += chunk.len() as u64;
         decoder.write_all(&chunk).map_err(failed)?;
     }
     Ok(decoder.finish().map_err(failed)?.bytes)
 }
 
-fn cut_off(error: reqwest::Error) -> BodyError {
-    BodyError::CutOff(error.without_url())
+async fn next_chunk(response: &mut Response) -> Result<Option<bytes::Bytes>, BodyError> {
+    let ends_with_connection = |response: &Response| {
+        let headers = response.headers();
+        response.version() < Version::HTTP_2
+            && !headers.contains_key(CONTENT_LENGTH)
+            && !headers.contains_key(TRANSFER_ENCODING)
+    };
+    match response.chunk().await {
+        // Many servers end such a body without the last message of TLS, and Go accepts that.
+        Err(error) if lacks_close_notify(&error) && ends_with_connection(response) => Ok(None),
+        chunk => chunk.map_err(|error| BodyError::CutOff(error.without_url())),
+    }
+}
+
+/// The body of an error as text, without the values of the parameters of its URL. Gateways repeat them, and one may be a
+/// password.
+pub fn error_text(body: &[u8], url: &reqwest::Url) -> String {
+    let encoded =
+        url.query().unwrap_or_default().split('&').filter_map(|pair| Some(pair.split_once('=')?.1.into()));
+    let mut values = Vec::from_iter(url.query_pairs().map(|(_, value)| value).chain(encoded));
+    // Shorter ones are part of too many words.
+    values.retain(|value| value.len() > 3);
+    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+    values
+        .iter()
+        .fold(String::from_utf8_lossy(body).into_owned(), |text, value| text.replace(&**value, Secret::MASK))
 }
 
 /// Collects decompressed bytes until a limit is reached.
@@ -106,10 +134,11 @@ struct BoundedBody {
 impl BoundedBody {
     fn push(&mut self, part: &[u8]) -> Result<(), BodyError> {
         let total = (self.bytes.len() + part.len()) as u64;
+        let hard_limit = if self.limit > 0 { BODY_MAX } else { BODY_USUAL_MAX };
         if self.limit > 0 && total >= self.limit {
             Err(BodyError::Limit)
-        } else if total > BODY_MAX {
-            Err(BodyError::HardLimit)
+        } else if total > hard_limit {
+            Err(BodyError::HardLimit(hard_limit))
         } else if total > RATIO_FLOOR && total / self.received.max(1) > RATIO_MAX {
             Err(BodyError::Ratio)
         } else {

@@ -18,9 +18,7 @@ use koios_model::Clock;
 use koios_tls::ClientTls;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{
-    Client, ClientBuilder, Identity, NoProxy, Proxy, RequestBuilder, Response, Url, redirect, retry, tls,
-};
+use reqwest::{Client, ClientBuilder, NoProxy, Proxy, RequestBuilder, Response, Url, redirect, retry, tls};
 
 use crate::credentials::CredentialCache;
 use crate::host_lookup::HostLookup;
@@ -387,9 +385,10 @@ pub(crate) fn builder(
         _ => None,
     };
     let ca = tls.ca.as_ref().map(|ca| read_pem(ca, "CA")).transpose()?;
-    if let Some(ca) = ca.filter(|_| !tls.insecure_skip_verify) {
+    if identity.is_some() || (ca.is_some() && !tls.insecure_skip_verify) {
         let client = ClientTls {
-            ca: &ca,
+            ca: ca.as_deref(),
+            skips_verification: tls.insecure_skip_verify,
             identity: identity.as_deref(),
             tls12: tls.min_version != Some(MinTlsVersion::Tls13),
             tls13: tls.max_version.is_none_or(|v| v == MinTlsVersion::Tls13),
@@ -398,10 +397,6 @@ pub(crate) fn builder(
         let config =
             client.config().map_err(|e| HttpError::Tls { what: e.what, why: e.source.to_string() })?;
         return Ok(b.tls_backend_preconfigured(config));
-    }
-    if let Some(pem) = identity {
-        let bad = |e| HttpError::Tls { what: "client certificate", why: reason(&e) };
-        b = b.identity(Identity::from_pem(&pem).map_err(bad)?);
     }
     b = b.tls_danger_accept_invalid_certs(tls.insecure_skip_verify);
     if let Some(version) = tls.min_version {

@@ -20,6 +20,11 @@ pub(crate) fn is_closed_connection(error: &reqwest::Error) -> bool {
     CLOSED.iter().any(|text| why.contains(text))
 }
 
+/// Whether the server has closed the connection without saying so in TLS.
+pub(crate) fn lacks_close_notify(error: &reqwest::Error) -> bool {
+    innermost(error).contains("without sending TLS close_notify")
+}
+
 fn innermost(mut at: &(dyn std::error::Error + 'static)) -> String {
     while let Some(inner) = at.source() {
         at = inner;

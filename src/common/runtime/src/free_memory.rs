@@ -43,7 +43,7 @@ struct MemoryLeft {
     free: u64,
 }
 
-/// By default requests leave a sixteenth of all memory for the node itself, within these bounds in bytes.
+/// By default requests leave a sixteenth of the memory that the node has or can get, within these bounds in bytes.
 const RESERVED_MIN: u64 = 24 << 20;
 const RESERVED_MAX: u64 = 512 << 20;
 
@@ -81,7 +81,10 @@ impl FreeMemory {
             return 0;
         }
         let groups = self.groups.iter().filter_map(MemoryGroup::left);
-        let all = groups.chain(machine()).chain(self.by_resource_limits());
+        // What other programs have taken needs no reserve.
+        let machine =
+            machine().map(|left| MemoryLeft { total: left.total.min(left.free + used_bytes()), ..left });
+        let all = groups.chain(machine).chain(self.by_resource_limits());
         let available = all.map(|left| left.available(self.reserved)).min().unwrap_or(u64::MAX);
         if available < LOW {
             allocator::return_free_memory();

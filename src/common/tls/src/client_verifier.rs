@@ -25,6 +25,7 @@ pub(crate) struct ClientVerifier {
     pub(crate) trusted: Vec<(CertificateDer<'static>, Certificate)>,
     pub(crate) allowed_names: Option<Vec<String>>,
     pub(crate) revocation_lists: Vec<CertRevocationList<'static>>,
+    pub(crate) revoked: crate::Revocations,
     auth: ClientAuth,
     /// Subjects of the CAs, by which clients choose a certificate.
     hints: Vec<DistinguishedName>,
@@ -41,6 +42,7 @@ impl ClientVerifier {
             trusted: parsed.collect(),
             allowed_names: None,
             revocation_lists: Vec::new(),
+            revoked: crate::Revocations::default(),
             auth,
             algorithms: aws_lc_rs::default_provider().signature_verification_algorithms,
         }
@@ -124,6 +126,9 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let leaf = parse(der)?;
+        if self.revoked.has(&leaf) {
+            return Err(CertificateError::Revoked.into());
+        }
         if self.auth.is_verified {
             self.verify_chain(der, &leaf, intermediates, now)?;
         }

@@ -31,6 +31,9 @@ pub const NODE_PROTOCOL: &[u8] = b"koios-node/1";
 pub struct Revocations(BTreeSet<String>);
 
 impl Revocations {
+    /// Name of the file with the list.
+    pub const FILE: &str = "revoked.txt";
+
     /// Reads a list. `#` starts a comment.
     ///
     /// # Errors
@@ -53,6 +56,11 @@ impl Revocations {
     /// Whether all certificates of a node are revoked.
     pub fn has_node(&self, name: &str) -> bool {
         self.0.contains(&format!("node {name}"))
+    }
+
+    pub(crate) fn has(&self, certificate: &Certificate) -> bool {
+        certificate.node().is_some_and(|name| self.has_node(&name.node))
+            || self.0.contains(&serial(&certificate.serial))
     }
 
     /// The list as `parse` reads it, sorted.
@@ -121,8 +129,7 @@ impl NodeTls {
     pub fn verify(&self, chain: &[CertificateDer<'_>], now_s: i64) -> Result<Certificate, Error> {
         let (der, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         let leaf = parse(der)?;
-        let is_named = leaf.node().is_some_and(|name| self.revoked.has_node(&name.node));
-        if is_named || self.revoked.0.contains(&serial(&leaf.serial)) {
+        if self.revoked.has(&leaf) {
             return Err(CertificateError::Revoked.into());
         }
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s.max(0) as u64));

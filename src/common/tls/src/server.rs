@@ -87,6 +87,7 @@ impl ServerTls {
         settings: &ServerTlsConfig,
         own: KeyedChain,
         client_cas: Vec<CertificateDer<'static>>,
+        revoked: crate::Revocations,
         protocols: &[&str],
     ) -> Result<Self, TlsError> {
         let mut missing = Vec::new();
@@ -106,6 +107,7 @@ impl ServerTls {
             None => builder.with_no_client_auth(),
             Some(auth) => {
                 let mut verifier = ClientVerifier::new(client_cas, auth);
+                verifier.revoked = revoked;
                 verifier.allowed_names.clone_from(&settings.client_allowed_sans);
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }

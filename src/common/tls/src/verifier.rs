@@ -22,6 +22,7 @@ pub(crate) struct CaFileVerifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
+    accepts_anything: bool,
 }
 
 impl CaFileVerifier {
@@ -32,8 +33,13 @@ impl CaFileVerifier {
         let mut roots = RootCertStore::empty();
         match roots.add_parsable_certificates(trusted.iter().cloned()) {
             (0, _) => Err("no certificate in it".into()),
-            _ => Ok(Self { trusted, roots, algorithms }),
+            _ => Ok(Self { trusted, roots, algorithms, accepts_anything: false }),
         }
+    }
+
+    /// For `insecure_skip_verify`.
+    pub(crate) fn of_anything(algorithms: WebPkiSupportedAlgorithms) -> Self {
+        Self { trusted: Vec::new(), roots: RootCertStore::empty(), algorithms, accepts_anything: true }
     }
 }
 
@@ -46,6 +52,9 @@ impl ServerCertVerifier for CaFileVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.accepts_anything {
+            return Ok(ServerCertVerified::assertion());
+        }
         let is_trusted = self.trusted.iter().any(|t| t[..] == leaf[..]);
         let verify = |cert: &CertificateDer<'_>, algorithms: &[&dyn SignatureVerificationAlgorithm]| {
             let cert = ParsedCertificate::try_from(cert)?;
@@ -69,6 +78,9 @@ impl ServerCertVerifier for CaFileVerifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if self.accepts_anything {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         crypto::verify_tls12_signature(message, cert, signed, &self.algorithms)
     }
 
@@ -78,6 +90,9 @@ impl ServerCertVerifier for CaFileVerifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if self.accepts_anything {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         crypto::verify_tls13_signature(message, cert, signed, &self.algorithms)
     }
 

@@ -1,6 +1,7 @@
 //! Stores the copies of samples that peers received, and the samples of the HA pairs that this node owns.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_cluster::UnreplicatedTracker;
 use koios_heads::LocalPush;
@@ -30,6 +31,8 @@ pub struct LocalReplicaWriter {
     pub publish_unreplicated: Arc<dyn Fn() + Send + Sync>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
+    /// Set while the WAL does not respond.
+    pub disk_hangs: Arc<AtomicBool>,
     /// Memory that requests share.
     pub memory: Arc<RequestMemory>,
 }
@@ -77,6 +80,10 @@ impl LocalReplicaWriter {
 #[async_trait::async_trait]
 impl ReplicaWriter for LocalReplicaWriter {
     async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, CallRefusal> {
+        if self.disk_hangs.load(Ordering::Relaxed) {
+            // Otherwise each write of the sender would wait for its timeout.
+            return Err(CallRefusal::Unavailable("its disk hangs".to_owned()));
+        }
         self.store(&batch, one_zone).await.map_err(|e| CallRefusal::Unavailable(e.to_string()))
     }
 }

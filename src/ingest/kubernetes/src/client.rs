@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
-use http::header::{ACCEPT, HeaderMap, HeaderValue, USER_AGENT};
+use http::header::{ACCEPT, HeaderMap, HeaderValue, RETRY_AFTER, USER_AGENT};
 use koios_config::{HttpClientConfig, KubernetesConnection, KubernetesRole, KubernetesSd, SecretSource};
 use koios_http_client::HttpClient;
 use koios_http_client::http_client::reason;
@@ -26,6 +26,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
 /// Maximum size of a response other than a watch, and of one with an error, bytes.
 const RESPONSE_MAX: usize = 512 << 20;
 const ERROR_MAX: usize = 8 << 10;
+/// How often a request is repeated when the server asks for a pause, and the longest such pause in seconds.
+const REPEATS_MAX: u32 = 5;
+const PAUSE_S_MAX: u64 = 10;
 
 pub(crate) type ResponseBody = BoxStream<'static, Result<Bytes, String>>;
 
@@ -104,11 +107,20 @@ impl ApiClient {
         let headers =
             HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
         let (endpoint, client) = &*self.connect().await?;
-        let request = client.request(http::Method::GET, &format!("{}{path}", endpoint.url)).await;
-        let response = client
-            .send(request.map_err(|e| e.to_string())?.headers(headers))
-            .await
-            .map_err(|e| reason(&e))?;
+        let mut repeats = 0..REPEATS_MAX;
+        let response = loop {
+            let request = client.request(http::Method::GET, &format!("{}{path}", endpoint.url)).await;
+            let request = request.map_err(|e| e.to_string())?.headers(headers.clone());
+            let response = client.send(request).await.map_err(|e| reason(&e))?;
+            // Only this request is repeated, so that a list keeps its earlier pages.
+            let pause_s =
+                response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+            match pause_s.filter(|_| response.status() == 429 && repeats.next().is_some()) {
+                Some(pause_s) => tokio::time::sleep(Duration::from_secs(PAUSE_S_MAX.min(pause_s))).await,
+                None => break response,
+            }
+            *self.metrics.requests.lock().entry(Some(429)).or_default() += 1;
+        };
         let (status, has_audit_id) = (response.status().as_u16(), response.headers().contains_key(AUDIT_ID));
         Ok((status, has_audit_id, response.bytes_stream().map_err(|e| reason(&e)).boxed()))
     }

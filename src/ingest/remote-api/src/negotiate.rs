@@ -91,6 +91,12 @@ impl WriteFormat {
     }
 }
 
+/// The `Content-Type` that counts for a request to this path. Thanos and Mimir take any type as version 1, so their paths do.
+pub fn content_type_at<'a>(path: &str, content_type: Option<&'a str>) -> Option<&'a str> {
+    let is_of_others = path.ends_with("/receive") || path.ends_with("/push");
+    content_type.filter(|text| !is_of_others || text.to_ascii_lowercase().contains("proto="))
+}
+
 fn message(content_type: &str, accepted: &[WriteProtocol]) -> Result<WriteProtocol, WriteResponse> {
     let unsupported = |why: &str| {
         let names: Vec<&str> = accepted.iter().map(|m| m.as_str()).collect();
@@ -127,6 +133,19 @@ fn message(content_type: &str, accepted: &[WriteProtocol]) -> Result<WriteProtoc
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_paths_of_thanos_and_mimir_take_any_type() {
+        let counts = |path, text| content_type_at(path, Some(text)).is_some();
+        assert!(
+            !counts("/api/v1/receive", "text/plain; charset=utf-8")
+                && !counts("/api/v1/push", "application/json")
+        );
+        assert!(
+            counts("/api/v1/write", "text/plain")
+                && counts("/api/v1/receive", "application/x-protobuf;proto=x")
+        );
+    }
 
     fn read(content_type: &str, content_encoding: &str) -> Result<WriteFormat, u16> {
         let headers = WriteHeaders {

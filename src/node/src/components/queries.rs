@@ -56,6 +56,7 @@ impl QueryComponents {
             // With an object store the rules select blocks, and may need their ids.
             .with_selector(settings.own_bucket.then(|| settings.selector.clone()))
             .with_config_file(crate::settings::storage::endpoint_config_file(&settings.args))
+            .with_state_file(settings.args.storage_path.join("cluster").join("endpoints.json"))
             .with_default_tls(crate::settings::storage::endpoint_tls(&settings.args));
         let (ring, now) = (settings.ring.clone(), runtime.clock.clone());
         endpoints.set_peer_access(PeerAccess {

@@ -87,6 +87,7 @@ impl WritePath {
                 elections,
                 zone_unreplicated: cluster.unreplicated.zone.clone(),
                 publish_unreplicated,
+                disk_hangs: blocks.storage.disk_hangs.clone(),
                 clock: runtime.clock.clone(),
                 memory: runtime.memory.clone(),
             })

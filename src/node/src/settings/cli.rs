@@ -38,6 +38,9 @@ pub struct EndpointTlsArgs {
     /// PEM file with the private key of that certificate.
     #[arg(long = "grpc-client-tls-key", value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
+    /// Accept any certificate of an endpoint.
+    #[arg(long = "grpc-client-tls-skip-verify")]
+    pub skips_verification: bool,
     /// Name that the certificates of endpoints must have.
     #[arg(long = "grpc-client-server-name", value_name = "NAME")]
     pub server_name: Option<String>,

@@ -114,6 +114,8 @@ pub fn endpoint_tls(args: &RunArgs) -> Option<EndpointTls> {
         cert_file: tls.cert,
         key_file: tls.key,
         server_name: tls.server_name,
+        insecure_skip_verify: tls.skips_verification,
+        ..EndpointTls::default()
     })
 }
 

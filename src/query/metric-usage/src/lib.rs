@@ -30,11 +30,18 @@ pub struct MetricUsage {
     revision: AtomicU64,
 }
 
+/// Grafana marks the queries with which it draws every metric, so that they do not count as uses.
+fn is_browsing(matchers: &[Matcher]) -> bool {
+    matchers.iter().any(|m| m.name == "__ignore_usage__")
+}
+
 impl MetricUsage {
     /// Notes that a selector was used. For a name that was noted within `RESOLUTION_MS`, this is two lookups under a shared
     /// lock. `tenants` is `None` for the default tenant.
     pub fn note(&self, tenants: Option<&TenantScope>, matchers: &[Matcher], reads: Reads, used: LastUse) {
-        let Some(what) = selectors::used_by(matchers, reads) else { return };
+        let Some(what) = selectors::used_by(matchers, reads).filter(|_| !is_browsing(matchers)) else {
+            return;
+        };
         let (kind, keys) = match &what {
             Used::Names(names) => (Kind::Name, *names),
             Used::Selector(text) => (Kind::Selector, std::slice::from_ref(text)),
@@ -71,7 +78,7 @@ impl MetricUsage {
             age_ms: now_ms.saturating_sub(from_ms) / RESOLUTION_MS * RESOLUTION_MS,
             at_ms: now_ms,
         };
-        if read.age_ms < 2 * RESOLUTION_MS {
+        if read.age_ms < 2 * RESOLUTION_MS || is_browsing(matchers) {
             return;
         }
         let key = format!("{dashboard:.64}\n{}", selectors::short_text(matchers));

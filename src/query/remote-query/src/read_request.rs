@@ -90,8 +90,10 @@ pub async fn read_series(
     let response = client.send_repeatable(request).await?;
     let status = response.status();
     if !status.is_success() {
+        let url = response.url().clone();
         let page = read_body(response, ERROR_BYTES_MAX).await.unwrap_or_default();
-        let text = String::from_utf8_lossy(&page).trim().chars().take(ERROR_CHARS_MAX).collect();
+        let text =
+            koios_http_client::body::error_text(&page, &url).trim().chars().take(ERROR_CHARS_MAX).collect();
         return Err(ReadError::Status(status, text));
     }
     let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());

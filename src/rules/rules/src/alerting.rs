@@ -78,7 +78,7 @@ impl AlertingState {
             self.restore_ns = e.clock.mono_ns() - start_ns;
             series.extend(self.alerts.samples(0).into_iter().map(|s| s.labels));
         }
-        self.keep_unknown(e, rule, &answer.unknown, &mut result);
+        let pending = self.keep_unknown(e, rule, &answer.unknown, &mut result);
         for (labels, stored) in self.interrupted.extract_if(.., |labels, _| result.contains_key(labels)) {
             self.alerts.0.insert(labels, stored.to_alert(e, rule));
         }
@@ -87,6 +87,10 @@ impl AlertingState {
         }
         self.alerts.trim(e.options.alerts_max);
         self.alerts.advance(rule, result, e.t_ms);
+        for labels in pending {
+            // Only a result can make it fire.
+            self.alerts.0.entry(labels).and_modify(|alert| alert.fired_at = None);
+        }
         (self.evaluated_at, self.held_since, self.is_stored) = (Some(e.t_ms), None, false);
         let (active, limit) = (self.alerts.active().count(), e.loaded.group.limit);
         let checked = if limit > 0 && active as u64 > limit {
@@ -98,14 +102,15 @@ impl AlertingState {
         Ok(self.alerts.samples(e.sample_ms()))
     }
 
-    /// Adds the firing alerts of lost sites to a result. Where the rule sets the label of the site, any alert may be one.
+    /// Adds the alerts of lost sites to a result, and returns the pending ones. Where the rule sets the label of the site, any
+    /// alert may be one.
     fn keep_unknown(
         &self,
         e: Evaluation<'_>,
         rule: &Arc<Rule>,
         unknown: &[Labels],
         result: &mut AlertResult,
-    ) {
+    ) -> Vec<Labels> {
         let is_unknown = |labels: &Labels| {
             let may_have = |(name, value)| labels.get(name) == Some(value) || rule.labels.contains_key(name);
             unknown.iter().any(|set| set.iter().all(may_have))
@@ -120,9 +125,14 @@ impl AlertingState {
             .iter()
             .filter(|(labels, _)| is_unknown(labels))
             .map(|(labels, stored)| (labels, stored.to_alert(e, rule)));
-        for (labels, alert) in active.chain(stored).filter(|(_, alert)| alert.fired_at.is_some()) {
-            result.entry(labels.clone()).or_insert(alert.content);
+        let mut pending = Vec::new();
+        for (labels, alert) in active.chain(stored.filter(|(_, alert)| alert.fired_at.is_some())) {
+            if !result.contains_key(labels) {
+                pending.extend(alert.fired_at.is_none().then(|| labels.clone()));
+                result.insert(labels.clone(), alert.content);
+            }
         }
+        pending
     }
 
     /// The rule lacks data. Finds the alerts that were firing when it was last evaluated, here or on another node.

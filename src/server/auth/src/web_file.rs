@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_config::{ConfigError, ConfigErrors, SecretSource, ServerTlsConfig, WebConfig};
-use koios_tls::{KeyedChain, ServerTls, TlsError};
+use koios_tls::{KeyedChain, Revocations, ServerTls, TlsError};
 
 use crate::file_value::{FileError, FileReader, FileValue};
 
@@ -105,7 +105,19 @@ pub fn server_tls(
         }
         None => Vec::new(),
     };
-    Ok(ServerTls::new(settings, own, client_cas, protocols)?)
+    let list = match &settings.client_ca {
+        Some(SecretSource::File(ca)) => files.text_or_empty(&ca.with_file_name(Revocations::FILE))?,
+        _ => String::new(),
+    };
+    // The file of another program may have this name.
+    let revoked = Revocations::parse(&list);
+    let warning = revoked
+        .as_ref()
+        .err()
+        .map(|why| format!("{} beside the CA of the clients is not used: {why}", Revocations::FILE));
+    let mut tls = ServerTls::new(settings, own, client_cas, revoked.unwrap_or_default(), protocols)?;
+    tls.warnings.extend(warning);
+    Ok(tls)
 }
 
 fn shown(source: &SecretSource) -> String {

@@ -121,7 +121,8 @@ pub const FLAGS: &[FlagGroup] = &[
         &[Query],
         "enable-feature= endpoint= endpoint-group= endpoint-group-strict= endpoint-strict= \
          endpoint.sd-config= endpoint.sd-config-file= grpc-client-server-name= grpc-client-tls-ca= \
-         grpc-client-tls-cert= grpc-client-tls-key= grpc-client-tls-secure query.auto-downsampling \
+         grpc-client-tls-cert= grpc-client-tls-key= grpc-client-tls-secure grpc-client-tls-skip-verify \
+         query.auto-downsampling \
          query.default-evaluation-interval= query.lookback-delta= query.partial-response \
          query.replica-label= query.timeout= store= store-strict= store.sd-files= web.route-prefix=",
         Own,
@@ -142,11 +143,6 @@ pub const FLAGS: &[FlagGroup] = &[
         &[Query],
         "query.default-tenant-id= query.enforce-tenancy query.tenant-header= query.tenant-label-name=",
         Own,
-    ),
-    (
-        &[Query],
-        "grpc-client-tls-skip-verify",
-        NoEffect("certificates are always verified; name their CA with --grpc-client-tls-ca"),
     ),
     (
         &[Query],
@@ -194,7 +190,7 @@ pub const FLAGS: &[FlagGroup] = &[
     (
         &[Query],
         "endpoint.info-timeout= store.unhealthy-timeout=",
-        NoEffect("endpoints are checked every 5 s and reported as missing for 5 minutes"),
+        NoEffect("endpoints are checked every 5 s and reported as missing while they are configured"),
     ),
     (
         &[Query],

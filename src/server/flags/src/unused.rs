@@ -10,7 +10,7 @@ const NEEDS: [(&str, &str); 4] = [
     ("tenants.default", "tenants.enabled remote-write.address"),
     ("tenants.header tenants.limits-help tenants.max", "tenants.enabled"),
     ("rules.max-concurrent-evals", "enable-feature=concurrent-rule-eval"),
-    ("grpc-client-server-name", "grpc-client-tls-secure"),
+    ("grpc-client-server-name grpc-client-tls-skip-verify", "grpc-client-tls-secure"),
 ];
 
 /// A message for each flag that is given without the one that it needs.

@@ -82,6 +82,7 @@ pub struct NodeSecurity {
     excluded: Mutex<ExcludedNodes>,
     /// Set before the servers start. Gossip cannot come first, because a starting node must be admitted by its seeds.
     gossip: OnceLock<Arc<Gossip>>,
+    client_certificate: OnceLock<Box<dyn Fn() -> Option<koios_tls::Certificate> + Send + Sync>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -114,6 +115,7 @@ impl NodeSecurity {
             configuration_source: setup.configuration_source,
             excluded: Mutex::default(),
             gossip: OnceLock::new(),
+            client_certificate: OnceLock::new(),
             tenancy: setup.tenancy,
             clock,
         };

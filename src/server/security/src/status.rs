@@ -85,6 +85,10 @@ impl NodeSecurity {
                 advice: format!("see security on /cluster of {}", gossip.view().me),
             };
             problems.set("security", faults.iter().map(problem));
+            problems.set(
+                "open ports",
+                self.bypasses_logins().then(|| Problem::note(LOGINS_BYPASSED, SET_SECRET.to_owned())),
+            );
             let all = [faults, self.warnings()].concat();
             let new =
                 all.iter().filter(|line| round.is_multiple_of(REPEAT_ROUNDS) || !logged.contains(*line));
@@ -97,8 +101,6 @@ impl NodeSecurity {
     /// The warnings of the banner, for a node whose HTTP server listens on `web_listen`.
     pub fn start_warnings(&self, args: &SecurityArgs, web_listen: &[SocketAddr]) -> Vec<String> {
         let has_logins = self.protection().has_logins;
-        let verifies_clients =
-            self.grpc_tls.as_ref().and_then(|tls| tls.last_good()).is_some_and(|tls| tls.verifies_clients);
         let mut all = Vec::new();
         if let Some(address) = web_listen.iter().find(|a| !a.ip().is_loopback() && !has_logins) {
             all.push(format!("HTTP on {address} has no authentication, so all who reach it can use the API: set --web.config.file"));
@@ -107,7 +109,7 @@ impl NodeSecurity {
             all.push(format!(
                 "no node can join, because this one has logins and no cluster secret. {SET_SECRET}"
             ));
-        } else if (has_logins || verifies_clients) && !self.peers.ring.has_secret() {
+        } else if self.bypasses_logins() {
             all.push(format!("{LOGINS_BYPASSED}. {SET_SECRET}"));
         }
         if args.has_unused_grpc_options() {
@@ -118,12 +120,26 @@ impl NodeSecurity {
         all
     }
 
+    fn bypasses_logins(&self) -> bool {
+        let verifies_clients =
+            self.grpc_tls.as_ref().and_then(|tls| tls.last_good()).is_some_and(|tls| tls.verifies_clients);
+        (self.protection().has_logins || verifies_clients)
+            && !self.peers.ring.has_secret()
+            && !self.peers.ring.is_random()
+    }
+
+    /// Names the source of the certificate that this node shows to endpoints. Of several, it gives the one that ends first.
+    pub fn watch_client_certificate(&self, source: impl Fn() -> Option<Certificate> + Send + Sync + 'static) {
+        let _ = self.client_certificate.set(Box::new(source));
+    }
+
     /// The certificates in use, by what they are for.
     fn certificates(&self) -> Vec<(&'static str, Certificate)> {
         let node = self.peers.certificates.as_ref().and_then(|c| c.files.last_good());
         let all = [
             ("http", self.web.server_tls().map(|tls| tls.certificate.clone())),
             ("grpc", self.grpc_tls.as_ref().and_then(|tls| Some(tls.last_good()?.certificate.clone()))),
+            ("client", self.client_certificate.get().and_then(|source| source())),
             ("node", node.as_ref().map(|tls| tls.certificate.clone())),
             ("ca", node.and_then(|tls| tls.authority().cloned())),
         ];
@@ -131,7 +147,7 @@ impl NodeSecurity {
     }
 
     /// Certificates of these usages that end soon, and have either ended or not.
-    fn expiring(&self, usages: [&str; 2], has_expired: bool, fix: &str) -> Vec<String> {
+    fn expiring(&self, usages: &[&str], has_expired: bool, fix: &str) -> Vec<String> {
         let now_s = self.clock.now_ms() / 1000;
         let soon = self.certificates().into_iter().filter(|(usage, c)| {
             usages.contains(usage) && c.expires_soon(now_s) && (c.not_after < now_s) == has_expired
@@ -153,9 +169,9 @@ impl NodeSecurity {
             Some(certificates) => all.extend(certificates.problem()),
             None => all.extend(self.peers.requires_certificates().then(|| peers::NO_CERTIFICATE.to_owned())),
         }
-        all.extend(self.expiring(["http", "grpc"], true, "Replace its files"));
+        all.extend(self.expiring(&["http", "grpc", "client"], true, "Replace its files"));
         for has_expired in [true, false] {
-            all.extend(self.expiring(["node", "ca"], has_expired, "Replace it with `koios certs rotate`"));
+            all.extend(self.expiring(&["node", "ca"], has_expired, "Replace it with `koios certs rotate`"));
         }
         all.extend(self.refused_certificate());
         let own = self.protection();
@@ -187,7 +203,8 @@ impl NodeSecurity {
     /// What is only logged and shown.
     fn warnings(&self) -> Vec<String> {
         let mut all =
-            [self.web.warnings(), self.expiring(["http", "grpc"], false, "Replace its files")].concat();
+            [self.web.warnings(), self.expiring(&["http", "grpc", "client"], false, "Replace its files")]
+                .concat();
         all.extend(
             self.grpc_tls.iter().filter_map(|tls| tls.last_good()).flat_map(|tls| tls.warnings.clone()),
         );

@@ -35,7 +35,7 @@ type Result<T, E = Error> = std::result::Result<T, E>;
 const BODY_BYTES_MAX: u64 = 8 << 20;
 /// Silence that is allowed before a read fails, if the configuration does not set it.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// A listing of a whole bucket consists of many requests and shows no progress: it may take this many times as long.
+/// A listing shows no progress, and one page can take a store long: it may take this many times as long.
 const LISTING: u32 = 12;
 /// Requested during a long listing. It does not exist; any response will do.
 const PROBED_OBJECT: &str = "_koios/none";
@@ -123,6 +123,19 @@ impl HedgedStore {
                 return self.no_answer(pace.silence_max);
             }
         }
+    }
+
+    /// Ends a listing when the store has fallen silent.
+    async fn while_answering<T>(&self, listing: impl Future<Output = Result<T>>) -> Result<T> {
+        match select(pin!(listing), pin!(self.until_silent())).await {
+            Either::Left((listed, _)) => listed,
+            Either::Right((silent, _)) => Err(silent),
+        }
+    }
+
+    fn listing_pace(&self) -> ReadPace {
+        let usual = self.pace();
+        ReadPace { early: None, silence_max: usual.silence_max.saturating_mul(LISTING), ..usual }
     }
 
     /// The pace of reads of objects.
@@ -215,9 +228,9 @@ impl ObjectStore for HedgedStore {
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let (reads, prefix) = (self.clone(), prefix.cloned());
         let all = async move {
-            let pace = ReadPace { early: None, ..reads.pace() };
+            let pace = reads.listing_pace();
             let send = |number, _| begin_list(reads.store(number).list(prefix.as_ref()));
-            let (first, rest) = match reads.read(pace, send).await {
+            let (first, rest) = match reads.while_answering(reads.read(pace, send)).await {
                 Ok(begun) => begun,
                 Err(e) => (Some(Err(e)), stream::empty().boxed()),
             };
@@ -225,9 +238,14 @@ impl ObjectStore for HedgedStore {
                 let reads = reads.clone();
                 async move {
                     let mut rest = rest?;
-                    match tokio::time::timeout(pace.silence_max, rest.next()).await {
+                    let next = async {
+                        tokio::time::timeout(pace.silence_max, rest.next())
+                            .await
+                            .map_err(|_| reads.no_answer(pace.silence_max))
+                    };
+                    match reads.while_answering(next).await {
                         Ok(item) => item.map(|item| (item, Some(rest))),
-                        Err(_) => Some((Err(reads.no_answer(pace.silence_max)), None)),
+                        Err(silent) => Some((Err(silent), None)),
                     }
                 }
             });
@@ -237,14 +255,9 @@ impl ObjectStore for HedgedStore {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let usual = self.pace();
-        let (again, silence_max) = (self.silence_max, usual.silence_max.saturating_mul(LISTING));
-        let pace = ReadPace { early: None, again, silence_max, ..usual };
-        let listed = self.read(pace, |number, _| self.store(number).list_with_delimiter(prefix));
-        match select(pin!(listed), pin!(self.until_silent())).await {
-            Either::Left((listed, _)) => listed,
-            Either::Right((silent, _)) => Err(silent),
-        }
+        let pace = ReadPace { again: self.silence_max, ..self.listing_pace() };
+        self.while_answering(self.read(pace, |number, _| self.store(number).list_with_delimiter(prefix)))
+            .await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
@@ -311,6 +324,7 @@ mod tests {
         let (faulty, hedged) = hedged(Some(HedgingConfig { up_to: 1, ..HEDGING }), 400).await;
         faulty.set(vec![StoreFault::Slow { share: 1.0, time: Duration::from_millis(1200) }]);
         assert_eq!(hedged.list_with_delimiter(None).await.unwrap().objects.len(), 1);
+        assert!(matches!(&hedged.list(None).collect::<Vec<_>>().await[..], [Ok(_)]));
     }
 
     #[tokio::test]

@@ -56,18 +56,23 @@ impl Bucket {
     pub(crate) fn check_mounted(&self) -> Result<(), ObjstoreError> {
         let open = self.state.opened()?;
         let Some(root) = self.local_root.as_ref().filter(|_| open.has_identity()) else { return Ok(()) };
+        koios_runtime::disk::blocking(|| self.check_directory(root, &open.id))
+    }
+
+    fn check_directory(&self, root: &Path, own_id: &str) -> Result<(), ObjstoreError> {
         let file = root.join(KOIOS_FOLDER).join(IDENTITY);
+        let known_blocks = || self.state.known_blocks.lock().clone();
         let is_there = |id: &BlockId| root.join(id.to_string()).join(META).exists();
         let is_same_directory =
             || DirectoryId::of(root).is_some_and(|d| self.state.directory.get() == Some(&d));
         match std::fs::read_to_string(&file) {
-            Ok(id) if id.trim() == open.id => {
+            Ok(id) if id.trim() == own_id => {
                 if self.state.directory.get().is_none() {
                     let _ = DirectoryId::of(root).map(|directory| self.state.directory.set(directory));
                 }
                 Ok(())
             }
-            _ if self.state.known_blocks.lock().iter().any(is_there) => Ok(()),
+            _ if known_blocks().iter().any(is_there) => Ok(()),
             Ok(id) => {
                 Err(ObjstoreError::Replaced { path: root.display().to_string(), found: id.trim().to_owned() })
             }

@@ -69,7 +69,7 @@ fn local(directory: &FsPath, may_create: bool) -> Result<LocalFileSystem, Objsto
 
 fn azure(c: &AzureConfig) -> Result<StorePair, ObjstoreError> {
     // A token in the environment would win over the credentials of the configuration.
-    let has_credentials = !c.key.is_empty() || c.application.is_some();
+    let has_credentials = !c.key.is_empty() || !c.signature.is_empty() || c.application.is_some();
     let mut b =
         if has_credentials { MicrosoftAzureBuilder::new() } else { MicrosoftAzureBuilder::from_env() };
     if let Ok(host) = std::env::var("AZURE_AUTHORITY_HOST") {
@@ -84,6 +84,8 @@ fn azure(c: &AzureConfig) -> Result<StorePair, ObjstoreError> {
         .with_retry(retry(&c.http));
     if !c.key.is_empty() {
         b = b.with_access_key(&c.key);
+    } else if !c.signature.is_empty() {
+        b = b.with_config(object_store::azure::AzureConfigKey::SasKey, &c.signature);
     } else if let Some([tenant, id, secret]) = &c.application {
         b = b.with_client_secret_authorization(id, secret, tenant);
     } else if !c.user_assigned_id.is_empty() {

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures::{StreamExt, TryStreamExt};
 use koios_block::BlockMeta;
 use koios_model::{BlockId, Clock, Matcher};
 use koios_objstore::block_transfer::META;
@@ -36,6 +37,7 @@ pub use listing::{Listing, PeerListing, is_bucket_there};
 pub const BLOCKS_MAX: usize = 100_000;
 /// Time between two searches for marks: five minutes.
 const MARKS_INTERVAL_NS: u64 = 300_000_000_000;
+const MARK_READS_IN_FLIGHT: usize = 32;
 
 /// An immutable snapshot of the bucket's blocks.
 #[derive(Clone, Debug, Default)]
@@ -359,44 +361,50 @@ impl Catalogue {
             return Ok(());
         }
         let found = self.bucket.blocks_with_files(&MARKS).await?;
-        // A clean-up by age leaves the younger files of a block. The next refresh reads these blocks again.
-        self.known.forget(|id| found.get(&id).is_some_and(|files| files.iter().all(|f| f.0 != META)));
-        let mut marks = BTreeMap::new();
-        for (id, mut files) in found.into_iter().filter(|(id, _)| known.contains_key(id)) {
-            files.retain(|f| f.0 != META);
-            if files.is_empty() {
-                continue;
-            }
-            let mut before = self.marks.get(&id).cloned().unwrap_or_default();
-            let mut now = BlockMarks::default();
-            for (file, bytes, changed_ms) in files {
-                // A mark that was read before is not read again.
-                match file {
-                    TOMBSTONES => now.deletions_ms = has_tombstones(bytes).then_some(changed_ms),
-                    DELETION_MARK if before.deletion_ms.is_some() => now.deletion_ms = before.deletion_ms,
-                    DELETION_MARK => {
-                        match self.read_mark(id, file).await?.map(|mark| deletion_mark_time(&mark)) {
-                            Some(Err(why)) => {
-                                tracing::warn!(block = %id, err = %why, "invalid mark file ignored")
-                            }
-                            time => now.deletion_ms = time.and_then(Result::ok),
-                        }
-                    }
-                    NO_COMPACT_MARK if before.no_compact.is_some() => {
-                        now.no_compact = before.no_compact.take()
-                    }
-                    NO_COMPACT_MARK => {
-                        now.no_compact = self.read_mark(id, file).await?.as_deref().map(mark_reason)
-                    }
-                    _ if before.no_downsample.is_some() => now.no_downsample = before.no_downsample.take(),
-                    _ => now.no_downsample = self.read_mark(id, file).await?.as_deref().map(mark_reason),
-                }
-            }
-            marks.insert(id, now);
-        }
+        // A clean-up by age leaves the younger files of a block, and some stores list its empty folder. The next refresh reads
+        // these blocks again. The listing of a directory lacks the folders that may not be read.
+        let is_store = self.bucket.local_root().is_none();
+        self.known.forget(|id| found.get(&id).map_or(is_store, |files| files.iter().all(|f| f.0 != META)));
+        let marked = found
+            .into_iter()
+            .filter(|(id, files)| known.contains_key(id) && files.iter().any(|f| f.0 != META));
+        let reads = Vec::from_iter(marked.map(|(id, files)| self.read_marks(id, files)));
+        let marks = futures::stream::iter(reads).buffer_unordered(MARK_READS_IN_FLIGHT).try_collect().await?;
         self.marks = Arc::new(marks);
         self.marks_ns = Some(now_ns);
         Ok(())
+    }
+
+    /// The marks of a block with these files, each with its size and time. One that was read before is not read again.
+    async fn read_marks(
+        &self,
+        id: BlockId,
+        files: Vec<(&'static str, u64, i64)>,
+    ) -> Result<(BlockId, BlockMarks), ObjstoreError> {
+        let mut before = self.marks.get(&id).cloned().unwrap_or_default();
+        let mut now = BlockMarks::default();
+        for (file, bytes, changed_ms) in files {
+            match file {
+                META => {}
+                TOMBSTONES => now.deletions_ms = has_tombstones(bytes).then_some(changed_ms),
+                DELETION_MARK if before.deletion_ms.is_some() => now.deletion_ms = before.deletion_ms,
+                DELETION_MARK => {
+                    match self.read_mark(id, file).await?.map(|mark| deletion_mark_time(&mark)) {
+                        Some(Err(why)) => {
+                            tracing::warn!(block = %id, err = %why, "invalid mark file ignored")
+                        }
+                        time => now.deletion_ms = time.and_then(Result::ok),
+                    }
+                }
+                NO_COMPACT_MARK if before.no_compact.is_some() => now.no_compact = before.no_compact.take(),
+                NO_COMPACT_MARK => {
+                    now.no_compact = self.read_mark(id, file).await?.as_deref().map(mark_reason)
+                }
+                _ if before.no_downsample.is_some() => now.no_downsample = before.no_downsample.take(),
+                _ => now.no_downsample = self.read_mark(id, file).await?.as_deref().map(mark_reason),
+            }
+        }
+        Ok((id, now))
     }
 
     /// The content of a mark; `None` if it was removed meanwhile. One that is denied counts as invalid.

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::StreamExt;
 use koios_block::BlockMeta;
 use koios_model::BlockId;
 use koios_node_storage::block_ids::block_id;
@@ -17,6 +18,9 @@ use koios_tsdb::{CutSeries, HeadView, cut_block, next_cut_range, sample_count_an
 
 /// Number of ids tried per block. An id cannot be used again after its upload was treated as abandoned.
 const ATTEMPTS: u32 = 8;
+
+/// Each tenant has a block, and most of the time of a small one is spent waiting for the bucket.
+pub const BLOCKS_AT_ONCE: usize = 8;
 
 /// The oldest block range of the head, if it is complete.
 pub fn next_range(storage: &NodeStorage) -> Option<(i64, i64)> {
@@ -95,16 +99,16 @@ pub async fn wait_until_visible(storage: &BlockStorage, ids: &[BlockId]) -> Resu
     if !ids.iter().all(|id| view.contains_samples_of(*id)) {
         view = storage.catalogue.refresh().await?;
     }
-    for id in ids {
-        if view.blocks().contains_key(id) {
-            storage
-                .block_pool
-                .get(*id)
-                .await
-                .map_err(|e| StorageError::context("uploaded block cannot be opened", e))?;
-        } else if !view.contains_samples_of(*id) {
-            return Err(format!("uploaded block {id} is not in the bucket").into());
-        }
+    if let Some(id) = ids.iter().find(|id| !view.blocks().contains_key(id) && !view.contains_samples_of(**id))
+    {
+        return Err(format!("uploaded block {id} is not in the bucket").into());
+    }
+    let opened = Vec::from_iter(
+        ids.iter().filter(|id| view.blocks().contains_key(id)).map(|id| storage.block_pool.get(*id)),
+    );
+    let mut opened = futures::stream::iter(opened).buffered(BLOCKS_AT_ONCE);
+    while let Some(block) = opened.next().await {
+        block.map_err(|e| StorageError::context("uploaded block cannot be opened", e))?;
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use koios_model::Clock;
 use koios_model::atomic_file::AtomicFile;
 use koios_model::format::hex;
 
+use super::peer_book::PeerBook;
 use crate::error::ClusterError;
 
 pub(crate) const GENERATION_FILE: &str = "generation";
@@ -46,6 +47,28 @@ pub fn node_name(dir: &Path) -> Result<String, ClusterError> {
     let name = name_for_host(&hostname(), &hex(&random));
     replace_file(&path, &name)?;
     Ok(name)
+}
+
+/// The name of a node that is started as `given`. Peers know the data in `dir` by the name under which it was stored, so a
+/// node that has had peers keeps that one.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub fn given_name(dir: &Path, given: &str) -> Result<String, ClusterError> {
+    let path = dir.join("node-name");
+    match read_trimmed(&path)? {
+        Some(stored) if stored == given => Ok(stored),
+        Some(stored)
+            if check_name("node name", &stored).is_ok() && !PeerBook::open(dir).seeds().is_empty() =>
+        {
+            Ok(stored)
+        }
+        _ => {
+            // A node also starts on a full disk.
+            let _ = replace_file(&path, given);
+            Ok(given.to_owned())
+        }
+    }
 }
 
 /// The suffix keeps two nodes on one host apart.

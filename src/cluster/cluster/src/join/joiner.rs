@@ -33,6 +33,7 @@ pub enum JoinResult {
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node that creates a cluster waits for the first node that joins.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// A node with its own data waits this long for peers before it serves alone.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -103,6 +104,13 @@ impl Joiner {
             }
             if self.membership.get().cluster().is_none() {
                 has_founded = self.find_cluster(&round, waited);
+            }
+            let clocks = self.compare_clocks(round.nodes.iter().map(|(at, _)| *at)).await.notice(true);
+            koios_telemetry::log_states!(clocks.iter().map(|notice| (&*notice.cause, &*notice.advice)));
+            if let Some(notice) = clocks.filter(|notice| notice.is_waiting) {
+                self.gossip.set_notices(vec![notice]);
+                tokio::time::sleep(CLOCK_INTERVAL).await;
+                continue;
             }
             let met = self.greet(&round);
             if met && wait_for_peer(&self.gossip).await {
@@ -219,7 +227,7 @@ async fn wait_for_peer(gossip: &Gossip) -> bool {
     if !met {
         tracing::error!(
             "the seed responds over TCP but not over UDP. Allow UDP on the cluster port between all nodes, or list \
-             all nodes with --cluster.static-peer on every node"
+             all nodes with --cluster.static-peer on every node. Clocks that differ by minutes have this effect too"
         );
     }
     met

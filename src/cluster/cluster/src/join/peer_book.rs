@@ -111,10 +111,11 @@ impl PeerBook {
         }
     }
 
-    /// Removes peers that have been silent too long, and the longest silent ones beyond `PEERS_MAX`.
-    pub fn prune(&mut self, now_ms: i64) {
+    /// Removes peers that have been silent too long, and the longest silent ones beyond `PEERS_MAX`. `dead_ms_max`: see
+    /// `MinorityTime`.
+    pub fn prune(&mut self, now_ms: i64, dead_ms_max: i64) {
         let before = self.peers.len();
-        self.peers.retain(|_, p| now_ms - p.last_alive < PEER_AGE_MS_MAX);
+        self.peers.retain(|_, p| dead_ms_max.min(now_ms - p.last_alive) < PEER_AGE_MS_MAX);
         self.prune_lost_ranges(now_ms);
         while self.peers.len() > PEERS_MAX {
             let oldest = self.peers.iter().min_by_key(|(_, p)| p.last_alive).map(|(n, _)| n.clone());
@@ -176,7 +177,7 @@ mod tests {
         assert!(!book.has_unsaved_peer(), "the same peer at the same address can wait");
         let mut again = PeerBook::open(dir.path());
         assert!(again.seeds().len() == 1 && !again.was_seen_alive("a"));
-        again.prune(1000 + PEER_AGE_MS_MAX);
+        again.prune(1000 + PEER_AGE_MS_MAX, i64::MAX);
         assert!(again.seeds().is_empty());
         std::fs::write(dir.path().join("peers.json"), "{broken").unwrap();
         assert!(PeerBook::open(dir.path()).seeds().is_empty());

@@ -1,4 +1,4 @@
-//! Checks a running node's connections: detects other clusters, and peers that cannot connect to this node.
+//! Checks a running node's connections: detects other clusters, wrong clocks, and peers that cannot connect to this node.
 //!
 //! Every two seconds, the task calls the seeds, nodes of other clusters that send gossip to this one, and one
 //! peer. That peer tries to connect to the addresses that this node advertises.
@@ -14,6 +14,7 @@ use std::time::Duration;
 use koios_runtime::Tasks;
 
 use super::Joiner;
+use super::clocks::ClockLeads;
 use super::founding::{MeetingResult, SeedNode, compare_clusters};
 use super::handshake::{self, Caller};
 use super::seed_calls::seed_node;
@@ -22,6 +23,8 @@ use crate::{ClusterId, Gossip, Membership, Notice};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Once the node has peers and there are no problems, seeds and peers are called every this many rounds.
 const CALM_ROUNDS: u32 = 10;
+/// Clocks that agree are compared every this many rounds.
+const CLOCK_ROUNDS: u32 = 15;
 const CALLS_MAX: usize = 4;
 const PEERS_MAX: usize = 64;
 /// Number of rounds for which a detected cluster is shown.
@@ -40,6 +43,7 @@ struct PeerCheckState {
     next_peer: usize,
     /// The address that `unreached` refers to.
     tried: Option<SocketAddr>,
+    clocks: ClockLeads,
 }
 
 impl Joiner {
@@ -58,6 +62,9 @@ impl Joiner {
             self.record_peers();
             self.check_clusters(&mut state).await;
             self.request_call_back(&mut state).await;
+            if state.round % CLOCK_ROUNDS == 1 || state.clocks.notice(false).is_some() {
+                state.clocks = self.compare_clocks(std::iter::empty()).await;
+            }
             self.gossip.set_notices(self.notices(&mut state));
         }
     }
@@ -153,6 +160,7 @@ impl Joiner {
         let mut notices: Vec<Notice> =
             state.apart.values().map(|(whom, _)| self.separate_cluster_notice(whom)).collect();
         notices.extend(unreachable_notice(state, self.gossip.advertised()));
+        notices.extend(state.clocks.notice(false));
         koios_telemetry::log_states!(notices.iter().map(|notice| (&*notice.cause, &*notice.advice)));
         notices
     }

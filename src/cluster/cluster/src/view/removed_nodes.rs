@@ -248,8 +248,14 @@ pub fn is_alive(view: &ClusterView, removed: &RemovedNode) -> bool {
 }
 
 /// Removals that this node should begin by itself: lost disks, and dead nodes after `after_ms` if others have all their data.
-/// Neither waits until its record expires, because nobody would make new copies then.
-pub fn due(view: &ClusterView, own: &[RemovedNode], now_ms: i64, after_ms: i64) -> Vec<RemovedNode> {
+/// Neither waits until its record expires, because nobody would make new copies then. `dead_ms_max`: see `MinorityTime`.
+pub fn due(
+    view: &ClusterView,
+    own: &[RemovedNode],
+    now_ms: i64,
+    after_ms: i64,
+    dead_ms_max: i64,
+) -> Vec<RemovedNode> {
     let holders = || view.members.values().filter(|m| m.record.may_hold_from().is_some());
     // An earlier version takes nothing over.
     let has_earlier_version = holders().any(|m| m.is_alive() && m.record.copies.is_none());
@@ -261,7 +267,7 @@ pub fn due(view: &ClusterView, own: &[RemovedNode], now_ms: i64, after_ms: i64) 
         |r: &RemovedNode| now_ms - r.until.max((r.generation / 1_000_000) as i64) >= DISK_WAIT_MS;
     let lost = view.members.values().filter(|m| !own.iter().any(|r| r.covers_losses(&m.name, &m.record)));
     let lost = lost.filter_map(|m| RemovedNode::from_lost_disk(m)).filter(|r| are_all_ready || has_waited(r));
-    let dead_for = |m: &Member, ms| matches!(m.liveness, Liveness::Dead { since } if now_ms - since >= ms);
+    let dead_for = |m: &Member, ms| matches!(m.liveness, Liveness::Dead { since } if dead_ms_max.min(now_ms - since) >= ms);
     let is_first = view.members.values().find(|m| m.is_ready()).is_some_and(|m| m.name == view.me);
     let dead = holders()
         .filter(|m| dead_for(m, DEAD_MS_MAX) || is_first && dead_for(m, after_ms) && is_covered(view, m));

@@ -65,6 +65,24 @@ pub struct OperatorObjects {
     rule_files: BTreeMap<String, String>,
 }
 
+/// JSON is YAML, and the fields of a PrometheusRule are those of a rule file. For the operator, an empty duration is not set.
+fn rule_file(spec: &str) -> String {
+    let remove_empty = |object: &mut serde_json::Value, keys: [&str; 2]| {
+        let fields = object.as_object_mut();
+        fields
+            .into_iter()
+            .for_each(|fields| fields.retain(|key, value| !keys.contains(&&**key) || *value != ""));
+    };
+    let Ok(mut json) = serde_json::from_str::<serde_json::Value>(spec) else { return spec.to_owned() };
+    for group in json.get_mut("groups").and_then(|all| all.as_array_mut()).into_iter().flatten() {
+        remove_empty(group, ["interval", "query_offset"]);
+        for rule in group.get_mut("rules").and_then(|all| all.as_array_mut()).into_iter().flatten() {
+            remove_empty(rule, ["for", "keep_firing_for"]);
+        }
+    }
+    json.to_string()
+}
+
 impl OperatorObjects {
     /// `open` gives the collection of each scope. `client` reads Secrets and ConfigMaps, under `tasks`.
     pub fn new(
@@ -105,8 +123,7 @@ impl OperatorObjects {
             for (key, object) in objects {
                 let name = format!("{}/{key}", resource.name());
                 if resource == Resource::PrometheusRule {
-                    // JSON is YAML, and the fields are those of a rule file.
-                    self.rule_files.insert(name, object.spec.clone());
+                    self.rule_files.insert(name, rule_file(&object.spec));
                     continue;
                 }
                 let mut entry = old.remove(&name).unwrap_or_default();

@@ -144,7 +144,7 @@ impl HttpReceiver {
         let written = WRITTEN.map(|name| header(headers, name)?.parse().ok());
         Ok(Response {
             status,
-            text: String::from_utf8_lossy(&text).into_owned(),
+            text: koios_http_client::body::error_text(&text, response.url()),
             retry_after: header(headers, RETRY_AFTER.as_str())
                 .and_then(|text| retry_after(text, self.clock.now_ms())),
             written: written.iter().any(Option::is_some).then(|| written.map(Option::unwrap_or_default)),

@@ -43,15 +43,13 @@ impl ResourceQuery<'_> {
         let Some(via) = forward_path(endpoints, self.via) else { return response };
         let (resource, view) = (self.request.resource(), endpoints.view());
         let (mut requests, mut absent, mut answering) = (Vec::new(), Vec::new(), Vec::new());
-        for endpoint in view.values() {
+        for endpoint in view.values().filter(|e| !e.is_among(self.via)) {
             match (&endpoint.info, &endpoint.error) {
                 (Some(info), _) if !info.offers.contains(&resource) => {}
                 (Some(_), None) => {
                     requests.extend(self.request_for(endpoint).map(|request| (&**endpoint, request)))
                 }
-                (_, Some(why)) if endpoints.must_report_missing(endpoint) => {
-                    absent.push((&**endpoint, why.clone()))
-                }
+                (_, Some(why)) if endpoint.must_report_missing() => absent.push((&**endpoint, why.clone())),
                 _ => {}
             }
         }

@@ -193,7 +193,9 @@ impl Coordinator {
             let all = |of: &Vec<Matcher>| of.iter().all(|m| m.matches(value(&m.name)));
             select.outside.stores.is_empty() || select.outside.stores.iter().any(all)
         };
-        for (_, endpoint) in endpoints.view().iter().filter(|(a, _)| wanted(a)) {
+        for (_, endpoint) in
+            endpoints.view().iter().filter(|(a, e)| wanted(a) && !e.is_among(&select.outside.via))
+        {
             let Some((request, home, partly)) = translate(endpoint, &request, own, select) else { continue };
             let lost = select
                 .outside
@@ -202,7 +204,7 @@ impl Coordinator {
                 .find(|(cluster, _)| endpoint.site().is_some_and(|site| site.cluster == *cluster));
             let (error, endpoint) =
                 (endpoint.error.clone().or(lost.map(|(_, why)| why.clone())), endpoint.clone());
-            if error.is_some() && !endpoints.must_report_missing(&endpoint) {
+            if error.is_some() && !endpoint.must_report_missing() {
                 continue;
             }
             let Some(info) = endpoint.info.clone() else {
@@ -283,7 +285,7 @@ pub fn absent_endpoints(
     now_ms: i64,
 ) -> Vec<AbsentEndpoint> {
     let view = endpoints.view();
-    let is_absent = |e: &&Arc<Endpoint>| e.error.is_some() && endpoints.must_report_missing(e);
+    let is_absent = |e: &&Arc<Endpoint>| e.error.is_some() && e.must_report_missing();
     let answering: Vec<EndpointInfo> =
         view.values().filter(|e| e.error.is_none()).filter_map(|e| e.info.clone()).collect();
     let copies = EndpointCopies { answering: &answering, replica_labels, catalogue };

@@ -14,7 +14,7 @@ use actix_web::middleware::Next;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures::StreamExt;
 use koios_auth::routes::Rule;
-use koios_remote_api::negotiate::WriteHeaders;
+use koios_remote_api::negotiate::{WriteHeaders, content_type_at};
 use koios_remote_api::tenant_write::TenantWrite;
 use koios_remote_api::write_response::{STORED_HEADERS, WriteResponse};
 use koios_remote_api::{IncomingWrite, Receiver};
@@ -95,7 +95,7 @@ async fn collect(
     receiver.check_tenant(text(TENANT_HEADER).unwrap_or_default())?;
     let mut intake = receiver.start_request(
         WriteHeaders {
-            content_type: text(header::CONTENT_TYPE.as_str()),
+            content_type: content_type_at(request.path(), text(header::CONTENT_TYPE.as_str())),
             content_encoding: text(header::CONTENT_ENCODING.as_str()),
             vm_version: text("x-victoriametrics-remote-write-version"),
         },

@@ -183,7 +183,11 @@ impl Router {
         let write = RoutedWrite {
             is_otlp,
             tenant: tenant.unwrap_or_default().to_owned(),
-            content_type: text("content-type"),
+            content_type: koios_remote_api::negotiate::content_type_at(
+                request.path(),
+                text("content-type").as_deref(),
+            )
+            .map(str::to_owned),
             content_encoding: text("content-encoding"),
             vm_version: text("x-victoriametrics-remote-write-version"),
             body: body.into(),

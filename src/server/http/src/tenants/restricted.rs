@@ -64,6 +64,25 @@ pub(crate) fn retain_targets(selectors: &Selectors, report: &mut Value) {
     *report = json!({ "active": report["active"].take() });
 }
 
+/// Whether a template may call the function `query`: it has that word behind a `{{`, other than as a field or a variable.
+/// Text outside of actions counts only if a string could hide the end of one.
+pub(crate) fn calls_query(template: &str) -> bool {
+    let is_part = |c: char| c.is_alphanumeric() || "_.$".contains(c);
+    let has_word = |text: &str| text.split(|c| !is_part(c)).any(|word| word == "query");
+    let mut rest = template;
+    while let Some((_, action)) = rest.split_once("{{") {
+        let end = action.find("}}").unwrap_or(action.len());
+        let is_plain = !action[..end].contains(['`', '\'', '\\'])
+            && !action[..end].contains("/*")
+            && action[..end].matches('"').count() % 2 == 0;
+        if !is_plain || has_word(&action[..end]) {
+            return has_word(action);
+        }
+        rest = &action[end..];
+    }
+    false
+}
+
 /// The metrics that have lately had a visible series.
 pub(crate) struct VisibleMetrics(pub BTreeSet<String>);
 
@@ -118,10 +137,19 @@ impl VisibleMetrics {
         let shows = |labels: &Labels| {
             selectors.matches_all_with(labels) || (reads_visible && selectors.matches_some_with(labels))
         };
-        let asks = |template: &str| template.split_once("{{").is_some_and(|(_, rest)| rest.contains("query"));
-        let removed = rule.annotations.get_or_insert_default().extract_if(.., |_, template| asks(template));
+        let removed =
+            rule.annotations.get_or_insert_default().extract_if(.., |_, template| calls_query(template));
         let removed = Vec::from_iter(removed.map(|(name, _)| name));
-        rule.alerts.iter_mut().flatten().for_each(|alerts| alerts.retain(|alert| shows(&alert.labels)));
+        let has_visible_series = |labels: &Labels, state: &str| {
+            selectors.matches(&labels.with(METRIC_NAME, "ALERTS").with("alertstate", state))
+        };
+        for alerts in rule.alerts.iter_mut().flatten() {
+            alerts.retain(|alert| shows(&alert.labels) || has_visible_series(&alert.labels, &alert.state));
+            for alert in alerts.iter_mut().filter(|alert| !shows(&alert.labels)) {
+                // Its series tells that it is active, and no more.
+                (alert.annotations, alert.value) = Default::default();
+            }
+        }
         rule.alerts_mut().for_each(|alert| alert.annotations.retain(|name, _| !removed.contains(name)));
         let state =
             ["firing", "pending"].into_iter().find(|state| rule.alerts_mut().any(|a| a.state == *state));
@@ -129,5 +157,27 @@ impl VisibleMetrics {
             rule.state = Some(state.unwrap_or("inactive").into());
         }
         state.is_some() || shows(&own.filtered(|name| !own.value(name).contains("{{")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_the_function_query_counts() {
+        for text in [
+            "{{ $labels.job }} answers no query",
+            "{{ $externalURL }}/query?a={{ $labels.query_type }}",
+            "{{ .query }} {{ $query }}",
+        ] {
+            assert!(!super::calls_query(text), "{text}");
+        }
+        for text in [
+            "{{ query \"up\" }}",
+            "{{ 1 }}{{\"up\"|query}}",
+            "{{ print \"}}\" (query \"up\") }}",
+            "{{ print `}}` | query }}",
+        ] {
+            assert!(super::calls_query(text), "{text}");
+        }
     }
 }

@@ -21,7 +21,7 @@ pub const CA_KEY: &str = "ca.key";
 /// The join tokens that the CA accepts.
 pub const JOIN_TOKEN: &str = "join-token";
 /// The list of revoked nodes.
-pub const REVOKED: &str = "revoked.txt";
+pub const REVOKED: &str = Revocations::FILE;
 /// The certificate of a node.
 pub const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";

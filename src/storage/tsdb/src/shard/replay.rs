@@ -470,10 +470,24 @@ impl WalReplay {
         // Also removes series without samples, because theirs were lost or never written.
         let before = before.unwrap_or(i64::MIN).max(gc_before);
         shard.gc_all(Truncation { before, accept_from: shard.min_valid.max(before) })?;
+        // A clock that was ahead has left this bound. The checkpoint below replaces all records of it, because their next replay
+        // would remove the samples of the present.
+        let is_bound_ahead = shard.min_valid
+            > shard.clock.now_ms().saturating_add(shard.opts.future_limit_ms)
+            && shard.replayed_dir == shard.wal_dir();
+        if is_bound_ahead {
+            tracing::warn!(
+                shard = shard.opts.shard,
+                "the clock is behind the stored samples; accepting samples of the present"
+            );
+            shard.min_valid = shard.window_floor();
+        }
         shard.syncer().set_oldest(shard.min_valid);
         report.series = shard.table.len() as u64;
         shard.view.counters.set_series(report.series);
-        if (!aliases.is_empty() || report.lost_data()) && shard.replayed_dir == shard.wal_dir() {
+        if (!aliases.is_empty() || report.lost_data() || is_bound_ahead)
+            && shard.replayed_dir == shard.wal_dir()
+        {
             shard.to_quarantine = quarantine;
             match shard.begin_checkpoint().and_then(|job| job.run()) {
                 // The shard can be read, and the repair writes the checkpoint when there is room.

@@ -13,6 +13,8 @@ pub struct AzureConfig {
     pub account: String,
     /// Key of the account, base64. If empty, a client secret or a managed identity is used.
     pub key: String,
+    /// A shared access signature, as a query string. May be empty.
+    pub signature: String,
     /// Name of the container.
     pub container: String,
     /// URL of the account.
@@ -84,7 +86,7 @@ pub(super) fn read(
         let endpoint = format!("https://{account}.{host}");
         (account, raw.storage_account_key, endpoint)
     } else {
-        connection(&connected)?
+        connection(&connected, raw.storage_account)?
     };
     let parts = [raw.az_tenant_id, raw.client_id, raw.client_secret];
     let tries = p.max_tries.or(raw.max_retries);
@@ -92,6 +94,7 @@ pub(super) fn read(
         http: http::read(raw.http_config, endpoint.starts_with("http://"), tries, ignored)?,
         account,
         key,
+        signature: connection_part(&connected, SIGNATURE),
         container: required("AZURE", "container", raw.container)?,
         endpoint,
         application: parts.iter().all(|p| !p.is_empty()).then_some(parts),
@@ -99,15 +102,25 @@ pub(super) fn read(
     })
 }
 
-/// Account, key and URL from a connection string (`Name=value;...`).
-fn connection(text: &str) -> Result<(String, String, String), ObjstoreError> {
-    let part = |name: &str| {
-        let found = text.split(';').find_map(|p| p.trim().split_once('=').filter(|(n, _)| *n == name));
-        found.map(|(_, v)| v.to_owned()).unwrap_or_default()
-    };
-    let (account, key) = (part("AccountName"), part("AccountKey"));
-    if account.is_empty() || key.is_empty() {
-        let fix = "copy it from the account's page: it has AccountName= and AccountKey=";
+const SIGNATURE: &str = "SharedAccessSignature";
+
+/// A value of a connection string (`Name=value;...`); empty if it has none.
+fn connection_part(text: &str, name: &str) -> String {
+    let found = text.split(';').find_map(|p| p.trim().split_once('=').filter(|(n, _)| *n == name));
+    found.map(|(_, v)| v.to_owned()).unwrap_or_default()
+}
+
+/// Account, key and URL from a connection string. One with a signature and an endpoint need not name the account.
+fn connection(text: &str, named_account: String) -> Result<(String, String, String), ObjstoreError> {
+    let part = |name: &str| connection_part(text, name);
+    let (mut account, key, is_signed) =
+        (part("AccountName"), part("AccountKey"), !part(SIGNATURE).is_empty());
+    if account.is_empty() && is_signed && !part("BlobEndpoint").is_empty() {
+        account = if named_account.is_empty() { "account".to_owned() } else { named_account };
+    }
+    if account.is_empty() || (key.is_empty() && !is_signed) {
+        let fix =
+            "copy it from the account's page: it has AccountName= and AccountKey=, or SharedAccessSignature=";
         return Err(config_error("", "storage_connection_string has no account name or key", fix));
     }
     let or = |value: String, default: &str| if value.is_empty() { default.to_owned() } else { value };

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+use koios_tls::{Certificate, ClientTls};
 
 use super::sidecars::ClusterPeer;
 use super::spec::{EndpointSpec, EndpointTls};
 use super::{CHECK_INTERVAL, Endpoint, EndpointError, EndpointMap, EndpointSet};
-use crate::storeapi::client::{EndpointClient, EndpointInfo};
+use crate::storeapi::client::{EndpointClient, EndpointInfo, TlsSettings};
 
 /// Maximum number of endpoints.
 const ENDPOINTS_MAX: usize = 4096;
@@ -49,6 +49,7 @@ impl EndpointSet {
             next.extend(view.iter().filter(has_moved).map(|(address, now)| (address.clone(), now.clone())));
             *view = Arc::new(next);
         });
+        self.remembered.save(&self.view(), self.clock.mono_ns());
     }
 
     /// By address. One that several entries have is strict if any of them is.
@@ -79,7 +80,8 @@ impl EndpointSet {
         why: &str,
     ) -> EndpointMap {
         let one = |spec: &EndpointSpec| {
-            let endpoint = Endpoint::new(EndpointClient::new(&spec.address, None).ok()?);
+            let endpoint =
+                self.remembered.recall(Endpoint::new(EndpointClient::new(&spec.address, None).ok()?));
             let (error, checked_ms) = (Some(why.to_owned()), self.clock.now_ms());
             Some((spec.address.clone(), Arc::new(Endpoint { error, checked_ms, ..endpoint })))
         };
@@ -107,11 +109,11 @@ impl EndpointSet {
                     "invalid endpoint, skipped",
                     endpoint = address
                 );
-                Endpoint::new(client.ok()?)
+                self.remembered.recall(Endpoint::new(client.ok()?))
             }
         };
-        let unusable =
-            endpoint.set_tls(spec.and_then(|spec| spec.tls.as_ref().or(self.default_tls.as_ref()))).err();
+        let tls = spec.and_then(|spec| spec.tls.as_ref().or(self.default_tls.as_ref()));
+        let unusable = endpoint.set_tls(tls.filter(|tls| tls.enabled != Some(false))).err();
         koios_telemetry::log_state!(
             unusable.as_ref(),
             "cannot use the TLS files of an endpoint",
@@ -136,7 +138,7 @@ impl EndpointSet {
     /// If the node of a site does not answer, the endpoint moves to another one.
     async fn describe(&self, endpoint: &mut Endpoint) -> Result<EndpointInfo, tonic::Status> {
         let begun_ns = self.clock.mono_ns();
-        let response = endpoint.client.info(CHECK_INTERVAL).await;
+        let response = self.repeated(|| endpoint.client.info(CHECK_INTERVAL)).await;
         if response.is_ok() {
             endpoint.round_trip = Duration::from_nanos(self.clock.mono_ns().saturating_sub(begun_ns));
         } else if let Some((client, info)) = endpoint.other_node().await {
@@ -150,31 +152,55 @@ impl EndpointSet {
 impl Endpoint {
     /// Replaces the client if the settings or their files have changed. Running calls keep their connection.
     fn set_tls(&mut self, tls: Option<&EndpointTls>) -> Result<(), EndpointError> {
-        let (config, digest) = tls.map(|tls| read_tls(self.client.address(), tls)).transpose()?.unzip();
+        let files = tls.map(TlsFiles::read).transpose()?;
+        let digest = files.as_ref().map(|files| {
+            let mut digest = DefaultHasher::new();
+            files.hash(&mut digest);
+            digest.finish()
+        });
         if digest != self.tls_digest {
-            (self.client, self.tls_digest) = (self.client.with_tls(config)?, digest);
+            let settings = files.as_ref().map(|files| files.settings(self.client.address())).transpose()?;
+            (self.client, self.tls_digest) = (self.client.with_tls(settings)?, digest);
+            let chain = files.and_then(|files| koios_tls::certificates(&files.identity?).ok());
+            self.certificate = chain.and_then(|chain| Certificate::parse(chain.first()?));
         }
         Ok(())
     }
 }
 
-/// The settings of a client, with `Endpoint::tls_digest`.
-fn read_tls(address: &str, tls: &EndpointTls) -> Result<(ClientTlsConfig, u64), EndpointError> {
-    let mut digest = DefaultHasher::new();
-    tls.server_name.hash(&mut digest);
-    let mut read = |file: &PathBuf| {
-        let pem = std::fs::read(file).map_err(|e| EndpointError::unusable(file.display(), e));
-        pem.inspect(|pem| pem.hash(&mut digest))
-    };
-    let mut config = ClientTlsConfig::new();
-    config = match &tls.ca_file {
-        Some(file) => config.ca_certificate(Certificate::from_pem(read(file)?)),
-        None => config.with_native_roots(),
-    };
-    if let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) {
-        config = config.identity(Identity::from_pem(read(cert)?, read(key)?));
+/// TLS settings with the content of their files.
+#[derive(Hash)]
+struct TlsFiles<'a> {
+    tls: &'a EndpointTls,
+    ca: Option<Vec<u8>>,
+    identity: Option<Vec<u8>>,
+}
+
+impl<'a> TlsFiles<'a> {
+    fn read(tls: &'a EndpointTls) -> Result<Self, EndpointError> {
+        let read =
+            |file: &PathBuf| std::fs::read(file).map_err(|e| EndpointError::unusable(file.display(), e));
+        let identity = match (&tls.cert_file, &tls.key_file) {
+            (Some(cert), Some(key)) => Some([read(cert)?, read(key)?].join(&b'\n')),
+            _ => None,
+        };
+        Ok(Self { tls, ca: tls.ca_file.as_ref().map(read).transpose()?, identity })
     }
-    // The other nodes of a site must show a certificate for the same name.
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    Ok((config.domain_name(tls.server_name.as_deref().unwrap_or(host)), digest.finish()))
+
+    fn settings(&self, address: &str) -> Result<TlsSettings, EndpointError> {
+        let client = ClientTls {
+            ca: self.ca.as_deref(),
+            skips_verification: self.tls.insecure_skip_verify,
+            identity: self.identity.as_deref(),
+            tls12: !self.tls.min_version.as_ref().is_some_and(|version| version.ends_with('3')),
+            tls13: true,
+            http2: true,
+        };
+        let config = client.config().map_err(|e| EndpointError::unusable(e.what, e.source.to_string()))?;
+        // The other nodes of a site must show a certificate for the same name.
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let name = self.tls.server_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(host);
+        let name = name.to_owned().try_into().map_err(|e| EndpointError::unusable(name, e))?;
+        Ok(TlsSettings { config: Arc::new(config), name })
+    }
 }

@@ -17,6 +17,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most nodes that a site names, and that are tried.
 pub const SITE_NODES_MAX: usize = 8;
 
+const REPEATS_MAX: usize = 2;
+
+/// A connection that breaks has any of these.
+fn is_of_connection(error: &Status) -> bool {
+    matches!(error.code(), Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal)
+}
+
 impl Endpoint {
     /// The node of the same site that answers first.
     pub(super) async fn other_node(&self) -> Option<(EndpointClient, EndpointInfo)> {
@@ -49,18 +56,29 @@ impl EndpointSet {
         endpoint: &Endpoint,
         call: impl Fn(EndpointClient) -> F,
     ) -> Result<T, Status> {
-        match self.while_responding(&endpoint.client, call(endpoint.client.clone())).await {
-            // A connection that breaks has any of these.
-            Err(e)
-                if matches!(
-                    e.code(),
-                    Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
-                ) =>
-            {
+        match self.repeated(|| self.while_responding(&endpoint.client, call(endpoint.client.clone()))).await {
+            Err(e) if is_of_connection(&e) => {
                 let client = self.replace_client(&endpoint.client).await.ok_or(e)?;
                 self.while_responding(&client, call(client.clone())).await
             }
             other => other,
+        }
+    }
+
+    /// Repeats a call whose connection has ended at once. Thanos and proxies end connections as a routine, and a call that
+    /// meets this belongs on the next one (RFC 9113, 6.8).
+    pub(super) async fn repeated<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        call: impl Fn() -> F,
+    ) -> Result<T, Status> {
+        let (begun_ns, mut repeats) = (self.clock.mono_ns(), 0);
+        loop {
+            let result = call().await;
+            let is_early = Duration::from_nanos(self.clock.mono_ns() - begun_ns) < PROBE_TIMEOUT;
+            if repeats == REPEATS_MAX || !is_early || !result.as_ref().is_err_and(is_of_connection) {
+                return result;
+            }
+            repeats += 1;
         }
     }
 

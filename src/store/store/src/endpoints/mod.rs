@@ -2,7 +2,7 @@
 //!
 //! Owns the list of endpoints (`spec`), their addresses, their last descriptions, and the decision which of them
 //! are asked. Every `CHECK_INTERVAL` each endpoint is asked for its description. One that did not answer the last check
-//! gets no queries. It is reported as missing if it is strict or answered within the last `REMEMBER_MISSING_MS`. The
+//! gets no queries. It is reported as missing if it is strict or has ever answered (`remembered`). The
 //! sidecars of this cluster's nodes (`sidecars`) are endpoints too, and always strict. Does no gossip: the data of this
 //! cluster is not reached this way, and the list of nodes comes from outside.
 //! Invariants: published views are immutable; a request that already came through this cluster is not sent on in a
@@ -12,6 +12,7 @@ mod addresses;
 mod checks;
 mod error;
 pub mod failover;
+mod remembered;
 pub mod remote_source;
 pub mod sidecars;
 pub mod site;
@@ -30,6 +31,7 @@ use tokio::sync::watch;
 use crate::BlockSelector;
 use crate::endpoints::addresses::ResolvedNames;
 pub use crate::endpoints::error::EndpointError;
+use crate::endpoints::remembered::RememberedEndpoints;
 use crate::endpoints::remote_source::RemoteSource;
 use crate::endpoints::sidecars::{ClusterPeer, SidecarRegistry};
 use crate::endpoints::site::SiteInfo;
@@ -40,8 +42,6 @@ use crate::storeapi::{PeerAccess, SidecarSource};
 
 /// How often an endpoint is asked for its description, and how long it may take to answer.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long an endpoint that does not answer is reported as missing, milliseconds.
-pub const REMEMBER_MISSING_MS: i64 = 300_000;
 /// `EndpointSet::cluster` before the cluster is formed.
 pub const NO_CLUSTER: &str = "none";
 
@@ -66,18 +66,42 @@ pub struct Endpoint {
     pub round_trip: Duration,
     /// Hash of the certificates and the server name that `client` uses; `None` without TLS.
     tls_digest: Option<u64>,
+    /// What `client` shows to it.
+    certificate: Option<koios_tls::Certificate>,
 }
 
 impl Endpoint {
     /// A strict endpoint of which nothing is known.
     fn new(client: EndpointClient) -> Self {
-        let (sidecar, info, error, checked_ms, well_ms, round_trip, tls_digest) = Default::default();
-        Self { client, sidecar, strict: true, info, error, checked_ms, well_ms, round_trip, tls_digest }
+        let (sidecar, info, error, checked_ms, well_ms, round_trip, tls_digest, certificate) =
+            Default::default();
+        Self {
+            client,
+            sidecar,
+            strict: true,
+            info,
+            error,
+            checked_ms,
+            well_ms,
+            round_trip,
+            tls_digest,
+            certificate,
+        }
+    }
+
+    /// Whether results must report its absence: it is strict, or has answered once.
+    pub fn must_report_missing(&self) -> bool {
+        self.strict || self.well_ms.is_some()
     }
 
     /// Its last description as a site, if it is one.
     pub fn site(&self) -> Option<&SiteInfo> {
         self.info.as_ref()?.site.as_deref()
+    }
+
+    /// Whether it is one of the clusters through which a request has come. That one reads its own data.
+    pub fn is_among(&self, via: &[String]) -> bool {
+        self.site().is_some_and(|site| via.contains(&site.cluster))
     }
 
     /// Short name for tables: the external labels of a site, or else the address.
@@ -113,6 +137,7 @@ pub struct EndpointSet {
     default_tls: Option<EndpointTls>,
     names: Mutex<ResolvedNames>,
     address_book: AddressBook,
+    remembered: RememberedEndpoints,
     sidecars: SidecarRegistry,
     remote_reads: Reloadable<Arc<[Arc<Endpoint>]>>,
     /// Allows one refresh at a time.
@@ -138,6 +163,7 @@ impl EndpointSet {
             selector: None,
             names: Mutex::default(),
             address_book: AddressBook::default(),
+            remembered: RememberedEndpoints::default(),
             sidecars: SidecarRegistry::default(),
             remote_reads: Reloadable::default(),
             change_lock: tokio::sync::Mutex::default(),
@@ -150,6 +176,17 @@ impl EndpointSet {
     #[must_use]
     pub fn with_config_file(self, config_file: Option<PathBuf>) -> Self {
         Self { config_file, ..self }
+    }
+
+    /// The same set, which keeps the descriptions of its endpoints in a file.
+    #[must_use]
+    pub fn with_state_file(self, file: PathBuf) -> Self {
+        Self { remembered: RememberedEndpoints::open(file), ..self }
+    }
+
+    /// Of the certificates that endpoints are shown, the one that ends first.
+    pub fn client_certificate(&self) -> Option<koios_tls::Certificate> {
+        self.view().values().filter_map(|e| e.certificate.as_ref()).min_by_key(|c| c.not_after).cloned()
     }
 
     /// The same set with TLS for configured endpoints that have no settings of their own.
@@ -202,12 +239,6 @@ impl EndpointSet {
             self.refresh().await;
         }
         all
-    }
-
-    /// Whether results must report that an endpoint is missing: it is strict, or answered not long ago.
-    pub fn must_report_missing(&self, endpoint: &Endpoint) -> bool {
-        let lately = |at: i64| self.clock.now_ms().saturating_sub(at) < REMEMBER_MISSING_MS;
-        endpoint.strict || endpoint.well_ms.is_some_and(lately)
     }
 
     /// Whether there are no endpoints.

@@ -2,8 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use koios_cluster::Problem;
 use koios_model::Labels;
 use serde::{Deserialize, Serialize};
+
+/// Problems travel to all peers.
+const PROBLEMS_MAX: usize = 4;
 
 /// Another Koios cluster that can evaluate parts of queries. It travels as JSON, and fields are only ever added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +18,8 @@ pub struct SiteInfo {
     /// Its external labels.
     #[serde(with = "label_map")]
     pub labels: Labels,
+    /// The labels that it was told to remove as those of replicas.
+    pub replica_labels: Vec<String>,
     /// Identity of its bucket.
     pub bucket: String,
     /// All that it can answer for.
@@ -50,6 +56,36 @@ impl SiteInfo {
     pub fn name(&self) -> Option<String> {
         let pairs = Vec::from_iter(self.labels.iter().map(|(name, value)| format!("{name}={value}")));
         (!pairs.is_empty()).then(|| pairs.join(","))
+    }
+}
+
+impl super::EndpointSet {
+    /// The sites whose series this node merges or doubles, given its own replica labels.
+    pub fn label_problems(&self, replica_labels: &[String]) -> Vec<Problem> {
+        let (view, mut first_of, mut problems) = (self.view(), BTreeMap::new(), Vec::new());
+        for (endpoint, site) in view.values().filter_map(|e| Some((e, e.site()?))) {
+            let (first, cluster) = first_of.entry(&site.labels).or_insert((endpoint, &site.cluster));
+            if **cluster != site.cluster {
+                let cause = format!(
+                    "{} and {} are different clusters with the same external labels, so their equal series are merged",
+                    first.display_name(),
+                    endpoint.display_name()
+                );
+                problems.push(Problem::note(&cause, "give each site its own external label".to_owned()));
+            }
+            if let Some(name) = site.replica_labels.iter().find(|name| !replica_labels.contains(name)) {
+                let cause = format!(
+                    "{} has the replica label {name} and this node has not, so its pairs count twice",
+                    endpoint.display_name()
+                );
+                problems.push(Problem::degraded(
+                    &cause,
+                    &format!("start this node with --query.replica-label={name}"),
+                ));
+            }
+        }
+        problems.truncate(PROBLEMS_MAX);
+        problems
     }
 }
 

@@ -25,9 +25,15 @@ pub struct EndpointSpec {
 }
 
 /// TLS settings for an endpoint. The files are read again for each check.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EndpointTls {
+    /// `Some(false)` for plain text, whatever the defaults say.
+    pub enabled: Option<bool>,
+    /// Accept any certificate.
+    pub insecure_skip_verify: bool,
+    /// `1.3` or `TLS13` rules out TLS 1.2.
+    pub min_version: Option<String>,
     /// Certificate authorities, PEM; `None` for those of the system.
     pub ca_file: Option<PathBuf>,
     /// Client certificate, PEM.
@@ -80,6 +86,7 @@ impl EndpointSpec {
 struct RawFile {
     #[serde(default)]
     endpoints: Vec<RawEndpoint>,
+    default_client_config: Option<RawClient>,
 }
 
 #[derive(Deserialize)]
@@ -96,25 +103,32 @@ struct RawEndpoint {
     client_config: Option<RawClient>,
 }
 
-#[derive(Deserialize, Default)]
+#[derive(Clone, Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
 struct RawClient {
     tls_config: Option<EndpointTls>,
+    server_name: Option<String>,
+    /// Without effect: responses are compressed as the endpoint chooses.
+    #[serde(rename = "compression")]
+    _compression: Option<String>,
 }
 
-/// Reads `endpoints: [{address, strict, group, client_config: {tls_config}}]`. Relative file paths start at `base`.
+/// Reads `endpoints: [{address, strict, group, client_config}]` and `default_client_config`. Relative file paths start at `base`.
 ///
 /// # Errors
 /// The location, the cause and the fix.
 pub fn read_yaml(yaml: &str, base: &Path) -> Result<Vec<EndpointSpec>, EndpointError> {
     let raw: RawFile = serde_saphyr::from_str(yaml).map_err(|e| EndpointError::Config(Box::new(e)))?;
+    let default = raw.default_client_config.unwrap_or_default();
     let one = |e: RawEndpoint| {
         let parse = if e.group { EndpointSpec::parse_group } else { EndpointSpec::parse };
         let mut spec = parse(&e.address, e.strict)?;
-        spec.tls = e.client_config.and_then(|c| c.tls_config).map(|mut tls| {
+        let own = e.client_config.unwrap_or_default();
+        spec.tls = own.tls_config.or_else(|| default.tls_config.clone()).map(|mut tls| {
             for file in [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file] {
-                *file = file.take().map(|f| base.join(f));
+                *file = file.take().filter(|f| !f.as_os_str().is_empty()).map(|f| base.join(f));
             }
+            tls.server_name = tls.server_name.or(own.server_name).or_else(|| default.server_name.clone());
             tls
         });
         Ok(spec)
@@ -166,9 +180,15 @@ mod tests {
         assert!(
             read_yaml("endpoints: [{addres: x}]", Path::new("/")).unwrap_err().to_string().contains("addres")
         );
-        let insecure =
-            "endpoints: [{address: 'a:1', client_config: {tls_config: {insecure_skip_verify: true}}}]";
-        assert!(read_yaml(insecure, Path::new("/")).is_err(), "not done silently");
+        let defaults = "default_client_config: {tls_config: {enabled: true, min_version: '1.3'}, server_name: s, compression: snappy}\n\
+            endpoints: [{address: 'a:1'}, {address: 'b:1', client_config: {tls_config: {enabled: false}}}]";
+        let tls = Vec::from_iter(
+            read_yaml(defaults, Path::new("/")).unwrap().into_iter().map(|spec| spec.tls.unwrap()),
+        );
+        assert_eq!(
+            (tls[0].server_name.as_deref(), tls[0].enabled, tls[1].enabled),
+            (Some("s"), Some(true), Some(false))
+        );
         let targets = read_targets("- targets: ['a:1', 'b:2']\n").unwrap();
         assert_eq!(targets.len(), 2);
     }

@@ -12,7 +12,7 @@ fn set_of(yaml: &str) -> EndpointSet {
 
 /// The errors that results report.
 fn reported(set: &EndpointSet) -> Vec<String> {
-    set.view().values().filter(|e| set.must_report_missing(e)).filter_map(|e| e.error.clone()).collect()
+    set.view().values().filter(|e| e.must_report_missing()).filter_map(|e| e.error.clone()).collect()
 }
 
 #[tokio::test]

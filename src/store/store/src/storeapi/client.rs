@@ -7,6 +7,7 @@
 //! to connect.
 
 mod resources;
+mod tls;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,9 +23,10 @@ use koios_proto::thanos::info::info_client::InfoClient;
 use koios_proto::thanos::info::{InfoRequest, InfoResponse};
 use koios_proto::thanos::store_client::StoreClient;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
+pub use self::tls::TlsSettings;
 use crate::endpoints::EndpointError;
 use crate::endpoints::remote_source::RemoteSource;
 use crate::endpoints::site::SiteInfo;
@@ -43,6 +45,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Requested maximum number of series per response message.
 const BATCH: i64 = 64;
+/// Largest description or API resource, bytes. Thanos sends all targets in one message.
+const MESSAGE_BYTES_MAX: usize = 512 << 20;
 const ONLY_SERIES: &str = "remote read has only series";
 /// Metadata key that marks a Koios endpoint.
 pub const KOIOS_HEADER: &str = "x-koios";
@@ -180,7 +184,7 @@ pub struct EndpointClient {
     signer: Option<RequestSigner>,
     /// The address that is connected to: `address`, or another node of that site.
     node: String,
-    tls: Option<Arc<ClientTlsConfig>>,
+    tls: Option<TlsSettings>,
     received_bytes: Arc<AtomicU64>,
 }
 
@@ -190,8 +194,8 @@ impl std::fmt::Debug for EndpointClient {
     }
 }
 
-fn endpoint(scheme: &str, address: &str) -> Result<Endpoint, EndpointError> {
-    let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
+fn endpoint(address: &str) -> Result<Endpoint, EndpointError> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|e| EndpointError::unusable(address, e))?;
     Ok(may_cancel(endpoint)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -203,16 +207,13 @@ impl EndpointClient {
     ///
     /// # Errors
     /// When the address is invalid, or the TLS settings cannot be used.
-    pub fn new(address: &str, tls: Option<ClientTlsConfig>) -> Result<Self, EndpointError> {
-        let scheme = if tls.is_some() { "https" } else { "http" };
-        let mut endpoint = endpoint(scheme, address)?.connect_timeout(CONNECT_TIMEOUT);
-        if let Some(tls) = tls.clone() {
-            endpoint = endpoint.tls_config(tls).map_err(|e| EndpointError::unusable(address, e))?;
-        }
-        Ok(Self {
-            tls: tls.map(Arc::new),
-            ..Self::over(address, EndpointTransport::Grpc(endpoint.connect_lazy()))
-        })
+    pub fn new(address: &str, tls: Option<TlsSettings>) -> Result<Self, EndpointError> {
+        let endpoint = endpoint(address)?.connect_timeout(CONNECT_TIMEOUT);
+        let channel = match &tls {
+            Some(tls) => tls.channel(endpoint, address)?,
+            None => endpoint.connect_lazy(),
+        };
+        Ok(Self { tls, ..Self::over(address, EndpointTransport::Grpc(channel)) })
     }
 
     fn over(address: &str, transport: EndpointTransport) -> Self {
@@ -222,12 +223,12 @@ impl EndpointClient {
 
     /// A client for the same endpoint that connects to another of its nodes. `None` if that is no address.
     pub(crate) fn to_node(&self, node: &str) -> Option<Self> {
-        let Self { node, transport, .. } = Self::new(node, self.tls.as_deref().cloned()).ok()?;
+        let Self { node, transport, .. } = Self::new(node, self.tls.clone()).ok()?;
         Some(Self { node, transport, ..self.clone() })
     }
 
     /// A client for the same endpoint and node with other TLS settings.
-    pub(crate) fn with_tls(&self, tls: Option<ClientTlsConfig>) -> Result<Self, EndpointError> {
+    pub(crate) fn with_tls(&self, tls: Option<TlsSettings>) -> Result<Self, EndpointError> {
         let Self { tls, transport, .. } = Self::new(&self.node, tls)?;
         Ok(Self { tls, transport, ..self.clone() })
     }
@@ -247,8 +248,7 @@ impl EndpointClient {
             CONNECT_TIMEOUT,
         );
         let (signer, connector) = access.map(|access| (access.signer, access.connector)).unzip();
-        let transport =
-            EndpointTransport::SidecarOfPeer(dialer.channel(&endpoint("http", address)?, connector));
+        let transport = EndpointTransport::SidecarOfPeer(dialer.channel(&endpoint(address)?, connector));
         Ok(Self { signer, ..Self::over(address, transport) })
     }
 
@@ -282,7 +282,7 @@ impl EndpointClient {
             EndpointTransport::LocalSidecar(source) => return with_timeout(timeout, source.info()).await,
             EndpointTransport::RemoteRead(_) => return Err(Status::unimplemented(ONLY_SERIES)),
         };
-        let mut client = InfoClient::new(channel.clone());
+        let mut client = InfoClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let response = with_timeout(timeout, client.info(self.sign(InfoRequest {}, &[], timeout))).await?;
         // A node that does not know the header answered for the whole cluster.
         if is_sidecar && !response.metadata().contains_key(SIDECAR_HEADER) {

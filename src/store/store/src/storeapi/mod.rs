@@ -40,7 +40,7 @@ pub const VIA_HEADER: &str = "x-koios-via";
 /// description it means that the endpoint understands this.
 pub const SLOTS_HEADER: &str = "x-koios-slots";
 /// Carries the slot of a series between Koios clusters. No series has a label of this name.
-const STORED_SLOT_LABEL: &str = "__koios_slot__";
+pub(crate) const STORED_SLOT_LABEL: &str = "__koios_slot__";
 /// Its value for `ReplicaSlot::MERGED`. Versions up to 0.3.0 read it as slot 0.
 const STORED_MERGED_SLOT: &str = "00";
 

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use koios_cluster::join::clocks::clock_lead;
 use koios_model::SystemClock;
 use serde_json::Value;
 
-use super::finding::{Finding, Level, clock_lead, of_clock, or_ok};
+use super::finding::{Finding, Level, of_clock, or_ok};
 use crate::ToolResult;
 use crate::client::ToolClient;
 

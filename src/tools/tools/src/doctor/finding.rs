@@ -32,11 +32,6 @@ pub(super) fn of_clock(ahead_ms: i64, other: &str) -> Finding {
     }
 }
 
-/// How far this clock is at least ahead of another one, which was read as `theirs` between `before` and `after`.
-pub(super) fn clock_lead(before: i64, theirs: i64, after: i64) -> i64 {
-    theirs.clamp(before, after.max(before)).saturating_sub(theirs)
-}
-
 /// The problems of a subject, or that it has none.
 pub(super) fn or_ok(mut problems: Vec<Finding>, subject: &str, message: String) -> Vec<Finding> {
     if problems.is_empty() {
@@ -76,6 +71,8 @@ pub(super) fn print(mut findings: Vec<Finding>, is_json: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use koios_cluster::join::clocks::clock_lead;
+
     use super::*;
 
     #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use koios_cluster::join::clocks::clock_lead;
 use koios_cluster::join::handshake::Caller;
 use koios_cluster::{JoinProblem, join};
 use koios_config::{AlertmanagerConfig, MaskedUrl};
@@ -18,7 +19,7 @@ use koios_targets::sources::discover_once::discover_once;
 use tokio::time::timeout;
 
 use super::NodeSetup;
-use super::finding::{Finding, Level, clock_lead, of_clock};
+use super::finding::{Finding, Level, of_clock};
 
 /// Time for all requests to one server.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -73,7 +73,7 @@ impl PeerBook {
                 (self.dirty, self.has_unsaved_peer) = (true, true);
             }
         }
-        self.prune(now_ms);
+        self.prune(now_ms, i64::MAX);
     }
 }
 

@@ -124,7 +124,7 @@ mod tests {
         assert!(head.unreplicated.is_empty(), "it holds nothing alone on the new disk");
         let again = NodeRecord { head: head.clone(), ..m.record.clone() };
         assert_eq!(book.add_lost_ranges("a", &again).unwrap().head, head, "it says so itself by now");
-        book.prune(until + LOST_RANGES_KEPT_MS);
+        book.prune(until + LOST_RANGES_KEPT_MS, i64::MAX);
         assert!(book.add_lost_ranges("a", &m.record).is_none());
     }
 
@@ -134,9 +134,9 @@ mod tests {
         let (mut book, back) = (PeerBook::open(dir.path()), on_disk("a", "z", later));
         book.record_alive(&on_disk("a", "z", AT), &me(), AT);
         book.record_alive(&back, &me(), later);
-        book.prune(later + LOST_RANGES_KEPT_MS - 1);
+        book.prune(later + LOST_RANGES_KEPT_MS - 1, i64::MAX);
         assert!(book.add_lost_ranges("a", &back.record).is_some());
-        book.prune(later + LOST_RANGES_KEPT_MS);
+        book.prune(later + LOST_RANGES_KEPT_MS, i64::MAX);
         assert!(book.add_lost_ranges("a", &back.record).is_none());
     }
 

@@ -26,6 +26,21 @@ fn listing(name: &str, removed: &[RemovedNode]) -> Member {
     m
 }
 
+/// On a node that trusts its clock.
+fn due(view: &ClusterView, own: &[RemovedNode], now_ms: i64, after_ms: i64) -> Vec<RemovedNode> {
+    super::due(view, own, now_ms, after_ms, i64::MAX)
+}
+
+#[test]
+fn a_node_that_hears_nobody_removes_nobody_by_its_clock() {
+    let all = view("a", &[node("a"), dead("b", NOW - DEAD_MS_MAX), dead("c", NOW - DEAD_MS_MAX)]);
+    let mut minority = crate::view::minority_time::MinorityTime::default();
+    let mut removed = |passed_ms: i64| {
+        super::due(&all, &[], NOW, AFTER, minority.dead_ms_max(&all, passed_ms as u64 * 1_000_000)).len()
+    };
+    assert_eq!([removed(0), removed(DEAD_MS_MAX - 1), removed(DEAD_MS_MAX)], [0, 0, 2]);
+}
+
 #[test]
 fn records_round_trip_and_the_longest_fits() {
     let mut list = Vec::new();

@@ -80,9 +80,11 @@ impl Querier {
             mint,
             maxt,
         };
+        let replicas = &self.limits().replica_labels;
         Some(SiteInfo {
             cluster,
             labels: own.labels(),
+            replica_labels: replicas.names.iter().filter(|_| replicas.is_named).cloned().collect(),
             bucket,
             producers: all.into_iter().map(producer).collect(),
             ..SiteInfo::default()
@@ -97,7 +99,7 @@ fn add_endpoints(
     is_visible: impl Fn(Option<&str>) -> bool,
     mut add: impl FnMut(Labels, &str, &str, u8, (i64, i64)),
 ) {
-    for (address, endpoint) in endpoints.view().iter().filter(|(_, e)| endpoints.must_report_missing(e)) {
+    for (address, endpoint) in endpoints.view().iter().filter(|(_, e)| e.must_report_missing()) {
         let place = &format!("{cluster} {address}");
         match (&endpoint.info, endpoint.site()) {
             (_, Some(site)) if is_visible(None) => {

@@ -150,10 +150,7 @@ fn rule(
         Some(_) => params.label_set()?,
         None => loaded.labels.clone(),
     };
-    let asks = |text: &str| {
-        text.split("{{").skip(1).any(|rest| rest.split("}}").next().is_some_and(|a| a.contains("query ")))
-    };
-    for (name, _) in labels.extract_if(.., |_, text| asks(text)) {
+    for (name, _) in labels.extract_if(.., |_, text| crate::tenants::restricted::calls_query(text)) {
         warnings.push(format!("the label {name} is left out, because its template makes a query"));
     }
     let threshold = |text: &str| {

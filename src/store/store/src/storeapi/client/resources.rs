@@ -49,7 +49,8 @@ impl EndpointClient {
         use pb::tsdb_statistics_response::Result as Statistics;
         match request {
             ApiResourceRequest::Rules(r) => {
-                let mut client = pb::rules_client::RulesClient::new(channel);
+                let mut client = pb::rules_client::RulesClient::new(channel)
+                    .max_decoding_message_size(super::MESSAGE_BYTES_MAX);
                 let stream = client.rules(self.sign(r, via, timeout)).await?.into_inner();
                 let fetched = collect_stream(stream, |m| match m.result? {
                     Rules::Group(g) => Some(Ok(api_resources_pb::group_json(&g))),
@@ -59,7 +60,8 @@ impl EndpointClient {
                 Ok(WithWarnings { found: vec![Value::Array(fetched.found)], warnings: fetched.warnings })
             }
             ApiResourceRequest::Targets(r) => {
-                let mut client = pb::targets_client::TargetsClient::new(channel);
+                let mut client = pb::targets_client::TargetsClient::new(channel)
+                    .max_decoding_message_size(super::MESSAGE_BYTES_MAX);
                 let stream = client.targets(self.sign(r, via, timeout)).await?.into_inner();
                 collect_stream(stream, |m| match m.result? {
                     Targets::Targets(t) => Some(Ok(api_resources_pb::targets_json(&t))),
@@ -68,7 +70,8 @@ impl EndpointClient {
                 .await
             }
             ApiResourceRequest::Metadata(r) => {
-                let mut client = pb::metadata_client::MetadataClient::new(channel);
+                let mut client = pb::metadata_client::MetadataClient::new(channel)
+                    .max_decoding_message_size(super::MESSAGE_BYTES_MAX);
                 let stream = client.metric_metadata(self.sign(r, via, timeout)).await?.into_inner();
                 collect_stream(stream, |m| match m.result? {
                     Metadata::Metadata(t) => Some(Ok(api_resources_pb::metadata_json(&t))),
@@ -77,7 +80,8 @@ impl EndpointClient {
                 .await
             }
             ApiResourceRequest::Exemplars(r) => {
-                let mut client = pb::exemplars_client::ExemplarsClient::new(channel);
+                let mut client = pb::exemplars_client::ExemplarsClient::new(channel)
+                    .max_decoding_message_size(super::MESSAGE_BYTES_MAX);
                 let stream = client.exemplars(self.sign(r, via, timeout)).await?.into_inner();
                 let fetched = collect_stream(stream, |m| match m.result? {
                     Exemplars::Data(d) => Some(Ok(api_resources_pb::exemplars_json(&d))),
@@ -87,7 +91,8 @@ impl EndpointClient {
                 Ok(WithWarnings { found: vec![Value::Array(fetched.found)], warnings: fetched.warnings })
             }
             ApiResourceRequest::Status(r) => {
-                let mut client = pb::status_client::StatusClient::new(channel);
+                let mut client = pb::status_client::StatusClient::new(channel)
+                    .max_decoding_message_size(super::MESSAGE_BYTES_MAX);
                 let stream = client.tsdb_statistics(self.sign(r, via, timeout)).await?.into_inner();
                 collect_stream(stream, |m| match m.result? {
                     Statistics::Statistics(s) => Some(Ok(api_resources_pb::statistics_json(&s))),

@@ -187,7 +187,9 @@ pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> ToolResul
             .ok_or_else(|| format!("--{flag}={text} is not a time. Write e.g. 2026-01-31T00:00:00Z")),
     };
     let range = (time("min-time", &args.min_time, i64::MIN)?, time("max-time", &args.max_time, i64::MAX)?);
-    let sets = args.selector.iter().map(|s| matchers(s)).collect::<Result<Vec<_>, _>>()?;
+    // Earlier versions took matchers without braces.
+    let read = |text: &String| crate::tsdb::selected(text).or_else(|why| matchers(text).map_err(|_| why));
+    let sets = args.selector.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let bucket = bucket::open(&args.maintenance.bucket, &*clock).await?;
     let deletion = SeriesDeletion::new(&sets, range, &OwnBlocks::none(Labels::empty()));
     let cache = args.maintenance.bucket.storage_path.join("rewrite");

@@ -1,0 +1,115 @@
+//! Compares the clock of this node with those of its peers, by handshakes. These work between any clocks; gossip does not.
+//!
+//! A node whose clock is far from those that agree does not finish its start, because it would store samples under wrong times
+//! and send alerts that have already ended. Bound: `COMPARED_MAX` handshakes at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use koios_model::duration::format_duration;
+
+use super::{Joiner, handshake};
+use crate::Notice;
+
+/// A cluster keeps its guarantees up to this difference, milliseconds.
+const TOLERANCE_MS: u64 = 5_000;
+/// From this difference on, a starting node waits.
+const WAITING_MS: u64 = 15_000;
+const COMPARED_MAX: usize = 8;
+/// A node that is down must not delay a start.
+const TIMEOUT: Duration = Duration::from_millis(300);
+
+/// By the name of a peer: how far the clock of this node is at least ahead of its clock, milliseconds.
+#[derive(Debug, Default)]
+pub(super) struct ClockLeads(BTreeMap<String, i64>);
+
+/// How far a clock is at least ahead of another one, which was read as `theirs` between its times `before` and `after`.
+pub fn clock_lead(before: i64, theirs: i64, after: i64) -> i64 {
+    theirs.clamp(before, after.max(before)).saturating_sub(theirs)
+}
+
+fn distance(lead_ms: i64) -> String {
+    let side = if lead_ms > 0 { "ahead of" } else { "behind" };
+    // Rounded, so that the notice stays the same.
+    format!("about {} {side}", format_duration(lead_ms.saturating_abs().saturating_add(2500) / 5000 * 5000))
+}
+
+impl ClockLeads {
+    /// The lead over most nodes, if more than half of all agree with each other and not with this one.
+    fn own_error_ms(&self) -> Option<i64> {
+        let agreeing =
+            |lead: &i64| self.0.values().filter(|other| other.abs_diff(*lead) <= TOLERANCE_MS).count();
+        let usual = self.0.values().copied().max_by_key(agreeing)?;
+        (usual.unsigned_abs() > TOLERANCE_MS && 2 * agreeing(&usual) > self.0.len() + 1).then_some(usual)
+    }
+
+    /// What `/cluster` says, if clocks differ. `is_starting`: the node has taken no work yet.
+    pub fn notice(&self, is_starting: bool) -> Option<Notice> {
+        let advice = "synchronize the clocks with NTP, e.g. `timedatectl set-ntp true`".to_owned();
+        if let Some(lead_ms) = self.own_error_ms() {
+            let is_waiting = is_starting && lead_ms.unsigned_abs() > WAITING_MS;
+            let effect = if is_waiting { ", so it waits" } else { "" };
+            let cause = format!("the clock of this node is {} those of its peers{effect}", distance(lead_ms));
+            return Some(Notice { is_waiting, cause, advice });
+        }
+        let (name, lead_ms) = self.0.iter().find(|(_, lead_ms)| lead_ms.unsigned_abs() > TOLERANCE_MS)?;
+        let cause =
+            format!("the clock of {name} is {} that of this node", distance(lead_ms.saturating_neg()));
+        Some(Notice { is_waiting: false, cause, advice })
+    }
+}
+
+impl Joiner {
+    /// Asks the nodes at `seeds`, and members of the cluster. Those that count as dead come first: a wrong clock may be why.
+    pub(super) async fn compare_clocks(&self, seeds: impl Iterator<Item = SocketAddr>) -> ClockLeads {
+        let view = self.gossip.view();
+        let mut members = Vec::from_iter(view.peers().filter(|member| member.shown_state() != "left"));
+        members.sort_by_key(|member| member.is_alive());
+        let addresses =
+            BTreeSet::from_iter(seeds.chain(members.iter().map(|member| member.gossip)).take(COMPARED_MAX));
+        let compare = async |at| {
+            let before = self.clock.now_ms();
+            let call = handshake::handshake(at, "", &self.caller, &self.membership.ring);
+            let response = tokio::time::timeout(TIMEOUT, call).await.ok()?.ok()?;
+            let lead_ms = clock_lead(before, response.now?, self.clock.now_ms());
+            let is_peer = response.node != self.caller.node
+                && response.membership.cluster() == self.membership.get().cluster();
+            is_peer.then_some((response.node, lead_ms))
+        };
+        ClockLeads(
+            futures::future::join_all(addresses.into_iter().map(compare))
+                .await
+                .into_iter()
+                .flatten()
+                .collect(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_calls_a_clock_wrong() {
+        let said = |leads: &[i64]| {
+            let leads = ClockLeads(leads.iter().enumerate().map(|(n, ms)| (format!("n{n}"), *ms)).collect());
+            leads.notice(true).map(|notice| (notice.is_waiting, notice.cause))
+        };
+        let is = |is_waiting, cause: &str| Some((is_waiting, cause.to_owned()));
+        assert_eq!([said(&[]), said(&[0, 4000, -5000])], [None, None]);
+        assert_eq!(
+            said(&[-600_100, -599_000]),
+            is(true, "the clock of this node is about 10m behind those of its peers, so it waits")
+        );
+        assert_eq!(
+            said(&[9000, 9000]),
+            is(false, "the clock of this node is about 10s ahead of those of its peers")
+        );
+        assert_eq!(said(&[0, 60_000]), is(false, "the clock of n1 is about 1m behind that of this node"));
+        for undecided in [&[60_000][..], &[60_000, -60_000], &[60_000, 60_000, 0]] {
+            assert!(said(undecided).is_some_and(|(is_waiting, _)| !is_waiting), "{undecided:?}");
+        }
+    }
+}
