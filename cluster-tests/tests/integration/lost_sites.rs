@@ -1,9 +1,10 @@
 //! A site that is lost stays missing through a restart of the node that queries it, and its alerts stay as they are.
 
 use koios_cluster_tests::api::now;
+use koios_cluster_tests::netns::lab;
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{Node, NodeSpec, lab, scratch, until};
+use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 
 async fn push(site: &Node, value: f64) {
     assert_eq!(

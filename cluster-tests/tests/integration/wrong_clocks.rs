@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
+use koios_cluster_tests::netns::lab;
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{Node, NodeSpec, lab, scratch};
+use koios_cluster_tests::{Node, NodeSpec, scratch};
 
 /// A node that scrapes itself each second, and whose clock has the offset in the file `offset`.
 fn start(dir: &Path) -> Node {

@@ -81,6 +81,12 @@ impl NodeRoles {
         Self::NAMES.iter().any(|(n, bit)| *n == name && self.0 & bit != 0)
     }
 
+    /// Without the roles whose work is of no use under a wrong clock: scraping, compaction and rules.
+    #[must_use]
+    pub fn without_timed_work(self) -> Self {
+        Self(self.0 & !(1 | 16 | 32))
+    }
+
     /// Whether samples are scraped or received.
     pub fn take_samples(self) -> bool {
         self.has("receive") || self.has("scrape")

@@ -1,7 +1,7 @@
 //! Compares the clock of this node with those of its peers, by handshakes. These work between any clocks; gossip does not.
 //!
-//! A node whose clock is far from those that agree does not finish its start, because it would store samples under wrong times
-//! and send alerts that have already ended. Bound: `COMPARED_MAX` handshakes at a time.
+//! A node whose clock is far from those that agree does not finish its start, or gives up some roles, because it would store
+//! samples under wrong times and send alerts that have already ended. Bound: `COMPARED_MAX` handshakes at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use crate::Notice;
 
 /// A cluster keeps its guarantees up to this difference, milliseconds.
 const TOLERANCE_MS: u64 = 5_000;
-/// From this difference on, a starting node waits.
+/// From this difference on, a node takes no work.
 const WAITING_MS: u64 = 15_000;
 const COMPARED_MAX: usize = 8;
 /// A node that is down must not delay a start.
@@ -44,12 +44,21 @@ impl ClockLeads {
         (usual.unsigned_abs() > TOLERANCE_MS && 2 * agreeing(&usual) > self.0.len() + 1).then_some(usual)
     }
 
+    /// Whether this node must leave its work to the others.
+    pub fn is_far_off(&self) -> bool {
+        self.own_error_ms().is_some_and(|lead_ms| lead_ms.unsigned_abs() > WAITING_MS)
+    }
+
     /// What `/cluster` says, if clocks differ. `is_starting`: the node has taken no work yet.
     pub fn notice(&self, is_starting: bool) -> Option<Notice> {
         let advice = "synchronize the clocks with NTP, e.g. `timedatectl set-ntp true`".to_owned();
         if let Some(lead_ms) = self.own_error_ms() {
-            let is_waiting = is_starting && lead_ms.unsigned_abs() > WAITING_MS;
-            let effect = if is_waiting { ", so it waits" } else { "" };
+            let is_waiting = is_starting && self.is_far_off();
+            let effect = match (self.is_far_off(), is_starting) {
+                (true, true) => ", so it waits",
+                (true, false) => ", so they scrape and evaluate rules in its place",
+                (false, _) => "",
+            };
             let cause = format!("the clock of this node is {} those of its peers{effect}", distance(lead_ms));
             return Some(Notice { is_waiting, cause, advice });
         }
@@ -73,8 +82,10 @@ impl Joiner {
             let call = handshake::handshake(at, "", &self.caller, &self.membership.ring);
             let response = tokio::time::timeout(TIMEOUT, call).await.ok()?.ok()?;
             let lead_ms = clock_lead(before, response.now?, self.clock.now_ms());
-            let is_peer = response.node != self.caller.node
-                && response.membership.cluster() == self.membership.get().cluster();
+            // Nodes that start together have no cluster yet.
+            let clusters = response.membership.cluster().zip(self.membership.get().cluster());
+            let is_peer =
+                response.node != self.caller.node && clusters.is_none_or(|(theirs, own)| theirs == own);
             is_peer.then_some((response.node, lead_ms))
         };
         ClockLeads(

@@ -62,8 +62,16 @@ impl Joiner {
             self.record_peers();
             self.check_clusters(&mut state).await;
             self.request_call_back(&mut state).await;
-            if state.round % CLOCK_ROUNDS == 1 || state.clocks.notice(false).is_some() {
+            if state.round <= 2
+                || state.round.is_multiple_of(CLOCK_ROUNDS)
+                || state.clocks.notice(false).is_some()
+            {
                 state.clocks = self.compare_clocks(std::iter::empty()).await;
+                let roles =
+                    if state.clocks.is_far_off() { self.roles.without_timed_work() } else { self.roles };
+                if self.gossip.record().roles != roles {
+                    self.gossip.update_record(|record| record.roles = roles);
+                }
             }
             self.gossip.set_notices(self.notices(&mut state));
         }
