@@ -32,6 +32,17 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{alertname="KoiosNodeNotReady",job="koios"}', value: 1}]
 
+  - name: KoiosEndpointDown
+    interval: 1m
+    input_series:
+      - {series: 'koios_endpoint_up{job="koios",instance="a",name="site=west"}', values: 1x29 0x59 1x240}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosEndpointDown",job="koios"}', value: 1}]
+
   - name: KoiosNodeRestarting
     interval: 1m
     input_series:

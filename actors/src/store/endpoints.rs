@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{Gossip, Member, NodeProblems, Problem};
+use koios_cluster::{Gossip, Member, Problem};
 use koios_model::format::counted;
+use koios_query::{Coordinator, LocalQuerier, Querier};
 use koios_runtime::Tasks;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};
@@ -15,25 +16,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MEET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Refreshes the endpoints until the runtime ends.
-pub fn start(
-    tasks: &Tasks,
-    endpoints: &Arc<EndpointSet>,
-    gossip: &Arc<Gossip>,
-    problems: &Arc<NodeProblems>,
-    replica_labels: Arc<[String]>,
-) {
-    let state = (endpoints.clone(), gossip.clone(), problems.clone(), replica_labels);
-    tasks.supervise("endpoints", state, |(endpoints, gossip, problems, replica_labels)| async move {
+pub fn start(tasks: &Tasks, querier: &Arc<Querier>, gossip: &Arc<Gossip>) {
+    let endpoints = &querier.coordinator().endpoints;
+    tasks.supervise("endpoints", (querier.clone(), gossip.clone()), |(querier, gossip)| async move {
+        let Coordinator { endpoints, local_querier: LocalQuerier { problems, block_pool, .. }, .. } =
+            querier.coordinator();
         loop {
             if !endpoints.is_empty() {
                 endpoints.refresh().await;
-                publish_sidecar(&endpoints, &gossip);
+                let view = endpoints.view();
+                let sites =
+                    view.values().filter_map(|e| e.site()).map(|s| (s.cluster.clone(), s.labels.clone()));
+                block_pool.own_blocks().set_sites(sites.collect());
+                publish_sidecar(endpoints, &gossip);
                 let advice =
                     "check the name, the name servers or the file. Queries go to the known endpoints";
                 let causes = endpoints.lookup_problems();
                 problems.set("endpoint lookup", causes.iter().map(|cause| Problem::degraded(cause, advice)));
-                problems.set("unused endpoints", unused_endpoints(&endpoints));
-                problems.set("labels of sites", endpoints.label_problems(&replica_labels));
+                problems.set("unused endpoints", unused_endpoints(endpoints));
+                problems
+                    .set("labels of sites", endpoints.label_problems(&querier.limits().replica_labels.names));
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

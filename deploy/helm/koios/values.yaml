@@ -123,6 +123,7 @@ sites:
     annotations: {}
     loadBalancerSourceRanges: []
   endpoints: []          # the sites to query, e.g. [{address: "eu.example.org:10901"}]; also serverName and strict
+  localRules: false      # rules read only this release; set it if it has rules of its own and gets endpoints
 
 # For another Prometheus that watches Koios.
 serviceMonitor:

@@ -44,6 +44,14 @@ groups:
           summary: A Koios cluster cannot do all its work.
           description: '/cluster of job {{ $labels.job }} names the problem and its fix.'
           runbook: docs/operate/runbooks/KoiosClusterBroken.md
+      - alert: KoiosEndpointDown
+        expr: max by (cluster, namespace, job, name) (koios_endpoint_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A site or another endpoint cannot be reached.
+          description: 'No node of job {{ $labels.job }} reaches {{ $labels.name }}.'
+          runbook: docs/operate/runbooks/KoiosEndpointDown.md
       - alert: KoiosPeersUnreachable
         expr: koios_cluster_peers_unreached > 0
         for: 10m

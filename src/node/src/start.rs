@@ -336,9 +336,8 @@ impl RunningNode {
             security,
             components.cluster.peer_bytes.clone(),
         )?;
-        let (queries, gossip) = (&components.queries, &self.gossiping.gossip);
-        let (set, replica_labels) = (queries.endpoints.clone(), settings.replica_labels().names);
-        endpoints::start(&components.runtime.tasks, &set, gossip, &queries.problems, replica_labels);
+        endpoints::start(&components.runtime.tasks, &state.querier, &self.gossiping.gossip);
+        let set = components.queries.endpoints.clone();
         components.cluster.security.watch_client_certificate(move || set.client_certificate());
         Ok(())
     }

@@ -157,6 +157,35 @@ async fn an_endpoint_that_sends_chunks_leaves_the_pushdown_of_the_cluster_on() {
 }
 
 #[tokio::test]
+async fn a_cluster_that_asks_others_is_a_site_itself() {
+    let (dir, t) = (scratch(), ms());
+    let west = started(&site("west", dir.path(), "env: prod, site: west", "")).await;
+    let east = started(&asking(site("east", dir.path(), "env: prod, site: east", ""), &[&west])).await;
+    push(&west, &[("__name__", "m")], &[(t, 1.0)]).await;
+    push(&east, &[("__name__", "m")], &[(t, 10.0)]).await;
+    push(&east, &[("__name__", "m"), ("site", "south")], &[(t, 100.0)]).await;
+    let (api, at) = (east.api(), t as f64 / 1000.0);
+    for (query, wanted) in [
+        ("sum(m)", 111.0),
+        ("sum(m{site='east'})", 10.0),
+        ("sum(m{site!='east'})", 101.0),
+        ("sum(m{env='prod', site=~'east|west'})", 11.0),
+        ("sum(m{site=''})", 10.0),
+        ("sum by (site) (m) and on (site) m{site='east'}", 10.0),
+    ] {
+        until_equal(wanted, async || api.number(query, at).await).await;
+    }
+    let values = api.data("/api/v1/label/site/values", &[("match[]", "m")]).await.unwrap();
+    assert_eq!(values, serde_json::json!(["east", "south", "west"]));
+
+    // Outside, the external label replaces the stored one.
+    let top = started(&asking(spec("top", dir.path(), ""), &[&east])).await;
+    let warns =
+        async || Ok(top.api().number("sum(m)", at).await.is_err_and(|e| e.contains("external label site")));
+    until_equal(true, warns).await;
+}
+
+#[tokio::test]
 async fn rules_keep_the_alerts_of_a_lost_site_and_go_on_for_the_others() {
     let dir = scratch();
     let [eu, mut us] =

@@ -64,7 +64,7 @@ const METRIC_GROUPS: &[Group] = &[
             "thanos_compact_",
         ],
     ),
-    ("Queries", &["koios_query_", "koios_fragment_", "prometheus_engine_"]),
+    ("Queries", &["koios_query_", "koios_endpoint_", "koios_fragment_", "prometheus_engine_"]),
     ("Rules and alerts", &["koios_rule_", "prometheus_rule_", "prometheus_notifications_"]),
     ("Tenants", &["koios_tenant_"]),
     ("HTTP and security", &["koios_certificate_", "koios_security_", "prometheus_http_"]),
@@ -151,7 +151,7 @@ async fn busy_node(dir: &Path, target: &Exporter, kubernetes: &ApiServer, other:
     node
 }
 
-/// A node with a shared bucket, a certificate and roles, which has refused a request.
+/// A node with a shared bucket, an endpoint, a certificate and roles, which has refused a request.
 async fn secured_node(dir: &Path) -> Node {
     let made = Command::new(binary::koios()).args(["certs", "init"]).current_dir(dir).output().unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
@@ -161,6 +161,7 @@ async fn secured_node(dir: &Path) -> Node {
         .arg(format!("--config.file={}", write(dir, "secured.yml", &config)))
         .arg(format!("--objstore.config-file={}", write(dir, "bucket.yml", &bucket)))
         .arg("--cluster.ca-dir=koios-ca")
+        .arg("--endpoint=127.0.0.1:1")
         .arg("--cluster.secret-file=koios-ca/cluster-secret")
         .start();
     node.ready().await;

@@ -107,6 +107,9 @@ volumeMounts:
 {{- end }}
 {{- with $endpoints }}
 - {{ dict "endpoints" . | toJson | print "--endpoint.sd-config=" | quote }}
+{{- if $sites.localRules }}
+- --rules.own-cluster
+{{- end }}
 {{- end }}
 {{- end }}
 

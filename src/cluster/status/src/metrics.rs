@@ -18,6 +18,13 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
         state(e, input);
         health(e, input);
     });
+    for (address, endpoint) in
+        querier.coordinator().endpoints.view().iter().filter(|(_, e)| e.sidecar.is_none())
+    {
+        let labels = [("endpoint", address.as_str()), ("name", &endpoint.short_name())];
+        let help = "Whether an endpoint answered its last check. The name of a site is its external labels.";
+        e.gauge("koios_endpoint_up", help, &labels, f64::from(endpoint.error.is_none()));
+    }
     let stats = &querier.coordinator().stats;
     for (reason, n) in stats.by_reason() {
         let help = "Total number of fragments that a node did not serve, by reason. Most are then served by another node.";

@@ -70,8 +70,8 @@ impl ReplicaSlot {
     /// For series that are not from our targets but from another producer, whose own labels distinguish its
     /// replicas.
     pub const FOREIGN: Self = Self(u8::MAX);
-    /// Like `FOREIGN`, but read live from a Prometheus by its sidecar: it knows which samples a single producer
-    /// wrote.
+    /// Like `FOREIGN`, but from a sidecar or an endpoint. Where one producer alone wrote a series, its counters keep their
+    /// resets.
     pub const LIVE: Self = Self(u8::MAX - 1);
 
     /// Whether another producer wrote the series.

@@ -29,6 +29,7 @@ impl RuleComponents {
             calls: components.cluster.calls.clone(),
             frontend: frontend.clone(),
             query_apis: settings.query_apis.clone(),
+            skips_sites: args.own_cluster,
             writer,
             notifier: components.notifier.clone(),
             tenancy: settings.tenancy.clone(),

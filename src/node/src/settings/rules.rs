@@ -13,6 +13,9 @@ pub struct RuleArgs {
     /// Rule files in addition to rule_files. May be a pattern, and may be repeated.
     #[arg(long = "rule-file", value_name = "FILE")]
     pub rule_files: Vec<PathBuf>,
+    /// Rules read only the data of this cluster, and no endpoints.
+    #[arg(long = "rules.own-cluster")]
+    pub own_cluster: bool,
     /// Interval of rule groups that state none. Default: global.evaluation_interval.
     #[arg(long = "eval-interval", value_name = "DURATION", value_parser = parse_duration)]
     pub eval_interval_ms: Option<i64>,

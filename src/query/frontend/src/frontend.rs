@@ -169,7 +169,7 @@ impl Frontend {
         query: &'a PreparedQuery,
         file: &'a str,
         group: &'a str,
-    ) -> BoxFuture<'a, Result<QueryResponse, QueryError>> {
+    ) -> BoxFuture<'a, Result<FrontendResponse, QueryError>> {
         Box::pin(async move {
             let tenant = query.request.options.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
             let caller = Caller {
@@ -179,7 +179,7 @@ impl Frontend {
                 ..Caller::default()
             };
             let span = koios_telemetry::requests::begin_trace("rule");
-            Ok(self.answer(query, QueryKind::Rule, caller).instrument(span).await?.response)
+            self.answer(query, QueryKind::Rule, caller).instrument(span).await
         })
     }
 

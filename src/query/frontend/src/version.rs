@@ -185,7 +185,8 @@ impl VersionRequest {
                 return Err(format!("it cannot read block {id}"));
             }
             kinds = kinds.and(DataKinds::of(meta));
-            let seed = seed ^ u64::from(!labels.contains(meta));
+            let of_site = labels.labels_at_site(meta).map_or(0, |labels| labels.hash64());
+            let seed = seed ^ u64::from(!labels.contains(meta)) ^ of_site;
             let token = mix(meta.stats.num_samples, xxh3_64_with_seed(&id.to_u128().to_le_bytes(), seed));
             let deleted_ms = catalogue.marks(id).and_then(|marks| marks.deletions_ms).unwrap_or(0);
             bucket.push((meta.min_time, until, mix(deleted_ms as u64, token)));

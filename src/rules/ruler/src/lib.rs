@@ -9,6 +9,7 @@ mod assignment;
 mod backfill;
 mod group_report;
 mod host;
+mod incomplete;
 mod joined_writes;
 mod metrics;
 mod node_rules;

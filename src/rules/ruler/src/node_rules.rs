@@ -67,6 +67,8 @@ pub struct RuleSetup {
     pub frontend: Arc<Frontend>,
     /// Other servers that run them instead.
     pub query_apis: Option<Arc<koios_remote_query::query_apis::QueryApis>>,
+    /// Whether they leave out the endpoints.
+    pub skips_sites: bool,
     /// Stores the results of rules.
     pub writer: Arc<dyn WriteBackend>,
     /// Sends alerts.
@@ -108,6 +110,7 @@ pub struct NodeRules {
     /// The stored rules in a shared bucket.
     pub(crate) mirror: Option<Arc<BucketMirror>>,
     pub(crate) accepts_changes: bool,
+    pub(crate) skips_sites: bool,
     /// The groups that this node evaluates.
     pub running: RunningGroups,
     /// The result of the last assignment.
@@ -126,6 +129,7 @@ impl NodeRules {
             storage: RuleStorage {
                 frontend: setup.frontend,
                 query_apis: setup.query_apis,
+                skips_sites: setup.skips_sites,
                 file: String::new(),
                 group: String::new(),
                 selects: Arc::default(),
@@ -162,6 +166,7 @@ impl NodeRules {
             mirror: setup.shared_bucket.map(|storage| stored.start_mirror(&runtime.tasks, &storage)),
             stored,
             accepts_changes: setup.accepts_changes,
+            skips_sites: setup.skips_sites,
             running,
             assigned: ArcSwap::default(),
             actors: runtime.actors,

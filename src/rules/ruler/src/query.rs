@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use koios_frontend::Frontend;
 use koios_model::{ErrorCode, HasErrorCode, Labels};
 use koios_promql::{SampleValue, VectorSample};
-use koios_query::request::missing_range::{MissingRange, Remedy};
 use koios_query::samples::site_share::has_labels;
 use koios_query::{QueryError, QueryOptions, QueryRequest, SelectSizes};
 use koios_remote_api::tenant_write::TenantWrite;
@@ -23,6 +22,7 @@ use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
 use parking_lot::Mutex;
 
+use crate::incomplete::accept;
 use crate::joined_writes::{GroupWriter, JoinedWrites};
 
 /// Most samples in one write, about as many as senders of remote write use.
@@ -55,6 +55,8 @@ pub struct RuleStorage {
     pub tenancy: Option<Arc<Tenancy>>,
     /// The limits of remote write, which hold for the rules of tenants too.
     pub limits: WriteLimits,
+    /// Whether queries leave out the endpoints.
+    pub skips_sites: bool,
 }
 
 impl RuleStorage {
@@ -180,6 +182,7 @@ impl RuleBackend for RuleStorage {
         let _running = self.writer.begin_query();
         let mut request = to_request(query);
         request.options.tenants = self.tenant();
+        request.options.skips_sites = self.skips_sites;
         let (frontend, file, group) = (self.frontend.clone(), self.file.clone(), self.group.clone());
         let tenant = request.options.tenants.as_ref().and_then(|scope| scope.names()?.first());
         let work = tenant.map(|tenant| TenantWork::new(self.pool.clone(), tenant));
@@ -187,46 +190,22 @@ impl RuleBackend for RuleStorage {
         let evaluation = async move {
             let mut prepared = frontend.querier().prepare(request).await?;
             frontend.querier().share_selects(&mut prepared, &selects).await;
-            let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
-            let response = frontend.rule_query(&prepared, &file, &group).await?;
-            let affected = Vec::from_iter(
-                response.gaps.iter().map(|gap| frontend.querier().affected_series(&prepared, gap)),
-            );
-            Ok((response, read_ms, affected))
+            Ok((frontend.rule_query(&prepared, &file, &group).await?, prepared))
         };
         let evaluated = match work {
             Some(work) => work.run(evaluation).await,
             None => evaluation.await,
         };
-        let (response, read_ms, affected) = evaluated.map_err(to_failure)?;
-        // The cluster has the present itself, whatever a server with its history may have of it.
-        let is_past =
-            |gap: &MissingRange| gap.remedy == Remedy::CheckHistory || gap.is_brief && query.has_alerts;
-        let until = |gap: &MissingRange| if is_past(gap) { i64::MIN } else { gap.until };
-        let (newest_ms, mut unknown) = (read_ms.unwrap_or(i64::MAX).min(query.t_ms), Vec::new());
-        let mut gaps = Vec::from_iter(response.gaps.into_iter().zip(affected));
-        gaps.sort_by_key(|(gap, _)| until(gap));
-        let warning = gaps.last().map(|(gap, _)| gap.to_warning());
-        for (gap, affected) in gaps.into_iter().rev() {
-            match affected {
-                // A lost site costs only its own series.
-                Some(sets) if !PartialStrategy::default().evaluates(until(&gap), newest_ms) => {
-                    unknown.extend(sets)
-                }
-                _ if query.partial.evaluates(until(&gap), newest_ms) => {}
-                _ => return Err(to_failure(QueryError::Incomplete(vec![gap]))),
-            }
-        }
-        let mut samples = to_vector(response.output.value)?;
-        samples.retain(|s| {
-            query.partial == PartialStrategy::Warn || !unknown.iter().any(|set| has_labels(&s.labels, set))
-        });
-        Ok(RuleAnswer {
-            samples,
-            samples_used: Some(response.output.stats.samples_queryable),
-            warning,
-            unknown,
-        })
+        let (response, prepared) = evaluated.map_err(to_failure)?;
+        let mut answer = accept(self.frontend.querier(), query, &prepared, &response).map_err(to_failure)?;
+        let output = response.response.output;
+        // A set without labels stands for a result that mixes sites.
+        let is_unknown =
+            |s: &VectorSample| answer.unknown.iter().any(|set| !set.is_empty() && has_labels(&s.labels, set));
+        let mut samples = to_vector(output.value)?;
+        samples.retain(|s| query.partial == PartialStrategy::Warn || !is_unknown(s));
+        (answer.samples, answer.samples_used) = (samples, Some(output.stats.samples_queryable));
+        Ok(answer)
     }
 
     fn abandon_write(&self, samples: &[VectorSample]) {

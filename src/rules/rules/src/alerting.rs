@@ -32,6 +32,8 @@ pub(crate) struct AlertingState {
     pub is_stored: bool,
     /// Alerts from before an outage. They may return one evaluation later, when there are new samples.
     interrupted: BTreeMap<Labels, StoredAlert>,
+    /// The sites that its result lacks, and the evaluation at which the last of them was lost. Later alerts are not theirs.
+    lost_sites: (Vec<String>, i64),
     /// Duration of the last restoration, nanoseconds.
     pub restore_ns: u64,
 }
@@ -78,6 +80,8 @@ impl AlertingState {
             self.restore_ns = e.clock.mono_ns() - start_ns;
             series.extend(self.alerts.samples(0).into_iter().map(|s| s.labels));
         }
+        let is_new = restores || answer.lost_sites.iter().any(|site| !self.lost_sites.0.contains(site));
+        self.lost_sites = (answer.lost_sites, if is_new { e.t_ms } else { self.lost_sites.1 });
         let pending = self.keep_unknown(e, rule, &answer.unknown, &mut result);
         for (labels, stored) in self.interrupted.extract_if(.., |labels, _| result.contains_key(labels)) {
             self.alerts.0.insert(labels, stored.to_alert(e, rule));
@@ -102,8 +106,7 @@ impl AlertingState {
         Ok(self.alerts.samples(e.sample_ms()))
     }
 
-    /// Adds the alerts of lost sites to a result, and returns the pending ones. Where the rule sets the label of the site, any
-    /// alert may be one.
+    /// Adds the alerts of lost sites to a result, and returns the pending ones.
     fn keep_unknown(
         &self,
         e: Evaluation<'_>,
@@ -111,14 +114,11 @@ impl AlertingState {
         unknown: &[Labels],
         result: &mut AlertResult,
     ) -> Vec<Labels> {
-        let is_unknown = |labels: &Labels| {
-            let may_have = |(name, value)| labels.get(name) == Some(value) || rule.labels.contains_key(name);
-            unknown.iter().any(|set| set.iter().all(may_have))
-        };
+        let is_unknown = |labels: &Labels| rule.may_come_from(labels, unknown);
         let active = self
             .alerts
             .active()
-            .filter(|(labels, _)| is_unknown(labels))
+            .filter(|(labels, alert)| is_unknown(labels) && alert.active_at < self.lost_sites.1)
             .map(|(labels, alert)| (labels, alert.clone()));
         let stored = self
             .interrupted

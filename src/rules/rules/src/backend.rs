@@ -32,12 +32,21 @@ pub struct RuleQuery<'a> {
     pub partial: PartialStrategy,
     /// Whether its group has alerts. A brief missing range then counts as missed scrapes, also in the present.
     pub has_alerts: bool,
+    /// Whether it is the query of an alerting rule.
+    pub is_alert: bool,
 }
 
 impl<'a> RuleQuery<'a> {
     /// A query that needs all data.
     pub fn whole(expr: &'a str, t_ms: i64) -> Self {
-        Self { expr, t_ms, lookback_ms: None, partial: PartialStrategy::Abort, has_alerts: false }
+        Self {
+            expr,
+            t_ms,
+            lookback_ms: None,
+            partial: PartialStrategy::Abort,
+            has_alerts: false,
+            is_alert: false,
+        }
     }
 
     /// A query that takes whatever data there is.
@@ -55,8 +64,10 @@ pub struct RuleAnswer {
     pub warning: Option<String>,
     /// Number of samples that the query has worked on, if it is known.
     pub samples_used: Option<u64>,
-    /// Series with all labels of one of these sets are those of a lost site. Their alerts go on firing.
+    /// Series with all labels of one of these sets may be those of a lost site. Their alerts stay, and they do not end.
     pub unknown: Vec<Labels>,
+    /// The names of these sites.
+    pub lost_sites: Vec<String>,
 }
 
 /// The storage that a rule group reads and writes.

@@ -72,7 +72,13 @@ impl RuleRunner {
     /// Returns the samples and staleness markers to write. A rule that fails has none.
     async fn evaluate(&mut self, e: Evaluation<'_>) -> Vec<VectorSample> {
         let (started_ms, start_ns) = (e.clock.now_ms(), e.clock.mono_ns());
-        let mut answer = e.backend.query(RuleQuery::whole(&self.rule.expr, e.sample_ms())).await;
+        let query =
+            RuleQuery { is_alert: self.rule.alert, ..RuleQuery::whole(&self.rule.expr, e.sample_ms()) };
+        let mut answer = e.backend.query(query).await;
+        let unknown = match &answer {
+            Ok(answer) if !self.rule.alert => answer.unknown.clone(),
+            _ => Vec::new(),
+        };
         let warning = answer.as_mut().ok().and_then(|answer| answer.warning.take());
         self.has_few_samples =
             answer.as_ref().is_ok_and(|a| a.samples_used.is_some_and(|n| n < LIGHT_SAMPLES));
@@ -94,6 +100,8 @@ impl RuleRunner {
         });
         let Ok(mut samples) = result else { return Vec::new() };
         let before = std::mem::replace(&mut self.series, samples.iter().map(|s| s.labels.clone()).collect());
+        let kept = before.iter().filter(|labels| self.rule.may_come_from(labels, &unknown));
+        self.series.extend(kept.take(e.options.series_max.saturating_sub(samples.len())).cloned());
         samples.extend(before.difference(&self.series).map(|labels| stale_marker(labels, e.sample_ms())));
         samples
     }

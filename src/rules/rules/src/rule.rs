@@ -64,6 +64,14 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// Whether one of its series or alerts may come from series with all labels of one of the sets. A label that the rule
+    /// sets tells nothing.
+    pub(crate) fn may_come_from(&self, labels: &Labels, sets: &[Labels]) -> bool {
+        let may_have =
+            |(name, value): (&str, &str)| labels.get(name) == Some(value) || self.labels.contains_key(name);
+        sets.iter().any(|set| set.iter().all(may_have))
+    }
+
     /// Whether this rule may read series that `other` writes.
     fn depends_on(&self, other: &Self) -> bool {
         let reads = |name: &str| self.name_matchers.iter().any(|set| set.iter().all(|m| m.matches(name)));

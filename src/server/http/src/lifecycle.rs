@@ -1,5 +1,7 @@
 //! Management endpoints: `/-/healthy`, `/-/ready`, `/-/reload`, `/-/log-level`, `/metrics`.
 
+use std::time::Duration;
+
 use actix_web::http::StatusCode;
 use actix_web::http::header::ContentType;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -8,6 +10,10 @@ use crate::api_state::{ApiState, Readiness};
 use crate::codec::params::Params;
 use crate::codec::response::plain_text;
 use crate::tenants::{self, visible};
+
+/// Less than the time limits of Grafana and nginx.
+const START_WAIT: Duration = Duration::from_secs(20);
+const START_POLL: Duration = Duration::from_millis(50);
 
 /// `/-/healthy`: always 200.
 pub async fn healthy() -> HttpResponse {
@@ -20,6 +26,16 @@ pub async fn ready(state: web::Data<ApiState>) -> HttpResponse {
         (readiness, Some(why)) => service_unavailable(readiness, &format!("Service Unavailable: {why}\n")),
         (Readiness::Ready, None) => plain_text(StatusCode::OK, "Koios is Ready.\n"),
         (other, None) => not_ready(other),
+    }
+}
+
+/// Holds a query while a node of a cluster starts. A balancer without health checks sends it one as soon as its port is open.
+pub(crate) async fn wait_for_start(state: &ApiState) {
+    let is_held =
+        || state.readiness() == Readiness::Starting && state.querier.view().peers().next().is_some();
+    let until = tokio::time::Instant::now() + START_WAIT;
+    while is_held() && tokio::time::Instant::now() < until {
+        tokio::time::sleep(START_POLL).await;
     }
 }
 

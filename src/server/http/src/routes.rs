@@ -200,6 +200,9 @@ async fn around_api(
             None => Some(HeaderValue::from_static("*")),
         });
     let state = request.app_data::<web::Data<ApiState>>().cloned();
+    if let Some(state) = state.as_ref().filter(|_| is_refused_by_agents(request.path())) {
+        lifecycle::wait_for_start(state).await;
+    }
     let starting = state.as_ref().is_some_and(|s| s.readiness() == Readiness::Starting);
     // The page `/cluster` is about this node, also if another server answers the API.
     let downstream = state.as_ref().filter(|_| request.path() != "/api/v1/cluster/overview");

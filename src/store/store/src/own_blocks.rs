@@ -3,7 +3,8 @@
 //! Own data shows none, whatever `external_labels` was when a block was written. So a change of `external_labels` does
 //! not split a series. Clients outside the cluster get today's labels instead. A block is own data if Koios cut it
 //! from a head and it belongs to this installation (`installations`). Until that is known, it must not name another
-//! cluster. All other blocks show the labels in which they differ from this cluster. Pure.
+//! cluster. All other blocks show the labels in which they differ from this cluster; those of a site have its labels of
+//! today. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +28,8 @@ pub struct OwnBlocks {
     naming: SlotNaming,
     /// By the records of a shared bucket, and by these together with its blocks.
     owners: Reloadable<Option<Arc<[BlockOwners; 2]>>>,
+    /// Today's external labels of the clusters that are endpoints, by their identity.
+    sites: Reloadable<Arc<BTreeMap<String, Labels>>>,
 }
 
 impl std::fmt::Debug for OwnBlocks {
@@ -43,6 +46,7 @@ impl OwnBlocks {
             cluster: None,
             naming: SlotNaming::default(),
             owners: Reloadable::default(),
+            sites: Reloadable::default(),
         }
     }
 
@@ -103,6 +107,23 @@ impl OwnBlocks {
         self.owners.get().map(|owners| owners[0].clone())
     }
 
+    /// Says which external labels other clusters have today, by their identity. It holds for all clones.
+    pub fn set_sites(&self, labels: BTreeMap<String, Labels>) {
+        self.sites.set(Arc::new(labels));
+    }
+
+    /// If a site wrote the block: the external labels with which that shows it today.
+    pub fn labels_at_site(&self, meta: &BlockMeta) -> Option<Labels> {
+        let cluster = meta.cluster().filter(|_| meta.is_from_koios())?;
+        let labels = self.sites.get().get(cluster)?.clone();
+        Some(tenant_of(meta).map_or_else(|| labels.clone(), |tenant| labels.with(BLOCK_LABEL, tenant)))
+    }
+
+    /// The external labels of a block that has no own data.
+    pub fn external_labels(&self, meta: &BlockMeta) -> Labels {
+        self.labels_at_site(meta).unwrap_or_else(|| labels_without_slot(meta))
+    }
+
     /// Whose data a block has.
     pub fn owner(&self, meta: &BlockMeta) -> BlockOwner {
         if let Some(owners) = self.owners.get() {
@@ -130,6 +151,12 @@ impl OwnBlocks {
                 !m.needs_automaton() && !m.matches(value) && self.labels().value(&m.name) != value
             }) && (m.name != meta.slot_label() || meta.is_foreign())
         };
+        if let Some(labels) = self.labels_at_site(meta).filter(|_| !self.contains(meta)) {
+            let shown = different_labels(&labels, &self.labels());
+            return matchers
+                .iter()
+                .all(|m| m.needs_automaton() || shown.get(&m.name).is_none_or(|v| m.matches(v)));
+        }
         !matchers.iter().any(refuses) || self.contains(meta)
     }
 
@@ -138,7 +165,7 @@ impl OwnBlocks {
         if self.contains(meta) {
             Labels::empty()
         } else {
-            different_labels(&labels_without_slot(meta), &self.labels())
+            different_labels(&self.external_labels(meta), &self.labels())
         }
     }
 }
@@ -191,6 +218,8 @@ mod tests {
         assert_eq!(visible(&c1, "koios", &[("cluster", "new"), ("replica", "0")], "c2"), "{}");
         assert_eq!(visible(&c1, "sidecar", &[("cluster", "old"), ("zone", "1")], ""), r#"{cluster="old"}"#);
         assert_eq!(visible(&c1, "compactor", &[("cluster", "old")], "c1"), r#"{cluster="old"}"#);
+        c1.set_sites([("c2".to_owned(), Labels::from_pairs([("cluster", "renamed")]))].into());
+        assert_eq!(visible(&c1, "koios", earlier, "c2"), r#"{cluster="renamed"}"#);
         assert_eq!(visible(&OwnBlocks::none(Labels::empty()), "koios", earlier, ""), shown, "a tool");
     }
 }

@@ -75,13 +75,12 @@ impl ServedBlock {
     /// External labels of the series in a result.
     pub fn external_labels(&self, label_mode: ExternalLabelMode) -> Labels {
         // Not decided when the block is opened: the node may join its cluster later, or reload its labels.
+        let full = || self.own.labels_at_site(self.block.meta()).unwrap_or_else(|| self.full.clone());
         match (label_mode, self.own.contains(self.block.meta())) {
             (ExternalLabelMode::WithoutClusterLabels, true) => Labels::empty(),
-            (ExternalLabelMode::WithoutClusterLabels, false) => {
-                different_labels(&self.full, &self.own.labels())
-            }
+            (ExternalLabelMode::WithoutClusterLabels, false) => different_labels(&full(), &self.own.labels()),
             (ExternalLabelMode::All, true) => self.own.labels(),
-            (ExternalLabelMode::All, false) => self.full.clone(),
+            (ExternalLabelMode::All, false) => full(),
         }
     }
 

@@ -3,6 +3,7 @@
 //! Every node has the byte range of its text. Input that is nested too deeply is refused, so it cannot overflow the
 //! stack. Printing a tree and parsing the text gives the same tree.
 
+mod analysis;
 pub mod ast;
 pub mod functions;
 mod json;

@@ -179,6 +179,8 @@ impl Coordinator {
         }
         let Some(via) = forward_path(endpoints, &select.outside.via) else { return found };
         let (own, mut sites) = (&self.local_querier.block_pool.own_labels(), Vec::new());
+        let site_labels = select.site_labels();
+        let hidden = &own.filtered(|name| site_labels.get(name).is_none());
         let request = SeriesRequest {
             mint: select.mint,
             maxt: select.maxt,
@@ -196,7 +198,12 @@ impl Coordinator {
         for (_, endpoint) in
             endpoints.view().iter().filter(|(a, e)| wanted(a) && !e.is_among(&select.outside.via))
         {
-            let Some((request, home, partly)) = translate(endpoint, &request, own, select) else { continue };
+            if select.outside.skips_sites && endpoint.sidecar.is_none() {
+                continue;
+            }
+            let Some((request, home, partly)) = translate(endpoint, &request, hidden, select) else {
+                continue;
+            };
             let lost = select
                 .outside
                 .lost
@@ -225,6 +232,7 @@ impl Coordinator {
                 via: &request.via,
                 bucket: view.local_member().map_or("", |me| &me.record.bucket),
                 catalogue: &self.local_querier.catalogue.load(),
+                own: self.local_querier.block_pool.own_blocks(),
                 selects: &|labels| endpoints.selects(labels),
             };
             found.add_sites(sites, &asker);

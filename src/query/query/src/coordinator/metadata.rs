@@ -124,6 +124,8 @@ impl Querier {
     }
 
     fn metadata_select(&self, request: &MetadataRequest, matchers: Vec<Matcher>) -> SelectParams {
+        let mut outside = request.options.endpoint_options();
+        outside.site_labels = self.site_labels(&request.options, matchers.iter(), |_| true);
         let select = SelectParams {
             // Any resolution will do: retention may have left only coarse blocks.
             max_resolution_ms: i64::MAX,
@@ -133,7 +135,7 @@ impl Querier {
                 shard: request.options.shard.clone(),
                 ..SampleReader::default()
             },
-            outside: request.options.endpoint_options(),
+            outside,
             ..self.select_within_limits(self.query_id(), matchers, request.mint, request.maxt)
         };
         self.restricted(select, request.options.tenants.as_ref())

@@ -138,7 +138,7 @@ impl Querier {
     ///
     /// # Errors
     /// When the query is invalid, covers more time than its tenants may read, or finds no room.
-    pub async fn prepare(&self, request: QueryRequest) -> Result<PreparedQuery, QueryError> {
+    pub async fn prepare(&self, mut request: QueryRequest) -> Result<PreparedQuery, QueryError> {
         let (params, resolution_ms) = (self.params(&request), self.resolution(&request));
         let (text, planned) = (request.query.clone(), params.clone());
         let read = move || {
@@ -147,9 +147,11 @@ impl Querier {
         };
         let is_quick = koios_promql::is_quick_to_parse(&request.query);
         let (plan, expr) = if is_quick { read()? } else { self.run_on_pool(read).await?? };
+        let matchers = plan.selects().iter().flat_map(|select| &select.matchers);
+        request.options.site_labels =
+            self.site_labels(&request.options, matchers.clone(), |name| expr.names_label(name));
         let scope = request.options.tenants.as_ref();
         scope.into_iter().try_for_each(|scope| check_query_length(scope, &plan, &params))?;
-        let matchers = plan.selects().iter().flat_map(|select| &select.matchers);
         let bytes = request.query.len() * PARSED_FACTOR + matchers.map(Matcher::memory_bytes).sum::<usize>();
         let mut memory = self.parsed_memory.begin(scope);
         if bytes > PARSED_BYTES_FREE && !memory.take(bytes as u64) {

@@ -4,6 +4,7 @@
 //! `fragment_scheduler` decides which node is asked for what in each round. Here the requests are sent, within the
 //! timeout of the query.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -140,6 +141,9 @@ impl Coordinator {
         form: SeriesForm,
         budget: &FetchBudget,
     ) -> Result<(Vec<FragmentResponse>, Vec<MissingRange>), QueryError> {
+        if !select.site_labels().is_empty() {
+            return self.lists_with_site_labels(view, select, form, budget).await;
+        }
         let deadline = &rounds_deadline(select);
         let head = select.fragment(true, Vec::new(), false);
         let fetch = &Fetch {
@@ -180,6 +184,8 @@ impl Coordinator {
         if let Some(e) = budget.no_memory() {
             return Err(e.into());
         }
+        let merged = BTreeSet::from_iter(answers.iter().flat_map(|answer| &answer.warnings));
+        gaps.extend(merged.into_iter().map(|why| MissingRange::of_merged_series(select, why)));
         answers.extend(beside);
         gaps.extend(missing);
         Ok((answers, gaps))
@@ -265,7 +271,7 @@ impl Coordinator {
     }
 
     /// The same for the matchers of a select.
-    async fn fetch_values(
+    pub(super) async fn fetch_values(
         &self,
         view: &Arc<ClusterView>,
         select: &SelectParams,
@@ -297,12 +303,17 @@ impl Coordinator {
             }
             self.endpoint_values(view, select, name).await
         };
-        let (inside, (beside, missing)) =
-            tokio::join!(self.run_rounds(view, select, &send_fragment, true), outside);
-        let (answers, mut gaps) = inside?;
+        let inside = async {
+            if !select.site_labels().is_empty() {
+                return self.values_of_own_site(view, select, name).await;
+            }
+            let (answers, gaps) = self.run_rounds(view, select, &send_fragment, true).await?;
+            Ok((answers.into_iter().map(|answer| answer.values).collect(), gaps))
+        };
+        let (inside, (beside, missing)) = tokio::join!(inside, outside);
+        let (values, mut gaps) = inside?;
         gaps.extend(missing);
-        let all = answers.into_iter().map(|answer| answer.values).chain([beside.into_iter().collect()]);
-        let all = TextSet::union_of(all);
+        let all = TextSet::union_of(values.into_iter().chain([beside.into_iter().collect()]));
         self.local_querier.memory.request().add(text_memory_bytes(&all))?;
         Ok((all, gaps))
     }

@@ -23,6 +23,10 @@ pub(crate) struct BlockTable {
     pub rows: Vec<BlockRow>,
     /// As in `FragmentResponse`.
     pub is_truncated: bool,
+    /// An external label that has replaced other values of series that Koios wrote.
+    pub replaced: Option<String>,
+    /// The same if some series can no longer be told apart.
+    pub merged_by: Option<String>,
 }
 
 /// A series of a block, with the external labels.
@@ -82,13 +86,15 @@ pub(crate) struct TableBuilder<'a> {
     /// The labels of the series before, with their names. Neighbours share many.
     previous: Vec<(Symbols, PairId, &'a str)>,
     pairs: Vec<PairId>,
+    /// One of `external` that has replaced another value.
+    replacing: Option<PairId>,
 }
 
 impl<'a> TableBuilder<'a> {
     pub fn new(block: &'a Block, external: &Labels, replica_labels: &'a [String]) -> Self {
         let (mut labels, rows, known, previous, pairs): (LabelTable, _, _, _, _) = Default::default();
         let external = external.iter().map(|pair| labels.copy_pair(pair)).collect();
-        Self { block, replica_labels, labels, rows, external, known, previous, pairs }
+        Self { block, replica_labels, labels, rows, external, known, previous, pairs, replacing: None }
     }
 
     /// Adds a series if it is in the shard, and returns whether it is.
@@ -104,7 +110,12 @@ impl<'a> TableBuilder<'a> {
         pairs.extend(self.previous.iter().map(|known| known.1));
         for &added in &self.external {
             match pairs.binary_search_by_key(&labels.text(added).0, |id| labels.text(*id).0) {
-                Ok(at) => pairs[at] = added,
+                Ok(at) => {
+                    if labels.text(pairs[at]) != labels.text(added) {
+                        self.replacing = Some(added);
+                    }
+                    pairs[at] = added;
+                }
                 Err(at) => pairs.insert(at, added),
             }
         }
@@ -161,6 +172,10 @@ impl<'a> TableBuilder<'a> {
 
     pub fn finish(mut self, is_truncated: bool) -> BlockTable {
         self.rows.shrink_to_fit();
-        BlockTable { labels: Arc::new(self.labels), rows: self.rows, is_truncated }
+        let replacing = self.replacing.filter(|_| self.block.meta().is_from_koios());
+        let replaced = replacing.map(|pair| self.labels.text(pair).0.to_owned());
+        let distinct = || hashbrown::HashSet::<u64>::from_iter(self.rows.iter().map(|row| row.hash)).len();
+        let merged_by = replaced.clone().filter(|_| distinct() < self.rows.len());
+        BlockTable { labels: Arc::new(self.labels), rows: self.rows, is_truncated, replaced, merged_by }
     }
 }

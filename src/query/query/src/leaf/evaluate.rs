@@ -3,7 +3,8 @@
 use koios_chunk::InternedList;
 use koios_promql::SeriesSet;
 
-use crate::leaf::fragment_reader::{BlockRead, StopReason, add_external_labels};
+use crate::leaf::external_labels::add_external_labels;
+use crate::leaf::fragment_reader::{BlockRead, StopReason};
 use crate::leaf::head_copies::{HeldCopies, check_whole, declined};
 use crate::request::copies::{CopyAnswer, CopyBits, HolderRows, ReadOrder};
 use crate::request::error::QueryError;

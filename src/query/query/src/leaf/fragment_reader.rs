@@ -8,19 +8,18 @@ use std::sync::Arc;
 
 use koios_block::BlockError;
 use koios_chunk::{Chunk, InternedList, Window};
-use koios_model::labels::hash_labels;
 use koios_model::prefetch::prefetch;
 use koios_model::{Labels, Matcher, MemoryUse, cooperative};
 use koios_store::served_block::{SharedBlock, match_external_labels};
 
 use crate::leaf::block_table::{BlockRow, BlockTable, TableBuilder};
+use crate::leaf::external_labels::show_external_labels;
 use crate::request::error::QueryError;
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, SHARDS_MAX, SeriesForm,
     selectors,
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, SERIES_BYTES, chunk_memory_bytes};
-use crate::samples::interned_labels::edit_labels;
 use crate::samples::replica_labels::ReplicaLabels;
 use crate::traits::{CancelFlag, HeadReader};
 
@@ -168,7 +167,8 @@ impl FragmentReader {
         stopped?;
         match read {
             Ok(list) => {
-                answer.series = with_external_labels(list, external);
+                answer.series = list;
+                answer.warnings.extend(show_external_labels(&mut answer.series, external));
                 answer.served.push(DataPart::NodeData);
             }
             Err(error) => answer.missing.push(MissingPart::corrupt(DataPart::NodeData, error)),
@@ -271,6 +271,7 @@ impl FragmentReader {
         let (count, mut done) = (blocks.iter().map(|read| read.rows.len()).sum::<usize>(), 0);
         for read @ BlockRead { block, range, table, .. } in blocks {
             answer.is_truncated |= table.is_truncated;
+            answer.warnings.extend(table.merged_by.clone());
             let (part, block, list) = (DataPart::Block(block.id()), block.block(), &mut answer.series);
             let (before, mut refs) = ((list.series.len(), list.chunks.len(), size), Vec::new());
             let read = read.wanted_rows().try_for_each(|(_, row)| {
@@ -326,27 +327,6 @@ impl FragmentReader {
         }
         Err(StopReason::Split(parts_needed((tally.bytes as f64 / done) as u64, most)))
     }
-}
-
-/// Adds external labels, which replace stored ones of the same name. Hashes stay as they are.
-pub(super) fn add_external_labels(list: &mut InternedList, external: &Labels) {
-    if !external.is_empty() {
-        let names = Vec::from_iter(external.iter().map(|(name, _)| name.to_owned()));
-        edit_labels(list, &names, &mut |_, _| Some((external.clone(), 0)));
-    }
-}
-
-/// The same with the hashes of the new labels.
-fn with_external_labels(mut list: InternedList, external: &Labels) -> InternedList {
-    add_external_labels(&mut list, external);
-    if !external.is_empty() {
-        for at in 0..list.series.len() {
-            cooperative::yield_now();
-            let (table, pairs) = list.pairs_of(&list.series[at]);
-            list.series[at].hash = hash_labels(pairs.iter().map(|id| table.text(*id)));
-        }
-    }
-    list
 }
 
 /// Number of shards for a response of size `held`, with at most `most` in each.

@@ -81,6 +81,11 @@ pub(super) fn declined(why: impl ToString) -> StopReason {
     QueryError::Internal(why.to_string()).into()
 }
 
+/// Keys leave out external labels, so series that differ only in one would pass for copies.
+fn replaced_label(name: &str) -> StopReason {
+    declined(format!("series have their own values of the external label {name}"))
+}
+
 /// Fails if anything is missing.
 pub(super) fn check_whole(missing: &[MissingPart]) -> Result<(), StopReason> {
     missing.first().map_or(Ok(()), |part| Err(declined(format!("a block is missing: {}", part.detail))))
@@ -211,6 +216,12 @@ impl LocalQuerier {
         Ok(Box::new(move |_| {
             let stored = match_external_labels(&reader.external, &reader.matchers)
                 .unwrap_or_else(|| vec![no_series()].into());
+            for (name, value) in &reader.external {
+                let values = head.label_values(name, &[], window.mint, window.maxt).map_err(declined)?;
+                if values.to_vec().iter().any(|stored| stored != value) {
+                    return Err(replaced_label(name));
+                }
+            }
             let found = head
                 .find(&stored, &window, &reader.names_beside_key(Default::default()))
                 .map_err(declined)?;
@@ -247,6 +258,9 @@ impl LocalQuerier {
         let blocks = self.open_blocks(blocks, Vec::new(), &reader.scope, missing).await;
         check_whole(missing)?;
         let blocks = self.find_in_blocks(reader, blocks, until, missing, choose).await?;
+        if let Some(name) = blocks.iter().find_map(|read| read.table.replaced.as_ref()) {
+            return Err(replaced_label(name));
+        }
         let blocks = self
             .prefetch(reader, blocks, PrefetchDepth::Chunks, FragmentSize::default(), until, missing)
             .await?;

@@ -8,6 +8,7 @@
 mod block_table;
 mod described_copies;
 mod evaluate;
+mod external_labels;
 mod fragment_reader;
 pub(crate) mod head_copies;
 mod head_server;

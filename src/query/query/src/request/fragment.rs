@@ -178,7 +178,7 @@ pub struct FragmentResponse {
     pub served: Vec<DataPart>,
     /// Parts that are not.
     pub missing: Vec<MissingPart>,
-    /// Warnings for the user.
+    /// The external labels by which different series have got the same labels.
     pub warnings: Vec<String>,
     /// Blocks into which the head was cut lately.
     pub moved: Vec<BlockId>,

@@ -37,6 +37,8 @@ pub enum Remedy {
     RestoreBlock,
     /// Objects of an archived WAL have to be restored or given up.
     RestoreArchive,
+    /// An external label has to get a name that series do not have.
+    RenameLabel,
     /// A node lost its disk.
     RestoreDisk,
 }
@@ -59,6 +61,18 @@ pub struct MissingRange {
 }
 
 impl MissingRange {
+    /// For a select of which an external label has merged different series.
+    pub(crate) fn of_merged_series(select: &super::select_params::SelectParams, label: &str) -> Self {
+        Self {
+            from: select.mint,
+            until: select.maxt,
+            holders: vec![format!("the external label {label}")],
+            reason: "replaces the only label in which some series differ".to_owned(),
+            remedy: Remedy::RenameLabel,
+            is_brief: false,
+        }
+    }
+
     /// Its part in `[mint, maxt]`.
     pub(crate) fn within(&self, mint: i64, maxt: i64) -> Option<Self> {
         let (from, until) = (self.from.max(mint), self.until.min(maxt));
@@ -123,6 +137,10 @@ impl MissingRange {
             }
             Remedy::CheckBucket => {
                 "restore the bucket or the connection to it; /cluster on that node says what is wrong"
+                    .to_owned()
+            }
+            Remedy::RenameLabel => {
+                "give that external label another name, or rename the label of the series with metric_relabel_configs"
                     .to_owned()
             }
             Remedy::RestoreBlock => RESTORE_BLOCK.to_owned(),

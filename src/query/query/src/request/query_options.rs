@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Member};
-use koios_model::Matcher;
+use koios_model::{Labels, Matcher};
 use koios_tenant::TenantScope;
 
 use koios_store::SeriesShard;
@@ -28,6 +28,10 @@ pub struct EndpointOptions {
     pub skips_remote_read: bool,
     /// Leaves out all endpoints.
     pub skips_all: bool,
+    /// Leaves out the configured endpoints. The sidecars of the cluster's nodes stay.
+    pub skips_sites: bool,
+    /// External labels of the cluster that its own series show and match, as in `coordinator::sites::own_site`.
+    pub site_labels: Labels,
     /// What sites evaluate.
     pub taken: TakenShares,
     /// Sites that have failed in this query and are not asked again: the identity of each, and its error.
@@ -78,6 +82,10 @@ pub struct QueryOptions {
     pub via: Vec<String>,
     /// As `EndpointOptions::skips_remote_read`.
     pub skips_remote_read: bool,
+    /// As `EndpointOptions::skips_sites`.
+    pub skips_sites: bool,
+    /// As `EndpointOptions::site_labels`. The querier sets them.
+    pub site_labels: Labels,
     /// Whose data is read. `None` is the default tenant on a node with tenants, and all data on others.
     pub tenants: Option<TenantScope>,
 }
@@ -89,6 +97,8 @@ impl QueryOptions {
             stores: self.stores.as_slice().into(),
             via: self.via.clone(),
             skips_remote_read: self.skips_remote_read,
+            skips_sites: self.skips_sites,
+            site_labels: self.site_labels.clone(),
             ..EndpointOptions::default()
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use koios_chunk::{InternedList, InternedSeries, SeriesTables};
 use koios_model::label_table::{LabelTable, NameFinder, PairId};
+use koios_model::labels::hash_labels;
 use koios_model::prefetch::prefetch;
 use koios_model::{Labels, ReplicaSlot, cooperative};
 
@@ -136,6 +137,15 @@ impl LabelEdit {
         for &added in &self.added {
             out.insert(out.partition_point(|id| table.text(*id).0 < table.text(added).0), added);
         }
+    }
+}
+
+/// Sets the hashes to those of the labels that the series have now.
+pub(crate) fn renew_hashes(list: &mut InternedList) {
+    for at in 0..list.series.len() {
+        cooperative::yield_now();
+        let (table, pairs) = list.pairs_of(&list.series[at]);
+        list.series[at].hash = hash_labels(pairs.iter().map(|id| table.text(*id)));
     }
 }
 

@@ -154,7 +154,8 @@ impl Coordinator {
                 continue;
             };
             answering.push(a.info.clone());
-            if a.endpoint.sidecar.is_some() {
+            let is_thanos = a.info.slot_label.is_none() && a.endpoint.client.remote_source().is_none();
+            if a.endpoint.sidecar.is_some() || is_thanos {
                 series.iter_mut().for_each(|s| s.slot = ReplicaSlot::LIVE);
             }
             if !a.home.is_empty() {

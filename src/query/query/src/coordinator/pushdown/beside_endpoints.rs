@@ -42,7 +42,8 @@ impl Querier {
     ) -> Result<Option<FetchedInput>, QueryError> {
         let (coordinator, view, data) = (&self.coordinator, &run.view, &self.coordinator.local_querier);
         let found = coordinator.matching_endpoints(view, select, false);
-        if (found.requests.is_empty() && found.absent.is_empty()) || select.by_selector().is_some() {
+        let has_endpoints = !found.requests.is_empty() || !found.absent.is_empty();
+        if !has_endpoints || select.by_selector().is_some() || !select.site_labels().is_empty() {
             return Ok(None);
         }
         let (own, series, mut inside) =

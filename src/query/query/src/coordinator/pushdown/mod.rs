@@ -207,13 +207,14 @@ impl Coordinator {
             |m: &&Arc<Member>| m.can_answer() && self.peers.reachability().is_ejected(&m.name, m.generation);
         silent.extend(view.members.values().filter(is_ejected).cloned());
         let input = HolderInput { view, select, request, silent, avoid: &|m| self.should_avoid(m) };
-        let planned = if select.exclude_local || !self.has_distinct_keys(select) {
-            Err(Fallback::Request)
-        } else if self.needs_endpoints(view, select) {
-            Err(Fallback::Endpoints)
-        } else {
-            Holders::plan(&input, self.local_querier.catalogue.load_full())
-        };
+        let planned =
+            if select.exclude_local || !self.has_distinct_keys(select) || !select.site_labels().is_empty() {
+                Err(Fallback::Request)
+            } else if self.needs_endpoints(view, select) {
+                Err(Fallback::Endpoints)
+            } else {
+                Holders::plan(&input, self.local_querier.catalogue.load_full())
+            };
         planned.map_err(|reason| self.record_fallback(select, reason, reason.to_string())).ok()?
     }
 

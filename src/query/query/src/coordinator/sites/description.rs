@@ -7,7 +7,7 @@ use koios_cluster::Member;
 use koios_model::Labels;
 use koios_store::endpoints::site::{Producer, SiteInfo};
 use koios_store::endpoints::{EndpointSet, NO_CLUSTER};
-use koios_store::own_blocks::{labels_without_slot, tenant_of};
+use koios_store::own_blocks::tenant_of;
 use koios_tenant::{BLOCK_LABEL, TenantScope};
 
 use crate::coordinator::querier::Querier;
@@ -59,7 +59,7 @@ impl Querier {
             if own.contains(meta) {
                 add(own.labels(), &bucket, &cluster, 0, range);
             } else if is_visible(tenant_of(meta)) {
-                add(labels_without_slot(meta), &bucket, meta.cluster().unwrap_or_default(), 0, range);
+                add(own.external_labels(meta), &bucket, meta.cluster().unwrap_or_default(), 0, range);
             }
         }
         for (node, range) in view.other_buckets() {

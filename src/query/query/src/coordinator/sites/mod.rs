@@ -8,6 +8,7 @@
 mod client;
 mod description;
 mod overlap;
+mod own_site;
 pub(super) mod producers;
 mod server;
 mod shares;

@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 use koios_model::{Labels, Matcher};
 use koios_store::CatalogueView;
 use koios_store::endpoints::site::{Producer, SiteInfo};
-use koios_store::own_blocks::labels_without_slot;
+use koios_store::own_blocks::OwnBlocks;
 
 use crate::request::select_params::SelectParams;
 use crate::samples::site_share::has_labels;
@@ -27,6 +27,7 @@ pub(crate) struct Asker<'a> {
     pub via: &'a [String],
     pub bucket: &'a str,
     pub catalogue: &'a CatalogueView,
+    pub own: &'a OwnBlocks,
     /// Whether a producer is wanted at all.
     pub selects: &'a dyn Fn(&Labels) -> bool,
 }
@@ -43,7 +44,7 @@ impl Asker<'_> {
     /// Until when this node has the blocks of a producer.
     fn reads_until(&self, producer: &Producer) -> Option<i64> {
         let blocks = self.catalogue.blocks_in(self.select.mint, i64::MAX);
-        let own = blocks.filter(|meta| has_labels(&labels_without_slot(meta), &producer.labels));
+        let own = blocks.filter(|meta| has_labels(&self.own.external_labels(meta), &producer.labels));
         own.map(|meta| meta.max_time - 1).max()
     }
 }
@@ -69,7 +70,7 @@ pub(crate) fn assign(offers: &[Offer<'_>], asker: &Asker<'_>) -> Vec<Assigned> {
     for (at, p, is_own) in all {
         let Offer { site, is_lost, .. } = offers[at];
         let is_here = p.place == asker.bucket && asker.catalogue.was_read();
-        // A site shows its older blocks with today's labels, and others show them as they were written.
+        // A site shows its older blocks with today's labels, and others may not know these.
         let is_at_writer = p.writer != site.cluster && buckets.get(&p.writer) == Some(&&p.place);
         let is_unwanted = is_at_writer
             || asker.via.contains(&p.place)

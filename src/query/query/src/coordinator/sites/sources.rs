@@ -47,6 +47,7 @@ impl Querier {
         let select = |select: &koios_promql::Select| {
             let mut select =
                 SelectParams { mint, maxt, matchers: select.matchers.clone(), ..SelectParams::default() };
+            select.outside = options.endpoint_options();
             select.reader.replica_labels = self.replica_labels(options);
             self.restricted(select, options.tenants.as_ref())
         };
@@ -78,7 +79,12 @@ impl Querier {
                 *range = (range.0.min(p.mint), range.1.max(p.maxt));
             }
         }
-        all.tokens = ranges.into_iter().map(|(token, (from, until))| (from, until, token)).collect();
+        for (token, (from, until)) in ranges {
+            // The second one is before all steps. It puts the times into the version of the whole range.
+            let times = [from.max(range.0), until.min(range.1)].map(i64::to_le_bytes);
+            let of_times = xxh3_64_with_seed(times.as_flattened(), token);
+            all.tokens.extend([(from, until, token), (i64::MIN, i64::MIN, of_times)]);
+        }
         found.absent.is_empty().then_some(all)
     }
 
@@ -97,6 +103,12 @@ impl Querier {
             (cluster.as_str(), setup.trace.site_versions(cluster).unwrap_or_default())
         };
         Box::pin(join_all(sources.sites.iter().map(versions)))
+    }
+
+    /// Whether a configured endpoint has the data, and no node or sidecar of this cluster.
+    pub fn is_of_other_site(&self, gap: &MissingRange) -> bool {
+        let endpoints = self.coordinator.endpoints.view();
+        endpoints.values().any(|e| e.sidecar.is_none() && gap.holders == [e.display_name()])
     }
 
     /// If only the series of a result that have one of some label sets depend on a missing range: these sets. That holds if
