@@ -20,8 +20,8 @@ pub struct CredentialCache<T> {
     clock: Arc<dyn Clock>,
     /// How long credentials with this lifetime are kept.
     kept_for: fn(Duration) -> Duration,
-    /// With the time to renew them, monotonic nanoseconds.
-    current: Mutex<Option<(T, u128)>>,
+    /// With the time to renew them and the time when they expire, monotonic nanoseconds.
+    current: Mutex<Option<(T, u128, u128)>>,
 }
 
 impl<T: Clone> CredentialCache<T> {
@@ -35,16 +35,31 @@ impl<T: Clone> CredentialCache<T> {
         Self { clock, kept_for, current: Mutex::new(None) }
     }
 
-    /// `fetch` returns new credentials and their lifetime in seconds. It runs only when needed.
+    /// `fetch` returns new credentials and their lifetime in seconds. It runs only when needed. If it fails, credentials
+    /// that are still valid stay in use.
     pub async fn get_or<E>(&self, fetch: impl Future<Output = Result<(T, u64), E>>) -> Result<T, E> {
         let now = u128::from(self.clock.mono_ns());
-        if let Some((value, _)) = self.current.lock().as_ref().filter(|(_, renew_at)| now < *renew_at) {
+        if let Some((value, ..)) = self.current.lock().as_ref().filter(|(_, renew_at, _)| now < *renew_at) {
             return Ok(value.clone());
         }
-        let (value, seconds) = fetch.await?;
-        let renew_at = now + (self.kept_for)(Duration::from_secs(seconds)).as_nanos();
-        *self.current.lock() = Some((value.clone(), renew_at));
-        Ok(value)
+        let fetched = fetch.await;
+        let mut current = self.current.lock();
+        match (fetched, current.as_mut()) {
+            (Ok((value, seconds)), _) => {
+                let lifetime = Duration::from_secs(seconds);
+                *current = Some((
+                    value.clone(),
+                    now + (self.kept_for)(lifetime).as_nanos(),
+                    now + lifetime.as_nanos(),
+                ));
+                Ok(value)
+            }
+            (Err(_), Some((value, renew_at, ends_at))) if u128::from(self.clock.mono_ns()) < *ends_at => {
+                *renew_at = now.midpoint(*ends_at);
+                Ok(value.clone())
+            }
+            (Err(e), _) => Err(e),
+        }
     }
 
     /// Forgets the credentials, for example because they may have been revoked.

@@ -142,7 +142,9 @@ fn output_id(now_ms: i64, step: &CompactionStep) -> BlockId {
 
 fn open_sources(root: &Path, ids: &[BlockId]) -> Result<Vec<Block>, CompactError> {
     let open = |&id: &BlockId| {
-        Block::open(&root.join(id.to_string())).map_err(|source| CompactError::Source { id, source })
+        Block::open(&root.join(id.to_string()))
+            .and_then(|block| block.for_merge(root))
+            .map_err(|source| CompactError::Source { id, source })
     };
     ids.iter().map(open).collect()
 }

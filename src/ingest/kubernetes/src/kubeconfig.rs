@@ -57,7 +57,9 @@ pub(crate) async fn read(path: &Path, now_ms: i64) -> Result<Endpoint, ApiError>
     let (url, dir) = (with_scheme("https", &cluster.text("server")), path.parent().unwrap_or(path));
     let server: Uri = url.parse().map_err(|_| "the cluster has no valid `server`")?;
     let ca = pem(cluster, "certificate-authority", dir)?;
-    let token = file(user, "tokenFile", dir).or_else(|| inline(&user["token"]));
+    // As in kubectl, the file wins if it exists, because it is renewed.
+    let has_file = dir.join(user.text("tokenFile")).is_file();
+    let token = inline(&user["token"]).filter(|_| !has_file).or_else(|| file(user, "tokenFile", dir));
     let basic = inline(&user["username"]).zip(inline(&user["password"]));
     let issued = if user["auth-provider"].is_object() {
         credential_plugin::of_provider(&user["auth-provider"], now_ms + RENEWAL_MARGIN_MS).await?

@@ -124,7 +124,6 @@ fn writers_of_thanos_have_their_defaults() {
         ("koios receive --remote-write.client-tls-secure", "--cluster.tls-dir"),
         ("koios rule --rule-file=r", "evaluated without data"),
         ("koios compact --wait", "no bucket to compact"),
-        ("koios tools bucket verify -r", "does not repair"),
     ] {
         assert!(read(line).unwrap_err().contains(why), "{line}");
     }

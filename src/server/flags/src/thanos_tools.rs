@@ -48,19 +48,12 @@ pub(crate) const FLAGS: &[FlagGroup] = &[
     (&[Ls], "exclude-delete", Own),
     (&[Inspect], "selector= sort-by=", Own),
     (&[Verify, Mark, Replicate], "id=", Own),
-    (
-        &[Verify],
-        "repair",
-        Refused(
-            "Koios finds damaged blocks, but does not repair them. Remove the flag, and mark them with \
-             `koios bucket mark`",
-        ),
-    ),
+    (&[Verify], "repair", Own),
     (&[Verify], "issues=", NoEffect("all kinds of issues are looked for")),
     (
         &[Verify],
         "delete-delay= objstore-backup.config-file= objstore-backup.config=",
-        NoEffect("nothing is repaired"),
+        NoEffect("a repaired block stays in the bucket until compaction removes it"),
     ),
     (&[Mark], "details= marker= remove", Own),
     (&[Cleanup], "delete-delay=", Own),

@@ -38,7 +38,7 @@ pub struct FetchedFile<'a> {
 pub struct Block {
     dir: PathBuf,
     meta: BlockMeta,
-    index: IndexReader,
+    pub(crate) index: IndexReader,
     segments: SegmentReader,
     tombstones: Tombstones,
     slot: ReplicaSlot,

@@ -138,14 +138,6 @@ impl<'a> BlockDecoder<'a> {
         let at = self.offset();
         std::str::from_utf8(self.bytes()?).map_err(|_| damaged(self.file, at, "text is not UTF-8"))
     }
-
-    /// Like `text`, as bytes. That is quicker for ASCII.
-    #[inline]
-    pub(crate) fn text_bytes(&mut self) -> Result<&'a [u8], BlockError> {
-        let mut again = *self;
-        let bytes = self.bytes()?;
-        if bytes.is_ascii() { Ok(bytes) } else { again.text().map(str::as_bytes) }
-    }
 }
 
 pub(crate) fn damaged(file: &str, offset: u64, what: &'static str) -> BlockError {

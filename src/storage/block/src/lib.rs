@@ -21,6 +21,7 @@ mod decoder;
 mod error;
 mod expiry;
 mod index;
+mod irregular;
 mod merge_writer;
 mod mmap;
 mod needed_ranges;

@@ -144,7 +144,8 @@ pub struct ThanosMeta {
     /// Version of the section. Thanos omits 0 and writes 1.
     #[serde(skip_serializing_if = "is_zero")]
     pub version: u64,
-    /// External labels, with the replica label.
+    /// External labels, with the replica label. Go writes `null` for none.
+    #[serde(deserialize_with = "labels_or_null")]
     pub labels: BTreeMap<String, String>,
     /// Resolution of the samples.
     pub downsample: Downsample,
@@ -201,6 +202,10 @@ pub struct BlockMetaExtras {
     pub thanos: Option<ThanosMeta>,
     /// Part number and number of parts, if a block was split because of its size.
     pub part: Option<(u64, u64)>,
+}
+
+fn labels_or_null<'de, D: serde::Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
 impl ThanosMeta {

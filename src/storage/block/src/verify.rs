@@ -35,6 +35,9 @@ impl Block {
     /// # Errors
     /// `BlockError` for the first problem.
     pub fn verify(&self) -> Result<VerifyReport, BlockError> {
+        if !self.is_regular()? {
+            return Err(self.bad(0, "series have labels that are not sorted, repeated, empty or not UTF-8"));
+        }
         let mut wanted: ExpectedPostings = HashMap::new();
         let report = self.verify_series(&mut wanted)?;
         self.verify_postings(wanted)?;

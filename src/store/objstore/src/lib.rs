@@ -27,6 +27,7 @@ mod small_request;
 mod store_client;
 mod temporary_credentials;
 mod tls_client;
+mod upload_timeouts;
 
 pub use bucket::Bucket;
 pub use config::{BucketConfig, Provider};

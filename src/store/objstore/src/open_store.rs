@@ -33,8 +33,8 @@ impl StorePair {
 }
 
 const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
-/// Time limit for a whole request: a part of an upload, or the read of one range.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time limit for a whole request that makes progress, such as the download of a file.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// Opens the store of a provider. `may_create` says whether a missing directory of a local one is created.
 ///

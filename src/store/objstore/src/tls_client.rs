@@ -14,9 +14,19 @@ use crate::config::HttpConfig;
 use crate::open_store::REQUEST_TIMEOUT;
 use crate::small_request::RequestError;
 use crate::temporary_credentials::trusting_config;
+use crate::upload_timeouts::UploadTimeouts;
 
 /// A client with `options`, which were made from `http`.
 pub(crate) fn connect(http: &HttpConfig, options: &ClientOptions) -> object_store::Result<HttpClient> {
+    let patient = HttpConfig { answer_timeout: REQUEST_TIMEOUT, ..http.clone() };
+    Ok(HttpClient::new(UploadTimeouts {
+        usual: with_tls(http, options)?,
+        uploads: with_tls(&patient, &options.clone().with_read_timeout(REQUEST_TIMEOUT))?,
+        answer_timeout: http.answer_timeout,
+    }))
+}
+
+fn with_tls(http: &HttpConfig, options: &ClientOptions) -> object_store::Result<HttpClient> {
     if http.ca_file.is_none() && http.tls.cert.is_none() && http.tls.server_name.is_none() {
         return ReqwestConnector::default().connect(options);
     }

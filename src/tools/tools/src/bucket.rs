@@ -2,13 +2,14 @@
 //!
 //! The commands work like those of the same name in `thanos tools bucket`. Marks are Thanos' files, so both
 //! programs respect them. This module has the flags and reads metas and marks; `table` prints the rows and
-//! `verify` finds problems. `verify` does not repair anything: it only reports the problem and the block. The
+//! `verify` finds problems, and `repair` mends some. The
 //! limits are those of the block catalogue.
 
 mod accept;
 mod compact;
 mod copy;
-pub(crate) mod selector;
+pub(crate) mod repair;
+mod selector;
 mod table;
 mod verify;
 
@@ -70,6 +71,9 @@ pub enum BlocksCommand {
         /// Only these blocks; repeatable.
         #[arg(long, value_name = "ULID")]
         id: Vec<BlockId>,
+        /// Replace blocks that have invalid labels, repeated chunks or samples outside of their times.
+        #[arg(long)]
+        repair: bool,
         #[command(flatten)]
         bucket: BucketArgs,
     },
@@ -213,14 +217,14 @@ async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> To
             table::sort(&mut found, &sort_by)?;
             table::write(&found, output, out)
         }
-        BlocksCommand::Verify { id, bucket: args } => {
+        BlocksCommand::Verify { id, repair, bucket: args } => {
             let bucket = open(&args, clock).await?;
             let (mut found, mut damaged) = read(&bucket).await?;
             if !id.is_empty() {
                 found.retain(|f| id.contains(&f.meta.ulid));
                 damaged.retain(|d, _| id.contains(d));
             }
-            verify::run(&bucket, &args.storage_path.join("verify"), &found, damaged, out).await
+            verify::run(&bucket, &args.storage_path.join("verify"), &found, damaged, repair, out).await
         }
         BlocksCommand::Compact(args) => compact::run(*args, out).await,
         BlocksCommand::Downsample(args) => maintenance::downsample(args, out).await,

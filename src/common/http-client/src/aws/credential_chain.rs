@@ -18,6 +18,8 @@ use crate::http_client::read_secret;
 
 /// Credentials without expiry are read again after half of this, because their files may change.
 const STATIC_LIFETIME_S: u64 = 120;
+/// As in the SDKs of AWS.
+const TOKEN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 /// Length of a chain of `source_profile`, which may be a cycle.
 const PROFILES_MAX: usize = 8;
 
@@ -162,9 +164,12 @@ impl Signer {
         let api = Api::new(&client, url).header("accept", "*/*");
         let request = api.request(Method::PUT, api.url("/latest/api/token", &[])?).await?;
         let request = request.header("x-aws-ec2-metadata-token-ttl-seconds", 60).header("content-length", 0);
+        // In a container, a limit of one hop drops the answer.
+        let needs_token = is_set("AWS_EC2_METADATA_V1_DISABLED");
+        let request = if needs_token { request } else { request.timeout(TOKEN_TIMEOUT) };
         let token = api.send(request).await.and_then(|reply| reply.text());
         // Version 1 of the service needs no token.
-        let token = if is_set("AWS_EC2_METADATA_V1_DISABLED") { token? } else { token.unwrap_or_default() };
+        let token = if needs_token { token? } else { token.unwrap_or_default() };
         api.header("x-aws-ec2-metadata-token", token).get(&format!("/latest/{path}"), &[]).await
     }
 

@@ -128,13 +128,7 @@ impl BlockMerger {
     ) -> MergeResult<MergeResult<Vec<Block>>, WorkStopped> {
         let mut opened = Vec::with_capacity(ids.len());
         for &id in ids {
-            let block = match context.bucket.local_block_dir(id) {
-                Some(dir) => {
-                    let open = move || Block::open(&dir).map_err(StoreError::Block);
-                    context.pool.run(open).await?
-                }
-                None => reader.open(&self.dir, id).await,
-            };
+            let block = self.open_one(context, reader, id).await?;
             opened.push(match block {
                 Ok(block) => block,
                 Err(StoreError::Block(source)) => return Ok(Err(CompactError::Source { id, source })),
@@ -142,6 +136,34 @@ impl BlockMerger {
             });
         }
         Ok(Ok(opened))
+    }
+
+    /// A block of an object store is streamed, unless its series are out of order.
+    async fn open_one(
+        &self,
+        context: &WorkerContext,
+        reader: &StreamingBlockReader,
+        id: BlockId,
+    ) -> MergeResult<Result<Block, StoreError>, WorkStopped> {
+        let mut dir = context.bucket.local_block_dir(id);
+        if dir.is_none() {
+            let block = match reader.open(&self.dir, id).await {
+                Ok(block) if block.may_be_irregular() => block,
+                other => return Ok(other),
+            };
+            let check = move || (block.is_regular(), koios_runtime::disk::remove_dir(block.dir())).0;
+            match context.pool.run(check).await? {
+                Ok(true) => return Ok(reader.open(&self.dir, id).await),
+                Ok(false) => {}
+                Err(e) => return Ok(Err(StoreError::Block(e))),
+            }
+            match koios_objstore::block_transfer::fetch_block(&context.bucket, &self.dir, id).await {
+                Ok(fetched) => dir = Some(fetched),
+                Err(e) => return Ok(Err(e.into())),
+            }
+        }
+        let (dir, scratch) = (dir.unwrap_or_default(), self.dir.clone());
+        Ok(context.pool.run(move || Block::open(&dir)?.for_merge(&scratch)).await?.map_err(StoreError::Block))
     }
 }
 

@@ -79,7 +79,8 @@ impl IndexReader {
         }
         let symbols = Symbols::open(&bytes, toc.symbols, version)?;
         let lists_end = toc.section_end(toc.postings, bytes.len() as u64);
-        let table = PostingsTable::open(&bytes, toc.postings_table, lists_end, version)?;
+        let is_sorted = version > 1 && symbols.escaped.is_empty();
+        let table = PostingsTable::open(&bytes, toc.postings_table, lists_end, is_sorted)?;
         let align = if version == 1 { 1 } else { SERIES_ALIGN };
         Ok(Self { bytes, toc, align, symbols, table, present: None, cache: None })
     }
@@ -166,6 +167,11 @@ impl IndexReader {
     /// Whether series refer to symbols by their number in sorted order. True for all versions but 1.
     pub fn has_numbered_symbols(&self) -> bool {
         self.symbols.by_position.is_none()
+    }
+
+    /// Whether some symbols are not UTF-8. They are read with escapes, and their numbers then say nothing of their order.
+    pub fn has_escaped_texts(&self) -> bool {
+        !self.symbols.escaped.is_empty()
     }
 
     /// Returns a symbol by the number that series entries have.
@@ -288,12 +294,12 @@ impl IndexReader {
     }
 
     fn read_labels(&self, d: &mut BlockDecoder<'_>) -> Result<Labels, BlockError> {
-        let (at, mut pairs) = (d.offset(), Vec::with_capacity(16));
+        let mut pairs = Vec::with_capacity(16);
         for _ in 0..d.uvarint()? {
             pairs.push((self.symbols.get(d.uvarint()?)?, self.symbols.get(d.uvarint()?)?));
         }
         if pairs.iter().any(|pair| pair.1.is_empty()) || !pairs.is_sorted_by(|a, b| a.0 < b.0) {
-            return Err(damaged(INDEX_FILE, at, "labels of a series are not sorted or have an empty value"));
+            return Ok(Labels::from_pairs(pairs));
         }
         Ok(Labels::from_sorted(pairs))
     }
@@ -340,7 +346,7 @@ impl IndexReader {
     /// they do not tell.
     pub fn matching_at_most(&self, matchers: &[Matcher]) -> Option<u64> {
         // The lists of version 1 are in any order, so their sizes are not known.
-        if !self.has_numbered_symbols() {
+        if !self.has_numbered_symbols() || self.has_escaped_texts() {
             return None;
         }
         let with = |name: &str, value: &str| {

@@ -2,11 +2,14 @@
 //!
 //! Both keep only some positions in memory (every 8th symbol, every 32nd postings entry) and scan the file's bytes
 //! from there, like Prometheus' reader. In version 1 of the file, series refer to symbols by their offset, and the
-//! postings table is not sorted, so it is kept in memory completely. Invariant: both tables were checked as a whole
+//! postings table is not sorted, so it is kept in memory completely. So is one with texts that are not UTF-8. Invariant: both tables were checked as a whole
 //! (checksum, order of names and values) when they were opened.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
+
+use koios_model::format::escape_invalid;
 
 use super::INDEX_FILE;
 use crate::decoder::{BlockDecoder, damaged};
@@ -29,6 +32,8 @@ pub(crate) struct Symbols {
     samples: Vec<u64>,
     /// Byte range of the symbols, if series refer to symbols by their offset in the file (version 1).
     pub(super) by_position: Option<Range<u64>>,
+    /// What stands for the symbols that are not UTF-8, by their offset.
+    pub(super) escaped: BTreeMap<u64, Box<str>>,
 }
 
 impl Symbols {
@@ -42,21 +47,32 @@ impl Symbols {
     /// The `count` symbols that `d` reads from `bytes`.
     pub(crate) fn scan(bytes: &FileBytes, mut d: BlockDecoder<'_>, count: u32) -> Result<Self, BlockError> {
         let (mut samples, mut behind) = (Vec::new(), bytes.page_releaser(d.offset()));
+        let mut escaped = BTreeMap::new();
         for i in 0..count {
             if (i as usize).is_multiple_of(SYMBOL_STRIDE) {
                 samples.push(d.offset());
                 behind.passed(d.offset());
             }
-            d.text_bytes()?;
+            let at = d.offset();
+            if let Cow::Owned(text) = escape_invalid(d.bytes()?) {
+                escaped.insert(at, text.into());
+            }
         }
-        Ok(Self { bytes: bytes.clone(), count, samples, by_position: None })
+        Ok(Self { bytes: bytes.clone(), count, samples, by_position: None, escaped })
+    }
+
+    /// The symbol that `d` reads next.
+    #[inline]
+    fn text<'a>(&'a self, d: &mut BlockDecoder<'a>) -> Result<&'a str, BlockError> {
+        let at = d.offset();
+        d.text().or_else(|e| self.escaped.get(&at).map(|text| &**text).ok_or(e))
     }
 
     /// All symbols in the order of the file.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Result<&str, BlockError>> {
         let first = self.samples.first().copied().unwrap_or_default();
         let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, first).ok();
-        (0..self.count).map_while(move |_| Some(d.as_mut()?.text()))
+        (0..self.count).map_while(move |_| Some(self.text(d.as_mut()?)))
     }
 
     /// Returns a symbol by its number.
@@ -65,7 +81,7 @@ impl Symbols {
             if !texts.contains(&n) {
                 return Err(damaged(INDEX_FILE, n, "a series names a symbol outside of the symbols"));
             }
-            return BlockDecoder::new(&self.bytes, INDEX_FILE, n)?.text();
+            return self.text(&mut BlockDecoder::new(&self.bytes, INDEX_FILE, n)?);
         }
         let sample = usize::try_from(n).ok().filter(|_| n < u64::from(self.count));
         let Some(n) = sample else {
@@ -73,7 +89,7 @@ impl Symbols {
         };
         let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, self.samples[n / SYMBOL_STRIDE])?;
         d.skip_texts(n % SYMBOL_STRIDE)?;
-        d.text()
+        self.text(&mut d)
     }
 }
 
@@ -94,7 +110,7 @@ pub(crate) struct PostingsTable {
     all: Option<u64>,
     /// End of the postings section.
     lists_end: u64,
-    /// Only for version 1: all entries, sorted here. `names` is empty then.
+    /// If the file does not have them in the order of their texts: all entries, sorted here. `names` is empty then.
     whole: Option<UnsortedPostings>,
 }
 
@@ -109,10 +125,10 @@ impl PostingsTable {
         bytes: &FileBytes,
         offset: u64,
         lists_end: u64,
-        version: u8,
+        is_sorted: bool,
     ) -> Result<Self, BlockError> {
         let mut table = Self { bytes: bytes.clone(), names: Vec::new(), all: None, lists_end, whole: None };
-        if version == 1 {
+        if !is_sorted {
             table.load_whole(offset)?;
             return Ok(table);
         }
@@ -123,7 +139,7 @@ impl PostingsTable {
         for _ in 0..count {
             let at = d.offset();
             behind.passed(at);
-            let (name, (value, list)) = read_entry_with(&mut d, BlockDecoder::text_bytes)?;
+            let (name, (value, list)) = read_named_entry(&mut d)?;
             if name.is_empty() && value.is_empty() {
                 table.all = Some(list);
                 continue;
@@ -152,12 +168,12 @@ impl PostingsTable {
         let mut d = BlockDecoder::framed_u32(&self.bytes, INDEX_FILE, offset)?;
         let mut whole = UnsortedPostings::new();
         for _ in 0..d.be32()? {
-            let (name, (value, list)) = read_entry_with(&mut d, BlockDecoder::text)?;
+            let (name, (value, list)) = read_named_entry(&mut d)?;
             if name.is_empty() && value.is_empty() {
                 self.all = Some(list);
                 continue;
             }
-            whole.entry(name.into()).or_default().push((value.into(), list));
+            whole.entry(escape_invalid(name).into()).or_default().push((escape_invalid(value).into(), list));
         }
         whole.values_mut().for_each(|values| values.sort());
         if whole.values().any(|values| values.windows(2).any(|w| w[0].0 == w[1].0)) {
@@ -252,15 +268,12 @@ impl PostingsTable {
 }
 
 fn read_entry<'a>(d: &mut BlockDecoder<'a>) -> Result<ValuePostings<'a>, BlockError> {
-    Ok(read_entry_with(d, BlockDecoder::bytes)?.1)
+    Ok(read_named_entry(d)?.1)
 }
 
-fn read_entry_with<'a, T>(
-    d: &mut BlockDecoder<'a>,
-    text: impl Fn(&mut BlockDecoder<'a>) -> Result<T, BlockError>,
-) -> Result<(T, (T, u64)), BlockError> {
+fn read_named_entry<'a>(d: &mut BlockDecoder<'a>) -> Result<(&'a [u8], ValuePostings<'a>), BlockError> {
     if d.u8()? != 2 {
         return Err(d.damaged("postings table entry does not have two texts"));
     }
-    Ok((text(d)?, (text(d)?, d.uvarint()?)))
+    Ok((d.bytes()?, (d.bytes()?, d.uvarint()?)))
 }

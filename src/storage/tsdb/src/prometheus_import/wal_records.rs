@@ -118,8 +118,8 @@ fn be64(input: &mut Fields<'_>) -> Decoded<u64> {
     input.fixed().map(u64::swap_bytes)
 }
 
-fn text<'a>(input: &mut Fields<'a>) -> Decoded<&'a str> {
-    input.text("text is not UTF-8")
+fn text<'a>(input: &mut Fields<'a>) -> Decoded<std::borrow::Cow<'a, str>> {
+    input.bytes().map(koios_model::format::escape_invalid)
 }
 
 fn labels(input: &mut Fields<'_>) -> Decoded<Labels> {
@@ -133,7 +133,7 @@ fn metadata(input: &mut Fields<'_>) -> Decoded<(u64, Vec<(String, String)>)> {
     let kind = kind.get(usize::from(input.byte()?)).copied().unwrap_or("unknown");
     let mut fields = vec![("TYPE".to_owned(), kind.to_owned())];
     for _ in 0..input.uvarint()? {
-        fields.push((text(input)?.to_owned(), text(input)?.to_owned()));
+        fields.push((text(input)?.into_owned(), text(input)?.into_owned()));
     }
     Ok((reference, fields))
 }

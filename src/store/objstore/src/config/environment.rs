@@ -15,7 +15,7 @@ const AWS_ROLE: [&str; 9] = [
     "AWS_CONTAINER_CREDENTIALS_FULL_URI",
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
     "AWS_METADATA_ENDPOINT",
-    "AWS_IMDSV1_FALLBACK",
+    "AWS_EC2_METADATA_V1_DISABLED",
 ];
 /// A service account of Google. Later ones come first.
 pub(crate) const GOOGLE_ACCOUNT: [&str; 4] = [

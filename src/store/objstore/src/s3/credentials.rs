@@ -23,7 +23,7 @@ use crate::error::ObjstoreError;
 use crate::temporary_credentials::{Login, TemporaryCredentials, login_client};
 
 /// How long to wait for the role of the machine if the store also answers without one.
-const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
+const ROLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The source of credentials; `None` if there is none and the store needs none.
 ///
@@ -71,7 +71,6 @@ pub(super) async fn provider(
 /// A variable of the AWS tools. For a bucket, some have other names or defaults.
 fn role_variable<'a>(c: &'a S3Config, name: &str) -> Option<&'a str> {
     let env = &c.environment;
-    let is_on = |value: &str| ["1", "true", "on", "yes", "y"].iter().any(|on| value.eq_ignore_ascii_case(on));
     match name {
         "AWS_ENDPOINT_URL_STS" if !c.sts_endpoint.is_empty() => Some(&c.sts_endpoint),
         "AWS_ROLE_SESSION_NAME" => env.get(name).or(Some("WebIdentitySession")),
@@ -79,7 +78,6 @@ fn role_variable<'a>(c: &'a S3Config, name: &str) -> Option<&'a str> {
             env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").and(env.get(name))
         }
         "AWS_EC2_METADATA_SERVICE_ENDPOINT" => env.get("AWS_METADATA_ENDPOINT"),
-        "AWS_EC2_METADATA_V1_DISABLED" if !env.get("AWS_IMDSV1_FALLBACK").is_some_and(is_on) => Some("true"),
         _ => env.get(name),
     }
 }

@@ -23,7 +23,11 @@ struct NoConditions;
 
 /// Whether a write failed because the store does not implement its condition.
 pub(crate) fn is_condition_refused(e: &object_store::Error) -> bool {
-    std::iter::successors(e.source(), |e| (*e).source()).any(|e| e.is::<NoConditions>())
+    // A directory needs a hard link for that. File systems without them answer EOPNOTSUPP, ENOSYS or EPERM.
+    let lacks_links = |e: &(dyn std::error::Error + 'static)| {
+        matches!(e.downcast_ref::<std::io::Error>().and_then(std::io::Error::raw_os_error), Some(95 | 38 | 1))
+    };
+    std::iter::successors(e.source(), |e| (*e).source()).any(|e| e.is::<NoConditions>() || lacks_links(e))
 }
 
 /// Creates the clients for one bucket.

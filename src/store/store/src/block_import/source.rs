@@ -108,8 +108,12 @@ impl<'a> BlockSource<'a> {
         let (dir, permit) = (files.dir.clone(), CHECKS.acquire().await);
         let read = move || {
             let _permit = permit;
-            Block::open(&dir)
-                .and_then(|block| if check == Check::Samples { block.verify().map(drop) } else { Ok(()) })
+            let block = Block::open(&dir)?;
+            match check {
+                Check::Samples if block.is_regular()? => block.verify().map(drop),
+                Check::Samples => block.compare_checksums(&mut |_| {}),
+                _ => Ok(()),
+            }
         };
         on_thread(meta.ulid, read).await?.map_err(ImportError::Unreadable)?;
         files.sizes.clear();

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use koios_chunk::varint::put_bytes;
 use koios_chunk::{Aggregate, Chunk, ChunkError, Encoding};
 use koios_model::Labels;
+use koios_model::format::escape_invalid;
 use koios_model::protobuf::{NAME_KEY, ProtobufError, TEXT_KEY, read_label};
 use koios_proto::thanos as pb;
 use xxhash_rust::xxh64::xxh64;
@@ -157,11 +158,10 @@ fn encoded_labels(labels: &Labels) -> Vec<Bytes> {
 /// # Errors
 /// When one is damaged.
 pub fn frame_labels(frame: &pb::Series) -> Result<Labels, ProtobufError> {
-    let text = |bytes| str::from_utf8(bytes).map_err(|_| "a label is not UTF-8");
     let mut pairs = Vec::with_capacity(frame.labels.len());
     for label in &frame.labels {
         let (name, value) = read_label(label)?;
-        pairs.push((text(name)?, text(value)?));
+        pairs.push((escape_invalid(name), escape_invalid(value)));
     }
     Ok(Labels::from_pairs(pairs))
 }

@@ -27,6 +27,7 @@ pub(super) async fn run(
     scratch: &Path,
     found: &[ListedBlock],
     damaged: BTreeMap<BlockId, String>,
+    repairs: bool,
     out: &mut dyn Write,
 ) -> ToolResult {
     let mut issues: Vec<String> =
@@ -34,8 +35,14 @@ pub(super) async fn run(
     let progress = ProgressLine::new("verifying", Some(found.len() as u64));
     for block in found {
         progress.begin_step(block.meta.ulid.to_string());
-        if let Err(why) = verify_block(bucket, scratch, block.meta.ulid).await {
-            issues.push(format!("damaged {}: {why}", block.meta.ulid));
+        let id = block.meta.ulid;
+        let is_replaced =
+            block.is_marked_for_deletion() || found.iter().any(|other| other.meta.supersedes(&block.meta));
+        match verify_block(bucket, scratch, id, repairs && !is_replaced).await {
+            Ok(made) => {
+                made.iter().try_for_each(|new| write_line(out, &format!("repaired {id} as {new}")))?
+            }
+            Err(why) => issues.push(format!("damaged {id}: {why}")),
         }
     }
     drop(progress);
@@ -51,7 +58,13 @@ pub(super) async fn run(
     }
 }
 
-async fn verify_block(bucket: &Bucket, scratch: &Path, id: BlockId) -> ToolResult {
+/// Returns the blocks that a repair has made.
+async fn verify_block(
+    bucket: &Bucket,
+    scratch: &Path,
+    id: BlockId,
+    repairs: bool,
+) -> ToolResult<Vec<BlockId>> {
     let local = bucket.local_block_dir(id);
     let dir = match &local {
         Some(dir) => dir.clone(),
@@ -62,10 +75,17 @@ async fn verify_block(bucket: &Bucket, scratch: &Path, id: BlockId) -> ToolResul
     };
     let read = dir.clone();
     let verified = tokio::task::spawn_blocking(move || Block::open(&read)?.verify().map(drop)).await;
+    let result = match verified? {
+        Ok(()) => Ok(Vec::new()),
+        Err(why) if repairs => super::repair::repair(bucket, &dir, scratch)
+            .await
+            .map_err(|e| format!("{why}; not repaired: {e}").into()),
+        Err(why) => Err(why.into()),
+    };
     if local.is_none() {
         let _ = std::fs::remove_dir_all(&dir);
     }
-    verified?.map_err(Into::into)
+    result
 }
 
 fn overlaps<'a>(metas: impl Iterator<Item = &'a BlockMeta>) -> Vec<String> {
