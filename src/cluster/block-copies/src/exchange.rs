@@ -38,6 +38,8 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(1800);
 koios_peer_calls::peer_call! {
     OfferCall = Read("copy", CopyOffer) -> CopyState;
     HoldingsCall = Read("lacking_samples", HoldingsRequest) -> Holdings;
+    /// The same for a summary, which version 0.3.0 would take for series without samples.
+    SummaryCall = Read("lacking_series", HoldingsRequest) -> Holdings;
     FileCall = Action("copy_file", CopyFile) -> ();
     PartCall = Action("copy_part", WithData<CopyPart>) -> ();
     EndCall = Action("copy_end", EndRequest) -> ();
@@ -78,6 +80,8 @@ impl CopyExchange {
         calls.register_blocking::<OfferCall>(move |offer| Ok(exchange.receiver.offer(&offer)));
         let exchange = self.clone();
         calls.register::<HoldingsCall, _>(move |request| exchange.clone().holdings(request));
+        let exchange = self.clone();
+        calls.register::<SummaryCall, _>(move |request| exchange.clone().holdings(request));
         let exchange = self.clone();
         calls.register_stream::<FileCall, _>(move |file, frames| exchange.clone().receive_file(file, frames));
         let exchange = self.clone();
@@ -210,6 +214,12 @@ impl CopyTarget for PeerTarget {
     }
 
     async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
+        if request.batch.is_summary() {
+            return Ok(self
+                .checked_peers
+                .call::<SummaryCall>(&self.member, request, HOLDINGS_TIMEOUT)
+                .await?);
+        }
         Ok(self.checked_peers.call::<HoldingsCall>(&self.member, request, HOLDINGS_TIMEOUT).await?)
     }
 

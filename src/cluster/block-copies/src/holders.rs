@@ -67,26 +67,28 @@ impl<'a> Comparison<'a> {
         Self { nodes, stays, needy: Vec::new(), is_whole: true, is_zone_safe: true, is_holder, errors }
     }
 
-    /// Takes the answers of the nodes for a batch whose series have these `numbers`.
-    pub fn add_batch(&mut self, batch: &SeriesBatch, numbers: &[u32], answers: &[Option<Holdings>]) {
-        for (at, number) in numbers.iter().enumerate() {
-            let lacking = |node: usize| answers[node].as_ref().and_then(|holdings| holdings[at].as_ref());
-            let holds =
-                |node: usize, t: i64| lacking(node).is_some_and(|l| l.iter().all(|r| t < r.0 || r.1 < t));
-            let edges = (0..answers.len()).filter_map(lacking).flatten();
-            let mut edges = Vec::from_iter(edges.flat_map(|r| [r.0, r.1.saturating_add(1)]));
-            if edges.is_empty() {
-                let times = batch.times_of(at);
-                self.add_part((*number, times), |node| holds(node, times.0));
-                continue;
-            }
-            // The same nodes hold all samples between two edges.
-            edges.sort_unstable();
-            let times = Vec::from_iter(batch.samples(at).map(|(t, _)| t));
-            let section = |t: &i64| edges.partition_point(|edge| edge <= t);
-            for same in times.chunk_by(|a, b| section(a) == section(b)) {
-                self.add_part((*number, (same[0], same[same.len() - 1])), |node| holds(node, same[0]));
-            }
+    /// Takes the answers of the nodes for the series at a position of a batch, which has this number in its block.
+    pub fn add_series(
+        &mut self,
+        batch: &SeriesBatch,
+        (at, number): (usize, u32),
+        answers: &[Option<Holdings>],
+    ) {
+        let lacking = |node: usize| answers[node].as_ref().and_then(|holdings| holdings[at].as_ref());
+        let holds = |node: usize, t: i64| lacking(node).is_some_and(|l| l.iter().all(|r| t < r.0 || r.1 < t));
+        let edges = (0..answers.len()).filter_map(lacking).flatten();
+        let mut edges = Vec::from_iter(edges.flat_map(|r| [r.0, r.1.saturating_add(1)]));
+        if edges.is_empty() {
+            let times = batch.times_of(at);
+            self.add_part((number, times), |node| holds(node, times.0));
+            return;
+        }
+        // The same nodes hold all samples between two edges.
+        edges.sort_unstable();
+        let times = Vec::from_iter(batch.samples(at).map(|(t, _)| t));
+        let section = |t: &i64| edges.partition_point(|edge| edge <= t);
+        for same in times.chunk_by(|a, b| section(a) == section(b)) {
+            self.add_part((number, (same[0], same[same.len() - 1])), |node| holds(node, same[0]));
         }
     }
 

@@ -48,8 +48,8 @@ pub async fn ask(target: &dyn CopyTarget, request: &HoldingsRequest) -> Result<H
     Ok(holdings)
 }
 
-/// Asks all `targets` about the block in `dir`. Calls `each` for every batch, with the number of each series in the
-/// block, and the holdings of the targets in their order. A target that fails is not asked again, and has `None`.
+/// Asks all `targets` about the block in `dir`. Calls `each` for every series, with a batch, its position there and its
+/// number in the block, and the holdings of the targets in their order. A target that fails is not asked again, and has `None`.
 /// Returns the error of each target.
 ///
 /// # Errors
@@ -58,32 +58,70 @@ pub(crate) async fn request(
     pool: &ComputePool,
     dir: &Path,
     targets: &[Arc<dyn CopyTarget>],
-    mut each: impl FnMut(&SeriesBatch, &[u32], &[Option<Holdings>]) + Send,
+    mut each: impl FnMut(&SeriesBatch, (usize, u32), &[Option<Holdings>]) + Send,
 ) -> Result<Vec<Option<CopyError>>, CopyError> {
     let list = |block: &Block| {
         let numbers: Arc<[u32]> = block.index().all_series()?.collect();
         Ok((numbers, tenant_of(block.meta()).map(str::to_owned)))
     };
     let (all, tenant) = with_block(pool, dir, list).await?;
-    let (mut errors, mut start) = (Vec::from_iter(targets.iter().map(|_| None)), 0);
-    while start < all.len() {
-        let rest = all.clone();
-        let (batch, numbers, done) =
-            with_block(pool, dir, move |block| SeriesBatch::of_block(block, &rest[start..])).await?;
-        start += done;
-        let request = &HoldingsRequest { tenant: tenant.clone(), is_up: false, batch };
-        let mut asked = Vec::new();
-        for (target, error) in targets.iter().zip(&mut errors) {
-            asked.push(async move {
-                if error.is_some() {
-                    return None;
-                }
-                ask(&**target, request).await.map_err(|why| *error = Some(why)).ok()
-            });
+    let mut open = Vec::new();
+    let question = Question { pool, dir, targets, tenant };
+    let summaries = question.ask_all(all, true, |batch, numbers, answers| {
+        let is_clear = |at: usize, answer: &Option<Holdings>| {
+            answer.as_ref().is_some_and(|holdings| holdings[at].as_ref().is_none_or(Vec::is_empty))
+        };
+        for (at, number) in numbers.iter().enumerate() {
+            if answers.iter().all(|answer| is_clear(at, answer)) {
+                each(batch, (at, *number), answers);
+            } else {
+                open.push(*number);
+            }
         }
-        each(&request.batch, &numbers, &futures::future::join_all(asked).await);
+    });
+    summaries.await?;
+    let times = question.ask_all(open.into(), false, |batch, numbers, answers| {
+        numbers.iter().enumerate().for_each(|(at, number)| each(batch, (at, *number), answers));
+    });
+    times.await
+}
+
+/// About one block.
+struct Question<'a> {
+    pool: &'a ComputePool,
+    dir: &'a Path,
+    targets: &'a [Arc<dyn CopyTarget>],
+    tenant: Option<String>,
+}
+
+impl Question<'_> {
+    /// Asks for the series with these ascending numbers, batch by batch. Returns the error of each target.
+    async fn ask_all(
+        &self,
+        all: Arc<[u32]>,
+        is_summary: bool,
+        mut each: impl FnMut(&SeriesBatch, &[u32], &[Option<Holdings>]) + Send,
+    ) -> Result<Vec<Option<CopyError>>, CopyError> {
+        let (mut errors, mut start) = (Vec::from_iter(self.targets.iter().map(|_| None)), 0);
+        while start < all.len() {
+            let rest = all.clone();
+            let read = move |block: &Block| SeriesBatch::of_block(block, &rest[start..], is_summary);
+            let (batch, numbers, done) = with_block(self.pool, self.dir, read).await?;
+            start += done;
+            let request = &HoldingsRequest { tenant: self.tenant.clone(), is_up: false, batch };
+            let mut asked = Vec::new();
+            for (target, error) in self.targets.iter().zip(&mut errors) {
+                asked.push(async move {
+                    if error.is_some() {
+                        return None;
+                    }
+                    ask(&**target, request).await.map_err(|why| *error = Some(why)).ok()
+                });
+            }
+            each(&request.batch, &numbers, &futures::future::join_all(asked).await);
+        }
+        Ok(errors)
     }
-    Ok(errors)
 }
 
 /// Answers a request. What cannot be read is not held, and neither are the blocks of a shared bucket, or those that

@@ -152,8 +152,8 @@ impl CopyPlacement {
         let mut comparison = Comparison::new(&self.nodes, stays);
         comparison.errors = if is_compared(meta) {
             let pool = &self.setup.storage.pool;
-            holdings::request(pool, dir, &self.targets, |batch, numbers, answers| {
-                comparison.add_batch(batch, numbers, answers);
+            holdings::request(pool, dir, &self.targets, |batch, series, answers| {
+                comparison.add_series(batch, series, answers);
             })
             .await?
         } else {
@@ -163,6 +163,7 @@ impl CopyPlacement {
             comparison.add_part((0, times), |node| states[node].as_ref().is_ok_and(|s| s.held));
             states.into_iter().map(Result::err).collect()
         };
+        comparison.needy.sort_by_key(|s| s.part);
         Ok(comparison)
     }
 

@@ -1,6 +1,6 @@
 //! Finds out which samples of one node another node lacks, and writes a block with only those.
 //!
-//! The node that asks sends the times of its samples. The other one strikes out what it has, in any slot of its head or
+//! The node that asks first sends a digest of the times of each series, and the times only where that differs. The other one strikes out what it has, in any slot of its head or
 //! of its blocks. Values are not compared, because those of two slots may differ. But a sample does not stand for one
 //! that queries would prefer to it (`SampleRank`). Deleted samples do not count. Series are known by the hash of their
 //! labels. Memory: the samples of one series, and one batch.
@@ -84,6 +84,15 @@ pub fn ranked_samples(
     Ok(columns.times.iter().zip(&columns.values).map(|(t, v)| (*t, SampleRank::of(*v, is_up))).collect())
 }
 
+/// Of times and ranks. Ranks above `highest` count as that one.
+fn digest_of(samples: &[(i64, SampleRank)], highest: SampleRank) -> u64 {
+    let mut digest = xxhash_rust::xxh3::Xxh3::new();
+    samples.iter().for_each(|(t, rank)| {
+        digest.update(&(t.wrapping_mul(4) + i64::from(highest.min(*rank).0)).to_le_bytes())
+    });
+    digest.digest()
+}
+
 fn undecodable(source: ChunkError) -> BlockError {
     BlockError::Chunk { reference: 0, source }
 }
@@ -97,8 +106,13 @@ pub struct SeriesBatch {
     schedules: Vec<(i64, i64, Vec<Run>)>,
     /// Hash of the labels, and position of the schedule.
     series: Vec<(u64, u32)>,
+    /// In a summary: `digest_of` each schedule, which has no runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    digests: Vec<u64>,
     #[serde(skip)]
     known: HashMap<Vec<Run>, u32>,
+    #[serde(skip)]
+    known_digests: HashMap<u64, u32>,
 }
 
 impl SeriesBatch {
@@ -123,12 +137,34 @@ impl SeriesBatch {
         true
     }
 
+    /// As `add`, for a summary.
+    fn add_digest(&mut self, hash: u64, samples: &[(i64, SampleRank)]) -> bool {
+        let Some((first, last)) = samples.first().zip(samples.last()) else { return false };
+        let schedule =
+            *self.known_digests.entry(digest_of(samples, SampleRank::HEALTHY)).or_insert_with_key(|digest| {
+                self.schedules.push((first.0, last.0, Vec::new()));
+                self.digests.push(*digest);
+                self.schedules.len() as u32 - 1
+            });
+        self.series.push((hash, schedule));
+        true
+    }
+
+    /// Whether it has digests in place of times. A node then lacks all or nothing of a series, or has no sample of it.
+    pub fn is_summary(&self) -> bool {
+        !self.digests.is_empty()
+    }
+
     /// A batch of the first of the series of `block` with these ascending `numbers`. Also returns the number of each
     /// series in the batch, and how many of `numbers` are done.
     ///
     /// # Errors
     /// When the block is damaged.
-    pub fn of_block(block: &Block, numbers: &[u32]) -> Result<(Self, Vec<u32>, usize), BlockError> {
+    pub fn of_block(
+        block: &Block,
+        numbers: &[u32],
+        is_summary: bool,
+    ) -> Result<(Self, Vec<u32>, usize), BlockError> {
         let (mut batch, mut added, mut done) = (Self::default(), Vec::new(), 0);
         let (mut samples, mut runs) = (0, 0);
         while done < numbers.len().min(SERIES_MAX) && samples < SAMPLES_MAX && runs < RUNS_MAX {
@@ -137,7 +173,8 @@ impl SeriesBatch {
             let is_up = labels.get(METRIC_NAME) == Some(UP);
             let ranked = ranked_samples(&chunks, (i64::MIN, i64::MAX), is_up).map_err(undecodable)?;
             let schedules = batch.schedules.len();
-            added.extend(batch.add(labels.hash64(), &ranked).then_some(numbers[done]));
+            let add = if is_summary { Self::add_digest } else { Self::add };
+            added.extend(add(&mut batch, labels.hash64(), &ranked).then_some(numbers[done]));
             runs += batch.schedules.get(schedules).map_or(0, |new| new.2.len());
             (samples, done) = (samples + ranked.len(), done + 1);
         }
@@ -207,6 +244,13 @@ impl<'a> LackingSamples<'a> {
     /// Strikes out samples of the series with this hash, which are in time order.
     pub fn add_samples(&mut self, hash: u64, held: &[(i64, SampleRank)]) {
         let Some(&at) = self.positions.get(&hash).filter(|_| !held.is_empty()) else { return };
+        if let Some(digest) = self.batch.digests.get(self.batch.series[at].1 as usize) {
+            // Only `up` is asked for with the highest rank.
+            let is_equal =
+                [SampleRank::VALUE, SampleRank::HEALTHY].iter().any(|rank| digest_of(held, *rank) == *digest);
+            self.lacking[at] = Some(Vec::from_iter((!is_equal).then(|| self.batch.times_of(at))));
+            return;
+        }
         let before = self.lacking[at].take().unwrap_or_else(|| vec![self.batch.times_of(at)]);
         let (mut before, mut held) = (before.into_iter().peekable(), held.iter().peekable());
         let (mut ranges, mut is_open) = (Vec::<Times>::new(), false);

@@ -12,8 +12,8 @@ use koios_tsdb::{
 
 /// The number of a shard is a `u16`. A data directory keeps all shards that it ever had, so it may exceed `SHARDS_MAX`.
 const SHARD_SHIFT: u32 = u64::BITS - u16::BITS;
-/// Most shards that a node creates. Versions up to 0.3.0 confuse the series of more.
-const SHARDS_MAX: usize = 256;
+/// Most shards that a node creates. Each has a WAL, so a write may need as many syncs.
+const SHARDS_MAX: usize = 8;
 
 /// Identifies a series in later writes, without its labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -73,9 +73,7 @@ impl IngestComponents {
             0 => SeriesLimit::default().max() * cores as u64,
             n => n,
         };
-        // The WAL of each shard is replayed, also if the last process had more cores.
-        let least = ShardCount::for_processors(cores).0;
-        let count = (least..).find(|n| !shard_options(settings, *n).dir.exists()).unwrap_or(least);
+        let count = shard_count(settings);
         let shards = (0..count).map(|_| Mailbox::new("shard", koios_actors::ingest::shard::BOUND)).collect();
         Self {
             tenancy: settings.tenancy.clone(),
@@ -83,7 +81,7 @@ impl IngestComponents {
             wal_corruptions: Arc::default(),
             heads: Arc::new(HeadViews::new(count)),
             series_limit: Arc::new(SeriesLimit::new(series_max)),
-            head_limits: head_limits(&settings.config).into(),
+            head_limits: head_limits(&settings.config, count).into(),
             router: ShardRouter::new(shards)
                 .with_start_timestamps(settings.features.encodings.reads_starts()),
             target_registry: Arc::default(),
@@ -186,7 +184,7 @@ impl IngestComponents {
     /// # Errors
     /// A value is out of range, or a shard does not run.
     pub async fn reload_head_limits(&self, config: &Config) -> Result<(), String> {
-        let limits = head_limits(config);
+        let limits = head_limits(config, self.heads.shards());
         if limits != self.head_limits.get() {
             for shard in self.router.shards() {
                 shard
@@ -302,28 +300,35 @@ impl IngestComponents {
     }
 }
 
+fn shard_dir(settings: &Settings, number: usize) -> std::path::PathBuf {
+    settings.args.storage_path.join("head").join(format!("shard-{number}"))
+}
+
+/// A storage directory keeps the number with which it began, because that decides in which shard a series lives.
+fn shard_count(settings: &Settings) -> usize {
+    match (0..).take_while(|number| shard_dir(settings, *number).exists()).count() {
+        0 => ShardCount::for_processors(super::cores()).0,
+        count => count,
+    }
+}
+
 /// Options of shard `number`, with a limit on series of its own.
 pub fn shard_options(settings: &Settings, number: usize) -> ShardOptions {
-    let dir = settings.args.storage_path.join("head").join(format!("shard-{number}"));
-    let defaults = ShardOptions::new(dir, number as u16);
+    let defaults = ShardOptions::new(shard_dir(settings, number), number as u16);
     ShardOptions {
         block_range_ms: settings.config.koios.storage.block_range_ms,
         out_of_order_window_ms: settings.config.out_of_order_window_ms(),
         wal: WalOptions { sync: settings.wal_sync, ..WalOptions::default() },
-        exemplars_max: of_a_shard(settings.config.storage.max_exemplars),
+        exemplars_max: head_limits(&settings.config, shard_count(settings)).exemplars_max,
         encodings: settings.features.encodings.clone(),
         records_arrivals: settings.args.web_enable_admin_api,
         ..defaults
     }
 }
 
-fn head_limits(config: &Config) -> SetHeadLimits {
-    let exemplars_max = of_a_shard(config.storage.max_exemplars);
+/// The limits of the node, for one of its `shards`.
+fn head_limits(config: &Config, shards: usize) -> SetHeadLimits {
+    let exemplars_max =
+        u32::try_from(config.storage.max_exemplars.div_ceil(shards as u64)).unwrap_or(u32::MAX);
     SetHeadLimits { out_of_order_window_ms: config.out_of_order_window_ms(), exemplars_max }
-}
-
-/// Divides a limit for the node by the number of shards.
-fn of_a_shard(limit: u64) -> u32 {
-    let shards = ShardCount::for_processors(super::cores()).0 as u64;
-    u32::try_from(limit.div_ceil(shards)).unwrap_or(u32::MAX)
 }

@@ -34,7 +34,7 @@ use active_blocks::ActiveBlocks;
 pub use listing::{Listing, PeerListing, is_bucket_there};
 
 /// Maximum number of blocks in a catalogue; beyond that the newest are kept.
-pub const BLOCKS_MAX: usize = 100_000;
+pub const BLOCKS_MAX: usize = 500_000;
 /// Time between two searches for marks: five minutes.
 const MARKS_INTERVAL_NS: u64 = 300_000_000_000;
 const MARK_READS_IN_FLIGHT: usize = 32;

@@ -4,7 +4,7 @@
 //! read as many objects before it is ready. A block's `meta.json` normally never changes. In a local bucket its time
 //! and size are compared nevertheless, because users edit files. A single listing is not trusted: a block that is
 //! missing in it counts as gone only when its `meta.json` is missing too and a second listing agrees. Results that were
-//! read stay cached when other reads fail. A damaged cache file is ignored. Bounds: 100,000 blocks; 1 GiB for the file.
+//! read stay cached when other reads fail. A damaged cache file is ignored. Bounds: `BLOCKS_MAX` blocks; 1 GiB for the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -107,11 +107,14 @@ impl MetaCache {
             "too many blocks in the bucket; the oldest are not read",
             bucket = bucket.location()
         );
-        ids.drain(..ids.len().saturating_sub(BLOCKS_MAX));
+        let newest_unread = ids.drain(..ids.len().saturating_sub(BLOCKS_MAX)).next_back();
         let unlisted = self.entries.keys().copied().filter(|id| !listed.contains(id));
         let unread =
             ids.iter().copied().filter(|id| !self.entries.contains_key(id)).chain(unlisted).collect();
-        let (damaged, gone) = self.read(bucket, unread, now_ns).await?;
+        let (mut damaged, gone) = self.read(bucket, unread, now_ns).await?;
+        // Results then warn for all times up to that block.
+        let why = "the bucket has too many blocks, so this one and all older ones are left out. Move some to another bucket";
+        damaged.extend(newest_unread.map(|id| (id, why.to_owned())));
         if !gone.is_empty() {
             let again: BTreeSet<BlockId> = bucket.list_blocks().await?.into_iter().collect();
             for id in gone.difference(&again) {

@@ -104,10 +104,15 @@ impl<'a> TableBuilder<'a> {
         symbols: &[Symbols],
         shard: FragmentShard,
     ) -> Result<bool, BlockError> {
-        self.look_up(symbols)?;
+        let is_regular = self.look_up(symbols)?;
         let Self { labels, pairs, .. } = self;
         pairs.clear();
-        pairs.extend(self.previous.iter().map(|known| known.1));
+        if is_regular {
+            pairs.extend(self.previous.iter().map(|known| known.1));
+        } else {
+            self.previous.clear();
+            pairs.extend(self.block.index().series(number)?.labels.iter().map(|pair| labels.copy_pair(pair)));
+        }
         for &added in &self.external {
             match pairs.binary_search_by_key(&labels.text(added).0, |id| labels.text(*id).0) {
                 Ok(at) => {
@@ -135,9 +140,9 @@ impl<'a> TableBuilder<'a> {
         Ok(true)
     }
 
-    /// Sets `previous` to these labels, and checks them.
-    fn look_up(&mut self, symbols: &[Symbols]) -> Result<(), BlockError> {
-        let (index, mut has_other_names, mut is_damaged) = (self.block.index(), false, false);
+    /// Sets `previous` to these labels. Returns whether they are sorted and have values.
+    fn look_up(&mut self, symbols: &[Symbols]) -> Result<bool, BlockError> {
+        let (index, mut has_other_names, mut has_empty) = (self.block.index(), false, false);
         self.previous.resize(symbols.len(), ((u64::MAX, u64::MAX), PairId::MAX, ""));
         for (&symbols, (before, id, name)) in symbols.iter().zip(&mut self.previous) {
             if symbols.0 != before.0 || *id == PairId::MAX {
@@ -150,19 +155,14 @@ impl<'a> TableBuilder<'a> {
                 *known
             } else {
                 let value = index.symbol(symbols.1)?;
-                is_damaged |= value.is_empty();
+                if value.is_empty() {
+                    has_empty = true;
+                    continue;
+                }
                 *self.known.entry(symbols).or_insert(self.labels.copy_pair((name, value)))
             };
         }
-        if is_damaged || (has_other_names && !self.previous.is_sorted_by(|a, b| a.2 < b.2)) {
-            let what = "labels of a series are not sorted or have an empty value";
-            return Err(BlockError::Damaged {
-                file: "index".to_owned(),
-                offset: index.series_section().start,
-                what,
-            });
-        }
-        Ok(())
+        Ok(!has_empty && (!has_other_names || self.previous.is_sorted_by(|a, b| a.2 < b.2)))
     }
 
     /// Memory of the table so far, bytes.

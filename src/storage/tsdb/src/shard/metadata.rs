@@ -1,13 +1,14 @@
 //! Metadata of metric families that were pushed: stored by family name, and written to the WAL when it changes.
 //!
 //! Metadata of scraped targets belongs to their scrapers and is not stored here. The number of families and the
-//! length of texts are limited.
+//! length of texts are limited. Where there is no room, the families of that tenant go that were sent longest ago.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use koios_model::metadata::MetricMetadata;
 use koios_tenant::is_within_share;
 use koios_tenant::names::split_name;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Shard;
 use crate::error::TsdbError;
@@ -16,8 +17,8 @@ use crate::types::Lsn;
 use crate::wal::metadata;
 use crate::wal::segment::put_frame;
 
-/// Maximum number of families in one shard. Further ones are ignored.
-pub(super) const FAMILIES_MAX: usize = 100_000;
+/// Maximum number of families in one shard.
+const FAMILIES_MAX: usize = 100_000;
 /// Maximum bytes of a name, unit or help text. Longer texts are cut; families with longer names are ignored.
 const TEXT_MAX: usize = 4096;
 
@@ -61,7 +62,66 @@ fn cut(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_MAX)].to_owned()
 }
 
+/// In which order the families were last sent.
+#[derive(Default)]
+pub(super) struct SendingOrder {
+    /// Number of the last write of each family, by the hash of its name.
+    last: HashMap<u64, u64>,
+    writes: u64,
+}
+
+impl SendingOrder {
+    /// Removes the older half of the families of a tenant, except those of the present write.
+    fn remove_old(&mut self, known: &mut BTreeMap<String, MetricMetadata>, tenant: Option<&str>) {
+        let last = |name: &str| self.last.get(&xxh3_64(name.as_bytes())).copied().unwrap_or(0);
+        let mut own = Vec::from_iter(known.keys().filter(|name| split_name(name).0 == tenant).cloned());
+        own.retain(|name| last(name) < self.writes);
+        own.sort_by_cached_key(|name| last(name));
+        for name in &own[..own.len().div_ceil(2)] {
+            known.remove(name);
+            self.last.remove(&xxh3_64(name.as_bytes()));
+        }
+    }
+}
+
 impl Shard {
+    /// Those of `families` that are news and fit, after room was made for them.
+    pub(super) fn admit_metadata<'a>(
+        &mut self,
+        families: &'a [(String, MetricMetadata)],
+    ) -> BTreeMap<&'a str, MetricMetadata> {
+        let (mut known, order) = (self.view.metadata.write(), &mut self.metadata_order);
+        let mut new = BTreeMap::new();
+        order.writes += 1;
+        for (name, m) in families.iter().filter(|(n, _)| !n.is_empty() && n.len() <= TEXT_MAX) {
+            let m = MetricMetadata { kind: m.kind, help: cut(&m.help), unit: cut(&m.unit) };
+            let stored = known.get(name.as_str());
+            order.last.extend(stored.map(|_| (xxh3_64(name.as_bytes()), order.writes)));
+            if stored == Some(&m) {
+                new.remove(name.as_str());
+            } else {
+                new.insert(name.as_str(), m);
+            }
+        }
+        let mut fitting = new.clone();
+        retain_within_shares(&mut fitting, &known);
+        if fitting.len() < new.len() {
+            let refused = new.keys().filter(|name| !fitting.contains_key(*name));
+            for tenant in BTreeSet::from_iter(refused.map(|name| split_name(name).0)) {
+                order.remove_old(&mut known, tenant);
+            }
+            retain_within_shares(&mut new, &known);
+        }
+        new
+    }
+
+    /// Adds what `admit_metadata` has returned.
+    pub(super) fn store_metadata(&mut self, new: BTreeMap<&str, MetricMetadata>) {
+        let order = &mut self.metadata_order;
+        order.last.extend(new.keys().map(|name| (xxh3_64(name.as_bytes()), order.writes)));
+        self.view.metadata.write().extend(new.into_iter().map(|(n, m)| (n.to_owned(), m)));
+    }
+
     /// Stores metadata of families. The last entry for a family wins. Returns the WAL position and the number of
     /// changed families.
     ///
@@ -72,22 +132,7 @@ impl Shard {
         families: &[(String, MetricMetadata)],
     ) -> Result<(Lsn, usize), TsdbError> {
         self.ensure_writable()?;
-        let mut new: BTreeMap<&str, MetricMetadata> = BTreeMap::new();
-        {
-            let known = self.view.metadata.read();
-            let mut room = FAMILIES_MAX.saturating_sub(known.len());
-            for (name, m) in families.iter().filter(|(n, _)| !n.is_empty() && n.len() <= TEXT_MAX) {
-                let m = MetricMetadata { kind: m.kind, help: cut(&m.help), unit: cut(&m.unit) };
-                let is_new = !known.contains_key(name.as_str()) && !new.contains_key(name.as_str());
-                if known.get(name.as_str()) == Some(&m) {
-                    new.remove(name.as_str());
-                } else if !is_new || room > 0 {
-                    room -= usize::from(is_new);
-                    new.insert(name, m);
-                }
-            }
-            retain_within_shares(&mut new, &known);
-        }
+        let new = self.admit_metadata(families);
         if new.is_empty() {
             return Ok((self.wal.lsn(), 0));
         }
@@ -95,7 +140,7 @@ impl Shard {
         put_frame(&mut self.frames, |out| metadata::encode(out, new.iter().map(|(n, m)| (*n, m))));
         let lsn = self.wal.write(&self.frames)?;
         let changed = new.len();
-        self.view.metadata.write().extend(new.into_iter().map(|(n, m)| (n.to_owned(), m)));
+        self.store_metadata(new);
         Ok((lsn, changed))
     }
 }

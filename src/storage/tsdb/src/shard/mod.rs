@@ -61,6 +61,7 @@ pub struct Shard {
     opts: ShardOptions,
     clock: Arc<dyn Clock>,
     view: Arc<HeadView>,
+    metadata_order: metadata::SendingOrder,
     wal: Wal,
     /// The directory of the WAL that was replayed. Only for a part it is not that of `wal`.
     replayed_dir: PathBuf,

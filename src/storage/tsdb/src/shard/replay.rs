@@ -149,6 +149,7 @@ fn empty_shard(opts: ShardOptions, clock: Arc<dyn Clock>, wal: Wal, replayed_dir
         columns: Default::default(),
         staged: Default::default(),
         frames: Vec::new(),
+        metadata_order: Default::default(),
         body: Vec::new(),
         sealed: false,
         to_quarantine: Vec::new(),

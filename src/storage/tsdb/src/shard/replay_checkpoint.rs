@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::WalPart;
 use super::arrivals::decode_arrival;
 use super::checkpoint_restore::CheckpointRestore;
-use super::metadata::FAMILIES_MAX;
 use super::replay::{WalReplay, decode_absolute};
 use crate::error::TsdbError;
 use crate::head::closed_chunk::MappedFile;
@@ -187,12 +186,9 @@ impl WalReplay {
     }
 
     pub(super) fn metadata(&mut self, body: &[u8]) -> Result<(), BadRecord> {
-        let mut known = self.shard.view.metadata.write();
-        for (name, m) in metadata::decode(body)? {
-            if known.len() < FAMILIES_MAX || known.contains_key(&name) {
-                known.insert(name, m);
-            }
-        }
+        let families = metadata::decode(body)?;
+        let new = self.shard.admit_metadata(&families);
+        self.shard.store_metadata(new);
         Ok(())
     }
 }

@@ -43,13 +43,15 @@ fn the_last_word_counts_and_survives() {
 fn bounds_hold() {
     let dir = tempfile::tempdir().unwrap();
     let (mut shard, _) = Shard::open(options(dir.path()), common::far_clock()).unwrap();
-    let many: Vec<_> = (0..100_010).map(|i| (format!("f{i}"), MetricMetadata::default())).collect();
-    assert_eq!(shard.append_metadata(&many).unwrap().1, 100_000);
+    let many: Vec<_> = (0..101_000).map(|i| (format!("f{i}"), MetricMetadata::default())).collect();
+    assert!((100_000..100_200).contains(&shard.append_metadata(&many).unwrap().1));
     assert_eq!(
         shard.append_metadata(&[("f5".to_owned(), metadata("é".repeat(3000).as_str()))]).unwrap().1,
         1
     );
     assert_eq!(shard.view().metadata(Some("f5"))[0].1.help.len(), 4096);
-    assert_eq!(shard.append_metadata(&[("other".to_owned(), metadata(""))]).unwrap().1, 0);
+    assert_eq!(shard.append_metadata(&[("other".to_owned(), metadata(""))]).unwrap().1, 1);
+    assert_eq!(shard.view().metadata(Some("f5")).len(), 1, "what was sent last stays");
+    assert!(shard.view().metadata(None).len() < 100_200);
     assert_eq!(shard.append_metadata(&[("n".repeat(4097), metadata(""))]).unwrap().1, 0);
 }
