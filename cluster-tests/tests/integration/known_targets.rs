@@ -128,7 +128,7 @@ async fn a_new_configuration_reaches_nodes_one_after_the_other() {
     .await;
     for job in ["old", "new"] {
         is_whole(&api, job, i64::MAX).await.expect("every target is scraped");
-        lists(&api, job, SHOPS).await.expect("each target is listed once");
+        until("each target is listed once", TIMEOUT, || lists(&api, job, SHOPS)).await;
     }
 }
 

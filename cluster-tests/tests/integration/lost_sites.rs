@@ -15,7 +15,8 @@ async fn push(site: &Node, value: f64) {
 
 /// Name, site and state of each.
 async fn alerts(hub: &Node) -> Result<Vec<String>, String> {
-    let data = hub.api().data("/api/v1/alerts", &[]).await?;
+    let (_, body) = hub.api().get("/api/v1/alerts", &[]).await?;
+    let data = serde_json::from_str::<serde_json::Value>(&body).map_err(|_| body.clone())?["data"].take();
     let text = |alert: &serde_json::Value| {
         format!("{} {} {}", alert["labels"]["alertname"], alert["labels"]["site"], alert["state"])
     };

@@ -44,7 +44,7 @@ impl World {
                 std::fs::write(&path, content.to_string()).unwrap();
                 path
             };
-            let rules = [json!({ "alert": "Errors", "expr": rng.pick(&RULES) })];
+            let rules = [json!({ "alert": format!("Errors{id}"), "expr": rng.pick(&RULES) })];
             let rules =
                 file("rules", json!({ "groups": [{ "name": "g", "interval": "1s", "rules": rules }] }));
             let labels = if id == HUB { json!({}) } else { json!({ "site": id.to_string() }) };
@@ -99,9 +99,11 @@ impl World {
     }
 
     async fn firing(&self, id: usize) -> Result<BTreeSet<usize>, String> {
-        let data = self.nodes[id].api().data("/api/v1/alerts", &[]).await?;
-        let firing =
-            data["alerts"].as_array().into_iter().flatten().filter(|alert| alert["state"] == "firing");
+        let (_, body) = self.nodes[id].api().get("/api/v1/alerts", &[]).await?;
+        let data = serde_json::from_str::<Value>(&body).map_err(|_| body.clone())?["data"].take();
+        let firing = data["alerts"].as_array().into_iter().flatten().filter(|alert| {
+            alert["state"] == "firing" && alert["labels"]["alertname"] == format!("Errors{id}")
+        });
         Ok(firing.filter_map(|alert| alert["labels"]["job"].as_str()?.parse().ok()).collect())
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Owns the list of endpoints (`spec`), their addresses, their last descriptions, and the decision which of them
 //! are asked. Every `CHECK_INTERVAL` each endpoint is asked for its description. One that did not answer the last check
-//! gets no queries. It is reported as missing if it is strict or has ever answered (`remembered`). The
+//! gets no queries. It is reported as missing if it is strict or has ever answered (`saved_descriptions`). The
 //! sidecars of this cluster's nodes (`sidecars`) are endpoints too, and always strict. Does no gossip: the data of this
 //! cluster is not reached this way, and the list of nodes comes from outside.
 //! Invariants: published views are immutable; a request that already came through this cluster is not sent on in a
@@ -12,8 +12,8 @@ mod addresses;
 mod checks;
 mod error;
 pub mod failover;
-mod remembered;
 pub mod remote_source;
+mod saved_descriptions;
 pub mod sidecars;
 pub mod site;
 pub mod spec;
@@ -31,8 +31,8 @@ use tokio::sync::watch;
 use crate::BlockSelector;
 use crate::endpoints::addresses::ResolvedNames;
 pub use crate::endpoints::error::EndpointError;
-use crate::endpoints::remembered::RememberedEndpoints;
 use crate::endpoints::remote_source::RemoteSource;
+use crate::endpoints::saved_descriptions::RememberedEndpoints;
 use crate::endpoints::sidecars::{ClusterPeer, SidecarRegistry};
 use crate::endpoints::site::SiteInfo;
 use crate::endpoints::spec::{EndpointSpec, EndpointTls};

@@ -1,5 +1,7 @@
 //! Sends the requests to endpoints, gives their series the labels that results show, and reports what is missing.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use koios_chunk::replicas::{FIVE_MINUTES, HOUR};
@@ -32,6 +34,7 @@ impl EndpointRequest {
     async fn send<T, F: Future<Output = Result<WithWarnings<T>, tonic::Status>>>(
         &self,
         endpoints: &EndpointSet,
+        timeout: Duration,
         call: impl Fn(EndpointClient, SeriesRequest) -> F,
     ) -> Result<WithWarnings<T>, tonic::Status> {
         let mut sets = std::collections::BTreeSet::from_iter(self.only.iter().cloned());
@@ -45,7 +48,12 @@ impl EndpointRequest {
         }
         let mut all = WithWarnings { found: Vec::new(), warnings: Vec::new() };
         let mut responses = stream::iter(calls).buffered(SETS_IN_FLIGHT);
-        while let Some(response) = responses.next().await.transpose()? {
+        // A call may be repeated, with the same time limit.
+        let until = tokio::time::Instant::now() + timeout;
+        let late = |_| tonic::Status::deadline_exceeded(format!("no answer within {timeout:.1?}"));
+        while let Some(response) =
+            tokio::time::timeout_at(until, responses.next()).await.map_err(late)?.transpose()?
+        {
             all.found.extend(response.found);
             all.warnings.extend(response.warnings);
         }
@@ -146,7 +154,9 @@ impl Coordinator {
             ResponseLimits { timeout: timeout_for(select), series_max: select.series_max, take: &take };
         let (wanted, cost) = (&wanted, &cost);
         let calls = Vec::from_iter(requests.iter().map(|a| {
-            a.send(&self.endpoints, move |client, request| a.series(client, request, wanted, cost))
+            a.send(&self.endpoints, cost.timeout, move |client, request| {
+                a.series(client, request, wanted, cost)
+            })
         }));
         let (mut answers, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
         for (response, a) in join_all(calls).await.into_iter().zip(&requests) {
@@ -198,7 +208,8 @@ impl Coordinator {
         let call = |client: EndpointClient, request| async move {
             client.label_values(&request, name, timeout_for(select)).await
         };
-        let calls = Vec::from_iter(requests.iter().map(|a| a.send(&self.endpoints, call)));
+        let calls =
+            Vec::from_iter(requests.iter().map(|a| a.send(&self.endpoints, timeout_for(select), call)));
         let (mut all, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
         for (response, a) in join_all(calls).await.into_iter().zip(&requests) {
             let found = collect_result(response, a, &mut gaps, &mut absent);
