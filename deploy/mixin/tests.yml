@@ -43,6 +43,17 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{alertname="KoiosEndpointDown",job="koios"}', value: 1}]
 
+  - name: KoiosNodeInTrouble
+    interval: 1m
+    input_series:
+      - {series: 'koios_cluster_node_trouble{job="koios",instance="a",reason="disk"}', values: 0x29 1x59 0x240}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosNodeInTrouble",job="koios"}', value: 1}]
+
   - name: KoiosNodeRestarting
     interval: 1m
     input_series:

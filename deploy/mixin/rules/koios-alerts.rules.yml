@@ -19,6 +19,14 @@ groups:
           summary: A Koios node is not ready.
           description: '{{ $labels.instance }} has been starting or stopping for 20 minutes.'
           runbook: docs/operate/runbooks/KoiosNodeNotReady.md
+      - alert: KoiosNodeInTrouble
+        expr: koios_cluster_node_trouble == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A Koios node leaves its work to the others.
+          description: 'Check the {{ $labels.reason }} of {{ $labels.instance }}.'
+          runbook: docs/operate/runbooks/KoiosNodeInTrouble.md
       - alert: KoiosNodeRestarting
         expr: |-
           changes(process_start_time_seconds[30m]) > 3

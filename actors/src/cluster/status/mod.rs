@@ -5,8 +5,10 @@ mod event_watcher;
 mod limit_watcher;
 mod node_reporter;
 mod recorder;
+mod trouble_watcher;
 
 pub use disk_watcher::DiskWatcher;
 pub use event_watcher::EventWatcher;
 pub use limit_watcher::LimitWatcher;
 pub use node_reporter::{NodeReporter, ReportSources};
+pub use trouble_watcher::TroubleWatcher;

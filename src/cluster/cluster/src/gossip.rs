@@ -78,6 +78,8 @@ pub struct GossipOptions {
 /// Health counters of the gossip service.
 #[derive(Debug, Default)]
 pub struct GossipHealth {
+    /// Whether the clock of this node is far from those of its peers.
+    pub is_clock_wrong: AtomicBool,
     restarts: AtomicU64,
     blocked: AtomicU64,
     identity_count: AtomicU64,

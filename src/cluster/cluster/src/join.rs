@@ -6,6 +6,7 @@
 pub mod advertised_addresses;
 pub mod clocks;
 pub mod cluster_id;
+pub mod disk_position;
 pub mod duplicate_name;
 pub mod founding;
 pub mod handshake;

@@ -71,6 +71,7 @@ pub fn register(calls: &PeerCalls, gossip: &Arc<Gossip>) {
 }
 
 /// The joining of this node.
+#[derive(Clone)]
 pub struct ClusterJoin {
     /// Finds the first peer.
     pub joiner: Joiner,
@@ -114,14 +115,17 @@ impl ClusterJoin {
         }
     }
 
-    /// Waits until the peers know this node, and asks them about its lost data. This runs once per data directory: a
-    /// restart before the end does not make a node known.
+    /// Waits until the peers know this node, and asks them about its lost data. The wait happens once per data directory:
+    /// a restart before the end does not make a node known.
     pub async fn finish_first_join(&self) {
         let recalled = self.state_dir.join(RECALLED_FILE);
         if !(self.restarted && recalled.exists()) {
             self.wait_until_known().await;
         }
         if recalled.exists() {
+            // The directory may be an earlier copy. Peers count on that already, so the start need not wait.
+            let join = self.clone();
+            tokio::spawn(async move { join.fetch_lost_ranges().await });
             return;
         }
         self.fetch_lost_ranges().await;
@@ -185,15 +189,18 @@ impl ClusterJoin {
     }
 
     fn save_lost_ranges(&self, lost: &LostResponse) {
-        if lost.holes.is_empty() {
+        let ranges =
+            |list: &[(i64, i64)]| Vec::from_iter(list.iter().map(|&(from, until)| TimeRange { from, until }));
+        let mut losses = self.losses.lock();
+        let is_known =
+            |&(from, until): &(i64, i64)| losses.ranges().iter().any(|r| r.from <= from && until <= r.until);
+        if lost.holes.iter().all(is_known) {
             return;
         }
         tracing::warn!(
-            "the data directory is new, but peers remember older data of this node. That data is missing here"
+            "the data directory is new or an earlier copy, and peers remember more data of this node. That data is missing here"
         );
-        let ranges =
-            |list: &[(i64, i64)]| Vec::from_iter(list.iter().map(|&(from, until)| TimeRange { from, until }));
-        if let Err(e) = self.losses.lock().add(&ranges(&lost.holes), &ranges(&lost.alone)) {
+        if let Err(e) = losses.add(&ranges(&lost.holes), &ranges(&lost.alone)) {
             tracing::warn!(err = %e, "could not save which data this node lost");
         }
     }

@@ -40,6 +40,10 @@ const EJECTED_TIMEOUT: Duration = Duration::from_secs(3);
 /// New and ejected peers that are called at a time, each for at least `INTERVAL`. Such a call opens a connection. Without
 /// a limit, nodes that are too slow to answer would be kept so by the calls of all others.
 const CONNECTING_MAX: usize = 16;
+/// More than an Ethernet packet holds. A link that loses large packets passes small calls, and no query.
+const PADDING_BYTES: usize = 3_000;
+/// Time for a small call after a padded one has had no answer.
+const SMALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Idle connections are looked for once in this many rounds.
 const IDLE_CHECK_ROUNDS: u64 = 20;
 
@@ -58,6 +62,9 @@ pub(crate) struct HealthRequest {
     versions: Vec<KnownVersion>,
     /// The peers that the caller has ejected.
     unreachable: BTreeSet<String>,
+    /// `PADDING_BYTES` in a call that checks a suspicion. The response returns them.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    padding: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -66,6 +73,8 @@ pub(crate) struct HealthResponse {
     health: NodeHealth,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     reports: Vec<ReportChanges>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    padding: String,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -118,7 +127,9 @@ impl HealthExchange {
 /// Answers the health calls of peers. `report` runs on the network threads, so that the call waits for nothing else.
 pub fn register(calls: &PeerCalls, report: impl Fn() -> HealthReport + Send + Sync + 'static) {
     let exchange = calls.health.clone();
-    calls.register::<Health, _>(move |request| {
+    calls.register::<Health, _>(move |mut request| {
+        let padding =
+            request.as_mut().map(|request| std::mem::take(&mut request.padding)).unwrap_or_default();
         let HealthReport { queue, problems } = report();
         let health = NodeHealth { waiting: queue.waiting, oldest_ms: queue.oldest_ms, problems };
         exchange.reports.publish(Some(&health));
@@ -129,7 +140,7 @@ pub fn register(calls: &PeerCalls, report: impl Fn() -> HealthReport + Send + Sy
             drop(named);
             exchange.reports.changes_since(request.versions)
         });
-        std::future::ready(Ok(HealthResponse { health, reports }))
+        std::future::ready(Ok(HealthResponse { health, reports, padding }))
     });
 }
 
@@ -272,7 +283,22 @@ async fn call(peers: &PeerClients, member: &Member, is_scheduled: bool) -> Optio
     let timeout = least.max(TIMEOUT * peers.health.response_time.lock().slowdown());
     let sent_ns = peers.clock.mono_ns();
     let versions = reports.versions(name, if is_scheduled { PEERS_MAX } else { 1 });
-    match peers.check(member, HealthRequest { versions, unreachable: reach.ejected() }, timeout).await {
+    let is_routine = is_scheduled && !reach.has_failed(name, generation);
+    let padding = " ".repeat(if is_routine { 0 } else { PADDING_BYTES });
+    let request = HealthRequest { versions, unreachable: reach.ejected(), padding };
+    let mut result = peers.check(member, request, timeout).await;
+    // A slow link and a busy peer delay a small call too.
+    if !is_routine
+        && matches!(result, Ok(None))
+        && peers.clock.mono_ns() - sent_ns >= timeout.as_nanos() as u64
+    {
+        let small =
+            tokio::time::timeout(SMALL_TIMEOUT, peers.check(member, HealthRequest::default(), timeout));
+        if let Ok(Ok(Some(_))) = small.await {
+            result = Err("small calls arrive, and large ones do not".to_owned());
+        }
+    }
+    match result {
         Ok(response) => {
             reach.record_success(name, generation);
             peers.health.response_time.lock().record(peers.clock.mono_ns().saturating_sub(sent_ns));

@@ -119,7 +119,10 @@ pub fn with_status_input<T>(
     let endpoints = &absent_endpoints(&coordinator.endpoints, replica_labels, &catalogue, now_ms)[..];
     let peers = view.living_peers();
     let of_peers = peers.map(|m| (m.name.as_str(), coordinator.peers.health_of(m).problems));
-    let problems = &all_problems(local.health().problems, of_peers)[..];
+    let mut problems = all_problems(local.health().problems, of_peers);
+    let living = view.members.values().filter(|m| m.is_alive());
+    problems.extend(living.filter_map(|m| Some(m.record.trouble?.problem(&m.name))));
+    let problems = &problems[..];
     let (view, catalogue, ejected, queue) = (&view, &catalogue, &ejected, &queue);
     let configuration = &local.problems.of_configuration()[..];
     compute(&StatusInput { view, catalogue, ejected, queue, endpoints, problems, configuration, now_ms })

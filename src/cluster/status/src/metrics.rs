@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{CoverageLevel, HealthLevel, StatusInput};
 use koios_cluster::gossip::gossip_keys::{KEYS_MAX, VALUE_BYTES_MAX};
+use koios_cluster::view::trouble::Trouble;
 use koios_query::Querier;
 use koios_query::coordinator::hedge::HedgeDenied;
 use koios_telemetry::MetricWriter;
@@ -165,6 +166,16 @@ fn state(e: &mut MetricWriter, input: &StatusInput<'_>) {
         bytes += pairs.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();
         largest = largest.max(pairs.iter().map(|(_, v)| v.len()).max().unwrap_or(0));
         keys = keys.max(pairs.len());
+    }
+    let own = input.view.local_member().and_then(|me| me.record.trouble);
+    for trouble in Trouble::ALL {
+        let help = "Whether this node leaves its work to others, by reason.";
+        e.gauge(
+            "koios_cluster_node_trouble",
+            help,
+            &[("reason", trouble.as_str())],
+            f64::from(own == Some(trouble)),
+        );
     }
     let live = members().filter(|m| m.is_alive()).count();
     let known = members().count();

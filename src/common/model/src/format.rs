@@ -238,6 +238,20 @@ const PLAIN_IN_JSON: [bool; 256] = {
     table
 };
 
+/// Text that another program has stored, with `\xfc` for each byte that is not UTF-8. So different texts stay different.
+#[inline]
+pub fn escape_invalid(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
+    if let Ok(text) = str::from_utf8(bytes) {
+        return text.into();
+    }
+    let mut text = String::new();
+    for part in bytes.utf8_chunks() {
+        text.push_str(part.valid());
+        text.extend(part.invalid().escape_ascii().map(char::from));
+    }
+    text.into()
+}
+
 /// A number with its noun, whose plural ends in `s`: `1 target`, `2 targets`.
 pub fn counted(number: impl std::fmt::Display, noun: &str) -> String {
     let number = number.to_string();

@@ -131,6 +131,7 @@ fn first_record(
         version: crate::version::VERSION.to_owned(),
         revision: crate::version::short_revision(),
         born: me.generation.born,
+        resumed_ms: me.generation.resumed_ms,
         roles: settings.roles,
         protection: cluster.security.protection(),
         since: now_ms,

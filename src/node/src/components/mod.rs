@@ -113,7 +113,7 @@ impl NodeComponents {
     }
 }
 
-/// Number of cores. There is one shard and one compute thread per core.
+/// Number of cores. There is one compute thread per core.
 fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use koios_actors::cluster::status::{DiskWatcher, EventWatcher, LimitWatcher, NodeReporter, ReportSources};
+use koios_actors::cluster::status::{
+    DiskWatcher, EventWatcher, LimitWatcher, NodeReporter, ReportSources, TroubleWatcher,
+};
 use koios_status::overview::collector::ReportCollector;
 
 use super::{NodeComponents, Wiring};
@@ -46,6 +48,9 @@ impl NodeComponents {
             problems: self.queries.problems.clone(),
         };
         limit_watcher.start(&self.runtime.tasks);
+        let (storage, roles) = (self.blocks.storage.blocks.clone(), wiring.settings.roles);
+        TroubleWatcher { gossip: gossip.clone(), peers: peers.clone(), storage, roles }
+            .start(&self.runtime.tasks);
         let disk_watcher = DiskWatcher {
             storage: self.blocks.storage.blocks.clone(),
             router: self.ingest.router.clone(),

@@ -16,6 +16,7 @@ use crate::gossip::protection::Protection;
 use crate::view::configuration::ConfigurationRecord;
 use crate::view::departure::Departure;
 use crate::view::removed_nodes::CopyRecord;
+use crate::view::trouble::Trouble;
 
 /// Version of everything that nodes write for each other or for a later start; see `docs/internals/formats/README.md`.
 pub const FORMAT_VERSION: u32 = 1;
@@ -81,10 +82,10 @@ impl NodeRoles {
         Self::NAMES.iter().any(|(n, bit)| *n == name && self.0 & bit != 0)
     }
 
-    /// Without the roles whose work is of no use under a wrong clock: scraping, compaction and rules.
+    /// Without the role `name`.
     #[must_use]
-    pub fn without_timed_work(self) -> Self {
-        Self(self.0 & !(1 | 16 | 32))
+    pub fn without(self, name: &str) -> Self {
+        Self(Self::NAMES.iter().filter(|(n, _)| *n == name).fold(self.0, |bits, (_, bit)| bits & !bit))
     }
 
     /// Whether samples are scraped or received.
@@ -240,7 +241,11 @@ pub struct NodeRecord {
     pub format_version: u32,
     /// `identity::Generation::born` of the node's storage.
     pub born: u64,
-    /// Roles of the node.
+    /// `identity::Generation::resumed_ms` of the process.
+    pub resumed_ms: Option<i64>,
+    /// What keeps the node from its work.
+    pub trouble: Option<Trouble>,
+    /// Roles of the node, without those that it has given up for a trouble.
     pub roles: NodeRoles,
     /// Relative capacity, for weighted ownership.
     pub weight: u16,
@@ -291,6 +296,8 @@ impl NodeRecord {
             revision: String::new(),
             format_version: FORMAT_VERSION,
             born: 0,
+            resumed_ms: None,
+            trouble: None,
             roles: NodeRoles::all(),
             weight: 1,
             sidecar: None,
@@ -370,8 +377,16 @@ impl NodeRecord {
             (if self.warming { "w" } else { "" }, ranges_text(self.stored_blocks.as_slice()));
         let sidecar =
             self.sidecar.as_ref().map(|sets| format!("|{}", label_sets_text(sets))).unwrap_or_default();
+        let resumed = self.resumed_ms.map(|ms| format!("|{ms}")).unwrap_or_default();
+        let trouble = self.trouble.map(|trouble| format!("|{}", trouble.as_str())).unwrap_or_default();
         vec![
-            (VERSION, format!("1|{}|{}|{}|{}", self.version, self.born, self.revision, self.format_version)),
+            (
+                VERSION,
+                format!(
+                    "1|{}|{}|{}|{}{resumed}",
+                    self.version, self.born, self.revision, self.format_version
+                ),
+            ),
             (ROLES, format!("1|{}|{}{sidecar}", self.roles.names().join(","), self.weight)),
             (ZONE, format!("1|{}", self.zone)),
             (ADDRESSES, format!("1|{}|{}|plain|{}", self.rpc, self.http, self.protection.to_field())),
@@ -384,7 +399,7 @@ impl NodeRecord {
             (TARGETS, self.targets.map_or_else(|| "1|".to_owned(), |d| format!("1|{d:016x}"))),
             // Chitchat cuts updates in this order: a peer that receives a state has already received its data and
             // targets.
-            (STATE, format!("1|{}|{}|{}", self.state, self.since, self.departure.to_field())),
+            (STATE, format!("1|{}|{}|{}{trouble}", self.state, self.since, self.departure.to_field())),
             (BUCKET, format!("1|{}|{:016x}|{warming}|{blocks}", self.bucket, self.catalogue)),
             (RING, format!("1|{:016x}", self.ring_hash)),
             (LOAD, format!("1|{load}")),
@@ -409,7 +424,12 @@ impl NodeRecord {
             born: fields(VERSION).and_then(|f| f.get(1)?.parse().ok()).unwrap_or(0),
             revision: fields(VERSION).and_then(|f| Some((*f.get(2)?).to_owned())).unwrap_or_default(),
             format_version: fields(VERSION).and_then(|f| f.get(3)?.parse().ok()).unwrap_or(1),
-            roles: NodeRoles::parse(roles.first()?).ok()?,
+            resumed_ms: fields(VERSION).and_then(|f| f.get(4)?.parse().ok()),
+            trouble: Trouble::ALL.into_iter().find(|trouble| state.get(3) == Some(&trouble.as_str())),
+            // A later version may have further roles.
+            roles: NodeRoles(
+                roles.first()?.split(',').flat_map(NodeRoles::parse).fold(0, |bits, one| bits | one.0),
+            ),
             weight: roles.get(1)?.parse::<u16>().ok()?.clamp(1, 10_000),
             sidecar: roles.get(2).and_then(|text| serde_json::from_str(text).ok()),
             zone: one(ZONE),

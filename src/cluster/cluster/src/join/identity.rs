@@ -99,6 +99,8 @@ pub struct Generation {
     /// Generation of the first process on this directory, which differs after the disk was lost. 0 when the directory
     /// was created by a version that did not store it.
     pub born: u64,
+    /// How far the process before had come on this directory (`disk_position`), wall-clock milliseconds.
+    pub resumed_ms: Option<i64>,
 }
 
 /// Determines the next generation and syncs it to disk.
@@ -126,7 +128,8 @@ pub fn next_generation(dir: &Path, clock: &dyn Clock) -> Result<Generation, Clus
         }
         written => written.map_err(|e| state_error(&path, &e.to_string()))?,
     }
-    Ok(Generation { value, restarted: last.is_some(), born })
+    let resumed_ms = last.and_then(|last| super::disk_position::read(dir, last));
+    Ok(Generation { value, restarted: last.is_some(), born, resumed_ms })
 }
 
 /// The time in nanoseconds, or one more than `last` if the clock is behind.

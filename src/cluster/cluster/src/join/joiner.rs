@@ -16,7 +16,7 @@ use super::founding::{
 use super::handshake::Caller;
 use super::received_calls::Callers;
 use super::seed_calls::{SeedCaller, SeedRound};
-use crate::{ClusterId, Gossip, JoinProblem, Membership, NodeRoles, Notice};
+use crate::{ClusterId, Gossip, JoinProblem, Membership, Notice};
 
 /// Result of joining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +48,6 @@ pub struct Joiner {
     pub(super) membership: Arc<LocalMembership>,
     pub(super) gossip: Arc<Gossip>,
     pub(super) clock: Arc<dyn Clock>,
-    /// Those with which the node was started.
-    pub(super) roles: NodeRoles,
 }
 
 impl Joiner {
@@ -63,8 +61,7 @@ impl Joiner {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let seeds = SeedCaller::new(seeds, caller.clone(), membership.ring.clone(), callers.clone());
-        let roles = gossip.record().roles;
-        Self { seeds, caller, callers, membership: Arc::new(membership), gossip, clock, roles }
+        Self { seeds, caller, callers, membership: Arc::new(membership), gossip, clock }
     }
 
     /// Waits for the first static peer to respond. The wait has a time limit, because this node may be the first

@@ -38,6 +38,9 @@ pub struct KnownPeer {
     pub gossip: SocketAddr,
     /// When it was last alive, wall-clock milliseconds.
     pub last_alive: i64,
+    /// When its heartbeats last arrived at this node, wall-clock milliseconds. Saved only with other changes.
+    #[serde(default)]
+    pub heard_ms: i64,
     /// The key/value pairs of its last record.
     pub pairs: BTreeMap<String, String>,
     /// Time ranges of the data that it lost with an earlier disk.
@@ -97,9 +100,27 @@ impl PeerBook {
             self.has_unsaved_peer |= self.peers.get(&m.name).is_none_or(|p| p.gossip != m.gossip);
             let (lost, lost_sole) = self.lost_ranges(m, me, now_ms);
             let (generation, gossip, last_alive) = (m.generation, m.gossip, now_ms);
-            let peer = KnownPeer { generation, gossip, last_alive, pairs, lost, lost_sole, removed: false };
+            let same_process = self.peers.get(&m.name).filter(|p| p.generation == generation);
+            let heard_ms = same_process.map_or(0, |p| p.heard_ms);
+            let peer = KnownPeer {
+                generation,
+                gossip,
+                last_alive,
+                heard_ms,
+                pairs,
+                lost,
+                lost_sole,
+                removed: false,
+            };
             self.peers.insert(m.name.clone(), peer);
             self.dirty = true;
+        }
+    }
+
+    /// Records that heartbeats of a process arrive.
+    pub fn record_heard(&mut self, name: &str, generation: u64, now_ms: i64) {
+        if let Some(peer) = self.peers.get_mut(name).filter(|p| p.generation == generation) {
+            peer.heard_ms = now_ms;
         }
     }
 

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_runtime::Tasks;
@@ -67,11 +68,7 @@ impl Joiner {
                 || state.clocks.notice(false).is_some()
             {
                 state.clocks = self.compare_clocks(std::iter::empty()).await;
-                let roles =
-                    if state.clocks.is_far_off() { self.roles.without_timed_work() } else { self.roles };
-                if self.gossip.record().roles != roles {
-                    self.gossip.update_record(|record| record.roles = roles);
-                }
+                self.gossip.health().is_clock_wrong.store(state.clocks.is_far_off(), Ordering::Relaxed);
             }
             self.gossip.set_notices(self.notices(&mut state));
         }

@@ -10,3 +10,4 @@ pub mod notice;
 mod other_buckets;
 pub mod reachability;
 pub mod removed_nodes;
+pub mod trouble;

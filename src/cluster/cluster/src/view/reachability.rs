@@ -100,6 +100,11 @@ impl Reachability {
         known.filter(|(_, at)| now.saturating_sub(*at) < KEPT_NS).map(|(r, _)| r.clone()).unwrap_or_default()
     }
 
+    /// Whether the last call to the peer has failed.
+    pub fn has_failed(&self, name: &str, generation: u64) -> bool {
+        self.failed.lock().contains_key(&(name.to_owned(), generation))
+    }
+
     /// Whether the peer is ejected.
     pub fn is_ejected(&self, name: &str, generation: u64) -> bool {
         let now = self.clock.mono_ns();

@@ -9,6 +9,8 @@ pub(crate) fn record() -> NodeRecord {
         revision: "0123abcd".into(),
         format_version: 7,
         born: 99,
+        resumed_ms: Some(12),
+        trouble: Some(Trouble::Disk),
         roles: NodeRoles::parse("scrape,query").unwrap(),
         weight: 3,
         sidecar: Some(vec![Labels::from_pairs([("site", "a|\\|\"é")])]),

@@ -195,7 +195,10 @@ impl GossipTask {
         self.health.identity_bytes.store(bytes, Ordering::Relaxed);
         let beating =
             self.heard.iter().filter(|(id, _)| self.heartbeats.is_beating(id, self.options.interval, now_ns));
-        *self.health.beating.lock() = beating.map(|(id, h)| (id.node_id.to_string(), h.process)).collect();
+        let beating = Vec::from_iter(beating.map(|(id, h)| (id.node_id.to_string(), h.process)));
+        let now_ms = self.options.clock.now_ms();
+        beating.iter().for_each(|(name, generation)| self.book.record_heard(name, *generation, now_ms));
+        *self.health.beating.lock() = beating;
         let own_past = |id: &&ChitchatId| {
             id.node_id == self.id.node_id && id.gossip_advertise_addr == self.id.gossip_advertise_addr
         };

@@ -51,6 +51,7 @@ impl PeerBook {
                 continue;
             };
             peer.last_alive = peer.last_alive.min(now_ms).max(0);
+            peer.heard_ms = peer.heard_ms.min(now_ms);
             let own = self.peers.get(&name);
             let is_same =
                 own.is_some_and(|own| (own.generation, &own.pairs) == (peer.generation, &peer.pairs));

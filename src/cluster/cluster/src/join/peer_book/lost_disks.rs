@@ -1,4 +1,4 @@
-//! What a peer has lost when it is back on another disk, and which part of that no other node has.
+//! What a peer has lost when it is back on another disk or an earlier copy of its own, and which part of that no other node has.
 
 use super::{ALIVE_SAVE_STEP_MS, PeerBook, TimeSpans};
 use crate::gossip::gossip_keys::limit_ranges;
@@ -9,6 +9,11 @@ use crate::{Member, NodeRecord, TimeRange};
 
 /// Maximum number of lost time ranges per peer.
 const LOST_MAX: usize = 16;
+/// A peer may be heard this long after the last position of its disk: the interval of `disk_position`, late heartbeats, and the
+/// difference of clocks. Milliseconds.
+const POSITION_SLACK_MS: i64 = 15_000;
+/// Samples that come after a position may be this much older, with the usual out-of-order window.
+const LATE_SAMPLES_MS: i64 = 3_600_000;
 
 fn to_ranges(spans: &[(i64, i64)]) -> Vec<TimeRange> {
     spans.iter().map(|&(from, until)| TimeRange { from, until }).collect()
@@ -24,14 +29,21 @@ impl PeerBook {
             (0, born) => born > peer.generation,
             (was, is) => was != is,
         };
+        let is_new_process = m.generation != peer.generation;
+        let reverted_to =
+            m.record.resumed_ms.filter(|ms| is_new_process && peer.heard_ms > ms + POSITION_SLACK_MS);
         // Other nodes have taken over what a removed node had.
-        let old = peer.record().filter(|old| !peer.removed && is_other_disk(old));
+        let old = peer.record().filter(|old| !peer.removed && (is_other_disk(old) || reverted_to.is_some()));
         let Some((from, old)) = old.and_then(|old| Some((old.may_hold_from()?, old))) else {
             return (peer.lost.clone(), peer.lost_sole.clone());
         };
         // It may have taken samples for as long as other nodes still counted it.
-        let held =
-            TimeRange { from, until: now_ms.min(peer.last_alive + ALIVE_SAVE_STEP_MS + RING_GRACE_MS) };
+        let until = now_ms.min(peer.last_alive + ALIVE_SAVE_STEP_MS + RING_GRACE_MS);
+        let since_copy = |earlier_ms: i64| match reverted_to.filter(|_| !is_other_disk(&old)) {
+            Some(ms) => TimeRange { from: from.max(ms - earlier_ms), until },
+            None => TimeRange { from, until },
+        };
+        let (held, written) = (since_copy(LATE_SAMPLES_MS), since_copy(0));
         let alone = self.lost_elsewhere(&m.name, &old, me).into_iter().chain(old.head.unreplicated);
         let add = |spans: &TimeSpans, more: Vec<TimeRange>| {
             let all = TimeRange::merged([to_ranges(spans), more].concat());
@@ -39,7 +51,7 @@ impl PeerBook {
         };
         (
             add(&peer.lost, vec![held]),
-            add(&peer.lost_sole, alone.filter_map(|r| r.intersection(held)).collect()),
+            add(&peer.lost_sole, alone.filter_map(|r| r.intersection(written)).collect()),
         )
     }
 
@@ -126,6 +138,20 @@ mod tests {
         assert_eq!(book.add_lost_ranges("a", &again).unwrap().head, head, "it says so itself by now");
         book.prune(until + LOST_RANGES_KEPT_MS, i64::MAX);
         assert!(book.add_lost_ranges("a", &m.record).is_none());
+    }
+
+    #[test]
+    fn a_disk_that_is_behind_what_was_heard_of_its_node_has_lost_the_rest() {
+        let holes = |resumed_ms| {
+            let dir = tempfile::tempdir().unwrap();
+            let (mut book, mut peer) = (PeerBook::open(dir.path()), on_disk("a", "z", AT));
+            book.record_alive(&peer, &me(), AT);
+            book.record_heard("a", peer.generation, AT + 50_000);
+            (peer.generation, peer.record.resumed_ms) = (peer.generation + 1, resumed_ms);
+            book.record_alive(&peer, &me(), AT + 55_000);
+            book.add_lost_ranges("a", &peer.record).map(|record| record.head.holes[0].until)
+        };
+        assert_eq!([None, Some(AT + 40_000), Some(AT + 30_000)].map(holes), [None, None, Some(AT + 55_000)]);
     }
 
     #[test]
