@@ -92,9 +92,7 @@ impl Place {
         let config = koios_config::parse(&file.to_string(), "").map_err(|errors| errors.to_string())?;
         let sets = config.alerting.alertmanagers.iter().map(|set| &set.targets);
         let jobs = config.scrape_configs.iter().chain(sets);
-        let problems = Vec::from_iter(
-            jobs.flat_map(|job| job.discovery_problems.iter().map(|problem| problem.text.clone())),
-        );
+        let problems = Vec::from_iter(jobs.flat_map(|job| job.discovery_problems.clone()));
         if problems.is_empty() { Ok(settings(&format!("{config:#?}"))) } else { Err(problems.join("\n")) }
     }
 

@@ -50,8 +50,7 @@ impl Config {
         let parts = jobs.chain(self.alertmanager_sets().map(|set| ("`alerting`".to_owned(), set)));
         let mut all = Vec::new();
         for (part, job) in parts {
-            let mistakes = job.discovery_problems.iter().filter(|problem| problem.is_mistake);
-            all.extend(mistakes.map(|problem| (part.clone(), problem.text.as_str())));
+            all.extend(job.discovery_problems.iter().map(|problem| (part.clone(), problem.as_str())));
         }
         all
     }
@@ -113,7 +112,7 @@ mod tests {
     fn a_part_with_a_mistake_gets_its_last_good_version() {
         let text = |key: &str| {
             let consul = format!("consul_sd_configs: [{{token: hunter2, {key}: [shop]}}]");
-            let other = format!("{{job_name: b, metrics_path: /{key}, aws_sd_configs: [{{role: ecs}}]}}");
+            let other = format!("{{job_name: b, metrics_path: /{key}}}");
             format!(
                 "scrape_configs: [{{job_name: a, {consul}}}, {other}]\nalerting: {{alertmanagers: [{{{consul}}}]}}"
             )

@@ -66,7 +66,7 @@ pub use kubernetes_sd::{
 };
 pub use name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 pub use oauth2::{JwtGrant, OAuth2};
-pub use providers::{DiscoveryProblem, ProviderConfig};
+pub use providers::ProviderConfig;
 pub use relabel::{RelabelAction, RelabelRule, parse_relabel_list};
 pub use remote::{
     MetadataConfig, QueueConfig, RemoteReadConfig, RemoteWriteConfig, RemoteWriteProtocol, SigV4,

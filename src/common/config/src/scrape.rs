@@ -7,7 +7,7 @@ use crate::global::{GlobalConfig, ScrapeLimits, default_protocols, protocols, ti
 use crate::http_client::HttpClientConfig;
 use crate::kubernetes_sd::{self, KubernetesSd};
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
-use crate::providers::{self, DiscoveryProblem, ProviderConfig};
+use crate::providers::{self, ProviderConfig};
 use crate::reader::document::read_document;
 use crate::reader::section_reader::{Section, SpannedText, scalar};
 use crate::reader::yaml::{YamlEntry, YamlError, YamlKind, YamlSpan};
@@ -94,12 +94,10 @@ pub struct ScrapeConfig {
     pub kubernetes_sd_configs: Vec<KubernetesSd>,
     /// Targets from HTTP servers.
     pub http_sd_configs: Vec<HttpSd>,
-    /// Keys of the job's other kinds of service discovery. They find no targets.
-    pub unsupported_sd_configs: Vec<&'static str>,
     /// Targets from DNS, clouds and registries.
     pub providers: Vec<ProviderConfig>,
     /// Entries of service discovery that are left out, each with its mistake.
-    pub discovery_problems: Vec<DiscoveryProblem>,
+    pub discovery_problems: Vec<String>,
     /// Log file for failed scrapes.
     pub scrape_failure_log_file: Option<PathBuf>,
     /// Relabel rules for targets.
@@ -139,7 +137,6 @@ impl ScrapeConfig {
             file_sd_configs: Vec::new(),
             kubernetes_sd_configs: Vec::new(),
             http_sd_configs: Vec::new(),
-            unsupported_sd_configs: Vec::new(),
             providers: Vec::new(),
             discovery_problems: Vec::new(),
             scrape_failure_log_file: global.scrape_failure_log_file.clone(),
@@ -148,23 +145,16 @@ impl ScrapeConfig {
         }
     }
 
-    /// The message for users if a service discovery of the job is not supported or has a mistake.
+    /// The message for users if a service discovery of the job has a mistake.
     pub fn discovery_warning(&self) -> Option<String> {
-        let unsupported = self.unsupported_sd_configs.iter().map(|key| {
-            format!(
-                "`{key}`: this service discovery is not supported. List the targets in `static_configs`, \
-                 `file_sd_configs` or `http_sd_configs`"
-            )
-        });
-        let all: Vec<_> =
-            unsupported.chain(self.discovery_problems.iter().map(|problem| problem.text.clone())).collect();
+        let all = &self.discovery_problems;
         (!all.is_empty())
             .then(|| format!("job {:?} has no targets from {}", self.job_name, all.join("; nor from ")))
     }
 
     /// Whether Prometheus would refuse an entry of its service discovery.
     pub fn has_discovery_mistake(&self) -> bool {
-        self.discovery_problems.iter().any(|problem| problem.is_mistake)
+        !self.discovery_problems.is_empty()
     }
 
     /// Reads a generated job, which is one mapping in flow style.
@@ -210,7 +200,6 @@ impl ScrapeConfig {
         self.static_configs = s.each("static_configs", |s| static_group(s, self.name_scheme, is_final));
         self.file_sd_configs = s.each("file_sd_configs", file_sd);
         self.http_sd_configs = s.each("http_sd_configs", http_sd).into_iter().flatten().collect();
-        self.unsupported_sd_configs = providers::unsupported_mechanisms(s);
     }
 
     fn times(&mut self, s: &mut Section<'_>, global: &GlobalConfig) {

@@ -94,12 +94,17 @@ fn bad_key(why: &str) -> HttpError {
 /// Reads the key that signs a JWT.
 pub(crate) fn signing_key(jwt: &JwtGrant) -> Result<RsaKeyPair, HttpError> {
     let source = jwt.key.as_ref().ok_or_else(|| bad_key("this grant_type needs it, but it is not set"))?;
-    let key = match PrivateKeyDer::from_pem_slice(read_secret(source, "client certificate key")?.as_bytes()) {
-        Ok(PrivateKeyDer::Pkcs1(der)) => RsaKeyPair::from_der(der.secret_pkcs1_der()).ok(),
-        Ok(PrivateKeyDer::Pkcs8(der)) => RsaKeyPair::from_pkcs8(der.secret_pkcs8_der()).ok(),
+    rsa_key(&read_secret(source, "client certificate key")?)
+        .ok_or_else(|| bad_key("it must be an RSA key of at least 2048 bits, as PEM without a password"))
+}
+
+/// Reads an RSA key of at least 2048 bits from PEM without a password.
+pub fn rsa_key(pem: &str) -> Option<RsaKeyPair> {
+    match PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()? {
+        PrivateKeyDer::Pkcs1(der) => RsaKeyPair::from_der(der.secret_pkcs1_der()).ok(),
+        PrivateKeyDer::Pkcs8(der) => RsaKeyPair::from_pkcs8(der.secret_pkcs8_der()).ok(),
         _ => None,
-    };
-    key.ok_or_else(|| bad_key("it must be an RSA key of at least 2048 bits, as PEM without a password"))
+    }
 }
 
 fn assertion(oauth: &OAuth2, jwt: &JwtGrant, now_s: i64) -> Result<String, HttpError> {

@@ -19,6 +19,8 @@ pub struct Certificate {
     pub serial: String,
     /// Of the subject; may be empty.
     pub common_name: String,
+    /// Of the subject.
+    pub organizational_units: Vec<String>,
     /// Subject alternative names: DNS names, mail addresses, IP addresses and URIs.
     pub names: Vec<String>,
     /// Seconds since the epoch.
@@ -53,11 +55,13 @@ impl Certificate {
         let ([], parsed) = x509_parser::parse_x509_certificate(der).ok()? else { return None };
         let names =
             parsed.subject_alternative_name().ok()?.into_iter().flat_map(|all| &all.value.general_names);
+        let units = parsed.subject().iter_organizational_unit().filter_map(|unit| unit.as_str().ok());
         let algorithm = &parsed.signature_algorithm;
         let parameters = algorithm.parameters.as_ref().map_or(Ok(Vec::new()), ToDer::to_der_vec);
         Some(Self {
             serial: parsed.raw_serial().iter().skip_while(|b| **b == 0).map(|b| format!("{b:02X}")).collect(),
             common_name: common_name(parsed.subject()),
+            organizational_units: units.map(str::to_owned).collect(),
             names: names.filter_map(general_name).collect(),
             not_before: parsed.validity().not_before.timestamp(),
             not_after: parsed.validity().not_after.timestamp(),

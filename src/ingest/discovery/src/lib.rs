@@ -15,6 +15,7 @@ mod docker;
 mod gce;
 mod hosting;
 mod last_targets;
+mod oci;
 mod openstack;
 mod registries;
 mod target;
@@ -63,6 +64,7 @@ pub struct Provider {
     /// Value of `Authorization` from a token endpoint.
     token: CredentialCache<String>,
     signer: std::sync::OnceLock<Signer>,
+    oci_signer: CredentialCache<Arc<oci::Signer>>,
     azure_interfaces: azure::InterfaceCache,
     /// Left by the last refresh, if its server can report changes.
     watch: Mutex<Option<Watch>>,
@@ -82,6 +84,7 @@ impl Provider {
             config: config.clone(),
             http: HttpClient::new(http, clock.clone()),
             token: CredentialCache::new(clock.clone()),
+            oci_signer: CredentialCache::new(clock.clone()),
             clock,
             signer: std::sync::OnceLock::new(),
             azure_interfaces: Mutex::default(),
@@ -112,6 +115,7 @@ impl Provider {
             counters::count_failure(self.config.mechanism);
             // The credentials may have been revoked.
             self.token.clear();
+            self.oci_signer.clear();
             if let Some(signer) = self.signer.get() {
                 signer.forget_credentials();
             }
@@ -142,6 +146,8 @@ impl Provider {
             "docker" => docker::containers::targets(self).boxed(),
             "dockerswarm" => docker::swarm::targets(self).boxed(),
             "ec2" => aws::ec2::targets(self, last).boxed(),
+            "ecs" => aws::ecs::targets(self).boxed(),
+            "elasticache" => aws::elasticache::targets(self).boxed(),
             "eureka" => registries::eureka::targets(self).boxed(),
             "gce" => gce::targets(self).boxed(),
             "hetzner" => hosting::hetzner::targets(self).boxed(),
@@ -150,12 +156,15 @@ impl Provider {
             "lightsail" => aws::lightsail::targets(self).boxed(),
             "linode" => hosting::linode::targets(self).boxed(),
             "marathon" => registries::marathon::targets(self).boxed(),
+            "msk" => aws::msk::targets(self).boxed(),
             "nerve" => zookeeper::targets(self, zookeeper::nerve).boxed(),
             "nomad" => registries::nomad::targets(self).boxed(),
+            "oci" => oci::targets(self).boxed(),
             "openstack" => openstack::targets(self).boxed(),
             "outscale" => hosting::outscale::targets(self).boxed(),
             "ovhcloud" => hosting::ovhcloud::targets(self, last).boxed(),
             "puppetdb" => registries::puppetdb::targets(self).boxed(),
+            "rds" => aws::rds::targets(self).boxed(),
             "scaleway" => hosting::scaleway::targets(self, last).boxed(),
             "serverset" => zookeeper::targets(self, zookeeper::serverset).boxed(),
             "stackit" => hosting::stackit::targets(self).boxed(),

@@ -2,6 +2,7 @@
 
 A request gets the first route with its `url` whose `needs` all occur in it. So Koios and its peer get an answer only if
 both send the same credentials and filters. Signatures of AWS and OVHcloud are checked: the secret of key K is K-secret.
+Those of Oracle Cloud are made with api.key, or with the key of the last session.
 The number of each route that answers is added to requests.log. fault.json may name one, and what to send instead.
 """
 
@@ -24,6 +25,9 @@ from urllib.parse import unquote_plus
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import padding
 
 SCRIPT = json.loads(pathlib.Path("script.json").read_text())
 ROUTES = [route for part in SCRIPT for route in part["routes"]]
@@ -43,6 +47,8 @@ def with_fault(route):
 
 
 def content_of(route):
+    if "file" in route:
+        return pathlib.Path(route["file"]).read_bytes()
     if "xmlrpc" in route:
         return xmlrpc.client.dumps((route["xmlrpc"],), methodresponse=True).encode()
     return route.get("text", json.dumps(route.get("json"))).encode() * route.get("repeat", 1)
@@ -76,7 +82,24 @@ class Handler(http.server.BaseHTTPRequestHandler):
     # One packet for a response. With two, each would wait for a delayed acknowledgement.
     wbufsize = 1 << 16
 
+    def has_valid_oci_signature(self, body):
+        fields = dict(re.findall(r'(\w+)="(.*?)"', self.headers["authorization"]))
+        target = f"{self.command.lower()} {self.path}"
+        signed = "\n".join(f"{name}: {self.headers.get(name, target)}" for name in fields["headers"].split())
+        key = serialization.load_pem_private_key(pathlib.Path("api.key").read_bytes(), None).public_key()
+        if body:
+            Handler.session_key = serialization.load_der_public_key(base64.b64decode(json.loads(body)["publicKey"]))
+        elif fields["keyId"].startswith("ST$"):
+            key = Handler.session_key
+        try:
+            key.verify(base64.b64decode(fields["signature"]), signed.encode(), padding.PKCS1v15(), hashes.SHA256())
+        except InvalidSignature:
+            return False
+        return True
+
     def has_valid_signature(self, body):
+        if self.headers.get("authorization", "").startswith("Signature "):
+            return self.has_valid_oci_signature(body)
         headers, url = self.headers, f"https://{self.headers['host']}{self.path}"
         if "x-ovh-signature" in headers:
             key, consumer, time = (headers[f"x-ovh-{name}"] for name in ["application", "consumer", "timestamp"])
@@ -135,7 +158,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 def main():
     names = ",".join({"DNS:" + route["url"].split("/")[0] for route in ROUTES})
-    command = "openssl req -x509 -CA ca.pem -CAkey ca.key -newkey rsa:2048 -nodes -subj /CN=api -keyout api.key -out api.pem"
+    command = "openssl req -x509 -CA ca.pem -CAkey ca.key -newkey rsa:2048 -nodes -subj /CN=api/OU=opc-tenant:t -keyout api.key -out api.pem"
     extensions = f" -addext basicConstraints=CA:FALSE -addext subjectAltName={names}"
     subprocess.run((command + extensions).split(), check=True, capture_output=True)
     key = json.dumps(pathlib.Path("api.key").read_text())

@@ -57,6 +57,8 @@ const AWS: Mechanism = Mechanism {
         ("role_arn", TEXT),
         ("external_id", TEXT),
         ("filters", Filters),
+        ("clusters", List),
+        ("request_concurrency", Number(10)),
     ],
     ..USUAL
 };
@@ -141,6 +143,8 @@ pub(super) const MECHANISMS: &[Mechanism] = &[
         ..USUAL
     },
     Mechanism { key: "ec2_sd_configs", ..AWS },
+    Mechanism { key: "ecs_sd_configs", ..AWS },
+    Mechanism { key: "elasticache_sd_configs", ..AWS },
     Mechanism {
         key: "eureka_sd_configs",
         refresh_s: 30,
@@ -178,6 +182,7 @@ pub(super) const MECHANISMS: &[Mechanism] = &[
         optional: &[("auth_token", SecretOrFile("auth_token_file"))],
         ..USUAL
     },
+    Mechanism { key: "msk_sd_configs", ..AWS },
     Mechanism { key: "nerve_sd_configs", ..ZOOKEEPER },
     Mechanism {
         key: "nomad_sd_configs",
@@ -187,6 +192,21 @@ pub(super) const MECHANISMS: &[Mechanism] = &[
             ("region", Text("global")),
             ("allow_stale", Flag(true)),
             TAG_SEPARATOR,
+        ],
+        ..USUAL
+    },
+    Mechanism {
+        key: "oci_sd_configs",
+        required: &[("region", TEXT)],
+        optional: &[
+            PORT,
+            ("auth", Choice(&["api_key", "instance_principal"])),
+            ("tenancy", TEXT),
+            ("user", TEXT),
+            ("fingerprint", TEXT),
+            ("key_file", File),
+            ("key_passphrase", SecretOrFile("key_passphrase_file")),
+            ("compartments", List),
         ],
         ..USUAL
     },
@@ -236,6 +256,7 @@ pub(super) const MECHANISMS: &[Mechanism] = &[
         optional: &[PORT, ("include_parameters", Flag(false))],
         ..USUAL
     },
+    Mechanism { key: "rds_sd_configs", ..AWS },
     Mechanism {
         key: "scaleway_sd_configs",
         required: &[

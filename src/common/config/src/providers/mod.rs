@@ -6,7 +6,6 @@
 
 mod mechanisms;
 mod reader;
-mod unsupported_discovery;
 
 use std::collections::BTreeMap;
 
@@ -16,16 +15,6 @@ use crate::http_client::{HttpClientConfig, SecretSource};
 use crate::secrets::secret::MaskedUrl;
 
 pub(crate) use reader::{read, valid_entries};
-pub(crate) use unsupported_discovery::unsupported_mechanisms;
-
-/// Why an entry of service discovery is left out.
-#[derive(Clone, Debug, PartialEq)]
-pub struct DiscoveryProblem {
-    /// The entry, the cause and the fix.
-    pub text: String,
-    /// False if the entry is valid for Prometheus, and not supported.
-    pub is_mistake: bool,
-}
 
 /// One source of targets.
 #[derive(Clone, Debug, PartialEq)]

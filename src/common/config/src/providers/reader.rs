@@ -4,8 +4,7 @@
 //! refuses it (`Config::discovery_mistakes`). For the same reason secrets are masked by their key, as in those versions: nodes compare masked texts.
 
 use super::mechanisms::{Client, Kind, MECHANISMS, Mechanism};
-use super::unsupported_discovery::{check_aws_role, has_unsupported_role};
-use super::{DiscoveryProblem, ProviderConfig, Setting};
+use super::{ProviderConfig, Setting};
 use crate::cluster_part::{has_secret, resolve};
 use crate::error::ConfigError;
 use crate::http_client::{HttpClientConfig, SecretSource, source, tls, url};
@@ -16,7 +15,7 @@ use crate::secrets::secret::MaskedUrl;
 use crate::yaml_writer::field_text;
 
 /// The valid entries, and a message for each mistake in the others.
-pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<DiscoveryProblem>) {
+pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<String>) {
     let (mut providers, mut problems) = (Vec::new(), Vec::new());
     for mechanism in MECHANISMS {
         providers
@@ -29,7 +28,7 @@ pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<Discovery
 pub(crate) fn valid_entries<T>(
     job: &mut Section<'_>,
     key: &'static str,
-    problems: &mut Vec<DiscoveryProblem>,
+    problems: &mut Vec<String>,
     read: &dyn Fn(&mut Section<'_>) -> Option<T>,
 ) -> Vec<T> {
     let (ctx, mut valid) = (job.ctx, Vec::new());
@@ -37,16 +36,15 @@ pub(crate) fn valid_entries<T>(
         return valid;
     }
     let (entries, errors) = ctx.apart(|| job.sections(key));
-    let mut report = |errors: Vec<ConfigError>, is_mistake| {
+    let mut report = |errors: Vec<ConfigError>| {
         for ConfigError { location: at, cause, fix, .. } in errors {
-            let text = format!("an entry of `{key}` ({}:{}): {cause}; {fix}", at.file, at.line);
-            problems.push(DiscoveryProblem { text, is_mistake });
+            problems.push(format!("an entry of `{key}` ({}:{}): {cause}; {fix}", at.file, at.line));
         }
     };
     if !errors.is_empty() {
         job.skip(key);
     }
-    report(errors, true);
+    report(errors);
     for section in entries {
         let written = section.entries;
         let (entry, mistakes) = ctx.apart(|| section.read(read));
@@ -54,7 +52,7 @@ pub(crate) fn valid_entries<T>(
             crate::secrets::secret_marks::mark_unchecked_entries(ctx, written);
         }
         valid.extend(entry.filter(|_| mistakes.is_empty()));
-        report(mistakes, !has_unsupported_role(key, written));
+        report(mistakes);
     }
     valid
 }
@@ -140,7 +138,12 @@ fn check_combinations(s: &Section<'_>, config: &ProviderConfig) {
                 require(s, key, "`authentication_method: OAuth`");
             }
         }
-        "aws" => check_aws_role(s, config.text("role")),
+        "oci" if config.text("auth") == "api_key" => {
+            for key in ["tenancy", "user", "fingerprint", "key_file"] {
+                require(s, key, "`auth: api_key`");
+            }
+        }
+        "oci" => exclude(&["auth"], &["tenancy", "user", "fingerprint", "key_file"]),
         "consul" => {
             exclude(&["token"], &["authorization", "oauth2"]);
             exclude(&["username", "password"], &["basic_auth"]);

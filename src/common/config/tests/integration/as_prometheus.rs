@@ -71,7 +71,7 @@ fn parts_that_are_not_read_keep_their_secrets() {
     let shown = format!("{} {config:?}", config.redacted_yaml());
     assert!(!shown.contains("hunter2") && shown.contains("north"), "{shown}");
     let warning = config.scrape_configs[0].discovery_warning().unwrap();
-    assert!(warning.contains("\"a\" has no targets from `oci_sd_configs`"), "{warning}");
+    assert!(warning.contains("\"a\" has no targets from an entry of `oci_sd_configs`"), "{warning}");
     let shared = config.cluster_part();
     assert!(shared.jobs[0].has_secret);
     assert!(!shared.text(true, &|_| true).contains("failures"), "a peer must not choose a file to write");

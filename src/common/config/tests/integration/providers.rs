@@ -11,7 +11,7 @@ fn a_mistake_costs_only_its_entry() {
     for (fields, want) in [
         ("dns_sd_configs: [{names: [a], type: a}]", "`port` is missing"),
         ("dns_sd_configs: {names: [a]}", "must be a list"),
-        ("aws_sd_configs: [{role: ecs}]", "only the roles"),
+        ("oci_sd_configs: [{region: r}]", "`tenancy` is missing"),
         ("consul_sd_configs: [{tokn: a}]", "did you mean `token`?"),
         ("hetzner_sd_configs: [{role: cloud}]", "did you mean `hcloud`?"),
         ("azure_sd_configs: [{subscription_id: s}]", "`client_secret` is missing"),

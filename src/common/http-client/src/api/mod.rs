@@ -247,7 +247,15 @@ impl Cursor {
 pub fn concurrently<'a, T: Send + 'a>(
     requests: impl Iterator<Item = impl Future<Output = Result<T>> + Send + 'a>,
 ) -> BoxFuture<'a, Result<Vec<T>>> {
-    futures::stream::iter(requests.collect::<Vec<_>>()).buffered(CONCURRENT_REQUESTS).try_collect().boxed()
+    concurrently_up_to(CONCURRENT_REQUESTS, requests.collect())
+}
+
+/// Runs up to `limit` requests at a time. The results keep their order.
+pub fn concurrently_up_to<'a, T: Send + 'a>(
+    limit: usize,
+    requests: Vec<impl Future<Output = Result<T>> + Send + 'a>,
+) -> BoxFuture<'a, Result<Vec<T>>> {
+    futures::stream::iter(requests).buffered(limit).try_collect().boxed()
 }
 
 /// Percent-encodes all but the unreserved characters of RFC 3986.

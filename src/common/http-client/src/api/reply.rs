@@ -31,8 +31,11 @@ impl Reply {
 
     pub(super) fn is_throttled(&self) -> bool {
         self.status == StatusCode::TOO_MANY_REQUESTS
-            || (self.status == StatusCode::SERVICE_UNAVAILABLE
-                && self.error_code().as_deref() == Some("RequestLimitExceeded"))
+            || (matches!(self.status(), 400 | 503)
+                && matches!(
+                    self.error_code().as_deref(),
+                    Some("RequestLimitExceeded" | "Throttling" | "ThrottlingException")
+                ))
     }
 
     /// The value of a header; empty if there is none.

@@ -1,19 +1,21 @@
 //! EC2: one target per instance, at its private IPv4 address, else at its first IPv6 address.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use koios_config::StaticGroup;
 use koios_http_client::api::{Cursor, Reply};
 use koios_http_client::document::Document;
 use serde_json::Value;
 
-use super::Service;
+use super::{Service, filter_parameters};
 use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
 /// More than any instance type has.
 const INTERFACES_MAX: usize = 1024;
+/// The limit of the API.
+const FILTER_VALUES_MAX: usize = 200;
 
 const LABELS: &Fields = &[
     ("ami", "imageId"),
@@ -34,21 +36,41 @@ async fn call(
     parameters: &[(String, String)],
     page: &str,
 ) -> Result<Reply> {
-    let mut fields = vec![("Action", action), ("Version", "2016-11-15"), ("NextToken", page)];
-    fields.extend(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-    service.send(service.api.form("", &fields).await?).await
+    service.form_call(&[("Action", action), ("Version", "2016-11-15"), ("NextToken", page)], parameters).await
+}
+
+/// The instances with these ids.
+pub(super) async fn instances(ec2: &Service<'_>, ids: BTreeSet<String>) -> Result<Vec<Value>> {
+    let reservations = by_ids(ec2, ("DescribeInstances", "instance-id", "reservationSet.item"), ids).await?;
+    Ok(reservations.iter().flat_map(|reservation| reservation.items("instancesSet.item")).cloned().collect())
+}
+
+/// The network interfaces with these ids.
+pub(super) async fn interfaces(ec2: &Service<'_>, ids: BTreeSet<String>) -> Result<Vec<Value>> {
+    by_ids(ec2, ("DescribeNetworkInterfaces", "network-interface-id", "networkInterfaceSet.item"), ids).await
+}
+
+/// With a filter, an object that has just been deleted is no error. A request without `MaxResults` has one page.
+async fn by_ids(
+    ec2: &Service<'_>,
+    (action, filter, items): (&str, &str, &str),
+    ids: BTreeSet<String>,
+) -> Result<Vec<Value>> {
+    let mut found = Vec::new();
+    for batch in Vec::from_iter(ids).chunks(FILTER_VALUES_MAX) {
+        let parameters = filter_parameters("Filter", "Value", &[(filter.to_owned(), batch.to_vec())]);
+        let answer = call(ec2, action, &parameters, "").await?.xml(&format!("{action}Response"))?;
+        found.extend_from_slice(answer.items(items));
+    }
+    Ok(found)
 }
 
 pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let service = Service::of(provider, "ec2").await?;
     let zones = zones(&service).await.inspect_err(|error| last.report(error)).unwrap_or_default();
     let mut zone_ids = HashMap::new();
-    let mut parameters = vec![("MaxResults".to_owned(), "1000".to_owned())];
-    for (i, (name, values)) in (1..).zip(provider.config.filters("filters")) {
-        parameters.push((format!("Filter.{i}.Name"), name.clone()));
-        parameters
-            .extend((1..).zip(values).map(|(j, value)| (format!("Filter.{i}.Value.{j}"), value.clone())));
-    }
+    let mut parameters = filter_parameters("Filter", "Value", provider.config.filters("filters"));
+    parameters.push(("MaxResults".to_owned(), "1000".to_owned()));
     let (mut targets, mut cursor) = (Vec::new(), Cursor::default());
     loop {
         let page = call(&service, "DescribeInstances", &parameters, &cursor.token)

@@ -24,9 +24,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let service = Service::of(provider, "lightsail").await?;
     let (mut targets, mut cursor, mut body) = (Vec::new(), Cursor::default(), json!({}));
     loop {
-        let request = service.api.post("").await?.header("x-amz-target", "Lightsail_20161128.GetInstances");
-        let request = request.header("content-type", "application/x-amz-json-1.1");
-        let page = service.send(request.body(body.to_string())).await?.page("instances", &[])?;
+        let page =
+            service.json_call("Lightsail_20161128.GetInstances", &body).await?.page("instances", &[])?;
         for instance in page.items("instances") {
             let labels = MetaLabels::new("lightsail")
                 .set("region", service.region)
