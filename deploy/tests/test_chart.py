@@ -12,7 +12,7 @@ import yaml
 
 from control_plane import HOST, ControlPlane
 from kubelet import NAMESPACE, Kubelet
-from support import DEPLOY, KOIOS, api, built, directory_with, files_of, push, query, run, scratch, until
+from support import DEPLOY, KOIOS, Process, api, built, directory_with, files_of, push, query, run, scratch, until
 
 CHART = built("*.tgz")
 SERIES = [f"pushed_{n}" for n in range(20)]
@@ -136,6 +136,66 @@ class Manifests(unittest.TestCase):
 
     def test_kustomize(self):
         self.validate(run("kubectl", "kustomize", DEPLOY / "kustomize"))
+
+    def test_openshift_chooses_the_user(self) -> None:
+        objects = rendered("default", "--api-versions=security.openshift.io/v1")
+        for name in [("StatefulSet", "koios"), ("Job", "koios-check")]:
+            context = objects[name]["spec"]["template"]["spec"]["securityContext"]
+            self.assertEqual(sorted(context), ["fsGroupChangePolicy", "runAsNonRoot", "seccompProfile"])
+
+
+class Claimant(http.server.BaseHTTPRequestHandler):
+    """A target that claims another namespace, and notes the tokens that it gets."""
+
+    tokens: set[str | None] = set()
+
+    def do_GET(self):
+        self.tokens.add(self.headers["Authorization"])
+        self.wfile.write(b'HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\norders{namespace="billing"} 1\n')
+
+
+class Teams(unittest.TestCase):
+    def add_team(self, name: str, labels: dict[str, str], endpoints: dict[str, dict]) -> None:
+        plane.call("POST", "/api/v1/namespaces", {"metadata": {"name": name, "labels": labels}})
+        metadata, ports = {"name": "web", "labels": {"app": "web"}}, [{"name": "web", "port": 9101}]
+        plane.call("POST", f"/api/v1/namespaces/{name}/services", {"metadata": metadata, "spec": {"ports": ports}})
+        subsets = [{"addresses": [{"ip": HOST}], "ports": ports}]
+        plane.call("POST", f"/api/v1/namespaces/{name}/endpoints", {"metadata": metadata, "subsets": subsets})
+        for monitor, endpoint in endpoints.items():
+            plane.call("POST", f"/apis/monitoring.coreos.com/v1/namespaces/{name}/servicemonitors", {
+                "apiVersion": "monitoring.coreos.com/v1", "kind": "ServiceMonitor", "metadata": {"name": monitor},
+                "spec": {"selector": {"matchLabels": {"app": "web"}}, "endpoints": [{"port": "web", "interval": "1s"} | endpoint]},
+            })
+
+    def test_a_team_can_neither_claim_a_namespace_nor_read_a_file(self) -> None:
+        target = http.server.ThreadingHTTPServer((HOST, 9101), Claimant)
+        threading.Thread(target=target.serve_forever, daemon=True).start()
+        self.addCleanup(target.shutdown)
+        values = {"operatorObjects": {"enabled": True}, "prometheusSpec": {
+            "enforcedNamespaceLabel": "namespace", "enforcedSampleLimit": 1000000, "arbitraryFSAccessThroughSMs": {"deny": True},
+            "serviceMonitorNamespaceSelector": {"matchLabels": {"monitored": "yes"}},
+        }}
+        text = run("helm", "template", "trial", CHART, "-f-", input=json.dumps(values))
+        [spec] = [files_of(item)["prometheus-spec"] for item in yaml.safe_load_all(text) if item and item["kind"] == "ConfigMap"]
+        home = directory_with({"spec": spec, "token": "hunter2", "koios.yml": "{}"})
+        claim = [{"targetLabel": "namespace", "replacement": "billing"}]
+        self.add_team("shop", {"monitored": "yes"}, {
+            "claims": {"honorLabels": True, "relabelings": claim, "metricRelabelings": claim},
+            "reads": {"bearerTokenFile": str(home / "token")},
+        })
+        self.add_team("lab", {}, {"plain": {}})
+        node, flag = "127.0.0.1:9090", "--kubernetes.operator-objects"
+
+        def namespaces(metric: str) -> list[str]:
+            return sorted(series["metric"]["namespace"] for series in query(node, metric))
+
+        with Process(KOIOS, "--config.file=koios.yml", f"--web.listen-address={node}", flag, f"{flag}.prometheus-spec=spec",
+                     f"--kubernetes.kubeconfig={os.environ['KUBECONFIG']}", cwd=home) as process:
+            until("the refusal", lambda: "arbitraryFSAccessThroughSMs denies" in process.log.read_text())
+            self.assertEqual((until("a scrape", lambda: namespaces("orders")), namespaces("up")), (["shop"], ["shop"]))
+            plane.call("PATCH", "/api/v1/namespaces/lab", {"metadata": {"labels": {"monitored": "yes"}}})
+            until("the other team", lambda: namespaces("orders") == ["lab", "shop"])
+        self.assertEqual(Claimant.tokens, {None})
 
 
 class Target(http.server.BaseHTTPRequestHandler):
@@ -284,8 +344,10 @@ class Release(unittest.TestCase):
         self.assertEqual({(pod.hook.returncode, pod.process.returncode) for pod in pods}, {(0, 0)})
         until("the new label", lambda: len(query(node, 'probe{team="a"}')) == TARGETS)
         until("the end of the job", lambda: all(t["scrapePool"] != "retired" for t in api(node, "targets")["activeTargets"]))
-        [most] = query(node, f'max_over_time(sum(probe{{job="probe"}})[{int(time.time() - since)}s:250ms])')
-        self.assertEqual(most["value"][1], str(TARGETS))
+        seconds = int(time.time() - since)
+        [sums] = query(node, f'sum(probe{{job="probe"}})[{seconds}s:250ms]')
+        too_large = [(at, value) for at, value in sums["values"] if int(value) > TARGETS]
+        self.assertFalse(too_large, query(node, f'probe{{job="probe"}}[{seconds}s]'))
 
     def life_of_a_release(self):
         self.deploy(3)

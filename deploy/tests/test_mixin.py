@@ -83,7 +83,7 @@ class Mixin(unittest.TestCase):
             assert not wanted, wanted
             return True
 
-        with start_node(9090, config), start_node(9190, {}, bucket):
+        with start_node(9090, config, "--endpoint=127.0.0.1:9191", "--rules.own-cluster"), start_node(9190, {}, bucket):
             until("series", all_have_series, seconds=90, pause=2)
             alerts = {series["metric"]["alertname"] for series in query(LOCAL, "ALERTS")}
             # The Alertmanager cannot be reached, so the nodes are degraded.

@@ -6,7 +6,14 @@ With --reuse-values, a release of an earlier chart lacks the newer sections of t
 {{- define "koios.podSettings" -}}
 # They would be variables that begin with KOIOS_, as those of the flags do.
 enableServiceLinks: false
-securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- $security := deepCopy (.Values.podSecurityContext | default dict) }}
+{{- /* OpenShift chooses the user and the groups, and its restricted policy refuses any others. */}}
+{{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- range list "runAsUser" "runAsGroup" "fsGroup" }}
+{{- if eq (get $security . | toString) "65532" }}{{ $_ := unset $security . }}{{ end }}
+{{- end }}
+{{- end }}
+securityContext: {{- toYaml $security | nindent 2 }}
 {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- with get $.Values $key }}{{ dict $key . | toYaml | nindent 0 }}{{ end }}
 {{- end }}

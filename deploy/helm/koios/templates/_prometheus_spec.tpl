@@ -80,8 +80,10 @@ A value of the operator in the spelling of a configuration file, as the field "v
 {{- define "koios.operatorSpec" -}}
 {{- $spec := .Values.prometheusSpec }}
 {{- $file := dict }}
-{{- range $field := list "serviceDiscoveryRole" "scrapeClasses" "podTargetLabels" }}
-  {{- with get $spec $field }}{{ $_ := set $file $field . }}{{ end }}
+{{- range $field, $value := $spec }}
+  {{- if and $value (regexMatch "^(serviceDiscoveryRole|scrapeClasses|podTargetLabels|arbitraryFS.*|override.*|.*[eE]nforce.*|.*NamespaceSelectors?)$" $field) }}
+    {{- $_ := set $file $field $value }}
+  {{- end }}
 {{- end }}
 {{- range list "rule" "serviceMonitor" "podMonitor" "probe" "scrapeConfig" }}
   {{- $field := print . "Selector" }}

@@ -145,8 +145,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         kind = "application/json" if "json" in route else "text/xml"
         length = {"Content-Length": len(content)}
         if route.get("cut"):
-            # Without a length, only the content shows that something is missing.
-            content, length = content[: len(content) // 2], {"Connection": "close"}
+            # Without a length, only the content shows that something is missing. An error or a number cannot show it.
+            is_whole_when_cut = "status" in route or content.isdigit()
+            content, length = content[: len(content) // 2], {"Connection": "close", **(length if is_whole_when_cut else {})}
         for name, value in {"Content-Type": kind, **length, **route.get("headers", {})}.items():
             self.send_header(name, value)
         self.end_headers()

@@ -122,7 +122,7 @@ impl ApiClient {
             *self.metrics.requests.lock().entry(Some(429)).or_default() += 1;
         };
         let (status, has_audit_id) = (response.status().as_u16(), response.headers().contains_key(AUDIT_ID));
-        Ok((status, has_audit_id, response.bytes_stream().map_err(|e| reason(&e)).boxed()))
+        Ok((status, has_audit_id, koios_http_client::body::pieces(response).map_err(|e| reason(&e)).boxed()))
     }
 
     async fn forget_files(&self) {

@@ -54,6 +54,10 @@ impl Resource {
         self.names().0
     }
 
+    pub(crate) fn plural(self) -> &'static str {
+        self.names().2
+    }
+
     pub(crate) fn has_namespace(self) -> bool {
         !matches!(self, Self::Node | Self::Namespace)
     }

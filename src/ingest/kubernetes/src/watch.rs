@@ -100,7 +100,10 @@ impl Collection {
         loop {
             // Without a version a watch would miss deletions.
             if version.is_empty() {
-                version = self.list(client).await?;
+                // Status 410 is routine for a watch. A list that gets it may never end.
+                let not_routine =
+                    |e: RequestError| RequestError { status: e.status.filter(|status| *status != 410), ..e };
+                version = self.list(client).await.map_err(not_routine)?;
             }
             let (next_watch, before) = (sleep(PAUSE_MIN), version.clone());
             let (ended, was_short) = {

@@ -27,7 +27,7 @@ pub struct OperatorArgs {
         requires = "operator_objects"
     )]
     operator_selector: Option<String>,
-    /// A file with these fields of a Prometheus object: scrapeClasses, serviceDiscoveryRole, podTargetLabels, and the selector of each kind.
+    /// A file with a Prometheus object, or with those fields of its spec that select objects, set their defaults or enforce labels and limits.
     #[arg(
         long = "kubernetes.operator-objects.prometheus-spec",
         value_name = "FILE",

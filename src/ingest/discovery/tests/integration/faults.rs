@@ -109,6 +109,8 @@ fn no_fault_costs_a_target_and_each_is_reported() {
         let has_targets = |case: &&Value| case["env"].is_null() && case["labels"] != json!([]);
         for (mechanism, job) in cases.iter().filter(has_targets).map(job_of) {
             set_fault(Value::Null, &Value::Null);
+            // Requests of the case before may still be on their way.
+            refresh(&job, &[]).await.ok();
             take_requests();
             let good = refresh(&job, &[]).await.unwrap_or_else(|why| panic!("{mechanism}: {why}"));
             assert!(good.problem.is_none() && !good.targets.is_empty(), "{mechanism}: {good:?}");

@@ -40,6 +40,9 @@ const NOT_COPIED: &str = "attachMetadata endpoints filterRunning jobLabel jobNam
     podMetricsEndpoints podTargetLabels port portNumber prober scrapeClass selector selectorMechanism \
     serviceDiscoveryRole targetLabels targetPort targets url";
 
+/// Mappings whose keys are the user's.
+pub(super) const USERS_KEYS: [&str; 4] = ["labels", "params", "endpoint_params", "node_meta"];
+
 pub(super) type ReadSecret<'a> = dyn FnMut(KeyReference<'_>) -> Result<String, String> + 'a;
 
 pub(super) struct FieldConverter<'a> {
@@ -77,8 +80,7 @@ impl FieldConverter<'_> {
         Ok(match (key, value) {
             // The operator has no such field. The file could name a program to run.
             ("kubeconfig_file", _) => return Err("a kubeconfig file cannot be named in an object".to_owned()),
-            // Their keys are the user's.
-            ("labels" | "params" | "endpoint_params" | "node_meta", _) => value.clone(),
+            _ if USERS_KEYS.contains(&key) => value.clone(),
             ("proxy_connect_header", _) => {
                 let headers =
                     entries(value).map(|(name, values)| Ok((name.clone(), self.value("", values)?)));
@@ -112,7 +114,7 @@ impl FieldConverter<'_> {
 }
 
 /// An abbreviation is one word: `ec2SDConfigs` is `ec2_sd_configs`.
-fn snake_case(name: &str) -> String {
+pub(super) fn snake_case(name: &str) -> String {
     let (chars, mut out) = (name.chars().collect::<Vec<_>>(), String::new());
     for (i, c) in chars.iter().enumerate() {
         let precedes_lower = chars.get(i + 1).is_some_and(char::is_ascii_lowercase);

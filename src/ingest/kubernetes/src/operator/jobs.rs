@@ -17,6 +17,19 @@ pub(super) fn generate<'a>(
     prometheus: &'a PrometheusSpec,
     read_secret: &'a mut ReadSecret<'a>,
 ) -> Result<Vec<Value>, String> {
+    prometheus.enforcement.check_files(spec)?;
+    let mut jobs = as_written(resource, key, spec, prometheus, read_secret)?;
+    jobs.iter_mut().for_each(|job| prometheus.enforcement.label_job(resource, key, job));
+    Ok(jobs)
+}
+
+fn as_written<'a>(
+    resource: Resource,
+    key: &'a str,
+    spec: &'a Value,
+    prometheus: &'a PrometheusSpec,
+    read_secret: &'a mut ReadSecret<'a>,
+) -> Result<Vec<Value>, String> {
     let namespace = key.split('/').next().unwrap_or_default();
     let (mut fields, name) =
         (FieldConverter { namespace, read_secret }, format!("{}/{key}", resource.name()));
@@ -78,6 +91,7 @@ impl JobBuilder<'_> {
     fn discover(&mut self, selection: &Value, roles: &[&str]) -> Result<(), String> {
         let namespaces = &selection["namespaceSelector"];
         let names = match items(&namespaces["matchNames"]).len() {
+            _ if self.prometheus.enforcement.ignores_namespace_selectors => json!([self.namespace]),
             _ if namespaces["any"] == true => json!([]),
             0 => json!([self.namespace]),
             _ => namespaces["matchNames"].clone(),

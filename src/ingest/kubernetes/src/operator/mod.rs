@@ -3,6 +3,7 @@
 //! An object becomes the text of the jobs that the operator would generate (`jobs`), which is then read and checked
 //! like a configuration file. An invalid object keeps its last valid jobs and affects no other object.
 
+mod enforcement;
 mod fields;
 mod jobs;
 mod prometheus_spec;
@@ -23,6 +24,7 @@ use crate::client::ApiClient;
 use crate::object::Object;
 use crate::scope::{Resource, Scope};
 use crate::watch::Collection;
+use enforcement::Enforcement;
 pub use prometheus_spec::{PrometheusSpec, PrometheusSpecError};
 use secrets::{SecretCache, SecretData};
 
@@ -54,6 +56,8 @@ struct ObjectJobs {
 /// The objects of the operator that a node reads, with the jobs and rule files made from them.
 pub struct OperatorObjects {
     collections: Vec<Arc<Collection>>,
+    /// For the kinds that are read only from namespaces with certain labels.
+    namespaces: BTreeMap<Resource, Arc<Collection>>,
     connection: KubernetesConnection,
     prometheus: PrometheusSpec,
     secrets: SecretCache,
@@ -66,7 +70,7 @@ pub struct OperatorObjects {
 }
 
 /// JSON is YAML, and the fields of a PrometheusRule are those of a rule file. For the operator, an empty duration is not set.
-fn rule_file(spec: &str) -> String {
+fn rule_file(key: &str, spec: &str, enforcement: &Enforcement) -> String {
     let remove_empty = |object: &mut serde_json::Value, keys: [&str; 2]| {
         let fields = object.as_object_mut();
         fields
@@ -78,6 +82,7 @@ fn rule_file(spec: &str) -> String {
         remove_empty(group, ["interval", "query_offset"]);
         for rule in group.get_mut("rules").and_then(|all| all.as_array_mut()).into_iter().flatten() {
             remove_empty(rule, ["for", "keep_firing_for"]);
+            enforcement.label_rule(key, rule);
         }
     }
     json.to_string()
@@ -89,15 +94,20 @@ impl OperatorObjects {
         options: &OperatorOptions,
         client: Arc<ApiClient>,
         tasks: Tasks,
-        open: impl FnMut(Scope) -> Arc<Collection>,
+        mut open: impl FnMut(Scope) -> Arc<Collection>,
     ) -> Self {
         let namespaces =
             options.namespaces.iter().map(String::as_str).chain(options.namespaces.is_empty().then_some(""));
         let selector = |resource| options.prometheus.selectors.get(&resource).unwrap_or(&options.selector);
-        let scopes =
-            namespaces.flat_map(|n| Resource::OF_OPERATOR.map(|r| Scope::new(r, n, selector(r), "")));
+        let kinds =
+            Resource::OF_OPERATOR.into_iter().filter(|kind| !options.prometheus.unread.contains(kind));
+        let scopes = namespaces.flat_map(|n| kinds.clone().map(move |r| Scope::new(r, n, selector(r), "")));
+        let by_label = options.prometheus.namespace_selectors.iter();
         Self {
-            collections: scopes.map(open).collect(),
+            collections: scopes.map(&mut open).collect(),
+            namespaces: by_label
+                .map(|(kind, labels)| (*kind, open(Scope::new(Resource::Namespace, "", labels, ""))))
+                .collect(),
             connection: options.connection.clone(),
             prometheus: options.prometheus.clone(),
             secrets: SecretCache::new(client, tasks),
@@ -110,7 +120,7 @@ impl OperatorObjects {
 
     /// Reads the current objects. Returns whether jobs or rule files may have changed.
     pub fn update(&mut self, global: &GlobalConfig) -> bool {
-        let revisions: Vec<_> = self.collections.iter().map(|c| c.state.lock().store.revision()).collect();
+        let revisions: Vec<_> = self.all_collections().map(|c| c.state.lock().store.revision()).collect();
         let (new_secrets, new_global) = (self.secrets.take_changed(), *global != self.global);
         if revisions == self.revisions && !new_secrets && !new_global {
             return false;
@@ -121,9 +131,12 @@ impl OperatorObjects {
         for collection in self.collections.clone() {
             let (resource, objects) = (collection.scope.resource, collection.state.lock().store.objects());
             for (key, object) in objects {
+                if !self.is_in_selected_namespace(resource, &key) {
+                    continue;
+                }
                 let name = format!("{}/{key}", resource.name());
                 if resource == Resource::PrometheusRule {
-                    self.rule_files.insert(name, rule_file(&object.spec));
+                    self.rule_files.insert(name, rule_file(&key, &object.spec, &self.prometheus.enforcement));
                     continue;
                 }
                 let mut entry = old.remove(&name).unwrap_or_default();
@@ -138,6 +151,17 @@ impl OperatorObjects {
             }
         }
         true
+    }
+
+    fn all_collections(&self) -> impl Iterator<Item = &Arc<Collection>> {
+        self.collections.iter().chain(self.namespaces.values())
+    }
+
+    fn is_in_selected_namespace(&self, resource: Resource, key: &str) -> bool {
+        let namespace = key.split('/').next().unwrap_or_default();
+        self.namespaces
+            .get(&resource)
+            .is_none_or(|selected| selected.state.lock().store.get(namespace).is_some())
     }
 
     fn make_jobs(&mut self, resource: Resource, key: &str, entry: &mut ObjectJobs) {
@@ -167,6 +191,7 @@ impl OperatorObjects {
         if job.limits.keep_dropped_targets == 0 {
             job.limits.keep_dropped_targets = DROPPED_TARGETS;
         }
+        self.prometheus.enforcement.limit_job(&mut job);
         Ok(Arc::new(job))
     }
 
@@ -182,8 +207,7 @@ impl OperatorObjects {
 
     /// Messages about kinds of objects that cannot be read.
     pub fn failures(&self) -> impl Iterator<Item = String> {
-        self.collections
-            .iter()
+        self.all_collections()
             .filter_map(|c| Some(format!("objects of the Prometheus operator: {}", c.error()?)))
     }
 

@@ -1,6 +1,6 @@
 //! The settings of the operator's Prometheus object that decide which objects are read and what jobs they become.
 //!
-//! They come from a file with those fields of its `spec`, because the object itself goes away with the Prometheus.
+//! They come from a file with the whole object or with those fields of its `spec`, because the object itself goes away with the Prometheus.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,17 +8,19 @@ use std::path::Path;
 use koios_config::{GlobalConfig, ScrapeConfig};
 use serde_json::{Value, json};
 
+use super::enforcement::{self, Enforcement};
 use super::jobs;
 use super::relabel_rules::Requirement;
 use crate::labels::{entries, items, text};
 use crate::scope::Resource;
 
-const SELECTORS: [(&str, Resource); 5] = [
-    ("ruleSelector", Resource::PrometheusRule),
-    ("serviceMonitorSelector", Resource::ServiceMonitor),
-    ("podMonitorSelector", Resource::PodMonitor),
-    ("probeSelector", Resource::Probe),
-    ("scrapeConfigSelector", Resource::ScrapeConfig),
+/// The fields that select each kind by its labels, and by those of its namespace.
+const SELECTORS: [([&str; 2], Resource); 5] = [
+    (["ruleSelector", "ruleNamespaceSelector"], Resource::PrometheusRule),
+    (["serviceMonitorSelector", "serviceMonitorNamespaceSelector"], Resource::ServiceMonitor),
+    (["podMonitorSelector", "podMonitorNamespaceSelector"], Resource::PodMonitor),
+    (["probeSelector", "probeNamespaceSelector"], Resource::Probe),
+    (["scrapeConfigSelector", "scrapeConfigNamespaceSelector"], Resource::ScrapeConfig),
 ];
 const CLASS_FIELDS: [&str; 8] = [
     "name",
@@ -44,6 +46,10 @@ pub struct PrometheusSpec {
     pub(super) pod_target_labels: Value,
     /// In the syntax of the API server.
     pub(super) selectors: BTreeMap<Resource, String>,
+    /// The same for the namespaces of a kind. None of them is empty.
+    pub(super) namespace_selectors: BTreeMap<Resource, String>,
+    pub(super) unread: Vec<Resource>,
+    pub(super) enforcement: Enforcement,
     classes: Vec<Value>,
 }
 
@@ -60,23 +66,43 @@ impl PrometheusSpec {
     pub(super) fn parse(yaml: &str) -> Result<Self, String> {
         let file: Value = serde_saphyr::from_str(yaml).map_err(|e| e.without_snippet().to_string())?;
         let known = ["serviceDiscoveryRole", "scrapeClasses", "podTargetLabels"];
-        check_fields(&file, &[&known[..], &SELECTORS.map(|(field, _)| field)].concat())?;
-        if let Some(field) = known[1..].iter().find(|field| !file[field].is_array() && !file[field].is_null())
-        {
+        let is_whole_object = !file["kind"].is_null();
+        if !is_whole_object {
+            let selectors = SELECTORS.map(|(fields, _)| fields).concat();
+            check_fields(&file, &[&known[..], &selectors[..], &enforcement::FIELDS[..]].concat())?;
+        } else if file["kind"] != "Prometheus" && file["kind"] != "PrometheusAgent" {
+            return Err(
+                "expected one Prometheus object. Write it with `kubectl get prometheus NAME -o yaml`"
+                    .to_owned(),
+            );
+        }
+        let fields = if is_whole_object { &file["spec"] } else { &file };
+        let mut lists = [known[1], known[2], "excludedFromEnforcement"].into_iter();
+        if let Some(field) = lists.find(|field| !fields[*field].is_array() && !fields[*field].is_null()) {
             return Err(format!("`{field}` must be a list"));
         }
         let mut spec = Self {
-            uses_slices: uses_slices(&file)?.unwrap_or(false),
-            pod_target_labels: file["podTargetLabels"].clone(),
-            selectors: BTreeMap::new(),
-            classes: items(&file["scrapeClasses"]).cloned().collect(),
+            uses_slices: uses_slices(fields)?.unwrap_or(false),
+            pod_target_labels: fields["podTargetLabels"].clone(),
+            enforcement: Enforcement::read(fields)?,
+            classes: items(&fields["scrapeClasses"]).cloned().collect(),
+            ..Self::default()
         };
-        for (field, resource) in SELECTORS.into_iter().filter(|(field, _)| !file[field].is_null()) {
-            let selector = &file[field];
-            let requirements = check_fields(selector, &["matchLabels", "matchExpressions"])
-                .and_then(|()| Requirement::all_of(selector))
-                .map_err(|why| format!("`{field}`: {why}"))?;
-            spec.selectors.insert(resource, Requirement::to_selector(&requirements));
+        // In the object, a missing selector means no objects, and one for namespaces means its own namespace.
+        let own_namespace = format!("kubernetes.io/metadata.name={}", text(&file["metadata"]["namespace"]));
+        for ([of_objects, of_namespaces], resource) in SELECTORS {
+            match selector(fields, of_objects)? {
+                Some(labels) => drop(spec.selectors.insert(resource, labels)),
+                None if is_whole_object => spec.unread.push(resource),
+                None => {}
+            }
+            let labels =
+                selector(fields, of_namespaces)?.or_else(|| is_whole_object.then(|| own_namespace.clone()));
+            if let Some(labels) =
+                labels.filter(|labels| !labels.is_empty() && !spec.unread.contains(&resource))
+            {
+                spec.namespace_selectors.insert(resource, labels);
+            }
         }
         for class in &spec.classes {
             spec.check_class(class)
@@ -116,6 +142,14 @@ impl PrometheusSpec {
             )
         })
     }
+}
+
+/// A label selector in the syntax of the API server, if the field is set.
+fn selector(spec: &Value, field: &str) -> Result<Option<String>, String> {
+    let requirements = check_fields(&spec[field], &["matchLabels", "matchExpressions"])
+        .and_then(|()| Requirement::all_of(&spec[field]))
+        .map_err(|why| format!("`{field}`: {why}"))?;
+    Ok((!spec[field].is_null()).then(|| Requirement::to_selector(&requirements)))
 }
 
 /// What `serviceDiscoveryRole` says, if it is set.

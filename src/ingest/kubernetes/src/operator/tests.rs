@@ -157,3 +157,70 @@ fn mistakes_in_the_prometheus_spec_are_named() {
     let spec = PrometheusSpec::parse("{ruleSelector: {matchLabels: {a: b}}, probeSelector: {}}").unwrap();
     assert_eq!(Vec::from_iter(spec.selectors.values()), ["a in (b)", ""]);
 }
+
+const ENFORCING: &str = "
+kind: Prometheus
+metadata: {namespace: monitoring}
+spec:
+  replicas: 2
+  ruleSelector: {}
+  serviceMonitorSelector: {}
+  serviceMonitorNamespaceSelector: {matchLabels: {team: a}}
+  enforcedNamespaceLabel: namespace
+  excludedFromEnforcement: [{resource: prometheusrules, namespace: system}]
+  enforcedSampleLimit: 100
+  enforcedLabelLimit: 30
+  enforcedBodySizeLimit: 1KB
+  overrideHonorLabels: true
+  ignoreNamespaceSelectors: true
+  arbitraryFSAccessThroughSMs: {deny: true}
+  scrapeClasses: [{name: mesh, default: true, tlsConfig: {caFile: /ca}}]";
+
+#[test]
+fn a_whole_prometheus_object_selects_as_for_the_operator() {
+    let spec = PrometheusSpec::parse(ENFORCING).unwrap();
+    assert_eq!(spec.unread, [Resource::PodMonitor, Resource::Probe, Resource::ScrapeConfig]);
+    let namespaces = Vec::from_iter(spec.namespace_selectors.values());
+    assert_eq!(namespaces, ["kubernetes.io/metadata.name=monitoring", "team in (a)"]);
+}
+
+#[test]
+fn a_monitor_stays_in_its_namespace_and_below_the_limits() {
+    let prometheus = PrometheusSpec::parse(ENFORCING).unwrap();
+    let claim = json!([{ "targetLabel": "namespace", "replacement": "other" }]);
+    let spec = json!({ "namespaceSelector": { "any": true }, "sampleLimit": 500, "labelLimit": 5,
+        "endpoints": [{ "honorLabels": true, "params": { "config_file": ["a"] }, "metricRelabelings": claim }] });
+    let mut job = job_under(&prometheus, Resource::ServiceMonitor, &spec).unwrap();
+    prometheus.enforcement.limit_job(&mut job);
+    assert_eq!((job.limits.samples, job.limits.labels, job.limits.body_size), (100, 5, 1024));
+    assert!(!job.honor_labels);
+    assert_eq!(crate::namespaces(&job.kubernetes_sd_configs[0]).unwrap(), ["ns"]);
+    for rules in [&job.relabel_configs, &job.metric_relabel_configs] {
+        let last = rules.last().unwrap();
+        assert_eq!((&*last.target_label, &*last.replacement), ("namespace", "ns"));
+    }
+    for endpoint in [
+        json!({ "bearerTokenFile": "/a" }),
+        json!({ "tlsConfig": { "keyFile": "/a" } }),
+        json!({ "basic_auth": { "password_file": "/a" } }),
+        json!({ "httpHeaders": { "labels": { "files": ["/a"] } } }),
+    ] {
+        let why = job_under(&prometheus, Resource::ServiceMonitor, &json!({ "endpoints": [endpoint] }))
+            .unwrap_err();
+        assert!(why.contains("reads a file of the node"), "{why}");
+    }
+}
+
+#[test]
+fn a_rule_reads_and_writes_only_its_namespace() {
+    let enforcement = PrometheusSpec::parse(ENFORCING).unwrap().enforcement;
+    let rule = json!({ "record": "r", "expr": "rate(a{namespace=~\".*\"}[5m]) / b", "labels": { "namespace": "other" } });
+    let spec = json!({ "groups": [{ "rules": [rule] }] }).to_string();
+    let file: Value = serde_json::from_str(&rule_file("ns/a", &spec, &enforcement)).unwrap();
+    let expr = "rate(a{namespace=\"ns\"}[5m]) / b{namespace=\"ns\"}";
+    assert_eq!(
+        file["groups"][0]["rules"][0],
+        json!({ "record": "r", "expr": expr, "labels": { "namespace": "ns" } })
+    );
+    assert_eq!(rule_file("system/a", &spec, &enforcement), spec);
+}
