@@ -1,6 +1,7 @@
 //! Tenants on real nodes.
 
 mod access;
+mod from_mimir;
 mod isolation;
 mod limits;
 mod random_requests;

@@ -8,7 +8,7 @@ use koios_model::size::parse_size;
 use serde_json::Value;
 
 use crate::limits::{HaOverrides, LimitTable, LimitValues, Resource};
-use crate::names;
+use crate::{names, tenant_rules};
 
 /// Thanos' keys, then Mimir's, then those of Koios.
 const KEYS: [(&str, Resource); 23] = [
@@ -86,7 +86,7 @@ fn read_values(
                 }
             }
             None if name == "request" => read_values(value, &format!("{path}.request"), values, ignored)?,
-            None if HA_KEYS.contains(&name.as_str()) => {}
+            None if HA_KEYS.iter().chain(&tenant_rules::KEYS).any(|key| key == name) => {}
             None => drop(ignored.insert(name.clone())),
         }
     }
@@ -162,6 +162,7 @@ impl LimitTable {
                 "limits" | "write.default" => {
                     read_values(section, &path, &mut self.defaults, &mut ignored)?;
                     read_ha(section, &path, self.ha.entry(None).or_default())?;
+                    self.rules.entry(None).or_default().read(section, &path, &mut ignored)?;
                 }
                 "overrides" | "write.tenants" => {
                     for (tenant, own) in entries(section, &path)? {
@@ -170,6 +171,13 @@ impl LimitTable {
                         let path = format!("{path}.{tenant}");
                         read_values(own, &path, values, &mut ignored)?;
                         read_ha(own, &path, self.ha.entry(Some(tenant.clone())).or_default())?;
+                        if tenant_rules::KEYS.iter().any(|key| !own[*key].is_null()) {
+                            self.rules.entry(Some(tenant.clone())).or_default().read(
+                                own,
+                                &path,
+                                &mut ignored,
+                            )?;
+                        }
                     }
                 }
                 _ => drop(ignored.insert(path)),
@@ -208,6 +216,14 @@ mod tests {
             ("overrides: {a: {ingestion_rate: -1}}", "overrides.a.ingestion_rate is -1"),
             ("limits: {compactor_blocks_retention_period: 30}", "such as 30d"),
             ("write: {tenants: [a]}", "write.tenants must be a mapping"),
+            (
+                "limits: {blocked_queries: [{pattern: (, regex: true}]}",
+                "limits.blocked_queries: error parsing",
+            ),
+            (
+                "overrides: {a: {metric_relabel_configs: [{action: lose}]}}",
+                "overrides.a.metric_relabel_configs",
+            ),
             ("overrides: {a/b: {}}", "not a valid tenant"),
         ] {
             let error = LimitTable::default().add_yaml(text).unwrap_err().to_string();

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use koios_config::RelabelRule;
 use koios_model::duration::format_duration;
+
+use crate::tenant_rules::{BlockedQuery, TenantRules};
 
 /// What a limit applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,6 +147,8 @@ pub struct LimitTable {
     pub(crate) tenants: BTreeMap<String, LimitValues>,
     /// By tenant; `None` for the defaults.
     pub(crate) ha: BTreeMap<Option<String>, HaOverrides>,
+    /// In the same way.
+    pub(crate) rules: BTreeMap<Option<String>, TenantRules>,
     /// How to ask for more.
     pub(crate) help: Arc<str>,
 }
@@ -178,6 +183,33 @@ impl LimitTable {
     /// The settings for HA pairs that apply to a tenant, its own first.
     pub fn ha_overrides(&self, tenant: &str) -> impl Iterator<Item = &HaOverrides> {
         [Some(tenant.to_owned()), None].into_iter().filter_map(|key| self.ha.get(&key))
+    }
+
+    /// A list of a tenant, else that of the defaults.
+    fn list<T>(&self, tenant: &str, of: fn(&TenantRules) -> Option<&Vec<T>>) -> &[T] {
+        let mut sections = [Some(tenant.to_owned()), None].into_iter().filter_map(|key| self.rules.get(&key));
+        sections.find_map(of).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    pub(crate) fn blocked_queries(&self, tenant: &str) -> &[BlockedQuery] {
+        self.list(tenant, |rules| rules.blocked_queries.as_ref())
+    }
+
+    /// The lists of rules that the pushed series of a tenant pass, in their order.
+    pub fn relabel_rules(&self, tenant: &str) -> [&[RelabelRule]; 2] {
+        [
+            self.list(tenant, |rules| rules.relabel.as_ref()),
+            self.list(tenant, |rules| rules.drop_labels.as_ref()),
+        ]
+    }
+
+    /// Whether some tenant has such rules.
+    pub fn has_relabel_rules(&self) -> bool {
+        self.rules
+            .values()
+            .flat_map(|rules| [&rules.relabel, &rules.drop_labels])
+            .flatten()
+            .any(|list| !list.is_empty())
     }
 
     /// The tenants that have limits of their own.

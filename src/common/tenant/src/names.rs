@@ -8,6 +8,8 @@ use crate::TenantError;
 pub const STORED_LABEL: &str = "__koios_tenant__";
 /// The external label of a tenant's blocks, as in Thanos.
 pub const BLOCK_LABEL: &str = "tenant_id";
+/// Repeats `BLOCK_LABEL` on blocks from Mimir and Cortex, where it has this name. Their series show neither label.
+pub const COPIED_BLOCK_LABEL: &str = "__org_id__";
 /// Shows the tenant in a query over several, as in Mimir.
 pub const FEDERATION_LABEL: &str = "__tenant_id__";
 /// The usual name of the default tenant, as in Thanos.

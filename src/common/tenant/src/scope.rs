@@ -6,8 +6,9 @@ use std::fmt;
 use koios_model::{Labels, MatchType, Matcher};
 
 use crate::limits::{Limit, Resource};
-use crate::names::{BLOCK_LABEL, FEDERATION_LABEL, STORED_LABEL, renamed, split_name};
+use crate::names::{BLOCK_LABEL, COPIED_BLOCK_LABEL, FEDERATION_LABEL, STORED_LABEL, renamed, split_name};
 use crate::selectors::Selectors;
+use crate::tenant_rules::BlockedQuery;
 
 /// The tenants of a request, with their limits. Its `Debug` form is part of the keys of cached results.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct TenantScope {
     wanted: Vec<Matcher>,
     /// The lowest limits of these tenants.
     pub(crate) limits: BTreeMap<Resource, Limit>,
+    /// Those of any of these tenants.
+    pub(crate) blocked_queries: Vec<BlockedQuery>,
     /// `None` if all series of these tenants are visible.
     pub(crate) selectors: Option<Selectors>,
     /// For a sender whose series may name their tenant in a label: those that it may write.
@@ -38,9 +41,15 @@ impl TenantScope {
             shown: None,
             wanted: Vec::new(),
             limits: BTreeMap::new(),
+            blocked_queries: Vec::new(),
             selectors: None,
             writable: None,
         }
+    }
+
+    /// The queries that must be refused.
+    pub fn blocked_queries(&self) -> &[BlockedQuery] {
+        &self.blocked_queries
     }
 
     /// False in a cluster without tenants, where a request has a scope only for its `selectors`.
@@ -150,6 +159,9 @@ impl TenantScope {
             return None;
         }
         let mut labels = if mark.is_some() { stored.without(&[STORED_LABEL]) } else { stored.clone() };
+        if is_foreign && is_copied(stored) {
+            labels = labels.without(&[BLOCK_LABEL, COPIED_BLOCK_LABEL]);
+        }
         let Some(shown) = self.shown else { return Some(labels) };
         let tenant = tenant.unwrap_or(&self.default);
         // As in Mimir. Otherwise series that differ only in this label would become one.
@@ -161,7 +173,14 @@ impl TenantScope {
 
     /// The names of the labels that `visible_labels` looks at or changes.
     pub fn label_names(&self, is_foreign: bool) -> Vec<String> {
-        let names = [Some(STORED_LABEL), is_foreign.then_some(BLOCK_LABEL), self.shown].into_iter().flatten();
+        let names = [
+            Some(STORED_LABEL),
+            is_foreign.then_some(BLOCK_LABEL),
+            is_foreign.then_some(COPIED_BLOCK_LABEL),
+            self.shown,
+        ]
+        .into_iter()
+        .flatten();
         names.map(str::to_owned).chain(self.shown.map(|shown| format!("original_{shown}"))).collect()
     }
 
@@ -171,6 +190,7 @@ impl TenantScope {
         stored.get(STORED_LABEL) == Some(&self.default)
             || self.shown.is_some_and(|shown| stored.get(shown).is_some())
             || (is_foreign && stored.get(BLOCK_LABEL).is_some_and(|tenant| tenant != self.default))
+            || (is_foreign && is_copied(stored))
     }
 
     /// The name that clients see for a result of `names::stored_name`; `None` if it belongs to another tenant.
@@ -178,6 +198,10 @@ impl TenantScope {
         let (tenant, name) = split_name(stored);
         self.contains(tenant).then_some(name)
     }
+}
+
+fn is_copied(stored: &Labels) -> bool {
+    stored.get(COPIED_BLOCK_LABEL).is_some_and(|tenant| stored.get(BLOCK_LABEL) == Some(tenant))
 }
 
 /// The matcher for series with one of these marks.

@@ -93,7 +93,10 @@ impl Tenancy {
 
     fn scope_of(&self, names: Option<BTreeSet<String>>, shown: Option<&'static str>) -> TenantScope {
         let mut scope = TenantScope::new("", &self.default_tenant);
-        scope.limits = self.limits.get().lowest(names.iter().flatten().map(String::as_str));
+        let table = self.limits.get();
+        scope.limits = table.lowest(names.iter().flatten().map(String::as_str));
+        scope.blocked_queries =
+            names.iter().flatten().flat_map(|name| table.blocked_queries(name)).cloned().collect();
         (scope.names, scope.shown) = (names, shown);
         scope
     }

@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_config::RelabelRule;
 use koios_model::{Labels, MatchType, Matcher, SystemClock};
 use koios_query::request::fragment::SeriesForm;
 use koios_query::{Deadline, EndpointOptions, Querier, QueryError, SelectParams};
@@ -14,7 +13,7 @@ use koios_tenant::STORED_LABEL;
 use koios_tenant::names::stored_labels;
 
 use crate::replica_client::unavailable;
-use crate::write_relabel::new_labels;
+use crate::write_relabel::{Relabelling, new_labels};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const SELECT_BYTES_MAX: u64 = 128 << 20;
@@ -26,7 +25,7 @@ pub struct ClusterSeries {
     /// Reads heads and blocks.
     pub querier: Arc<Querier>,
     /// The rules that series pass before they are stored.
-    pub relabel: Vec<RelabelRule>,
+    pub relabel: Relabelling,
 }
 
 /// Matchers that select at least these series.
@@ -54,9 +53,9 @@ fn matchers(series: &[&Labels]) -> Vec<Matcher> {
 impl SeriesReader for ClusterSeries {
     async fn read(&self, lookup: SeriesLookup<'_>) -> Result<StoredChunks, PushError> {
         let mut found = StoredChunks { series: vec![None; lookup.series.len()], is_complete: true };
-        let mut positions = HashMap::new();
+        let (mut positions, rules) = (HashMap::new(), self.relabel.current());
         for (at, labels) in lookup.series.into_iter().enumerate() {
-            if let Some(stored) = new_labels(&stored_labels(labels, lookup.mark), &self.relabel) {
+            if let Some(stored) = new_labels(&stored_labels(labels, lookup.mark), &rules) {
                 positions.entry(stored).or_insert_with(Vec::new).push(at);
             }
         }

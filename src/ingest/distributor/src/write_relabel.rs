@@ -1,4 +1,4 @@
-//! Relabels pushed series before they are stored: `--receive.relabel-config` of Thanos Receive.
+//! Relabels pushed series before they are stored: `--receive.relabel-config` of Thanos Receive, then the rules of their tenant.
 //!
 //! The rules never see or change the mark of a tenant. A series that they drop counts as stored, so that its sender
 //! goes on. One that they leave without a metric name is refused. Results of rules do not pass here.
@@ -10,20 +10,47 @@ use koios_model::Labels;
 use koios_remote_api::{
     PushBatch, PushError, PushExemplar, PushOutcome, PushRejectReason, PushSeries, WriteBackend,
 };
-use koios_tenant::STORED_LABEL;
 use koios_tenant::names::stored_labels;
+use koios_tenant::{LimitTable, STORED_LABEL, Tenancy};
 
 /// A batch with more series is relabelled off the network threads. That many take about a millisecond.
 const INLINE_SERIES_MAX: usize = 500;
 
-struct RelabelledWrites {
-    backend: Arc<dyn WriteBackend>,
-    rules: Arc<[RelabelRule]>,
+/// Where the rules come from.
+#[derive(Clone)]
+pub struct Relabelling {
+    /// For all series.
+    pub rules: Arc<[RelabelRule]>,
+    /// Has those of each tenant.
+    pub tenancy: Option<Arc<Tenancy>>,
 }
 
-/// A backend that applies `rules` first.
-pub fn with_relabelling(backend: Arc<dyn WriteBackend>, rules: &[RelabelRule]) -> Arc<dyn WriteBackend> {
-    if rules.is_empty() { backend } else { Arc::new(RelabelledWrites { backend, rules: rules.into() }) }
+/// The rules at one time.
+pub(crate) struct CurrentRules {
+    for_all: Arc<[RelabelRule]>,
+    /// With the name of the default tenant. `None` if no tenant has rules.
+    of_tenants: Option<(Arc<LimitTable>, String)>,
+}
+
+impl Relabelling {
+    pub(crate) fn current(&self) -> CurrentRules {
+        let of_tenants =
+            self.tenancy.as_ref().map(|tenancy| (tenancy.limits.get(), tenancy.default_tenant.clone()));
+        CurrentRules {
+            for_all: self.rules.clone(),
+            of_tenants: of_tenants.filter(|(table, _)| table.has_relabel_rules()),
+        }
+    }
+
+    /// A backend that applies the rules first.
+    pub fn before(self, backend: Arc<dyn WriteBackend>) -> Arc<dyn WriteBackend> {
+        Arc::new(RelabelledWrites { backend, relabelling: self })
+    }
+}
+
+struct RelabelledWrites {
+    backend: Arc<dyn WriteBackend>,
+    relabelling: Relabelling,
 }
 
 /// What the rules have made of a batch.
@@ -35,12 +62,18 @@ struct Relabelled {
     refused: PushOutcome,
 }
 
-pub(crate) fn new_labels(stored: &Labels, rules: &[RelabelRule]) -> Option<Labels> {
-    let labels = koios_config::relabel::process(&stored.without(&[STORED_LABEL]), rules)?;
-    Some(stored_labels(labels, stored.get(STORED_LABEL)))
+pub(crate) fn new_labels(stored: &Labels, rules: &CurrentRules) -> Option<Labels> {
+    let mark = stored.get(STORED_LABEL);
+    let of_tenant =
+        rules.of_tenants.iter().flat_map(|(table, default)| table.relabel_rules(mark.unwrap_or(default)));
+    let mut lists = std::iter::once(&*rules.for_all).chain(of_tenant).filter(|list| !list.is_empty());
+    let labels = lists.try_fold(stored.without(&[STORED_LABEL]), |labels, list| {
+        koios_config::relabel::process(&labels, list)
+    })?;
+    Some(stored_labels(labels, mark))
 }
 
-fn relabel(original: &PushBatch, rules: &[RelabelRule]) -> Relabelled {
+fn relabel(original: &PushBatch, rules: &CurrentRules) -> Relabelled {
     let mut out = Relabelled::default();
     let Relabelled { batch, numbers, refused } = &mut out;
     batch.metadata.clone_from(&original.metadata);
@@ -74,10 +107,13 @@ fn relabel(original: &PushBatch, rules: &[RelabelRule]) -> Relabelled {
 #[async_trait::async_trait]
 impl WriteBackend for RelabelledWrites {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        let rules = self.relabelling.current();
+        if rules.for_all.is_empty() && rules.of_tenants.is_none() {
+            return self.backend.push(batch).await;
+        }
         let Relabelled { batch, numbers, refused } = if batch.series.len() <= INLINE_SERIES_MAX {
-            relabel(&batch, &self.rules)
+            relabel(&batch, &rules)
         } else {
-            let rules = self.rules.clone();
             let work = tokio::task::spawn_blocking(move || relabel(&batch, &rules));
             work.await.map_err(|e| PushError::Internal(format!("relabelling failed: {e}")))?
         };
@@ -107,7 +143,8 @@ mod tests {
         }
         let yaml = "[{action: drop, source_labels: [__name__], regex: dropped}, {action: labelkeep, regex: __name__}, \
                     {source_labels: [__name__], regex: nameless, target_label: __name__, replacement: ''}]";
-        let out = relabel(&batch, &koios_config::parse_relabel_list(yaml, "").unwrap());
+        let for_all = koios_config::parse_relabel_list(yaml, "").unwrap().into();
+        let out = relabel(&batch, &CurrentRules { for_all, of_tenants: None });
         let want = PushSeries::new(Labels::from_pairs([("__name__", "kept"), (STORED_LABEL, "shop")]), 0..1);
         assert_eq!((out.batch.series, out.numbers, out.batch.samples[0].t), (vec![want], vec![2], 2));
         assert_eq!(Vec::from_iter(out.batch.exemplars.iter().map(|e| (e.series, e.exemplar.t))), [(0, 2)]);

@@ -2,7 +2,8 @@
 //!
 //! Removes the prefix before routing, so no handler knows of it. Pages use relative links. As in Prometheus, `/` leads to
 //! the prefix, and other paths without it are not found. `/metrics` is the exception: nodes scrape each other there.
-//! The other paths under which clients look for the ruler API become `/config/v1/rules` here too.
+//! The other paths under which clients look for the ruler API become `/config/v1/rules` here too, and Mimir's paths of the
+//! query API lose their `/prometheus`.
 
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
@@ -72,7 +73,10 @@ impl RoutePrefix {
             clean.pop();
             // Links on pages are relative to the path without the slash.
             let is_data = |p: &str| {
-                p.starts_with("/api/") || p.starts_with("/debug/") || ruler_path(p, false).is_some()
+                p.starts_with("/api/")
+                    || p.starts_with("/debug/")
+                    || ruler_path(p, false).is_some()
+                    || query_path(p).is_some()
             };
             let is_page = |p: &str| p.starts_with('/') && !is_data(p);
             if clean.strip_prefix(&self.path).is_some_and(is_page) {
@@ -102,6 +106,16 @@ fn ruler_path(path: &str, is_ruler_client: bool) -> Option<String> {
     (rest.is_empty() || rest.starts_with('/')).then(|| format!("/config/v1/rules{rest}"))
 }
 
+/// What Mimir serves below `/prometheus/api/v1/`. Other routes get no second path, which a proxy would not know to block.
+const MIMIR_ROUTES: &str = "query query_range query_exemplars series labels label metadata read format_query rules alerts status/buildinfo";
+
+/// The path of the query API for which a path of Mimir stands, if any.
+fn query_path(path: &str) -> Option<String> {
+    let route = path.strip_prefix("/prometheus/api/v1/")?;
+    let is_route = |known: &str| route == known || (known == "label" && route.starts_with("label/"));
+    MIMIR_ROUTES.split(' ').any(is_route).then(|| format!("/api/v1/{route}"))
+}
+
 /// Middleware around all routes.
 ///
 /// # Errors
@@ -114,7 +128,9 @@ pub async fn strip_prefix(
     let agent = request.headers().get(USER_AGENT).map_or(&[][..], |agent| agent.as_bytes());
     let is_ruler_client = RULER_CLIENTS.iter().any(|name| agent.starts_with(name.as_bytes()));
     let route = match prefix.route(request.path()) {
-        Route::Path(path) => Route::Path(ruler_path(&path, is_ruler_client).unwrap_or(path)),
+        Route::Path(path) => {
+            Route::Path(ruler_path(&path, is_ruler_client).or_else(|| query_path(&path)).unwrap_or(path))
+        }
         other => other,
     };
     match route {

@@ -8,8 +8,8 @@
 mod accept;
 mod compact;
 mod copy;
-pub(crate) mod repair;
-mod selector;
+mod repair;
+pub(crate) mod selector;
 mod table;
 mod verify;
 

@@ -151,7 +151,10 @@ impl Querier {
         request.options.site_labels =
             self.site_labels(&request.options, matchers.clone(), |name| expr.names_label(name));
         let scope = request.options.tenants.as_ref();
-        scope.into_iter().try_for_each(|scope| check_query_length(scope, &plan, &params))?;
+        if let Some(scope) = scope {
+            super::tenants::check_not_blocked(scope, &request.query, &expr)?;
+            check_query_length(scope, &plan, &params)?;
+        }
         let bytes = request.query.len() * PARSED_FACTOR + matchers.map(Matcher::memory_bytes).sum::<usize>();
         let mut memory = self.parsed_memory.begin(scope);
         if bytes > PARSED_BYTES_FREE && !memory.take(bytes as u64) {

@@ -57,6 +57,27 @@ fn check_length(scope: &TenantScope, length_ms: u64) -> Result<(), QueryError> {
     scope.check(Resource::QueryLength, length_ms).map_err(|limit| QueryError::BadData(limit.to_string()))
 }
 
+/// Refuses a query that `blocked_queries` names, as it is written or as it is when formatted.
+pub(super) fn check_not_blocked(
+    scope: &TenantScope,
+    text: &str,
+    expr: &koios_promql::Expr,
+) -> Result<(), QueryError> {
+    if scope.blocked_queries().is_empty() {
+        return Ok(());
+    }
+    let formatted = expr.to_string();
+    let blocking = scope.blocked_queries().iter().find(|entry| match &entry.regexp {
+        Some(regexp) => regexp.is_match(text.trim()) || regexp.is_match(&formatted),
+        None => koios_promql::parse(&entry.pattern).is_ok_and(|blocked| blocked.to_string() == formatted),
+    });
+    blocking.map_or(Ok(()), |entry| {
+        let refusal =
+            format!("the operator of the cluster has blocked this query (blocked_queries). {}", entry.reason);
+        Err(QueryError::BadData(refusal.trim_end().to_owned()))
+    })
+}
+
 /// Applies the limit on the range of a query to its steps, to each selector or subquery, and to both together.
 pub(super) fn check_query_length(
     scope: &TenantScope,

@@ -56,6 +56,9 @@ pub struct ReplicateArgs {
     /// Leave out the blocks that are marked for deletion.
     #[arg(long)]
     ignore_marked_for_deletion: bool,
+    /// The source has a folder for each tenant, as that of Mimir or Cortex. Its blocks become those of these tenants.
+    #[arg(long, conflicts_with = "id")]
+    tenant_folders: bool,
     #[command(flatten)]
     blocks: SelectorArgs,
     #[command(flatten)]
@@ -97,7 +100,8 @@ impl ReplicateArgs {
             } else {
                 self.compaction.contains(&level)
             }) && (self.resolution.is_empty() || self.resolution.contains(&block.meta.resolution()))
-                && !(self.ignore_marked_for_deletion && block.is_marked_for_deletion())
+                && !((self.ignore_marked_for_deletion || self.tenant_folders)
+                    && block.is_marked_for_deletion())
                 && sets.iter().all(|set| block.has_labels(set))
                 && selector.matches(&block.meta, now_ms)
         });
@@ -114,13 +118,23 @@ pub(super) async fn replicate(args: &ReplicateArgs, clock: &dyn Clock, out: &mut
         objstore_config: args.to_yaml.clone(),
         storage_path: PathBuf::new(),
     };
-    let (from, to) = (open(&args.bucket, clock).await?, open(&to, clock).await?);
+    let from = if args.tenant_folders {
+        open_folder(&args.bucket, "").await?
+    } else {
+        open(&args.bucket, clock).await?
+    };
+    let to = open(&to, clock).await?;
     if args.id.is_empty() {
         // A mistake in the flags ends the command, and is not retried.
         args.chosen(Vec::new(), 0)?;
     }
     loop {
-        match replicate_once(args, &from, &to, clock, out).await {
+        let result = if args.tenant_folders {
+            replicate_tenants(args, &from, &to, clock, out).await
+        } else {
+            replicate_once(args, (&from, Labelling::Keep), &to, clock, out).await
+        };
+        match result {
             result if args.single_run || !args.id.is_empty() => return result,
             Err(why) => eprintln!("koios: {why}; will retry"),
             Ok(()) => {}
@@ -130,9 +144,51 @@ pub(super) async fn replicate(args: &ReplicateArgs, clock: &dyn Clock, out: &mut
     }
 }
 
-async fn replicate_once(
+/// A folder of a bucket as a bucket. Nothing is written to it.
+async fn open_folder(args: &BucketArgs, folder: &str) -> ToolResult<Bucket> {
+    let (file, inline) = (args.objstore_config_file.as_deref(), args.objstore_config.as_deref());
+    let mut config = super::read_bucket(file, inline, &args.storage_path)?;
+    config.prefix = format!("{}/{folder}", config.prefix).trim_matches('/').to_owned();
+    Ok(Bucket::open_without_identity(config).await?)
+}
+
+async fn replicate_tenants(
     args: &ReplicateArgs,
     from: &Bucket,
+    to: &Bucket,
+    clock: &dyn Clock,
+    out: &mut dyn Write,
+) -> ToolResult {
+    let (mut tenants, mut failed) = (0_usize, 0_usize);
+    for tenant in from.list_folders().await? {
+        let folder = open_folder(&args.bucket, &tenant).await?;
+        // Mimir has folders of its own beside those of tenants.
+        if folder.list_blocks().await?.is_empty() {
+            continue;
+        }
+        tenants += 1;
+        write_line(out, &format!("tenant {tenant}"))?;
+        let result = match koios_tenant::names::check(&tenant) {
+            Ok(()) => replicate_once(args, (&folder, Labelling::Tenant(&tenant)), to, clock, out).await,
+            Err(why) => Err(why.to_string().into()),
+        };
+        if let Err(why) = result {
+            eprintln!("koios: tenant {tenant}: {why}");
+            failed += 1;
+        }
+    }
+    match (tenants, failed) {
+        (0, _) => {
+            Err("the bucket has no folder with blocks. Check `prefix`, or leave out --tenant-folders".into())
+        }
+        (_, 0) => Ok(()),
+        _ => Err(format!("the copy is incomplete for {}", counted(failed, "tenant")).into()),
+    }
+}
+
+async fn replicate_once(
+    args: &ReplicateArgs,
+    (from, labelling): (&Bucket, Labelling<'_>),
     to: &Bucket,
     clock: &dyn Clock,
     out: &mut dyn Write,
@@ -144,7 +200,7 @@ async fn replicate_once(
     let mut skipped = damaged.keys().filter(|_| args.id.is_empty()).count();
     for id in chosen.iter().map(|block| block.meta.ulid) {
         let source = BlockSource::Bucket { bucket: from, id, scratch: scratch.path(), rate: None };
-        match upload_new(id, source, Labelling::Keep, to, out).await {
+        match upload_new(id, source, labelling, to, out).await {
             Err(why) if is_bucket_there(from).await && is_bucket_there(to).await => {
                 eprintln!("koios: skipped {why}");
                 skipped += 1;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use koios_block::{Block, Interval};
 use koios_compact::{MergeOptions, merge_blocks};
-use koios_model::{BlockId, Clock, SystemClock};
+use koios_model::{BlockId, SystemClock};
 use koios_objstore::Bucket;
 use koios_store::block_import::{BlockSource, Check, ImportTarget, Labelling, import_block};
 
