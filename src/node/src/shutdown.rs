@@ -104,7 +104,9 @@ impl DrainContext {
     }
 
     async fn stop_scraping(&self) -> StepResult {
-        self.discovery.ask(StopAllJobs, STEP_TIMEOUT).await?;
+        let ending_series = self.discovery.ask(StopAllJobs, STEP_TIMEOUT).await?;
+        // Without its staleness markers, a series would count beside its successor.
+        let _ = tokio::time::timeout(STEP_TIMEOUT / 2, ending_series.closed()).await;
         self.router.close();
         Ok(())
     }

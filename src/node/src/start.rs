@@ -233,7 +233,7 @@ impl RunningNode {
         koios_http::debug::register(&state);
         components.register_doctor(settings);
         let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
-        self.start_grpc(grpc, caught_up, writes.replica_writer, &state)?;
+        self.start_grpc(grpc, caught_up, writes.replica_writer, &state, &api.registry)?;
         Ok(NodeServers { http, api })
     }
 
@@ -287,6 +287,7 @@ impl RunningNode {
         caught_up: tokio::sync::watch::Receiver<bool>,
         replica_writer: Option<Arc<dyn koios_peer_calls::ReplicaWriter>>,
         state: &ApiState,
+        registry: &Registry,
     ) -> Result<(), String> {
         let (components, settings) = (&self.components, &self.settings);
         let addressee = Addressee { node: self.me.name.clone(), generation: self.me.generation.value };
@@ -327,6 +328,7 @@ impl RunningNode {
             writes: koios_http::router_writes::RouterWrites::new(state),
             shares: state.shares.clone(),
             otlp: koios_otlp::MetricsService(state.otlp.clone()),
+            metrics: koios_store::storeapi::call_metrics::CallMetrics::new(registry),
         };
         let security = components.cluster.security.clone();
         servers::grpc::start(

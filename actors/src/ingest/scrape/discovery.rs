@@ -231,7 +231,9 @@ impl Discovery {
         self.jobs.retain(|name, job| {
             let is_over = job.has_left() && target_registry.is_idle(name);
             if is_over {
-                let _ = job.mailbox.send(StopPool { mark_stale: true });
+                let _ = job
+                    .mailbox
+                    .send(StopPool { mark_stale: true, _pending: self.setup.pool.ending_series.subscribe() });
                 job.supervisor.stop();
                 target_registry.metrics.jobs.lock().remove(name);
                 target_registry.metrics.remove_discovered(SCRAPE, name);
@@ -273,17 +275,22 @@ impl Handler<BoundedMessage<ApplyConfig>> for Discovery {
 }
 
 /// Stops all scraping on this node; other nodes take over the targets.
+///
+/// Returns `PoolSetup::ending_series`.
 #[derive(Message)]
-#[rtype(result = "()")]
+#[rtype(result = "Arc<watch::Sender<()>>")]
 pub struct StopAllJobs;
 
 impl Handler<BoundedMessage<StopAllJobs>> for Discovery {
-    type Result = ();
+    type Result = Arc<watch::Sender<()>>;
 
-    fn handle(&mut self, _: BoundedMessage<StopAllJobs>, _: &mut Context<Self>) {
+    fn handle(&mut self, _: BoundedMessage<StopAllJobs>, _: &mut Context<Self>) -> Self::Result {
         self.stopped = true;
         for job in self.jobs.values() {
-            let _ = job.mailbox.send(StopPool { mark_stale: false });
+            let _ = job
+                .mailbox
+                .send(StopPool { mark_stale: false, _pending: self.setup.pool.ending_series.subscribe() });
         }
+        self.setup.pool.ending_series.clone()
     }
 }

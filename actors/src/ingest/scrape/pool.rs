@@ -18,7 +18,6 @@ use std::time::Duration;
 use actix::{Actor, AsyncContext, Context, Handler, Message};
 use koios_cluster::view::known_targets::KnownTargets;
 use koios_config::ScrapeConfig;
-use koios_heads::ShardWriter;
 use koios_model::ReplicaSlot;
 use koios_placement::ScrapeHandover;
 use koios_placement::scrape_balancer::{HeldSlot, SlotAssignments};
@@ -145,7 +144,12 @@ impl ScrapePool {
 
     fn begins_ms(&self) -> i64 {
         let latest_ms = self.setup.clock.now_ms().saturating_add(BEGINNING_MS_MAX);
-        Some(self.changes.begins_ms).filter(|ms| *ms <= latest_ms).unwrap_or_default()
+        match self.changes.begins_ms {
+            // Not known yet.
+            i64::MAX => i64::MAX,
+            begins_ms if begins_ms > latest_ms => 0,
+            begins_ms => begins_ms,
+        }
     }
 
     /// Starts all scrapers anew if the clock was set back. They would wait for the time of their last scrape.
@@ -324,11 +328,7 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
 
     fn handle(&mut self, m: BoundedMessage<SetJobTargets>, _: &mut Context<Self>) {
         let SetJobTargets { config, set, changes } = m.body;
-        let config = if self.setup.router.stores_start_timestamps() {
-            Arc::new(config.with_start_timestamps())
-        } else {
-            config
-        };
+        let config = self.setup.with_features(config);
         let runtime = match &self.job {
             Some((old, runtime, _)) if **old == *config && runtime.refused == set.limit_error => {
                 runtime.clone()
@@ -363,6 +363,8 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
 pub struct StopPool {
     /// Write stale markers, because the job was removed from the configuration.
     pub mark_stale: bool,
+    /// Of `PoolSetup::ending_series`, until the scrapers have their own.
+    pub _pending: tokio::sync::watch::Receiver<()>,
 }
 
 impl Handler<BoundedMessage<StopPool>> for ScrapePool {

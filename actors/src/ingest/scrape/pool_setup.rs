@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use actix::ArbiterHandle;
 use koios_cluster::ClusterView;
+use koios_config::ScrapeConfig;
+use koios_heads::ShardWriter;
 use koios_model::Clock;
 use koios_scrape::fetcher::DirectFetch;
 use koios_targets::first_scrapes::FirstScrapes;
@@ -22,6 +24,10 @@ pub struct PoolSetup {
     pub views: watch::Receiver<Arc<ClusterView>>,
     /// Number of nodes that store each target.
     pub replicas: u8,
+    /// The feature `extra-scrape-metrics`.
+    pub extra_scrape_metrics: bool,
+    /// The feature `type-and-unit-labels`.
+    pub type_and_unit_labels: bool,
     /// Knows the settings of the shards, and why they refuse series.
     pub router: ShardRouter,
     /// Passes scrapes between nodes.
@@ -36,6 +42,8 @@ pub struct PoolSetup {
     pub direct: DirectFetch,
     /// Runtime for the fetches that would hold up other scrapers.
     pub net: Handle,
+    /// Has a receiver for as long as staleness markers are still to be written, so that a stopping node can wait for them.
+    pub ending_series: Arc<watch::Sender<()>>,
     /// Lists the scrapers.
     pub tasks: koios_runtime::Tasks,
     /// Arbiters (threads) that run the scrapers.
@@ -55,6 +63,22 @@ pub struct PoolSetup {
 }
 
 impl PoolSetup {
+    /// A job with the features of this node.
+    pub(super) fn with_features(&self, job: Arc<ScrapeConfig>) -> Arc<ScrapeConfig> {
+        if !self.router.stores_start_timestamps() && !self.extra_scrape_metrics && !self.type_and_unit_labels
+        {
+            return job;
+        }
+        let mut job = if self.router.stores_start_timestamps() {
+            job.with_start_timestamps()
+        } else {
+            Arc::unwrap_or_clone(job)
+        };
+        job.extra_scrape_metrics |= self.extra_scrape_metrics;
+        job.type_and_unit_labels = self.type_and_unit_labels;
+        Arc::new(job)
+    }
+
     /// `direct` on the network runtime, where the connections to peers must be opened.
     pub(super) fn direct_on_net(&self) -> DirectFetch {
         let (direct, net) = (self.direct.clone(), self.net.clone());

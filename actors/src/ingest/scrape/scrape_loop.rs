@@ -30,6 +30,7 @@ pub(super) struct ScrapeLoop {
     known_stored: i64,
     stored_ns: u64,
     mailbox: Mailbox<Scraper>,
+    pool: Arc<PoolSetup>,
     _supervisor: Supervisor,
 }
 
@@ -64,6 +65,7 @@ impl ScrapeLoop {
             known_stored: i64::MIN,
             stored_ns: pool.clock.mono_ns(),
             mailbox,
+            pool: pool.clone(),
             _supervisor: supervisor,
         }
     }
@@ -106,7 +108,7 @@ impl ScrapeLoop {
     /// Stops the scraper with stale markers.
     pub fn end_series(self, end: Option<TargetEnd>) {
         self.shared.stop();
-        if self.mailbox.send(EndSeries(end)).is_err() {
+        if self.mailbox.send(EndSeries(end, self.pool.ending_series.subscribe())).is_err() {
             tracing::debug!(url = %self.target.url, "scraper had already stopped");
         }
     }

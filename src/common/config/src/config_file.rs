@@ -66,6 +66,8 @@ pub struct Config {
     /// The keys of the section `koios` as they are written, without secrets.
     pub(crate) koios_keys: BTreeMap<String, String>,
     renamed_keys: Vec<String>,
+    /// One message for each retention that is written without a value, as a template leaves it that lacks a variable.
+    pub empty_retentions: Vec<String>,
 }
 
 impl Default for Config {
@@ -161,6 +163,7 @@ fn read_file(ctx: Ctx<'_>, env: &dyn Fn(&str) -> Option<String>) -> Result<Confi
     config.file = (!ctx.file.is_empty()).then(|| PathBuf::from(&*ctx.file));
     let marks = ctx.finish()?;
     config.renamed_keys = renamed_keys;
+    config.empty_retentions = crate::storage::empty_retentions(&root, "");
     if config.file.is_some() {
         config.own_settings =
             CLUSTER_SETTINGS.iter().filter(|s| s.is_in(&root, &config)).map(|s| s.name).collect();
@@ -195,6 +198,7 @@ fn read(s: &mut Section<'_>, env: &dyn Fn(&str) -> Option<String>) -> Config {
         cluster_part: Arc::default(),
         koios_keys: BTreeMap::new(),
         renamed_keys: Vec::new(),
+        empty_retentions: Vec::new(),
     }
 }
 

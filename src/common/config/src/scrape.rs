@@ -50,6 +50,8 @@ pub struct ScrapeConfig {
     pub scrape_protocols: Vec<ScrapeProtocol>,
     /// Whether start timestamps are read. Not a key: see `with_start_timestamps`.
     pub start_timestamps: bool,
+    /// Whether series get the labels `__type__` and `__unit__`. Not a key: a feature of the node sets it.
+    pub type_and_unit_labels: bool,
     /// Format to assume if the `Content-Type` of the response is missing or unknown.
     pub fallback_scrape_protocol: Option<ScrapeProtocol>,
     /// URL path.
@@ -115,6 +117,7 @@ impl ScrapeConfig {
             scrape_timeout_ms: global.scrape_timeout_ms,
             scrape_protocols: global.scrape_protocols.clone(),
             start_timestamps: false,
+            type_and_unit_labels: false,
             fallback_scrape_protocol: None,
             metrics_path: "/metrics".into(),
             scheme: Scheme::Http,

@@ -1,6 +1,7 @@
 //! The `storage:` section of Prometheus: out-of-order window, retention, exemplars.
 
 use crate::reader::section_reader::Section;
+use crate::reader::yaml::{YamlKind, YamlNode};
 
 /// `storage.tsdb`. Times are milliseconds.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,4 +60,30 @@ fn tsdb(s: &mut Section<'_>) -> TsdbConfig {
         out.retention_percentage = r.float_in("percentage", 0.0..=100.0);
     });
     out
+}
+
+/// Messages for the retentions without a value below `node`, which is at `path`.
+pub(crate) fn empty_retentions(node: &YamlNode, path: &str) -> Vec<String> {
+    let is_retention = path.rsplit('.').next().is_some_and(|key| key.starts_with("retention"))
+        || path.ends_with("retention.time");
+    match &node.kind {
+        YamlKind::Map(entries) => {
+            let entries =
+                entries.iter().filter(|e| !path.is_empty() || ["koios", "storage"].contains(&e.key.as_str()));
+            entries
+                .flat_map(|e| empty_retentions(&e.value, format!("{path}.{}", e.key).trim_start_matches('.')))
+                .collect()
+        }
+        YamlKind::Seq(items) => items
+            .iter()
+            .enumerate()
+            .flat_map(|(i, item)| empty_retentions(item, &format!("{path}[{i}]")))
+            .collect(),
+        _ if is_retention && node.is_empty() => {
+            vec![format!(
+                "`{path}` has no value, so it counts as not set, and an entry for series keeps them for ever. Write one, or remove the key"
+            )]
+        }
+        _ => Vec::new(),
+    }
 }

@@ -224,9 +224,12 @@ impl IngestComponents {
             pool: PoolSetup {
                 writer,
                 exchange,
+                ending_series: Arc::default(),
                 tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
+                extra_scrape_metrics: settings.features.extra_scrape_metrics,
+                type_and_unit_labels: settings.features.engine.type_and_unit_labels,
                 router: self.router.clone(),
                 memory: self.runtime.memory.clone(),
                 clock: self.runtime.clock.clone(),
@@ -306,10 +309,10 @@ fn shard_dir(settings: &Settings, number: usize) -> std::path::PathBuf {
 
 /// A storage directory keeps the number with which it began, because that decides in which shard a series lives.
 fn shard_count(settings: &Settings) -> usize {
-    match (0..).take_while(|number| shard_dir(settings, *number).exists()).count() {
-        0 => ShardCount::for_processors(super::cores()).0,
-        count => count,
-    }
+    let entries = settings.args.storage_path.join("head").read_dir().into_iter().flatten().flatten();
+    let numbers =
+        entries.filter_map(|entry| entry.file_name().to_str()?.strip_prefix("shard-")?.parse::<u16>().ok());
+    numbers.max().map_or_else(|| ShardCount::for_processors(super::cores()).0, |last| usize::from(last) + 1)
 }
 
 /// Options of shard `number`, with a limit on series of its own.

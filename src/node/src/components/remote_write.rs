@@ -12,7 +12,7 @@ use koios_distributor::ha_tracker::holders::ClusterHolders;
 use koios_distributor::partition_guard::PartitionGuard;
 use koios_distributor::stored_series::ClusterSeries;
 use koios_distributor::tenant_series::SeriesLimitedPush;
-use koios_distributor::write_relabel::with_relabelling;
+use koios_distributor::write_relabel::Relabelling;
 use koios_distributor::{Distributor, DistributorSetup, LocalReplicaWriter};
 use koios_heads::{LocalPush, write_limits};
 use koios_http::Readiness;
@@ -107,14 +107,17 @@ fn start_elections(wiring: Wiring<'_>, backend: Arc<dyn WriteBackend>) -> Arc<Ha
     elections.start(&runtime.tasks, &cluster.calls, queries.problems.clone(), registry)
 }
 
+fn relabelling(Wiring { settings, .. }: Wiring<'_>) -> Relabelling {
+    Relabelling { rules: settings.write_relabel.iter().cloned().collect(), tenancy: settings.tenancy.clone() }
+}
+
 fn open_receiver(
     wiring: Wiring<'_>,
     writer: Arc<dyn WriteBackend>,
     cache: Arc<SeriesCache>,
 ) -> Arc<Receiver> {
     let Wiring { settings, components, .. } = wiring;
-    let (writer, limits) =
-        (with_relabelling(writer, &settings.write_relabel), write_limits(&settings.config.koios.receive));
+    let (writer, limits) = (relabelling(wiring).before(writer), write_limits(&settings.config.koios.receive));
     let receiver =
         Receiver::new(writer, limits, settings.push_messages.clone(), components.runtime.memory.clone())
             .with_account(components.runtime.accounts.open("remote_write", ""));
@@ -155,8 +158,7 @@ fn with_series_limits(wiring: Wiring<'_>, shards: LocalPush) -> Arc<dyn WriteBac
 fn start_otlp(wiring: Wiring<'_>, writes: Arc<Receiver>) -> Option<Arc<OtlpReceiver>> {
     let Wiring { settings, components, gossip, peers, querier, registry, .. } = wiring;
     let clock = components.runtime.clock.clone();
-    let storage =
-        Arc::new(ClusterSeries { querier: querier.clone(), relabel: settings.write_relabel.to_vec() });
+    let storage = Arc::new(ClusterSeries { querier: querier.clone(), relabel: relabelling(wiring) });
     let calls = &components.cluster.calls;
     let totals = DeltaTotals::start(calls, peers.clone(), gossip.subscribe(), storage, clock.clone());
     let (features, readiness) = (&settings.features, components.runtime.readiness.clone());

@@ -18,6 +18,7 @@ enum FeatureEffect {
     AutoReload,
     ConcurrentRules,
     DelayedNameRemoval,
+    ExtraScrapeMetrics,
     StartTimestamps,
     TypeAndUnitLabels,
     StartStorage,
@@ -40,7 +41,7 @@ const FLAGS: [(&str, FeatureEffect); 32] = [
     ("created-timestamp-zero-ingestion", FeatureEffect::StartZeros),
     ("delayed-compaction", Missing),
     ("exemplar-storage", Always),
-    ("extra-scrape-metrics", Missing),
+    ("extra-scrape-metrics", FeatureEffect::ExtraScrapeMetrics),
     ("fast-startup", Missing),
     ("histograms-st-encoding", FeatureEffect::HistogramStartEncoding),
     ("memory-snapshot-on-shutdown", Missing),
@@ -76,6 +77,8 @@ pub struct Features {
     pub engine: EngineOptions,
     /// Independent rules of a group are evaluated at the same time.
     pub concurrent_rules: bool,
+    /// All jobs have `extra_scrape_metrics`.
+    pub extra_scrape_metrics: bool,
     /// What happens to OTLP metrics with delta temporality.
     pub otlp_deltas: DeltaMode,
     /// What the head writes.
@@ -116,12 +119,8 @@ impl Features {
                 FeatureEffect::OtlpDeltas(_) => {
                     return Err("--enable-feature: give only one of otlp-deltatocumulative and otlp-native-delta-ingestion".into());
                 }
-                FeatureEffect::TypeAndUnitLabels => {
-                    out.engine.type_and_unit_labels = true;
-                    out.notes.push(format!(
-                        "--enable-feature={name}: queries treat __type__ and __unit__ as metadata; scraping does not add them yet"
-                    ));
-                }
+                FeatureEffect::TypeAndUnitLabels => out.engine.type_and_unit_labels = true,
+                FeatureEffect::ExtraScrapeMetrics => out.extra_scrape_metrics = true,
                 FeatureEffect::Missing => {
                     out.notes
                         .push(format!("--enable-feature={name} has no effect: Koios does not implement it"));

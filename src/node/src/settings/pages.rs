@@ -54,6 +54,7 @@ pub fn state(settings: &Settings, components: &NodeComponents, http: SocketAddr)
             "native_delta_ingestion",
             settings.features.otlp_deltas == koios_otlp::DeltaMode::Native,
         ),
+        ("scrape", "type_and_unit_labels", engine.type_and_unit_labels),
         ("scrape", "start_timestamp_zero_ingestion", encodings.start_zeros),
         ("tsdb", "st_storage", encodings.start_timestamps),
         ("tsdb", "histograms_st_encoding", encodings.histograms_st),

@@ -208,10 +208,11 @@ impl Handler<BoundedMessage<Reconfigure>> for Scraper {
     }
 }
 
-/// Has a scraper that was stopped write stale markers, because its target is gone or has a successor.
-#[derive(Clone, Copy, Message)]
+/// Has a scraper that was stopped write stale markers, because its target is gone or has a successor. The receiver is
+/// that of `PoolSetup::ending_series`.
+#[derive(Message)]
 #[rtype(result = "()")]
-pub struct EndSeries(pub Option<TargetEnd>);
+pub struct EndSeries(pub Option<TargetEnd>, pub tokio::sync::watch::Receiver<()>);
 
 impl Handler<BoundedMessage<EndSeries>> for Scraper {
     type Result = ();

@@ -125,12 +125,13 @@ impl Scraper {
 
     /// Writes the staleness markers of a removed target.
     pub(super) fn write_end(&mut self, ctx: &mut Context<Self>) {
-        let Some(EndSeries(end)) = self.end else { return };
+        let Some(EndSeries(end, pending)) = self.end.take_if(|_| self.writer.is_some()) else { return };
         let Some(writer) = self.writer.take() else { return };
         let target = &self.target;
         let next = || next_due(target.key, target.interval_ms, self.last_due);
         let work = writer.end(end.map_or_else(next, |end| end.time(self.last_due)));
-        ctx.spawn(work.into_actor(self).map(|ended, _, _| {
+        ctx.spawn(work.into_actor(self).map(move |ended, _, _| {
+            drop(pending);
             let ended = ended.map_err(|e| e.to_string()).and_then(|(_, e)| e.map_err(|e| e.to_string()));
             if let Err(err) = ended {
                 tracing::warn!(err, "could not write stale markers for a removed target");

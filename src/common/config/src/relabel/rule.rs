@@ -58,7 +58,7 @@ impl RelabelAction {
 }
 
 /// An entry of a list such as `relabel_configs`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelabelRule {
     /// Labels whose values are joined.
     pub source_labels: Vec<String>,

@@ -11,6 +11,21 @@ use crate::parse::{ExposedLabels, Kind, labels_of_series};
 /// Prefix for an exposed label whose name a target label uses.
 const EXPORTED: &str = "exported_";
 
+/// The last `UNIT` line of a page.
+#[derive(Default)]
+pub(super) struct FamilyUnit {
+    pub family: String,
+    pub unit: String,
+}
+
+impl FamilyUnit {
+    fn applies_to(&self, metric: &str) -> bool {
+        const SUFFIXES: [&str; 8] =
+            ["", "_total", "_created", "_bucket", "_sum", "_count", "_gsum", "_gcount"];
+        metric.strip_prefix(&self.family).is_some_and(|rest| SUFFIXES.contains(&rest))
+    }
+}
+
 /// Makes the labels of the series of one target. The same series always gets the same labels.
 #[derive(Debug)]
 pub(super) struct Labeller {
@@ -20,9 +35,20 @@ pub(super) struct Labeller {
 
 impl Labeller {
     /// Final labels of a raw series; `None` when relabelling drops it. An error fails the scrape.
-    pub fn labels(&self, series: &[u8], kind: Kind) -> Result<Option<Labels>, ScrapeFailure> {
+    pub fn labels(
+        &self,
+        series: &[u8],
+        kind: Kind,
+        unit: &FamilyUnit,
+    ) -> Result<Option<Labels>, ScrapeFailure> {
         let settings = &self.settings;
         let mut exposed = labels_of_series(series, kind)?;
+        if settings.type_and_unit_labels && kind != Kind::Unknown {
+            exposed.replace("__type__".into(), kind.as_str().into());
+        }
+        if !unit.unit.is_empty() && unit.applies_to(exposed.get(koios_model::METRIC_NAME)) {
+            exposed.replace("__unit__".into(), unit.unit.as_str().into());
+        }
         add_target(&mut exposed, &self.target, settings.honor_labels);
         let mut labels = exposed.build();
         if !settings.metric_relabel.is_empty() {

@@ -34,7 +34,7 @@ use koios_model::metadata::REPORT_SERIES;
 use koios_model::{Exemplar, Labels, LabelsBuilder, METRIC_NAME, cooperative, stale_nan};
 
 use exemplars::ScrapedExemplars;
-use labels::Labeller;
+use labels::{FamilyUnit, Labeller};
 pub use metadata::{FamilyTable, SharedFamilies};
 use new_series::NewSeries;
 use page_families::{MetadataHash, PageFamilies};
@@ -61,6 +61,7 @@ pub struct IngestSettings {
     limits: ScrapeLimits,
     name_scheme: NameScheme,
     extra_scrape_metrics: bool,
+    type_and_unit_labels: bool,
     /// For `scrape_timeout_seconds`.
     timeout_ms: i64,
     histograms: ParseOptions,
@@ -89,6 +90,7 @@ impl IngestSettings {
             limits: job.limits,
             name_scheme: job.name_scheme,
             extra_scrape_metrics: job.extra_scrape_metrics,
+            type_and_unit_labels: job.type_and_unit_labels,
             timeout_ms: job.scrape_timeout_ms,
             histograms: ParseOptions {
                 native: job.scrape_native_histograms,
@@ -240,7 +242,14 @@ impl ScrapeLoopState {
             Ok(body) => {
                 report.body_size = i64::try_from(body.bytes.len()).unwrap_or(i64::MAX);
                 let (options, metadata) = (self.settings().histograms, &mut MetadataHash::default());
-                let mut reader = BodyReader { state: self, scheduled_ms, out, report: &mut report, metadata };
+                let mut reader = BodyReader {
+                    state: self,
+                    scheduled_ms,
+                    out,
+                    report: &mut report,
+                    metadata,
+                    unit: FamilyUnit::default(),
+                };
                 if let Err(e) = parse::parse(body.format, body.bytes, options, &mut reader) {
                     report.error.get_or_insert(e.to_string());
                 }
@@ -366,6 +375,7 @@ struct BodyReader<'a> {
     out: &'a mut Vec<ScrapedSample>,
     report: &'a mut ScrapeReport,
     metadata: &'a mut MetadataHash,
+    unit: FamilyUnit,
 }
 
 impl SampleSink for BodyReader<'_> {
@@ -376,6 +386,11 @@ impl SampleSink for BodyReader<'_> {
 
     fn metadata(&mut self, metadata: MetadataLine<'_>) {
         self.metadata.add(metadata, self.report.scraped);
+        if let MetadataLine::Unit(family, unit) = metadata
+            && self.state.settings().type_and_unit_labels
+        {
+            self.unit = FamilyUnit { family: family.to_owned(), unit: unit.to_owned() };
+        }
     }
 
     #[inline]
@@ -430,7 +445,7 @@ impl BodyReader<'_> {
     /// Adds the row of a sample to the cache, unless the scrape has failed.
     #[cold]
     fn create(&mut self, sample: &ParsedSample<'_>) -> Option<()> {
-        match self.state.cache.labeller().labels(sample.series, sample.kind) {
+        match self.state.cache.labeller().labels(sample.series, sample.kind, &self.unit) {
             Ok(Some(labels)) if self.report.error.is_none() && !self.state.new_series.offer(&labels) => {
                 self.report.post_relabel += 1;
             }

@@ -9,7 +9,7 @@ use std::hash::BuildHasher;
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use koios_model::{Labels, cooperative};
 
-use super::labels::Labeller;
+use super::labels::{FamilyUnit, Labeller};
 use super::rows::Rows;
 use super::slab::{NONE, Slab};
 use crate::parse::ParsedSample;
@@ -133,7 +133,8 @@ impl ScrapeCache {
     /// Drops the labels of a slot that no longer needs them.
     fn release_labels(&mut self, index: u32) {
         let slot = &self.slots[index];
-        if slot.has_reference && slot.row != NONE {
+        // A row lacks the unit, so labels that may have one cannot be made again.
+        if slot.has_reference && slot.row != NONE && !self.labeller.settings.type_and_unit_labels {
             self.held.remove(&index);
             self.trim_held();
         }
@@ -202,7 +203,11 @@ impl ScrapeCache {
         // A caller may do this for every series of a large target.
         cooperative::yield_now();
         let (raw, kind) = self.rows.text(self.slots[series.0].row);
-        self.labeller.labels(&raw, kind).ok().flatten().expect("BUG: a cached row no longer has labels")
+        self.labeller
+            .labels(&raw, kind, &FamilyUnit::default())
+            .ok()
+            .flatten()
+            .expect("BUG: a cached row no longer has labels")
     }
 
     #[inline]

@@ -366,3 +366,17 @@ fn of_a_refused_metric_few_new_series_are_offered_again() {
     assert_eq!((lines.len(), lines[1010].as_str(), report.stale, s.cached()), (1011, "b 2 @2000", 0, 1011));
     assert_eq!(scrape(&mut s, 3000, &ids).0.len(), 4011, "all were taken this time, and `b` ends");
 }
+
+#[test]
+fn type_and_unit_become_labels_with_the_feature() {
+    let job = ScrapeConfig { type_and_unit_labels: true, ..crate::target::tests::job("") };
+    let mut s = ScrapeLoopState::new(Labels::empty(), IngestSettings::from_job(&job));
+    let page = "# TYPE a_bytes counter\n# UNIT a_bytes bytes\na_bytes_total 1\n# TYPE a_bytes_free gauge\na_bytes_free 2\n# EOF\n";
+    let (out, _) = ingest(&mut s, 1, page);
+    s.set_reference(out[0].series, Some(1));
+    let want = [
+        "a_bytes_total{__type__=\"counter\", __unit__=\"bytes\"} 1 @2",
+        "a_bytes_free{__type__=\"gauge\"} 2 @2",
+    ];
+    assert_eq!(scrape(&mut s, 2, page).0, want);
+}
