@@ -36,6 +36,7 @@ impl MetricSources {
     /// Registers the metrics of the process and of all sources.
     pub fn register(self, registry: &Registry) {
         process_collector(registry);
+        registry.collector(koios_objstore::export_operations);
         registry.collector(move |e| self.export(e));
     }
 

@@ -23,6 +23,7 @@ use koios_query::thanos::thanos_query::QueryService;
 use koios_runtime::next_tick;
 use koios_store::storeapi::ApiSources;
 use koios_store::storeapi::api_resources::ApiResourceService;
+use koios_store::storeapi::call_metrics::{CallMetrics, CountedService};
 use koios_store::storeapi::info::{DescribeSite, InfoService};
 use koios_store::storeapi::server::StoreService;
 use koios_store::storeapi::snappy::SnappyService;
@@ -78,6 +79,8 @@ pub struct GrpcServices {
     pub shares: Arc<koios_http::tenants::RequestShares>,
     /// Takes OpenTelemetry metrics.
     pub otlp: koios_otlp::MetricsService,
+    /// Counts the calls to the APIs of Thanos.
+    pub metrics: CallMetrics,
 }
 
 /// Serves until the runtime ends.
@@ -108,8 +111,9 @@ pub fn start(
     let reflection = described().build_v1().map_err(wrong)?;
     let reflection_alpha = described().build_v1alpha().map_err(wrong)?;
     let resources = ApiResourceService::new(services.sources.clone());
-    let shares = services.shares;
+    let (shares, metrics) = (services.shares, services.metrics);
     let server = with_limits(Server::builder())
+        .layer(tower::layer::layer_fn(move |inner| CountedService(inner, metrics.clone())))
         .layer(tower::layer::layer_fn(move |inner| AuthorizedService {
             security: security.clone(),
             shares: shares.clone(),

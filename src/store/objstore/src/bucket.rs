@@ -142,13 +142,18 @@ impl Bucket {
 
     /// Ids of everything that looks like a block, complete or not, ascending.
     pub async fn list_blocks(&self) -> Result<Vec<BlockId>, ObjstoreError> {
+        let mut ids: Vec<BlockId> =
+            self.list_folders().await?.iter().filter_map(|name| name.parse().ok()).collect();
+        ids.sort();
+        Ok(ids)
+    }
+
+    /// Names of the folders at the top of the bucket.
+    pub async fn list_folders(&self) -> Result<Vec<String>, ObjstoreError> {
         let root = Path::default();
         let list = self.store()?.list_with_delimiter(None).await;
         let list = list.map_err(|e| ObjstoreError::store("list", &root, e))?;
-        let mut ids: Vec<BlockId> =
-            list.common_prefixes.iter().filter_map(|p| p.filename()?.parse().ok()).collect();
-        ids.sort();
-        Ok(ids)
+        Ok(list.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
 
     /// Finds the given top-level files of all blocks. Returns them by block, each with its size in bytes and the time

@@ -132,7 +132,7 @@ async fn prefixed_store(
     if !config.prefix.is_empty() {
         store = Arc::new(PrefixStore::new(store, Path::from(config.prefix.as_str())));
     }
-    Ok(store)
+    Ok(Arc::new(crate::measured_store::MeasuredStore::new(store)))
 }
 
 fn identity_path() -> String {
@@ -153,11 +153,11 @@ impl Bucket {
         Self::new(local_root, BucketState::new(Some(config), known_id))
     }
 
-    /// Opens the store for `test_operations`, without reading or creating an identity. Failed requests are repeated only twice.
+    /// Opens the store for `test_operations` or for reading, without reading or creating an identity. Failed requests are repeated only twice.
     ///
     /// # Errors
     /// What is wrong with the settings or the directory.
-    pub async fn open_for_test(mut config: BucketConfig) -> Result<Self, ObjstoreError> {
+    pub async fn open_without_identity(mut config: BucketConfig) -> Result<Self, ObjstoreError> {
         match &mut config.provider {
             Provider::Filesystem(_) => {}
             Provider::S3(c) => c.http.retries_max = 2,

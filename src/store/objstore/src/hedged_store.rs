@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use futures::StreamExt;
 use futures::future::{Either, select};
 use futures::stream::{self, BoxStream};
-use koios_model::{Clock, SystemClock};
+use koios_model::{BlockId, Clock, SystemClock};
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
@@ -228,7 +228,10 @@ impl ObjectStore for HedgedStore {
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let (reads, prefix) = (self.clone(), prefix.cloned());
         let all = async move {
-            let pace = reads.listing_pace();
+            // The few files of a block are listed as quickly as one is read, and queries wait for that.
+            let is_block =
+                prefix.as_ref().and_then(Path::filename).is_some_and(|name| name.parse::<BlockId>().is_ok());
+            let pace = if is_block { ReadPace { early: None, ..reads.pace() } } else { reads.listing_pace() };
             let send = |number, _| begin_list(reads.store(number).list(prefix.as_ref()));
             let (first, rest) = match reads.while_answering(reads.read(pace, send)).await {
                 Ok(begun) => begun,

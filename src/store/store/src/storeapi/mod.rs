@@ -12,6 +12,7 @@
 
 pub mod api_resources;
 mod api_resources_pb;
+pub mod call_metrics;
 pub mod client;
 pub mod client_admission;
 pub mod info;

@@ -199,7 +199,9 @@ mod tests {
         assert_eq!(frame.encode_to_vec(), set.encode_to_vec());
         frame.labels.reverse();
         assert_eq!(frame_labels(&frame), Ok(labels));
-        for damaged in [&b"\x0a\x01a\x12\x01\xff"[..], b"\x0a\x05a", b"\x08\x01"] {
+        frame.labels[0] = b"\x0a\x01c\x12\x01\xff"[..].into();
+        assert_eq!(frame_labels(&frame).unwrap().get("c"), Some(r"\xff"));
+        for damaged in [&b"\x0a\x05a"[..], b"\x08\x01"] {
             frame.labels[0] = damaged.into();
             assert!(frame_labels(&frame).is_err());
         }
