@@ -25,8 +25,9 @@ const RULES: [&str; 3] =
 
 struct World {
     seed: u64,
-    lab: Lab,
+    /// They end before their directory in `lab` goes.
     nodes: Vec<Node>,
+    lab: Lab,
     /// For each node, the sites that it names.
     names: Vec<Vec<usize>>,
     has_errors: [bool; SITES],
@@ -127,7 +128,9 @@ impl World {
             }
         })
         .await;
-        for query in ["sum(weight)", "sum(weight{site=~'0|1|2'})", "sum(max by (site) (weight))"] {
+        // A cluster without endpoints does not show its external labels.
+        let by_site = (!self.names[id].is_empty()).then_some("sum(weight{site=~'0|1|2'})");
+        for query in ["sum(weight)", "sum(max by (site) (weight))"].into_iter().chain(by_site) {
             match self.nodes[id].api().number(query, now()).await {
                 Ok(sum) => assert_eq!(sum, self.weight(id), "{what}: {query}"),
                 Err(why) => assert!(why.contains("incomplete result"), "{what}: {query}: {why}"),

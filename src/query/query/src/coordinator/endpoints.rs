@@ -190,11 +190,7 @@ impl Coordinator {
             via,
             ..SeriesRequest::default()
         };
-        let wanted = |address: &str| {
-            let value = |name: &str| if name == ADDRESS_LABEL { address } else { "" };
-            let all = |of: &Vec<Matcher>| of.iter().all(|m| m.matches(value(&m.name)));
-            select.outside.stores.is_empty() || select.outside.stores.iter().any(all)
-        };
+        let wanted = |address: &str| is_chosen(&select.outside.stores, address);
         for (_, endpoint) in
             endpoints.view().iter().filter(|(a, e)| wanted(a) && !e.is_among(&select.outside.via))
         {
@@ -204,13 +200,10 @@ impl Coordinator {
             let Some((request, home, partly)) = translate(endpoint, &request, hidden, select) else {
                 continue;
             };
-            let lost = select
-                .outside
-                .lost
-                .iter()
-                .find(|(cluster, _)| endpoint.site().is_some_and(|site| site.cluster == *cluster));
-            let (error, endpoint) =
-                (endpoint.error.clone().or(lost.map(|(_, why)| why.clone())), endpoint.clone());
+            let is_its = |cluster: &String| endpoint.site().is_some_and(|site| site.cluster == *cluster);
+            let lost = select.outside.lost.iter().find(|(cluster, _)| is_its(cluster));
+            let error = endpoint.error.clone().or(lost.map(|(_, why)| why.clone()));
+            let endpoint = endpoint.clone();
             if error.is_some() && !endpoint.must_report_missing() {
                 continue;
             }
@@ -243,6 +236,12 @@ impl Coordinator {
         found.requests.extend(remotes.filter_map(|e| remote_request(e, request.clone(), own, select)));
         found
     }
+}
+
+/// Whether `storeMatch[]` of a request, which may be empty, chooses an address.
+fn is_chosen(stores: &[Vec<Matcher>], address: &str) -> bool {
+    let value = |name: &str| if name == ADDRESS_LABEL { address } else { "" };
+    stores.is_empty() || stores.iter().any(|all| all.iter().all(|m| m.matches(value(&m.name))))
 }
 
 impl EndpointRequests {

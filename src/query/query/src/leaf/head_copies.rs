@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use koios_chunk::{SeriesCopy, Window};
-use koios_model::Matcher;
+use koios_model::{Labels, Matcher};
 use koios_promql::{QueryPlan, Select, parse};
 use koios_store::served_block::match_external_labels;
 use koios_store::{BlockRanges, CatalogueView, PrefetchDepth};
@@ -24,7 +24,7 @@ use crate::request::pushdown::PushdownRequest;
 use crate::samples::sample_reader::SampleReader;
 use crate::samples::site_share::no_series;
 use crate::stats::count;
-use crate::traits::{CancelFlag, FoundSeries, run_cancellable};
+use crate::traits::{CancelFlag, FoundSeries, HeadReader, run_cancellable};
 
 /// Memory for a copy that was found, without its samples, bytes.
 const FOUND_BYTES: u64 = 40;
@@ -79,6 +79,21 @@ fn own_blocks(
 /// The error for a request that this node does not take part in.
 pub(super) fn declined(why: impl ToString) -> StopReason {
     QueryError::Internal(why.to_string()).into()
+}
+
+/// Declines if an external label would replace another value in the head.
+fn check_external_labels(
+    head: &dyn HeadReader,
+    external: &Labels,
+    window: &Window,
+) -> Result<(), StopReason> {
+    for (name, value) in external {
+        let values = head.label_values(name, &[], window.mint, window.maxt).map_err(declined)?;
+        if values.to_vec().iter().any(|stored| stored != value) {
+            return Err(replaced_label(name));
+        }
+    }
+    Ok(())
 }
 
 /// Keys leave out external labels, so series that differ only in one would pass for copies.
@@ -216,12 +231,7 @@ impl LocalQuerier {
         Ok(Box::new(move |_| {
             let stored = match_external_labels(&reader.external, &reader.matchers)
                 .unwrap_or_else(|| vec![no_series()].into());
-            for (name, value) in &reader.external {
-                let values = head.label_values(name, &[], window.mint, window.maxt).map_err(declined)?;
-                if values.to_vec().iter().any(|stored| stored != value) {
-                    return Err(replaced_label(name));
-                }
-            }
+            check_external_labels(&*head, &reader.external, &window)?;
             let found = head
                 .find(&stored, &window, &reader.names_beside_key(Default::default()))
                 .map_err(declined)?;

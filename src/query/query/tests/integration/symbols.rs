@@ -208,7 +208,10 @@ async fn series_are_those_of_lists() {
         for round in 0..25 {
             let (select, case) = (random.select(), format!("seed {seed}, round {round}"));
             let (found, model) = (node.select(&select).await.unwrap(), node.model(&select));
-            assert!(found.gaps.is_empty(), "{case}");
+            // The external label makes series equal that differ in a stored label of its name.
+            let shows_all = select.label_mode == ExternalLabelMode::All;
+            let warns_of_that = |gap: &_| shows_all && format!("{gap:?}").contains(EXTERNAL.0);
+            assert!(found.gaps.iter().all(warns_of_that), "{case}: {:?}", found.gaps);
             assert_eq!(found.content, model.content(), "{case}");
             with_choice += usize::from(found.content.needs_choice);
             let right = bits(&model.samples(&select), &select);

@@ -45,6 +45,8 @@ pub struct Producer {
     pub writer: String,
     /// Through how many further endpoints the site reads them.
     pub hops: u8,
+    /// The identities of those that are Koios clusters. None of them can get the series from this site.
+    pub path: Vec<String>,
     /// Time of the oldest sample, milliseconds.
     pub mint: i64,
     /// Time of the newest sample, milliseconds; `i64::MAX` while samples still arrive.

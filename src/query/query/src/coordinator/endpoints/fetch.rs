@@ -49,7 +49,7 @@ impl EndpointRequest {
         let mut all = WithWarnings { found: Vec::new(), warnings: Vec::new() };
         let mut responses = stream::iter(calls).buffered(SETS_IN_FLIGHT);
         // A call may be repeated, with the same time limit.
-        let until = tokio::time::Instant::now() + timeout;
+        let until = tokio::time::sleep(timeout).deadline();
         let late = |_| tonic::Status::deadline_exceeded(format!("no answer within {timeout:.1?}"));
         while let Some(response) =
             tokio::time::timeout_at(until, responses.next()).await.map_err(late)?.transpose()?

@@ -31,13 +31,15 @@ impl Querier {
         );
         let is_visible = |tenant: Option<&str>| scope.as_ref().is_none_or(|scope| scope.contains(tenant));
         let mut all = BTreeMap::new();
-        let mut add = |labels: Labels, place: &str, writer: &str, hops: u8, (mint, maxt): (i64, i64)| {
-            let key = (labels.without(&[BLOCK_LABEL]), place.to_owned(), writer.to_owned());
-            let known = all.entry(key).or_insert((hops, mint, maxt));
-            if hops == known.0 {
-                *known = (hops, mint.min(known.1), maxt.max(known.2));
+        let mut add = |found: Producer| {
+            let found = Producer { labels: found.labels.without(&[BLOCK_LABEL]), ..found };
+            let key = (found.labels.clone(), found.place.clone(), found.writer.clone());
+            let known = all.entry(key).or_insert_with(|| found.clone());
+            if found.hops == known.hops {
+                (known.mint, known.maxt) = (found.mint.min(known.mint), found.maxt.max(known.maxt));
+            } else if found.hops < known.hops {
+                *known = found;
             }
-            *known = if hops < known.0 { (hops, mint, maxt) } else { *known };
         };
         // What a node publishes includes its blocks if it is alone on its bucket.
         let knows_blocks = catalogue.was_read() && catalogue.status().former_min_time().is_none();
@@ -52,59 +54,76 @@ impl Querier {
         if let Some(mint) =
             view.members.values().filter_map(|m| oldest(m)).min().or((!knows_blocks).then_some(0))
         {
-            add(own.labels(), &cluster, &cluster, 0, (if knows_blocks { mint } else { i64::MIN }, i64::MAX));
+            add(producer(
+                own.labels(),
+                &cluster,
+                &cluster,
+                0,
+                (if knows_blocks { mint } else { i64::MIN }, i64::MAX),
+            ));
         }
         for meta in catalogue.active_blocks() {
             let range = (meta.min_time, meta.max_time.saturating_sub(1));
             if own.contains(meta) {
-                add(own.labels(), &bucket, &cluster, 0, range);
+                add(producer(own.labels(), &bucket, &cluster, 0, range));
             } else if is_visible(tenant_of(meta)) {
-                add(own.external_labels(meta), &bucket, meta.cluster().unwrap_or_default(), 0, range);
+                add(producer(
+                    own.external_labels(meta),
+                    &bucket,
+                    meta.cluster().unwrap_or_default(),
+                    0,
+                    range,
+                ));
             }
         }
         for (node, range) in view.other_buckets() {
-            add(
+            add(producer(
                 Labels::empty(),
                 &format!("{cluster} {}", node.record.bucket),
                 "",
                 1,
                 (range.from, range.until),
-            );
+            ));
         }
         add_endpoints(&self.coordinator.endpoints, &cluster, is_visible, add);
-        let producer = |((labels, place, writer), (hops, mint, maxt))| Producer {
-            labels,
-            place,
-            writer,
-            hops,
-            mint,
-            maxt,
-        };
         let replicas = &self.limits().replica_labels;
         Some(SiteInfo {
             cluster,
             labels: own.labels(),
             replica_labels: replicas.names.iter().filter(|_| replicas.is_named).cloned().collect(),
             bucket,
-            producers: all.into_iter().map(producer).collect(),
+            producers: all.into_values().collect(),
             ..SiteInfo::default()
         })
     }
 }
 
-/// Calls `add` with the labels, place, writer, hops and times of the producers behind the endpoints of `cluster`.
+fn producer(labels: Labels, place: &str, writer: &str, hops: u8, (mint, maxt): (i64, i64)) -> Producer {
+    Producer {
+        labels,
+        place: place.to_owned(),
+        writer: writer.to_owned(),
+        hops,
+        path: Vec::new(),
+        mint,
+        maxt,
+    }
+}
+
+/// Calls `add` with the producers behind the endpoints of `cluster`.
 fn add_endpoints(
     endpoints: &EndpointSet,
     cluster: &str,
     is_visible: impl Fn(Option<&str>) -> bool,
-    mut add: impl FnMut(Labels, &str, &str, u8, (i64, i64)),
+    mut add: impl FnMut(Producer),
 ) {
     for (address, endpoint) in endpoints.view().iter().filter(|(_, e)| e.must_report_missing()) {
         let place = &format!("{cluster} {address}");
         match (&endpoint.info, endpoint.site()) {
             (_, Some(site)) if is_visible(None) => {
                 for p in site.producers.iter().filter(|p| p.hops < HOPS_MAX && endpoints.selects(&p.labels)) {
-                    add(p.labels.clone(), &p.place, &p.writer, p.hops + 1, (p.mint, p.maxt));
+                    let path = [site.cluster.clone()].into_iter().chain(p.path.iter().cloned()).collect();
+                    add(Producer { hops: p.hops + 1, path, ..p.clone() });
                 }
             }
             (Some(info), _) if !info.label_sets.is_empty() => {
@@ -119,16 +138,16 @@ fn add_endpoints(
                     } else {
                         Labels::empty()
                     };
-                    add(labels, place, "", 1, (info.mint, info.maxt));
+                    add(producer(labels, place, "", 1, (info.mint, info.maxt)));
                 }
             }
-            (info, _) => add(
+            (info, _) => add(producer(
                 Labels::empty(),
                 place,
                 "",
                 1,
                 info.as_ref().map_or((i64::MIN, i64::MAX), |i| (i.mint, i.maxt)),
-            ),
+            )),
         }
     }
 }

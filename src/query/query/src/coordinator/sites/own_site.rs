@@ -26,14 +26,21 @@ use crate::samples::interned_labels::{edit_labels, renew_hashes};
 use crate::samples::site_share::has_labels;
 use crate::traits::run_on_pool;
 
+/// What the nodes answer, and what is missing from it.
+type Fetching<'a, T> = BoxFuture<'a, Result<(Vec<T>, Vec<MissingRange>), QueryError>>;
+
 impl Querier {
     /// Whether an endpoint has series of another site.
     pub fn has_other_sites(&self) -> bool {
         let own = self.coordinator.local_querier.block_pool.own_labels();
         let replicas = &self.limits().replica_labels.names;
         let endpoints = self.coordinator.endpoints.view();
-        let described = endpoints.values().filter(|e| e.sidecar.is_none()).filter_map(|e| e.info.as_ref());
-        described.flat_map(|info| &info.label_sets).any(|set| !has_labels(&own, &set.without(replicas)))
+        let is_other = |set: &Labels| !has_labels(&own, &set.without(replicas));
+        // A site announces label sets only when it has data.
+        endpoints.values().filter(|e| e.sidecar.is_none()).any(|e| {
+            e.site().is_some_and(|site| is_other(&site.labels))
+                || e.info.iter().flat_map(|info| &info.label_sets).any(is_other)
+        })
     }
 
     /// `EndpointOptions::site_labels` of a request with these matchers. `{site=""}` asks for series without the label.
@@ -82,7 +89,7 @@ impl Coordinator {
         select: &'a SelectParams,
         form: SeriesForm,
         budget: &'a FetchBudget,
-    ) -> BoxFuture<'a, Result<(Vec<FragmentResponse>, Vec<MissingRange>), QueryError>> {
+    ) -> Fetching<'a, FragmentResponse> {
         Box::pin(async move {
             let parts = select.of_own_site();
             let requests =
@@ -108,7 +115,7 @@ impl Coordinator {
         view: &'a Arc<ClusterView>,
         select: &'a SelectParams,
         name: &'a str,
-    ) -> BoxFuture<'a, Result<(Vec<TextSet>, Vec<MissingRange>), QueryError>> {
+    ) -> Fetching<'a, TextSet> {
         Box::pin(async move {
             let (labels, parts) = (select.site_labels(), select.of_own_site());
             let requests = Vec::from_iter(parts.iter().map(|part| self.fetch_values(view, part, name)));

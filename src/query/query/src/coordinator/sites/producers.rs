@@ -74,6 +74,7 @@ pub(crate) fn assign(offers: &[Offer<'_>], asker: &Asker<'_>) -> Vec<Assigned> {
         let is_at_writer = p.writer != site.cluster && buckets.get(&p.writer) == Some(&&p.place);
         let is_unwanted = is_at_writer
             || asker.via.contains(&p.place)
+            || p.path.iter().any(|cluster| asker.via.contains(cluster))
             || (is_here && (!is_own || asker.via.contains(&p.writer)))
             || !(asker.selects)(&p.labels);
         if is_unwanted {
