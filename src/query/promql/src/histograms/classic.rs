@@ -8,9 +8,8 @@ const TOLERANCE: f64 = 1e-12;
 /// Buckets as `(upper bound, cumulative count)`, in any order until `prepare`.
 pub(crate) type ClassicBuckets = Vec<(f64, f64)>;
 
-/// Sorts the buckets, merges equal bounds, and makes the counts monotonic. Returns the changes that this needed, or
-/// `None` when the highest bound is not +Inf.
-fn prepare(buckets: &mut ClassicBuckets) -> Option<Option<ForcedMonotonicity>> {
+/// Sorts the buckets and merges equal bounds. Returns `None` when the highest bound is not +Inf.
+fn sort(buckets: &mut ClassicBuckets) -> Option<()> {
     buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
     if buckets.last().is_none_or(|b| b.0 != f64::INFINITY) {
         return None;
@@ -22,6 +21,12 @@ fn prepare(buckets: &mut ClassicBuckets) -> Option<Option<ForcedMonotonicity>> {
         }
         same
     });
+    Some(())
+}
+
+/// As `sort`, and makes the counts monotonic. Returns the changes that this needed.
+fn prepare(buckets: &mut ClassicBuckets) -> Option<Option<ForcedMonotonicity>> {
+    sort(buckets)?;
     let mut forced: Option<ForcedMonotonicity> = None;
     let mut prev = buckets[0].1;
     for b in &mut buckets[1..] {
@@ -101,9 +106,9 @@ fn interpolated(q: f64, buckets: &ClassicBuckets) -> f64 {
     start + (end - start) * (rank / count)
 }
 
-/// The fraction of observations between two bounds.
+/// The fraction of observations between two bounds. As in Prometheus, counts that descend are taken as they are.
 pub(crate) fn classic_fraction(lower: f64, upper: f64, buckets: &mut ClassicBuckets) -> f64 {
-    if prepare(buckets).is_none() {
+    if sort(buckets).is_none() {
         return f64::NAN;
     }
     let total = buckets[buckets.len() - 1].1;
@@ -113,7 +118,9 @@ pub(crate) fn classic_fraction(lower: f64, upper: f64, buckets: &mut ClassicBuck
     if lower >= upper {
         return 0.0;
     }
-    (classic_rank(upper, buckets) - classic_rank(lower, buckets)) / total
+    let [lower_rank, upper_rank] =
+        [lower, upper].map(|v| classic_rank(v, buckets)).map(|rank| if rank > total { total } else { rank });
+    (upper_rank - lower_rank) / total
 }
 
 /// Number of observations at or below `v`. Buckets with an infinite bound cannot be interpolated: all of the first
@@ -149,6 +156,7 @@ mod tests {
         assert_eq!(classic_fraction(0.0, 1.5, &mut b), 0.75);
         assert!(classic_quantile(0.5, &mut vec![(1.0, 2.0)]).0.is_nan());
         let mut bad = vec![(1.0, 3.0), (2.0, 1.0), (f64::INFINITY, 4.0)];
+        assert_eq!(classic_fraction(0.0, 2.0, &mut bad), 0.25);
         let forced = classic_quantile(0.5, &mut bad).1.unwrap();
         assert_eq!((forced.lowest, forced.diff), (2.0, 2.0));
     }
