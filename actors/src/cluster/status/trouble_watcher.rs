@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use koios_cluster::join::disk_position;
 use koios_cluster::view::trouble::{Trouble, TroubleState, kept_roles};
-use koios_cluster::{ClusterView, Gossip, NodeRoles};
+use koios_cluster::{ClusterView, Gossip, Member, NodeRoles};
 use koios_node_storage::BlockStorage;
 use koios_peer_calls::PeerClients;
 use koios_runtime::{Tasks, next_tick};
@@ -40,8 +40,11 @@ impl TroubleWatcher {
 
     fn seen(&self, view: &ClusterView) -> Option<Trouble> {
         let ready = Vec::from_iter(view.peers().filter(|m| m.is_ready()));
-        let silent =
-            ready.iter().filter(|m| self.peers.reachability().is_ejected(&m.name, m.generation)).count();
+        // A node that is cut off completely goes on with its work, for all that it can still reach.
+        let is_silent = |m: &Member| {
+            self.gossip.health().hears(m) && self.peers.reachability().is_ejected(&m.name, m.generation)
+        };
+        let silent = ready.iter().filter(|m| is_silent(m)).count();
         Trouble::ALL.into_iter().find(|trouble| match trouble {
             Trouble::Clock => self.gossip.health().is_clock_wrong.load(Ordering::Relaxed),
             Trouble::Disk => self.storage.disk_hangs.load(Ordering::Relaxed),

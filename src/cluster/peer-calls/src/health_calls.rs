@@ -112,6 +112,8 @@ struct CallTrigger {
     due: Notify,
     /// Whether the call asks for the reports of third nodes too. Several such calls at a time would get the same ones.
     is_scheduled: AtomicBool,
+    /// Whether a request to the peer is late, or another node cannot reach it.
+    is_suspected: AtomicBool,
 }
 
 impl HealthExchange {
@@ -119,6 +121,7 @@ impl HealthExchange {
     pub fn trigger(&self, name: &str, is_scheduled: bool) {
         if let Some(trigger) = self.triggers.lock().get(name) {
             trigger.is_scheduled.fetch_or(is_scheduled, Ordering::Relaxed);
+            trigger.is_suspected.fetch_or(!is_scheduled, Ordering::Relaxed);
             trigger.due.notify_one();
         }
     }
@@ -264,7 +267,7 @@ async fn call_when_due(
     }
     loop {
         let next_call = tokio::time::sleep(INTERVAL);
-        let pause = call(&peers, &member, trigger.is_scheduled.swap(false, Ordering::Relaxed)).await;
+        let pause = call(&peers, &member, &trigger).await;
         pause.map_or(next_call, tokio::time::sleep).await;
         drop(permit.take());
         if pause.is_none() {
@@ -276,14 +279,16 @@ async fn call_when_due(
 }
 
 /// Makes one call. Returns the pause until the next one, unless that waits for a trigger.
-async fn call(peers: &PeerClients, member: &Member, is_scheduled: bool) -> Option<Duration> {
+async fn call(peers: &PeerClients, member: &Member, trigger: &CallTrigger) -> Option<Duration> {
+    let is_scheduled = trigger.is_scheduled.swap(false, Ordering::Relaxed);
+    let is_suspected = trigger.is_suspected.swap(false, Ordering::Relaxed);
     let (name, generation, addr) = (&member.name, member.generation, member.record.rpc);
     let (reach, reports) = (peers.reachability(), peers.reports());
     let least = if reach.is_ejected(name, generation) { EJECTED_TIMEOUT } else { TIMEOUT };
     let timeout = least.max(TIMEOUT * peers.health.response_time.lock().slowdown());
     let sent_ns = peers.clock.mono_ns();
     let versions = reports.versions(name, if is_scheduled { PEERS_MAX } else { 1 });
-    let is_routine = is_scheduled && !reach.has_failed(name, generation);
+    let is_routine = !is_suspected && !reach.has_failed(name, generation);
     let padding = " ".repeat(if is_routine { 0 } else { PADDING_BYTES });
     let request = HealthRequest { versions, unreachable: reach.ejected(), padding };
     let mut result = peers.check(member, request, timeout).await;

@@ -19,13 +19,7 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
         state(e, input);
         health(e, input);
     });
-    for (address, endpoint) in
-        querier.coordinator().endpoints.view().iter().filter(|(_, e)| e.sidecar.is_none())
-    {
-        let labels = [("endpoint", address.as_str()), ("name", &endpoint.short_name())];
-        let help = "Whether an endpoint answered its last check. The name of a site is its external labels.";
-        e.gauge("koios_endpoint_up", help, &labels, f64::from(endpoint.error.is_none()));
-    }
+    endpoints(e, querier);
     let stats = &querier.coordinator().stats;
     for (reason, n) in stats.by_reason() {
         let help = "Total number of fragments that a node did not serve, by reason. Most are then served by another node.";
@@ -85,6 +79,16 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
         ),
     ] {
         e.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
+    }
+}
+
+fn endpoints(e: &mut MetricWriter, querier: &Querier) {
+    for (address, endpoint) in
+        querier.coordinator().endpoints.view().iter().filter(|(_, e)| e.sidecar.is_none())
+    {
+        let labels = [("endpoint", address.as_str()), ("name", &endpoint.short_name())];
+        let help = "Whether an endpoint answered its last check. The name of a site is its external labels.";
+        e.gauge("koios_endpoint_up", help, &labels, f64::from(endpoint.error.is_none()));
     }
 }
 

@@ -145,7 +145,10 @@ impl AlertingState {
         self.held_since = newest.max(self.evaluated_at);
         let Some(t_ms) = newest.filter(|t| Some(*t) > self.evaluated_at) else { return };
         let mut contents = earlier_alerts(Evaluation { t_ms, ..e }, rule).await.unwrap_or_default();
-        let firing = stored.into_iter().map(|(labels, stored)| (labels, stored.to_alert(e, rule)));
+        // An alert that the last evaluations lack has ended, although this node may have missed its staleness marker.
+        let recent =
+            stored.into_iter().filter(|(_, stored)| t_ms - stored.seen_at <= 2 * e.schedule.interval_ms);
+        let firing = recent.map(|(labels, stored)| (labels, stored.to_alert(e, rule)));
         let firing = firing.filter(|(_, alert)| alert.fired_at.is_some()).take(e.options.alerts_max);
         let with_content = |(labels, alert)| {
             let content = contents.remove(&labels).unwrap_or_default();

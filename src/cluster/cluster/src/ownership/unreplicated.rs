@@ -68,6 +68,10 @@ impl UnreplicatedTracker {
     /// to take over. Returns whether the ranges changed.
     pub fn update_peers(&mut self, now_ms: i64, has_peers: bool, linger_ms: i64) -> bool {
         let before = self.ranges.clone();
+        for r in self.ranges.iter_mut().filter(|r| r.until == i64::MAX && r.from > now_ms) {
+            // It began by a clock that has been set back since.
+            r.from = now_ms - FAILURE_DETECTION_MS;
+        }
         if !has_peers {
             if !self.ranges.iter().any(|r| r.until == i64::MAX) {
                 self.extend_range(now_ms - FAILURE_DETECTION_MS, i64::MAX);
@@ -160,6 +164,15 @@ mod tests {
         assert!(t.update_peers(200_000, true, 12_000));
         assert_eq!(t.ranges(), [TimeRange { from: 80_000, until: 212_000 }]);
         assert!(!t.update_peers(300_000, true, 12_000));
+    }
+
+    #[test]
+    fn a_range_from_a_fast_clock_begins_now() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut t = UnreplicatedTracker::open(dir.path());
+        t.update_peers(9_000_000, false, 12_000);
+        assert!(t.update_peers(100_000, true, 12_000));
+        assert_eq!(t.ranges(), [TimeRange { from: 80_000, until: 112_000 }]);
     }
 
     #[test]
