@@ -4,6 +4,7 @@
 use std::io::{self, Write};
 
 use flate2::write::MultiGzDecoder;
+use futures::stream::BoxStream;
 use koios_config::Secret;
 use koios_model::size::format_size;
 use koios_model::{MemoryUse, NoMemory};
@@ -95,6 +96,22 @@ pub async fn read_into(
 }
 
 async fn next_chunk(response: &mut Response) -> Result<Option<bytes::Bytes>, BodyError> {
+    next_piece(response).await.map_err(|error| BodyError::CutOff(error.without_url()))
+}
+
+/// The body of a response as it arrives.
+pub fn pieces(response: Response) -> BoxStream<'static, reqwest::Result<bytes::Bytes>> {
+    let next = |mut response: Response| async move {
+        Ok(next_piece(&mut response).await?.map(|piece| (piece, response)))
+    };
+    Box::pin(futures::stream::try_unfold(response, next))
+}
+
+/// The next part of a body, or `None` at its end. Use it in place of `Response::chunk`.
+///
+/// # Errors
+/// The connection has failed.
+pub async fn next_piece(response: &mut Response) -> reqwest::Result<Option<bytes::Bytes>> {
     let ends_with_connection = |response: &Response| {
         let headers = response.headers();
         response.version() < Version::HTTP_2
@@ -104,7 +121,7 @@ async fn next_chunk(response: &mut Response) -> Result<Option<bytes::Bytes>, Bod
     match response.chunk().await {
         // Many servers end such a body without the last message of TLS, and Go accepts that.
         Err(error) if lacks_close_notify(&error) && ends_with_connection(response) => Ok(None),
-        chunk => chunk.map_err(|error| BodyError::CutOff(error.without_url())),
+        chunk => chunk,
     }
 }
 

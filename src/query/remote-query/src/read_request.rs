@@ -122,7 +122,7 @@ async fn read_frames(
     let mut reader = FrameReader::new(limits.response)
         .with_frame_limit(limits.frame_bytes)
         .with_account(limits.account.clone());
-    while let Some(piece) = response.chunk().await? {
+    while let Some(piece) = koios_http_client::body::next_piece(&mut response).await? {
         let before = reader.memory_bytes();
         reader.push(&piece)?;
         limits.take_memory(reader.memory_bytes() - before)?;
@@ -135,7 +135,7 @@ async fn read_samples(
     limits: &ReadLimits<'_>,
 ) -> Result<Vec<SeriesChunks>, ReadError> {
     let (mut body, of_response) = (Vec::new(), limits.response);
-    while let Some(piece) = response.chunk().await? {
+    while let Some(piece) = koios_http_client::body::next_piece(&mut response).await? {
         limits.take_memory(piece.len() as u64)?;
         body.extend_from_slice(&piece);
         if body.len() as u64 > of_response.bytes {

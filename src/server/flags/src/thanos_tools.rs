@@ -4,7 +4,7 @@ use super::table::Program::{
     Cleanup, CompactOnce, Downsample, Inspect, Ls, Mark, Replicate, Retention, Rewrite, RulesCheck,
     UploadBlocks, Verify, Web,
 };
-use super::table::Treatment::{NoEffect, Own, Refused, Renamed, Translated};
+use super::table::Treatment::{NoEffect, Own, Renamed, Translated};
 use super::table::{FlagGroup, Program};
 
 /// Those that become a subcommand.

@@ -33,10 +33,12 @@ pub async fn ready(state: web::Data<ApiState>) -> HttpResponse {
 pub(crate) async fn wait_for_start(state: &ApiState) {
     let is_held =
         || state.readiness() == Readiness::Starting && state.querier.view().peers().next().is_some();
-    let until = tokio::time::Instant::now() + START_WAIT;
-    while is_held() && tokio::time::Instant::now() < until {
-        tokio::time::sleep(START_POLL).await;
-    }
+    let start = async {
+        while is_held() {
+            tokio::time::sleep(START_POLL).await;
+        }
+    };
+    let _ = tokio::time::timeout(START_WAIT, start).await;
 }
 
 /// The response of all endpoints that need a ready node.

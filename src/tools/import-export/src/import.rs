@@ -56,6 +56,8 @@ pub struct Import {
     pub target: ServerAddress,
     /// The checkpoint. By default it is in the working directory.
     pub state_file: Option<PathBuf>,
+    /// Reads and checks everything, but stores nothing.
+    pub is_dry_run: bool,
 }
 
 impl Import {
@@ -64,13 +66,15 @@ impl Import {
     /// # Errors
     /// See `TransferError`. The same call goes on where this one has stopped.
     pub async fn run(self, reporter: &dyn Reporter) -> Result<(u64, Skipped)> {
-        let Self { input, selection, target, state_file } = self;
+        let Self { input, selection, target, state_file, is_dry_run } = self;
         selection.check()?;
         let now_ms = SystemClock::shared().now_ms();
-        let mut node = Uploader::connect(target, reporter).await?;
+        let mut node = Uploader { is_dry_run, ..Uploader::connect(target, reporter).await? };
         let identity = format!("{} {}", node.identity, selection.identity());
         let open = |input: String| {
-            let named = |key: &str| state_file.or_else(|| Some(format!("koios-import-{key}.json").into()));
+            let named = |key: &str| {
+                state_file.or_else(|| Some(format!("koios-import-{key}.json").into())).filter(|_| !is_dry_run)
+            };
             Checkpoint::open(&format!("{identity} {input}"), named)
         };
         let checkpoint = match input {
@@ -102,9 +106,13 @@ impl Import {
             }
         };
         let state = checkpoint.finish();
-        node.report(&state.skipped).await;
-        if let Some(range) = node.sent {
-            wait_for_copies(&node.server, range, reporter).await;
+        if is_dry_run {
+            node.warn_of_retention().await?;
+        } else {
+            node.report(&state.skipped).await;
+            if let Some(range) = node.sent {
+                wait_for_copies(&node.server, range, reporter).await;
+            }
         }
         Ok((state.counts.samples, state.skipped))
     }
@@ -156,6 +164,7 @@ struct Uploader<'a> {
     /// First and last time that this run has sent.
     sent: Option<(i64, i64)>,
     warnings: BTreeSet<String>,
+    is_dry_run: bool,
 }
 
 async fn post(server: &Server, params: &[(&str, String)], body: Bytes) -> Result<Value> {
@@ -195,6 +204,7 @@ impl<'a> Uploader<'a> {
             part_bytes: 0,
             sent: None,
             warnings: BTreeSet::new(),
+            is_dry_run: false,
         })
     }
 
@@ -235,6 +245,15 @@ impl<'a> Uploader<'a> {
         // Only now, because a run that goes on reads and counts all lines again.
         checkpoint.state.skipped.add(sorted.batch);
         self.flush(&mut checkpoint.state).await
+    }
+
+    /// Prints what the node says of the time range of a dry run.
+    async fn warn_of_retention(&self) -> Result {
+        let Some((first, last)) = self.sent else { return Ok(()) };
+        let reply =
+            post(&self.server, &[("start", rfc3339(first)), ("end", rfc3339(last))], Bytes::new()).await?;
+        warnings(&reply).for_each(|warning| self.reporter.note(&format!("warning: {warning}")));
+        Ok(())
     }
 
     /// Tells the node what it has not got, for its counters and `/cluster`.
@@ -309,7 +328,8 @@ impl Sink for Uploader<'_> {
             frames.put(&mut body, 0, &labels, &joined(&labels, chunks)?);
         }
         self.part_bytes = 0;
-        if body.is_empty() {
+        if body.is_empty() || self.is_dry_run {
+            state.counts.samples += samples;
             return Ok(());
         }
         let (body, job) = (Bytes::from(body), [("job", state.job.clone())]);

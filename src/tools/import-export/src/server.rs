@@ -156,7 +156,9 @@ impl Server {
 
     /// The next piece of a body.
     pub async fn piece(&self, response: &mut Response) -> Result<Option<Bytes>> {
-        self.wait(response.chunk()).await?.map_err(|e| self.error(Fault::Temporary, reason(&e)))
+        self.wait(koios_http_client::body::next_piece(response))
+            .await?
+            .map_err(|e| self.error(Fault::Temporary, reason(&e)))
     }
 
     /// A whole body.

@@ -131,9 +131,14 @@ impl ToolClient {
         let url = url.map_err(|e| failed(e.to_string()))?;
         let request =
             self.0.request(method, url.as_str()).await.map_err(|e| format!("--http.config.file: {e}"))?;
-        let response = self.0.send(request.timeout(timeout)).await.map_err(|e| failed(reason(&e)))?;
+        let mut response = self.0.send(request.timeout(timeout)).await.map_err(|e| failed(reason(&e)))?;
         let status = response.status();
-        let body = Vec::from(response.bytes().await.map_err(|e| failed(reason(&e)))?);
+        let mut body = Vec::new();
+        while let Some(piece) =
+            koios_http_client::body::next_piece(&mut response).await.map_err(|e| failed(reason(&e)))?
+        {
+            body.extend_from_slice(&piece);
+        }
         if status == StatusCode::UNAUTHORIZED || body.starts_with(b"Forbidden: ") {
             let text = String::from_utf8_lossy(&body);
             Err(format!("{shown}: {}. Name a file with credentials in --http.config.file", text.trim_end())

@@ -44,6 +44,9 @@ pub struct ImportArgs {
     /// Where an unfinished import remembers how far it has come. Default: a file in the working directory.
     #[arg(long = "state.file", value_name = "FILE")]
     state_file: Option<PathBuf>,
+    /// Read and check everything, but store nothing.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     files: FileArgs,
 }
@@ -202,16 +205,18 @@ impl ImportArgs {
             files => ImportInput::Files(files.iter().map(PathBuf::from).collect(), self.files.options()),
         };
         let (selection, target) = (self.selection.selection()?, self.node.address()?);
-        let (samples, skipped) = Import { input, selection, target, state_file: self.state_file }
-            .run(&Terminal::default())
-            .await?;
+        let (samples, skipped) =
+            Import { input, selection, target, state_file: self.state_file, is_dry_run: self.dry_run }
+                .run(&Terminal::default())
+                .await?;
         if skipped.repeated > 0 {
             eprintln!(
                 "koios: {} left out as a repeat or a replica of another",
                 counted(skipped.repeated, "sample")
             );
         }
-        let (summary, code) = report(samples, "imported", &skipped);
+        let (summary, code) =
+            report(samples, if self.dry_run { "would be imported" } else { "imported" }, &skipped);
         println!("{summary}");
         Ok(code)
     }

@@ -29,6 +29,7 @@ pub fn unsupported_settings(config: &Config) -> Vec<String> {
         .chain(of_jobs)
         .chain(switched_off(config, false))
         .chain(koios_bucket_compaction::retention_list::entry_warnings(config))
+        .chain(config.empty_retentions.iter().cloned())
         .chain(config.renamed_keys().iter().cloned())
         .collect()
 }
@@ -58,6 +59,7 @@ mod tests {
     #[test]
     fn settings_without_effect_are_reported() {
         assert!(names("scrape_configs: [{job_name: a}]").is_empty());
+        assert_eq!(names("storage:\n  tsdb:\n    retention:\n"), ["storage.tsdb.retention"]);
         let text = "rule_files: [a.yml]\nremote_write: [{url: 'http://a/b'}]\nremote_read: [{url: 'http://a/b'}]\n\
                     otlp: {promote_scope_metadata: true}\ntracing: {endpoint: 'a:1'}\n\
                     alerting: {alertmanagers: [{static_configs: [{targets: ['a:1']}]}]}\n\

@@ -19,6 +19,9 @@ pub enum Labelling<'a> {
     Keep,
     /// It has the external labels of this section, and all of the section if it had none.
     Producer(&'a ThanosMeta),
+    /// A block of Mimir or Cortex gets only the labels of this tenant. It also becomes its own source: their shards of a
+    /// range have the same sources, and without the label of the shard all but one would count as replaced.
+    Tenant(&'a str),
     /// A block without external labels gets those of this cluster. In a shared bucket a block of Koios also gets the
     /// slot label that is used there.
     Cluster {
@@ -41,6 +44,14 @@ impl Labelling<'_> {
             Self::Producer(section) => {
                 let thanos = meta.thanos.get_or_insert_with(|| with_files(section.clone(), files));
                 thanos.labels.clone_from(&section.labels);
+            }
+            Self::Tenant(tenant) => {
+                let thanos = meta.thanos.get_or_insert_with(|| with_files(ThanosMeta::default(), files));
+                thanos.labels = [BLOCK_LABEL, koios_tenant::names::COPIED_BLOCK_LABEL]
+                    .map(|name| (name.to_owned(), tenant.to_owned()))
+                    .into();
+                meta.compaction.sources = vec![meta.ulid];
+                meta.compaction.parents.clear();
             }
             Self::Cluster { own, bucket, tenant, claims } => {
                 if meta.external_labels().is_empty() {

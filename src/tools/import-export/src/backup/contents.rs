@@ -38,8 +38,9 @@ impl Contents {
     pub async fn read(place: &BucketConfig, until_ms: Option<i64>) -> Result<Self> {
         let destination = Destination::open_existing(place).await?;
         let (mut manifest, view) = if destination.has_manifests {
-            // Times are shown in whole seconds.
-            let last_ms = until_ms.map_or(i64::MAX, |ms| ms.saturating_add(999));
+            // A time in whole seconds means all of that second.
+            let last_ms =
+                until_ms.map_or(i64::MAX, |ms| if ms % 1000 == 0 { ms.saturating_add(999) } else { ms });
             let Some(time_ms) = destination.times().await?.range(..=last_ms).next_back().copied() else {
                 let before = until_ms.map(|ms| format!(" of {} or earlier", rfc3339(ms))).unwrap_or_default();
                 return Err(TransferError::input(

@@ -85,7 +85,7 @@ pub(super) async fn configured_bucket(config: Option<&BucketConfig>) -> Vec<Find
             Err(e) => Finding::failure("bucket", format!("cannot create {}: {e}", dir.display()), fix),
         }];
     }
-    let why = match timeout(TIMEOUT, Bucket::open_for_test(config.clone())).await {
+    let why = match timeout(TIMEOUT, Bucket::open_without_identity(config.clone())).await {
         Ok(Ok(bucket)) => return open_bucket(Some(bucket)).await,
         Ok(Err(e)) => e.to_string(),
         Err(_) => "no answer".to_owned(),

@@ -79,11 +79,6 @@ pub struct RestoreArgs {
     node: NodeArgs,
 }
 
-/// In whole seconds.
-fn shown_time(ms: i64) -> String {
-    rfc3339(ms - ms.rem_euclid(1000))
-}
-
 fn finish(summary: &str, missing: &[String]) -> ExitCode {
     missing.iter().for_each(|what| eprintln!("koios: {}", printable(what)));
     println!("{summary}{}", if missing.is_empty() { "" } else { ". Some data is missing" });
@@ -101,7 +96,7 @@ impl BackupArgs {
         }
         let summary = format!(
             "backup {}: {} with {}, of which {} were copied and verified",
-            shown_time(done.manifest.time_ms),
+            rfc3339(done.manifest.time_ms),
             counted(done.manifest.blocks.len(), "block"),
             HumanBytes(done.manifest.bytes),
             HumanBytes(done.copied_bytes)
@@ -117,7 +112,7 @@ impl RestoreArgs {
             for one in backup::list(&place).await? {
                 let state = if one.missing.is_empty() { "complete" } else { "incomplete" };
                 let blocks = counted(one.blocks.len(), "block");
-                println!("{}  {state}  {blocks}  {}", shown_time(one.time_ms), HumanBytes(one.bytes));
+                println!("{}  {state}  {blocks}  {}", rfc3339(one.time_ms), HumanBytes(one.bytes));
             }
             return Ok(ExitCode::SUCCESS);
         }
@@ -131,7 +126,7 @@ impl RestoreArgs {
         };
         let done =
             Restore { place, until_ms: self.backup, selection, tenant, to }.run(&Terminal::default()).await?;
-        let from = done.time_ms.map(|ms| format!(" from backup {}", shown_time(ms))).unwrap_or_default();
+        let from = done.time_ms.map(|ms| format!(" from backup {}", rfc3339(ms))).unwrap_or_default();
         if done.blocks == 0 && done.rule_groups == 0 {
             done.missing.iter().for_each(|what| eprintln!("koios: {}", printable(what)));
             return Err(format!(
