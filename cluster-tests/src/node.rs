@@ -34,6 +34,7 @@ pub(crate) fn send_signal(child: &Child, name: &str) {
         "-KILL" => Signal::KILL,
         "-STOP" => Signal::STOP,
         "-TERM" => Signal::TERM,
+        "-USR2" => Signal::USR2,
         _ => panic!("unknown signal {name}"),
     };
     kill_process(Pid::from_child(child), signal).unwrap_or_else(|e| panic!("{name} to {}: {e}", child.id()));

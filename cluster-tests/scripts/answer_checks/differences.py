@@ -74,13 +74,13 @@ UNJUDGED = re.compile(
             r"info\(.*(offset|@|\[)",
             # In a range query it fills only the first step.
             r"\(.* group_left \(\) fill",
-            # They differ where classic buckets do not ascend, or are empty and the bounds descend.
+            # It gives 0 for empty buckets whose bounds descend. Prometheus 3.14 gives NaN, as Koios does.
             r"histogram_fraction\(.*request_seconds_bucket",
             # They round in another order, which shows beside 2^53.
             r"\w+\(odd_value.*(anchored|smoothed)\)",
             # The empty buckets of a chunk become NaN.
             r"(?=.*\((-?Inf|NaN)\))\(.*(rpc_seconds|queue_seconds|shifting)",
-            # It sorts NaN first. Koios returns NaN.
+            # It sorts NaN first. Prometheus 3.14 returns NaN, as Koios does.
             r"mad_over_time\(.*odd_value",
             # Koios does not evaluate the operand, so that cannot fail.
             r"(topk|bottomk|limit\w+) ?(\w+ \([^)]*\))? ?\(0,",

@@ -183,7 +183,9 @@ impl Process {
             p.nodes.into_iter().zip(p.answers).filter(|(_, answer)| answer.is_some()).unzip();
         let Some(me) = self.view.local_member().cloned() else { return };
         let mut comparison = Comparison::new(&p.nodes, Some(&me));
-        comparison.add_batch(&p.batch, &p.series, &p.answers);
+        for (at, number) in p.series.iter().enumerate() {
+            comparison.add_series(&p.batch, (at, *number), &p.answers);
+        }
         if comparison.needy.is_empty() {
             return self.end_placing(p.purpose, p.batch.times(), comparison.is_zone_safe);
         }

@@ -35,6 +35,7 @@ fn configure(machine: &Machine) {
          metric_relabel_configs: [{{source_labels: [n], action: drop}}]}}]\n",
         targets.join(", ")
     );
+    std::fs::write(machine.dir.join("secret"), "5f".repeat(32)).expect("secret");
     std::fs::write(machine.dir.join("prometheus.yml"), text).expect("configuration");
 }
 
@@ -58,7 +59,7 @@ async fn each_scraped_by_two(api: &Api) -> Result<(), String> {
 async fn three_machines(network: Network) {
     let machines = Machines::start(3, network);
     let blocks = printed("README.md", "Three nodes");
-    let [node, look] = &blocks[0][..] else {
+    let [node, look] = &blocks[1][..] else {
         panic!("a command for each machine, and one to look: {blocks:?}")
     };
     machines.all.iter().for_each(configure);
@@ -112,7 +113,7 @@ async fn on_one_machine() {
     let machines = Machines::start(1, Network::NoWayOut);
     let machine = &machines.all[0];
     let blocks = printed("README.md", "Three nodes");
-    let (look, nodes) = blocks[1].split_last().expect("commands");
+    let (look, nodes) = blocks[2].split_last().expect("commands");
     assert_eq!(nodes.len(), 3, "{blocks:?}");
     let _running: Vec<Running> = nodes.iter().map(|node| machine.run(node)).collect();
     until("three nodes", TIMEOUT, || async {

@@ -29,7 +29,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("auth", 2, &["http-client", "promql"]),
     ("dns", 2, &[]),
     ("discovery", 2, &["http-client", "dns"]),
-    ("kubernetes", 2, &["http-client", "scrape"]),
+    ("kubernetes", 2, &["http-client", "promql", "scrape"]),
     ("objstore", 2, &["http-client"]),
     ("http-client", 2, &[]),
     ("scheduler", 2, &[]),

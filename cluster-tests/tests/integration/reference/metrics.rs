@@ -23,7 +23,7 @@ use super::page::{Group, Page, code, code_list, grouped_tables, markdown, table}
 use crate::tidy_structure::product_sources;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-const PREFIXES: [&str; 4] = ["koios_", "process_", "prometheus_", "thanos_"];
+const PREFIXES: [&str; 5] = ["grpc_server_", "koios_", "process_", "prometheus_", "thanos_"];
 
 const METRIC_GROUPS: &[Group] = &[
     ("Node and process", &PREFIXES),
@@ -50,6 +50,7 @@ const METRIC_GROUPS: &[Group] = &[
             "prometheus_tsdb_reloads_",
             "prometheus_tsdb_storage_",
             "thanos_bucket_",
+            "thanos_objstore_",
         ],
     ),
     (
@@ -67,7 +68,7 @@ const METRIC_GROUPS: &[Group] = &[
     ("Queries", &["koios_query_", "koios_endpoint_", "koios_fragment_", "prometheus_engine_"]),
     ("Rules and alerts", &["koios_rule_", "prometheus_rule_", "prometheus_notifications_"]),
     ("Tenants", &["koios_tenant_"]),
-    ("HTTP and security", &["koios_certificate_", "koios_security_", "prometheus_http_"]),
+    ("HTTP and security", &["grpc_server_", "koios_certificate_", "koios_security_", "prometheus_http_"]),
 ];
 
 #[derive(Default)]

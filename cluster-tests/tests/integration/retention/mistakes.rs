@@ -95,7 +95,11 @@ impl Run {
         let node = &self.nodes[self.random.below(3)];
         let changes = node.api().data("/api/v1/admin/tsdb/undo", &[]).await.unwrap()["changes"].take();
         let [id] = Vec::from_iter(changes.as_object().unwrap().keys())[..] else { panic!("{changes}") };
-        assert!(node.api().get("/cluster", &[]).await.unwrap().1.contains("koios cluster undo"));
+        slowly(async || {
+            let page = node.api().get("/cluster", &[]).await?.1;
+            if page.contains("koios cluster undo") { Ok(()) } else { Err(page) }
+        })
+        .await;
         let text = run(&self.root, &["cluster", "undo", id, &format!("--url={}", node.spec.http())]).unwrap();
         assert!(text.contains("The samples are back"), "{text}");
     }

@@ -90,12 +90,7 @@ async fn back_up_and_restore(is_shared: bool) {
     delete(&nodes[1], r#"{shop="a"}"#).await;
     delete(&nodes[1], "recent").await;
     until_equal(1, async || Ok(samples(&nodes[0].api(), end_s).await?.as_array().unwrap().len())).await;
-    until("a later second", TIMEOUT, || async {
-        run(dir, &format!("backup backups {}", url(&nodes[2])), 0);
-        let list = run(dir, "restore backups --list", 0);
-        if list.lines().all(|line| line.starts_with(first)) { Err(list) } else { Ok(()) }
-    })
-    .await;
+    run(dir, &format!("backup backups {}", url(&nodes[2])), 0);
     let series = format!(r#"restore backups --match={{shop="a"}} --match=recent {}"#, url(&nodes[2]));
     assert_has(&run(dir, &series, 1), &["no samples were restored", "--backup"]);
     run(dir, &format!("{series} --backup={first} --end={}", end_s - 40 * 3600), 0);

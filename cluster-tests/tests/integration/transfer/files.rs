@@ -50,6 +50,9 @@ async fn three_nodes_take_the_history_of_a_tenant(is_shared: bool) {
     }
     fs::write(dir.join("m.om"), history(end, 4300)).unwrap();
     fs::write(dir.join("login.yml"), "authorization: {credentials: token-of-the-one-who-moves}").unwrap();
+    let dry_run = format!("import m.om --dry-run --url={} --http.config.file=login.yml", first.http());
+    assert_has(&run(dir, &dry_run, 0), &["12900 samples would be imported"]);
+    assert_eq!(count(&nodes[0], "shop", end).await.unwrap(), "0");
     let proxy = Interrupter::start(first.http(), "POST /api/v1/admin/tsdb/import?job", 2);
     assert_has(
         &run(dir, &format!("import m.om --url={}", proxy.address), 1),
