@@ -203,9 +203,8 @@ impl IngestComponents {
         let Wiring { settings, me, components, gossip, peers, .. } = wiring;
         *self.applied.lock() =
             jobs::initial(&settings.configuration, &settings.config, settings.scrapes_nodes());
-        let net = &self.runtime.net;
-        let knowledge =
-            TargetKnowledge::new(gossip.clone(), peers.clone(), net.clone(), self.runtime.clock.clone());
+        let (net, clock) = (&self.runtime.net, &self.runtime.clock);
+        let knowledge = TargetKnowledge::new(gossip.clone(), peers.clone(), net.clone(), clock.clone());
         let peer_notifier = PeerNotifier { gossip: gossip.clone(), peers: peers.clone(), net: net.clone() };
         let calls = &components.cluster.calls;
         knowledge.register(calls);
@@ -232,13 +231,13 @@ impl IngestComponents {
                 type_and_unit_labels: settings.features.engine.type_and_unit_labels,
                 router: self.router.clone(),
                 memory: self.runtime.memory.clone(),
-                clock: self.runtime.clock.clone(),
-                net: self.runtime.net.clone(),
+                clock: clock.clone(),
+                net: net.clone(),
                 direct: koios_security::own_scrape::fetcher(
                     self.applied.clone(),
                     gossip.clone(),
                     peers.clone(),
-                    components.cluster.calls.clone(),
+                    calls.clone(),
                 ),
                 arbiters: (0..SCRAPE_ARBITERS_MIN.max(self.runtime.pool.processors() / 2))
                     .map(|i| self.runtime.arbiters.arbiter(&format!("scrape-{i}")))

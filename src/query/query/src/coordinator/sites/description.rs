@@ -31,16 +31,7 @@ impl Querier {
         );
         let is_visible = |tenant: Option<&str>| scope.as_ref().is_none_or(|scope| scope.contains(tenant));
         let mut all = BTreeMap::new();
-        let mut add = |found: Producer| {
-            let found = Producer { labels: found.labels.without(&[BLOCK_LABEL]), ..found };
-            let key = (found.labels.clone(), found.place.clone(), found.writer.clone());
-            let known = all.entry(key).or_insert_with(|| found.clone());
-            if found.hops == known.hops {
-                (known.mint, known.maxt) = (found.mint.min(known.mint), found.maxt.max(known.maxt));
-            } else if found.hops < known.hops {
-                *known = found;
-            }
-        };
+        let mut add = |found| keep_nearest(&mut all, found);
         // What a node publishes includes its blocks if it is alone on its bucket.
         let knows_blocks = catalogue.was_read() && catalogue.status().former_min_time().is_none();
         let head = data.head.time_range().0.min(self.clock.now_ms() - LATE_MS);
@@ -95,6 +86,18 @@ impl Querier {
             producers: all.into_values().collect(),
             ..SiteInfo::default()
         })
+    }
+}
+
+/// Keeps, for each labels, place and writer, the producer with the fewest hops; equally near ones join their times.
+fn keep_nearest(all: &mut BTreeMap<(Labels, String, String), Producer>, found: Producer) {
+    let found = Producer { labels: found.labels.without(&[BLOCK_LABEL]), ..found };
+    let key = (found.labels.clone(), found.place.clone(), found.writer.clone());
+    let known = all.entry(key).or_insert_with(|| found.clone());
+    if found.hops == known.hops {
+        (known.mint, known.maxt) = (found.mint.min(known.mint), found.maxt.max(known.maxt));
+    } else if found.hops < known.hops {
+        *known = found;
     }
 }
 
