@@ -106,7 +106,12 @@ impl DrainContext {
     async fn stop_scraping(&self) -> StepResult {
         let ending_series = self.discovery.ask(StopAllJobs, STEP_TIMEOUT).await?;
         // Without its staleness markers, a series would count beside its successor.
-        let _ = tokio::time::timeout(STEP_TIMEOUT / 2, ending_series.closed()).await;
+        if tokio::time::timeout(STEP_TIMEOUT / 2, ending_series.closed()).await.is_err() {
+            tracing::warn!(
+                targets = ending_series.receiver_count(),
+                "stopping before all staleness markers are written; queries show these series until the lookback has passed"
+            );
+        }
         self.router.close();
         Ok(())
     }
