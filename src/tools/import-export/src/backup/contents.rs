@@ -38,10 +38,7 @@ impl Contents {
     pub async fn read(place: &BucketConfig, until_ms: Option<i64>) -> Result<Self> {
         let destination = Destination::open_existing(place).await?;
         let (mut manifest, view) = if destination.has_manifests {
-            // A time in whole seconds means all of that second.
-            let last_ms =
-                until_ms.map_or(i64::MAX, |ms| if ms % 1000 == 0 { ms.saturating_add(999) } else { ms });
-            let Some(time_ms) = destination.times().await?.range(..=last_ms).next_back().copied() else {
+            let Some(time_ms) = chosen_time(&destination.times().await?, until_ms) else {
                 let before = until_ms.map(|ms| format!(" of {} or earlier", rfc3339(ms))).unwrap_or_default();
                 return Err(TransferError::input(
                     place.location(),
@@ -129,6 +126,16 @@ impl Contents {
     }
 }
 
+/// The last of the `times` up to `until_ms`. A whole second means all of that second, unless it is the time of a backup.
+fn chosen_time(times: &BTreeSet<i64>, until_ms: Option<i64>) -> Option<i64> {
+    let last_ms = match until_ms {
+        Some(ms) if ms % 1000 == 0 && !times.contains(&ms) => ms.saturating_add(999),
+        Some(ms) => ms,
+        None => i64::MAX,
+    };
+    times.range(..=last_ms).next_back().copied()
+}
+
 /// Leaves out the downsampled blocks that a cluster can make again from the others.
 fn finest(blocks: Vec<Arc<BlockMeta>>) -> Vec<Arc<BlockMeta>> {
     let mut resolutions = BTreeMap::new();
@@ -145,4 +152,19 @@ fn finest(blocks: Vec<Arc<BlockMeta>>) -> Vec<Arc<BlockMeta>> {
         !meta.compaction.sources.is_empty() && meta.compaction.sources.iter().all(is_finer)
     };
     blocks.iter().filter(|meta| !has_finer(meta)).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_listed_time_chooses_its_own_backup() {
+        let times = BTreeSet::from([44_000, 44_965, 46_100]);
+        for time in &times {
+            assert_eq!(chosen_time(&times, Some(*time)), Some(*time));
+        }
+        let chosen = [Some(43_000), Some(45_000), Some(46_000), None].map(|until| chosen_time(&times, until));
+        assert_eq!(chosen, [None, Some(44_965), Some(46_100), Some(46_100)]);
+    }
 }
