@@ -4,6 +4,7 @@ import "./routes.js";
 import "./query.js";
 import "./graph.js";
 import "./pages.js";
+import "./large.js";
 import "./reports.js";
 import "./layout.js";
 import "./tenants.js";

@@ -37,6 +37,9 @@ export function Disclosure({
   );
 }
 
+/** In the title of a disclosure: one line of its content, shown while it is closed. */
+export const Hint = ({ children }: { children: ReactNode }) => <span className="hint dim">{children}</span>;
+
 export function Dialog({ title, onClose, children, size = 860 }: Framed & { onClose: () => void; size?: number }) {
   // Mantine returns the focus only if a dialog stays mounted.
   const [opener] = useState(() => document.activeElement as HTMLElement | null);
@@ -45,9 +48,17 @@ export function Dialog({ title, onClose, children, size = 860 }: Framed & { onCl
     opener?.focus();
   };
   return (
-    <Modal opened title={title} size={size} onClose={close} closeButtonProps={{ "aria-label": "Close" }}>
-      <div className="stack">{children}</div>
-    </Modal>
+    <Modal.Root opened size={size} onClose={close}>
+      <Modal.Overlay />
+      <Modal.Content>
+        {/* Otherwise it is a second banner of the page. */}
+        <Modal.Header role="none">
+          <Modal.Title>{title}</Modal.Title>
+          <Modal.CloseButton aria-label="Close" />
+        </Modal.Header>
+        <Modal.Body className="stack">{children}</Modal.Body>
+      </Modal.Content>
+    </Modal.Root>
   );
 }
 

@@ -3,6 +3,7 @@
 import { Button, Tabs } from "@mantine/core";
 import type { Load } from "../api/useLoad";
 import { Empty, Notes } from "../components/feedback";
+import { plural } from "../lib/units";
 import { Controls } from "./Controls";
 import { ExplainView } from "./explain/ExplainView";
 import { ExpressionBar, type PanelActions } from "./ExpressionBar";
@@ -19,9 +20,8 @@ const EXAMPLES = {
   "Slowest scrapes": "topk(5, scrape_duration_seconds)",
 };
 
-function Answer({ load, ...props }: PanelProps & { load: Load<Result> }) {
+function Answer({ load, result, ...props }: PanelProps & { load: Load<Result>; result?: Result }) {
   const { panel, change } = props;
-  const result = load.value?.panel.tab === panel.tab ? load.value : undefined;
   const View = panel.tab === "graph" ? GraphView : TableView;
   if (!panel.expr.trim()) {
     return (
@@ -63,10 +63,14 @@ function Answer({ load, ...props }: PanelProps & { load: Load<Result> }) {
 export function QueryPanel(props: PanelProps & PanelActions) {
   const { panel, change } = props;
   const load = useResult(panel);
+  const result = load.value?.panel.tab === panel.tab ? load.value : undefined;
   return (
     <section className="card panel">
       <ExpressionBar {...props} load={load} />
-      <Tabs value={panel.tab} onChange={(tab) => change({ tab: tab as Panel["tab"] })}>
+      <Tabs pos="relative" value={panel.tab} onChange={(tab) => change({ tab: tab as Panel["tab"] })}>
+        <div className="result-count dim" role="status" aria-label="Size of the result">
+          {result && plural(result.series.length, "series")}
+        </div>
         <Tabs.List>
           <Tabs.Tab value="table">Table</Tabs.Tab>
           <Tabs.Tab value="graph">Graph</Tabs.Tab>
@@ -74,7 +78,7 @@ export function QueryPanel(props: PanelProps & PanelActions) {
         </Tabs.List>
         <Tabs.Panel value={panel.tab} className="stack" pt="sm">
           <Controls panel={panel} change={change} />
-          <Answer panel={panel} change={change} load={load} />
+          <Answer panel={panel} change={change} load={load} result={result} />
         </Tabs.Panel>
       </Tabs>
     </section>

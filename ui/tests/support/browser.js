@@ -43,9 +43,8 @@ async function inspect(page, name) {
     await page.waitForSelector(`html[data-mantine-color-scheme=${colorScheme}]`);
     await page.screenshot({ path: `${OUTPUT}/${name}-${suffix}.png`, animations: "disabled" });
     const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ["violations"], preload: false }));
-    const serious = violations.filter(({ impact }) => ["serious", "critical"].includes(impact));
     assert.deepEqual(
-      serious.map(({ id, nodes }) => `${name} ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`),
+      violations.map(({ id, nodes }) => `${name} ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`),
       [],
     );
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), size.width, `${name} is too wide`);

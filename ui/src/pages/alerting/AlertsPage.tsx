@@ -1,20 +1,24 @@
-// /alerts: alerting rules with their alerts. Rules that fail come first, then firing ones; inactive ones are folded.
+// /alerts: alerting rules with their alerts. Rules that fail or match no series come first, then firing ones.
 
 import { Button } from "@mantine/core";
-import { useState } from "react";
-import type { Alert, Labels, Rule, Rules } from "../../api/types";
+import { useState, type ReactNode } from "react";
+import type { Alert, Labels, Rule, RuleGroup, Rules } from "../../api/types";
 import { REFRESH_MS, useApi } from "../../api/useLoad";
 import { DataTable, Paged } from "../../components/DataTable";
 import { Loaded, Notice } from "../../components/feedback";
-import { Disclosure } from "../../components/layout";
-import { LabelList, State, Time } from "../../components/values";
+import { Disclosure, Hint } from "../../components/layout";
+import { Badge, LabelList, State, Time } from "../../components/values";
 import { selector } from "../../lib/labels";
 import { formatValue, parseValue, plural } from "../../lib/units";
+import { useFolding } from "../useFolding";
 import { useListFilter } from "../useListFilter";
 import { Annotations, LoadErrors, NoRules, RuleDefinition, useClusterRules } from "./RuleDefinition";
 import { SilenceDialog } from "./SilenceDialog";
+import { noSeriesTitle, useNoSeries } from "./useNoSeries";
 
 const STATES = { firing: "Firing", pending: "Pending", inactive: "Inactive", unknown: "Unknown" };
+/** So many rules and alerts are shown without a click. */
+const OPEN_MAX = 5;
 type OnSilence = { onSilence: (labels: Labels) => void };
 
 function AlertTable({ alerts, onSilence }: { alerts: Alert[] } & OnSilence) {
@@ -70,34 +74,36 @@ function AlertTable({ alerts, onSilence }: { alerts: Alert[] } & OnSilence) {
   );
 }
 
-function RuleCard({
-  group,
-  rule,
-  alerts,
-  onSilence,
-}: { group: Rules["groups"][number]; rule: Rule; alerts: Alert[] } & OnSilence) {
+type Entry = { group: RuleGroup; rule: Rule; alerts: Alert[]; empty: string[] };
+
+function RuleRow({ group, rule, alerts, empty, open, onSilence }: Entry & OnSilence & { open: boolean }) {
   const fails = rule.health === "err";
   return (
     <Disclosure
-      className="card"
-      open={fails || alerts.length > 0}
+      className="fold"
+      open={open}
       title={
         <>
           <h2>{rule.name}</h2>
-          <span className="dim grow" title={group.file}>
+          <Hint>{rule.lastError || empty[0] || alerts[0]?.annotations.summary}</Hint>
+          <span className="dim" title={group.file}>
             {group.name}
           </span>
           {fails && <State of="err" />}
           {["firing", "pending"].map((state) => (
             <State key={state} of={state} count={alerts.filter((alert) => alert.state === state).length} />
           ))}
-          {!alerts.length && !fails && <State of={rule.state!} />}
+          {empty.length > 0 ? (
+            <Badge tone="warn">no series</Badge>
+          ) : (
+            !alerts.length && !fails && <State of={rule.state!} />
+          )}
         </>
       }
     >
       {alerts.length > 0 && <AlertTable alerts={alerts} onSilence={onSilence} />}
       <Disclosure title="Rule" open={fails || !alerts.length}>
-        <RuleDefinition rule={rule} />
+        <RuleDefinition rule={rule} empty={empty} />
       </Disclosure>
     </Disclosure>
   );
@@ -105,6 +111,7 @@ function RuleCard({
 
 function AlertList({ groups, onSilence }: Rules & OnSilence) {
   const filter = useListFilter("state", STATES);
+  const noSeries = useNoSeries(groups);
   const all = groups.flatMap((group) =>
     group.rules.map((rule, i) => {
       const text = `${group.name} ${group.file}`;
@@ -114,25 +121,49 @@ function AlertList({ groups, onSilence }: Rules & OnSilence) {
       const isShown =
         alerts.length > 0 ||
         (filter.allows(rule.state) && filter.matches({ ...rule.labels, alertname: rule.name }, text));
-      const rank = rule.health === "err" ? -1 : Object.keys(STATES).indexOf(rule.state!);
-      return { key: `${text} ${i}`, group, rule, alerts, isShown, rank };
+      const empty = noSeries.of(rule);
+      const rank = rule.health === "err" ? -2 : empty.length ? -1 : Object.keys(STATES).indexOf(rule.state!);
+      return { key: `${text} ${i}`, group, rule, alerts, empty, isShown, rank };
     }),
   );
-  if (!all.length) return <NoRules title="No alerting rules" />;
   const shown = all.filter((one) => one.isShown).sort((a, b) => a.rank - b.rank);
-  const isFolded = ({ rule }: (typeof all)[number]) =>
-    !filter.isActive && rule.state === "inactive" && rule.health !== "err";
-  const [folded, open] = [shown.filter(isFolded), shown.filter((one) => !isFolded(one))];
-  const cards = (items: typeof all) => (
+  const isQuiet = ({ rule }: Entry) => !filter.isActive && rule.state === "inactive" && rule.health !== "err";
+  const [quiet, listed] = [shown.filter(isQuiet), shown.filter((one) => !isQuiet(one))];
+  const [unmatched, inactive] = [quiet.filter((one) => one.empty.length), quiet.filter((one) => !one.empty.length)];
+  const rowCount = listed.reduce((sum, one) => sum + (one.alerts.length || 1), 0);
+  const folding = useFolding(listed.length === 1 || rowCount <= OPEN_MAX);
+  if (!all.length) return <NoRules title="No alerting rules" />;
+  const rows = (items: typeof all, open: boolean) => (
     <Paged items={items}>
-      {(page) => page.map(({ key, ...one }) => <RuleCard key={key} {...one} onSilence={onSilence} />)}
+      {(page) => (
+        <div className="card folds" key={folding.key}>
+          {page.map(({ key, ...one }) => (
+            <RuleRow key={key} {...one} open={open} onSilence={onSilence} />
+          ))}
+        </div>
+      )}
     </Paged>
   );
+  const section = (title: ReactNode, items: typeof all) =>
+    items.length > 0 && (
+      <Disclosure key={`${items === inactive} ${folding.key}`} open={folding.isExpanded} title={title}>
+        {rows(items, folding.isExpanded)}
+      </Disclosure>
+    );
   return (
     <>
-      <div className="row">{filter.controls(all.map(({ rule }) => rule.state))}</div>
-      {open.length || filter.isActive ? cards(open) : <Notice tone="good">No alert is firing or pending.</Notice>}
-      {folded.length > 0 && <Disclosure title={plural(folded.length, "inactive rule")}>{cards(folded)}</Disclosure>}
+      <div className="row">
+        {filter.controls(all.map(({ rule }) => rule.state))}
+        {folding.controls}
+      </div>
+      {section(<Badge tone="warn">{noSeriesTitle(unmatched.length)}</Badge>, unmatched)}
+      {listed.length || filter.isActive ? (
+        rows(listed, folding.open)
+      ) : (
+        <Notice tone="good">No alert is firing or pending.</Notice>
+      )}
+      {section(plural(inactive.length, "inactive rule"), inactive)}
+      {noSeries.failure}
     </>
   );
 }

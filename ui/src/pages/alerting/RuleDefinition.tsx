@@ -24,7 +24,7 @@ export function NoRules({ title }: { title: string }) {
   );
 }
 
-type ClusterRules = {
+export type ClusterRules = {
   groups: { file: string; name: string; node: string; missedEvaluations: number }[];
   loadErrors: { node: string; error: string }[];
 };
@@ -52,7 +52,8 @@ export function Annotations({ of = {} }: { of?: Labels }) {
   ));
 }
 
-export function RuleDefinition({ rule }: { rule: Rule }) {
+/** `empty` has the selectors for want of which the rule has no result. */
+export function RuleDefinition({ rule, empty }: { rule: Rule; empty: string[] }) {
   const output = selector(
     rule.type === "alerting" ? { __name__: "ALERTS", alertname: rule.name } : { __name__: rule.name },
   );
@@ -66,6 +67,14 @@ export function RuleDefinition({ rule }: { rule: Rule }) {
       {rule.lastWarning && (
         <Notice tone="warn" title="The last evaluation may have lacked data">
           {rule.lastWarning}
+        </Notice>
+      )}
+      {empty.length > 0 && (
+        <Notice tone="warn" title="The rule has no result, because no series of the last hour matches">
+          {empty.map((text) => (
+            <code key={text}>{text}</code>
+          ))}
+          <a href={queryLink(rule.query, "explain")}>Explain the expression</a>
         </Notice>
       )}
       <Properties

@@ -1,97 +1,154 @@
-// /rules: all rule groups, which node evaluates them, and how their last evaluation went.
+// /rules: all rule groups, which node evaluates them, and how their last evaluation went. Rules that
+// fail or match no series are repeated above the groups, which keep the order of evaluation.
 
-import type { Rule, Rules } from "../../api/types";
+import type { Rule, RuleGroup, Rules } from "../../api/types";
 import { REFRESH_MS, useApi } from "../../api/useLoad";
 import { Paged } from "../../components/DataTable";
 import { Loaded } from "../../components/feedback";
-import { Card, Disclosure } from "../../components/layout";
+import { Disclosure, Hint } from "../../components/layout";
 import { Badge, State, Time } from "../../components/values";
 import { formatDuration } from "../../lib/time";
 import { formatSeconds, plural } from "../../lib/units";
+import { useFolding } from "../useFolding";
 import { useListFilter } from "../useListFilter";
-import { LoadErrors, NoRules, RuleDefinition, useClusterRules } from "./RuleDefinition";
+import { LoadErrors, NoRules, RuleDefinition, useClusterRules, type ClusterRules } from "./RuleDefinition";
+import { noSeriesTitle, useNoSeries } from "./useNoSeries";
 
-function RuleRow({ rule }: { rule: Rule }) {
+/** So many rules are shown without a click. */
+const OPEN_MAX = 50;
+
+/** `group` is for a rule that is shown outside of its group. */
+type Entry = { rule: Rule; empty: string[]; group?: string };
+const fails = ({ rule }: Entry) => rule.health === "err";
+const isUnmatched = ({ empty }: Entry) => empty.length > 0;
+
+function RuleRow({ rule, empty, group }: Entry) {
   return (
     <Disclosure
-      className="rule"
-      open={rule.health === "err"}
+      className="fold"
       title={
         <>
           <Badge>{rule.type === "alerting" ? "alert" : "record"}</Badge>
-          <code className="grow">{rule.name}</code>
+          <code>{rule.name}</code>
+          <Hint>{rule.lastError || empty[0]}</Hint>
           {["firing", "pending"].includes(rule.state!) && <State of={rule.state!} />}
-          <span className="dim">{formatSeconds(rule.evaluationTime)}</span>
-          <State of={rule.health} />
+          <span className="dim">{group ?? formatSeconds(rule.evaluationTime)}</span>
+          {empty.length ? <Badge tone="warn">no series</Badge> : <State of={rule.health} />}
         </>
       }
     >
-      <RuleDefinition rule={rule} />
+      <RuleDefinition rule={rule} empty={empty} />
     </Disclosure>
+  );
+}
+
+function RuleRows({ entries, size }: { entries: Entry[]; size?: number }) {
+  return (
+    <Paged items={entries} size={size}>
+      {(page) => (
+        <div>
+          {page.map((entry, i) => (
+            <RuleRow key={`${entry.rule.name} ${i}`} {...entry} />
+          ))}
+        </div>
+      )}
+    </Paged>
+  );
+}
+
+function Problems({ title, entries }: { title: (count: number) => string; entries: Entry[] }) {
+  return (
+    entries.length > 0 && (
+      <Disclosure className="card" open title={<h2>{title(entries.length)}</h2>}>
+        <RuleRows entries={entries} size={10} />
+      </Disclosure>
+    )
+  );
+}
+
+type GroupProps = { group: RuleGroup; entries: Entry[]; cluster?: ClusterRules; open: boolean };
+
+function Group({
+  group: { name, file, interval, lastEvaluation, evaluationTime },
+  entries,
+  cluster,
+  open,
+}: GroupProps) {
+  const owner = cluster?.groups.find((one) => one.name === name && one.file === file);
+  return (
+    <Disclosure
+      className="fold"
+      open={open}
+      title={
+        <>
+          <h2>{name}</h2>
+          <Hint>{plural(entries.length, "rule")}</Hint>
+          <State of="err" count={entries.filter(fails).length} />
+          {!!owner?.missedEvaluations && (
+            <Badge tone="warn">{plural(owner.missedEvaluations, "missed evaluation")}</Badge>
+          )}
+          {owner?.node && <span className="dim">evaluated by {owner.node}</span>}
+        </>
+      }
+    >
+      <p className="dim">
+        {file} · every {formatDuration(interval)} · last run <Time ago at={lastEvaluation} /> · took{" "}
+        {formatSeconds(evaluationTime)}
+      </p>
+      {entries.length > 0 && <RuleRows entries={entries} />}
+    </Disclosure>
+  );
+}
+
+function GroupList({ groups, cluster }: Rules & { cluster?: ClusterRules }) {
+  const filter = useListFilter("health", { ok: "OK", err: "Failing", unknown: "Unknown" });
+  const noSeries = useNoSeries(groups);
+  const entriesOf = ({ name, file, rules }: RuleGroup) =>
+    rules
+      .filter(
+        (rule) =>
+          filter.allows(rule.health) && filter.matches(rule.labels ?? {}, `${rule.name} ${rule.query} ${name} ${file}`),
+      )
+      .map((rule) => ({ rule, empty: noSeries.of(rule) }));
+  const found = groups
+    .map((group) => ({ group, entries: entriesOf(group) }))
+    .filter(({ entries }) => entries.length || !filter.isActive);
+  const all = found.flatMap(({ group, entries }) => entries.map((entry) => ({ ...entry, group: group.name })));
+  const folding = useFolding(found.length === 1 || all.length <= OPEN_MAX);
+  if (!groups.length) return <NoRules title="No rules" />;
+  return (
+    <>
+      <div className="row">
+        {filter.controls(groups.flatMap((group) => group.rules.map((rule) => rule.health)))}
+        {folding.controls}
+      </div>
+      {!filter.isActive && (
+        <>
+          <Problems title={(count) => plural(count, "failing rule")} entries={all.filter(fails)} />
+          <Problems title={noSeriesTitle} entries={all.filter(isUnmatched)} />
+        </>
+      )}
+      <Paged items={found}>
+        {(shown) => (
+          <div className="card folds" key={folding.key}>
+            {shown.map((one) => (
+              <Group key={`${one.group.file} ${one.group.name}`} {...one} cluster={cluster} open={folding.open} />
+            ))}
+          </div>
+        )}
+      </Paged>
+      {noSeries.failure}
+    </>
   );
 }
 
 export function RulesPage() {
   const rules = useApi<Rules>("rules", { exclude_alerts: "true" }, REFRESH_MS);
   const cluster = useClusterRules();
-  const filter = useListFilter("health", { ok: "OK", err: "Failing", unknown: "Unknown" });
-  const list = ({ groups }: Rules) => {
-    if (!groups.length) return <NoRules title="No rules" />;
-    const found = groups.map((group) => ({
-      ...group,
-      rules: group.rules.filter(
-        (rule) =>
-          filter.allows(rule.health) &&
-          filter.matches(rule.labels ?? {}, `${rule.name} ${rule.query} ${group.name} ${group.file}`),
-      ),
-    }));
-    return (
-      <>
-        <div className="row">{filter.controls(groups.flatMap((group) => group.rules.map((rule) => rule.health)))}</div>
-        <Paged items={found.filter((group) => group.rules.length || !filter.isActive)} size={20}>
-          {(shown) =>
-            shown.map(({ name, file, rules, interval, lastEvaluation, evaluationTime }) => {
-              const owner = cluster?.groups.find((one) => one.name === name && one.file === file);
-              return (
-                <Card
-                  key={`${file} ${name}`}
-                  title={name}
-                  aside={
-                    <>
-                      {!!owner?.missedEvaluations && (
-                        <Badge tone="warn">{plural(owner.missedEvaluations, "missed evaluation")}</Badge>
-                      )}
-                      {owner?.node && <span className="dim">evaluated by {owner.node}</span>}
-                    </>
-                  }
-                >
-                  <p className="dim">
-                    {file} · every {formatDuration(interval)} · last run <Time ago at={lastEvaluation} /> · took{" "}
-                    {formatSeconds(evaluationTime)}
-                  </p>
-                  {rules.length > 0 && (
-                    <Paged items={rules}>
-                      {(page) => (
-                        <div>
-                          {page.map((rule, i) => (
-                            <RuleRow key={`${rule.name} ${i}`} rule={rule} />
-                          ))}
-                        </div>
-                      )}
-                    </Paged>
-                  )}
-                </Card>
-              );
-            })
-          }
-        </Paged>
-      </>
-    );
-  };
   return (
     <>
       <LoadErrors of={cluster} />
-      <Loaded from={rules}>{list}</Loaded>
+      <Loaded from={rules}>{({ groups }) => <GroupList groups={groups} cluster={cluster} />}</Loaded>
     </>
   );
 }

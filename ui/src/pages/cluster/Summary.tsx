@@ -2,7 +2,7 @@
 
 import type { ReactNode } from "react";
 import type { Tone } from "../../components/feedback";
-import { Disclosure } from "../../components/layout";
+import { Disclosure, Hint } from "../../components/layout";
 import { formatBytes, plural } from "../../lib/units";
 import {
   condition,
@@ -23,6 +23,8 @@ import { Message, NodeLink, Sign, SIGNS } from "./parts";
 const TONES = { healthy: "good", degraded: "warn", broken: "bad" } as const;
 /** Issues after the first that are shown without a click. */
 const ISSUES_SHOWN = 3;
+/** A long headline ends at a colon. The rest, such as the error of a rule, gets one small line that can be opened. */
+const LONG_HEADLINE = /^(?=.{120})(.{50,}?): (.+)/s;
 
 function Issues({ of }: { of: Issue[] }) {
   return of.map(({ level, cause, advice }, i) => (
@@ -41,19 +43,35 @@ function Issues({ of }: { of: Issue[] }) {
 export function Verdict({ of: { health } }: { of: Overview }) {
   const [first, ...further] = health.issues;
   const fix = first && health.sentence.endsWith(`: ${first.advice}`) ? first.advice : "";
+  const sentence = fix ? health.sentence.slice(0, -fix.length - 2) : health.sentence;
+  const [, headline = sentence, details] = LONG_HEADLINE.exec(sentence) ?? [];
   const hidden = further.slice(ISSUES_SHOWN);
   return (
     <section className="verdict" aria-label="Health">
       <div className={TONES[health.level]}>
         <Sign tone={TONES[health.level]} />
-        <div>
+        <div className="grow">
           <p className="lead">
-            <b>{health.level}</b>: <Message text={fix ? health.sentence.slice(0, -fix.length - 2) : health.sentence} />
+            <b>{health.level}</b>: <Message text={headline} />
           </p>
           {fix && (
             <p>
               <b>What to do:</b> <Message text={fix} />
             </p>
+          )}
+          {details && (
+            <Disclosure
+              title={
+                <>
+                  Details
+                  <Hint>
+                    <Message text={details} />
+                  </Hint>
+                </>
+              }
+            >
+              <Message text={details} />
+            </Disclosure>
           )}
         </div>
       </div>
