@@ -31,26 +31,39 @@ from probes import now, wait_for
 from promise_checks.cluster import Node, clean_up, nodes, run
 from promise_checks.ending import check_end
 from promise_checks.faults import FAULTS, HARSH, disturb
+from promise_checks.machine import build_library
 from promise_checks.peers import Handler, Server, phases
 from promise_checks.readers import read, rows
 from promise_checks.settings import ARGS, LAB, SCRAPE, T0, TARGETS, configure
+from promise_checks.sickness import SICKNESSES
 from promise_checks.verdicts import checked, counts, readers_stop, state, stopping, thread, violations
 from promise_checks.writers import push_fresh, push_late, push_pair, push_steady
 from servers import KOIOS
+
+ZONES = {2: "aa", 3: "aaa", 5: "aabbc"}  # By the number of nodes.
 
 
 def parse_arguments() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--seconds", type=int, default=150, help="for how long new faults begin")
-    parser.add_argument("--faults", default=",".join(FAULTS), help="`none`, or some of: " + " ".join(FAULTS + HARSH))
+    parser.add_argument("--nodes", type=int, choices=ZONES, default=5, help="five are in three zones, fewer in one")
+    parser.add_argument("--faults", help=f"`none`, or some of: {' '.join(FAULTS + HARSH)}; `sick` for all of: {' '.join(SICKNESSES)}")
     parser.add_argument("--out", help="keeps the logs, the data and the list of violations in this directory")
     parser.add_argument("--bucket", action="store_true", help="the nodes share a directory as their bucket")
     parser.add_argument("--blocks", action="store_true", help="blocks of 20 s, so that heads are cut and blocks are compacted")
     parser.add_argument("--plant", action="store_true", help="puts errors into the model, to show that the checks can fail")
     parser.parse_args(namespace=ARGS)
-    if ARGS.faults != "none" and (unknown := set(ARGS.faults.split(",")) - {*FAULTS, *HARSH}):
-        parser.error(f"there is no fault {min(unknown)}; --help lists them")
+    needs = {} if ARGS.bucket else {"bucket-hangs": "--bucket"}
+    needs |= {fault: "--nodes 5" for fault in FAULTS + HARSH if "zone" in fault and ARGS.nodes < 5}
+    usual, sick = (",".join(fault for fault in group if fault not in needs) for group in (FAULTS, SICKNESSES))
+    ARGS.faults = (ARGS.faults or usual).replace("sick", sick)
+    for fault in ARGS.faults.split(",") if ARGS.faults != "none" else []:
+        if fault not in (*FAULTS, *HARSH, *SICKNESSES):
+            parser.error(f"there is no fault {fault}; --help lists them")
+        if fault in needs:
+            parser.error(f"the fault {fault} needs {needs[fault]}")
+    ARGS.has_sickness = any(fault in SICKNESSES for fault in ARGS.faults.split(","))
     if not shutil.which(KOIOS):
         parser.error("set KOIOS to the binary")
 
@@ -69,9 +82,11 @@ def start_cluster() -> None:
     os.makedirs(f"{ARGS.out}/bucket")
     Path(ARGS.out, "bucket.yml").write_text(json.dumps({"type": "FILESYSTEM", "config": {"directory": f"{ARGS.out}/bucket"}}))
     configure(False)
+    if ARGS.has_sickness:
+        build_library()
     for port in (8000, 8001):
         thread(Server((LAB, port), Handler).serve_forever)
-    nodes.extend(Node(i + 1, zone) for i, zone in enumerate("aabbc"))
+    nodes.extend(Node(i + 1, zone) for i, zone in enumerate(ZONES[ARGS.nodes]))
     for step in (Node.start, Node.wait):
         for node in nodes:
             step(node)
@@ -123,7 +138,7 @@ def main() -> None:
     parse_arguments()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with tempfile.TemporaryDirectory(prefix="koios-promises-", ignore_cleanup_errors=True) as scratch:
-        ARGS.out = os.path.abspath(ARGS.out or scratch)
+        ARGS.out = os.path.realpath(ARGS.out or scratch)
         try:
             start_cluster()
             check_end(load_and_disturb())

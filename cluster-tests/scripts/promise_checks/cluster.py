@@ -7,7 +7,8 @@ import urllib.parse
 from typing import Any
 
 from probes import Json, call, now, wait_for
-from promise_checks.settings import ARGS, LOOKBACK, NET, PREFIX
+from promise_checks.machine import Machine
+from promise_checks.settings import ARGS, LOOKBACK, NET, PREFIX, T0
 from promise_checks.verdicts import counts, state, verdict
 from servers import KOIOS
 
@@ -20,6 +21,7 @@ class Node:
     def __init__(self, number: int, zone: str) -> None:
         self.name, self.zone, self.ip, self.process, self.serving = f"n{number}", zone, NET + str(number), None, False
         self.space, self.dir = PREFIX + self.name, f"{ARGS.out}/{self.name}"
+        self.machine, self.domain, self.avoided_until = Machine(self.dir), "", 0
         run(f"ip netns add {self.space}")
         everyone.append(self)
         run(f"ip link add {self.name} type veth peer name eth0 netns {self.space}")
@@ -30,19 +32,18 @@ class Node:
         flags = [
             f"--config.file={ARGS.out}/koios.yml",
             f"--storage.path={self.dir}",
-            f"--node.name={self.name}",
+            f"--node.name={self.name}{self.domain}",
             f"--zone={self.zone}",
             f"--cluster.advertise-address={self.ip}:7946",
-            "--join=" + ",".join(n.ip for n in everyone[:5]),
+            "--join=" + ",".join(n.ip for n in everyone[: ARGS.nodes]),
             "--web.enable-lifecycle",
             f"--query.lookback-delta={LOOKBACK}ms",
             "--rules.alert.resend-delay=10s",
         ]
         flags += [f"--objstore.config-file={ARGS.out}/bucket.yml"] * ARGS.bucket
+        launcher = ["ip", "netns", "exec", self.space] + self.machine.launcher() * ARGS.has_sickness
         with open(self.dir + ".log", "ab") as log:
-            self.process = subprocess.Popen(
-                ["ip", "netns", "exec", self.space, KOIOS, *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT
-            )
+            self.process = subprocess.Popen([*launcher, KOIOS, *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT)
 
     def wait(self) -> None:
         self.serving = wait_for(lambda: self.call("/-/ready", timeout=2)[0] == 200, 45)
@@ -63,7 +64,16 @@ class Node:
         )
 
     def call(self, path: str, body: bytes | None = None, headers: dict[str, str] | None = None, timeout: float = 8) -> tuple[int, bytes]:
-        return call(f"{self.ip}:9090", path, body, headers or {}, timeout)
+        began = now()
+        answer = call(f"{self.ip}:9090", path, body, headers or {}, timeout)
+        if state.sick and self in state.hit and now() - began > 2000:  # As a load balancer does; else the senders would fall behind.
+            self.avoided_until = now() + 20_000
+        return answer
+
+    def cluster(self) -> Json:
+        """What `/cluster` shows, or nothing."""
+        status, body = self.call("/api/v1/cluster")
+        return json.loads(body)["data"] if status == 200 else {}
 
     def ask(self, path: str, params: Json, headers: dict[str, str] | None = None) -> Any:
         """The data of an answer that calls itself complete, otherwise None."""
@@ -94,4 +104,29 @@ def clean_up() -> None:
 
 
 def any_node(rng: random.Random) -> Node:
-    return rng.choice([n for n in nodes if n.serving] or nodes)
+    return rng.choice([n for n in nodes if n.serving and n.avoided_until < now()] or nodes)
+
+
+def sources(group: list[Node]) -> str:
+    return "ip saddr { " + ", ".join(n.ip for n in group) + " }"
+
+
+def unsettled() -> list[str]:
+    """The nodes that are not ready and at work, or say that they alone, or their zone alone, may have more than a second of data."""
+    members = nodes[0].cluster().get("nodes", [])
+    doubts = ["singleCopyRanges", "lostRanges"] + ["singleZoneRanges"] * any(n.zone != nodes[0].zone for n in nodes)
+    found = [
+        f"{m['name']} is {m['state']} with the roles {m['roles']}" for m in members if m["state"] != "ready" or "rules" not in m["roles"]
+    ]
+    found += [
+        f"{m['name']} has {kind} from {r['from'] - T0} until {r['until'] and r['until'] - T0}"
+        for m in members
+        for kind in doubts
+        for r in (m.get("head") or {}).get(kind, [])
+        if r["until"] is None or r["until"] - r["from"] > 1000
+    ]
+    return found if members else [f"{nodes[0].name} does not answer"]
+
+
+def is_settled() -> bool:
+    return not unsettled()

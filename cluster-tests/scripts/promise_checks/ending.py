@@ -6,13 +6,13 @@ import json
 import math
 import random
 
-from probes import Json, wait_for
+from probes import Json, now, wait_for
 from promise_checks.cluster import nodes, outages
 from promise_checks.faults import HARSH
 from promise_checks.model import QUERIES, model, series
 from promise_checks.peers import alerts, phases, received, scrapes, served
 from promise_checks.readers import check_raw, check_recorded, check_scraped_raw, is_fed, rows
-from promise_checks.settings import ARGS, SCRAPE, T0
+from promise_checks.settings import ARGS, GROUPS, SCRAPE, T0
 from promise_checks.verdicts import counts, state, verdict
 from promise_checks.writers import pair_writes
 
@@ -27,6 +27,7 @@ def check_end(ended: int) -> None:
     )
     check_all_nodes(everything, rng)
     check_schedules(ended, is_whole, rng)
+    check_future()
     check_pair(ended)
     check_remote_write(ended)
     check_alerts(ended)
@@ -88,6 +89,13 @@ def check_schedules(ended: int, is_whole: bool, rng: random.Random) -> None:
         verdict("each scheduled scrape is made", "two-zones" not in ARGS.faults and gaps)
 
 
+def check_future() -> None:
+    """What was scraped under a fast clock gives wrong values and rates when its time comes, which is after the run."""
+    if data := nodes[0].ask("query", {"query": "scraped_tick[9h]", "time": now() / 1000 + 9 * 3600 + 10}):
+        ahead = [(t - now()) // 1000 for values in rows(data).values() for t in values]
+        verdict("no scrape is stored with a time of the future", ahead and f"{len(ahead)} are, from {min(ahead)} s ahead")
+
+
 def check_pair(ended: int) -> None:
     if data := nodes[0].ask("query", {"query": "pair_tick[1h]"}):
         stored = collections.Counter(int(v) for values in rows(data).values() for v in values.values())
@@ -131,13 +139,14 @@ def check_remote_write(ended: int) -> None:
 
 
 def check_alerts(ended: int) -> None:
-    always = [a for a in alerts["Always", None] if state.began < a[0] < ended]
-    lapses = [
-        (a[0] - T0, a[2])
-        for a, b in itertools.pairwise(always)
-        if a[1] < b[0] and not {"kill-all", "two-zones", "blind"} & set(ARGS.faults.split(","))
-    ]
-    verdict("a firing alert never lapses", (lapses or not always) and f"resolved or run out: {lapses}")
+    for key in [("Always", None)] + [("Watchdog", str(group)) for group in range(GROUPS * ARGS.has_sickness)]:
+        sent = [a for a in alerts[key] if state.began < a[0] < ended]
+        lapses = [
+            f"{ip} sent at {at - T0} the end {ends - T0:.0f}"
+            for (at, ends, ip), following in itertools.pairwise([*sent, (ended,)])
+            if ends < following[0] and not {"kill-all", "two-zones", "blind"} & set(ARGS.faults.split(","))
+        ]
+        verdict("a firing alert never lapses", (lapses or not sent) and f"{key} resolved or run out: {lapses}")
     verdict(
         "no false alert",
         "blind" not in ARGS.faults and [(at - T0, ip) for at, ends, ip in alerts["Never", None] if state.began < at < min(ends, ended)][:5],

@@ -1,6 +1,5 @@
 """Draws the faults and causes them."""
 
-import json
 import math
 import random
 import shutil
@@ -8,30 +7,15 @@ import signal
 import time
 
 from probes import now, wait_for
-from promise_checks.cluster import Node, disturbed, everyone, nodes, outages
+from promise_checks.cluster import Node, disturbed, everyone, is_settled, nodes, outages, sources
 from promise_checks.peers import extra
 from promise_checks.settings import ARGS, LAB, LOOKBACK, SCRAPE, configure
+from promise_checks.sickness import SICKNESSES, sicken
 from promise_checks.verdicts import counts, say, state, verdict
 from promise_checks.writers import silent_senders
 
 FAULTS = "kill kill-zone pause cut cut-zone one-way cut-link wipe join leave restart reload silent-sender".split()
 HARSH = "kill-all two-zones blind".split()  # Only on request. Answers may fail or warn, but they must not be wrong.
-
-
-def sources(group: list[Node]) -> str:
-    return "ip saddr { " + ", ".join(n.ip for n in group) + " }"
-
-
-def is_settled() -> bool:
-    """Whether all nodes are ready, and none says that it alone, or its zone alone, may have more than a second of data."""
-    status, body = nodes[0].call("/api/v1/cluster")
-    members = json.loads(body)["data"]["nodes"] if status == 200 else []
-    doubts = ("singleCopyRanges", "singleZoneRanges", "lostRanges")
-    return bool(members) and all(
-        m["state"] == "ready"
-        and not any(r["until"] is None or r["until"] - r["from"] > 1000 for kind in doubts for r in m["head"].get(kind, []))
-        for m in members
-    )
 
 
 def stop_and_start(fault: str, hit: list[Node], seconds: float) -> None:
@@ -110,12 +94,12 @@ def inject(fault: str, rng: random.Random) -> None:
         pause(one, seconds)
     elif fault in ("cut", "cut-zone", "cut-link", "one-way", "blind"):
         drop_packets(fault, hit, rest, seconds, rng)
-    elif fault == "join" and len(nodes) < 6:
+    elif fault == "join" and len(nodes) <= ARGS.nodes:
         node = Node(len(everyone) + 1, one.zone)
         node.start()
         node.wait()
         nodes.append(node)
-    elif fault == "leave" and len(nodes) > 4 and sum(n.zone == one.zone for n in nodes) > 1:
+    elif fault == "leave" and len(nodes) > max(3, ARGS.nodes - 1) and sum(n.zone == one.zone for n in nodes) > 1:
         if wait_for(lambda: one.call("/-/safe-to-stop")[0] == 200, 30):
             one.stop(signal.SIGTERM)
             nodes.remove(one)
@@ -134,8 +118,8 @@ def disturb() -> None:
     while time.time() < end and ARGS.faults != "none":
         deck = deck or rng.sample(ARGS.faults.split(","), ARGS.faults.count(",") + 1)
         time.sleep(rng.uniform(2, 6))
-        is_patient = rng.random() < 0.4
+        is_patient = rng.random() < 0.4 or deck[-1] in SICKNESSES
         state.strict = wait_for(is_settled, 60 if is_patient else 0)
         state.lost |= deck[-1] == "wipe" and not state.strict
-        inject(deck.pop(), random.Random(rng.random()))
+        (sicken if deck[-1] in SICKNESSES else inject)(deck.pop(), random.Random(rng.random()))
     time.sleep(max(0, end - time.time()))

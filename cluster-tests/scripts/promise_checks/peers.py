@@ -13,7 +13,7 @@ import struct
 from probes import now
 from promise_checks.cluster import disturbed
 from promise_checks.encoding import Series, fields, unsnappy
-from promise_checks.settings import PODS, SCRAPE, T0, WIDTH
+from promise_checks.settings import PODS, SCRAPE, SLOPE, T0, WIDTH
 
 # When each target is due within an interval.
 phases: dict[str, int] = {}
@@ -21,6 +21,8 @@ phases: dict[str, int] = {}
 served: dict[tuple[str, int], list[tuple[str, int]]] = collections.defaultdict(list)
 # Since when the extra targets are configured, or are not.
 extra: list[tuple[float, bool]] = [(0, False)]
+# While it has a number, the targets show the condition of the alerts `Wave` with this number.
+waves: list[int] = []
 # By name and `id`: arrival, end and sender.
 alerts: dict[tuple[str, str | None], list[tuple[int, float, str]]] = collections.defaultdict(list)
 # The values that remote write has brought, by series and time.
@@ -35,6 +37,9 @@ def page(target: str, ip: str) -> str:
     k, noise = (now() - T0 - phases[target]) // SCRAPE, int(ip.split(".")[-1]) / 4096
     served[target, k].append((ip, now()))
     lines = [f'scraped_total{{pod="p{i}-{(k + i) // 3 if i < PODS else 0}"}} {1000 * k + i + noise}\n' for i in range(WIDTH)]
+    lines += [f'scraped_wave{{wave="{wave}"}} 1\n' for wave in waves]
+    # The counter is high, so that a false reset shows.
+    lines.append(f"scraped_requests_total {10**6 + k * SLOPE * SCRAPE // 1000}\n")
     return "".join(lines) + f"scraped_tick {k}\n"
 
 

@@ -7,7 +7,7 @@ from promise_checks.cluster import Node, any_node, outages
 from promise_checks.encoding import Series
 from promise_checks.model import QUERIES, model, window
 from promise_checks.peers import extra, phases, scrapes
-from promise_checks.settings import ARGS, LOOKBACK, SCRAPE, T0, WIDTH
+from promise_checks.settings import ARGS, LOOKBACK, SCRAPE, SLOPE, T0, WIDTH
 from promise_checks.verdicts import lock, readers_stop, state, verdict
 
 
@@ -114,6 +114,19 @@ def check_scraped(node: Node, rng: random.Random) -> None:
         verdict("aggregations of scraped series", wrong and f"{what} at {t - T0}: {wrong}")
 
 
+def check_rate(node: Node, rng: random.Random) -> None:
+    """Missing scrapes at the ends of the range can make the rate smaller. Nothing can make it larger."""
+    what, answers, began = evaluate(node, rng, "rate(scraped_requests_total[30s])", 5000)
+    for t, got in answers.items():
+        wrong = []
+        for target in phases:
+            value = got.get((("instance", target), ("job", "steady")), 0) + ARGS.plant
+            is_whole = len(scrapes(target, t - 30_000, t, began)[0]) == 30_000 // SCRAPE
+            if not SLOPE * 0.999 * is_whole <= value <= SLOPE * 1.001:
+                wrong.append(f"{target} has {value:.1f}")
+        verdict("the rate of a counter is its slope", wrong and f"{what} at {t - T0}: not {SLOPE}, but {wrong}")
+
+
 def check_scraped_raw(node: Node, _rng: random.Random) -> None:
     began = now()
     if data := node.ask("query", {"query": "scraped_tick[1h]", "time": began / 1000}):
@@ -129,7 +142,8 @@ def check_scraped_raw(node: Node, _rng: random.Random) -> None:
 
 def check_extra(node: Node, _rng: random.Random) -> None:
     began, (since, is_there) = now(), extra[-1]
-    if began > since + 2 * SCRAPE + 3000 and (data := node.ask("query", {"query": "count(scraped_extra)"})) and extra[-1][0] == since:
+    query = {"query": "count(scraped_extra)", "time": began / 1000}
+    if began > since + 2 * SCRAPE + 3000 and (data := node.ask("query", query)) and extra[-1][0] == since:
         got = [row["value"][1] for row in data["result"]]
         verdict(
             "targets come and go with a reload",
@@ -138,7 +152,7 @@ def check_extra(node: Node, _rng: random.Random) -> None:
 
 
 def check_recorded(node: Node, _rng: random.Random) -> list[int] | None:
-    if data := node.ask("query", {"query": "pushed:count[1h]"}):
+    if data := node.ask("query", {"query": "pushed:count[1h]", "time": now() / 1000}):
         got = {t: v for values in rows(data).values() for t, v in values.items() if t > state.began}
         wrong = [(t - T0, v) for t, v in got.items() if v != 320 and is_fed(t)]
         verdict("a rule records right values", wrong and f"{node.name}: {wrong[:5]}")
@@ -153,6 +167,7 @@ def is_fed(t: int) -> bool:
 
 def read(seed: int) -> None:
     rng = random.Random(seed)
-    checks = [check_aggregate] * 6 + [check_scraped] * 4 + [check_raw] * 3 + [check_labels, check_scraped_raw, check_extra, check_recorded]
+    checks = [check_aggregate] * 6 + [check_scraped] * 4 + [check_raw] * 3 + [check_rate] * 2
+    checks += [check_labels, check_scraped_raw, check_extra, check_recorded]
     while not readers_stop.wait(0.2):
         rng.choice(checks)(any_node(rng), rng)

@@ -12,6 +12,8 @@ ARGS = argparse.Namespace()  # promises.py fills it before anything runs.
 NET, LAB, PREFIX = "10.77.0.", "10.77.0.100", f"koios-promises-{os.getpid()}-"
 TICK, SCRAPE, LOOKBACK = 2000, 5000, 20_000  # milliseconds
 TARGETS, WIDTH, PODS = 12, 300, 5  # Copies of scraped series are compared by target from 2,000 series on.
+GROUPS = 9  # So many rule groups have the same alerts, so that each node is likely to have one.
+SLOPE = 10  # Of `scraped_requests_total`, per second.
 T0 = int(time.time()) // 10 * 10_000
 
 
@@ -30,9 +32,18 @@ def configure(has_extra: bool) -> None:
         {"alert": "Never", "expr": f"count(scraped_tick) != {TARGETS} or count(pushed_total) != 320"},
         {"alert": "Fresh", "expr": 'pushed_fresh{id=~".*[05]"}'},
     ]
-    Path(ARGS.out, "rules.yml").write_text(
-        json.dumps({"groups": [{"name": f"g{i}", "interval": "2s", "rules": [rule]} for i, rule in enumerate(rules)]})
-    )
+    groups = [{"name": f"g{i}", "interval": "2s", "rules": [rule]} for i, rule in enumerate(rules)]
+    for i in range(GROUPS * ARGS.has_sickness):
+        # `Wave` needs large answers of peers. `Watchdog` needs nothing, so even a node that is alone sends it.
+        wave = 'count by (wave) (scraped_total{instance=~"t[0-5]"} * on (instance) group_left (wave) scraped_wave)'
+        if "memory" in ARGS.faults:  # The first megabyte of a query is never refused. This takes two.
+            wave += " and on () count_over_time(vector(1)[10m:5ms])"
+        rules = [
+            {"alert": "Wave", "expr": wave, "labels": {"id": "{{ $labels.wave }}-" + str(i)}},
+            {"alert": "Watchdog", "expr": "vector(1)", "labels": {"id": str(i)}},
+        ]
+        groups.append({"name": f"same{i}", "interval": "4s", "rules": rules})
+    Path(ARGS.out, "rules.yml").write_text(json.dumps({"groups": groups}))
     config = {
         "global": {"scrape_interval": f"{SCRAPE}ms", "scrape_timeout": "4s"},
         "rule_files": ["rules.yml"],

@@ -15,6 +15,7 @@ class State:
         self.fault = "start"
         self.hit: set[object] = set()  # The nodes that the fault affects.
         self.strict = False  # Whether all other nodes owe complete answers.
+        self.sick = False  # Whether the fault is one of sickness.py.
         self.began: float = 0  # From when on all series and targets are there.
         self.lost = False  # Whether a wiped disk may have had the only copy of something.
 

@@ -33,6 +33,8 @@ def write(samples: list[tuple[Series, int, Value]], rng: random.Random, modelled
             counts[f"writes with status {status} on healthy nodes while at most one zone was affected"] += 1
             if status != 204:
                 record("refused-writes.txt", now() - T0, state.fault, node.name, status, said[:300])
+        if state.sick:  # A sender drops what gets such a status. It would have repeated a request to a dead node.
+            verdict("no valid write is refused for good", 400 <= status < 500 and status != 429 and f"{node.name}: {status} {said[:300]}")
         if status == 204:
             one.acked = now()
         if 200 <= status < 500:
