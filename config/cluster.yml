@@ -49,7 +49,7 @@ koios:
     # static_peers: ['koios-1:10901', 'koios-2:10901', 'koios-3:10901']
     secret_file: secrets/cluster   # encrypts gossip and authenticates requests between nodes
     gossip_interval: 1s
-    dead_node_retention: 10m   # how long gossip keeps a dead node. The file cluster/peers.json keeps it for 14 days
+    dead_node_retention: 10m   # when a dead node is forgotten. One that may have the last copy of some data stays for 13 days
     # zone: a                  # availability zone; copies go to different zones. Usually set per node with --zone
   scrape:
     replicas: 2                # number of nodes that store the samples of each target

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, list_blocks};
-use koios_block_copies::UnreplicatedRanges;
 use koios_bucket_compaction::{LeaseManager, WorkerContext};
 use koios_chunk::SeriesChunks;
 use koios_compact::merge_budget::MergeBudget;
@@ -78,7 +77,7 @@ pub fn storage_on(runtime: &NodeRuntime, dir: &Path, bucket: Bucket) -> BlockSto
         disk_hangs: Arc::default(),
         cutting: Arc::default(),
         recently_cut: RecentlyCutBlocks::open(dir.join("moved"), runtime.clock.clone()),
-        block_ledger: UnreplicatedRanges::open(dir, false, 0).blocks,
+        ledger: koios_ledger::SharedLedger::open(&dir.join("cluster"), false, 0),
         block_pool: Arc::new(BlockPool::new(bucket.clone(), dir.join("cache"), Labels::empty())),
         removed: koios_node_storage::removed_blocks::RemovedBlocks::open(
             dir,

@@ -24,7 +24,7 @@ fn address() -> SocketAddr {
 pub fn gossip_seeds() -> Vec<Vec<u8>> {
     let mut record = NodeRecord::new("z", address(), address());
     let ranges = || vec![TimeRange { from: 1, until: 20 }, TimeRange { from: 300, until: i64::MAX }];
-    (record.head.unreplicated, record.head.holes) = (ranges(), ranges());
+    (record.head.unreplicated, record.head.lost) = (ranges(), ranges());
     let lines: String = record.encode().iter().map(|(key, value)| format!("{key}\t{value}\n")).collect();
     [seal(&RING, b"message", 1, 0).expect("a frame"), vec![lines.into()]].concat()
 }

@@ -77,7 +77,13 @@ impl AdminActions {
         let dir = self.storage.dir.join("snapshots").join(&name);
         koios_runtime::disk::create_dir(&dir)
             .map_err(|source| AdminError::File { what: dir.display().to_string(), source })?;
-        let done = self.write_snapshot(&dir, head).await;
+        // The blocks are synced already. The names of their directories must be too.
+        let sync = || dir.ancestors().take(3).try_for_each(|dir| std::fs::File::open(dir)?.sync_all());
+        let unsynced = |source| AdminError::File { what: format!("cannot sync {}", dir.display()), source };
+        let done = self
+            .write_snapshot(&dir, head)
+            .await
+            .and_then(|()| koios_runtime::disk::blocking(sync).map_err(unsynced));
         if done.is_err() {
             koios_runtime::disk::remove_dir(&dir);
         }
@@ -89,8 +95,14 @@ impl AdminActions {
         for name in STORED_FILES {
             let (from, to) = (self.storage.dir.join("cluster").join(name), dir.join("cluster"));
             if from.exists() {
-                let copied =
-                    koios_runtime::disk::create_dir(&to).and_then(|()| std::fs::copy(&from, to.join(name)));
+                let copy = || {
+                    std::fs::create_dir_all(&to)?;
+                    std::fs::copy(&from, to.join(name))?;
+                    [&to.join(name), &to]
+                        .into_iter()
+                        .try_for_each(|path| std::fs::File::open(path)?.sync_all())
+                };
+                let copied = koios_runtime::disk::blocking(copy);
                 copied.map_err(|source| AdminError::File {
                     what: format!("cannot copy {}", from.display()),
                     source,

@@ -157,12 +157,11 @@ async fn import_of_a_prometheus_directory() {
         std::fs::write(dir.join("wal/00000000"), prometheus_segment(1000)).unwrap();
     });
     let import = async |node: &Node| {
-        let losses = parking_lot::Mutex::new(koios_cluster::LostRanges::open(Path::new("none"), &[], 0));
-        let unreplicated = koios_cluster::UnreplicatedTracker::open(&node.storage.dir).into();
-        prometheus_import::run(&node.storage, vec![shard_options(&node.storage.dir)], &losses, &unreplicated)
-            .await?;
-        assert!(unreplicated.lock().ranges().iter().any(|range| (range.from..=range.until).contains(&1000)));
-        assert_eq!(losses.lock().ranges(), []);
+        prometheus_import::run(&node.storage, vec![shard_options(&node.storage.dir)]).await?;
+        let mut head = koios_cluster::HeadSummary::default();
+        node.storage.ledger.lock().describe(&mut head);
+        assert!(head.unreplicated.iter().any(|range| (range.from..=range.until).contains(&1000)));
+        assert_eq!(head.lost, []);
         Ok(())
     };
     scenario.fail_each_operation(import).await;

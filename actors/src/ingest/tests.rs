@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use koios_cluster::{Liveness, Member, NodeRecord, TimeRange, UnreplicatedTracker};
+use koios_cluster::{Liveness, Member, NodeRecord, TimeRange};
 use koios_distributor::ha_tracker::HaElections;
 use koios_distributor::ha_tracker::holders::{PairHolders, PairMessage};
 use koios_distributor::replica_client::to_peer;
@@ -134,8 +134,8 @@ async fn labels_travel_once_and_again_after_a_cut() {
             1000,
         )),
         shards,
-        zone_unreplicated: Arc::new(Mutex::new(UnreplicatedTracker::open_for_zone(dir.path(), false, 0))),
-        publish_unreplicated: Arc::new(|| ()),
+        ledger: koios_ledger::SharedLedger::open(dir.path(), false, 0),
+        publish_ledger: Arc::new(|| ()),
         clock: clock.clone(),
         memory: RequestMemory::unlimited(),
     };
@@ -150,7 +150,7 @@ async fn labels_travel_once_and_again_after_a_cut() {
     };
     assert_eq!(send(["a", "b"], [10, 2500], false).await, []);
     assert_eq!(send(["a", "b"], [20, 3000], true).await, []);
-    let declared = link.0.zone_unreplicated.lock().ranges().to_vec();
+    let declared = link.0.ledger.lock().declared().zone;
     assert_eq!(declared, [TimeRange { from: 20, until: 3000 }]);
     drop(mailbox.ask(Truncate::Before(2000), TIMEOUT).await.unwrap().unwrap());
     assert_eq!(send(["a", "b"], [4000, 30], false).await, [(1, PushRejectReason::TooOld)]);

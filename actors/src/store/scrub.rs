@@ -221,9 +221,10 @@ impl Scrub {
         let bad = catalogue
             .active_blocks()
             .filter(|m| damaged.contains_key(&m.ulid) || silent.contains_key(&m.ulid));
-        let ledger = self.setup.storage.block_ledger.lock();
+        let ledger = self.setup.storage.ledger.lock();
         let without_meta = catalogue.blocks_without_meta(i64::MIN).map(|(id, until, _)| {
-            let (from, until) = ledger.times_of_copy(id).map_or((i64::MIN, until), |t| (t.from, t.until));
+            let (from, until) =
+                ledger.blocks().times_of_copy(id).map_or((i64::MIN, until), |t| (t.from, t.until));
             (id.to_string(), from, until)
         });
         bad.map(|m| (m.ulid.to_string(), m.min_time, m.max_time))
@@ -248,7 +249,7 @@ impl Scrub {
             return;
         }
         for &id in catalogue.damaged_blocks().keys().filter(|id| !catalogue.is_superseded(**id)) {
-            let Some(times) = self.setup.storage.block_ledger.lock().times_of_copy(id) else { continue };
+            let Some(times) = self.setup.storage.ledger.lock().blocks().times_of_copy(id) else { continue };
             let is_sound = |report: &ScrubReport| {
                 let mut bad = report.bad.iter();
                 report.checked.contains(&id.to_string())

@@ -19,8 +19,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn start(tasks: &Tasks, importer: BlockImporter, sidecar_dir: Option<&Path>) {
     let root = &importer.storage.dir;
     // There the blocks are in the bucket already, or the sidecar uploads them.
-    let others = [importer.storage.bucket.local_root(), sidecar_dir];
-    if others.into_iter().flatten().any(|dir| dir.canonicalize().ok() == root.canonicalize().ok()) {
+    let others = [importer.storage.bucket.local_root(), sidecar_dir].map(|dir| dir.map(Path::to_owned));
+    let own = root.canonicalize().ok();
+    let is_other = move || others.iter().flatten().any(|dir| dir.canonicalize().ok() == own);
+    if tokio::task::spawn_blocking(is_other).await.unwrap_or(true) {
         return;
     }
     let imported = match ImportedBlocks::read(root) {

@@ -1,5 +1,7 @@
 //! Applies faults: what the start and the end of each fault do to machines, network and bucket.
 
+use std::collections::BTreeSet;
+
 use super::disk::SimDisk;
 use super::faults::Fault;
 use super::types::Ms;
@@ -21,6 +23,14 @@ impl World {
             | Fault::ZoneDown { .. } => self.strike(i),
             Fault::Restart { node } => self.machines[node].process.iter_mut().for_each(|p| p.drain()),
             Fault::Import { node } => self.import(node),
+            Fault::Revert { node } => {
+                let m = &mut self.machines[node];
+                m.snapshot = m.process.as_ref().map(|p| p.snapshot(&mut self.rng)).or_else(|| m.disk.clone());
+            }
+            Fault::Remove { node } => {
+                self.kill(node);
+                self.machines[node].is_removed = true;
+            }
             Fault::Pause { node } => {
                 let m = &mut self.machines[node];
                 m.paused_until = m.paused_until.max(self.plan[i].ends);
@@ -59,9 +69,8 @@ impl World {
             self.machines[n].held += 1;
             if matches!(p.fault, Fault::DiskLoss { .. }) {
                 let disk = self.machines[n].disk.replace(SimDisk::default());
-                if let Some(mut disk) = disk {
-                    self.oracle.disk_lost(&Vec::from_iter(disk.ledger().single_ranges()));
-                    self.oracle.disk_lost(&disk.unreplicated);
+                if let Some(disk) = disk {
+                    self.oracle.disk_lost(&disk.ledger.unreplicated().node);
                 }
                 // Peers may not have heard that a range has ended, and now never will.
                 for m in &self.machines {
@@ -108,15 +117,39 @@ impl World {
                 self.kill(node);
                 self.after(RESTART_MS, Event::Start(node));
             }
+            Fault::Revert { node } => {
+                self.kill(node);
+                self.machines[node].disk = self.machines[node].snapshot.take();
+                self.after(RESTART_MS, Event::Start(node));
+            }
+            Fault::Remove { node } => self.forget(node),
             Fault::Pause { .. } => {}
             other => self.set(other, false),
         }
+    }
+
+    /// Has a node remove one that is gone, as an operator does. That person accepts the loss of what no other node has.
+    pub(super) fn forget(&mut self, gone: usize) {
+        let asked = self.rng.below(self.machines.len() as u64) as usize;
+        let mut is_removed = false;
+        self.with(asked, None, Event::Retry(0), |p| is_removed = p.remove(gone));
+        if !is_removed {
+            return self.after(1_000, Event::Forget(gone));
+        }
+        let staying = self.machines.iter().filter(|m| !m.is_removed);
+        let disks = staying.filter_map(|m| m.process.as_ref().map(|p| &p.disk).or(m.disk.as_ref()));
+        let kept = BTreeSet::from_iter(disks.flat_map(SimDisk::samples));
+        let of_gone = self.machines[gone].disk.iter().flat_map(SimDisk::samples);
+        self.oracle.given_up.extend(of_gone.filter(|sample| !kept.contains(sample)));
     }
 
     fn set(&mut self, fault: Fault, on: bool) {
         match fault {
             Fault::SlowDisk { node, times } => self.on_disk(node, |d| d.slow = if on { times } else { 1 }),
             Fault::SyncFails { node } => self.on_disk(node, |d| d.fails = on),
+            Fault::Refused { node } if on => {
+                self.on_disk(node, |d| d.refused = d.blocks.keys().last().copied())
+            }
             Fault::Blind { node } => self.on_disk(node, |d| d.is_blind = on),
             Fault::DiskFull { node } => self.on_disk(node, |d| d.full = on),
             Fault::Partition { mask } => {
@@ -143,6 +176,7 @@ impl World {
                 self.bucket.freeze_list(on);
             }
             Fault::Skew { node, by } if on => self.machines[node].clocks.skew = by,
+            Fault::WrongClock { node, by } => self.machines[node].clocks.skew += if on { by } else { -by },
             _ => {}
         }
     }

@@ -1,4 +1,4 @@
-//! The comparison of scrapes in the simulation: the real ledger, with one series for each target as its `up`.
+//! The comparison of scrapes in the simulation: the real `OpenScrapes`, with one series for each target as its `up`.
 //!
 //! A round takes one tick. A peer whose answer has not come by the next one has not answered.
 
@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use koios_block_copies::Holdings;
-use koios_block_copies::scrape_ledger::{PeerContact, ScrapeLedger, ScrapeRound, SingleRanges};
+use koios_block_copies::open_scrapes::{OpenScrapes, PeerContact, ScrapeRound};
 use koios_compact::series_holdings::{LackingSamples, SampleRank, SeriesBatch};
+use koios_ledger::Event;
 
 use super::copies::LATE_MS;
 use super::node::{Bug, Process};
@@ -16,19 +17,17 @@ use super::types::{BlockData, Ms, Msg, SCRAPED};
 /// The state of the comparison.
 #[derive(Debug)]
 pub struct ScrapeComparison {
-    ledger: ScrapeLedger,
+    open: OpenScrapes,
     /// The open question to each node: its number, and its series.
     asked: BTreeMap<usize, (u64, Vec<u64>)>,
     answered: BTreeSet<String>,
-    /// What is published.
-    pub(super) single: SingleRanges,
 }
 
 impl ScrapeComparison {
     /// Begins with the scrapes from `floor` on.
     pub fn new(floor: Ms) -> Self {
-        let (asked, answered, single) = Default::default();
-        Self { ledger: ScrapeLedger::new(floor), asked, answered, single }
+        let (asked, answered) = Default::default();
+        Self { open: OpenScrapes::new(floor), asked, answered }
     }
 }
 
@@ -48,25 +47,23 @@ impl Process {
         if self.common.bug == Bug::MissedScrapesUnnoticed {
             return;
         }
-        let (node, zone) = (self.unreplicated.ranges().to_vec(), self.zone_unreplicated.ranges().to_vec());
-        let declared = &SingleRanges { node, zone };
+        let declared = &self.disk.ledger.declared();
         let round = ScrapeRound { now_ms: self.wall, late_ms: LATE_MS, lag_ms: 0, declared };
-        let ScrapeComparison { ledger, asked, answered, single } = &mut self.scrapes;
+        let ScrapeComparison { open, asked, answered } = &mut self.scrapes;
         let contact =
             |node: &str| if answered.contains(node) { PeerContact::Answered } else { PeerContact::Away };
-        let due = ledger.end_round(&round, &contact);
-        due.node.iter().for_each(|r| _ = self.unreplicated.add_range(r.from, r.until));
-        due.zone.iter().for_each(|r| _ = self.zone_unreplicated.add_range(r.from, r.until));
-        (*single, self.disk.scrapes_compared) = (ledger.single_ranges(&round), Some(ledger.compared_until()));
+        let due = open.end_round(&round, &contact);
+        let recent = &open.unreplicated_ranges(&round);
+        self.disk.ledger.apply(Event::ScrapesCompared { due: &due, recent, until: open.compared_until() });
         (*asked, *answered) = Default::default();
         for series in SCRAPED..SCRAPED + self.common.targets.len() as u16 {
-            for (t, rank) in ranked(&self.head, series, ledger.next_time(series.into())) {
+            for (t, rank) in ranked(&self.head, series, open.next_time(series.into())) {
                 let rank = if self.common.bug == Bug::FailedScrapesCount { SampleRank::MARKER } else { rank };
-                ledger.add(series.into(), (t, rank), &round);
+                open.add(series.into(), (t, rank), &round);
             }
         }
         for peer in self.view.clone().peers().filter(|m| m.can_answer()) {
-            let (batch, hashes) = self.scrapes.ledger.question(&peer.name);
+            let (batch, hashes) = self.scrapes.open.question(&peer.name);
             if batch.is_empty() {
                 self.scrapes.answered.insert(peer.name.clone());
                 continue;
@@ -96,7 +93,7 @@ impl Process {
             return self.block_answered(from, id, holdings);
         };
         let (name, zones) = (&self.common.names[from], &self.common.zones);
-        self.scrapes.ledger.answered(name, zones[from] == zones[self.me], hashes, &holdings);
+        self.scrapes.open.answered(name, zones[from] == zones[self.me], hashes, &holdings);
         self.scrapes.answered.insert(name.clone());
     }
 }

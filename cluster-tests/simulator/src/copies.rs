@@ -1,21 +1,21 @@
-//! Second copies in the simulation: the real plan, carried out with blocks in the simulated bucket.
+//! Second copies and removals in the simulation. The real `Repair` and `removal` decide, and this module carries that out.
 //!
-//! The steps are those of `SecondCopies`: write a part of the head as a block, see it in the catalogue, wait for the
-//! peers, publish the upload, then end the unreplicated range up to the first sample that may have come too late. Without
-//! a shared bucket, `own_bucket` compares the head and the blocks with the peers instead.
+//! A copy in the shared bucket takes the steps of `SecondCopies`: write a part of the head as a block, see it in the catalogue,
+//! wait for the peers, and publish the upload. Without a shared bucket, `placing` compares samples with the peers instead.
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use koios_block::BlockMeta;
-use koios_block_copies::copy_plan::{CopyPass, CopyStep, due_ranges, next_step};
 use koios_cluster::ownership::replica_placement;
-use koios_cluster::{NodeRecord, TimeRange};
+use koios_cluster::{NodeRecord, RemovedNode, TimeRange};
+use koios_ledger::removal;
+use koios_ledger::repair::{Action, Outcome, Repair, Situation};
 use koios_model::BlockId;
-use koios_node_storage::block_ledger::BlockCopies;
 
 use super::node::{Bug, Process};
-use super::own_bucket::{Placing, Purpose};
+use super::placing::{Placing, Purpose};
 use super::storage::meta_of;
 use super::types::{BlockData, Done, Effect, Ms, NodeObservation, Op, SimSample, Tag};
 
@@ -26,16 +26,14 @@ const PAIR_LATE_MS: Ms = 135_000;
 /// Longest wait until the peers see a copy.
 const PEERS_MS: Ms = 10_000;
 
-/// The copy in progress.
+/// The copies in progress.
 #[derive(Debug, Default)]
 pub struct Copying {
-    pub(super) pass: CopyPass,
-    pub(super) placing: Option<Placing>,
-    /// Whether some copies of this pass are in this node's zone only.
-    pub(super) is_in_one_zone: bool,
+    repair: Repair,
+    pub(super) placings: Vec<Placing>,
     upload: Option<Upload>,
-    /// When the head was read for the current pass.
-    settled: Option<Ms>,
+    /// When the head was read last.
+    settled: Ms,
     /// Lowest timestamp of the samples that were stored since.
     pub(super) oldest_since: Option<Ms>,
 }
@@ -53,47 +51,73 @@ struct Upload {
 
 impl Process {
     pub(super) fn follow_copies(&mut self) {
-        if self.copying.upload.is_some() {
-            return self.follow_upload();
+        self.follow_removals();
+        self.follow_upload();
+        self.follow_placings();
+        while self.common.bug != Bug::NoSecondCopies
+            && let Some(action) = self.next_action()
+        {
+            self.carry_out(action);
         }
-        self.follow_placing();
-        if self.copying.placing.is_some() {
-            return;
-        }
+    }
+
+    fn next_action(&mut self) -> Option<Action> {
         let is_pair = replica_placement::write_ring(&self.view, self.wall).len() < 3;
-        let late = if is_pair { PAIR_LATE_MS } else { LATE_MS };
-        let mut ranges = self.unreplicated.ranges().to_vec();
-        let zone = self.zone_unreplicated.ranges();
-        ranges.extend(zone.iter().filter(|_| zone.iter().all(|r| r.until < Ms::MAX)));
-        let due = due_ranges(&TimeRange::merged(ranges), self.wall, late, true);
-        let has_reader = self.view.members.values().any(|m| m.name != self.name() && m.is_ready());
-        let copies = has_reader && self.common.bug != Bug::NoSecondCopies;
-        if due.is_empty() || !copies {
-            self.copying = Copying::default();
-        }
-        // The ledger has a loop of its own, so it takes turns with the declared ranges.
-        let is_turn = due.is_empty() || self.ticks.is_multiple_of(3);
-        if !copies || is_turn && self.compare_next_block() || due.is_empty() {
-            return;
-        }
-        let settled = *self.copying.settled.get_or_insert(self.wall);
         let first = self.head.values().filter_map(|c| c.keys().next()).min();
         let last = self.head.values().filter_map(|c| c.keys().last()).max();
-        let held = first.zip(last).map(|(from, until)| TimeRange { from: *from, until: *until });
-        let blocks = self.disk.ledger().blocks().filter(|(_, copies)| *copies != BlockCopies::Single);
-        let blocks = Vec::from_iter(blocks.map(|(meta, _)| meta.clone()));
-        match next_step(&due, held, &blocks, &self.copying.pass) {
-            CopyStep::Head(part) => self.begin_upload(part),
-            CopyStep::Covered(range) => {
-                let safe = (settled - late).min(self.copying.oldest_since.map_or(Ms::MAX, |t| t - 1));
-                self.end_range(TimeRange { until: range.until.min(safe), ..range });
-                self.copying = Copying::default();
-            }
-            CopyStep::Block(meta) => {
-                self.begin_placing(Purpose::Declared(meta.ulid), self.loaded[&meta.ulid].clone())
-            }
-            CopyStep::Wait => {}
+        let situation = Situation {
+            now_ms: self.wall,
+            now: Duration::from_millis(self.mono as u64),
+            view: &self.view,
+            head: first.zip(last).map(|(from, until)| TimeRange { from: *from, until: *until }),
+            catalogue: &self.catalogue,
+            oldest_since_settled: self.copying.oldest_since.unwrap_or(Ms::MAX),
+            late_ms: if is_pair { PAIR_LATE_MS } else { LATE_MS },
+            has_own_bucket: !self.common.has_bucket,
+            shares: true,
+        };
+        self.copying.repair.next(&mut self.disk.ledger, &situation)
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        if matches!(action, Action::Settle { .. } | Action::CompareHead { .. }) {
+            self.copying.settled = self.wall;
+            self.copying.oldest_since = None;
         }
+        match action {
+            Action::Settle { .. } => self.head_compared(true),
+            Action::CompareHead { part, is_to_bucket, .. } => {
+                let mut data = BlockData::new();
+                for s in self.samples_of(part) {
+                    data.entry(s.key).or_default().insert(s.t, s.v);
+                }
+                if is_to_bucket {
+                    self.begin_upload(part, data)
+                } else {
+                    self.begin_placing(Purpose::Head, Rc::new(data))
+                }
+            }
+            Action::CompareBlock(task) => {
+                let data = self.loaded[&task.meta.ulid].clone();
+                self.begin_placing(Purpose::Block(task), data);
+            }
+            Action::Publish(range) => {
+                let uploaded = self.samples_of(range).filter(|_| self.common.has_bucket);
+                self.out.push(Effect::Note(NodeObservation::Copied(uploaded.collect())));
+            }
+        }
+    }
+
+    pub(super) fn head_compared(&mut self, is_zone_safe: bool) {
+        self.copy_done(Outcome::Head {
+            settled_ms: self.copying.settled,
+            spent: Duration::ZERO,
+            is_zone_safe,
+        });
+    }
+
+    pub(super) fn copy_done(&mut self, outcome: Outcome) {
+        self.copying.repair.done(&mut self.disk.ledger, outcome, Duration::from_millis(self.mono as u64));
     }
 
     fn samples_of(&self, range: TimeRange) -> impl Iterator<Item = SimSample> + '_ {
@@ -102,27 +126,16 @@ impl Process {
         })
     }
 
-    fn begin_upload(&mut self, part: TimeRange) {
-        (self.copying.settled, self.copying.oldest_since) = (Some(self.wall), None);
-        let mut data = BlockData::new();
-        for s in self.samples_of(part) {
-            data.entry(s.key).or_default().insert(s.t, s.v);
-        }
-        if !self.common.has_bucket {
-            return self.begin_placing(Purpose::Head(part), Rc::new(data));
-        }
+    fn begin_upload(&mut self, part: TimeRange, data: BlockData) {
         let id = BlockId::from_parts(part.until as u64, u128::from(self.rng.next_number()));
-        let Some(meta) = meta_of(id, &data).map(Arc::new) else {
-            self.copying.pass.head = Some(part);
-            return;
-        };
+        let Some(meta) = meta_of(id, &data).map(Arc::new) else { return self.head_compared(true) };
         let requests = vec![Op::PutMeta(meta.clone()), Op::PutData(id, Rc::new(data))];
         self.copying.upload = Some(Upload { part, meta, requests, busy: false, visible: None });
         self.follow_upload();
     }
 
     fn follow_upload(&mut self) {
-        let peers_see = self.peers_see();
+        let peers_see = self.copying.upload.is_some() && self.peers_see();
         let Some(upload) = self.copying.upload.as_mut().filter(|u| !u.busy) else { return };
         if let Some(request) = upload.requests.last() {
             upload.busy = true;
@@ -133,10 +146,9 @@ impl Process {
             return self.out.push(Effect::Bucket(Op::List, Tag::List));
         }
         if peers_see || self.mono - *upload.visible.get_or_insert(self.mono) > PEERS_MS {
-            let mut record = NodeRecord::clone(&self.record);
-            record.copies.get_or_insert_default().add_upload(id, part);
-            (self.record, self.view_stale) = (Arc::new(record), true);
-            (self.copying.upload, self.copying.pass.head) = (None, Some(part));
+            self.change_record(|record| record.copies.get_or_insert_default().add_upload(id, part));
+            self.copying.upload = None;
+            self.head_compared(true);
         }
     }
 
@@ -150,16 +162,34 @@ impl Process {
         }
     }
 
-    fn end_range(&mut self, range: TimeRange) {
-        if range.from <= range.until {
-            self.unreplicated.remove_range(range.from, range.until);
-            if self.copying.is_in_one_zone {
-                self.zone_unreplicated.add_range(range.from, range.until);
-            } else {
-                self.zone_unreplicated.remove_range(range.from, range.until);
-            }
-            let uploaded = self.samples_of(range).filter(|_| self.common.has_bucket);
-            self.out.push(Effect::Note(NodeObservation::Copied(uploaded.collect())));
+    fn change_record(&mut self, change: impl FnOnce(&mut NodeRecord)) {
+        let mut record = NodeRecord::clone(&self.record);
+        change(&mut record);
+        self.record = Arc::new(record);
+        self.view_stale = true;
+    }
+
+    fn follow_removals(&mut self) {
+        // No run is long enough for a dead node to be removed without an operator.
+        if let Some(new) = removal::due(&self.view, &self.disk.removed, self.wall, Ms::MAX, Ms::MAX) {
+            self.take_over(&new);
         }
+    }
+
+    /// Removes a node for an operator. Returns whether it is dead for this one, which that takes.
+    pub fn remove(&mut self, node: usize) -> bool {
+        let dead =
+            self.view.members.get(&self.common.names[node]).filter(|m| !m.is_alive() && self.is_ready());
+        let Some(removed) = dead.map(|m| RemovedNode::from_dead(m, self.wall)) else { return false };
+        self.take_over(&[removed]);
+        true
+    }
+
+    fn take_over(&mut self, new: &[RemovedNode]) {
+        removal::take_over(&mut self.disk.ledger, &self.view, &mut self.disk.removed, new, self.wall);
+        let mut record = NodeRecord::clone(&self.record);
+        self.disk.ledger.describe(&mut record.head);
+        record.copies.get_or_insert_default().removed.clone_from(&self.disk.removed);
+        self.change_record(|published| *published = record);
     }
 }

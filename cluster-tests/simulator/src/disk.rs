@@ -5,22 +5,22 @@
 //! crash, any prefix of the unsynced records may remain (replay ends at a torn record). A failed sync closes the WAL
 //! until it is opened again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use koios_block::BlockMeta;
-use koios_cluster::TimeRange;
+use koios_cluster::RemovedNode;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster_config::setting_choice::SettingState;
+use koios_ledger::Ledger;
 use koios_model::BlockId;
-use koios_node_storage::block_ledger::BlockLedger;
 
 use super::rng::Rng;
 use super::types::{BlockData, Entry, Ms, SimSample, WalRecord};
 
 /// Everything that survives the process.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SimDisk {
     /// Synced WAL records in order.
     pub durable: Vec<WalRecord>,
@@ -42,23 +42,18 @@ pub struct SimDisk {
     pub moved: Vec<BlockId>,
     /// The own bucket, if there is no shared one.
     pub blocks: BTreeMap<BlockId, (Arc<BlockMeta>, Rc<BlockData>)>,
-    ledger: Option<BlockLedger>,
+    /// What is unreplicated or lost.
+    pub ledger: Ledger,
+    /// The nodes and disks whose time was taken over.
+    pub removed: Vec<RemovedNode>,
+    /// The last time that a process has noted.
+    pub position: Option<Ms>,
     /// The retention, once it follows the cluster's.
     pub retention: Option<SettingState>,
-    /// The lost disks of peers whose time was declared: the first generation of the new disk, and that time.
-    pub taken_over: BTreeSet<(u64, Ms, Ms)>,
-    /// Scrapes before this time are compared.
-    pub scrapes_compared: Option<Ms>,
+    /// A block that no peer takes.
+    pub refused: Option<BlockId>,
     /// Whether the machine cannot reach the targets.
     pub is_blind: bool,
-    /// Time ranges that only this node holds.
-    pub unreplicated: Vec<TimeRange>,
-    /// Time ranges that only its zone holds.
-    pub zone_unreplicated: Vec<TimeRange>,
-    /// Time ranges whose data this node has lost.
-    pub holes: Vec<TimeRange>,
-    /// The lost ranges that had no replica.
-    pub lost_alone: Vec<TimeRange>,
     /// The peer book, with what peers lost with their disks.
     pub book: Option<PeerBook>,
     /// Generation of the first process on this disk.
@@ -87,9 +82,11 @@ impl SimDisk {
         fresh
     }
 
-    /// What is known of the copies of `blocks`.
-    pub fn ledger(&mut self) -> &mut BlockLedger {
-        self.ledger.get_or_insert_with(|| BlockLedger::open("no-such-place".into(), false))
+    /// Series and time of each sample in the WAL and in the own bucket.
+    pub fn samples(&self) -> impl Iterator<Item = (u16, Ms)> + '_ {
+        let series = self.blocks.values().flat_map(|(_, data)| data.iter());
+        let of_blocks = series.flat_map(|(key, samples)| samples.keys().map(|t| (key.0, *t)));
+        self.durable.iter().map(|r| (r.sample.key.0, r.sample.t)).chain(of_blocks)
     }
 
     /// Appends a sample and returns its position; `None` when the WAL is closed or the disk is full.

@@ -1,8 +1,8 @@
 //! Plans the faults of a seed: a random subset of kinds, with some of them at random times.
 //!
 //! The plan is made before the simulation starts and is printed when the seed fails. It stays within what the cluster
-//! promises: a disk is lost at most once, only in a ring of at least three nodes, and not while the bucket could not
-//! take the WAL archive.
+//! promises. Except in `losses`, a disk is lost at most once, only in a ring of at least three nodes, and not while the bucket
+//! could not take the WAL archive.
 
 use super::rng::Rng;
 use super::types::Ms;
@@ -56,6 +56,14 @@ pub enum Fault {
     Import { node: usize },
     /// A wall clock jumps.
     Skew { node: usize, by: Ms },
+    /// A wall clock is far off, and is corrected at the end.
+    WrongClock { node: usize, by: Ms },
+    /// A machine is copied, and goes back to that copy at the end.
+    Revert { node: usize },
+    /// No peer ever takes the newest block that a node has now.
+    Refused { node: usize },
+    /// A machine is gone for good, and an operator removes it at the end.
+    Remove { node: usize },
 }
 
 impl Fault {
@@ -127,6 +135,47 @@ pub fn differences(rng: &mut Rng, nodes: usize, has_bucket: bool) -> Vec<Planned
         plan.push(Planned { at, ends: at + 20_000, fault: Fault::Crash { node: lost, on_ack: false } });
         at += rng.within(50_000, 60_000);
     }
+    plan
+}
+
+/// Takes data from up to three nodes, often before the first loss is repaired. Three nodes stay. Clocks are wrong and
+/// processes are killed meanwhile.
+pub fn losses(rng: &mut Rng, nodes: usize, has_bucket: bool) -> Vec<Planned> {
+    let mut plan = Vec::new();
+    let mut at = rng.within(100_000, 260_000);
+    let mut staying = nodes;
+    let first = rng.below(nodes as u64) as usize;
+    if !has_bucket {
+        let node = (first + nodes - 1) % nodes;
+        let at = at - rng.within(2_000, 20_000);
+        plan.push(Planned {
+            at,
+            ends: at + 1,
+            fault: rng.pick(&[Fault::Import { node }, Fault::Refused { node }]),
+        });
+    }
+    let victims = (rng.within(1, 4) as usize).min(nodes - 1);
+    for node in (first..).take(victims).map(|n| n % nodes) {
+        plan.push(match rng.below(4) {
+            // Peers notice a copy that is more than 15 s behind.
+            0 => Planned { at: at - rng.within(30_000, 60_000), ends: at, fault: Fault::Revert { node } },
+            1 if staying > 3 => {
+                staying -= 1;
+                Planned { at, ends: at + rng.within(15_000, 40_000), fault: Fault::Remove { node } }
+            }
+            _ => Planned { at, ends: at + rng.within(1_000, 20_000), fault: Fault::DiskLoss { node } },
+        });
+        at += rng.within(0, 45_000);
+    }
+    let node = rng.below(nodes as u64) as usize;
+    let at = rng.within(SPAN.0, 340_000);
+    let by = rng.pick(&[-600_000, -30_000, 30_000, 600_000]);
+    let fault = rng.pick(&[Fault::WrongClock { node, by }, Fault::Crash { node, on_ack: false }]);
+    // A loss is noticed only if a node that remembers is there.
+    if nodes - victims > 1 {
+        plan.push(Planned { at, ends: at + rng.within(5_000, 60_000), fault });
+    }
+    plan.sort_by_key(|p| p.at);
     plan
 }
 

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use koios_cluster::gossip::gossip_keys::HeadSummary;
 use koios_cluster::ownership::replica_placement;
-use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
-use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeState, TimeRange};
+use koios_cluster::view::trouble::{Trouble, kept_roles};
+use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeRoles, NodeState, TimeRange};
+use koios_ledger::{Event, Scope, TAKEOVER_MS};
 
 use super::ingest::WINDOW_MS;
-use super::node::Process;
+use super::node::{Process, ns};
 use super::types::{Effect, Entry, Ms, Msg, NodeObservation};
 
 /// A node is dead when its heartbeat has not changed for this long.
@@ -65,23 +66,27 @@ impl Process {
                     && Arc::ptr_eq(&k.entry.record, &e.record)
             });
             self.view_stale |= !same;
-            self.compare_disks(e);
+            if !same {
+                self.record_in_book(e);
+            }
+            let is_steady =
+                |k: &Known| k.entry.generation == e.generation && self.mono - k.heard < DEAD_MS / 2;
+            if !self.is_clock_wrong && self.known[e.node].as_ref().is_some_and(is_steady) {
+                self.book.record_heard(&self.common.names[e.node], e.generation, self.wall);
+            }
             let known = Known { entry: e.clone(), heard: self.mono, liveness: Liveness::Alive };
             self.known[e.node] = Some(known);
         }
     }
 
-    /// Records what a peer has lost that comes back with another disk.
-    fn compare_disks(&mut self, new: &Entry) {
-        let Some(old) = &self.known[new.node] else { return };
-        if old.entry.record.born != new.record.born {
+    /// The book notices what a peer has lost that comes back with another disk, or with an earlier copy of its own.
+    fn record_in_book(&mut self, new: &Entry) {
+        if self.known[new.node].as_ref().is_some_and(|old| old.entry.record.born != new.record.born) {
             self.out.push(Effect::Note(NodeObservation::SeesDiskLost));
-            let me = self.member(self.me, self.generation, Liveness::Alive, &self.record);
-            for e in [old.entry.clone(), new.clone()] {
-                let seen = self.member(e.node, e.generation, Liveness::Alive, &e.record);
-                self.book.record_alive(&seen, &me, self.wall);
-            }
         }
+        let me = self.member(self.me, self.generation, Liveness::Alive, &self.record);
+        let peer = self.member(new.node, new.generation, Liveness::Alive, &new.record);
+        self.book.record_alive(&peer, &me, self.wall);
     }
 
     /// Answers a process with a new disk that asks what the previous disk held. A node that does not know that process
@@ -89,33 +94,34 @@ impl Process {
     pub(super) fn recall(&mut self, from: usize, generation: u64) {
         let known = self.view.members.get(&self.common.names[from]).filter(|m| m.generation == generation);
         if let Some(head) = known.map(|m| m.record.head.clone()) {
-            self.send(from, Msg::Remembered { holes: head.holes, alone: head.lost_alone });
+            self.send(from, Msg::Remembered { all: head.lost, unreplicated: head.lost_unreplicated });
         }
     }
 
-    pub(super) fn remembered(&mut self, from: usize, holes: Vec<TimeRange>, alone: Vec<TimeRange>) {
+    pub(super) fn remembered(&mut self, from: usize, all: &[TimeRange], unreplicated: &[TimeRange]) {
         self.told.insert(from);
-        for (own, told) in [(&mut self.disk.holes, holes), (&mut self.disk.lost_alone, alone)] {
-            own.extend(told);
-            *own = TimeRange::merged(std::mem::take(own));
-        }
+        self.disk.ledger.apply(Event::Lost { all, unreplicated });
     }
 
     /// Whether all living peers have reported what this node has lost, or had enough time to.
     fn has_recalled(&mut self) -> bool {
         let heard = self.known.iter().flatten().filter(|k| k.liveness == Liveness::Alive);
         let open: Vec<usize> = heard.map(|k| k.entry.node).filter(|n| !self.told.contains(n)).collect();
-        self.disk.recalled |= open.is_empty() || self.mono - self.started > RECALL_MS;
-        if !self.disk.recalled {
+        let has_recalled = open.is_empty() || self.mono - self.started > RECALL_MS;
+        self.disk.recalled |= has_recalled;
+        if !has_recalled {
             let generation = self.generation;
             open.into_iter().for_each(|n| self.send(n, Msg::Recall(generation)));
         }
-        self.disk.recalled
+        has_recalled
     }
 
     /// Detects dead peers, updates this node's record, and publishes a new view if anything changed.
     pub(super) fn follow_membership(&mut self) {
         self.beat += 1;
+        if self.ticks % 5 == 1 {
+            self.disk.position = (!self.is_clock_wrong).then_some(self.wall);
+        }
         for known in self.known.iter_mut().flatten() {
             if known.liveness == Liveness::Alive && self.mono - known.heard > DEAD_MS {
                 known.liveness = Liveness::Dead { since: self.wall };
@@ -171,34 +177,46 @@ impl Process {
             let others = ready.iter().filter(|m| m.name != self.name()).count();
             let lone = self.view.known.lone();
             let near = !is_pair && !lone.node && others > 0;
-            self.unreplicated.update_peers(self.wall, near, TAKEOVER_MS);
             let far = ready.iter().filter(|m| m.record.zone != self.common.zones[self.me]).count();
             let far = replica_placement::survives_zone_loss(&ring) && !lone.zone && far > 0;
-            self.zone_unreplicated.update_peers(self.wall, far, TAKEOVER_MS);
+            let now_ms = self.wall;
+            for (scope, has_peers) in [(Scope::Node, near), (Scope::Zone, far)] {
+                self.disk.ledger.apply(if has_peers {
+                    Event::PeersPresent { scope, now_ms, linger_ms: TAKEOVER_MS }
+                } else {
+                    Event::PeersAbsent { scope, now_ms }
+                });
+            }
         }
-        let (scrapes, blocks) = (&self.scrapes.single, Vec::from_iter(self.disk.ledger().single_ranges()));
-        let head = HeadSummary {
-            min_time,
-            unreplicated: TimeRange::merged([self.unreplicated.ranges(), &scrapes.node, &blocks].concat()),
-            zone_unreplicated: TimeRange::merged([self.zone_unreplicated.ranges(), &scrapes.zone].concat()),
-            series_log2: 0,
-            holes: self.disk.holes.clone(),
-            lost_alone: self.disk.lost_alone.clone(),
-        };
+        let mut head = HeadSummary { min_time, ..HeadSummary::default() };
+        self.disk.ledger.describe(&mut head);
+        let trouble = self.trouble.update(self.is_clock_wrong.then_some(Trouble::Clock), ns(self.mono));
+        let roles = kept_roles(NodeRoles::all(), trouble, &self.view);
         let catalogue = self.catalogue.digest();
         let targets = Some(self.learner.own().digest());
         let r = &self.record;
-        if (r.state, r.catalogue, r.targets) != (state, catalogue, targets) || r.head != head {
+        if (r.state, r.catalogue, r.targets, r.trouble, r.roles)
+            != (state, catalogue, targets, trouble, roles)
+            || r.head != head
+        {
             let since = if r.state == state { r.since } else { self.wall };
-            self.record =
-                Arc::new(NodeRecord { head, state, since, catalogue, targets, ..NodeRecord::clone(r) });
+            self.record = Arc::new(NodeRecord {
+                head,
+                state,
+                since,
+                catalogue,
+                targets,
+                trouble,
+                roles,
+                ..NodeRecord::clone(r)
+            });
             self.view_stale = true;
         }
     }
 
     /// The node becomes ready when it has listened for a while, has heard a peer (unless there is none), and has read
-    /// the bucket once. With a new disk, its peers must also have reported what it has lost, and more than half of them
-    /// must know it.
+    /// the bucket once. Its peers must have reported what it has lost. With a new disk, more than half of them must also know
+    /// it.
     fn next_state(&mut self) -> NodeState {
         if self.draining.is_some() {
             return if self.head.is_empty() { NodeState::Leaving } else { NodeState::Draining };
@@ -214,7 +232,7 @@ impl Process {
         let ring = replica_placement::write_ring(&self.view, self.wall);
         let knows = |m: &Member| self.known_by[self.index_of(&m.name)];
         let known = !self.new || replica_placement::is_known_by_majority(&ring, self.name(), &knows);
-        if heard && listened && looked && known && (self.disk.recalled || self.has_recalled()) {
+        if !self.is_clock_wrong && heard && listened && looked && known && self.has_recalled() {
             NodeState::Ready
         } else {
             NodeState::Joining
@@ -233,8 +251,7 @@ impl Process {
         let mut members: BTreeMap<String, Arc<Member>> = BTreeMap::new();
         for k in self.known.iter().flatten() {
             let (name, entry) = (&self.common.names[k.entry.node], &k.entry);
-            let reminded = self.book.add_lost_ranges(name, &entry.record);
-            let record = reminded.as_ref().unwrap_or(&entry.record);
+            let record = &*entry.record;
             let same = self.view.members.get(name).filter(|m| {
                 m.generation == entry.generation && m.liveness == k.liveness && m.record == *record
             });
@@ -243,8 +260,8 @@ impl Process {
                 .unwrap_or_else(|| Arc::new(self.member(entry.node, entry.generation, k.liveness, record)));
             members.insert(m.name.clone(), m);
         }
-        let own = Arc::new(self.member(self.me, self.generation, Liveness::Alive, &self.record));
-        members.insert(own.name.clone(), own);
+        let own = self.member(self.me, self.generation, Liveness::Alive, &self.record);
+        self.book.complete(&mut members, own);
         let seq = self.view.seq + 1;
         let (me, cluster, known) = (self.name().to_owned(), "sim".into(), self.learner.known());
         self.view = Arc::new(ClusterView { seq, me, cluster, members, known, ..ClusterView::default() });

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use koios_cluster::TimeRange;
 use koios_cluster::ownership::replica_placement;
+use koios_ledger::{Event, Scope};
 use koios_placement::quorum_write::{QuorumWrite, ReplicaResult, ReplicaWrite, WriteOutcome};
 
 use super::node::{Bug, Process, value};
@@ -137,7 +139,7 @@ impl Process {
         let ready = self.is_ready();
         let times = || items.iter().map(|(_, s)| s.t);
         if let (true, Some(first), Some(last)) = (one_zone && ready, times().min(), times().max()) {
-            self.zone_unreplicated.add_range(first, last);
+            self.disk.ledger.apply(Event::Declared(Scope::Zone, TimeRange { from: first, until: last }));
         }
         let results: Vec<(u32, ReplicaResult<SimReject>)> = items
             .iter()

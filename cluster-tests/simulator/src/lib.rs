@@ -2,7 +2,7 @@
 //!
 //! A seed determines everything: nodes with inaccurate clocks; a network that delays, drops, duplicates, reorders and
 //! cuts single directions; disks that lose unsynced data; a bucket that is slow or down, returns outdated lists or
-//! loses replies; and a plan of faults. The nodes run the production logic of `koios-cluster` and `koios-query`.
+//! loses replies; and a plan of faults. The nodes run the production logic of `koios-cluster`, `koios-ledger` and `koios-query`.
 //! `docs/internals/decisions/simulator.md` says what is only a model and what the simulation cannot find. A seed replays exactly.
 
 mod apply_faults;
@@ -17,6 +17,7 @@ mod net;
 mod node;
 mod oracle;
 mod own_bucket;
+mod placing;
 mod query;
 pub mod rng;
 mod scraping;
@@ -101,6 +102,19 @@ pub fn with_differences(seed: u64, has_bucket: bool, bug: Bug) -> Outcome {
     let mut world = World::made(seed, rng, shape, plan, bug).with_bucket(has_bucket);
     world.oracle.expects_single_scrapes = true;
     world.after(60_000, world::Event::ReadAll);
+    finish(seed, world)
+}
+
+/// Simulates three to six nodes whose disks are lost or reverted, that are removed, or whose clocks are wrong. Data may be lost,
+/// but not without a warning, and what is left must get its second copy.
+pub fn with_losses(seed: u64, has_bucket: bool) -> Outcome {
+    let mut rng = rng::Rng::new(seed);
+    let nodes = rng.within(3, 7) as usize;
+    let shape = Shape { first: nodes, nodes, zones: rng.within(1, 4) as usize };
+    let plan = faults::losses(&mut rng, nodes, has_bucket);
+    let mut world =
+        World::made(seed, rng, shape, plan, Bug::None).with_bucket(has_bucket).with_slow_comparisons();
+    world.oracle.allows_losses = true;
     finish(seed, world)
 }
 

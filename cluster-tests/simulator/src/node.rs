@@ -7,13 +7,16 @@
 //! rules of the engine, see `docs/internals/decisions/simulator.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::view::known_targets::TargetLearner;
-use koios_cluster::{ClusterView, NodeRecord, NodeState, OwnershipFreeze, Reachability, UnreplicatedTracker};
+use koios_cluster::view::trouble::TroubleState;
+use koios_cluster::{
+    ClusterView, CopyRecord, NodeRecord, NodeState, OwnershipFreeze, Reachability, TimeRange,
+};
 use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot};
 use koios_placement::archived_wals::{ArchiveCoverage, WalOrigins};
 use koios_placement::scrape_handover::HandoverTarget;
@@ -77,6 +80,8 @@ pub struct Common {
     pub labels: BTreeMap<u16, Labels>,
     /// Whether the nodes share a bucket. Otherwise each has its own.
     pub has_bucket: bool,
+    /// Longest time from the last answer to the end of a comparison.
+    pub comparison_ms: Ms,
     /// The planted bug.
     pub bug: Bug,
 }
@@ -148,8 +153,9 @@ pub struct Process {
     pub(super) freeze: OwnershipFreeze,
     pub(super) clock: Arc<ManualClock>,
     pub(super) reach: Reachability,
-    pub(super) unreplicated: UnreplicatedTracker,
-    pub(super) zone_unreplicated: UnreplicatedTracker,
+    /// What the comparison of clocks has shown.
+    pub(super) is_clock_wrong: bool,
+    pub(super) trouble: TroubleState,
     // head
     pub(super) head: BlockData,
     pub(super) waiting: Vec<(u64, Waiting)>,
@@ -203,7 +209,7 @@ impl Process {
         let (fresh, clock) = (disk.begin(generation), ManualClock::at(wall));
         Self {
             known: (0..common.names.len()).map(|_| None).collect(),
-            record: Arc::new(NodeRecord { born: disk.born, ..first_record(&common, me, wall) }),
+            record: Arc::new(first_record(&common, me, wall, &disk)),
             beat: 0,
             new: fresh || !disk.recalled,
             known_by: vec![false; common.names.len()],
@@ -219,8 +225,8 @@ impl Process {
             freeze: OwnershipFreeze::default(),
             reach: Reachability::new(clock.clone()),
             clock,
-            unreplicated: tracker(&mut disk.unreplicated),
-            zone_unreplicated: tracker(&mut disk.zone_unreplicated),
+            is_clock_wrong: false,
+            trouble: TroubleState::default(),
             head: BTreeMap::new(),
             waiting: Vec::new(),
             syncing: None,
@@ -235,7 +241,7 @@ impl Process {
             unload: BlockUnload::default(),
             cutting: None,
             copying: Copying::default(),
-            scrapes: ScrapeComparison::new(disk.scrapes_compared.unwrap_or(wall)),
+            scrapes: ScrapeComparison::new(disk.ledger.scrapes_compared().unwrap_or(wall)),
             draining: None,
             origins: WalOrigins::default(),
             shipping: false,
@@ -273,7 +279,8 @@ impl Process {
     }
 
     /// Sets the clocks for the current event.
-    pub fn at(&mut self, wall: Ms, mono: Ms) {
+    pub fn at(&mut self, wall: Ms, mono: Ms, is_clock_wrong: bool) {
+        self.is_clock_wrong = is_clock_wrong;
         if mono > self.mono {
             self.clock.advance_ms((mono - self.mono) as u64);
         }
@@ -287,13 +294,12 @@ impl Process {
         std::mem::take(&mut self.out)
     }
 
-    /// Ends the process and returns its disk.
-    pub fn end(mut self, rng: &mut Rng) -> SimDisk {
-        self.disk.book = Some(self.book);
-        self.disk.unreplicated = self.unreplicated.ranges().to_vec();
-        self.disk.zone_unreplicated = self.zone_unreplicated.ranges().to_vec();
-        self.disk.crash(rng);
-        self.disk
+    /// The disk as a crash would leave it.
+    pub fn snapshot(&self, rng: &mut Rng) -> SimDisk {
+        let mut disk = SimDisk { book: Some(self.book.clone()), ..self.disk.clone() };
+        disk.ledger = disk.ledger.restarted();
+        disk.crash(rng);
+        disk
     }
 
     /// Tells the process to stop: it takes no more samples and writes its head to blocks.
@@ -314,8 +320,15 @@ impl Process {
 
     /// Whether the head or the own bucket has a sample.
     pub fn holds(&self, series: u16, t: Ms) -> bool {
-        let has = |data: &BlockData| data.iter().any(|(key, all)| key.0 == series && all.contains_key(&t));
-        has(&self.head) || self.disk.blocks.values().any(|(_, data)| has(data))
+        has(&self.head, series, t) || self.disk.blocks.values().any(|(_, data)| has(data, series, t))
+    }
+
+    /// Whether a sample is in a block that no peer takes.
+    pub fn cannot_copy(&self, series: u16, t: Ms) -> bool {
+        self.disk
+            .refused
+            .and_then(|id| self.disk.blocks.get(&id))
+            .is_some_and(|(_, data)| has(data, series, t))
     }
 
     /// Whether the node is ready.
@@ -327,10 +340,15 @@ impl Process {
     pub fn scene(&self) -> String {
         let seen = self.view.members.values().map(|m| {
             let (r, head) = (&m.record, &m.record.head);
-            let (from, holes) = (head.min_time.map(|t| t - EPOCH), head.holes.len());
-            format!("{} {} {} from {from:?} holes {holes}", m.name, m.shown_state(), r.zone)
+            let times = |ranges: &[TimeRange]| {
+                Vec::from_iter(
+                    ranges.iter().map(|r| (r.from.saturating_sub(EPOCH), r.until.saturating_sub(EPOCH))),
+                )
+            };
+            let lists = [&head.unreplicated, &head.lost, &head.lost_unreplicated].map(|ranges| times(ranges));
+            format!("\n  {} {} {}: unreplicated, lost, both {lists:?}", m.name, m.shown_state(), r.zone)
         });
-        format!("{} sees: {}", self.name(), seen.collect::<Vec<_>>().join("; "))
+        format!("{} sees: {}", self.name(), seen.collect::<Vec<_>>().concat())
     }
 
     /// The disk, for simulated faults.
@@ -385,7 +403,7 @@ impl Process {
                 self.learner.record_targets(&name, (*keys).clone());
             }
             Msg::Recall(generation) => self.recall(from, generation),
-            Msg::Remembered { holes, alone } => self.remembered(from, holes, alone),
+            Msg::Remembered { all, unreplicated } => self.remembered(from, &all, &unreplicated),
             Msg::WhichLacking { id, batch } => self.tell_lacking(from, id, &batch),
             Msg::Lacking { id, holdings } => self.lacking(from, id, holdings),
             Msg::Copy(data) => _ = self.is_ready().then(|| self.add_block(data, true)),
@@ -494,14 +512,17 @@ impl Process {
     }
 }
 
-/// A tracker that takes over the ranges on a disk.
-fn tracker(ranges: &mut Vec<koios_cluster::TimeRange>) -> UnreplicatedTracker {
-    UnreplicatedTracker::from_ranges(PathBuf::new(), std::mem::take(ranges))
+fn has(data: &BlockData, series: u16, t: Ms) -> bool {
+    data.iter().any(|(key, all)| key.0 == series && all.contains_key(&t))
 }
 
-fn first_record(common: &Common, me: usize, wall: Ms) -> NodeRecord {
+fn first_record(common: &Common, me: usize, wall: Ms, disk: &SimDisk) -> NodeRecord {
     let port = me as u16;
     NodeRecord {
+        born: disk.born,
+        departure: koios_cluster::view::departure::Departure::Stays,
+        resumed_ms: disk.position,
+        copies: Some(CopyRecord { removed: disk.removed.clone(), ..CopyRecord::default() }),
         since: wall,
         bucket: if common.has_bucket { "B".into() } else { common.names[me].clone() },
         ..NodeRecord::new(&common.zones[me], ([127, 0, 0, 1], port).into(), ([127, 0, 0, 1], port).into())

@@ -6,7 +6,7 @@
 //! of nodes: samples that a head drops must be in a visible block, and a block that a node unloads must have been
 //! loaded by enough other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use koios_cluster::TimeRange;
 use koios_model::{BlockId, ReplicaSlot};
@@ -55,10 +55,14 @@ pub struct Oracle {
     excused: Ms,
     /// Unreplicated ranges that processes had published when their disks were lost; and when peers last saw such a node
     /// back with another disk.
-    lost_alone: Vec<TimeRange>,
+    lost_unreplicated: Vec<TimeRange>,
     loss_seen: Ms,
     /// Whether a scrape that only one node has must be in results too, if that node has run on for `NOTICED_MS`.
     pub expects_single_scrapes: bool,
+    /// Whether data may be lost for good, because several nodes lose some. Results must still say so.
+    pub allows_losses: bool,
+    /// Series and time of the samples that only a removed node had.
+    pub given_up: BTreeSet<(u16, Ms)>,
     /// When processes ended, and of which node.
     ends: Vec<(Ms, usize)>,
     /// Zone of each node.
@@ -195,8 +199,8 @@ impl Oracle {
 
     /// Records that a disk was lost that held these unreplicated ranges.
     pub fn disk_lost(&mut self, alone: &[TimeRange]) {
-        self.lost_alone.extend(alone);
-        self.lost_alone = TimeRange::merged(std::mem::take(&mut self.lost_alone));
+        self.lost_unreplicated.extend(alone);
+        self.lost_unreplicated = TimeRange::merged(std::mem::take(&mut self.lost_unreplicated));
     }
 
     /// P6: at the end, only data may be missing that a lost disk alone held. A range that was still growing ends when
@@ -204,12 +208,12 @@ impl Oracle {
     pub fn healed(&mut self, node: usize, a: &ReadAnswer) {
         let until = EPOCH + self.loss_seen + CLOCKS_MS;
         let alone = |g: &(Ms, Ms)| {
-            self.lost_alone
+            self.lost_unreplicated
                 .iter()
                 .any(|r| r.from <= g.0 && g.1 <= if r.until == i64::MAX { until } else { r.until })
         };
-        if let Some(gap) = a.gaps.iter().find(|g| !alone(g)) {
-            let lost = &self.lost_alone;
+        if let Some(gap) = a.gaps.iter().find(|g| !alone(g) && !self.allows_losses) {
+            let lost = &self.lost_unreplicated;
             self.broken(format!(
                 "P6: after healing node {node} reports gap {gap:?}; lost {lost:?}, seen until {until}"
             ));
@@ -272,7 +276,9 @@ impl Oracle {
                 }
             }
             let has = |t: Ms| got.binary_search_by_key(&t, |(t, _)| *t).is_ok();
-            let missing = self.expected(*s, range, asked).find(|t| !has(*t) && !flagged(*t));
+            let missing = self
+                .expected(*s, range, asked)
+                .find(|t| !has(*t) && !flagged(*t) && !self.given_up.contains(&(*s, *t)));
             if let Some(t) = missing {
                 let gaps = &a.gaps;
                 self.broken(format!(

@@ -91,6 +91,7 @@ impl Process {
 
     pub(super) fn poll_scraper(&mut self, key: u64) {
         while let (Some(target), Some(scraper)) = (self.target(key), self.scrapers.get_mut(&key)) {
+            scraper.turns.pause(self.is_clock_wrong);
             let is_away = |node: &str| self.view.members.get(node).is_none_or(|member| !member.is_alive());
             let Some((due, action)) = scraper.turns.poll(self.wall, &is_away) else {
                 let Some(wait) = scraper.turns.next_poll_ms().map(|at| at - self.wall) else { return };

@@ -129,7 +129,6 @@ impl Process {
         }
         self.apply_retention();
         if self.is_ready() {
-            self.declare_lost_disks();
             self.follow_copies();
         }
     }
@@ -163,7 +162,7 @@ impl Process {
         let min = self.head.values().filter_map(|c| c.keys().next()).min();
         let Some(start) = min.map(|t| t.div_euclid(RANGE_MS) * RANGE_MS) else { return };
         let end = start + RANGE_MS;
-        let is_complete = self.wall >= end + WINDOW_MS;
+        let is_complete = self.wall >= end + WINDOW_MS && !self.is_clock_wrong;
         if is_complete {
             self.disk.refuse_before = self.disk.refuse_before.max(end);
         } else if self.draining.is_none() {

@@ -100,7 +100,7 @@ pub enum Msg {
     /// Asks what this node had on an earlier disk. Contains the generation of the asking process.
     Recall(u64),
     /// The ranges that, to the sender's knowledge, the receiver has lost, and the unreplicated part of them.
-    Remembered { holes: Vec<TimeRange>, alone: Vec<TimeRange> },
+    Remembered { all: Vec<TimeRange>, unreplicated: Vec<TimeRange> },
     /// Asks which of these samples the receiver lacks.
     WhichLacking { id: u64, batch: Rc<SeriesBatch> },
     /// The answer to `WhichLacking`.

@@ -306,13 +306,17 @@ impl World {
             return;
         }
         let processes: Vec<&Process> = self.machines.iter().filter_map(|m| m.process.as_ref()).collect();
-        let holders = |series, t| processes.iter().filter(|p| p.holds(series, t)).count();
+        let holders = |series, t| {
+            let is_excused = processes.iter().any(|p| p.cannot_copy(series, t));
+            processes.iter().filter(|p| p.holds(series, t)).count() + usize::from(is_excused)
+        };
         if self.common.has_bucket || processes.len() > 1 {
             self.oracle.has_second_copies(self.now - COPIED_MS, &self.bucket, &holders);
         }
         let series: Vec<u16> = (0..PUSHED).chain(SCRAPED..SCRAPED + 2).collect();
-        self.work.due = self.machines.len();
-        for node in 0..self.machines.len() {
+        let nodes = Vec::from_iter((0..self.machines.len()).filter(|n| !self.machines[*n].is_removed));
+        self.work.due = nodes.len();
+        for node in nodes {
             self.ask(node, series.clone(), (EPOCH, EPOCH + HEAL + 60_000), 0);
         }
         self.after(6_500, Event::Finale);

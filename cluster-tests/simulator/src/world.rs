@@ -26,6 +26,11 @@ pub const END: Ms = 600_000;
 /// All faults have ended by then. Two minutes later everything must work.
 pub const HEAL: Ms = 475_000;
 
+/// A node notices that its clock is wrong from this error on.
+const WRONG_CLOCK_MS: Ms = 15_000;
+/// Gossip refuses messages between clocks that differ by more.
+const GOSSIP_CLOCKS_MS: Ms = koios_cluster::gossip::gossip_keys::SKEW_MS;
+
 /// An event of the simulation.
 #[derive(Debug)]
 pub(super) enum Event {
@@ -38,6 +43,7 @@ pub(super) enum Event {
     Begin(usize),
     End(usize),
     Start(usize),
+    Forget(usize),
     Heal,
     Writer,
     Retry(u64),
@@ -64,6 +70,10 @@ pub(super) struct Machine {
     pub joined: bool,
     /// Number of faults that keep it down.
     pub held: u32,
+    /// Whether it is gone for good.
+    pub is_removed: bool,
+    /// A copy of its disk that it will go back to.
+    pub snapshot: Option<SimDisk>,
 }
 
 /// Size of the cluster; node `i` is in zone `i` modulo the number of zones.
@@ -121,6 +131,12 @@ impl World {
         self
     }
 
+    /// The same simulation with comparisons that are long enough for a holder to be lost meanwhile.
+    pub fn with_slow_comparisons(mut self) -> Self {
+        Rc::get_mut(&mut self.common).expect("BUG: a node has started").comparison_ms = 10_000;
+        self
+    }
+
     /// A simulation with a given cluster size and given faults; only chance depends on the seed.
     pub fn drawn(seed: u64, shape: Shape, plan: Vec<Planned>) -> Self {
         Self::made(seed, Rng::new(seed), shape, plan, Bug::None)
@@ -143,6 +159,7 @@ impl World {
             learns: vec![vec![0; 2]; nodes],
             labels,
             has_bucket: true,
+            comparison_ms: 0,
             bug,
         };
         assert!(nodes <= MAX, "BUG: too many nodes");
@@ -155,6 +172,8 @@ impl World {
                 paused_until: 0,
                 joined: false,
                 held: 0,
+                is_removed: false,
+                snapshot: None,
             })
             .collect();
         let mut world = Self {
@@ -248,6 +267,7 @@ impl World {
             Event::Begin(i) => self.begin(i),
             Event::End(i) => self.end(i),
             Event::Start(n) => self.start(n),
+            Event::Forget(n) => self.forget(n),
             Event::Heal => self.heal(),
             Event::Writer => self.writer(),
             Event::Retry(id) => self.write(id),
@@ -286,7 +306,7 @@ impl World {
             return true;
         }
         let (wall, mono) = m.clocks.at(self.now);
-        p.at(wall, mono);
+        p.at(wall, mono, m.clocks.skew.abs() > WRONG_CLOCK_MS);
         f(p);
         let effects = p.effects();
         self.take_effects(n, effects);
@@ -328,6 +348,10 @@ impl World {
     }
 
     fn deliver(&mut self, from: usize, to: usize, msg: Msg) {
+        let skew = |n: usize| self.machines[n].clocks.skew;
+        if matches!(msg, Msg::Gossip(_)) && (skew(from) - skew(to)).abs() > GOSSIP_CLOCKS_MS {
+            return;
+        }
         let again = Event::Deliver(from, to, msg.clone());
         let bounced = matches!(msg, Msg::Push { .. } | Msg::Ask { .. }).then(|| msg.clone());
         let there = self.with(to, None, again, |p| p.received(from, msg));
@@ -363,7 +387,7 @@ impl World {
     pub(super) fn start(&mut self, n: usize) {
         let m = &mut self.machines[n];
         m.joined = true;
-        if m.process.is_some() || m.held > 0 {
+        if m.process.is_some() || m.held > 0 || m.is_removed {
             return;
         }
         m.life += 1;
@@ -382,7 +406,7 @@ impl World {
         m.life += 1;
         m.paused_until = 0;
         if let Some(p) = m.process.take() {
-            m.disk = Some(p.end(&mut self.rng));
+            m.disk = Some(p.snapshot(&mut self.rng));
             self.oracle.ended(self.now, n);
         }
     }
@@ -407,7 +431,7 @@ impl Event {
             Event::Apply(n, ..) => 128 + *n as u64,
             Event::Replied(n, ..) => 144 + *n as u64,
             Event::Begin(i) | Event::End(i) => 160 + *i as u64,
-            Event::Start(n) => 200 + *n as u64,
+            Event::Start(n) | Event::Forget(n) => 200 + *n as u64,
             Event::Heal | Event::Look | Event::Finale => 220,
             Event::Writer
             | Event::Reader

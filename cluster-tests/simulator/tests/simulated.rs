@@ -7,7 +7,7 @@ use std::io::Write as _;
 
 use koios_simulator::{
     Bug, Counts, Outcome, asleep_for_five_minutes, killed_after_rolling_restart, killed_during_restart, run,
-    with_differences, with_new_series, without_a_bucket, without_a_zone,
+    with_differences, with_losses, with_new_series, without_a_bucket, without_a_zone,
 };
 
 fn number(name: &str) -> Option<u64> {
@@ -112,6 +112,19 @@ fn what_one_node_alone_has_scraped_or_imported_is_copied_or_reported() {
         }
     }
     assert!(all.copied > 0 && all.gaps < all.answers / 10, "{all:?}");
+}
+
+#[test]
+fn losses_are_repaired_or_reported() {
+    let mut all = Counts::default();
+    let from = number("KOIOS_SIM_FROM").unwrap_or(1);
+    let seeds = number("KOIOS_SIM_SEEDS").unwrap_or(if all_cases() { 1_000 } else { 200 });
+    let outcomes = (from..from + seeds).map(|seed| with_losses(seed, seed.is_multiple_of(4)));
+    let failed = Vec::from_iter(
+        outcomes.inspect(|o| all.add(o.counts)).filter(|o| !o.violations.is_empty()).map(|o| tell(&o)),
+    );
+    assert!(failed.is_empty(), "{} seeds failed\n{}", failed.len(), failed.join("\n\n"));
+    assert!(all.copied > seeds && all.gaps > 0 && all.gaps < all.answers / 3, "{all:?}");
 }
 
 #[test]

@@ -124,9 +124,13 @@ impl Cluster {
     }
 }
 
-fn forget(name: &str, node: &Node) -> (bool, String) {
+fn forget(what: &str, node: &Node) -> (bool, String) {
     let url = format!("--url=http://{}", node.spec.http());
-    let done = Command::new(koios()).args(["cluster", "forget", name, &url]).output().expect("koios runs");
+    let done = Command::new(koios())
+        .args(["cluster", "forget", &url])
+        .args(what.split(' '))
+        .output()
+        .expect("koios runs");
     (done.status.success(), String::from_utf8_lossy(&done.stdout).into_owned())
 }
 
@@ -163,7 +167,7 @@ async fn a_lost_disk_gets_its_second_copies_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_disks_that_are_lost_together_stay_missing_after_the_rest_is_copied() {
+async fn two_disks_that_are_lost_together_stay_missing_until_that_is_acknowledged() {
     let mut c = Cluster::start(&["n1", "n2", "n3"], "", Duration::from_secs(1)).await;
     c.has_two_copies(ALONE_MAX).await;
     let before = now() - 1.0;
@@ -188,6 +192,17 @@ async fn two_disks_that_are_lost_together_stay_missing_after_the_rest_is_copied(
         assert!(found.as_ref().is_err_and(|why| why.contains("lost a part of its data")), "{found:?}");
         assert_ne!(api.data("/api/v1/cluster", &[]).await.unwrap()["health"]["level"], "healthy");
         assert_eq!(api.number("count(probe_value)", now()).await, Ok((TARGETS * SERIES) as f64));
+    }
+    assert!(!forget("n1 --lost-data", &c.nodes[0]).0, "it has lost nothing");
+    // The first of the two had a second copy when it was lost. That may be either.
+    let acknowledged = ["n2 --lost-data", "n3 --lost-data"].map(|what| forget(what, &c.nodes[0]));
+    assert!(
+        acknowledged.iter().any(|(is_done, text)| *is_done && text.contains("no longer warn")),
+        "{acknowledged:?}"
+    );
+    for api in c.nodes.iter().map(Node::api) {
+        until("the warning ends", TIMEOUT, || api.query("count(probe_value)", before)).await;
+        until("all has two copies", TIMEOUT, || api.has_two_copies()).await;
     }
 }
 

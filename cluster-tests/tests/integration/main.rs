@@ -118,6 +118,7 @@ mod thanos_bucket;
 mod thanos_components;
 mod tidy;
 mod tidy_errors;
+mod tidy_files;
 mod tidy_logs;
 mod tidy_structure;
 mod tidy_tests;

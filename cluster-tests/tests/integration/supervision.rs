@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const ALWAYS: &str = "active-queries active-query-tracker alert-sender backfill bucket-identity catalogue config-follower config-loader \
     departure discovery disk-watcher endpoints event-recorder event-watcher gossip grpc-health ha-tracker health-calls limit-watcher \
     load-recorder membership memory missed-deletions node-removal operator-rules peer-books peer-checks peer-sidecars query-cache-expiry query-log \
-    remote-write-log rule-assigner rules scrape-comparison scrape-pool scraper scrub second-copies security-review self-check shard shared-listing \
+    remote-write-log rule-assigner rules scrape-pool scraper scrub second-copies security-review self-check shard shared-listing \
     series-retention settings-follower snapshots store traces uploader usage-exchange usage-file wal-sync";
 
 fn assert_all_panicked(panicked: &BTreeSet<String>, names: &[&str]) {
@@ -140,7 +140,7 @@ async fn work_goes_on_after_panics(dir: &Path, flags: &[String]) -> BTreeSet<Str
 async fn without_a_bucket_all_work_goes_on_after_each_task_has_panicked() {
     let dir = scratch();
     let names = work_goes_on_after_panics(dir.path(), &[]).await;
-    assert_all_panicked(&names, &[ALWAYS, "compactor block-comparison"]);
+    assert_all_panicked(&names, &[ALWAYS, "compactor"]);
 }
 
 #[tokio::test]

@@ -109,6 +109,10 @@ impl NodeApi for NodeApiHandler {
         self.departure.removal.remove(name).map_err(|e| ApiError::bad_data(e.to_string()))
     }
 
+    async fn acknowledge_loss(&self, name: &str) -> Result<String, ApiError> {
+        self.departure.lost_data.acknowledge(name).await.map_err(|e| ApiError::bad_data(e.to_string()))
+    }
+
     fn drain(&self) {
         self.drain_requested.notify_one();
     }

@@ -119,7 +119,7 @@ impl DrainContext {
     async fn upload_head(&self) -> StepResult {
         let report = self.uploader.ask(CutAll, CUT_TIMEOUT).await??;
         tracing::info!(blocks = report.blocks.len(), samples = report.samples, "head uploaded");
-        Ok(self.departure.end_single_copies().await?)
+        Ok(self.departure.end_unreplicated_ranges().await?)
     }
 
     async fn sync_wals(&self) -> StepResult {

@@ -351,7 +351,7 @@ impl RunningNode {
         api: &Arc<NodeApiHandler>,
     ) -> Result<DrainContext, String> {
         let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
-        components.blocks.import_prometheus(settings, &components.cluster).await?;
+        components.blocks.import_prometheus(settings).await?;
         components.ingest.limit_metrics(settings, gossip);
         components.ingest.open_shards(settings, &components.blocks.storage, &components.cluster).await?;
         components
@@ -403,7 +403,7 @@ impl RunningNode {
             state_dir: self.settings.args.storage_path.join("cluster"),
             gossip: gossip.clone(),
             peers: api.peers.clone(),
-            losses: self.components.cluster.losses.clone(),
+            ledger: self.components.cluster.ledger.clone(),
             clock: self.components.runtime.clock.clone(),
         };
         let deletions = api.departure.admin.deletions.clone();

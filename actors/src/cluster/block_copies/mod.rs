@@ -1,34 +1,18 @@
-//! The loops that find what has one copy, and have it copied (`koios_block_copies`).
+//! The task that finds what is unreplicated, and has it copied. `koios_ledger` decides, and `koios_block_copies` does the work.
 //!
-//! `scrape_comparison` and `block_comparison` compare all the time. The third loop compares declared times.
+//! `scrape_comparison` tells the ledger of scrapes that other nodes lack. `repair` carries out what follows from the ledger.
 
-mod block_comparison;
+mod repair;
 mod scrape_comparison;
 
-use koios_block_copies::{SecondCopies, SecondCopiesSetup};
+use koios_block_copies::SecondCopies;
 use koios_runtime::Tasks;
 
-use self::block_comparison::BlockComparison;
-
-/// Starts the loops. After a panic, that for declared times begins a new pass over the ranges that
-/// are left.
-pub fn start(setup: SecondCopiesSetup, tasks: &Tasks) {
-    if setup.shares {
-        tasks.supervise("scrape-comparison", setup.clone(), scrape_comparison::run);
-    }
-    if setup.placement.storage.own_bucket {
-        tasks.supervise("block-comparison", setup.clone(), BlockComparison::run);
-    }
-    tasks.supervise("second-copies", setup, run);
-}
-
-async fn run(setup: SecondCopiesSetup) {
-    koios_runtime::disk::remove_dir(&setup.placement.out_dir);
-    let mut copies = SecondCopies::new(setup);
-    loop {
-        let pause = copies.round().await;
-        tokio::time::sleep(pause).await;
-    }
+/// Starts the task. After a panic it begins anew with what the ledger still has.
+pub fn start(copies: SecondCopies, tasks: &Tasks) {
+    tasks.supervise("second-copies", copies, |copies| async move {
+        futures::join!(scrape_comparison::run(&copies), repair::run(&copies));
+    });
 }
 
 #[cfg(test)]

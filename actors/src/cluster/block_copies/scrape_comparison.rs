@@ -1,19 +1,19 @@
 //! Compares the scrapes of this node with those of its peers, all the time.
 //!
-//! `scrape_ledger` decides. This loop reads `up` from the head, asks the peers, publishes what has one copy, and hands it
-//! to `SecondCopies`. Bounds: about `CALLS_PER_ROUND` calls a second, and none without new scrapes.
+//! `OpenScrapes` decides. This loop reads `up` from the head, asks the peers, and tells the ledger what they lack.
+//! Bounds: about `CALLS_PER_ROUND` calls a second, and none without new scrapes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block_copies::holdings::{self, head_matchers};
+use koios_block_copies::open_scrapes::{OpenScrapes, PeerContact, ScrapeRound};
 use koios_block_copies::protocol::HoldingsRequest;
-use koios_block_copies::scrape_ledger::{PeerContact, ScrapeLedger, ScrapeRound};
-use koios_block_copies::{CopyError, Holdings, SecondCopiesSetup};
-use koios_cluster::state_writer::StateWriter;
-use koios_cluster::{Member, state_file};
+use koios_block_copies::{CopyError, Holdings, SecondCopies};
+use koios_cluster::Member;
 use koios_compact::series_holdings::{SampleRank, ranked_samples};
+use koios_ledger::Event;
 use koios_peer_calls::CallError;
 use koios_runtime::next_tick;
 use parking_lot::Mutex;
@@ -23,82 +23,73 @@ const ROUND: Duration = Duration::from_secs(1);
 const CALLS_PER_ROUND: usize = 4;
 /// A peer that takes longer has not answered.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Has the time up to which scrapes are compared, so that the next process goes on there.
-const FILE: &str = "cluster/scrapes-compared";
-const SAVE_INTERVAL_MS: i64 = 30_000;
 
-/// The loop. After a panic it goes on from its file.
-pub(super) async fn run(setup: SecondCopiesSetup) {
-    let storage = setup.placement.storage.clone();
-    let (path, mut saved_ms) = (storage.dir.join(FILE), storage.clock.now_ms());
-    // Of a file that cannot be read, nothing is known: the whole head is compared.
-    let unknown = if path.exists() { i64::MIN } else { saved_ms - SAVE_INTERVAL_MS };
-    let ledger = Arc::new(Mutex::new(ScrapeLedger::new(state_file::read(&path).unwrap_or(unknown))));
-    let file = StateWriter::new(path);
+/// Goes on where the ledger says, unless each target is meant to have one holder.
+pub(super) async fn run(setup: &SecondCopies) {
+    let floor = setup.ledger().lock().scrapes_compared().unwrap_or(i64::MIN);
+    let open = Arc::new(Mutex::new(OpenScrapes::new(floor)));
+    if !setup.shares {
+        return;
+    }
     loop {
         let peers = setup.gossip.view().living_peers().count();
         next_tick(ROUND * peers.div_ceil(CALLS_PER_ROUND).max(1) as u32).await;
-        let compared = round(&setup, &ledger).await;
         koios_telemetry::log_state!(
             advice: "remove that cause. Until then, scraped samples may have only one copy",
-            compared.err(),
+            round(setup, &open).await.err(),
             "cannot compare the scrapes with those of other nodes"
         );
-        let (now, until) = (storage.clock.now_ms(), ledger.lock().compared_until());
-        if peers > 0 && now - saved_ms >= SAVE_INTERVAL_MS {
-            // With an older time, the next process only compares more.
-            file.write(until.to_string());
-            saved_ms = now;
-        }
     }
 }
 
-async fn round(setup: &SecondCopiesSetup, ledger: &Arc<Mutex<ScrapeLedger>>) -> Result<(), CopyError> {
+async fn round(setup: &SecondCopies, open: &Arc<Mutex<OpenScrapes>>) -> Result<(), CopyError> {
     let (storage, view) = (&setup.placement.storage, setup.gossip.view());
     let Some(me) = view.local_member().filter(|me| me.is_ready()) else { return Ok(()) };
     let peers = Vec::from_iter(view.peers().filter(|m| m.can_answer() && m.record.may_hold_from().is_some()));
     let (now_ms, late_ms, lag_ms) = (storage.clock.now_ms(), (setup.scrape_late_ms)(), setup.scrape_lag_ms());
     // A node that is alone has declared all that it scrapes.
-    let scrapes = if peers.is_empty() { Vec::new() } else { new_scrapes(setup, ledger).await? };
+    let scrapes = if peers.is_empty() { Vec::new() } else { new_scrapes(setup, open).await? };
     // After the head was read: only then is it certain that the copy of a declared range has these scrapes.
-    let declared = setup.unreplicated.declared();
+    let declared = setup.ledger().lock().declared();
     let round = ScrapeRound { now_ms, late_ms, lag_ms, declared: &declared };
-    scrapes.into_iter().for_each(|(hash, scrape)| ledger.lock().add(hash, scrape, &round));
+    scrapes.into_iter().for_each(|(hash, scrape)| open.lock().add(hash, scrape, &round));
 
-    let questions = Vec::from_iter(peers.iter().map(|m| ledger.lock().question(&m.name)));
+    let questions = Vec::from_iter(peers.iter().map(|m| open.lock().question(&m.name)));
     let mut asked = Vec::new();
     for (peer, (batch, hashes)) in peers.iter().zip(questions) {
         let request = HoldingsRequest { tenant: None, is_up: true, batch };
         asked.push(async move { (*peer, ask(setup, peer, request).await, hashes) });
     }
     let answers = futures::future::join_all(asked).await;
-    let (mut ledger, mut contacts) = (ledger.lock(), BTreeMap::new());
+    let (mut open, mut contacts) = (open.lock(), BTreeMap::new());
     for (peer, holdings, hashes) in answers {
         if let Some(holdings) = holdings {
-            ledger.answered(&peer.name, peer.record.zone == me.record.zone, &hashes, &holdings);
+            open.answered(&peer.name, peer.record.zone == me.record.zone, &hashes, &holdings);
             contacts.insert(peer.name.as_str(), PeerContact::Answered);
         } else if setup.gossip.health().hears(peer) {
             contacts.insert(peer.name.as_str(), PeerContact::Heard);
         }
     }
-    let due = ledger.end_round(&round, &|node| contacts.get(node).copied().unwrap_or(PeerContact::Away));
-    let saved = setup.unreplicated.declare(&due);
-    if setup.unreplicated.set_scrapes(ledger.single_ranges(&round)) {
-        setup.unreplicated.publish(&setup.gossip);
-    }
-    Ok(saved?)
+    let due = open.end_round(&round, &|node| contacts.get(node).copied().unwrap_or(PeerContact::Away));
+    let recent = open.unreplicated_ranges(&round);
+    // Without a peer nothing was compared.
+    let before = setup.ledger().lock().scrapes_compared().filter(|_| peers.is_empty());
+    let until = before.unwrap_or_else(|| open.compared_until());
+    setup.ledger().apply(Event::ScrapesCompared { due: &due, recent: &recent, until });
+    setup.ledger().publish(&setup.gossip);
+    Ok(())
 }
 
-/// The samples of `up` that the ledger does not have yet.
+/// The samples of `up` that are not added yet.
 async fn new_scrapes(
-    setup: &SecondCopiesSetup,
-    ledger: &Arc<Mutex<ScrapeLedger>>,
+    setup: &SecondCopies,
+    open: &Arc<Mutex<OpenScrapes>>,
 ) -> Result<Vec<(u64, (i64, SampleRank))>, CopyError> {
     let storage = &setup.placement.storage;
-    let (heads, ledger) = (storage.heads.all().map_err(CopyError::storage)?, ledger.clone());
+    let (heads, open) = (storage.heads.all().map_err(CopyError::storage)?, open.clone());
     let read = move || {
-        let (ledger, mut scrapes) = (ledger.lock(), Vec::new());
-        let times = |hash| (ledger.next_time(hash), i64::MAX);
+        let (open, mut scrapes) = (open.lock(), Vec::new());
+        let times = |hash| (open.next_time(hash), i64::MAX);
         for head in heads {
             for (hash, chunks) in
                 head.select_by_hash(&head_matchers(None, true), &|hash| Some(times(hash)))?
@@ -112,7 +103,7 @@ async fn new_scrapes(
 }
 
 /// `None` if the peer does not answer.
-async fn ask(setup: &SecondCopiesSetup, peer: &Arc<Member>, request: HoldingsRequest) -> Option<Holdings> {
+async fn ask(setup: &SecondCopies, peer: &Arc<Member>, request: HoldingsRequest) -> Option<Holdings> {
     if request.batch.is_empty() {
         return Some(Vec::new());
     }

@@ -10,15 +10,10 @@ use koios_block::{Block, BlockMeta, BlockMetaExtras};
 use koios_block_copies::protocol::{
     CopyAlone, CopyEnd, CopyFile, CopyOffer, CopyPart, CopyState, CopyTarget, HoldingsRequest, file_sizes,
 };
-use koios_block_copies::scrape_ledger::SingleRanges;
 use koios_block_copies::sender::{CopyStats, send_block};
-use koios_block_copies::{
-    CopyError, CopyPlacement, CopyReceiver, Holdings, PlacementSetup, UnreplicatedRanges,
-};
-use koios_cluster::{Member, TimeRange};
+use koios_block_copies::{CopyError, CopyPlacement, CopyReceiver, Holdings, PlacementSetup};
+use koios_cluster::Member;
 use koios_model::{BlockId, Labels, SystemClock};
-use koios_node_storage::block_ledger::BlockCopies;
-use koios_store::CatalogueView;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -260,27 +255,4 @@ async fn each_block_has_two_copies_or_its_holder_says_that_it_has_one() {
         .await;
     assert_eq!((report.done, done.load(Ordering::Relaxed)), (4, 4), "{report:?}");
     assert_eq!(*takers[2].alone.lock(), [CopyAlone { from: 0, until: 50_000, zone: false }]);
-}
-
-#[test]
-fn a_comparison_counts_only_if_no_holder_was_lost_meanwhile() {
-    let dir = tempfile::tempdir().unwrap();
-    let (meta, open) =
-        (testing::write_own_block(dir.path(), 1, 0..1000), || UnreplicatedRanges::open(dir.path(), false, 0));
-    let (ranges, id) = (open(), meta.ulid);
-    let catalogue = Arc::new(CatalogueView::new([(id, meta.into())].into(), Default::default()));
-    let copies = |ranges: &UnreplicatedRanges| {
-        ranges.follow_blocks(&catalogue, 0);
-        ranges.blocks.lock().blocks().next().unwrap().1
-    };
-    let (lost, before) =
-        (SingleRanges { node: vec![TimeRange::EVER], zone: Vec::new() }, ranges.lost_holders());
-    assert_eq!(copies(&ranges), BlockCopies::Single);
-    ranges.record_lost_holder(&lost).unwrap();
-    ranges.set_compared(id, before);
-    assert_eq!(copies(&ranges), BlockCopies::Single);
-    ranges.set_compared(id, ranges.lost_holders());
-    assert_eq!(copies(&ranges), BlockCopies::Compared);
-    ranges.record_lost_holder(&lost).unwrap();
-    assert_eq!(copies(&open()), BlockCopies::Expected, "on disk at once");
 }

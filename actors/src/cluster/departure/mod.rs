@@ -107,7 +107,7 @@ impl Handler<BoundedMessage<EndSingleCopies>> for DepartureActor {
         let state = self.state.clone();
         Box::pin(async move {
             let _permit = message.permit;
-            state.end_single_copies().await
+            state.end_unreplicated_ranges().await
         })
     }
 }
@@ -184,7 +184,7 @@ impl DepartureHandle {
     ///
     /// # Errors
     /// When the ranges cannot be saved.
-    pub async fn end_single_copies(&self) -> Result<(), CopyError> {
+    pub async fn end_unreplicated_ranges(&self) -> Result<(), CopyError> {
         self.ask(EndSingleCopies, RESPONSE_TIMEOUT).await?
     }
 

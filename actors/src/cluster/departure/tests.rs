@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_block_copies::PlacementSetup;
 use koios_block_copies::departure::{DepartureSetup, VoteCall};
-use koios_block_copies::{PlacementSetup, UnreplicatedRanges};
 use koios_cluster::{Gossip, KeyRing, NodeState, Reachability};
 use koios_model::SystemClock;
 use koios_peer_calls::{PeerCalls, PeerClients};
@@ -32,7 +32,6 @@ async fn setup(dir: &std::path::Path, gossip: Arc<Gossip>, runtime: &NodeRuntime
         },
         storage,
         warmup_state: Arc::default(),
-        unreplicated: UnreplicatedRanges::open(dir, false, 0),
     }
 }
 

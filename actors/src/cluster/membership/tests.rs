@@ -3,13 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use koios_block_copies::UnreplicatedRanges;
 use koios_cluster::gossip::gossip_keys::{NodeRecord, TimeRange};
-use koios_cluster::{Gossip, GossipOptions, KeyRing, LostRanges};
+use koios_cluster::{Gossip, GossipOptions, KeyRing};
 use koios_heads::HeadViews;
+use koios_ledger::{Event, Scope, SharedLedger};
 use koios_model::{ManualClock, SystemClock};
 use koios_node_storage::CatalogueHandle;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::*;
@@ -55,8 +54,8 @@ fn setup(dir: &std::path::Path, gossip: &Arc<Gossip>) -> MembershipSetup {
         gossip: gossip.clone(),
         heads: Arc::new(HeadViews::new(1)),
         catalogue: CatalogueHandle::new(CatalogueActor::mailbox()),
-        unreplicated: UnreplicatedRanges::open(dir, false, 0),
-        losses: Arc::new(Mutex::new(LostRanges::open(dir, &[], 0))),
+        ledger: SharedLedger::open(dir, false, 0),
+        longest_retention_ms: Arc::new(|| i64::MAX),
         replicas: 2,
         ownership_view: watch::channel(gossip.view()).0,
         warmup_state: Arc::default(),
@@ -93,7 +92,7 @@ async fn first_words_when_ready(peers: usize) -> NodeRecord {
 async fn what_a_node_alone_holds_is_said_with_its_readiness() {
     let alone = first_words_when_ready(0).await;
     assert_eq!(alone.state, NodeState::Ready);
-    let since = NOW_MS - koios_cluster::ownership::unreplicated::FAILURE_DETECTION_MS;
+    let since = NOW_MS - koios_ledger::FAILURE_DETECTION_MS;
     assert_eq!(alone.head.unreplicated, [TimeRange { from: since, until: i64::MAX }]);
     assert_eq!(alone.head.zone_unreplicated, alone.head.unreplicated);
 }
@@ -109,7 +108,7 @@ async fn a_range_before_the_head_stays_until_the_bucket_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let own = gossip(dir.path(), "me", NodeState::Starting, &[]).await;
     let (setup, runtime) = (setup(dir.path(), &own), crate::testing::runtime(SystemClock::shared()));
-    setup.unreplicated.node.lock().add_range(1, 2);
+    setup.ledger.apply(Event::Declared(Scope::Node, TimeRange { from: 1, until: 2 }));
     Membership::start(&runtime, setup).ask(SetState(NodeState::Joining), TIMEOUT).await.unwrap();
     assert_eq!(own.record().head.unreplicated, [TimeRange { from: 1, until: 2 }]);
 }
@@ -118,9 +117,10 @@ async fn a_range_before_the_head_stays_until_the_bucket_is_read() {
 async fn what_is_added_meanwhile_is_said_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let gossip = gossip(dir.path(), "me", NodeState::Ready, &[]).await;
-    let ranges = UnreplicatedRanges::open(dir.path(), false, 0);
-    assert!(ranges.node.lock().add_range(1, 2) && ranges.zone.lock().add_range(3, 4));
-    ranges.publish(&gossip);
+    let ledger = SharedLedger::open(dir.path(), false, 0);
+    ledger.apply(Event::Declared(Scope::Node, TimeRange { from: 1, until: 2 }));
+    ledger.apply(Event::Declared(Scope::Zone, TimeRange { from: 3, until: 4 }));
+    ledger.publish(&gossip);
     let head = gossip.record().head;
     assert_eq!(head.unreplicated, [TimeRange { from: 1, until: 2 }]);
     assert_eq!(head.zone_unreplicated, [TimeRange { from: 3, until: 4 }]);

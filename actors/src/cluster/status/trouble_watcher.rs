@@ -1,4 +1,4 @@
-//! Has this node step aside while its clock, disk or network keeps it from its work, and notes how far its disk has come.
+//! Has this node step aside while its clock, disk, network or memory keeps it from its work, and notes how far its disk has come.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,6 +15,8 @@ use super::recorder::on_thread;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const POSITION_INTERVAL: Duration = Duration::from_secs(5);
+/// With less memory than this for requests, even small rules fail. Bytes.
+const MEMORY_MIN: u64 = 8 << 20;
 
 /// What is checked.
 #[derive(Clone)]
@@ -25,6 +27,8 @@ pub struct TroubleWatcher {
     pub peers: Arc<PeerClients>,
     /// Has the directory and `disk_hangs`.
     pub storage: Arc<BlockStorage>,
+    /// Says how much memory requests can get, in bytes.
+    pub free_memory: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Those with which the node was started.
     pub roles: NodeRoles,
 }
@@ -46,10 +50,11 @@ impl TroubleWatcher {
         };
         let silent = ready.iter().filter(|m| is_silent(m)).count();
         Trouble::ALL.into_iter().find(|trouble| match trouble {
-            Trouble::Clock => self.gossip.health().is_clock_wrong.load(Ordering::Relaxed),
+            Trouble::Clock => self.gossip.health().clock.is_wrong(),
             Trouble::Disk => self.storage.disk_hangs.load(Ordering::Relaxed),
             // One silent peer may have the fault itself.
             Trouble::Network => silent > 1 && 2 * silent > ready.len(),
+            Trouble::Memory => (self.free_memory)() < MEMORY_MIN,
         })
     }
 
@@ -67,7 +72,9 @@ impl TroubleWatcher {
     async fn save_positions(&self) {
         loop {
             let Some(generation) = self.gossip.view().local_member().map(|me| me.generation) else { return };
-            let (dir, now_ms) = (self.storage.dir.join("cluster"), self.storage.clock.now_ms());
+            let dir = self.storage.dir.join("cluster");
+            let is_clock_right = self.gossip.health().clock.is_usable(&*self.storage.clock);
+            let now_ms = is_clock_right.then(|| self.storage.clock.now_ms());
             on_thread(move || disk_position::save(&dir, generation, now_ms)).await;
             next_tick(POSITION_INTERVAL).await;
         }

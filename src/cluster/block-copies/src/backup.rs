@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::list_blocks;
+use koios_ledger::block_text;
 use koios_model::BlockId;
 use koios_node_storage::StorageError;
-use koios_node_storage::block_ids::block_text;
 use koios_peer_calls::{Binary, CallRefusal, PeerCalls};
 use koios_store::block_import::backup_list::{
     BackupList, HeldBlock, PIECE_BYTES, RestoreTarget, is_block_file,
@@ -117,8 +117,8 @@ impl CopyExchange {
     pub async fn end_restored(&self, end: CopyEnd) -> Result<(), CopyError> {
         let storage = &self.receiver.storage;
         self.receiver.take(end, |_| {}).await?;
-        self.unreplicated.follow_blocks(&storage.view(), storage.clock.now_ms());
-        self.unreplicated.publish(&self.gossip);
+        storage.follow_blocks();
+        storage.ledger.publish(&self.gossip);
         Ok(())
     }
 

@@ -12,7 +12,6 @@ use koios_placement::stop_permission::{self, Vote, VoteRequest, Voter};
 use parking_lot::Mutex;
 
 use crate::placement::PlacementSetup;
-use crate::unreplicated::UnreplicatedRanges;
 
 koios_peer_calls::peer_call! {
     /// Requests the vote of a node.
@@ -37,8 +36,6 @@ pub struct DepartureSetup {
     pub placement: PlacementSetup,
     /// Learns that the other nodes have all data of this one.
     pub warmup_state: Arc<WarmupState>,
-    /// Time ranges of which only this node or its zone has a copy.
-    pub unreplicated: UnreplicatedRanges,
 }
 
 /// What outlives a restart of the actor.

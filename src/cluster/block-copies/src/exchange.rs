@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use futures::stream;
 use koios_cluster::{Gossip, Member, TimeRange};
 use koios_deletion::Deletions;
+use koios_ledger::{Event, Scope};
 use koios_peer_calls::{CallError, CallRefusal, Frames, PeerCalls, PeerClients, WithData};
 use koios_telemetry::Registry;
 use serde::{Deserialize, Serialize};
@@ -25,9 +26,7 @@ use crate::protocol::{
     PART_BYTES,
 };
 use crate::receiver::CopyReceiver;
-use crate::scrape_ledger::SingleRanges;
 use crate::sender::{CopyStats, PART_TIMEOUT};
-use crate::unreplicated::UnreplicatedRanges;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A batch takes a fraction of a second, but the receiver may be busy.
@@ -66,8 +65,6 @@ pub struct CopyExchange {
     pub deletions: Arc<Deletions>,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
-    /// Time ranges of which only this node or its zone has a copy.
-    pub unreplicated: UnreplicatedRanges,
     /// Counters of sent copies.
     pub stats: Arc<CopyStats>,
 }
@@ -111,7 +108,7 @@ impl CopyExchange {
     pub fn export(self: &Arc<Self>, registry: &Registry) {
         let exchange = self.clone();
         registry.collector(move |e| {
-            let ranges = exchange.unreplicated.all().node.len();
+            let ranges = exchange.receiver.storage.ledger.lock().unreplicated().node.len();
             let backlog = exchange.gossip.record().copies.and_then(|c| c.backlog).unwrap_or_default();
             for (name, help, value) in [
                 (
@@ -189,11 +186,11 @@ impl CopyExchange {
     }
 
     fn declare(&self, alone: CopyAlone) -> Result<(), CallRefusal> {
-        let mut ranges = SingleRanges::default();
-        let list = if alone.zone { &mut ranges.zone } else { &mut ranges.node };
-        list.push(TimeRange { from: alone.from, until: alone.until });
-        self.unreplicated.record_lost_holder(&ranges).map_err(CallRefusal::failed)?;
-        self.unreplicated.publish(&self.gossip);
+        let scope = if alone.zone { Scope::Zone } else { Scope::Node };
+        let ledger = &self.receiver.storage.ledger;
+        let range = TimeRange { from: alone.from, until: alone.until };
+        ledger.record(Event::HolderLost(scope, range)).map_err(CallRefusal::failed)?;
+        ledger.publish(&self.gossip);
         Ok(())
     }
 }

@@ -9,14 +9,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
-use koios_cluster::TimeRange;
 use koios_cluster::view::departure::Departure;
+use koios_ledger::repair::receivers;
+use koios_ledger::{Event, Scope};
 use koios_store::BucketIssue;
 
 use crate::departure::{DepartureSetup, DepartureState};
 use crate::error::CopyError;
 use crate::placement::CopyPlacement;
-use crate::second_copies::{receivers, wait_until_published};
+use crate::second_copies::wait_until_published;
 
 /// Number of attempts. Between two attempts, a missing node may return.
 const ATTEMPTS: u32 = 3;
@@ -46,8 +47,8 @@ impl DepartureState {
         }
         let has_remaining_node = self.wait_for_permission().await;
         if self.setup.local.is_some() && !self.copies_blocks() {
-            let is_open =
-                self.setup.unreplicated.declared().node.last().is_some_and(|range| range.until == i64::MAX);
+            let declared = self.setup.storage.ledger.lock().declared();
+            let is_open = declared.node.last().is_some_and(|range| range.until == i64::MAX);
             return StopPlan { copy_limit: (has_remaining_node && is_open).then_some(RESTART_TIMEOUT) };
         }
         let limit = if self.leaves.load(Ordering::Acquire) {
@@ -105,14 +106,14 @@ impl DepartureState {
 
     /// Gives a second copy to the blocks of the times that only this node may hold.
     async fn copy_unreplicated(&self) -> Result<(), CopyError> {
-        let DepartureSetup { storage, gossip, placement, unreplicated, local, .. } = &self.setup;
+        let DepartureSetup { storage, gossip, placement, local, .. } = &self.setup;
         let view = gossip.view();
         let Some((local, me)) = local.as_ref().zip(view.local_member()) else { return Ok(()) };
         local.stop();
         let catalogue = storage.catalogue.refresh().await?;
-        unreplicated.follow_blocks(&catalogue, storage.clock.now_ms());
-        let lost_holders = unreplicated.lost_holders();
-        let ranges = unreplicated.all().node;
+        storage.follow_blocks();
+        let revision = storage.ledger.lock().revision();
+        let ranges = storage.ledger.lock().unreplicated().node;
         let to = CopyPlacement::new(placement.clone(), receivers(&view));
         for meta in catalogue.active_blocks().filter(|m| ranges.iter().any(|r| m.overlaps(r.from, r.until))) {
             let placed = to.place(&local.root.join(meta.ulid.to_string()), meta, Some(me)).await;
@@ -122,16 +123,19 @@ impl DepartureState {
             for (node, from) in &placed.receivers {
                 wait_until_published(gossip, node, *from).await?;
             }
-            if !placed.is_zone_safe {
-                unreplicated.declare_zone(TimeRange { from: meta.min_time, until: meta.max_time })?;
-            }
-            unreplicated.set_compared(meta.ulid, lost_holders);
+            storage.ledger.apply(Event::BlockCompared { meta, revision, is_zone_safe: placed.is_zone_safe });
         }
         self.check_head_is_cut()?;
-        unreplicated.set_scrapes(Default::default());
-        unreplicated.node.lock().clear();
-        let write = unreplicated.node.lock().save();
-        Ok(write.saved().await?)
+        self.record_hand_over(Scope::Node).await
+    }
+
+    async fn record_hand_over(&self, scope: Scope) -> Result<(), CopyError> {
+        let ledger = &self.setup.storage.ledger;
+        ledger.apply(Event::HandedOver(scope));
+        if let Some(write) = ledger.save() {
+            write.saved().await?;
+        }
+        Ok(())
     }
 
     fn check_head_is_cut(&self) -> Result<(), CopyError> {
@@ -164,20 +168,14 @@ impl DepartureState {
     }
 
     /// Ends all unreplicated ranges after the head was uploaded to a bucket that another node reads.
-    pub async fn end_single_copies(&self) -> Result<(), CopyError> {
+    pub async fn end_unreplicated_ranges(&self) -> Result<(), CopyError> {
         let view = self.setup.gossip.view();
         let has_reader =
             view.local_member().is_some_and(|me| view.members.values().any(|m| me.shares_bucket_with(m)));
         if !has_reader || !self.setup.storage.view().status().former().is_empty() {
             return Ok(());
         }
-        self.setup.unreplicated.set_scrapes(Default::default());
-        for tracker in [&self.setup.unreplicated.node, &self.setup.unreplicated.zone] {
-            tracker.lock().clear();
-            let write = tracker.lock().save();
-            write.saved().await?;
-        }
-        Ok(())
+        self.record_hand_over(Scope::Zone).await
     }
 }
 

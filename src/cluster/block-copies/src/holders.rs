@@ -108,7 +108,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Whether some samples are on no other node.
-    pub fn has_single_copies(&self) -> bool {
+    pub fn has_unreplicated(&self) -> bool {
         self.needy.iter().any(|holders| holders.count < COPIES)
     }
 }

@@ -1,7 +1,6 @@
 //! Second copies of what one node alone holds, and the hand-over of a node that leaves.
 //!
-//! - `scrape_ledger` and the `BlockLedger` say what has one copy, and `unreplicated` publishes it. `second_copies` compares
-//!   declared times, in the order of `copy_plan`.
+//! - `open_scrapes` finds the scrapes that other nodes lack. `second_copies` makes the comparisons that `koios_ledger` asks for.
 //! - `holdings` asks other nodes what they lack of a block, `holders` counts the copies, and `placement` sends what has
 //!   too few, to other nodes or to the shared bucket.
 //! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
@@ -10,7 +9,6 @@
 //! - `backup` sends blocks to `koios backup`, and takes those of `koios restore`.
 
 pub mod backup;
-pub mod copy_plan;
 pub mod departure;
 pub mod error;
 pub mod exchange;
@@ -19,19 +17,17 @@ pub mod holders;
 pub mod holdings;
 pub mod lost_blocks;
 mod missed_deletions;
+pub mod open_scrapes;
 pub mod placement;
 pub mod protocol;
 pub mod receiver;
-pub mod scrape_ledger;
 pub mod second_copies;
 pub mod sender;
 pub mod stop_permission;
-pub mod unreplicated;
 
 pub use error::CopyError;
 pub use exchange::CopyExchange;
 pub use placement::{CopyPlacement, PlacementSetup};
 pub use protocol::Holdings;
 pub use receiver::CopyReceiver;
-pub use second_copies::{SecondCopies, SecondCopiesSetup};
-pub use unreplicated::UnreplicatedRanges;
+pub use second_copies::SecondCopies;

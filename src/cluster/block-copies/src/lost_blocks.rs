@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use koios_cluster::{ClusterView, TimeRange};
-use koios_node_storage::block_ledger::LostBlock;
+use koios_ledger::LostBlock;
 use koios_peer_calls::{NodeReports, Report};
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use koios_compact::series_holdings::{Lacking, SeriesBatch};
+use koios_ledger::block_text;
 use koios_model::BlockId;
-use koios_node_storage::block_ids::block_text;
 use koios_store::block_import::backup_list::is_block_file;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

@@ -78,8 +78,8 @@ pub struct GossipOptions {
 /// Health counters of the gossip service.
 #[derive(Debug, Default)]
 pub struct GossipHealth {
-    /// Whether the clock of this node is far from those of its peers.
-    pub is_clock_wrong: AtomicBool,
+    /// What the comparison of clocks has shown.
+    pub clock: crate::join::clocks::ClockVerdict,
     restarts: AtomicU64,
     blocked: AtomicU64,
     identity_count: AtomicU64,
@@ -288,6 +288,13 @@ impl Gossip {
     pub async fn learn(&self, entries: Vec<BookEntry>) {
         let (reply, done) = oneshot::channel();
         let _ = self.book.send(task::BookRequest::Learn(entries, reply)).await;
+        let _ = done.await;
+    }
+
+    /// See `PeerBook::acknowledge_loss`. Waits until the view shows it.
+    pub async fn acknowledge_loss(&self, name: String) {
+        let (reply, done) = oneshot::channel();
+        let _ = self.book.send(task::BookRequest::AcknowledgeLoss(name, reply)).await;
         let _ = done.await;
     }
 

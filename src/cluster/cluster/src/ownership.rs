@@ -4,11 +4,9 @@
 //! only the keys that it gains or loses (Thaler and Ravishankar, 1998; the weighted form is -w / ln u). Pure: nodes
 //! with the same view compute the same owners.
 
-pub mod lost_ranges;
 pub mod ownership_freeze;
 pub mod replica_placement;
 pub mod state_ring;
-pub mod unreplicated;
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! Replaces a state file in the background, so that its owner holds neither a lock nor a shared thread while the disk works.
+//! Replaces state files in the background, so that its owner holds neither a lock nor a shared thread while the disk works.
 //!
-//! Bounds for each file: one thread, which ends when all is written, and one waiting text. A newer text replaces it.
+//! Bounds for each writer: one thread, which ends when all is written, and one waiting text for each file. A newer text replaces it.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 struct Queue {
-    waiting: Option<String>,
+    /// By the position of the file.
+    waiting: BTreeMap<usize, String>,
     /// Number of the newest text.
     version: u64,
     has_thread: bool,
@@ -27,54 +29,82 @@ struct Queue {
 #[derive(Debug, Default)]
 struct Outcome {
     version: u64,
-    error: Option<String>,
+    /// The position of the file that could not be written, and why.
+    error: Option<(usize, String)>,
 }
 
 #[derive(Debug)]
 struct StateFile {
-    path: PathBuf,
+    paths: Vec<PathBuf>,
     queue: Mutex<Queue>,
     outcome: watch::Sender<Outcome>,
 }
 
 impl StateFile {
     fn write_waiting(&self) {
-        while let Some((version, text)) = self.take() {
-            self.finish(version, write_state(&self.path, &text).err());
+        while let Some((version, mut texts)) = self.take() {
+            let mut error = None;
+            while error.is_none()
+                && let Some((file, text)) = texts.pop_first()
+            {
+                let written = write_state(&self.paths[file], &text);
+                crate::state_file::log_write(&self.paths[file], written.as_ref().err());
+                if let Err(e) = written {
+                    error = Some((file, e.to_string()));
+                    texts.insert(file, text);
+                }
+            }
+            // What is left goes with the next write, so that no file overtakes an earlier one.
+            let mut queue = self.queue.lock();
+            texts.append(&mut queue.waiting);
+            queue.waiting = texts;
+            self.outcome.send_replace(Outcome { version, error });
         }
     }
 
-    fn take(&self) -> Option<(u64, String)> {
+    fn take(&self) -> Option<(u64, BTreeMap<usize, String>)> {
         let mut queue = self.queue.lock();
-        queue.has_thread = queue.waiting.is_some();
-        Some((queue.version, queue.waiting.take()?))
-    }
-
-    fn finish(&self, version: u64, error: Option<std::io::Error>) {
-        crate::state_file::log_write(&self.path, error.as_ref());
-        self.outcome.send_replace(Outcome { version, error: error.map(|e| e.to_string()) });
+        queue.has_thread = self.outcome.borrow().version < queue.version;
+        queue.has_thread.then(|| (queue.version, std::mem::take(&mut queue.waiting)))
     }
 }
 
-/// The only writer of a file. It logs failures.
-#[derive(Debug)]
+/// The only writer of some files. It logs failures.
+#[derive(Clone, Debug)]
 pub struct StateWriter(Arc<StateFile>);
 
 impl StateWriter {
     /// Writes nothing yet.
     pub fn new(path: PathBuf) -> Self {
-        Self(Arc::new(StateFile { path, queue: Mutex::default(), outcome: watch::Sender::default() }))
+        Self::of_files(vec![path])
     }
 
-    /// Begins to replace the file. That goes on if the result is dropped.
+    /// A writer of several files. It writes them in this order, and stops at a failure.
+    pub fn of_files(paths: Vec<PathBuf>) -> Self {
+        Self(Arc::new(StateFile { paths, queue: Mutex::default(), outcome: watch::Sender::default() }))
+    }
+
+    /// Begins to replace the first file. That goes on if the result is dropped.
     pub fn write(&self, text: String) -> PendingWrite {
+        self.write_files([(0, text)])
+    }
+
+    /// The same for the files at these positions, and for those that a failure has left.
+    pub fn write_files(&self, texts: impl IntoIterator<Item = (usize, String)>) -> PendingWrite {
         let mut queue = self.0.queue.lock();
-        (queue.waiting, queue.version) = (Some(text), queue.version + 1);
+        queue.waiting.extend(texts);
+        queue.version += 1;
         if !queue.has_thread {
             let file = self.0.clone();
             match std::thread::Builder::new().name("state-file".into()).spawn(move || file.write_waiting()) {
                 Ok(_) => queue.has_thread = true,
-                Err(error) => self.0.finish(queue.version, Some(error)),
+                Err(error) => {
+                    crate::state_file::log_write(&self.0.paths[0], Some(&error));
+                    self.0.outcome.send_replace(Outcome {
+                        version: queue.version,
+                        error: Some((0, error.to_string())),
+                    });
+                }
             }
         }
         PendingWrite { file: self.0.clone(), version: queue.version }
@@ -93,19 +123,25 @@ impl StateWriter {
 }
 
 /// A text that may not be on disk yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PendingWrite {
     file: Arc<StateFile>,
     version: u64,
 }
 
 impl PendingWrite {
+    /// Whether this text or a newer one is on disk.
+    pub fn has_succeeded(&self) -> bool {
+        let outcome = self.file.outcome.borrow();
+        outcome.version >= self.version && outcome.error.is_none()
+    }
+
     /// Waits until this text or a newer one is on disk.
     ///
     /// # Errors
     /// When the file cannot be written, or not within `TIMEOUT`.
     pub async fn saved(self) -> Result<(), ClusterError> {
-        let late = |_| Err(state_error(&self.file.path, "the disk does not respond"));
+        let late = |_| Err(state_error(&self.file.paths[0], "the disk does not respond"));
         tokio::time::timeout(TIMEOUT, self.ended()).await.unwrap_or_else(late)
     }
 
@@ -123,7 +159,10 @@ impl PendingWrite {
         let mut outcomes = self.file.outcome.subscribe();
         let outcome = outcomes.wait_for(|outcome| outcome.version >= self.version).await;
         let outcome = outcome.expect("BUG: the file has the sender");
-        outcome.error.as_ref().map_or(Ok(()), |error| Err(state_error(&self.file.path, error)))
+        outcome
+            .error
+            .as_ref()
+            .map_or(Ok(()), |(file, error)| Err(state_error(&self.file.paths[*file], error)))
     }
 }
 

@@ -15,13 +15,13 @@ use koios_cluster::join::identity::replace_file;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::join::{Contacts, JoinResult, Joiner};
 use koios_cluster::ownership::replica_placement::{is_known_by_majority, write_ring};
-use koios_cluster::{ClusterView, Gossip, JoinProblem, LostRanges, TimeRange, pause_factor};
+use koios_cluster::{ClusterView, Gossip, JoinProblem, TimeRange, pause_factor};
+use koios_ledger::{Event, SharedLedger};
 use koios_model::Clock;
 use koios_node_storage::CatalogueHandle;
 use koios_objstore::{Bucket, BucketAccess};
 use koios_peer_calls::{CallRefusal, PeerCalls, PeerClients};
 use koios_runtime::Tasks;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::peer_books;
@@ -85,8 +85,8 @@ pub struct ClusterJoin {
     pub gossip: Arc<Gossip>,
     /// Connections to the peers.
     pub peers: Arc<PeerClients>,
-    /// Data that this node has lost.
-    pub losses: Arc<Mutex<LostRanges>>,
+    /// Gets what this node has lost.
+    pub ledger: SharedLedger,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
 }
@@ -191,16 +191,15 @@ impl ClusterJoin {
     fn save_lost_ranges(&self, lost: &LostResponse) {
         let ranges =
             |list: &[(i64, i64)]| Vec::from_iter(list.iter().map(|&(from, until)| TimeRange { from, until }));
-        let mut losses = self.losses.lock();
-        let is_known =
-            |&(from, until): &(i64, i64)| losses.ranges().iter().any(|r| r.from <= from && until <= r.until);
-        if lost.holes.iter().all(is_known) {
+        let all = &ranges(&lost.holes);
+        let unreplicated = &ranges(&lost.alone);
+        if self.ledger.lock().knows_loss(all, unreplicated) {
             return;
         }
         tracing::warn!(
             "the data directory is new or an earlier copy, and peers remember more data of this node. That data is missing here"
         );
-        if let Err(e) = losses.add(&ranges(&lost.holes), &ranges(&lost.alone)) {
+        if let Err(e) = self.ledger.record(Event::Lost { all, unreplicated }) {
             tracing::warn!(err = %e, "could not save which data this node lost");
         }
     }
@@ -243,5 +242,5 @@ fn lost_ranges(view: &ClusterView, request: &LostRequest) -> Option<LostResponse
     let member = view.members.get(&request.node).filter(|m| Some(m.generation) == request.generation)?;
     let head = &member.record.head;
     let ranges = |list: &[TimeRange]| list.iter().map(|r| (r.from, r.until)).collect();
-    Some(LostResponse { holes: ranges(&head.holes), alone: ranges(&head.lost_alone) })
+    Some(LostResponse { holes: ranges(&head.lost), alone: ranges(&head.lost_unreplicated) })
 }

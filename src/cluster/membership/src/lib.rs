@@ -3,6 +3,7 @@
 //! Gossip and the member list are in the cluster crate.
 
 pub mod join;
+pub mod lost_data;
 pub mod node_removal;
 mod peer_books;
 pub mod publisher;

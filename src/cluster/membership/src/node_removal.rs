@@ -1,19 +1,19 @@
 //! Removes nodes that never come back, by command or by itself.
 //!
-//! The rules are in `koios_cluster::view::removed_nodes`. This module carries them out: it records on disk that this node may
+//! The rules are in `koios_ledger::removal`. This module carries them out: it records on disk that this node may
 //! be the only one with its data of the removed node's time, then lists the removed node in gossip, which takes it out
-//! of the view. `SecondCopies` makes the second copy. `follow` runs once per second; nothing here grows.
+//! of the view. `Repair` makes the second copy. `follow` runs once per second; nothing here grows.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_block_copies::UnreplicatedRanges;
-use koios_block_copies::scrape_ledger::SingleRanges;
+use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::view::minority_time::MinorityTime;
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
 use koios_cluster::{ClusterError, ClusterView, Gossip};
+use koios_ledger::{SharedLedger, removal};
 use koios_model::Clock;
 use koios_model::timestamp::rfc3339;
 use koios_runtime::{Tasks, next_tick};
@@ -51,8 +51,8 @@ pub enum RemovalError {
 pub struct NodeRemoval {
     /// The gossip service.
     pub gossip: Arc<Gossip>,
-    /// Time ranges of which only this node has a copy.
-    pub unreplicated: UnreplicatedRanges,
+    /// Gets the times of the removed nodes.
+    pub ledger: SharedLedger,
     /// Directory of the file with the removed nodes.
     pub state_dir: PathBuf,
     /// How long a node must be dead before it is removed by itself, milliseconds.
@@ -99,14 +99,11 @@ impl NodeRemoval {
 
     /// Removes nodes that have been dead for long enough, and follows what other nodes have removed.
     fn follow(&self, minority: &mut MinorityTime) {
-        let (view, now) = (self.gossip.view(), self.clock.now_ms());
-        let (own, dead_ms_max) = (self.listed(), minority.dead_ms_max(&view, self.clock.mono_ns()));
-        let mut new = removed_nodes::listed_by_others(&view, &own, now);
-        if new.is_empty() {
-            new = removed_nodes::due(&view, &own, now, self.after_ms, dead_ms_max);
-        }
-        let is_back = own.iter().any(|r| removed_nodes::is_alive(&view, r));
-        if is_back || !new.is_empty() {
+        let view = self.gossip.view();
+        let dead_ms_max = minority.dead_ms_max(&view, self.clock.mono_ns());
+        if let Some(new) =
+            removal::due(&view, &self.listed(), self.clock.now_ms(), self.after_ms, dead_ms_max)
+        {
             koios_telemetry::log_state!(
                 advice: "remove that cause. Until then, the data of that node gets no new copy",
                 self.take_over(&view, new).err(),
@@ -119,28 +116,21 @@ impl NodeRemoval {
         self.gossip.record().copies.map(|c| c.removed).unwrap_or_default()
     }
 
-    /// Declares the time ranges of the removed nodes and lists these nodes. The order matters: a peer that no longer
-    /// counts a removed node must know what this node may hold alone.
+    /// Declares the time ranges of the removed nodes, and then lists these nodes.
     fn take_over(&self, view: &ClusterView, new: Vec<RemovedNode>) -> Result<(), ClusterError> {
-        let (now, mut listed) = (self.clock.now_ms(), self.listed());
-        listed.retain(|r| !removed_nodes::is_alive(view, r));
-        for r in &new {
-            // A node that never knew the removed one shares no data with it.
-            if view.members.keys().any(|name| *name != view.me && r.is_named(name)) {
-                tracing::info!(
-                    from = rfc3339(r.from),
-                    until = rfc3339(r.until),
-                    "a node or its disk is gone for good; copying what this node shared with it"
-                );
-                self.unreplicated
-                    .record_lost_holder(&SingleRanges { node: vec![r.range()], zone: Vec::new() })?;
-            }
-            removed_nodes::add(&mut listed, *r, now);
+        for removed in new.iter().filter(|removed| removal::is_shared_with(view, removed)) {
+            tracing::info!(
+                from = rfc3339(removed.from),
+                until = rfc3339(removed.until),
+                "a node or its disk is gone for good; copying what this node shared with it"
+            );
         }
+        let mut listed = self.listed();
+        removal::take_over(&mut self.ledger.lock(), view, &mut listed, &new, self.clock.now_ms());
+        self.ledger.save().map_or(Ok(()), PendingWrite::wait)?;
         removed_nodes::save(&self.state_dir, &listed)?;
-        let ranges = self.unreplicated.all().node;
         self.gossip.update_record(|r| {
-            r.head.unreplicated = ranges;
+            self.ledger.lock().describe(&mut r.head);
             r.copies.get_or_insert_default().removed = listed;
         });
         Ok(())

@@ -9,18 +9,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use koios_block_copies::UnreplicatedRanges;
-use koios_block_copies::scrape_ledger::SingleRanges;
 use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
-use koios_cluster::ownership::lost_ranges::kept_from;
+use koios_cluster::join::peer_book::replaced_before;
 use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
 use koios_cluster::ownership::replica_placement::{survives_zone_loss, write_ring};
-use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
+use koios_cluster::{ClusterView, Gossip, NodeState, OwnershipFreeze};
 use koios_heads::HeadViews;
+use koios_ledger::{Event, Scope, SharedLedger};
 use koios_model::Clock;
 use koios_node_storage::{CatalogueHandle, WarmupState};
 use koios_store::CatalogueView;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// The oldest time of the head is rounded to five minutes, so that the published value rarely changes.
@@ -35,10 +33,10 @@ pub struct MembershipSetup {
     pub heads: Arc<HeadViews>,
     /// The blocks that this node sees.
     pub catalogue: CatalogueHandle,
-    /// Time ranges of which only this node or its zone has a copy.
-    pub unreplicated: UnreplicatedRanges,
-    /// Time ranges that this node lost with a part of its WAL.
-    pub losses: Arc<Mutex<LostRanges>>,
+    /// Which data of this node is unreplicated or lost.
+    pub ledger: SharedLedger,
+    /// No sample is kept longer than this, milliseconds.
+    pub longest_retention_ms: Arc<dyn Fn() -> i64 + Send + Sync>,
     /// Number of nodes that store each target.
     pub replicas: u8,
     /// Receives the version of the member list that assigns targets and blocks to nodes.
@@ -87,23 +85,31 @@ impl StatePublisher {
         let warmup_state = &self.setup.warmup_state;
         warmup_state.settled.store(self.freeze.is_settled(now_ns), Ordering::Relaxed);
         let warming = warmup_state.warming.load(Ordering::Relaxed);
+        let now = self.setup.clock.now_ms();
+        let mut ledger = self.setup.ledger.lock();
+        // Under the lock, so that the ledger never goes back to an older list.
         let catalogue = self.setup.catalogue.view.load_full();
-        self.setup.unreplicated.follow_blocks(&catalogue, self.setup.clock.now_ms());
+        ledger.apply(Event::Listed { catalogue: &catalogue, now_ms: now });
+        drop(ledger);
         // The member list does not have the new state yet: it follows what is published here.
         let record = self.setup.gossip.record();
         let published = state.unwrap_or(record.state);
-        let mut head = self.head_summary(&view, &catalogue, published == NodeState::Ready);
-        if warmup_state.held_by_others.load(Ordering::Relaxed) {
-            let HeadSummary { holes, lost_alone, .. } = head;
-            head = HeadSummary { holes, lost_alone, ..HeadSummary::default() };
-        }
-        let now = self.setup.clock.now_ms();
+        let mut head = self.head_summary(&view, &catalogue);
+        self.update_ledger(&view, &catalogue, head.min_time, published == NodeState::Ready);
         let (hash, digest, load) = (view.ring_hash(), catalogue.digest(), (self.setup.load)());
         let is_new_list = catalogue.was_read() && (digest != record.catalogue || record.has_unread_bucket());
         let stored_blocks = if is_new_list { stored_blocks(&catalogue) } else { record.stored_blocks };
         self.setup.gossip.update_record(|r| {
             if let Some(state) = state.filter(|s| *s != r.state) {
                 (r.state, r.since) = (state, now);
+            }
+            self.setup.ledger.lock().describe(&mut head);
+            if warmup_state.held_by_others.load(Ordering::Relaxed) {
+                head = HeadSummary {
+                    lost: head.lost,
+                    lost_unreplicated: head.lost_unreplicated,
+                    ..HeadSummary::default()
+                };
             }
             r.head = head;
             r.ring_hash = hash;
@@ -114,8 +120,8 @@ impl StatePublisher {
         });
     }
 
-    /// Summary of the head. `is_ready`: whether the node is published as ready together with it.
-    fn head_summary(&self, view: &ClusterView, catalogue: &CatalogueView, is_ready: bool) -> HeadSummary {
+    /// Summary of the head, without what the ledger says.
+    fn head_summary(&self, view: &ClusterView, catalogue: &CatalogueView) -> HeadSummary {
         let stats = self.setup.heads.stats();
         let mut min_time = stats.filter(|s| s.min_time <= s.max_time).map(|s| s.min_time);
         if is_private_bucket(view) {
@@ -131,16 +137,9 @@ impl StatePublisher {
             // Without new samples, the oldest time of the head cannot move back.
             min_time.map(round_down)
         };
-        let (near, far) = self.has_peers(view);
-        let (holes, lost_alone) = self.losses(view);
-        // Until the bucket is read, older ranges may be in blocks of this node.
-        let oldest = min_time.filter(|_| catalogue.was_read());
-        self.update_tracker(&self.setup.unreplicated.node, is_ready.then_some(near), oldest);
-        self.update_tracker(&self.setup.unreplicated.zone, is_ready.then_some(far), oldest);
-        let SingleRanges { node: unreplicated, zone: zone_unreplicated } = self.setup.unreplicated.all();
         let series = stats.map_or(0, |s| s.series);
         let series_log2 = (u64::BITS - series.leading_zeros()) as u8;
-        HeadSummary { min_time, unreplicated, zone_unreplicated, series_log2, holes, lost_alone }
+        HeadSummary { min_time, series_log2, ..HeadSummary::default() }
     }
 
     /// Whether all new samples get a copy on another node, and in another zone. That takes a second holder for each target.
@@ -157,37 +156,45 @@ impl StatePublisher {
         (near && !lone.node, far && outlives && !lone.zone)
     }
 
-    /// Updates the time ranges that have no copy elsewhere, given whether `others` get copies.
-    /// `others` is `None` while this node is not ready.
-    fn update_tracker(
+    /// Tells the ledger of the peers and of the age of the data, and has it saved. `is_ready`: whether the node is published as
+    /// ready together with it.
+    fn update_ledger(
         &self,
-        tracker: &Mutex<UnreplicatedTracker>,
-        others: Option<bool>,
+        view: &ClusterView,
+        catalogue: &CatalogueView,
         min_time: Option<i64>,
+        is_ready: bool,
     ) {
-        let mut tracker = tracker.lock();
-        if let Some(others) = others {
+        let (ledger, now_ms) = (&self.setup.ledger, self.setup.clock.now_ms());
+        if is_ready {
             // While ownership is frozen, no other node takes over targets.
             let frozen = if self.freeze.is_frozen() { (FREEZE_NS / 1_000_000) as i64 } else { 0 };
-            let linger = (self.setup.linger_ms)() + frozen;
-            if tracker.update_peers(self.setup.clock.now_ms(), others, linger) {
-                tracker.save();
+            let linger_ms = (self.setup.linger_ms)() + frozen;
+            let (near, far) = self.has_peers(view);
+            for (scope, has_peers) in [(Scope::Node, near), (Scope::Zone, far)] {
+                ledger.apply(if has_peers {
+                    Event::PeersPresent { scope, now_ms, linger_ms }
+                } else {
+                    Event::PeersAbsent { scope, now_ms }
+                });
             }
         }
-        // Repeats a write that has failed.
-        tracker.retry_save();
-        if let Some(t) = min_time {
-            tracker.prune(t);
+        // Until the bucket is read, older ranges may be in blocks of this node.
+        if let Some(oldest) = min_time.filter(|_| catalogue.was_read()) {
+            ledger.apply(Event::OldestSample(oldest));
         }
-    }
-
-    /// The lost ranges, until the other copies are in blocks written by other nodes.
-    fn losses(&self, view: &ClusterView) -> (Vec<TimeRange>, Vec<TimeRange>) {
-        let mut losses = self.setup.losses.lock();
-        if let Some(me) = view.local_member() {
-            losses.prune(kept_from(me.record.born, self.setup.clock.now_ms()));
+        // A clock that is far ahead must not end a warning.
+        let is_clock_right = is_ready && self.setup.gossip.health().clock.is_usable(&*self.setup.clock);
+        if let Some(me) = view.local_member().filter(|_| is_clock_right) {
+            let retained_from = now_ms.saturating_sub((self.setup.longest_retention_ms)());
+            let recovered_until = catalogue.archives().recovered_until.get(&me.name).copied();
+            let wanted_from = round_down(retained_from.max(0)).max(recovered_until.unwrap_or(0));
+            ledger.apply(Event::LossesAged {
+                replaced_before: replaced_before(me.record.born, now_ms),
+                wanted_from,
+            });
         }
-        (losses.ranges().to_vec(), losses.unreplicated_ranges().to_vec())
+        ledger.save();
     }
 }
 

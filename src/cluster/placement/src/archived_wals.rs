@@ -81,7 +81,7 @@ pub fn writer<'a>(view: &'a ClusterView, log: &WalId) -> Option<&'a Member> {
 
 /// Whether the cluster knows what the node of a WAL held: it is a member, or its loss is recorded.
 pub fn is_known(view: &ClusterView, log: &WalId) -> bool {
-    let has_lost_disk = || view.members.get(&log.node).is_some_and(|m| !m.record.head.holes.is_empty());
+    let has_lost_disk = || view.members.get(&log.node).is_some_and(|m| !m.record.head.lost.is_empty());
     let mut removed = view.members.values().flat_map(|m| &m.record.copies).flat_map(|c| &c.removed);
     writer(view, log).is_some()
         || has_lost_disk()
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn a_recorded_loss_is_left_to_the_rules_for_members() {
         let (mut a, mut b) = (node("a"), node("b"));
-        b.record.head.holes = vec![TimeRange { from: 0, until: 9 }];
+        b.record.head.lost = vec![TimeRange { from: 0, until: 9 }];
         a.record.copies.get_or_insert_default().removed = vec![RemovedNode::from_dead(&node("c"), 9)];
         let (listed, mut origins) = ([wal("b", 7, None), wal("c", BORN + 1, None)], WalOrigins::default());
         assert!(origins.update(&view(&[a, b]), None, &listed, 0).is_empty());

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use koios_config::{JwtGrant, Secret, SecretSource};
+use koios_runtime::disk::blocking;
 use serde_json::{Value, json};
 
 use crate::Result;
@@ -19,7 +20,7 @@ impl TokenClient<'_> {
     /// A token for `scope`, by the credentials in `file`, else by the application default credentials.
     pub async fn google(&self, file: Option<String>, scope: &str) -> Result<Token> {
         let of_gcloud = Some(in_home(".config/gcloud/application_default_credentials.json"))
-            .filter(|path| Path::new(path).exists());
+            .filter(|path| blocking(|| Path::new(path).exists()));
         let Some(path) = file.or_else(|| env("GOOGLE_APPLICATION_CREDENTIALS")).or(of_gcloud) else {
             let fix = "no Google credentials: set GOOGLE_APPLICATION_CREDENTIALS, or give the host a service account";
             let host = metadata_host().unwrap_or_else(metadata_ip);

@@ -15,6 +15,7 @@ use koios_config::{
     HttpClientConfig, MaskedUrl, MinTlsVersion, OAuth2, ProxyConfig, SecretSource, TlsConfig,
 };
 use koios_model::Clock;
+use koios_runtime::disk::blocking;
 use koios_tls::ClientTls;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
@@ -331,11 +332,11 @@ pub fn read_secret(source: &SecretSource, what: &'static str) -> Result<String, 
 
 fn read_file(path: &Path, what: &'static str) -> Result<Vec<u8>, HttpError> {
     let fail = |why: String| HttpError::File { what, path: path.to_owned(), why };
-    let size = fs::metadata(path).map_err(|e| fail(e.to_string()))?.len();
+    let size = blocking(|| fs::metadata(path)).map_err(|e| fail(e.to_string()))?.len();
     if size > FILE_MAX {
         return Err(fail(format!("{size} bytes, more than {FILE_MAX}")));
     }
-    fs::read(path).map_err(|e| fail(e.to_string()))
+    blocking(|| fs::read(path)).map_err(|e| fail(e.to_string()))
 }
 
 fn read_pem(source: &SecretSource, what: &'static str) -> Result<Vec<u8>, HttpError> {
@@ -348,7 +349,7 @@ fn read_pem(source: &SecretSource, what: &'static str) -> Result<Vec<u8>, HttpEr
 fn stamp(tls: &TlsConfig) -> Stamp {
     let of_file = |source: &SecretSource| {
         let SecretSource::File(path) = source else { return None };
-        fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok()
+        blocking(|| fs::metadata(path)).and_then(|file| Ok((file.modified()?, file.len()))).ok()
     };
     [&tls.ca, &tls.cert, &tls.key].into_iter().flatten().map(of_file).collect()
 }

@@ -1,8 +1,8 @@
 //! Declares the time of pushed samples that have no other copy, or none in another zone.
 
-use koios_cluster::{TimeRange, UnreplicatedTracker};
+use koios_cluster::TimeRange;
+use koios_ledger::{Scope, SharedLedger};
 use koios_remote_api::{PushError, PushSample};
-use parking_lot::Mutex;
 
 use crate::replica_client::unavailable;
 
@@ -11,30 +11,31 @@ const FUTURE_MS: i64 = 86_400_000;
 
 /// The time of some samples, and where it is declared.
 pub(crate) struct Declaration<'a> {
-    trackers: &'a [&'a Mutex<UnreplicatedTracker>],
+    ledger: &'a SharedLedger,
+    scopes: &'a [Scope],
     publish: &'a (dyn Fn() + Sync),
     range: Option<TimeRange>,
 }
 
 impl<'a> Declaration<'a> {
-    /// `publish` tells the peers of the ranges of the `trackers`. Without any, nothing is declared.
+    /// `publish` tells the peers of the ledger. Without `scopes`, nothing is declared.
     pub fn new(
-        trackers: &'a [&'a Mutex<UnreplicatedTracker>],
+        ledger: &'a SharedLedger,
+        scopes: &'a [Scope],
         publish: &'a (dyn Fn() + Sync),
         samples: &[&[PushSample]],
         now_ms: i64,
     ) -> Self {
-        let samples = samples.iter().filter(|_| !trackers.is_empty()).copied().flatten();
+        let samples = samples.iter().filter(|_| !scopes.is_empty()).copied().flatten();
         let times = samples.map(|sample| sample.t).filter(|t| *t <= now_ms.saturating_add(FUTURE_MS));
         let (from, until) = times.fold((i64::MAX, i64::MIN), |(from, until), t| (from.min(t), until.max(t)));
-        Self { trackers, publish, range: (from <= until).then_some(TimeRange { from, until }) }
+        Self { ledger, scopes, publish, range: (from <= until).then_some(TimeRange { from, until }) }
     }
 
     /// Returns when the time is on disk and published. Call it before the samples are stored, for the case of a crash, and
     /// afterwards, because a comparison that has not seen them may have ended their range in between.
     pub async fn record(&self) -> Result<(), PushError> {
-        for tracker in self.trackers {
-            let Some(write) = tracker.lock().declare(self.range.as_slice()) else { continue };
+        if let Some(write) = self.range.and_then(|range| self.ledger.declare(self.scopes, range)) {
             let unsaved =
                 |e| unavailable(format!("could not record that these samples have only one copy: {e}"));
             write.saved().await.map_err(unsaved)?;

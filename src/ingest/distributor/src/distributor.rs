@@ -19,14 +19,14 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use koios_cluster::ownership::replica_placement::{quorum, write_ring};
-use koios_cluster::{ClusterView, Member, UnreplicatedTracker};
+use koios_cluster::{ClusterView, Member};
 use koios_heads::PendingCopies;
+use koios_ledger::{Scope, SharedLedger};
 use koios_model::Clock;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite};
 use koios_remote_api::replication::{CopySource, PeerNumbers};
 use koios_remote_api::{PushBatch, PushError, PushOutcome, PushRejectReason, SeriesCache, WriteBackend};
 use koios_tenant::Tenancy;
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -53,12 +53,10 @@ pub struct DistributorSetup {
     pub cache: Arc<SeriesCache>,
     /// The member list.
     pub views: watch::Receiver<Arc<ClusterView>>,
-    /// Time ranges of which only this node has a copy.
-    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Time ranges of which only this node's zone has a copy.
-    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Publishes both to the peers at once.
-    pub publish_unreplicated: Arc<dyn Fn() + Send + Sync>,
+    /// Gets the times of samples that have too few copies.
+    pub ledger: SharedLedger,
+    /// Publishes it to the peers at once.
+    pub publish_ledger: Arc<dyn Fn() + Send + Sync>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
     /// Runtime for the requests.
@@ -129,22 +127,18 @@ impl Distributor {
         Self { tenancy, ..self }
     }
 
-    fn declaration<'a>(
-        &'a self,
-        trackers: &'a [&'a Mutex<UnreplicatedTracker>],
-        batch: &PushBatch,
-    ) -> Declaration<'a> {
+    fn declaration<'a>(&'a self, scopes: &'a [Scope], batch: &PushBatch) -> Declaration<'a> {
         Declaration::new(
-            trackers,
-            &*self.setup.publish_unreplicated,
+            &self.setup.ledger,
+            scopes,
+            &*self.setup.publish_ledger,
             &[&batch.samples],
             self.setup.clock.now_ms(),
         )
     }
 
     async fn write_locally(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        let trackers = [&*self.setup.unreplicated, &*self.setup.zone_unreplicated];
-        let declaration = self.declaration(&trackers, &batch);
+        let declaration = self.declaration(&[Scope::Node, Scope::Zone], &batch);
         declaration.record().await?;
         let outcome = self.setup.local.push(batch.clone()).await?;
         declaration.record().await?;
@@ -232,7 +226,7 @@ impl WriteBackend for Distributor {
             return self.write_locally(batch).await;
         };
         let (pair, one_zone) = (ring.is_pair(), ring.may_be_one_zone());
-        let zone = one_zone.then_some(&*self.setup.zone_unreplicated);
+        let zone = one_zone.then_some(Scope::Zone);
         let declaration = self.declaration(zone.as_slice(), &batch);
         declaration.record().await?;
         let source = Arc::new(CopySource::by_numbers(batch.clone(), self.numbers.clone()));
@@ -276,7 +270,7 @@ impl WriteBackend for Distributor {
                     why()
                 )));
             }
-            self.declaration(&[&self.setup.unreplicated], &batch).record().await?;
+            self.declaration(&[Scope::Node], &batch).record().await?;
             self.check_one_copy(&batch)?;
         }
         declaration.record().await?;

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_cluster::UnreplicatedTracker;
 use koios_heads::LocalPush;
 use koios_heads::limits::replica_limits;
+use koios_ledger::{Scope, SharedLedger};
 use koios_model::{Clock, RequestMemory};
 use koios_peer_calls::{CallRefusal, ReplicaWriter};
 use koios_remote_api::ha_pairs::Sender;
 use koios_remote_api::replica_messages::write_outcome;
 use koios_remote_api::replication::ReceivedCopy;
 use koios_remote_api::{PushOutcome, WriteBackend};
-use parking_lot::Mutex;
 
 use crate::declaration::Declaration;
 use crate::ha_tracker::HaElections;
@@ -25,10 +24,10 @@ pub struct LocalReplicaWriter {
     pub shards: LocalPush,
     /// The HA pairs that this node owns.
     pub elections: Arc<HaElections>,
-    /// Time ranges of which only this node's zone has a copy.
-    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Publishes those ranges to the peers at once.
-    pub publish_unreplicated: Arc<dyn Fn() + Send + Sync>,
+    /// Gets the times of samples whose copies are in one zone.
+    pub ledger: SharedLedger,
+    /// Publishes it to the peers at once.
+    pub publish_ledger: Arc<dyn Fn() + Send + Sync>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
     /// Set while the WAL does not respond.
@@ -58,10 +57,15 @@ impl LocalReplicaWriter {
             }
             return Ok(write_outcome(&self.elections.push(&sender, copy.labelled).await?));
         }
-        let (zone, samples) =
-            (one_zone.then_some(&*self.zone_unreplicated), [&*copy.labelled.samples, &copy.samples]);
-        let declaration =
-            Declaration::new(zone.as_slice(), &*self.publish_unreplicated, &samples, self.clock.now_ms());
+        let zone = one_zone.then_some(Scope::Zone);
+        let samples = [&*copy.labelled.samples, &copy.samples];
+        let declaration = Declaration::new(
+            &self.ledger,
+            zone.as_slice(),
+            &*self.publish_ledger,
+            &samples,
+            self.clock.now_ms(),
+        );
         declaration.record().await?;
         let labelled = async {
             if copy.labelled.is_empty() {

@@ -13,6 +13,7 @@ use koios_http_client::document::Document;
 use koios_http_client::http_client::read_secret;
 use koios_model::text_encoding::read_text;
 use koios_model::timestamp::parse_rfc3339;
+use koios_runtime::disk::blocking;
 use serde_json::Value;
 
 use crate::credential_plugin;
@@ -58,7 +59,7 @@ pub(crate) async fn read(path: &Path, now_ms: i64) -> Result<Endpoint, ApiError>
     let server: Uri = url.parse().map_err(|_| "the cluster has no valid `server`")?;
     let ca = pem(cluster, "certificate-authority", dir)?;
     // As in kubectl, the file wins if it exists, because it is renewed.
-    let has_file = dir.join(user.text("tokenFile")).is_file();
+    let has_file = blocking(|| dir.join(user.text("tokenFile")).is_file());
     let token = inline(&user["token"]).filter(|_| !has_file).or_else(|| file(user, "tokenFile", dir));
     let basic = inline(&user["username"]).zip(inline(&user["password"]));
     let issued = if user["auth-provider"].is_object() {

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use koios_cluster::{ClusterView, UnreplicatedTracker};
+use koios_cluster::{ClusterView, TimeRange};
+use koios_ledger::{Scope, SharedLedger};
 use koios_scrape::next_due;
 use parking_lot::Mutex;
 
@@ -22,15 +23,15 @@ const SOON_MS: i64 = 250;
 /// Decides which targets get an extra scrape. Shared by all scrape pools of a node.
 pub struct FirstScrapes {
     is_first_start: bool,
-    unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    ledger: SharedLedger,
     /// When the first scraper started, and the keys of the targets that got an extra scrape.
     state: Mutex<Option<(i64, BTreeSet<u64>)>>,
 }
 
 impl FirstScrapes {
     /// `is_first_start`: no process used the storage directory before.
-    pub fn new(is_first_start: bool, unreplicated: Arc<Mutex<UnreplicatedTracker>>) -> Arc<Self> {
-        Arc::new(Self { is_first_start, unreplicated, state: Mutex::default() })
+    pub fn new(is_first_start: bool, ledger: SharedLedger) -> Arc<Self> {
+        Arc::new(Self { is_first_start, ledger, state: Mutex::default() })
     }
 
     /// Whether a scraper that starts now scrapes the target with this key at once.
@@ -48,7 +49,7 @@ impl FirstScrapes {
             && next_due(key, interval_ms, now_ms) - now_ms > SOON_MS
             && keys.len() < TARGETS_MAX
             // The samples have no replica. Only for such a time do peers know that, and get a copy.
-            && self.unreplicated.lock().ranges().iter().any(|r| (r.from..r.until).contains(&now_ms))
+            && self.ledger.lock().is_declared(Scope::Node, TimeRange { from: now_ms, until: now_ms + 1 })
             && keys.insert(key)
     }
 }
@@ -56,11 +57,11 @@ impl FirstScrapes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use koios_cluster::TimeRange;
 
     fn alone_until(until: i64, is_first_start: bool) -> Arc<FirstScrapes> {
-        let tracker = UnreplicatedTracker::from_ranges("".into(), vec![TimeRange { from: 0, until }]);
-        FirstScrapes::new(is_first_start, Arc::new(Mutex::new(tracker)))
+        let ledger = SharedLedger::open("no-such-place".as_ref(), false, 0);
+        ledger.apply(koios_ledger::Event::Declared(Scope::Node, TimeRange { from: 0, until }));
+        FirstScrapes::new(is_first_start, ledger)
     }
 
     #[test]

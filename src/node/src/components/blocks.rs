@@ -77,7 +77,7 @@ impl BlockComponents {
         bucket: Bucket,
     ) -> Self {
         let (dir, store) = (&settings.args.storage_path, &settings.config.koios.store);
-        let block_ledger = cluster.unreplicated.blocks.clone();
+        let ledger = cluster.ledger.clone();
         let external = Reloadable::from(settings.config.external_labels().clone());
         // All blocks of Koios in a node's own bucket are those of its cluster, also from before it joined.
         let ring = (!settings.own_bucket).then(|| settings.ring.clone());
@@ -109,7 +109,7 @@ impl BlockComponents {
             disk_hangs: Arc::default(),
             cutting: Arc::default(),
             recently_cut: RecentlyCutBlocks::open(dir.join("cluster").join("moved"), runtime.clock.clone()),
-            block_ledger,
+            ledger,
             removed: RemovedBlocks::open(dir, bucket.clone(), settings.own_bucket, runtime.clock.clone()),
             bucket,
             own_bucket: settings.own_bucket,

@@ -5,14 +5,12 @@ use std::sync::Arc;
 
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::membership::Membership;
-use koios_block_copies::UnreplicatedRanges;
-use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
-use koios_cluster::{ClusterView, Gossip, LostRanges};
+use koios_cluster::{ClusterView, Gossip};
+use koios_ledger::{SharedLedger, TAKEOVER_MS};
 use koios_membership::MembershipSetup;
 use koios_peer_calls::PeerCalls;
 use koios_placement::scrape_handover::overlap_ms;
 use koios_security::NodeSecurity;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::NodeComponents;
@@ -25,10 +23,8 @@ pub struct ClusterComponents {
     pub security: Arc<NodeSecurity>,
     /// The calls of peers that this node answers.
     pub calls: PeerCalls,
-    /// Time ranges for which only this node or its zone has data.
-    pub unreplicated: UnreplicatedRanges,
-    /// Data that this node lost with its disk or a part of its WAL.
-    pub losses: Arc<Mutex<LostRanges>>,
+    /// Which data of this node is unreplicated or lost.
+    pub ledger: SharedLedger,
     /// The view on which scrape assignments are based.
     pub ownership_view: watch::Sender<Arc<ClusterView>>,
     /// Bytes on connections that peers opened.
@@ -40,12 +36,8 @@ impl ClusterComponents {
     pub fn open(settings: &Settings, runtime: Arc<NodeRuntime>, security: Arc<NodeSecurity>) -> Self {
         let state = settings.args.storage_path.join("cluster");
         let holds = settings.args.storage_path.join("head").exists();
-        let now_ms = runtime.clock.now_ms();
-        let unreplicated = UnreplicatedRanges::open(&state, holds, now_ms);
-        let losses = LostRanges::open(&state, unreplicated.node.lock().ranges(), now_ms);
         Self {
-            unreplicated,
-            losses: Arc::new(Mutex::new(losses)),
+            ledger: SharedLedger::open(&state, holds, runtime.clock.now_ms()),
             ownership_view: watch::Sender::default(),
             peer_bytes: Arc::default(),
             calls: PeerCalls::default(),
@@ -63,13 +55,14 @@ impl ClusterComponents {
     ) -> Mailbox<Membership> {
         let NodeComponents { ingest, blocks, .. } = components;
         let applied = ingest.applied.clone();
+        let retention = blocks.series_retention.clone();
         let setup = MembershipSetup {
             gossip: gossip.clone(),
             heads: ingest.heads.clone(),
             catalogue: blocks.storage.catalogue.clone(),
-            unreplicated: self.unreplicated.clone(),
+            ledger: self.ledger.clone(),
             ownership_view: self.ownership_view.clone(),
-            losses: self.losses.clone(),
+            longest_retention_ms: Arc::new(move || retention.plan().longest_ms()),
             replicas: settings.config.koios.scrape.replicas,
             warmup_state: blocks.warmup_state.clone(),
             settled_ns: settings.config.koios.store.rebalance_delay_ms.max(0) as u64 * 1_000_000,

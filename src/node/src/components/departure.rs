@@ -7,9 +7,10 @@ use koios_actors::cluster::block_copies;
 use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::compaction::AdminActions;
 use koios_block_copies::departure::DepartureSetup;
-use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, SecondCopiesSetup};
+use koios_block_copies::{CopyExchange, CopyReceiver, PlacementSetup, SecondCopies};
 use koios_deletion::{DeletionSetup, Deletions};
 use koios_membership::NodeRemoval;
+use koios_membership::lost_data::LostData;
 
 use super::{NodeComponents, Wiring};
 use crate::settings::Settings;
@@ -23,6 +24,7 @@ pub struct DepartureComponents {
     pub copies: Arc<CopyExchange>,
     pub actor: DepartureHandle,
     pub removal: Arc<NodeRemoval>,
+    pub lost_data: LostData,
 }
 
 impl DepartureComponents {
@@ -41,7 +43,6 @@ impl DepartureComponents {
             checked_peers: peers.clone(),
             deletions: admin.deletions.clone(),
             gossip: gossip.clone(),
-            unreplicated: cluster.unreplicated.clone(),
             stats: Arc::default(),
         });
         let setup = DepartureSetup {
@@ -53,12 +54,11 @@ impl DepartureComponents {
             local: blocks.compaction.own().cloned(),
             placement: placement(settings, &copies, "leaving-copies"),
             warmup_state: blocks.warmup_state.clone(),
-            unreplicated: cluster.unreplicated.clone(),
         };
         let actor = DepartureHandle::start(setup, runtime);
         let removal = Arc::new(NodeRemoval {
             gossip: gossip.clone(),
-            unreplicated: cluster.unreplicated.clone(),
+            ledger: cluster.ledger.clone(),
             state_dir: settings.args.storage_path.join("cluster"),
             after_ms: settings.config.koios.cluster.dead_node_retention_ms,
             clock: runtime.clock.clone(),
@@ -68,9 +68,12 @@ impl DepartureComponents {
         let calls = &cluster.calls;
         koios_membership::join::register(calls, gossip);
         admin.register(calls);
+        let lost_data =
+            LostData { gossip: gossip.clone(), peers: peers.clone(), ledger: cluster.ledger.clone() };
+        lost_data.register(calls);
         copies.register(calls);
         actor.register(calls);
-        Self { admin, copies, actor, removal }
+        Self { admin, copies, actor, removal, lost_data }
     }
 }
 
@@ -107,13 +110,12 @@ fn placement(settings: &Settings, copies: &CopyExchange, out_dir: &str) -> Place
     }
 }
 
-fn second_copies(wiring: Wiring<'_>, copies: &CopyExchange) -> SecondCopiesSetup {
+fn second_copies(wiring: Wiring<'_>, copies: &CopyExchange) -> SecondCopies {
     let Wiring { settings, components, .. } = wiring;
     let NodeComponents { ingest, cluster, queries, .. } = components;
     let applied = ingest.applied.clone();
-    SecondCopiesSetup {
+    SecondCopies {
         placement: placement(settings, copies, "cut-copies"),
-        unreplicated: cluster.unreplicated.clone(),
         gossip: copies.gossip.clone(),
         reports: cluster.calls.reports().clone(),
         problems: queries.problems.clone(),

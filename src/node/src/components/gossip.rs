@@ -195,9 +195,7 @@ async fn check_with_peers(
 /// it is empty.
 fn unread_head(settings: &Settings, cluster: &ClusterComponents) -> HeadSummary {
     let min_time = settings.args.storage_path.join("head").exists().then_some(0);
-    let single = cluster.unreplicated.all();
-    let (unreplicated, zone_unreplicated) = (single.node, single.zone);
-    let losses = cluster.losses.lock();
-    let (holes, lost_alone) = (losses.ranges().to_vec(), losses.unreplicated_ranges().to_vec());
-    HeadSummary { min_time, unreplicated, zone_unreplicated, holes, lost_alone, ..HeadSummary::default() }
+    let mut head = HeadSummary { min_time, ..HeadSummary::default() };
+    cluster.ledger.lock().describe(&mut head);
+    head
 }

@@ -169,12 +169,9 @@ impl IngestComponents {
         if !lost.is_empty() {
             // It is unknown which samples of this time the lost part contained. Other nodes have copies,
             // unless they are down too.
-            let lost = TimeRange::merged(lost);
-            let until = lost.last().map_or(0, |r| r.until);
-            let alone: Vec<TimeRange> = cluster.unreplicated.node.lock().ranges().to_vec();
-            let alone = alone.into_iter().filter(|r| r.from <= until);
-            let alone: Vec<_> = alone.map(|r| TimeRange { until: r.until.min(until), ..r }).collect();
-            cluster.losses.lock().add(&lost, &alone).map_err(|e| e.to_string())?;
+            let unreplicated = cluster.ledger.lock().declared().node;
+            let event = koios_ledger::Event::Lost { all: &lost, unreplicated: &unreplicated };
+            cluster.ledger.record(event).map_err(|e| e.to_string())?;
         }
         Ok(())
     }
@@ -247,10 +244,7 @@ impl IngestComponents {
                 handover_notices: self.handover_notices.clone(),
                 scrape_load: self.scrape_load.clone(),
                 peers: peer_notifier,
-                first_scrapes: FirstScrapes::new(
-                    !me.generation.restarted,
-                    components.cluster.unreplicated.node.clone(),
-                ),
+                first_scrapes: FirstScrapes::new(!me.generation.restarted, components.cluster.ledger.clone()),
             },
             arbiter: self.runtime.arbiters.arbiter("control"),
             applied: self.applied.clone(),

@@ -42,8 +42,8 @@ impl WritePath {
         let Wiring { settings, components, gossip, peers, .. } = wiring;
         let NodeComponents { runtime, ingest, cluster, blocks, .. } = components;
         let receive = &settings.config.koios.receive;
-        let (ranges, publisher) = (cluster.unreplicated.clone(), gossip.clone());
-        let publish_unreplicated = Arc::new(move || ranges.publish(&publisher));
+        let (ledger, publisher) = (cluster.ledger.clone(), gossip.clone());
+        let publish_ledger = Arc::new(move || ledger.publish(&publisher));
         let cache = Arc::new(SeriesCache::new(runtime.clock.clone()));
         let shards = LocalPush::new(ingest.router.clone(), cache.clone(), ingest.series_limit.clone());
         let local = with_series_limits(wiring, shards.clone());
@@ -54,9 +54,8 @@ impl WritePath {
                 pending: ingest.pending_copies.clone(),
                 cache: cache.clone(),
                 views: gossip.subscribe(),
-                unreplicated: cluster.unreplicated.node.clone(),
-                zone_unreplicated: cluster.unreplicated.zone.clone(),
-                publish_unreplicated: publish_unreplicated.clone(),
+                ledger: cluster.ledger.clone(),
+                publish_ledger: publish_ledger.clone(),
                 clock: runtime.clock.clone(),
                 net: runtime.net.clone(),
             })
@@ -85,8 +84,8 @@ impl WritePath {
                 local,
                 shards,
                 elections,
-                zone_unreplicated: cluster.unreplicated.zone.clone(),
-                publish_unreplicated,
+                ledger: cluster.ledger.clone(),
+                publish_ledger,
                 disk_hangs: blocks.storage.disk_hangs.clone(),
                 clock: runtime.clock.clone(),
                 memory: runtime.memory.clone(),

@@ -49,7 +49,9 @@ impl NodeComponents {
         };
         limit_watcher.start(&self.runtime.tasks);
         let (storage, roles) = (self.blocks.storage.blocks.clone(), wiring.settings.roles);
-        TroubleWatcher { gossip: gossip.clone(), peers: peers.clone(), storage, roles }
+        let memory = self.runtime.memory.clone();
+        let free_memory = Arc::new(move || memory.available());
+        TroubleWatcher { gossip: gossip.clone(), peers: peers.clone(), storage, free_memory, roles }
             .start(&self.runtime.tasks);
         let disk_watcher = DiskWatcher {
             storage: self.blocks.storage.blocks.clone(),

@@ -39,13 +39,9 @@ pub async fn open_bucket(
 
 impl BlockComponents {
     /// Imports the storage directory if it is that of a Prometheus. The shards must not be open yet.
-    pub async fn import_prometheus(
-        &self,
-        settings: &Settings,
-        cluster: &super::ClusterComponents,
-    ) -> Result<(), StorageError> {
+    pub async fn import_prometheus(&self, settings: &Settings) -> Result<(), StorageError> {
         let shards = (0..self.storage.heads.shards()).map(|n| shard_options(settings, n)).collect();
-        prometheus_import::run(&self.storage, shards, &cluster.losses, &cluster.unreplicated.node).await
+        prometheus_import::run(&self.storage, shards).await
     }
 
     /// Has queries read the former buckets and starts to copy their blocks into the current one.
@@ -116,7 +112,7 @@ impl BlockComponents {
 impl NodeComponents {
     /// An importer that uses the directory `staging` below the storage path.
     pub fn series_importer(&self, staging: &str, gossip: &Arc<Gossip>) -> SeriesImporter {
-        SeriesImporter::new(self.blocks.importer(staging), self.cluster.unreplicated.clone(), gossip.clone())
+        SeriesImporter::new(self.blocks.importer(staging), gossip.clone())
     }
 
     /// What takes the parts of `koios import`.

@@ -64,6 +64,7 @@ pub fn state(settings: &Settings, components: &NodeComponents, http: SocketAddr)
     PageState {
         title: args.page_title,
         external_url: settings.url(http),
+        has_consoles: std::path::Path::new(&args.console_templates).join("index.html").is_file(),
         consoles: args.console_templates.into(),
         console_libraries: args.console_libraries.into(),
         user_assets: args.user_assets.unwrap_or_default().into(),

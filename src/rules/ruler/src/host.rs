@@ -22,6 +22,8 @@ pub struct NodeRuleHost {
     /// The link in alerts, with `EXPRESSION` in it.
     pub generator_url: String,
     pub metrics: RuleMetrics,
+    pub gossip: Arc<koios_cluster::Gossip>,
+    pub clock: Arc<dyn koios_model::Clock>,
 }
 
 impl RuleHost for NodeRuleHost {
@@ -46,5 +48,9 @@ impl RuleHost for NodeRuleHost {
 
     fn observe(&self, status: &GroupStatus) {
         self.metrics.observe(status);
+    }
+
+    fn is_clock_usable(&self) -> bool {
+        self.gossip.health().clock.is_usable(&*self.clock)
     }
 }

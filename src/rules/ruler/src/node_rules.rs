@@ -126,6 +126,8 @@ impl NodeRules {
         let running = RunningGroups::default();
         let querier = setup.frontend.querier().clone();
         let host = NodeRuleHost {
+            gossip: setup.gossip.clone(),
+            clock: runtime.clock.clone(),
             storage: RuleStorage {
                 frontend: setup.frontend,
                 query_apis: setup.query_apis,

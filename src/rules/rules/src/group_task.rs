@@ -21,6 +21,8 @@ use alert_repeater::AlertRepeater;
 
 /// Longest sleep, so that a change of the wall clock is noticed. Milliseconds.
 const SLEEP_MAX_MS: i64 = 5_000;
+/// How often a group looks whether the clock can be used again.
+const CLOCK_PAUSE: Duration = Duration::from_millis(500);
 /// Time for another node to continue a group before its series end, besides two intervals. Milliseconds.
 const HANDOVER_MS: i64 = 3_000;
 
@@ -32,6 +34,10 @@ pub trait RuleHost: Send + Sync + 'static {
     fn notify(&self, group: &RuleGroup, rule: &Rule, alerts: Vec<Notification>);
     /// Called after each evaluation, for metrics.
     fn observe(&self, status: &GroupStatus);
+    /// Whether the time of this node can be relied on. No rule is evaluated otherwise.
+    fn is_clock_usable(&self) -> bool {
+        true
+    }
 }
 
 /// What all groups of a node share.
@@ -85,7 +91,9 @@ impl GroupTask {
         while assignments.has_changed().is_ok() {
             let now_ms = self.context.clock.now_ms();
             self.apply(&assignments.borrow_and_update(), now_ms);
-            if let Some((t_ms, skipped)) = self.queue.take_due(now_ms) {
+            if !self.context.host.is_clock_usable() {
+                let _ = tokio::time::timeout(CLOCK_PAUSE, assignments.changed()).await;
+            } else if let Some((t_ms, skipped)) = self.queue.take_due(now_ms) {
                 self.evaluate(t_ms, skipped, &assignments).await;
             } else if let Some(t_ms) = self.queue.take_missed(now_ms) {
                 self.evaluate_missed(t_ms, &assignments).await;

@@ -97,6 +97,8 @@ pub trait NodeApi: Send + Sync + 'static {
     /// # Errors
     /// `bad_data` with the reason why it is not removed.
     fn forget(&self, name: &str) -> Result<String, ApiError>;
+    /// Ends the warnings about what a running node has lost. Returns a sentence that says for which time.
+    async fn acknowledge_loss(&self, name: &str) -> Result<String, ApiError>;
     /// Starts an orderly shutdown, as SIGTERM does. Returns immediately.
     fn drain(&self);
     /// Copies the local data of this node into a new directory and returns its name. `head` means that the

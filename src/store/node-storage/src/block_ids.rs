@@ -17,22 +17,6 @@ pub fn derived_block_id(ms: i64, what: &str, text: &str) -> BlockId {
     BlockId::from_parts(ms.max(0) as u64, hash(what) << 64 | hash("again"))
 }
 
-/// Serializes a block id as text.
-pub mod block_text {
-    use koios_model::BlockId;
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-
-    /// Writes the text.
-    pub fn serialize<S: Serializer>(id: &BlockId, s: S) -> Result<S::Ok, S::Error> {
-        s.collect_str(id)
-    }
-
-    /// Parses the text.
-    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<BlockId, D::Error> {
-        String::deserialize(d)?.parse().map_err(D::Error::custom)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use koios_block::BlockMeta;
+use koios_ledger::{Event, SharedLedger};
 use koios_model::{BlockId, Clock, Labels, Reloadable};
 use koios_objstore::Bucket;
 use koios_scheduler::ComputePool;
@@ -13,7 +14,6 @@ use koios_store::{BlockPool, CatalogueView, OwnBlocks};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
-use crate::block_ledger::BlockLedger;
 use crate::catalogue_handle::CatalogueHandle;
 use crate::recently_cut::RecentlyCutBlocks;
 use crate::removed_blocks::RemovedBlocks;
@@ -32,8 +32,8 @@ pub struct BlockStorage {
     pub cutting: Arc<Mutex<()>>,
     /// The blocks that the head was written to recently, which its responses name.
     pub recently_cut: RecentlyCutBlocks,
-    /// Which blocks of the own bucket are known to have a second copy.
-    pub block_ledger: Arc<parking_lot::Mutex<BlockLedger>>,
+    /// Which data of this node is unreplicated or lost.
+    pub ledger: SharedLedger,
     /// What recent changes have removed.
     pub removed: Arc<RemovedBlocks>,
     /// The current bucket.
@@ -60,10 +60,15 @@ impl BlockStorage {
         self.catalogue.view.load_full()
     }
 
-    /// See `BlockLedger::expect`.
+    /// Tells the ledger of the current list of blocks. That is read under its lock, so that it never goes back to an older one.
+    pub fn follow_blocks(&self) {
+        self.ledger.lock().apply(Event::Listed { catalogue: &self.view(), now_ms: self.clock.now_ms() });
+    }
+
+    /// See `Event::BlockExpected`.
     pub fn expect_copy(&self, meta: &BlockMeta) {
         if self.own_bucket {
-            self.block_ledger.lock().expect(meta);
+            self.ledger.apply(Event::BlockExpected(meta));
         }
     }
 

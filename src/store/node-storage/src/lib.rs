@@ -4,7 +4,6 @@
 //! `CatalogueRequests` and `HeadShards`.
 
 pub mod block_ids;
-pub mod block_ledger;
 pub mod block_storage;
 pub mod bucket_mirror;
 pub mod catalogue_handle;

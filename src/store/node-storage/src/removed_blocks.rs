@@ -180,7 +180,7 @@ impl RemovedBlocks {
             Some(path) => path,
             None => fetch_block(&self.bucket, scratch, kept.id).await?,
         };
-        let mut block = Block::open(&path)?;
+        let mut block = koios_runtime::disk::blocking(|| Block::open(&path))?;
         block.set_tombstones(Tombstones::read(&dir)?);
         Ok(block)
     }

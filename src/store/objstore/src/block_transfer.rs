@@ -12,6 +12,7 @@ use std::time::UNIX_EPOCH;
 
 use futures::StreamExt;
 use koios_model::{BlockId, failpoint};
+use koios_runtime::disk::blocking;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use tokio::io::AsyncWriteExt;
@@ -40,7 +41,7 @@ pub async fn upload_block(bucket: &Bucket, dir: &FsPath, id: BlockId) -> Result<
 /// The first file that could not be read or written.
 pub async fn upload_data(bucket: &Bucket, dir: &FsPath, id: BlockId) -> Result<u64, ObjstoreError> {
     let mut bytes = 0;
-    for file in block_files(dir)?.iter().filter(|file| *file != FsPath::new(META)) {
+    for file in blocking(|| block_files(dir))?.iter().filter(|file| *file != FsPath::new(META)) {
         bytes += upload_file(bucket, &dir.join(file), &format!("{id}/{}", file.display())).await?;
     }
     Ok(bytes)
@@ -78,7 +79,7 @@ pub async fn delete_block(bucket: &Bucket, id: BlockId) -> Result<(), ObjstoreEr
         failpoint::crash_point("bucket block removal");
         bucket.delete(&path).await?;
     }
-    remove_remains(bucket, id, i64::MAX);
+    blocking(|| remove_remains(bucket, id, i64::MAX));
     Ok(())
 }
 
@@ -137,7 +138,7 @@ pub fn block_files(dir: &FsPath) -> Result<Vec<PathBuf>, ObjstoreError> {
 
 async fn upload_file(bucket: &Bucket, file: &FsPath, object: &str) -> Result<u64, ObjstoreError> {
     let local = |e| ObjstoreError::local("read", file, e);
-    let source = std::fs::File::open(file).map_err(local)?;
+    let source = blocking(|| std::fs::File::open(file)).map_err(local)?;
     let size = source.metadata().map_err(local)?.len();
     upload_range(bucket, source, 0..size, object).await
 }

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use koios_model::{BlockId, Labels};
+use koios_runtime::disk::blocking;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -145,7 +146,7 @@ impl Bucket {
     pub fn closed(config: BucketConfig, known_id: &str) -> Self {
         let local_root = match &config.provider {
             Provider::Filesystem(dir) => {
-                let dir = dir.canonicalize().or_else(|_| std::path::absolute(dir));
+                let dir = blocking(|| dir.canonicalize()).or_else(|_| std::path::absolute(dir));
                 dir.ok().map(|dir| dir.join(&config.prefix))
             }
             _ => None,
@@ -199,7 +200,7 @@ impl Bucket {
             let is_new = how.may_create && self.state.known_id.is_empty();
             if let Provider::Filesystem(dir) = &config.provider
                 && !is_new
-                && !dir.exists()
+                && !blocking(|| dir.exists())
             {
                 return Err(self.missing());
             }

@@ -7,6 +7,7 @@ use std::path::Path as FsPath;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_runtime::disk::blocking;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::client::HttpClient;
 use object_store::local::LocalFileSystem;
@@ -42,7 +43,9 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// What is wrong with the settings or the directory.
 pub(crate) async fn open(provider: &Provider, may_create: bool) -> Result<StorePair, ObjstoreError> {
     match provider {
-        Provider::Filesystem(directory) => Ok(StorePair::same(Arc::new(local(directory, may_create)?))),
+        Provider::Filesystem(directory) => {
+            Ok(StorePair::same(Arc::new(blocking(|| local(directory, may_create))?)))
+        }
         Provider::S3(c) => crate::s3::open(c).await,
         Provider::Gcs(c) => crate::gcs::open(c),
         Provider::Azure(c) => azure(c),
@@ -109,7 +112,7 @@ pub(crate) fn client(c: &HttpConfig) -> Result<ClientOptions, ObjstoreError> {
         .with_pool_max_idle_per_host(c.idle_per_host)
         .with_allow_invalid_certificates(c.tls.insecure_skip_verify);
     if let Some(file) = &c.ca_file {
-        let pem = std::fs::read(file).map_err(|e| ObjstoreError::local("read", file, e))?;
+        let pem = blocking(|| std::fs::read(file)).map_err(|e| ObjstoreError::local("read", file, e))?;
         for authority in Certificate::from_pem_bundle(&pem).map_err(refused)? {
             options = options.with_root_certificate(authority);
         }

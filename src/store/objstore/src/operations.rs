@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use koios_runtime::disk::blocking;
 
 use crate::bucket::{Bucket, KOIOS_FOLDER};
 use crate::error::ObjstoreError;
@@ -139,7 +140,9 @@ impl Bucket {
         }
         if let Some(root) = self.local_root() {
             // Only empty directories go.
-            let _ = std::fs::remove_dir(root.join(&folder)).and(std::fs::remove_dir(root.join(KOIOS_FOLDER)));
+            let _ = blocking(|| {
+                std::fs::remove_dir(root.join(&folder)).and(std::fs::remove_dir(root.join(KOIOS_FOLDER)))
+            });
         }
         if !traits.missing.is_empty() {
             self.objects(&folder).await.map_err(unlisted)?;

@@ -16,6 +16,7 @@ use koios_block::BlockMeta;
 use koios_model::BlockId;
 use koios_objstore::block_transfer::META;
 use koios_objstore::{Bucket, ObjstoreError};
+use koios_runtime::disk::blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cache_file::{self, put_bytes, take_bytes, take_u64};
@@ -96,9 +97,9 @@ impl MetaCache {
         now_ns: u64,
     ) -> Result<BucketListing, StoreError> {
         let mut ids = bucket.list_blocks().await?;
-        if self.entries.len() <= SMALL {
+        if self.entries.len() <= SMALL && bucket.local_root().is_some() {
             // Deleting the files of a block leaves its directory in the listing.
-            self.forget(|id| bucket.local_block_dir(id).is_some_and(|dir| is_emptied(&dir)));
+            blocking(|| self.forget(|id| bucket.local_block_dir(id).is_some_and(|dir| is_emptied(&dir))));
         }
         let listed: BTreeSet<BlockId> = ids.iter().copied().collect();
         koios_telemetry::log_state!(
@@ -240,7 +241,7 @@ impl MetaCache {
 }
 
 async fn read(bucket: &Bucket, id: BlockId) -> Result<MetaReadResult, ObjstoreError> {
-    let stamp = bucket.local_block_dir(id).map_or(0, |dir| stamp(&dir));
+    let stamp = bucket.local_block_dir(id).map_or(0, |dir| blocking(|| stamp(&dir)));
     let unusable = match bucket.get(&format!("{id}/{META}")).await.map(|bytes| BlockMeta::parse(&bytes)) {
         Ok(Ok(meta)) if meta.ulid == id => {
             return Ok(MetaReadResult::Valid(CachedMeta { meta: Arc::new(meta), stamp, read_ns: 0 }));

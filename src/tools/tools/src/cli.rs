@@ -204,12 +204,15 @@ pub enum ClusterCommand {
         #[arg(long, value_parser = crate::times::time, allow_hyphen_values = true)]
         end: Option<i64>,
     },
-    /// Forget a dead node that never comes back.
+    /// Forget a dead node that never comes back, or data that a node has lost.
     ///
     /// The other nodes copy what it shared with them. The running node needs --web.enable-lifecycle.
     Forget {
-        /// Name of the dead node.
+        /// Name of the node.
         name: String,
+        /// The node runs, but has lost data that had no second copy. Queries stop warning of that.
+        #[arg(long)]
+        lost_data: bool,
         /// HTTP address of a running node.
         #[arg(long, default_value = "http://127.0.0.1:9090")]
         url: String,

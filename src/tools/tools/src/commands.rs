@@ -141,8 +141,10 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> 
             }
             (Method::GET, url, "/cluster", params)
         }
-        ClusterCommand::Forget { name, url } => {
-            (Method::POST, url, "/api/v1/cluster/forget", vec![("name", name)])
+        ClusterCommand::Forget { name, lost_data, url } => {
+            let params =
+                [("name", name)].into_iter().chain(lost_data.then(|| ("lost_data", "true".to_owned())));
+            (Method::POST, url, "/api/v1/cluster/forget", params.collect())
         }
         ClusterCommand::Explain { url, query, target, start, end } => {
             let (start, end) = (start.map(times::api_time), end.map(times::api_time));

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use koios_block_copies::second_copies::receivers;
 use koios_bucket_compaction::policy::{compaction_policy, local_policy};
 use koios_bucket_compaction::series_retention::SeriesRetention;
 use koios_compact::bucket_plan::CompactionPolicy;
@@ -12,6 +11,7 @@ use koios_compact::retention::Retention;
 use koios_compact::series_changes::RetentionPlan;
 use koios_config::Config;
 use koios_heads::write_limits;
+use koios_ledger::repair::receivers;
 use koios_model::duration::format_duration;
 use koios_model::{ErrorCode, HasErrorCode, Reloadable};
 use koios_node_storage::StorageError;
@@ -145,8 +145,8 @@ impl HistoryImport {
         if !storage.own_bucket {
             return peers_have_catalogue(&view, storage.view().digest());
         }
-        let single = self.importer.unreplicated.all().node;
-        receivers(&view).is_empty() || single.iter().all(|r| r.until < first || r.from > last)
+        let unreplicated = storage.ledger.lock().unreplicated().node;
+        receivers(&view).is_empty() || unreplicated.iter().all(|r| r.until < first || r.from > last)
     }
 
     /// One sentence for each retention by time that has ended for a sample of the time `t`.

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use koios_block::{BlockEntry, BlockMetaExtras};
-use koios_cluster::{LostRanges, TimeRange, UnreplicatedTracker};
+use koios_cluster::TimeRange;
+use koios_ledger::{Event, Scope};
 use koios_model::{BlockId, atomic_file};
 use koios_node_storage::{BlockStorage, NodeStorage, StorageError};
 use koios_objstore::{Bucket, BucketConfig};
@@ -20,7 +21,6 @@ use koios_tsdb::prometheus_import::{
     BlockTimes, PrometheusWal, WalImport, importable_blocks, is_prometheus_dir,
 };
 use koios_tsdb::{HeadStats, Shard, ShardOptions};
-use parking_lot::Mutex;
 
 use crate::imported_blocks::{ImportedBlocks, MARKER};
 
@@ -28,17 +28,12 @@ const BEGUN: &str = "begun\n";
 const DONE: &str = "done\n";
 
 /// Imports the directory if it belongs to a Prometheus and was not imported before. `shards` has the options of all
-/// shards, none of which is open yet. `losses` gets the time of corrupted data, so that results say what they lack.
-/// `unreplicated` gets that of the head: no scrape or write stands for these samples, so nothing else would copy them.
+/// shards, none of which is open yet. The ledger gets the time of corrupted data, so that results say what they lack,
+/// and that of the head: no scrape or write stands for these samples, so nothing else would copy them.
 ///
 /// # Errors
 /// What could not be read or written. The next start tries again.
-pub async fn run(
-    storage: &Arc<NodeStorage>,
-    shards: Vec<ShardOptions>,
-    losses: &Mutex<LostRanges>,
-    unreplicated: &Mutex<UnreplicatedTracker>,
-) -> Result<(), StorageError> {
+pub async fn run(storage: &Arc<NodeStorage>, shards: Vec<ShardOptions>) -> Result<(), StorageError> {
     let root = storage.dir.clone();
     if !begin(&root)? {
         return Ok(());
@@ -57,9 +52,8 @@ pub async fn run(
     let ImportedWal { heads, late, is_damaged } =
         import_wal(storage.clone(), shards, staging, times.clone()).await?;
     for head in heads.iter().filter(|head| head.min_time <= head.max_time) {
-        let mut tracker = unreplicated.lock();
-        tracker.add_range(head.min_time, head.max_time);
-        tracker.save().wait().map_err(StorageError::other)?;
+        let range = TimeRange { from: head.min_time, until: head.max_time };
+        storage.ledger.record(Event::Declared(Scope::Node, range)).map_err(StorageError::other)?;
     }
     for block in sound.iter().chain(&late) {
         import_block(
@@ -73,7 +67,10 @@ pub async fn run(
     if !missing.is_empty() {
         let missing =
             Vec::from_iter(missing.into_iter().map(|(from, until)| TimeRange { from: from.max(0), until }));
-        losses.lock().add(&missing, &missing).map_err(StorageError::other)?;
+        storage
+            .ledger
+            .record(Event::Lost { all: &missing, unreplicated: &missing })
+            .map_err(StorageError::other)?;
     }
     for block in &late {
         std::fs::remove_dir_all(&block.path).map_err(StorageError::file(&block.path))?;

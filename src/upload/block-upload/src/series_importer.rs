@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use koios_block::{BlockEntry, BlockError, BlockMetaExtras, BlockWriter};
-use koios_block_copies::UnreplicatedRanges;
 use koios_cluster::Gossip;
 use koios_model::{BlockId, ReplicaSlot};
 use koios_node_storage::block_ids::block_id;
@@ -25,14 +24,13 @@ pub struct SeriesImporter {
     pub storage: Arc<BlockStorage>,
     /// Locked while its staging directory is in use.
     blocks: Arc<Mutex<BlockImporter>>,
-    pub(crate) unreplicated: UnreplicatedRanges,
     pub(crate) gossip: Arc<Gossip>,
 }
 
 impl SeriesImporter {
-    /// An importer that publishes `unreplicated` before it responds.
-    pub fn new(blocks: BlockImporter, unreplicated: UnreplicatedRanges, gossip: Arc<Gossip>) -> Self {
-        Self { storage: blocks.storage.clone(), blocks: Arc::new(Mutex::new(blocks)), unreplicated, gossip }
+    /// An importer that publishes the ledger before it responds.
+    pub fn new(blocks: BlockImporter, gossip: Arc<Gossip>) -> Self {
+        Self { storage: blocks.storage.clone(), blocks: Arc::new(Mutex::new(blocks)), gossip }
     }
 
     /// Stores series of one tenant, so that the next query of this node sees them. Calls with the same `origin` and the
@@ -60,9 +58,9 @@ impl SeriesImporter {
             let imported = blocks.import(&block, tenant.as_deref(), Check::Index).await;
             koios_runtime::disk::remove_dir(&blocks.staging);
             imported?;
-            let catalogue = me.storage.catalogue.refresh().await?;
-            me.unreplicated.follow_blocks(&catalogue, me.storage.clock.now_ms());
-            me.unreplicated.publish(&me.gossip);
+            me.storage.catalogue.refresh().await?;
+            me.storage.follow_blocks();
+            me.storage.ledger.publish(&me.gossip);
             Ok::<(), StorageError>(())
         };
         self.storage.net.spawn(work).await?

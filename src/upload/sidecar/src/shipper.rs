@@ -17,6 +17,7 @@ use koios_model::atomic_file::AtomicFile;
 use koios_model::timestamp::rfc3339;
 use koios_model::{BlockId, Clock, ErrorCode, HasErrorCode, Labels};
 use koios_objstore::Bucket;
+use koios_runtime::disk::blocking;
 use koios_store::block_import::{BlockSource, Check, ImportTarget, Labelling, import_block};
 use serde::{Deserialize, Serialize};
 
@@ -110,13 +111,13 @@ impl Shipper {
         let state = self.setup.watcher.state();
         let mut round = Round::default();
         // In each round, because the volume may be mounted after the start.
-        let listed = read_meta_file(&self.setup.meta_file);
+        let listed = blocking(|| read_meta_file(&self.setup.meta_file));
         self.done.extend(listed.iter().flatten());
         for link in &links {
             let finished = self.finish_link(link, state.external.as_ref()).await;
             round.add(link.id, finished);
         }
-        if !self.setup.dir.is_dir() {
+        if !blocking(|| self.setup.dir.is_dir()) {
             // Only a Prometheus that runs must have made its directory.
             let why = || format!("{} does not exist. Check --prometheus.data-dir", self.setup.dir.display());
             round.failure = state.unavailable.is_none().then(why);
@@ -144,10 +145,10 @@ impl Shipper {
         if self.is_in_bucket(link.id).await {
             return remove_link(&link.path).map(|()| false);
         }
-        if !staged_blocks::is_orphan(&self.setup.dir, link) {
+        if !blocking(|| staged_blocks::is_orphan(&self.setup.dir, link)) {
             return Ok(false);
         }
-        let Some(meta) = staged_blocks::whole_meta(link).map_err(|e| e.to_string())? else {
+        let Some(meta) = blocking(|| staged_blocks::whole_meta(link)).map_err(|e| e.to_string())? else {
             return Ok(false);
         };
         match (meta.thanos, external) {
@@ -170,7 +171,7 @@ impl Shipper {
     }
 
     async fn upload_new(&mut self, external: &Labels, round: &mut Round) -> Result<(), String> {
-        let found = list_blocks(&self.setup.dir).map_err(|e| e.to_string())?;
+        let found = blocking(|| list_blocks(&self.setup.dir)).map_err(|e| e.to_string())?;
         let ids: BTreeSet<BlockId> = found.iter().map(|b| b.id).collect();
         self.done.retain(|id| ids.contains(id));
         for block in found {
@@ -179,11 +180,11 @@ impl Shipper {
                 round.add(block.id, uploaded);
             }
         }
-        self.write_meta_file()
+        blocking(|| self.write_meta_file())
     }
 
     async fn upload_block(&mut self, block: &BlockEntry, external: &Labels) -> Result<bool, String> {
-        let meta = match BlockMeta::read(&block.path) {
+        let meta = match blocking(|| BlockMeta::read(&block.path)) {
             // The block is being written or deleted.
             Err(why) if why.code() == ErrorCode::NotFound => return Ok(false),
             meta => meta.map_err(|why| why.to_string())?,
@@ -197,7 +198,7 @@ impl Shipper {
         let labels = self.setup.uploaded.begin_upload(&meta, external);
         match staged_blocks::stage(&self.setup.dir, block, &self.section(&labels)).await {
             Ok(link) => self.upload_link(&link, Labelling::Keep).await,
-            Err(_) if !block.path.exists() => Ok(false),
+            Err(_) if !blocking(|| block.path.exists()) => Ok(false),
             Err(why) => Err(why.to_string()),
         }
     }
@@ -244,5 +245,5 @@ fn read_meta_file(file: &Path) -> Option<Vec<BlockId>> {
 }
 
 fn remove_link(link: &Path) -> Result<(), String> {
-    std::fs::remove_dir_all(link).map_err(|e| format!("{}: {e}", link.display()))
+    blocking(|| std::fs::remove_dir_all(link)).map_err(|e| format!("{}: {e}", link.display()))
 }

@@ -11,6 +11,7 @@ use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockEntry, BlockError, BlockMeta, list_blocks};
 use koios_model::{ErrorCode, HasErrorCode};
 use koios_objstore::block_transfer::META;
+use koios_runtime::disk::blocking;
 use koios_store::block_import::{BlockSource, Check, ImportError, ImportTarget, Labelling, import_block};
 
 /// Below the data directory.
@@ -30,8 +31,8 @@ pub(crate) async fn stage(
     let link = staging.join(block.id.to_string());
     // An earlier link is not made again, because the Prometheus may delete the block at that moment.
     let has_labels = |linked: Block| linked.meta().thanos.as_ref().is_some_and(|t| t.labels == thanos.labels);
-    if !Block::open(&link).is_ok_and(has_labels) {
-        let _ = fs::remove_dir_all(&link);
+    if !blocking(|| Block::open(&link)).is_ok_and(has_labels) {
+        koios_runtime::disk::remove_dir(&link);
         let source = BlockSource::Directory(&block.path, Check::Index);
         import_block(source, Labelling::Producer(thanos), ImportTarget::Directory(&staging)).await?;
     }

@@ -27,6 +27,8 @@ use crate::actix_ext::{BoundedMessage, ExitGuard};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 2;
+/// How often a scraper looks whether the clock can be used again.
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// Shared by all scrapers of a job.
 pub struct JobContext {
@@ -118,6 +120,8 @@ impl Scraper {
             return;
         }
         let now_ms = self.setup.clock.now_ms();
+        let is_paused = !self.setup.peers.gossip.health().clock.is_usable(&*self.setup.clock);
+        self.shared.turns.lock().pause(is_paused);
         self.cancel_needless_request();
         while let Some((due, action)) = self.next_action(now_ms) {
             self.begin(due, action, ctx);
@@ -130,7 +134,7 @@ impl Scraper {
             return self.write_end(ctx);
         }
         let wait_ms = shared.turns.lock().next_poll_ms().map_or(self.target.interval_ms, |at| at - now_ms);
-        let wait = Duration::from_millis(wait_ms.max(0).unsigned_abs());
+        let wait = if is_paused { PAUSE } else { Duration::from_millis(wait_ms.max(0).unsigned_abs()) };
         let change = async move { tokio::time::timeout(wait, shared.changed.notified()).await };
         self.timer = Some(ctx.spawn(change.into_actor(self).map(|_, me, ctx| {
             me.timer = None;

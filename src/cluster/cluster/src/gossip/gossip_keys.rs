@@ -213,9 +213,9 @@ pub struct HeadSummary {
     pub series_log2: u8,
     /// Time ranges whose data this node has lost, with its disk or a part of its WAL. The node answers queries, but
     /// counts as absent for these ranges.
-    pub holes: Vec<TimeRange>,
-    /// The part of `holes` that had no second replica when it was lost.
-    pub lost_alone: Vec<TimeRange>,
+    pub lost: Vec<TimeRange>,
+    /// The part of `lost` that had no second replica when it was lost.
+    pub lost_unreplicated: Vec<TimeRange>,
 }
 
 impl HeadSummary {
@@ -339,8 +339,10 @@ impl NodeRecord {
     }
 
     /// Adds the remembered losses of a disk that the node no longer has: it can answer for less than it once held.
-    pub fn subtract_lost(mut self, lost: &[TimeRange], lost_alone: &[TimeRange]) -> Self {
-        for (own, others) in [(&mut self.head.holes, lost), (&mut self.head.lost_alone, lost_alone)] {
+    pub fn subtract_lost(mut self, lost: &[TimeRange], lost_unreplicated: &[TimeRange]) -> Self {
+        for (own, others) in
+            [(&mut self.head.lost, lost), (&mut self.head.lost_unreplicated, lost_unreplicated)]
+        {
             own.extend(others);
             *own = TimeRange::merged(std::mem::take(own));
         }
@@ -370,7 +372,7 @@ impl NodeRecord {
 
     /// The record as key/value pairs for gossip.
     pub fn encode(&self) -> Vec<(&'static str, String)> {
-        let (unreplicated, holes) = (ranges_text(&self.head.unreplicated), ranges_text(&self.head.holes));
+        let (unreplicated, holes) = (ranges_text(&self.head.unreplicated), ranges_text(&self.head.lost));
         let min = self.head.min_time.map_or_else(|| "none".to_owned(), |t| t.to_string());
         let load = self.load.map(|n| n.to_string()).unwrap_or_default();
         let (warming, blocks) =
@@ -391,7 +393,7 @@ impl NodeRecord {
             (ZONE, format!("1|{}", self.zone)),
             (ADDRESSES, format!("1|{}|{}|plain|{}", self.rpc, self.http, self.protection.to_field())),
             // Before the holes: a peer that receives these must already know which part of them is lost for good.
-            (LOST_ALONE, format!("1|{}", ranges_text(&self.head.lost_alone))),
+            (LOST_ALONE, format!("1|{}", ranges_text(&self.head.lost_unreplicated))),
             (HEAD, format!("1|{min}|{unreplicated}|{}|{holes}", self.head.series_log2)),
             (ZONE_SOLE, format!("1|{}", ranges_text(&self.head.zone_unreplicated))),
             // After the head: who takes over a removed node's data first publishes that it may hold it alone.
@@ -484,7 +486,7 @@ fn parse_head<'a>(fields: &impl Fn(&str) -> Option<Vec<&'a str>>) -> HeadSummary
         // Versions without this key: all replicas may be in one zone.
         zone_unreplicated: list(ZONE_SOLE).unwrap_or_else(|| vec![TimeRange::EVER]),
         // Versions without this key do not separate lost from existing unreplicated ranges.
-        lost_alone: list(LOST_ALONE).unwrap_or_else(|| head.unreplicated.clone()),
+        lost_unreplicated: list(LOST_ALONE).unwrap_or_else(|| head.unreplicated.clone()),
         ..head
     }
 }
@@ -499,7 +501,7 @@ fn parse_own_head(fields: &[&str]) -> Option<HeadSummary> {
         unreplicated: parse_ranges(fields.get(1)?)?,
         series_log2: fields.get(2)?.parse().ok()?,
         // Versions without this field do not publish what they lost.
-        holes: fields.get(3).map_or(Some(Vec::new()), |f| parse_ranges(f))?,
+        lost: fields.get(3).map_or(Some(Vec::new()), |f| parse_ranges(f))?,
         ..HeadSummary::default()
     })
 }
@@ -536,7 +538,7 @@ fn parse_ranges(field: &str) -> Option<Vec<TimeRange>> {
 }
 
 /// Reduces the list to `most` ranges by merging the oldest. The result can cover too much, never too little.
-pub(crate) fn limit_ranges(ranges: &[TimeRange], most: usize) -> Vec<TimeRange> {
+pub fn limit_ranges(ranges: &[TimeRange], most: usize) -> Vec<TimeRange> {
     let mut out = ranges.to_vec();
     while out.len() > most.max(1) {
         let second = out.remove(1);

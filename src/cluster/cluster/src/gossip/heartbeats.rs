@@ -33,6 +33,8 @@ struct Heartbeat {
     counter: u64,
     first_ns: u64,
     last_ns: u64,
+    /// When the counter had grown before that.
+    previous_ns: u64,
     beats: u32,
 }
 
@@ -60,12 +62,14 @@ impl HeartbeatTracker {
     pub fn record_counter(&mut self, id: &ChitchatId, counter: u64, now_ns: u64) {
         match self.seen.get_mut(id) {
             Some(p) if counter > p.counter => {
-                (p.counter, p.last_ns) = (counter, now_ns);
+                p.counter = counter;
+                p.previous_ns = std::mem::replace(&mut p.last_ns, now_ns);
                 p.beats = p.beats.saturating_add(1);
             }
             Some(_) => {}
             None => {
-                let first = Heartbeat { counter, first_ns: now_ns, last_ns: now_ns, beats: 0 };
+                let first =
+                    Heartbeat { counter, first_ns: now_ns, last_ns: now_ns, previous_ns: now_ns, beats: 0 };
                 self.seen.insert(id.clone(), first);
             }
         }
@@ -104,6 +108,13 @@ impl HeartbeatTracker {
                 && p.last_ns - p.first_ns > u64::from(ALIVE_INTERVALS_MIN) * ns
                 && now_ns.saturating_sub(p.last_ns) < u64::from(SILENCE_INTERVALS) * ns
         })
+    }
+
+    /// Whether the last two heartbeats are recent. One alone may be old news, which comes when a partition ends.
+    pub fn is_steady(&self, id: &ChitchatId, interval: Duration, now_ns: u64) -> bool {
+        let silence_ns = u64::from(SILENCE_INTERVALS) * interval.as_nanos() as u64;
+        self.is_beating(id, interval, now_ns)
+            && self.seen.get(id).is_some_and(|p| p.last_ns - p.previous_ns < silence_ns)
     }
 
     /// Names with growing counters at more than one address. `own` is this node's identity.

@@ -70,10 +70,11 @@ const KEPT_INTERVALS: u32 = 15;
 
 type TaskResult = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
 
-/// See `Gossip::book_entries` and `Gossip::learn`.
+/// See `Gossip::book_entries`, `Gossip::learn` and `Gossip::acknowledge_loss`.
 pub enum BookRequest {
     Read(oneshot::Sender<Vec<BookEntry>>),
     Learn(Vec<BookEntry>, oneshot::Sender<()>),
+    AcknowledgeLoss(String, oneshot::Sender<()>),
 }
 
 /// Channels between the gossip task and the `Gossip` service.

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use koios_model::Clock;
 use koios_model::duration::format_duration;
+use parking_lot::Mutex;
 
 use super::{Joiner, handshake};
 use crate::Notice;
@@ -19,6 +21,38 @@ const WAITING_MS: u64 = 15_000;
 const COMPARED_MAX: usize = 8;
 /// A node that is down must not delay a start.
 const TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The result of the last comparison of a running node.
+#[derive(Debug, Default)]
+pub struct ClockVerdict(Mutex<Option<Compared>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Compared {
+    is_far_off: bool,
+    /// Of the wall clock from the monotonic one, milliseconds.
+    offset_ms: i64,
+}
+
+fn offset_ms(clock: &dyn Clock) -> i64 {
+    clock.now_ms() - (clock.mono_ns() / 1_000_000) as i64
+}
+
+impl ClockVerdict {
+    /// Whether the clock of this node is far from those of its peers.
+    pub fn is_wrong(&self) -> bool {
+        self.0.lock().is_some_and(|compared| compared.is_far_off)
+    }
+
+    /// Whether anything may be stored or sent under the time of `clock`. After a step, that waits for the next comparison.
+    pub fn is_usable(&self, clock: &dyn Clock) -> bool {
+        !self.is_wrong() && self.step_ms(clock).unsigned_abs() <= TOLERANCE_MS
+    }
+
+    /// How far the clock has been set ahead since the last comparison.
+    fn step_ms(&self, clock: &dyn Clock) -> i64 {
+        self.0.lock().map_or(0, |compared| offset_ms(clock) - compared.offset_ms)
+    }
+}
 
 /// By the name of a peer: how far the clock of this node is at least ahead of its clock, milliseconds.
 #[derive(Debug, Default)]
@@ -70,6 +104,16 @@ impl ClockLeads {
 }
 
 impl Joiner {
+    /// Compares the clocks again, and publishes the verdict. A living peer that does not answer counts as before.
+    pub(super) async fn follow_clocks(&self, leads: &mut ClockLeads) {
+        let (verdict, view) = (&self.gossip.health().clock, self.gossip.view());
+        let (step_ms, offset_ms) = (verdict.step_ms(&*self.clock), offset_ms(&*self.clock));
+        leads.0.retain(|name, _| view.members.get(name).is_some_and(|member| member.is_alive()));
+        leads.0.values_mut().for_each(|lead_ms| *lead_ms += step_ms);
+        leads.0.extend(self.compare_clocks(std::iter::empty()).await.0);
+        *verdict.0.lock() = Some(Compared { is_far_off: leads.is_far_off(), offset_ms });
+    }
+
     /// Asks the nodes at `seeds`, and members of the cluster. Those that count as dead come first: a wrong clock may be why.
     pub(super) async fn compare_clocks(&self, seeds: impl Iterator<Item = SocketAddr>) -> ClockLeads {
         let view = self.gossip.view();
@@ -121,6 +165,18 @@ mod tests {
         assert_eq!(said(&[0, 60_000]), is(false, "the clock of n1 is about 1m behind that of this node"));
         for undecided in [&[60_000][..], &[60_000, -60_000], &[60_000, 60_000, 0]] {
             assert!(said(undecided).is_some_and(|(is_waiting, _)| !is_waiting), "{undecided:?}");
+        }
+    }
+
+    #[test]
+    fn a_clock_that_has_made_a_step_is_not_used_before_the_next_comparison() {
+        let (clock, verdict) = (koios_model::ManualClock::at(100_000), ClockVerdict::default());
+        assert!(verdict.is_usable(&*clock));
+        *verdict.0.lock() = Some(Compared { is_far_off: false, offset_ms: offset_ms(&*clock) });
+        clock.advance_ms(60_000);
+        for (now_ms, is_usable) in [(160_000, true), (130_000, false), (163_000, true), (760_000, false)] {
+            clock.step_wall_to(now_ms);
+            assert_eq!(verdict.is_usable(&*clock), is_usable, "{now_ms}");
         }
     }
 }

@@ -15,9 +15,12 @@ pub(super) fn read(dir: &Path, generation: u64) -> Option<i64> {
     text.strip_prefix(&format!("{generation} "))?.parse().ok()
 }
 
-/// Notes the time and waits for the disk. If that fails, the position is unknown instead of old.
-pub fn save(dir: &Path, generation: u64, now_ms: i64) {
-    if write_state(&dir.join(FILE), &format!("{generation} {now_ms}")).is_err() {
-        let _ = std::fs::remove_file(dir.join(FILE));
+/// Notes the time and waits for the disk. If that fails, or the clock is wrong (`None`), the position is unknown instead of old.
+pub fn save(dir: &Path, generation: u64, now_ms: Option<i64>) {
+    let path = dir.join(FILE);
+    let written = now_ms.map(|now_ms| write_state(&path, &format!("{generation} {now_ms}")));
+    crate::state_file::log_write(&path, written.as_ref().and_then(|written| written.as_ref().err()));
+    if !matches!(written, Some(Ok(()))) {
+        let _ = std::fs::remove_file(path);
     }
 }

@@ -6,6 +6,7 @@
 
 mod exchange;
 mod lost_disks;
+mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,6 +18,7 @@ use crate::gossip::gossip_keys::NodeRecord;
 use crate::state_writer::{PendingWrite, StateWriter};
 use crate::view::cluster_view::Member;
 pub use exchange::BookEntry;
+pub use lost_disks::replaced_before;
 
 /// Maximum number of peers in the book.
 pub const PEERS_MAX: usize = 256;
@@ -47,8 +49,8 @@ pub struct KnownPeer {
     #[serde(default)]
     pub lost: TimeSpans,
     /// The part of `lost` that had no replica.
-    #[serde(default)]
-    pub lost_sole: TimeSpans,
+    #[serde(default, rename = "lost_sole")]
+    pub lost_unreplicated: TimeSpans,
     /// Whether it was removed for good (`removed_nodes`). It is still contacted: it may be back behind a partition.
     #[serde(default)]
     pub removed: bool,
@@ -62,7 +64,7 @@ impl KnownPeer {
 }
 
 /// All known peers, with their file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PeerBook {
     file: StateWriter,
     peers: BTreeMap<String, KnownPeer>,
@@ -98,7 +100,7 @@ impl PeerBook {
         }
         if fresh {
             self.has_unsaved_peer |= self.peers.get(&m.name).is_none_or(|p| p.gossip != m.gossip);
-            let (lost, lost_sole) = self.lost_ranges(m, me, now_ms);
+            let (lost, lost_unreplicated) = self.lost_ranges(m, me, now_ms);
             let (generation, gossip, last_alive) = (m.generation, m.gossip, now_ms);
             let same_process = self.peers.get(&m.name).filter(|p| p.generation == generation);
             let heard_ms = same_process.map_or(0, |p| p.heard_ms);
@@ -109,7 +111,7 @@ impl PeerBook {
                 heard_ms,
                 pairs,
                 lost,
-                lost_sole,
+                lost_unreplicated,
                 removed: false,
             };
             self.peers.insert(m.name.clone(), peer);

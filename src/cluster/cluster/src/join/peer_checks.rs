@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_runtime::Tasks;
@@ -60,16 +59,16 @@ impl Joiner {
         loop {
             ticker.tick().await;
             state.round += 1;
-            self.record_peers();
-            self.check_clusters(&mut state).await;
-            self.request_call_back(&mut state).await;
             if state.round <= 2
                 || state.round.is_multiple_of(CLOCK_ROUNDS)
                 || state.clocks.notice(false).is_some()
+                || !self.gossip.health().clock.is_usable(&*self.clock)
             {
-                state.clocks = self.compare_clocks(std::iter::empty()).await;
-                self.gossip.health().is_clock_wrong.store(state.clocks.is_far_off(), Ordering::Relaxed);
+                self.follow_clocks(&mut state.clocks).await;
             }
+            self.record_peers();
+            self.check_clusters(&mut state).await;
+            self.request_call_back(&mut state).await;
             self.gossip.set_notices(self.notices(&mut state));
         }
     }

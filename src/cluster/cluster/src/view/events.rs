@@ -203,7 +203,7 @@ pub fn diff(old: &ClusterView, new: &ClusterView) -> Vec<EventDetails> {
             }
             (None, None) => {}
         }
-        let holes = |v: &ClusterView| v.members.get(name).map_or(0, |m| m.record.head.holes.len());
+        let holes = |v: &ClusterView| v.members.get(name).map_or(0, |m| m.record.head.lost.len());
         if holes(new) > holes(old) {
             out.push(EventDetails {
                 kind: EventKind::Data,
@@ -258,7 +258,7 @@ mod tests {
         left.record.state = NodeState::Leaving;
         let mut again = a.clone();
         again.generation += 1;
-        again.record.head.holes = vec![TimeRange { from: 0, until: 1 }];
+        again.record.head.lost = vec![TimeRange { from: 0, until: 1 }];
         let events = |x: Vec<Member>, y: Vec<Member>| -> Vec<String> {
             diff(&view(x), &view(y)).into_iter().map(|n| n.what).collect()
         };

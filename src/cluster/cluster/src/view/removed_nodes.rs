@@ -103,7 +103,7 @@ impl RemovedNode {
 
     /// The processes on earlier disks of a node that runs again; `None` when it has lost nothing.
     pub fn from_lost_disk(m: &Member) -> Option<Self> {
-        let lost = &m.record.head.holes;
+        let lost = &m.record.head.lost;
         let range = TimeRange {
             from: lost.iter().map(|r| r.from).min()?,
             until: lost.iter().map(|r| r.until).max()?,
@@ -149,7 +149,7 @@ impl RemovedNode {
         let covers =
             |r: &TimeRange| self.from - SLACK_MS <= r.from.max(0) && r.until - SLACK_MS <= self.until;
         let is_disk = self.is_named(name) && self.generation >= record.born.saturating_sub(1);
-        is_disk && record.head.holes.iter().all(covers)
+        is_disk && record.head.lost.iter().all(covers)
     }
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn lists(holder: &NodeRecord, removed: &RemovedNode) -> bool {
 
 /// Whether `holder` has taken over all that the node with this name and record has lost.
 pub(crate) fn has_taken_over(holder: &NodeRecord, name: &str, record: &NodeRecord) -> bool {
-    record.head.holes.is_empty()
+    record.head.lost.is_empty()
         || holder.copies.iter().flat_map(|c| &c.removed).any(|r| r.covers_losses(name, record))
 }
 
@@ -283,7 +283,7 @@ fn is_covered(view: &ClusterView, dead: &Member) -> bool {
             && has_taken_over(&dead.record, &m.name, &m.record)
     };
     dead.record.head.unreplicated.is_empty()
-        && dead.record.head.lost_alone.is_empty()
+        && dead.record.head.lost_unreplicated.is_empty()
         && view.members.values().filter(|m| m.name != dead.name).all(has_its_part)
         && view.unserved_buckets(&|_| false).is_empty()
 }
@@ -296,7 +296,7 @@ pub fn apply(own: &[RemovedNode], members: &mut BTreeMap<String, Arc<Member>>, m
     members.retain(|_, m| m.is_alive() || !own.iter().any(|r| r.is(m)));
     let taken_over: Vec<String> = members
         .values()
-        .filter(|m| !m.record.head.holes.is_empty())
+        .filter(|m| !m.record.head.lost.is_empty())
         .filter(|m| {
             let removal = own.iter().find(|r| r.covers_losses(&m.name, &m.record));
             let others =
@@ -319,7 +319,7 @@ pub fn apply(own: &[RemovedNode], members: &mut BTreeMap<String, Arc<Member>>, m
         if taken_over.contains(name) {
             // The others answer for the rest, alone if need be. What had no replica stays lost.
             let head = &mut Arc::make_mut(m).record.head;
-            head.holes = head.lost_alone.clone();
+            head.lost = head.lost_unreplicated.clone();
         }
     }
 }

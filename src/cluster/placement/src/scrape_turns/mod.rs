@@ -89,6 +89,7 @@ pub struct ScrapeTurns<S> {
     last: LastScrape,
     is_storing: bool,
     is_stopped: bool,
+    is_paused: bool,
 }
 
 impl<S: Clone> ScrapeTurns<S> {
@@ -104,6 +105,7 @@ impl<S: Clone> ScrapeTurns<S> {
             last: LastScrape::None,
             is_storing: false,
             is_stopped: false,
+            is_paused: false,
         }
     }
 
@@ -120,6 +122,15 @@ impl<S: Clone> ScrapeTurns<S> {
     /// Begins only scrapes of these scheduled times, because another version of the target has the others.
     pub fn limit_times(&mut self, times: RangeInclusive<i64>) {
         self.times = times;
+    }
+
+    /// Begins no scrape while the clock may be wrong. Those of other nodes are still taken.
+    pub fn pause(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+        if is_paused {
+            self.rounds
+                .retain(|_, round| round.is_fetching() || !round.needs_target() || round.at_ms.is_none());
+        }
     }
 
     /// Begins no further scrape and takes none. Those that have begun are finished.

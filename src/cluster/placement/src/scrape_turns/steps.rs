@@ -70,7 +70,7 @@ impl<S: Clone> ScrapeTurns<S> {
     /// The time of each possible step, and the scheduled time of its round.
     fn next_steps(&self) -> impl Iterator<Item = (i64, i64)> {
         let backlog = self.rounds.values().filter(|round| round.scrape.is_some()).count();
-        let mut may_begin = !self.is_storing && backlog < self.timing.backlog_max();
+        let mut may_begin = !self.is_paused && !self.is_storing && backlog < self.timing.backlog_max();
         self.rounds.iter().filter_map(move |(due, round)| {
             let is_possible = match round.stage {
                 Stage::Waiting => may_begin || round.scrape.is_some(),

@@ -41,7 +41,7 @@ impl LocalBucket {
     /// Retires blocks without a replacement: queries that start later do not see them. Blocks that they had
     /// replaced are retired too, because they would become visible again.
     pub(crate) async fn retire(&self, ids: &[BlockId]) -> Result<(), StorageError> {
-        self.storage.block_ledger.lock().retire(ids);
+        self.storage.ledger.apply(koios_ledger::Event::BlocksRetired(ids));
         self.withdraw(ids).await
     }
 

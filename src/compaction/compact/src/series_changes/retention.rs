@@ -99,6 +99,14 @@ impl RetentionPlan {
         self.rules_of_tenant(tenant).iter().map(|(_, ms)| ms[0]).min().unwrap_or(i64::MAX)
     }
 
+    /// No sample is kept longer than this, milliseconds; `i64::MAX` for no limit.
+    pub fn longest_ms(&self) -> i64 {
+        let of_rules = self.rules.iter().map(|rule| rule.retention_ms);
+        let unlimited_tenants = Self { tenants: TenantRetention::default(), ..self.clone() };
+        let others = unlimited_tenants.rules_of_tenant(None).into_iter().map(|(_, ms)| ms);
+        of_rules.chain(others).flatten().map(unlimited).max().unwrap_or(i64::MAX)
+    }
+
     /// Whether no series of a block is kept, at any resolution.
     pub fn keeps_nothing_of(self: &Arc<Self>, meta: &BlockMeta, now_ms: i64) -> bool {
         let expiry = BlockExpiry::new(std::slice::from_ref(self), meta, COARSEST, now_ms).series;

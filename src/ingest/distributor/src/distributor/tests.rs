@@ -9,6 +9,8 @@ use koios_remote_api::replica_messages::{read_batch, write_outcome};
 use koios_remote_api::{PushSample, PushSeries, PushValue, WriteLimits};
 use tokio::sync::Notify;
 
+use parking_lot::Mutex;
+
 use super::*;
 
 /// How a simulated node responds.
@@ -85,8 +87,7 @@ pub(crate) fn member(name: &str, zone: &str) -> Member {
 struct Stage {
     distributor: Distributor,
     cast: Arc<Cast>,
-    unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    ledger: SharedLedger,
     /// How many samples this node had each time it published its ranges with only one copy.
     published: Arc<Mutex<Vec<usize>>>,
     dir: tempfile::TempDir,
@@ -106,25 +107,23 @@ fn zoned(zones: &[&str], roles: &[(&str, Role)]) -> Stage {
         members: members.map(|m| (m.name.clone(), m)).collect(),
         ..ClusterView::default()
     };
-    let unreplicated = Arc::new(Mutex::new(UnreplicatedTracker::open(dir.path())));
-    let zone_unreplicated = Arc::new(Mutex::new(UnreplicatedTracker::open_for_zone(dir.path(), false, 0)));
+    let ledger = SharedLedger::open(dir.path(), false, 0);
     let published = Arc::new(Mutex::new(Vec::new()));
     let setup = DistributorSetup {
         pending: Arc::default(),
         cache: Arc::new(SeriesCache::new(ManualClock::at(0))),
-        publish_unreplicated: {
+        publish_ledger: {
             let (published, cast) = (published.clone(), cast.clone());
             Arc::new(move || published.lock().push(cast.got.lock().get("n0").copied().unwrap_or(0)))
         },
         local: Arc::new(Here(cast.clone())),
         peers: cast.clone(),
         views: watch::channel(Arc::new(view)).1,
-        unreplicated: unreplicated.clone(),
-        zone_unreplicated: zone_unreplicated.clone(),
+        ledger: ledger.clone(),
         clock: ManualClock::at(1_000_000),
         net: Handle::current(),
     };
-    Stage { distributor: Distributor::new(setup), cast, unreplicated, zone_unreplicated, published, dir }
+    Stage { distributor: Distributor::new(setup), cast, ledger, published, dir }
 }
 
 /// `series` series of two samples each.
@@ -154,7 +153,7 @@ async fn two_of_three_are_enough_and_the_third_is_not_waited_for() {
     while s.got("n2") < 100 {
         tokio::task::yield_now().await;
     }
-    assert!(s.unreplicated.lock().ranges().is_empty());
+    assert!(s.ledger.lock().declared().node.is_empty());
 }
 
 #[tokio::test]
@@ -186,15 +185,15 @@ async fn the_only_copy_is_noted_first() {
     let alone = [TimeRange { from: 100, until: 200 }];
     let s = stage(1, &[]);
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
-    assert_eq!(s.unreplicated.lock().ranges(), alone);
+    assert_eq!(&*s.ledger.lock().declared().node, alone);
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
     assert_eq!(*s.published.lock(), [0, 0], "of node and zone, before it has anything, and not again");
     let s = stage(2, &[]);
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
-    assert_eq!((s.unreplicated.lock().ranges(), s.got("n1")), (&[][..], 2));
+    assert_eq!((&*s.ledger.lock().declared().node, s.got("n1")), (&[][..], 2));
     let s = stage(2, &[("n1", Role::Fails)]);
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
-    assert_eq!(s.unreplicated.lock().ranges(), alone);
+    assert_eq!(&*s.ledger.lock().declared().node, alone);
     assert_eq!(*s.published.lock(), [0, 2], "of the zone first; of the node when the other one has failed");
     let s = stage(2, &[("n0", Role::Fails)]);
     assert!(
@@ -213,8 +212,8 @@ async fn holders_learn_when_all_copies_may_lie_in_one_zone() {
         assert_eq!(s.distributor.push(Arc::new(b)).await, Ok(PushOutcome::default()));
         assert_eq!(*s.cast.one_zone.lock(), BTreeSet::from([one_zone]), "{zones:?}");
         let noted: &[TimeRange] = if one_zone { &[TimeRange { from: 100, until: 200 }] } else { &[] };
-        assert_eq!(s.zone_unreplicated.lock().ranges(), noted);
-        assert!(s.unreplicated.lock().ranges().is_empty());
+        assert_eq!(s.ledger.lock().declared().zone, noted);
+        assert!(s.ledger.lock().declared().node.is_empty());
     }
 }
 
@@ -228,7 +227,10 @@ async fn no_retry_is_acknowledged_until_its_one_copy_is_declared_on_disk() {
     }
     std::fs::remove_dir(in_the_way).unwrap();
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
-    assert_eq!(UnreplicatedTracker::open(s.dir.path()).ranges(), [TimeRange { from: 100, until: 200 }]);
+    assert_eq!(
+        SharedLedger::open(s.dir.path(), false, 0).lock().declared().node,
+        [TimeRange { from: 100, until: 200 }]
+    );
 }
 
 #[tokio::test]
@@ -236,14 +238,15 @@ async fn a_range_that_ends_while_its_samples_are_stored_is_declared_again() {
     for nodes in [1, 2] {
         let (release, range) = (Arc::new(Notify::new()), TimeRange { from: 100, until: 200 });
         let s = stage(nodes, &[("n0", Role::Waits(release.clone()))]);
-        let trackers = [&s.unreplicated, &s.zone_unreplicated];
-        assert!(trackers.iter().all(|tracker| tracker.lock().add_range(range.from, range.until)));
+        s.ledger.apply(koios_ledger::Event::Declared(Scope::Node, range));
+        s.ledger.apply(koios_ledger::Event::Declared(Scope::Zone, range));
+        s.ledger.save().unwrap().saved().await.unwrap();
         let mut push = s.distributor.push(batch(1));
         assert!(futures::poll!(&mut push).is_pending());
-        assert!(trackers.iter().all(|tracker| tracker.lock().remove_range(range.from, range.until)));
+        s.ledger.apply(koios_ledger::Event::RangeCompared { range, revision: 0, is_zone_safe: true });
         release.notify_one();
         assert_eq!(push.await, Ok(PushOutcome::default()));
-        assert_eq!(s.zone_unreplicated.lock().ranges(), [range]);
-        assert_eq!(s.unreplicated.lock().ranges(), (nodes == 1).then_some(range).as_slice());
+        assert_eq!(s.ledger.lock().declared().zone, [range]);
+        assert_eq!(&*s.ledger.lock().declared().node, (nodes == 1).then_some(range).as_slice());
     }
 }

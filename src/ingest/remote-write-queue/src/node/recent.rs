@@ -66,7 +66,8 @@ impl QueueMark {
 pub(super) struct RecentBatches {
     me: Process,
     clock: Arc<dyn Clock>,
-    started_ms: i64,
+    /// By the monotonic clock, because the wall clock may have been corrected since.
+    started_ns: u64,
     batches: VecDeque<Arc<Batch>>,
     /// Number of the first of `batches`.
     first: u64,
@@ -91,7 +92,7 @@ impl RecentBatches {
         };
         Self {
             me,
-            started_ms: clock.now_ms(),
+            started_ns: clock.mono_ns(),
             marks: stored.queues.into_iter().map(mark).collect(),
             clock,
             batches: VecDeque::new(),
@@ -206,10 +207,10 @@ impl RecentBatches {
         has_samples: bool,
     ) -> Option<Progress> {
         let (start, now_ms) = (self.end(), self.clock.now_ms());
+        let started_ms = now_ms - ((self.clock.mono_ns() - self.started_ns) / 1_000_000) as i64;
         let mark = self.marks.entry(queue).or_insert_with(|| {
             // The queue is older than this node's knowledge of it.
-            let unlogged =
-                has_samples.then(|| (progress.since_ms.max(self.started_ms) - LATE_MARGIN_MS, now_ms));
+            let unlogged = has_samples.then(|| (progress.since_ms.max(started_ms) - LATE_MARGIN_MS, now_ms));
             QueueMark {
                 identity,
                 start,

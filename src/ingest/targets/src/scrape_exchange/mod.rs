@@ -45,8 +45,9 @@ pub struct Substitution {
 /// Sends and receives the scrapes of all targets of a node.
 pub struct ScrapeExchange {
     setup: ExchangeSetup,
-    /// An earlier process of this node may have taken scrapes that were due before this time, wall-clock milliseconds.
-    started_ms: i64,
+    /// An earlier process of this node may have taken scrapes that were due before this time. It is that of the monotonic clock, because
+    /// the wall clock may have been corrected since.
+    started_ns: u64,
     /// By the key of the target. A scraper that has been stopped is found until it has finished.
     targets: Mutex<HashMap<u64, Weak<SharedTurns>>>,
     /// By job: those that have no scraper yet.
@@ -59,7 +60,7 @@ impl ScrapeExchange {
     /// Without targets.
     pub fn new(setup: ExchangeSetup) -> Arc<Self> {
         Arc::new(Self {
-            started_ms: setup.clock.now_ms(),
+            started_ns: setup.clock.mono_ns(),
             setup,
             targets: Mutex::default(),
             substitutions: Mutex::default(),

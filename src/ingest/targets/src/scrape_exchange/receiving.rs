@@ -56,7 +56,8 @@ impl ScrapeExchange {
         let usual_bytes =
             self.find(header.key.0).map_or(0, |shared| shared.usual_bytes.load(Ordering::Relaxed));
         let fetched = header.read_scrape(frames, self.setup.memory.request_beyond(usual_bytes * 2)).await?;
-        if header.due < self.started_ms {
+        let running_ms = ((self.setup.clock.mono_ns() - self.started_ns) / 1_000_000) as i64;
+        if header.due < self.setup.clock.now_ms() - running_ms {
             return Ok(OfferResponse { reply: OfferReply::Declined, needs_changes: false });
         }
         let Some(shared) = self.find(header.key.0).or_else(|| self.substitute(&header)) else {

@@ -53,8 +53,7 @@ pub fn plan_fragments(
     absent.extend(AbsentNode::from_buckets(view, &|_| false));
     let my_bucket = view.local_member().map(|m| m.record.bucket.clone()).unwrap_or_default();
     for m in view.members.values() {
-        absent
-            .extend(m.record.head.holes.iter().map(|lost| AbsentNode::from_lost_range(m, *lost, catalogue)));
+        absent.extend(m.record.head.lost.iter().map(|lost| AbsentNode::from_lost_range(m, *lost, catalogue)));
         if m.serves_own_data() || m.name == view.me {
             if m.name == view.me || may_have_head_data(m, range.1) {
                 part(&mut by_node, m).own = true;
@@ -335,7 +334,7 @@ mod tests {
     #[test]
     fn a_node_that_lost_its_disk_answers_and_is_absent_for_what_it_lost() {
         let mut b = member("b", "B");
-        b.record.head.holes = vec![koios_cluster::TimeRange { from: 5, until: 9 }];
+        b.record.head.lost = vec![koios_cluster::TimeRange { from: 5, until: 9 }];
         let mut c = member("c", "B");
         c.record.head.min_time = Some(0);
         c.liveness = Liveness::Dead { since: 77 };

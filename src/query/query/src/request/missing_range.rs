@@ -112,6 +112,7 @@ impl MissingRange {
     /// What to do about it, as an imperative without a full stop.
     pub fn advice(&self) -> String {
         let any = self.holders.join(" or ");
+        let name = if let [one] = &self.holders[..] { one } else { "NAME" };
         match self.remedy {
             Remedy::Wait => "wait and try again".to_owned(),
             Remedy::RecoverWal => {
@@ -125,7 +126,6 @@ impl MissingRange {
             }
             Remedy::CheckNode => format!("check whether {any} is overloaded, and the network to it"),
             Remedy::StartNode => {
-                let name = if let [one] = &self.holders[..] { one } else { "NAME" };
                 format!(
                     "start {any} again with its old data directory. If that is impossible: koios cluster forget {name}"
                 )
@@ -146,8 +146,10 @@ impl MissingRange {
             Remedy::RestoreBlock => RESTORE_BLOCK.to_owned(),
             Remedy::RestoreArchive => "restore or delete the objects that /cluster names".to_owned(),
             Remedy::RestoreDisk => {
-                "restore the data directory of that node from a backup; without one this data is lost"
-                    .to_owned()
+                format!(
+                    "restore the data directory of that node from a backup; without one this data is lost. To end this \
+                     warning: koios cluster forget {name} --lost-data"
+                )
             }
         }
     }

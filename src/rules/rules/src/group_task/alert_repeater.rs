@@ -33,7 +33,10 @@ impl AlertRepeater {
             let is_late = clock.now_ms() >= due_ms && clock.mono_ns() >= self.next_ns;
             late_checks = if is_late { late_checks + 1 } else { 0 };
             // Without a sender, the group was removed.
-            if late_checks >= LATE_CHECKS && assignments.has_changed().is_ok() {
+            if late_checks >= LATE_CHECKS
+                && assignments.has_changed().is_ok()
+                && self.context.host.is_clock_usable()
+            {
                 let newest_ms = assignments.borrow().progress.map(|progress| progress.t_ms);
                 self.repeat(newest_ms);
             }

@@ -52,7 +52,7 @@ pub(super) fn is_browser(request: &HttpRequest) -> bool {
 
 /// The document with further HTML in its head and in its body.
 pub(super) fn document(pages: &PageState, head: &str, content: &str) -> String {
-    let consoles = if pages.consoles.join("index.html").is_file() { "<meta name=consoles>" } else { "" };
+    let consoles = if pages.has_consoles { "<meta name=consoles>" } else { "" };
     DOCUMENT
         .replace(">Koios<", &format!(">{}<", escape(&pages.title)))
         .replace("<!-- head -->", &format!("{consoles}{head}"))

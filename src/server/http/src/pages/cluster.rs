@@ -115,7 +115,7 @@ impl NodeRow {
         if m.is_ready() && m.name != status.view.me && m.record.ring_hash != status.view.ring_hash() {
             notes.push("disagrees on membership");
         }
-        if !m.record.head.holes.is_empty() {
+        if !m.record.head.lost.is_empty() {
             notes.push("lost data");
         }
         if m.name == status.view.me {

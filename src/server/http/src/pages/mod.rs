@@ -24,6 +24,8 @@ pub struct PageState {
     pub external_url: String,
     /// Directory behind `/consoles`.
     pub consoles: PathBuf,
+    /// Whether it had an `index.html` at the start. The header then links to that.
+    pub has_consoles: bool,
     /// Directory with the `*.lib` files that consoles can use.
     pub console_libraries: PathBuf,
     /// Directory behind `/user`; empty if there is none.

@@ -12,6 +12,7 @@ use koios_config::SigV4;
 use koios_http_client::ApiError;
 use koios_http_client::aws::{Credentials, Signer, profiles};
 use koios_model::SystemClock;
+use koios_runtime::disk::blocking;
 use object_store::aws::{AwsCredential, AwsCredentialProvider};
 use object_store::{CredentialProvider, StaticCredentialProvider};
 use parking_lot::Mutex;
@@ -120,7 +121,7 @@ impl CredentialsFile {
     fn open(c: &S3Config) -> Option<Self> {
         let path = c.environment.file("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")?;
         let profile = c.environment.get("AWS_PROFILE").unwrap_or("default").to_owned();
-        let keys = read_profile(&std::fs::read_to_string(&path).ok()?, &profile)?;
+        let keys = read_profile(&blocking(|| std::fs::read_to_string(&path)).ok()?, &profile)?;
         Some(Self { path, profile, last: Mutex::new(Arc::new(keys)) })
     }
 }

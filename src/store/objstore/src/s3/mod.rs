@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use koios_runtime::disk::blocking;
 use object_store::aws::AmazonS3Builder;
 
 use crate::config::{Encryption, S3Config, config_error};
@@ -58,7 +59,7 @@ pub(crate) async fn open(c: &S3Config) -> Result<StorePair, ObjstoreError> {
 
 /// The key in base64. The file has the bytes themselves, as for Thanos, or base64, as earlier versions required.
 fn customer_key(file: &Path) -> Result<String, ObjstoreError> {
-    let bytes = std::fs::read(file).map_err(|e| ObjstoreError::local("read", file, e))?;
+    let bytes = blocking(|| std::fs::read(file)).map_err(|e| ObjstoreError::local("read", file, e))?;
     let decoded = BASE64_STANDARD.decode(bytes.trim_ascii()).unwrap_or_default();
     let key = [&bytes, &decoded].into_iter().find(|key| key.len() == CUSTOMER_KEY_BYTES);
     key.map(|key| BASE64_STANDARD.encode(key)).ok_or_else(|| {

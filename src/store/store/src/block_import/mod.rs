@@ -19,6 +19,7 @@ use koios_compact::coordination::decision::BlockDecision;
 use koios_model::{BlockId, Labels};
 use koios_objstore::block_transfer::META;
 use koios_objstore::{Bucket, ObjstoreError};
+use koios_runtime::disk::blocking;
 
 pub use self::labelling::{Labelling, cluster_labels};
 use self::publish::{BlockOrigin, PublishOutcome, commit_block, read_decision, write_meta};
@@ -96,7 +97,7 @@ impl ImportTarget<'_> {
     /// Those of the object store.
     pub async fn has_block(&self, id: BlockId) -> Result<bool, ObjstoreError> {
         match self {
-            Self::Directory(root) => Ok(root.join(id.to_string()).join(META).exists()),
+            Self::Directory(root) => Ok(blocking(|| root.join(id.to_string()).join(META).exists())),
             Self::Shared(bucket, _) | Self::Plain(bucket) => {
                 Ok(bucket.find(&format!("{id}/{META}")).await?.is_some())
             }

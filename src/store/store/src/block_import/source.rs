@@ -138,7 +138,8 @@ impl SourceFiles<'_> {
             let upload = async {
                 self.fetch(name, *bytes).await?;
                 let path = self.dir.join(name);
-                let file = std::fs::File::open(&path).map_err(file_error("open", &path))?;
+                let file = koios_runtime::disk::blocking(|| std::fs::File::open(&path))
+                    .map_err(file_error("open", &path))?;
                 if self.is_in_transit {
                     let _ = std::fs::remove_file(&path);
                 }

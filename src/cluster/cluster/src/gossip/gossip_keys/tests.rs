@@ -25,8 +25,8 @@ pub(crate) fn record() -> NodeRecord {
             unreplicated: vec![TimeRange { from: 1, until: 9 }, TimeRange { from: 20, until: i64::MAX }],
             zone_unreplicated: vec![TimeRange { from: 1, until: 30 }],
             series_log2: 12,
-            holes: vec![TimeRange { from: i64::MIN, until: 30 }],
-            lost_alone: vec![TimeRange { from: 3, until: 4 }],
+            lost: vec![TimeRange { from: i64::MIN, until: 30 }],
+            lost_unreplicated: vec![TimeRange { from: 3, until: 4 }],
         },
         bucket: "01ARZ3NDEKTSV4RRFFQ69G5FAV".into(),
         catalogue: 7,
@@ -75,14 +75,14 @@ fn the_longest_summary_still_fits_into_its_value() {
         unreplicated: wide.clone(),
         zone_unreplicated: wide.clone(),
         series_log2: 255,
-        holes: wide.clone(),
-        lost_alone: wide,
+        lost: wide.clone(),
+        lost_unreplicated: wide,
     };
     let pairs = NodeRecord { head, ..record() }.encode();
     assert_eq!(drop_oversized(pairs.clone()), (pairs.clone(), 0));
     let map: HashMap<_, _> = pairs.iter().map(|(k, v)| (*k, v.as_str())).collect();
     let read = NodeRecord::decode(|k| map.get(k).copied()).unwrap().head;
-    assert_eq!((read.unreplicated[0].from, read.holes[0].from), (i64::MIN, i64::MIN));
+    assert_eq!((read.unreplicated[0].from, read.lost[0].from), (i64::MIN, i64::MIN));
     assert_eq!(read.zone_unreplicated[0].from, i64::MIN);
 }
 
@@ -119,11 +119,11 @@ fn unknown_fields_are_ignored_and_bad_ones_hide_the_node() {
     map.insert("s", "1|ready|5|future|fields".into());
     map.insert("h", "1|7||3".into());
     let older = NodeRecord::decode(|k| map.get(k).map(String::as_str)).unwrap().head;
-    assert_eq!((older.min_time, older.holes.len()), (Some(7), 0));
+    assert_eq!((older.min_time, older.lost.len()), (Some(7), 0));
     map.remove("x");
     map.insert("h", "1|7|5-9|3|1-8".into());
     let older = NodeRecord::decode(|k| map.get(k).map(String::as_str)).unwrap().head;
-    assert_eq!(older.lost_alone, older.unreplicated, "one that mixed them");
+    assert_eq!(older.lost_unreplicated, older.unreplicated, "one that mixed them");
     assert_eq!(NodeRecord::decode(|k| map.get(k).map(String::as_str)).unwrap().state, NodeState::Ready);
     for bad in ["", "2|ready|5", "1|confused|5", "1|ready|x"] {
         map.insert("s", bad.into());

@@ -11,9 +11,7 @@ use super::{BOOK_ROUNDS, BookRequest, GossipChannels, GossipTask};
 use crate::gossip::engine::{IdentityState, empty_replaced, listen};
 use crate::gossip::heartbeats::DuplicateNode;
 use crate::gossip::peer_record::PeerRecord;
-use crate::join::peer_book::ALIVE_SAVE_STEP_MS;
 use crate::view::cluster_view::{ClusterView, Liveness, Member};
-use crate::view::removed_nodes;
 
 /// Maximum number of nodes that are known through records sent over TCP, and how long one may be silent.
 const PEER_RECORDS_MAX: usize = 1_000;
@@ -50,6 +48,11 @@ impl GossipTask {
         let view = self.channels.view_tx.borrow().clone();
         match request {
             BookRequest::Read(reply) => _ = reply.send(self.book.entries(&view)),
+            BookRequest::AcknowledgeLoss(name, reply) => {
+                self.book.acknowledge_loss(&name);
+                self.publish_view(self.options.clock.mono_ns());
+                _ = reply.send(());
+            }
             BookRequest::Learn(entries, reply) => {
                 self.book.learn(entries, &view, self.options.clock.now_ms());
                 self.publish_view(self.options.clock.mono_ns());
@@ -112,14 +115,7 @@ impl GossipTask {
         for m in members.values().filter(|m| m.is_alive() && booked.get(&m.name) != Some(m)) {
             self.book.record_alive(m, &myself, now);
         }
-        self.add_forgotten(&mut members, &me);
-        for m in members.values_mut() {
-            if let Some(record) = self.book.add_lost_ranges(&m.name, &m.record) {
-                *m = Arc::new(Member { record, ..Member::clone(m) });
-            }
-        }
-        members.insert(me.clone(), Arc::new(myself));
-        self.leave_out_removed(&mut members, &me);
+        self.book.complete(&mut members, myself);
         self.send_view(me, members);
     }
 
@@ -197,7 +193,14 @@ impl GossipTask {
             self.heard.iter().filter(|(id, _)| self.heartbeats.is_beating(id, self.options.interval, now_ns));
         let beating = Vec::from_iter(beating.map(|(id, h)| (id.node_id.to_string(), h.process)));
         let now_ms = self.options.clock.now_ms();
-        beating.iter().for_each(|(name, generation)| self.book.record_heard(name, *generation, now_ms));
+        // By a clock that is ahead, each peer that restarts would seem to be back on an earlier copy of its disk.
+        if self.health.clock.is_usable(&*self.options.clock) {
+            let steady = self
+                .heard
+                .iter()
+                .filter(|(id, _)| self.heartbeats.is_steady(id, self.options.interval, now_ns));
+            steady.for_each(|(id, h)| self.book.record_heard(&id.node_id, h.process, now_ms));
+        }
         *self.health.beating.lock() = beating;
         let own_past = |id: &&ChitchatId| {
             id.node_id == self.id.node_id && id.gossip_advertise_addr == self.id.gossip_advertise_addr
@@ -251,38 +254,5 @@ impl GossipTask {
         let record =
             if self.book.was_seen_alive(name) { record.clone() } else { record.clone().from_peer_book() };
         Some(member(liveness, record))
-    }
-
-    /// Applies the removed nodes that this node lists. The peer book remembers them, so that they stay out of the view
-    /// when they are no longer listed.
-    fn leave_out_removed(&mut self, members: &mut BTreeMap<String, Arc<Member>>, me: &str) {
-        let copies = members.get(me).and_then(|m| m.record.copies.clone()).unwrap_or_default();
-        if !copies.removed.is_empty() {
-            let is_alive = |name: &str| members.get(name).is_some_and(|m| m.is_alive());
-            let is_removed = |name: &str, n| copies.removed.iter().any(|r| r.is_process(name, n));
-            self.book.mark_removed(|name, generation| !is_alive(name) && is_removed(name, generation));
-            removed_nodes::apply(&copies.removed, members, me);
-        }
-    }
-
-    /// Adds the peers of the peer book that gossip no longer knows.
-    fn add_forgotten(&self, members: &mut BTreeMap<String, Arc<Member>>, me: &str) {
-        for (name, peer) in self.book.iter() {
-            if name == me || peer.removed || members.contains_key(name) {
-                continue;
-            }
-            if let Some(record) = peer.record() {
-                let record = if self.book.was_seen_alive(name) { record } else { record.from_peer_book() };
-                let member = Member {
-                    name: name.clone(),
-                    generation: peer.generation,
-                    gossip: peer.gossip,
-                    // The book may be a minute old, and the peer may have lived until now.
-                    liveness: Liveness::Dead { since: peer.last_alive + ALIVE_SAVE_STEP_MS },
-                    record,
-                };
-                members.insert(name.clone(), Arc::new(member));
-            }
-        }
     }
 }

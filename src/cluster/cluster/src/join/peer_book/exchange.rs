@@ -25,7 +25,7 @@ fn has_data(record: &NodeRecord, view: &ClusterView) -> bool {
     let has_only_blocks =
         record.stored_blocks.is_some() && !record.roles.take_samples() && record.head.series_log2 == 0;
     (record.may_hold_from().is_some() && !has_only_blocks)
-        || !record.head.holes.is_empty()
+        || !record.head.lost.is_empty()
         || record.sidecar.is_some()
         || (record.stored_blocks.is_some() && !is_served())
 }
@@ -68,7 +68,7 @@ impl PeerBook {
             if is_news {
                 // The other node may be too young to know of an earlier disk.
                 if let Some(own) = self.peers.remove(&name).filter(|_| peer.lost.is_empty()) {
-                    (peer.lost, peer.lost_sole) = (own.lost, own.lost_sole);
+                    (peer.lost, peer.lost_unreplicated) = (own.lost, own.lost_unreplicated);
                 }
                 self.peers.insert(name, peer);
                 (self.dirty, self.has_unsaved_peer) = (true, true);

@@ -111,8 +111,8 @@ fn a_node_that_has_not_followed_counts_as_the_only_holder() {
 #[test]
 fn a_lost_disk_is_taken_over_once_and_then_no_longer_missing() {
     let mut c = node("c");
-    c.record.head.holes = vec![TimeRange { from: NOW - 9_000_000, until: NOW - 60_000 }];
-    c.record.head.lost_alone = vec![TimeRange { from: NOW - 70_000, until: NOW - 60_000 }];
+    c.record.head.lost = vec![TimeRange { from: NOW - 9_000_000, until: NOW - 60_000 }];
+    c.record.head.lost_unreplicated = vec![TimeRange { from: NOW - 70_000, until: NOW - 60_000 }];
     let removed = due(&view("a", &[node("a"), node("b"), c.clone()]), &[], NOW, AFTER);
     assert_eq!(removed.len(), 1);
     let again = Member { generation: c.generation + 7, ..c.clone() };
@@ -124,16 +124,16 @@ fn a_lost_disk_is_taken_over_once_and_then_no_longer_missing() {
     let holes = |b: Member| {
         let mut members = view("a", &[listing("a", &removed), b, c.clone()]).members;
         apply(&removed, &mut members, "a");
-        members["c"].record.head.holes.clone()
+        members["c"].record.head.lost.clone()
     };
-    assert_eq!(holes(node("b")), c.record.head.holes);
-    assert_eq!(holes(listing("b", &removed)), c.record.head.lost_alone);
+    assert_eq!(holes(node("b")), c.record.head.lost);
+    assert_eq!(holes(listing("b", &removed)), c.record.head.lost_unreplicated);
 }
 
 #[test]
 fn a_lost_disk_is_taken_over_while_another_node_is_dead_which_then_stays() {
     let mut c = node("c");
-    c.record.head.holes = vec![TimeRange { from: NOW - 9_000_000, until: NOW - DISK_WAIT_MS }];
+    c.record.head.lost = vec![TimeRange { from: NOW - 9_000_000, until: NOW - DISK_WAIT_MS }];
     let all = [node("a"), dead("b", NOW - AFTER), c.clone(), node("d")];
     let removed = [RemovedNode::from_lost_disk(&c).unwrap()];
     for me in ["a", "d"] {

@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(other_bucket.as_deref(), Some("a:3 d:0 b:3 c:3"));
         let lost = |name| {
             let mut m = old(name);
-            m.record.head.holes = vec![koios_cluster::TimeRange { from: 0, until: 9 }];
+            m.record.head.lost = vec![koios_cluster::TimeRange { from: 0, until: 9 }];
             m
         };
         assert_eq!(planned(with(vec![lost("d"), lost("e")]), 3, early, &[]), None, "not whole");

@@ -1,4 +1,5 @@
-//! `/api/v1/cluster/forget`: removes a dead node that never comes back.
+//! `/api/v1/cluster/forget`: removes a dead node that never comes back. With `lost_data=true`, it acknowledges what a running
+//! node has lost.
 
 use actix_web::{HttpResponse, web};
 use koios_model::ErrorCode;
@@ -11,7 +12,7 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 /// Answers POST and PUT with what happens now. Needs the same flag as `/-/drain`.
 ///
 /// # Errors
-/// `bad_data` if there is no such node, or if it is alive.
+/// `bad_data` if there is no such node, or nothing to forget.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     if !state.lifecycle {
         let message = "this needs the lifecycle API; start the node with --web.enable-lifecycle".to_owned();
@@ -23,6 +24,9 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         ));
     };
     let (node, name) = (state.node.clone(), name.to_owned());
-    let lines = state.run_on_network(async move { node.forget(&name) }).await?;
+    let is_lost_data = params.first("lost_data") == Some("true");
+    let forget =
+        async move { if is_lost_data { node.acknowledge_loss(&name).await } else { node.forget(&name) } };
+    let lines = state.run_on_network(forget).await?;
     Ok(success(&json!({ "lines": [lines] }).to_string(), ResponseNotes::default()))
 }

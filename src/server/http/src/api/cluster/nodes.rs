@@ -54,8 +54,8 @@ fn node(status: &StatusInput<'_>, m: &Member) -> Value {
             "seriesLog2": r.head.series_log2,
             "sole": ranges(&r.head.unreplicated),
             "zone_sole": ranges(&r.head.zone_unreplicated),
-            "holes": ranges(&r.head.holes),
-            "lost_alone": ranges(&r.head.lost_alone),
+            "holes": ranges(&r.head.lost),
+            "lost_alone": ranges(&r.head.lost_unreplicated),
         },
     })
 }

@@ -14,8 +14,9 @@ use std::collections::BTreeMap;
 
 use koios_cluster::TimeRange;
 use koios_compact::series_holdings::{SampleRank, SeriesBatch};
+use koios_ledger::UnreplicatedRanges;
+use koios_ledger::copy_plan::AGE_MS;
 
-use crate::copy_plan::AGE_MS;
 use crate::protocol::Holdings;
 
 /// How much later than this node another one may store a scrape, milliseconds.
@@ -32,26 +33,17 @@ const AHEAD_MS: i64 = 10_000;
 const COPY_INTERVAL_MS: i64 = 240_000;
 const COPIES_AT_ONCE: i64 = 6;
 
-/// Time ranges of which only this node, or only its zone, may have a copy.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SingleRanges {
-    /// Those of the node.
-    pub node: Vec<TimeRange>,
-    /// Those of the zone.
-    pub zone: Vec<TimeRange>,
-}
-
-impl SingleRanges {
-    fn add(&mut self, is_in_zone: bool, range: TimeRange) {
-        let list = if is_in_zone { &mut self.zone } else { &mut self.node };
-        match list.iter_mut().find(|r| {
-            r.from <= range.until.saturating_add(AGE_MS) && range.from <= r.until.saturating_add(AGE_MS)
-        }) {
-            Some(near) => {
-                *near = TimeRange { from: near.from.min(range.from), until: near.until.max(range.until) }
-            }
-            None => list.push(range),
+/// Adds a range, and joins it with one that is near.
+fn add_range(ranges: &mut UnreplicatedRanges, is_in_zone: bool, range: TimeRange) {
+    let list = if is_in_zone { &mut ranges.zone } else { &mut ranges.node };
+    let is_near = |r: &&mut TimeRange| {
+        r.from <= range.until.saturating_add(AGE_MS) && range.from <= r.until.saturating_add(AGE_MS)
+    };
+    match list.iter_mut().find(is_near) {
+        Some(near) => {
+            *near = TimeRange { from: near.from.min(range.from), until: near.until.max(range.until) }
         }
+        None => list.push(range),
     }
 }
 
@@ -76,7 +68,7 @@ pub struct ScrapeRound<'a> {
     /// By how much samples of a scrape may be older than its `up`, milliseconds.
     pub lag_ms: i64,
     /// The times that wait for a copy anyway.
-    pub declared: &'a SingleRanges,
+    pub declared: &'a UnreplicatedRanges,
 }
 
 #[derive(Debug)]
@@ -106,24 +98,24 @@ struct Target {
 
 /// The scrapes that are not compared yet, and those that were found to have one copy.
 #[derive(Debug)]
-pub struct ScrapeLedger {
+pub struct OpenScrapes {
     targets: BTreeMap<u64, Target>,
     /// Scrapes of unknown targets are read from this time on.
     floor: i64,
     /// What has one copy and is not handed on yet, and since when.
-    found: SingleRanges,
+    found: UnreplicatedRanges,
     found_ms: Option<i64>,
     /// Grows by `COPY_INTERVAL_MS` with each copy.
     copies_until_ms: i64,
 }
 
-impl ScrapeLedger {
-    /// A ledger for the scrapes from `floor` on.
+impl OpenScrapes {
+    /// Begins with the scrapes from `floor` on.
     pub fn new(floor: i64) -> Self {
         Self {
             targets: BTreeMap::new(),
             floor,
-            found: SingleRanges::default(),
+            found: UnreplicatedRanges::default(),
             found_ms: None,
             copies_until_ms: 0,
         }
@@ -197,12 +189,12 @@ impl ScrapeLedger {
         }
     }
 
-    /// Ends a round. Returns the times to copy now, which this ledger then forgets.
+    /// Ends a round. Returns the times to copy now, which are then forgotten here.
     pub fn end_round(
         &mut self,
         round: &ScrapeRound<'_>,
         contact: &dyn Fn(&str) -> PeerContact,
-    ) -> SingleRanges {
+    ) -> UnreplicatedRanges {
         let now = round.now_ms;
         let mut is_waiting = false;
         for target in self.targets.values_mut() {
@@ -222,7 +214,7 @@ impl ScrapeLedger {
                 let is_missed = !open.is_in_zone && open.rank != SampleRank::MARKER && !is_unreached;
                 *misses = if is_missed { misses.saturating_add(1) } else { 0 };
                 if !open.is_declared[usize::from(open.is_in_zone)] {
-                    self.found.add(open.is_in_zone, times_of(open.t, round));
+                    add_range(&mut self.found, open.is_in_zone, times_of(open.t, round));
                     self.found_ms.get_or_insert(now);
                 }
                 false
@@ -232,26 +224,26 @@ impl ScrapeLedger {
         self.floor = self.floor.max(now - round.late_ms - OPEN_MS);
         let is_ripe = self.found_ms.is_some_and(|since| !is_waiting || now - since >= AGE_MS);
         if !is_ripe || self.copies_until_ms - now > (COPIES_AT_ONCE - 1) * COPY_INTERVAL_MS {
-            return SingleRanges::default();
+            return UnreplicatedRanges::default();
         }
         (self.copies_until_ms, self.found_ms) = (self.copies_until_ms.max(now) + COPY_INTERVAL_MS, None);
         std::mem::take(&mut self.found)
     }
 
     /// The times of the scrapes that have one copy and are not handed on yet.
-    pub fn single_ranges(&self, round: &ScrapeRound<'_>) -> SingleRanges {
-        let mut single = self.found.clone();
+    pub fn unreplicated_ranges(&self, round: &ScrapeRound<'_>) -> UnreplicatedRanges {
+        let mut recent = self.found.clone();
         for target in self.targets.values() {
             for open in target.open.iter().filter(|open| open.is_overdue) {
-                single.add(open.is_in_zone, times_of(open.t, round));
+                add_range(&mut recent, open.is_in_zone, times_of(open.t, round));
             }
             let is_scraped = round.now_ms - target.newest < 2 * target.interval_ms + round.late_ms;
             if target.misses > 1 && is_scraped {
                 let until = (round.now_ms / AHEAD_MS + 2) * AHEAD_MS;
-                single.add(false, TimeRange { until, ..times_of(target.newest, round) });
+                add_range(&mut recent, false, TimeRange { until, ..times_of(target.newest, round) });
             }
         }
-        single
+        recent
     }
 
     /// All scrapes before this time are compared, or handed on.
@@ -285,7 +277,7 @@ mod tests {
         silence: PeerContact,
         peer: impl Fn(i64, i64) -> Option<Option<SampleRank>>,
     ) -> (Vec<i64>, Vec<(i64, i64)>) {
-        let (mut ledger, declared) = (ScrapeLedger::new(0), SingleRanges::default());
+        let (mut ledger, declared) = (OpenScrapes::new(0), UnreplicatedRanges::default());
         let (mut single, mut copied) = (Vec::new(), Vec::new());
         for now in 0..seconds {
             let round = ScrapeRound { now_ms: now * 1000, late_ms: 8_000, lag_ms: 0, declared: &declared };
@@ -302,7 +294,7 @@ mod tests {
             }
             let due = ledger.end_round(&round, &|_| if answers { PeerContact::Answered } else { silence });
             copied.extend(due.node.iter().map(|r| (r.from / 1000, r.until / 1000)));
-            single.extend((!ledger.single_ranges(&round).node.is_empty()).then_some(now));
+            single.extend((!ledger.unreplicated_ranges(&round).node.is_empty()).then_some(now));
         }
         (single, copied)
     }

@@ -1,6 +1,6 @@
-//! Which blocks of this node's own bucket are known to have a second copy. Pure except for loading and saving.
+//! Which blocks of this node's own bucket are known to have a second copy. Pure.
 //!
-//! The ledger follows the catalogue. A block that it has not seen before has one copy, however it came there, until a
+//! The entries follow the catalogue. A block that they have not seen before is unreplicated, however it came there, until a
 //! comparison has shown a second. There are two exceptions: a merged block is what its sources were, and a block whose
 //! samples another node had a moment ago is expected to have a second copy. That is compared too.
 //!
@@ -9,18 +9,16 @@
 //! Bounds: one entry for each block; `LISTED_MAX` lost and announced blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use koios_block::BlockMeta;
-use koios_cluster::state_writer::{PendingWrite, StateWriter};
-use koios_cluster::{TimeRange, state_file};
+use koios_cluster::TimeRange;
 use koios_compact::series_changes::lacks_samples;
 use koios_model::BlockId;
 use koios_store::CatalogueView;
 use serde::{Deserialize, Serialize};
 
-use crate::block_ids::block_text;
+use crate::block_text;
 
 const LISTED_MAX: usize = 1024;
 /// How long a lost block is listed, milliseconds: as long as a node that is down is remembered.
@@ -30,7 +28,8 @@ const LOST_KEPT_MS: i64 = koios_cluster::join::peer_book::PEER_AGE_MS_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BlockCopies {
     /// Other nodes may lack some of it.
-    Single,
+    #[serde(rename = "Single")]
+    Unreplicated,
     /// Other nodes had its samples, and nothing says that they have lost them. It waits for a comparison.
     Expected,
     /// A comparison has found each sample on another node.
@@ -85,17 +84,16 @@ pub struct LostBlock {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Content {
+pub(crate) struct Content {
     entries: BTreeMap<Id, Entry>,
     /// Sources of blocks that are about to appear with an expected copy.
     expected: BTreeSet<Id>,
     lost: Vec<LostBlock>,
 }
 
-/// The ledger and its file.
-#[derive(Debug)]
-pub struct BlockLedger {
-    file: StateWriter,
+/// The part of the ledger that has the blocks.
+#[derive(Clone, Debug)]
+pub struct BlockEntries {
     content: Content,
     is_saved: bool,
     /// What a block counts as of which nothing is known.
@@ -116,17 +114,20 @@ fn sources_of(meta: &BlockMeta) -> &[BlockId] {
     if sources.is_empty() { std::slice::from_ref(&meta.ulid) } else { sources }
 }
 
-impl BlockLedger {
-    /// Reads the file. Without a readable one, no block has a second copy. But a node that `has_data` and no file comes
-    /// from a version without a ledger: its blocks are expected to have one, or every upgrade would cause warnings.
-    pub fn open(path: PathBuf, has_data: bool) -> Self {
-        let is_upgrade = has_data && !path.exists();
-        let content: Option<Content> = state_file::read(&path);
+impl Default for BlockEntries {
+    fn default() -> Self {
+        Self::new(None, false)
+    }
+}
+
+impl BlockEntries {
+    /// Without the `content` of a file, no block has a second copy. But after an upgrade from a version without that file, blocks
+    /// are expected to have one, or every upgrade would cause warnings.
+    pub(crate) fn new(content: Option<Content>, is_upgrade: bool) -> Self {
         Self {
-            file: StateWriter::new(path),
             is_saved: content.is_some(),
             content: content.unwrap_or_default(),
-            unknown: if is_upgrade { BlockCopies::Expected } else { BlockCopies::Single },
+            unknown: if is_upgrade { BlockCopies::Expected } else { BlockCopies::Unreplicated },
             retired: BTreeSet::new(),
             followed: None,
             blocks: Vec::new(),
@@ -137,7 +138,7 @@ impl BlockLedger {
 
     /// Announces a block whose samples another node had a moment ago: one that is cut from the compared head, or
     /// received. Call it before the block is in the bucket.
-    pub fn expect(&mut self, meta: &BlockMeta) {
+    pub(crate) fn expect(&mut self, meta: &BlockMeta) {
         let expected = &mut self.content.expected;
         if expected.len() > LISTED_MAX {
             expected.clear();
@@ -147,12 +148,12 @@ impl BlockLedger {
     }
 
     /// Announces that blocks are deleted on purpose, so that no other node sends them again.
-    pub fn retire(&mut self, ids: &[BlockId]) {
+    pub(crate) fn retire(&mut self, ids: &[BlockId]) {
         self.retired.extend(ids.iter().filter(|id| self.content.entries.contains_key(&Id(**id))));
     }
 
     /// Takes the current list of blocks.
-    pub fn update(&mut self, catalogue: &Arc<CatalogueView>, now_ms: i64) {
+    pub(crate) fn update(&mut self, catalogue: &Arc<CatalogueView>, now_ms: i64) {
         let status = catalogue.status();
         self.former_damaged =
             status.former().iter().flat_map(|former| damaged_times(&former.left())).collect();
@@ -172,7 +173,7 @@ impl BlockLedger {
         };
         self.is_saved &= content == self.content;
         self.retired.retain(|id| content.entries.contains_key(&Id(*id)));
-        (self.content, self.unknown) = (content, BlockCopies::Single);
+        (self.content, self.unknown) = (content, BlockCopies::Unreplicated);
     }
 
     fn next_content(&self, catalogue: &CatalogueView, now_ms: i64) -> Content {
@@ -219,19 +220,19 @@ impl BlockLedger {
     }
 
     /// The blocks that this node holds, each with what is known of its copies.
-    pub fn blocks(&self) -> impl Iterator<Item = (&Arc<BlockMeta>, BlockCopies)> {
+    pub fn held(&self) -> impl Iterator<Item = (&Arc<BlockMeta>, BlockCopies)> {
         self.blocks.iter().filter_map(|m| Some((m, self.content.entries.get(&Id(m.ulid))?.copies)))
     }
 
     /// Records the result of a comparison.
-    pub fn set(&mut self, id: BlockId, copies: BlockCopies) {
+    pub(crate) fn set(&mut self, id: BlockId, copies: BlockCopies) {
         if let Some(entry) = self.content.entries.get_mut(&Id(id)).filter(|e| e.copies != copies) {
             (entry.copies, self.is_saved) = (copies, false);
         }
     }
 
     /// Has the blocks of a time compared again, because another node has lost something of it.
-    pub fn compare_again(&mut self, times: TimeRange) {
+    pub(crate) fn compare_again(&mut self, times: TimeRange) {
         let overlaps = |e: &&mut Entry| e.times.from <= times.until && times.from < e.times.until;
         for entry in self.content.entries.values_mut().filter(overlaps) {
             self.is_saved &= entry.copies != BlockCopies::Compared;
@@ -240,7 +241,7 @@ impl BlockLedger {
     }
 
     /// Voids the comparisons of a time, because a node that held it is gone. A damaged block may then be all that is left.
-    pub fn forget_copies(&mut self, times: TimeRange) {
+    pub(crate) fn forget_copies(&mut self, times: TimeRange) {
         self.compare_again(times);
         let overlaps = |b: &&mut LostBlock| b.times.from <= times.until && times.from < b.times.until;
         for block in self.content.lost.iter_mut().filter(overlaps) {
@@ -248,9 +249,9 @@ impl BlockLedger {
         }
     }
 
-    /// The times of the blocks with one copy. That may be a damaged one, which is still missed while this node is down.
-    pub fn single_ranges(&self) -> impl Iterator<Item = TimeRange> + '_ {
-        let sound = self.content.entries.values().filter(|e| e.copies == BlockCopies::Single);
+    /// The times of the unreplicated blocks. That may be a damaged one, which is still missed while this node is down.
+    pub fn unreplicated_ranges(&self) -> impl Iterator<Item = TimeRange> + '_ {
+        let sound = self.content.entries.values().filter(|e| e.copies == BlockCopies::Unreplicated);
         let damaged = self.damaged.iter().filter(|(id, _)| self.times_of_copy(*id).is_none());
         sound.map(|e| e.times).chain(damaged.chain(&self.former_damaged).map(|(_, times)| *times))
     }
@@ -265,15 +266,12 @@ impl BlockLedger {
         self.content.lost.iter().find(|block| block.compared == Some(Id(id))).map(|block| block.times)
     }
 
-    /// Begins to write the file, if it is outdated. Returns the write that has the content, unless that is on disk.
-    pub fn save(&mut self) -> Option<PendingWrite> {
+    /// What the file should have, if it is outdated.
+    pub(crate) fn take_unsaved(&mut self) -> Option<&Content> {
         // Until the first list of blocks, the lack of a file is what shows an upgrade.
-        if self.unknown == BlockCopies::Expected {
-            return None;
-        }
-        let is_outdated = !std::mem::replace(&mut self.is_saved, true) || self.file.has_failed();
-        let write = || self.file.write(serde_json::to_string(&self.content).unwrap_or_default());
-        is_outdated.then(write).or_else(|| self.file.pending())
+        let is_outdated =
+            self.unknown != BlockCopies::Expected && !std::mem::replace(&mut self.is_saved, true);
+        is_outdated.then_some(&self.content)
     }
 }
 
@@ -297,7 +295,7 @@ fn held_blocks(catalogue: &CatalogueView) -> Vec<Arc<BlockMeta>> {
 mod tests {
     use koios_block::BlockMetaExtras;
 
-    use super::BlockCopies::{Compared, Expected, Single};
+    use super::BlockCopies::{Compared, Expected, Unreplicated};
     use super::*;
 
     fn id(n: u64) -> BlockId {
@@ -310,30 +308,34 @@ mod tests {
         BlockMeta::new(id(n), n as i64 * 10, n as i64 * 10 + 10, extras)
     }
 
-    fn states(ledger: &mut BlockLedger, blocks: &[&BlockMeta], damaged: &[u64]) -> Vec<BlockCopies> {
+    fn states(ledger: &mut BlockEntries, blocks: &[&BlockMeta], damaged: &[u64]) -> Vec<BlockCopies> {
         let blocks = blocks.iter().map(|m| (m.ulid, Arc::new((*m).clone()))).collect();
         let damaged = damaged.iter().map(|n| (id(*n), "damaged".to_owned())).collect();
         ledger.update(&Arc::new(CatalogueView::new(blocks, damaged)), 0);
-        ledger.blocks().map(|(_, copies)| copies).collect()
+        ledger.held().map(|(_, copies)| copies).collect()
     }
 
     #[test]
     fn a_block_has_one_copy_unless_it_or_its_sources_are_known() {
-        let dir = tempfile::tempdir().unwrap();
-        let open = || BlockLedger::open(dir.path().join("ledger"), false);
-        let (mut ledger, [cut, imported, unseen]) = (open(), [1, 2, 3].map(|n| block(n, &[])));
+        let (mut ledger, [cut, imported, unseen]) =
+            (BlockEntries::default(), [1, 2, 3].map(|n| block(n, &[])));
         ledger.expect(&cut);
-        assert_eq!(states(&mut ledger, &[&cut, &imported], &[]), [Expected, Single]);
-        assert_eq!(Vec::from_iter(ledger.single_ranges()), [TimeRange { from: 20, until: 30 }]);
+        assert_eq!(states(&mut ledger, &[&cut, &imported], &[]), [Expected, Unreplicated]);
+        assert_eq!(Vec::from_iter(ledger.unreplicated_ranges()), [TimeRange { from: 20, until: 30 }]);
         ledger.set(imported.ulid, Compared);
-        ledger.save().into_iter().try_for_each(PendingWrite::wait).unwrap();
+        let file = serde_json::to_string(ledger.take_unsaved().unwrap()).unwrap();
+        let open = || BlockEntries::new(serde_json::from_str(&file).ok(), false);
         let (mut ledger, merged) = (open(), block(4, &[1, 2]));
-        assert_eq!(states(&mut ledger, &[&merged, &unseen], &[]), [Single, Expected]);
-        assert_eq!(states(&mut open(), &[&block(5, &[1, 2, 3])], &[]), [Single], "one source was never seen");
+        assert_eq!(states(&mut ledger, &[&merged, &unseen], &[]), [Unreplicated, Expected]);
+        assert_eq!(
+            states(&mut open(), &[&block(5, &[1, 2, 3])], &[]),
+            [Unreplicated],
+            "one source was never seen"
+        );
         assert_eq!(ledger.lost(), []);
-        let mut upgraded = BlockLedger::open(dir.path().join("none"), true);
+        let mut upgraded = BlockEntries::new(None, true);
         assert_eq!(states(&mut upgraded, &[&cut], &[]), [Expected]);
-        assert_eq!(states(&mut upgraded, &[&cut, &imported], &[]), [Expected, Single]);
+        assert_eq!(states(&mut upgraded, &[&cut, &imported], &[]), [Expected, Unreplicated]);
     }
 
     /// A block that was made of block 1.
@@ -348,9 +350,9 @@ mod tests {
     #[test]
     fn a_raw_block_without_its_expired_series_is_no_copy_of_the_downsampled_one() {
         let (raw, rest, coarse) = (block(1, &[]), derived(2, 0, Some(20)), derived(3, 300_000, None));
-        for before in [Single, Compared] {
-            let mut ledger = BlockLedger::open(PathBuf::new(), false);
-            assert_eq!(states(&mut ledger, &[&raw, &coarse], &[]), [Single]);
+        for before in [Unreplicated, Compared] {
+            let mut ledger = BlockEntries::default();
+            assert_eq!(states(&mut ledger, &[&raw, &coarse], &[]), [Unreplicated]);
             ledger.set(raw.ulid, before);
             assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [before, before]);
             ledger.set(rest.ulid, Compared);
@@ -358,7 +360,7 @@ mod tests {
             assert_eq!(ledger.lost(), []);
             states(&mut ledger, &[&rest], &[]);
             assert_eq!(ledger.lost().len(), 1);
-            assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, Single]);
+            assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, Unreplicated]);
         }
     }
 
@@ -368,20 +370,20 @@ mod tests {
         let times = TimeRange { from: 20, until: 30 };
         let entry =
             serde_json::json!({ "times": times, "source": Id(id(1)), "sources": 1, "copies": Compared });
-        let mut ledger = BlockLedger::open(PathBuf::new(), false);
+        let mut ledger = BlockEntries::default();
         ledger.content.entries.insert(Id(rest.ulid), serde_json::from_value(entry).unwrap());
-        assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, Single]);
+        assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, Unreplicated]);
     }
 
     #[test]
     fn a_downsampled_block_is_no_copy_of_the_raw_one() {
         let (raw, coarse) = (block(1, &[]), derived(3, 300_000, None));
-        let mut ledger = BlockLedger::open(PathBuf::new(), false);
+        let mut ledger = BlockEntries::default();
         states(&mut ledger, &[&raw, &coarse], &[]);
         ledger.set(raw.ulid, Compared);
         assert_eq!(states(&mut ledger, &[&coarse], &[]), [Compared]);
         assert_eq!(ledger.lost().len(), 1, "the raw block has vanished");
-        assert_eq!(states(&mut ledger, &[&raw, &coarse], &[]), [Single]);
+        assert_eq!(states(&mut ledger, &[&raw, &coarse], &[]), [Unreplicated]);
         ledger.retire(&[raw.ulid]);
         states(&mut ledger, &[&coarse], &[]);
         assert_eq!(ledger.lost().len(), 1, "neither its return nor its retention is a loss");
@@ -389,8 +391,9 @@ mod tests {
 
     #[test]
     fn a_damaged_block_has_one_copy_unless_a_comparison_still_holds() {
-        let (mut ledger, [a, b]) = (BlockLedger::open(PathBuf::new(), false), [1, 2].map(|n| block(n, &[])));
-        let starts = |ledger: &BlockLedger| Vec::from_iter(ledger.single_ranges().map(|times| times.from));
+        let (mut ledger, [a, b]) = (BlockEntries::default(), [1, 2].map(|n| block(n, &[])));
+        let starts =
+            |ledger: &BlockEntries| Vec::from_iter(ledger.unreplicated_ranges().map(|times| times.from));
         states(&mut ledger, &[&a, &b], &[]);
         ledger.set(b.ulid, Compared);
         states(&mut ledger, &[&a, &b], &[1, 2]);
@@ -403,7 +406,7 @@ mod tests {
 
     #[test]
     fn what_is_damaged_or_vanishes_is_lost_and_what_is_retired_is_not() {
-        let mut ledger = BlockLedger::open(PathBuf::new(), false);
+        let mut ledger = BlockEntries::default();
         let [a, b, c, d] = [1, 2, 3, 4].map(|n| block(n, &[]));
         states(&mut ledger, &[&a, &b, &c, &d], &[]);
         ledger.retire(&[a.ulid]);

@@ -1,0 +1,104 @@
+//! No thread that serves the network or an actor waits for a file system that the node does not own, such as a shared directory
+//! or one with credentials. If that hung, the whole node would.
+//!
+//! The check reads `async` functions, and the functions of their file that they call. It does not follow calls into other files.
+
+use super::tidy::{functions, report};
+use super::tidy_structure::product_sources;
+
+const CALLS: [&str; 11] = [
+    "fs::",
+    "File::open(",
+    "File::create(",
+    "OpenOptions::",
+    "Block::open(",
+    ".exists()",
+    ".is_dir()",
+    ".is_file()",
+    ".canonicalize()",
+    ".read_dir()",
+    ".metadata()",
+];
+/// What is inside of these calls runs on another thread.
+const ELSEWHERE: [&str; 6] =
+    ["spawn_blocking(", "on_thread(", "on_pool(", ".run(", "respond(", "block_in_place("];
+/// This moves the other tasks of a network thread away. Actors and HTTP workers have no such thread.
+const ON_NET_THREADS: &str = "blocking(";
+
+/// Files whose `async` functions touch only the storage directory, the memory of the kernel, or what is read once at the start.
+const OWN_FILES: &str = "
+";
+
+/// `code` without the arguments of the `calls`, and without those of tokio, which has threads for files.
+fn outside_of(code: &str, calls: &[&str]) -> String {
+    let mut code = code.replace("tokio::fs::File::create(", "").replace("tokio::fs::", "");
+    while let Some((start, call)) = calls.iter().find_map(|call| Some((code.find(call)?, call))) {
+        let mut depth = 1;
+        let length = code[start + call.len()..].find(|c| {
+            depth += i32::from(c == '(') - i32::from(c == ')');
+            depth == 0
+        });
+        code.replace_range(start..length.map_or(code.len(), |length| start + call.len() + length), "");
+    }
+    code
+}
+
+/// The names of the `async` functions that wait for a file.
+fn waiting(path: &str, text: &str) -> Vec<String> {
+    let has_net_threads = !path.starts_with("actors/") && !path.starts_with("src/server/http/");
+    let elsewhere = Vec::from_iter(ELSEWHERE.into_iter().chain(has_net_threads.then_some(ON_NET_THREADS)));
+    let lines = Vec::from_iter(text.lines());
+    let all = Vec::from_iter(functions(&lines).into_iter().map(|(line, name, length)| {
+        (
+            name,
+            lines[line - 1].contains("async "),
+            outside_of(&lines[line..line + length - 1].join("\n"), &elsewhere),
+        )
+    }));
+    let mut calls = Vec::from_iter(CALLS.map(str::to_owned));
+    let has_call = |body: &str, calls: &[String]| calls.iter().any(|call| body.contains(call));
+    for _ in 0..all.len().min(4) {
+        let helpers = all.iter().filter(|(_, is_async, body)| !is_async && has_call(body, &calls));
+        let named =
+            |name: &String| [" ", "(", "&", "!", "self.", "Self::"].map(|before| format!("{before}{name}("));
+        calls.extend(Vec::from_iter(helpers.flat_map(|(name, ..)| named(name))));
+    }
+    all.into_iter()
+        .filter(|(_, is_async, body)| *is_async && has_call(body, &calls))
+        .map(|(name, ..)| name)
+        .collect()
+}
+
+#[test]
+fn no_task_waits_for_a_file_system_of_others() {
+    let own = Vec::from_iter(OWN_FILES.split_whitespace());
+    let mut broken = Vec::new();
+    for (path, text) in product_sources().filter(|(path, _)| !path.starts_with("src/tools/")) {
+        let names = waiting(&path, &text).join(", ");
+        match (names.is_empty(), own.contains(&path.as_str())) {
+            (false, false) => broken.push(format!(
+                "{path}: {names}: use tokio::fs or another thread. If the file is in the storage directory, add this to OWN_FILES"
+            )),
+            (true, true) => broken.push(format!("{path}: remove it from OWN_FILES")),
+            _ => {}
+        }
+    }
+    report(broken);
+}
+
+#[test]
+fn a_task_that_waits_for_a_file_is_found() {
+    let found = |path, body: &str| {
+        waiting(
+            path,
+            &format!("fn read() {{\n    std::fs::read(a)\n}}\nasync fn task() {{\n    {body}\n}}\n"),
+        ) == ["task"]
+    };
+    assert!(found("src/a.rs", "a.exists()") && found("src/a.rs", "spawn_blocking(|| f(a)); read()"));
+    assert!(
+        !found("src/a.rs", "blocking(|| f(a, read()))") && !found("src/a.rs", "tokio::fs::read(a).await")
+    );
+    assert!(
+        found("actors/a.rs", "blocking(|| read())") && !found("actors/a.rs", "spawn_blocking(|| read())")
+    );
+}
