@@ -8,7 +8,8 @@ before the query began, nothing twice, and nothing that was never written. At th
 
     KOIOS=target/release/koios promises.py [--seed 1] [--seconds 150] [--bucket] [--blocks] [--faults kill,cut] [--plant]
 
-`--help` describes the flags and lists the faults.
+`--help` describes the flags and lists the faults. `--nodes 3` runs three nodes in one zone. `--faults sick` draws the faults of
+promise_checks/sickness.py, such as wrong clocks and hanging disks, and also times writes, queries and alerts. They need `cc`.
 
 The seed fixes the order of the faults, not the timing. Needs root, `ip` and `nft`; nothing is in the machine's own network.
 Warnings count as failures only after a fault that began in a cluster with two copies of everything. A disk that is wiped at

@@ -1,6 +1,7 @@
 """Faults with which a node keeps running or comes back changed. None may do more harm than the death of that node."""
 
 import json
+import math
 import random
 import shutil
 import signal
@@ -11,7 +12,7 @@ from promise_checks.cluster import Node, disturbed, is_settled, nodes, sources, 
 from promise_checks.pace import watch
 from promise_checks.peers import served
 from promise_checks.readers import check_scraped_raw
-from promise_checks.settings import ARGS
+from promise_checks.settings import ARGS, SCRAPE
 from promise_checks.verdicts import counts, say, state, verdict
 
 RECOVERY_S = 75
@@ -128,8 +129,8 @@ CAUSES = (dead, clock_slow, clock_behind, clock_ahead, clock_set_back, disk_hang
 SICKNESSES = {cause.__name__.replace("_", "-"): cause for cause in CAUSES}
 
 
-def has_scraped(one: Node, since: int) -> bool:
-    return any(ip == one.ip and at > since for requests in list(served.values()) for ip, at in requests)
+def has_scraped(one: Node, since: float, until: float = math.inf) -> bool:
+    return any(ip == one.ip and since < at < until for requests in list(served.values()) for ip, at in requests)
 
 
 def lose_another(one: Node, rng: random.Random) -> None:
@@ -145,8 +146,9 @@ def lose_another(one: Node, rng: random.Random) -> None:
 
 
 def sicken(fault: str, rng: random.Random) -> None:
-    # A node without targets could not show that it goes back to work.
-    one = rng.choice([node for node in nodes if has_scraped(node, now() - 10_000)] or nodes)
+    # Only the owner of a target can show that it goes back to work. Other nodes scrape too, but only during faults.
+    owners = [node for node in nodes if has_scraped(node, state.began, state.began + SCRAPE) and has_scraped(node, now() - SCRAPE)]
+    one = rng.choice(owners or nodes)
     state.hit, state.fault, state.sick = {one}, f"{fault} {one.name}", True
     say(state.fault + ("" if state.strict else "; warnings are allowed"))
     counts[f"fault {fault}"] += 1
