@@ -133,8 +133,10 @@ impl World {
         let asked = self.rng.below(self.machines.len() as u64) as usize;
         let mut is_removed = false;
         self.with(asked, None, Event::Retry(0), |p| is_removed = p.remove(gone));
+        // The command is repeated, because the node that took it may lose its disk before it has told the others.
+        self.after(if is_removed { 20_000 } else { 2_000 }, Event::Forget(gone));
         if !is_removed {
-            return self.after(1_000, Event::Forget(gone));
+            return;
         }
         let staying = self.machines.iter().filter(|m| !m.is_removed);
         let disks = staying.filter_map(|m| m.process.as_ref().map(|p| &p.disk).or(m.disk.as_ref()));

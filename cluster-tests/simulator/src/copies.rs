@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
-use koios_cluster::ownership::replica_placement;
 use koios_cluster::{NodeRecord, RemovedNode, TimeRange};
 use koios_ledger::removal;
 use koios_ledger::repair::{Action, Outcome, Repair, Situation};
@@ -21,8 +20,6 @@ use super::types::{BlockData, Done, Effect, Ms, NodeObservation, Op, SimSample, 
 
 /// How long after its timestamp a scraped sample may be stored.
 pub(super) const LATE_MS: Ms = 3_000;
-/// The same for a sample that is pushed to a ring of two. A real distributor declares it when it has one copy.
-const PAIR_LATE_MS: Ms = 135_000;
 /// Longest wait until the peers see a copy.
 const PEERS_MS: Ms = 10_000;
 
@@ -62,7 +59,6 @@ impl Process {
     }
 
     fn next_action(&mut self) -> Option<Action> {
-        let is_pair = replica_placement::write_ring(&self.view, self.wall).len() < 3;
         let first = self.head.values().filter_map(|c| c.keys().next()).min();
         let last = self.head.values().filter_map(|c| c.keys().last()).max();
         let situation = Situation {
@@ -72,7 +68,7 @@ impl Process {
             head: first.zip(last).map(|(from, until)| TimeRange { from: *from, until: *until }),
             catalogue: &self.catalogue,
             oldest_since_settled: self.copying.oldest_since.unwrap_or(Ms::MAX),
-            late_ms: if is_pair { PAIR_LATE_MS } else { LATE_MS },
+            late_ms: LATE_MS,
             has_own_bucket: !self.common.has_bucket,
             shares: true,
         };
@@ -102,8 +98,11 @@ impl Process {
                 self.begin_placing(Purpose::Block(task), data);
             }
             Action::Publish(range) => {
-                let uploaded = self.samples_of(range).filter(|_| self.common.has_bucket);
-                self.out.push(Effect::Note(NodeObservation::Copied(uploaded.collect())));
+                let samples = self.samples_of(range).collect();
+                self.out.push(Effect::Note(NodeObservation::Copied {
+                    samples,
+                    taken_over: self.disk.removed.len(),
+                }));
             }
         }
     }
@@ -171,15 +170,20 @@ impl Process {
 
     fn follow_removals(&mut self) {
         // No run is long enough for a dead node to be removed without an operator.
-        if let Some(new) = removal::due(&self.view, &self.disk.removed, self.wall, Ms::MAX, Ms::MAX) {
+        if !self.is_clock_wrong
+            && let Some(new) = removal::due(&self.view, &self.disk.removed, self.wall, Ms::MAX, Ms::MAX)
+        {
             self.take_over(&new);
         }
     }
 
     /// Removes a node for an operator. Returns whether it is dead for this one, which that takes.
     pub fn remove(&mut self, node: usize) -> bool {
-        let dead =
-            self.view.members.get(&self.common.names[node]).filter(|m| !m.is_alive() && self.is_ready());
+        let dead = self
+            .view
+            .members
+            .get(&self.common.names[node])
+            .filter(|m| !m.is_alive() && self.is_ready() && !self.is_clock_wrong);
         let Some(removed) = dead.map(|m| RemovedNode::from_dead(m, self.wall)) else { return false };
         self.take_over(&[removed]);
         true

@@ -172,7 +172,8 @@ pub fn losses(rng: &mut Rng, nodes: usize, has_bucket: bool) -> Vec<Planned> {
     let by = rng.pick(&[-600_000, -30_000, 30_000, 600_000]);
     let fault = rng.pick(&[Fault::WrongClock { node, by }, Fault::Crash { node, on_ack: false }]);
     // A loss is noticed only if a node that remembers is there.
-    if nodes - victims > 1 {
+    // A copy that was made under a wrong clock has no position.
+    if nodes - victims > 1 && !plan.iter().any(|p| p.fault == Fault::Revert { node }) {
         plan.push(Planned { at, ends: at + rng.within(5_000, 60_000), fault });
     }
     plan.sort_by_key(|p| p.at);

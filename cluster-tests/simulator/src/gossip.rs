@@ -69,8 +69,8 @@ impl Process {
             if !same {
                 self.record_in_book(e);
             }
-            let is_steady =
-                |k: &Known| k.entry.generation == e.generation && self.mono - k.heard < DEAD_MS / 2;
+            // Only here are entries from a disk passed on, or several old ones read after a pause.
+            let is_steady = |k: &Known| e.node == from && (1..DEAD_MS / 2).contains(&(self.mono - k.heard));
             if !self.is_clock_wrong && self.known[e.node].as_ref().is_some_and(is_steady) {
                 self.book.record_heard(&self.common.names[e.node], e.generation, self.wall);
             }
@@ -172,11 +172,9 @@ impl Process {
         if state == NodeState::Ready && (!self.is_ready() || self.ticks.is_multiple_of(2)) {
             let ring = replica_placement::write_ring(&self.view, self.wall);
             let ready = self.view.ready_members("scrape");
-            // In a ring of two nodes, one replica is enough for the quorum. So each node may hold a sample alone.
-            let is_pair = replica_placement::quorum(replica_placement::replication_factor(ring.len())) < 2;
             let others = ready.iter().filter(|m| m.name != self.name()).count();
             let lone = self.view.known.lone();
-            let near = !is_pair && !lone.node && others > 0;
+            let near = !lone.node && others > 0;
             let far = ready.iter().filter(|m| m.record.zone != self.common.zones[self.me]).count();
             let far = replica_placement::survives_zone_loss(&ring) && !lone.zone && far > 0;
             let now_ms = self.wall;

@@ -138,8 +138,12 @@ impl Process {
     pub(super) fn push(&mut self, from: usize, batch: u64, items: &[(u32, SimSample)], one_zone: bool) {
         let ready = self.is_ready();
         let times = || items.iter().map(|(_, s)| s.t);
-        if let (true, Some(first), Some(last)) = (one_zone && ready, times().min(), times().max()) {
-            self.disk.ledger.apply(Event::Declared(Scope::Zone, TimeRange { from: first, until: last }));
+        // In a ring of two, one copy is enough. A real distributor declares the samples only if it has got no more.
+        let is_pair = replica_placement::write_ring(&self.view, self.wall).len() < 3;
+        if let (true, Some(from), Some(until)) = (ready, times().min(), times().max()) {
+            for scope in one_zone.then_some(Scope::Zone).into_iter().chain(is_pair.then_some(Scope::Node)) {
+                self.disk.ledger.apply(Event::Declared(scope, TimeRange { from, until }));
+            }
         }
         let results: Vec<(u32, ReplicaResult<SimReject>)> = items
             .iter()

@@ -59,7 +59,8 @@ pub struct Oracle {
     loss_seen: Ms,
     /// Whether a scrape that only one node has must be in results too, if that node has run on for `NOTICED_MS`.
     pub expects_single_scrapes: bool,
-    /// Whether data may be lost for good, because several nodes lose some. Results must still say so.
+    /// Whether data may be lost for good, because several nodes lose some. Results must still say so. A refused value
+    /// may then be the only one that is left, because comparisons look at timestamps.
     pub allows_losses: bool,
     /// Series and time of the samples that only a removed node had.
     pub given_up: BTreeSet<(u16, Ms)>,
@@ -175,7 +176,7 @@ impl Oracle {
                     self.broken(format!("P7: node {node} forgot {s:?}, which is in no block"));
                 }
             }
-            NodeObservation::Copied(samples) => {
+            NodeObservation::Copied { samples, .. } => {
                 self.counts.copied += 1;
                 if let Some(s) = samples.iter().find(|s| !bucket.holds(s)) {
                     self.broken(format!("P9: node {node} counts {s:?} as copied, which is in no block"));
@@ -265,7 +266,9 @@ impl Oracle {
                 } else {
                     match self.sent.get(s).and_then(|c| c.get(t)) {
                         None => true,
-                        Some(sent) if *v == CONFLICT => !sent.conflict || !(sent.both || flagged(*t)),
+                        Some(sent) if *v == CONFLICT => {
+                            !sent.conflict || !(sent.both || flagged(*t) || self.allows_losses)
+                        }
                         Some(_) => *v != value(*s, *t),
                     }
                 };

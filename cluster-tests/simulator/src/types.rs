@@ -236,8 +236,8 @@ pub enum NodeObservation {
     Scraped(Key, Ms, f64),
     /// The head has dropped these samples.
     Forgets(Vec<SimSample>),
-    /// The node no longer declares that only it has these samples.
-    Copied(Vec<SimSample>),
+    /// The node no longer declares that only it has these samples of its head. It knows of so many lost nodes and disks.
+    Copied { samples: Vec<SimSample>, taken_over: usize },
     /// The node serves this block from now on.
     Loads(BlockId),
     /// The node no longer serves this block.

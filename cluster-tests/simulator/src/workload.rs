@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use koios_model::ReplicaSlot;
 use koios_placement::quorum_write::WriteOutcome;
 
-use super::faults::Planned;
+use super::disk::SimDisk;
+use super::faults::{Fault, Planned};
 use super::node::{Process, value};
 use super::oracle::{Asked, CONFLICT};
 use super::types::{EPOCH, Ms, ReadAnswer, SCRAPED, SimReject, SimSample};
@@ -282,6 +283,29 @@ impl World {
                     p.head_times(*series, q.range),
                 );
             }
+        }
+    }
+
+    /// P9: another node has the samples that a node counts as copied, unless it has not heard of a loss yet.
+    pub(super) fn check_copies(&mut self, node: usize, samples: &[SimSample], taken_over: usize) {
+        self.oracle.counts.copied += 1;
+        let has_lost = |p: &&Planned| match p.fault {
+            Fault::DiskLoss { .. } | Fault::Remove { .. } => p.at <= self.now,
+            Fault::Revert { .. } => p.ends <= self.now,
+            _ => false,
+        };
+        if taken_over < self.plan.iter().filter(has_lost).count() {
+            return;
+        }
+        let others = self.machines.iter().enumerate().filter(|(n, m)| *n != node && !m.is_removed);
+        let is_copied = |s: &&SimSample| {
+            others.clone().any(|(_, m)| match &m.process {
+                Some(p) => p.holds(s.key.0, s.t),
+                None => m.disk.iter().flat_map(SimDisk::samples).any(|held| held == (s.key.0, s.t)),
+            })
+        };
+        if let Some(s) = samples.iter().find(|s| !is_copied(s)) {
+            self.oracle.broken(format!("P9: node {node} counts {s:?} as copied, which no other node has"));
         }
     }
 

@@ -18,7 +18,7 @@ use super::net::{MAX, SimNetwork};
 use super::node::{Bug, Clocks, Common, Process};
 use super::oracle::Oracle;
 use super::rng::Rng;
-use super::types::{Done, Effect, Ms, Msg, Op, SCRAPED, Tag, Timer};
+use super::types::{Done, Effect, Ms, Msg, NodeObservation, Op, SCRAPED, Tag, Timer};
 use super::workload::Workload;
 
 /// Simulated time of the end of a run.
@@ -340,6 +340,9 @@ impl World {
                 }
                 Effect::Wrote(client, verdict) => self.wrote(client, verdict),
                 Effect::Read(client, answer) => self.answer(client, answer),
+                Effect::Note(NodeObservation::Copied { samples, taken_over }) if !self.common.has_bucket => {
+                    self.check_copies(n, &samples, taken_over);
+                }
                 Effect::Note(note) => {
                     self.oracle.noted(self.now, n, note, &self.bucket, self.machines.len());
                 }

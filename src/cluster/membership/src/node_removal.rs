@@ -42,6 +42,9 @@ pub enum RemovalError {
         /// Its state as `/cluster` shows it.
         state: String,
     },
+    /// The time of the removed node's data would be wrong.
+    #[error("the clock of this node differs from those of its peers. Correct it, or ask another node")]
+    WrongClock,
     /// The removal cannot be saved.
     #[error(transparent)]
     State(#[from] ClusterError),
@@ -90,6 +93,9 @@ impl NodeRemoval {
         if m.is_alive() {
             return Err(RemovalError::Alive { name: name.to_owned(), state: m.shown_state().to_owned() });
         }
+        if !self.gossip.health().clock.is_usable(&*self.clock) {
+            return Err(RemovalError::WrongClock);
+        }
         self.take_over(&view, vec![RemovedNode::from_dead(m, self.clock.now_ms())])?;
         Ok(format!(
             "{name} is forgotten. The other nodes copy what it shared with them; `koios cluster status` shows how much \
@@ -101,8 +107,9 @@ impl NodeRemoval {
     fn follow(&self, minority: &mut MinorityTime) {
         let view = self.gossip.view();
         let dead_ms_max = minority.dead_ms_max(&view, self.clock.mono_ns());
-        if let Some(new) =
-            removal::due(&view, &self.listed(), self.clock.now_ms(), self.after_ms, dead_ms_max)
+        if self.gossip.health().clock.is_usable(&*self.clock)
+            && let Some(new) =
+                removal::due(&view, &self.listed(), self.clock.now_ms(), self.after_ms, dead_ms_max)
         {
             koios_telemetry::log_state!(
                 advice: "remove that cause. Until then, the data of that node gets no new copy",
