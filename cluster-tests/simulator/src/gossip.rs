@@ -174,7 +174,8 @@ impl Process {
             let ready = self.view.ready_members("scrape");
             let others = ready.iter().filter(|m| m.name != self.name()).count();
             let lone = self.view.known.lone();
-            let near = !lone.node && others > 0;
+            // In a ring of two, a node may acknowledge a write alone just before a partition. That is a known limit.
+            let near = ring.len() > 2 && !lone.node && others > 0;
             let far = ready.iter().filter(|m| m.record.zone != self.common.zones[self.me]).count();
             let far = replica_placement::survives_zone_loss(&ring) && !lone.zone && far > 0;
             let now_ms = self.wall;

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use koios_ledger::copy_plan::OPEN_AGE_MS;
 use koios_model::ReplicaSlot;
 use koios_placement::quorum_write::WriteOutcome;
 
@@ -335,7 +336,9 @@ impl World {
             processes.iter().filter(|p| p.holds(series, t)).count() + usize::from(is_excused)
         };
         if self.common.has_bucket || processes.len() > 1 {
-            self.oracle.has_second_copies(self.now - COPIED_MS, &self.bucket, &holders);
+            // The open range of a pair is copied only that often.
+            let open_ms = if !self.common.has_bucket && processes.len() == 2 { OPEN_AGE_MS } else { 0 };
+            self.oracle.has_second_copies(self.now - COPIED_MS - open_ms, &self.bucket, &holders);
         }
         let series: Vec<u16> = (0..PUSHED).chain(SCRAPED..SCRAPED + 2).collect();
         let nodes = Vec::from_iter((0..self.machines.len()).filter(|n| !self.machines[*n].is_removed));

@@ -61,7 +61,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("deletion", 7, &["bucket-compaction", "heads", "node-storage"]),
     ("block-copies", 7, &["bucket-compaction", "deletion", "node-storage"]),
     ("wal-archive", 7, &["deletion", "node-storage"]),
-    ("block-upload", 7, &["block-copies", "bucket-compaction", "heads", "node-storage"]),
+    ("block-upload", 7, &["bucket-compaction", "heads", "node-storage"]),
     ("node-bucket", 7, &["node-storage", "wal-archive"]),
     ("sidecar", 7, &[]),
     ("status", 7, &[]),

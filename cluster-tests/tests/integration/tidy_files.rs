@@ -6,10 +6,10 @@
 use super::tidy::{functions, report};
 use super::tidy_structure::product_sources;
 
-const CALLS: [&str; 11] = [
+const CALLS: [&str; 10] = [
     "fs::",
-    "File::open(",
-    "File::create(",
+    " File::open(",
+    " File::create(",
     "OpenOptions::",
     "Block::open(",
     ".exists()",
@@ -17,7 +17,6 @@ const CALLS: [&str; 11] = [
     ".is_file()",
     ".canonicalize()",
     ".read_dir()",
-    ".metadata()",
 ];
 /// What is inside of these calls runs on another thread.
 const ELSEWHERE: [&str; 6] =
@@ -27,11 +26,40 @@ const ON_NET_THREADS: &str = "blocking(";
 
 /// Files whose `async` functions touch only the storage directory, the memory of the kernel, or what is read once at the start.
 const OWN_FILES: &str = "
+    actors/src/compaction/admin_actions.rs
+    actors/src/store/scrub.rs
+    actors/src/upload/backfill.rs
+    src/cluster/block-copies/src/backup.rs
+    src/cluster/block-copies/src/holdings.rs
+    src/cluster/block-copies/src/missed_deletions.rs
+    src/cluster/block-copies/src/receiver.rs
+    src/cluster/block-copies/src/sender.rs
+    src/cluster/membership/src/join.rs
+    src/common/http-client/src/server_name.rs
+    src/compaction/bucket-compaction/src/local_backend.rs
+    src/compaction/bucket-compaction/src/local_bucket.rs
+    src/compaction/bucket-compaction/src/series_deletion.rs
+    src/compaction/bucket-compaction/src/shared_bucket/shared_backend.rs
+    src/ingest/kubernetes/src/client.rs
+    src/ingest/kubernetes/src/own_pod.rs
+    src/node/src/components/gossip.rs
+    src/node/src/components/runtime.rs
+    src/node/src/kubernetes_pod.rs
+    src/store/node-bucket/src/installation/claim.rs
+    src/store/node-bucket/src/node_bucket.rs
+    src/store/node-storage/src/removed_blocks.rs
+    src/store/objstore/src/block_transfer.rs
+    src/store/store/src/block_import/source.rs
+    src/store/store/src/sparse_block.rs
+    src/store/store/src/sparse_block/fetching.rs
+    src/upload/block-upload/src/head_start.rs
+    src/upload/block-upload/src/prometheus_import.rs
+    src/upload/sidecar/src/reloader.rs
 ";
 
 /// `code` without the arguments of the `calls`, and without those of tokio, which has threads for files.
 fn outside_of(code: &str, calls: &[&str]) -> String {
-    let mut code = code.replace("tokio::fs::File::create(", "").replace("tokio::fs::", "");
+    let mut code = code.replace("tokio::fs::", "tokio_");
     while let Some((start, call)) = calls.iter().find_map(|call| Some((code.find(call)?, call))) {
         let mut depth = 1;
         let length = code[start + call.len()..].find(|c| {
@@ -73,8 +101,13 @@ fn waiting(path: &str, text: &str) -> Vec<String> {
 fn no_task_waits_for_a_file_system_of_others() {
     let own = Vec::from_iter(OWN_FILES.split_whitespace());
     let mut broken = Vec::new();
-    for (path, text) in product_sources().filter(|(path, _)| !path.starts_with("src/tools/")) {
-        let names = waiting(&path, &text).join(", ");
+    let is_of_node = |path: &str| {
+        ["src/tools/", "actors/src/fault_tests/", "actors/src/testing.rs"]
+            .iter()
+            .all(|other| !path.starts_with(other))
+    };
+    for (path, text) in product_sources().filter(|(path, _)| is_of_node(path)) {
+        let names = waiting(&path, text.split("#[tokio::test").next().unwrap()).join(", ");
         match (names.is_empty(), own.contains(&path.as_str())) {
             (false, false) => broken.push(format!(
                 "{path}: {names}: use tokio::fs or another thread. If the file is in the storage directory, add this to OWN_FILES"

@@ -148,7 +148,7 @@ impl BlockEntries {
     }
 
     /// Announces that blocks are deleted on purpose, so that no other node sends them again.
-    pub(crate) fn retire(&mut self, ids: &[BlockId]) {
+    pub(crate) fn note_retired(&mut self, ids: &[BlockId]) {
         self.retired.extend(ids.iter().filter(|id| self.content.entries.contains_key(&Id(**id))));
     }
 
@@ -384,7 +384,7 @@ mod tests {
         assert_eq!(states(&mut ledger, &[&coarse], &[]), [Compared]);
         assert_eq!(ledger.lost().len(), 1, "the raw block has vanished");
         assert_eq!(states(&mut ledger, &[&raw, &coarse], &[]), [Unreplicated]);
-        ledger.retire(&[raw.ulid]);
+        ledger.note_retired(&[raw.ulid]);
         states(&mut ledger, &[&coarse], &[]);
         assert_eq!(ledger.lost().len(), 1, "neither its return nor its retention is a loss");
     }
@@ -409,7 +409,7 @@ mod tests {
         let mut ledger = BlockEntries::default();
         let [a, b, c, d] = [1, 2, 3, 4].map(|n| block(n, &[]));
         states(&mut ledger, &[&a, &b, &c, &d], &[]);
-        ledger.retire(&[a.ulid]);
+        ledger.note_retired(&[a.ulid]);
         ledger.set(d.ulid, Compared);
         assert_eq!(states(&mut ledger, &[&c, &d], &[3]), [Compared]);
         assert_eq!(

@@ -171,7 +171,7 @@ mod tests {
         ledger.apply(Event::Declared(Scope::Node, range));
         files.save_ranges(&mut ledger).unwrap().wait().unwrap();
         assert!(files.save_ranges(&mut ledger).is_none());
-        let in_the_way = dir.path().join("zone-sole.json.tmp");
+        let in_the_way = dir.path().join("zone-sole.tmp");
         std::fs::create_dir(&in_the_way).unwrap();
         ledger.apply(Event::RangeCompared { range, revision: 0, is_zone_safe: false });
         assert!(files.save(&mut ledger).unwrap().wait().is_err());

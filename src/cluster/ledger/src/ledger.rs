@@ -124,7 +124,7 @@ impl Ledger {
             }
             Event::Listed { catalogue, now_ms } => self.blocks.update(catalogue, now_ms),
             Event::BlockExpected(meta) => self.blocks.expect(meta),
-            Event::BlocksRetired(ids) => self.blocks.retire(ids),
+            Event::BlocksRetired(ids) => self.blocks.note_retired(ids),
             Event::BlockDiffers(id) => self.blocks.set(id, BlockCopies::Unreplicated),
             Event::BlockCompared { meta, revision, is_zone_safe } if revision == self.revision => {
                 if !is_zone_safe {

@@ -1,5 +1,5 @@
 //! Which data of this node is unreplicated or lost. This is the one source of what the node publishes of that, and so of
-//! warnings, health and `safe-to-stop`. `docs/internals/decisions/completeness.md` has the rules.
+//! warnings, health and `safe-to-stop`. `docs/internals/decisions/ledger.md` has the rules.
 //!
 //! - The `Ledger` takes events. It consists of `ranges` of time and of `blocks`.
 //! - `Repair` decides what is compared next, in the order of `copy_plan`, and when a range ends.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use koios_cluster::gossip::gossip_keys::NodeState;
-use koios_cluster::ownership::replica_placement::RING_GRACE_MS;
+use koios_cluster::ownership::replica_placement::is_expected;
 use koios_cluster::view::cluster_view::{ClusterView, Liveness, Member};
 use koios_cluster::view::departure::Departure;
 
@@ -104,7 +104,7 @@ pub fn is_behind_another(view: &ClusterView) -> bool {
 pub fn voters(view: &ClusterView, now_ms: i64) -> Vec<&std::sync::Arc<Member>> {
     let counts = |m: &&std::sync::Arc<Member>| match m.liveness {
         Liveness::Alive => m.record.state != NodeState::Leaving,
-        Liveness::Dead { since } => m.shown_state() != "left" && now_ms - since < RING_GRACE_MS,
+        Liveness::Dead { .. } => is_expected(view, m, now_ms),
     };
     view.members.values().filter(counts).collect()
 }

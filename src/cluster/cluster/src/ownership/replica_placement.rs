@@ -52,13 +52,24 @@ pub fn survives_zone_loss(ring: &[Arc<Member>]) -> bool {
     zone_quorum(quorum(replication_factor(ring.len())), zones_of(ring)) > 1
 }
 
-/// All nodes with role `receive` that should be there: in any state but left, and dead for at most `RING_GRACE_MS`.
-pub fn write_ring(view: &ClusterView, now_ms: i64) -> Vec<Arc<Member>> {
-    let counts = |m: &Member| match m.liveness {
+/// Whether a member should be there: it is in any state but left, and dead for at most `RING_GRACE_MS`. A wrong clock, or its
+/// correction, must not end that time: this node would then acknowledge writes alone.
+pub fn is_expected(view: &ClusterView, m: &Member, now_ms: i64) -> bool {
+    match m.liveness {
         Liveness::Alive => true,
-        Liveness::Dead { since } => m.shown_state() != "left" && now_ms - since < RING_GRACE_MS,
-    };
-    view.members.values().filter(|m| m.record.roles.has("receive") && counts(m)).cloned().collect()
+        Liveness::Dead { since } => {
+            m.shown_state() != "left" && (now_ms - since < RING_GRACE_MS || view.has_wrong_clock())
+        }
+    }
+}
+
+/// The expected nodes with role `receive`.
+pub fn write_ring(view: &ClusterView, now_ms: i64) -> Vec<Arc<Member>> {
+    view.members
+        .values()
+        .filter(|m| m.record.roles.has("receive") && is_expected(view, m, now_ms))
+        .cloned()
+        .collect()
 }
 
 /// Whether a node that is new to `ring` (which includes it) may become ready: more than half of the ring must know it.
@@ -258,6 +269,10 @@ mod tests {
         let view = ClusterView { members, ..ClusterView::default() };
         assert_eq!(names(&write_ring(&view, 2_000)), ["n0", "n2", "n3"]);
         assert_eq!(names(&write_ring(&view, 1_000 + RING_GRACE_MS)), ["n2", "n3"]);
+        let mut view = ClusterView { me: "n2".into(), ..view };
+        Arc::make_mut(view.members.get_mut("n2").unwrap()).record.trouble =
+            Some(crate::view::trouble::Trouble::Clock);
+        assert_eq!(names(&write_ring(&view, 1_000 + RING_GRACE_MS)), ["n0", "n2", "n3"]);
     }
 
     #[test]

@@ -121,6 +121,11 @@ pub fn pause_factor(members: usize) -> u32 {
 }
 
 impl ClusterView {
+    /// Whether the clock of this node is far from those of its peers, or was a moment ago.
+    pub fn has_wrong_clock(&self) -> bool {
+        self.local_member().is_some_and(|me| me.record.trouble == Some(super::trouble::Trouble::Clock))
+    }
+
     /// The other nodes, also those that are down.
     pub fn peers(&self) -> impl Iterator<Item = &Arc<Member>> + Clone {
         self.members.values().filter(|m| m.name != self.me)

@@ -1,3 +1,5 @@
+//! Events, and what the ledger publishes after them.
+
 use koios_block::BlockMetaExtras;
 
 use super::*;

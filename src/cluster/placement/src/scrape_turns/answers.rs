@@ -7,6 +7,8 @@ use super::{BACKLOG_MS, LastScrape, OfferReply, REMEMBERED, ScrapeTurns};
 
 /// A scrape is taken at most this long, or one interval, before its time by the clock of this node. Milliseconds.
 const EARLY_MS: i64 = 1_000;
+/// A peer waits at least this long for a scrape that is being sent to it, or two fifths of the interval. Milliseconds.
+const SENDING_MS: i64 = 2_000;
 
 impl<S: Clone> ScrapeTurns<S> {
     /// Whether this node makes a scrape before a peer with this turn and name. `is_connected` is about its running request.
@@ -21,7 +23,9 @@ impl<S: Clone> ScrapeTurns<S> {
         if self.is_final(due) {
             return Progress::Done;
         }
-        if self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer) {
+        if self.is_stuck(now_ms, due, peer.1)
+            || self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer)
+        {
             return Progress::None;
         }
         // The peer has tried, so there is no need to wait for it.
@@ -56,6 +60,14 @@ impl<S: Clone> ScrapeTurns<S> {
                 OfferReply::Taken
             }
         }
+    }
+
+    /// Whether the scrape does not get through to a peer, although small calls do. That peer must scrape while it still can.
+    fn is_stuck(&self, now_ms: i64, due: i64, peer: &str) -> bool {
+        let Some(round) = self.rounds.get(&due) else { return false };
+        let Stage::Offering { offer, awaits_reply: true } = &round.stage else { return false };
+        let allowed_ms = SENDING_MS.max(self.timing.interval_ms / 5 * 2);
+        offer.receiver().is_some_and(|node| node == peer) && now_ms - self.time_of(due, round) >= allowed_ms
     }
 
     fn is_final(&self, due: i64) -> bool {

@@ -290,3 +290,32 @@ fn a_scrape_that_takes_its_timeout_delays_the_next_and_a_pause_leaves_some_out()
         turns.stored();
     }
 }
+
+#[test]
+fn a_holder_does_not_wait_long_for_a_scrape_that_does_not_get_through() {
+    let holders = vec!["a".to_owned(), "b".to_owned()];
+    let nodes =
+        TargetNodes { me: "a".into(), voters: holders.clone(), holders, copies: 2, ..Default::default() };
+    let mut turns = ScrapeTurns::new(TIMING);
+    turns.schedule(nodes, TIMING, 10_000);
+    while let Some((due, action)) = turns.poll(10_040, &|_| false) {
+        match action {
+            TurnAction::Inquire(..) => turns.inquired(10_040, due, Progress::None),
+            TurnAction::Fetch => turns.fetched(10_040, due, (), true),
+            other => assert!(matches!(other, TurnAction::Offer(..))),
+        }
+    }
+    let answers =
+        [14_000, 14_100].map(|now| turns.answer_inquiry(now, 10_000, (ScrapePriority::Holder(1), "b"), true));
+    assert_eq!(answers, [Progress::Pending, Progress::None]);
+}
+
+#[test]
+fn no_scrape_begins_during_a_pause() {
+    let mut turns = ScrapeTurns::<()>::new(TIMING);
+    turns.schedule(TargetNodes::default(), TIMING, 10_000);
+    turns.pause(true);
+    assert_eq!(turns.poll(10_040, &|_| false), None);
+    turns.pause(false);
+    assert_eq!(turns.poll(10_500, &|_| false), Some((10_000, TurnAction::Fetch)));
+}

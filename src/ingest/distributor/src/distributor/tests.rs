@@ -187,7 +187,7 @@ async fn the_only_copy_is_noted_first() {
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
     assert_eq!(&*s.ledger.lock().declared().node, alone);
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
-    assert_eq!(*s.published.lock(), [0, 0], "of node and zone, before it has anything, and not again");
+    assert_eq!(*s.published.lock(), [0], "of node and zone at once, before it has anything, and not again");
     let s = stage(2, &[]);
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
     assert_eq!((&*s.ledger.lock().declared().node, s.got("n1")), (&[][..], 2));

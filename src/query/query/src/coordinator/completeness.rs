@@ -9,7 +9,6 @@
 use std::collections::BTreeSet;
 
 use koios_cluster::ownership::replica_placement::{RING_GRACE_MS, ZONES_SAFE};
-use koios_cluster::view::trouble::Trouble;
 use koios_cluster::{ClusterView, Liveness, Member, NodeState, TimeRange};
 use koios_placement::archived_wals::is_known;
 use koios_store::CatalogueView;
@@ -105,10 +104,9 @@ impl AbsentNode {
 
     /// From what a member publishes, or published last, without what the bucket has from its recovered WAL.
     pub fn from_member(view: &ClusterView, m: &Member, reason: &str, catalogue: &CatalogueView) -> Self {
-        let is_clock_wrong = view.local_member().is_some_and(|me| me.record.trouble == Some(Trouble::Clock));
         let until = match m.liveness {
             // Gossip refuses a node whose clock is far off, and its times say nothing about those of the others.
-            Liveness::Dead { .. } if is_clock_wrong => i64::MAX,
+            Liveness::Dead { .. } if view.has_wrong_clock() => i64::MAX,
             Liveness::Dead { since } if m.record.state == NodeState::Leaving => since,
             // Dead for this node, but maybe alive with others behind a partition: together they accept writes as long
             // as the ring counts them.
