@@ -11,7 +11,7 @@ use koios_cluster::{TimeRange, state_file};
 use serde::Serialize;
 
 use crate::blocks::BlockEntries;
-use crate::ledger::{Ledger, Ranges};
+use crate::ledger::{Ledger, Ranges, Scope};
 use crate::ranges::RangeSet;
 
 #[derive(Clone, Copy)]
@@ -35,6 +35,8 @@ const SCRAPES_STEP_MS: i64 = 30_000;
 pub(crate) struct LedgerFiles {
     writer: StateWriter,
     saved: Ranges,
+    /// What the files of the node and the zone have, however far the running writes have come.
+    certain: Ranges,
     saved_scrapes: i64,
     /// The last write of ranges, until it is known to have succeeded.
     ranges_write: Option<PendingWrite>,
@@ -79,12 +81,15 @@ impl LedgerFiles {
         let saved_scrapes = state_file::read(&path(File::ScrapesCompared)).unwrap_or(unknown);
         ledger.scrapes_compared = Some(saved_scrapes);
         let writer = StateWriter::of_files(NAMES.map(|name| dir.join(name)).into());
-        (Self { writer, saved, saved_scrapes, ranges_write: None }, ledger)
+        (Self { writer, certain: saved.clone(), saved, saved_scrapes, ranges_write: None }, ledger)
     }
 
     /// Begins to write what has changed, and what a failure has left. Returns the last write, unless it has ended.
     pub fn save(&mut self, ledger: &mut Ledger) -> Option<PendingWrite> {
+        self.follow_write();
         let (next, saved) = (&ledger.ranges, &self.saved);
+        self.certain.node = self.certain.node.within(&next.node);
+        self.certain.zone = self.certain.zone.within(&next.zone);
         let has_other_losses = next.lost != saved.lost || next.lost_unreplicated != saved.lost_unreplicated;
         let ranges = [
             (File::Zone, &next.zone, next.zone != saved.zone),
@@ -112,9 +117,20 @@ impl LedgerFiles {
         Some(write)
     }
 
+    fn follow_write(&mut self) {
+        if self.ranges_write.take_if(|write| write.has_succeeded()).is_some() {
+            self.certain.clone_from(&self.saved);
+        }
+    }
+
+    /// Whether a range is on disk and stays there. Its samples then wait for no write of something else, which may hang.
+    pub fn is_certain(&self, scope: Scope, range: TimeRange) -> bool {
+        if scope == Scope::Node { &self.certain.node } else { &self.certain.zone }.covers(range)
+    }
+
     /// The write that has the present ranges, unless they are on disk. This is on the path of pushed samples.
     pub fn save_ranges(&mut self, ledger: &mut Ledger) -> Option<PendingWrite> {
-        self.ranges_write.take_if(|write| write.has_succeeded());
+        self.follow_write();
         if ledger.ranges != self.saved || self.ranges_write.is_some() && self.writer.has_failed() {
             self.save(ledger);
         }
@@ -125,7 +141,7 @@ impl LedgerFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Event, Scope};
+    use crate::Event;
 
     fn set(from: i64, until: i64) -> RangeSet {
         RangeSet::from_iter([TimeRange { from, until }])

@@ -48,6 +48,9 @@ impl SharedLedger {
     /// Declares the time of samples. Returns the write that has it, unless it is on disk.
     pub fn declare(&self, scopes: &[Scope], range: TimeRange) -> Option<PendingWrite> {
         let (files, ledger) = &mut *self.0.lock();
+        if scopes.iter().all(|scope| ledger.is_declared(*scope, range) && files.is_certain(*scope, range)) {
+            return None;
+        }
         scopes.iter().for_each(|scope| ledger.apply(Event::Declared(*scope, range)));
         files.save_ranges(ledger)
     }
