@@ -91,7 +91,6 @@ class Node:
 
 everyone: list[Node] = []  # With those that have left.
 nodes: list[Node] = []
-stalled: list[int] = []  # When scrapes began to hang between nodes.
 disturbed: list[tuple[str, int]] = []  # The address of a node, and when it was stopped, paused or cut off from the targets.
 outages: list[range] = []  # Times at which more than one zone was down.
 

@@ -11,7 +11,7 @@ import json
 import struct
 
 from probes import now
-from promise_checks.cluster import disturbed, stalled
+from promise_checks.cluster import disturbed
 from promise_checks.encoding import Series, fields, unsnappy
 from promise_checks.settings import PODS, SCRAPE, SLOPE, T0, WIDTH
 
@@ -83,10 +83,8 @@ class Server(http.server.ThreadingHTTPServer):
 def was_stored(target: str, k: int, before: int) -> bool:
     """Whether a node got this page in good time, and was left alone long enough to store it."""
     due = T0 + phases[target] + k * SCRAPE
-    # Until a node is skipped, an offer to it takes its timeout of 5 s, and a scrape is offered to two.
-    delay = 12_500 if any(-500 < due - when < 10_000 for when in stalled) else 2500
     return any(
-        at < min(before - delay, due + 2000) and not any(who == ip and -500 < when - at < 2500 for who, when in disturbed)
+        at < min(before - 2500, due + 2000) and not any(who == ip and -500 < when - at < 2500 for who, when in disturbed)
         for ip, at in served.get((target, k), [])
     )
 

@@ -8,7 +8,7 @@ import signal
 import time
 
 from probes import now, wait_for
-from promise_checks.cluster import Node, disturbed, is_settled, nodes, sources, stalled, unsettled
+from promise_checks.cluster import Node, disturbed, is_settled, nodes, sources, unsettled
 from promise_checks.pace import watch
 from promise_checks.peers import served
 from promise_checks.readers import check_scraped_raw
@@ -89,7 +89,6 @@ def bucket_hangs(_one: Node, _rng: random.Random) -> None:
 def large_packets(one: Node, _rng: random.Random) -> None:
     """As behind a tunnel with a smaller MTU: gossip and health calls pass."""
     disturbed.append((one.ip, now()))
-    stalled.append(now())
     one.drop(f"{sources(others(one))} meta length > 1450")
     for node in others(one):
         node.drop(f"{sources([one])} meta length > 1450")
