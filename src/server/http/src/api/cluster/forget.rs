@@ -24,7 +24,14 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         ));
     };
     let (node, name) = (state.node.clone(), name.to_owned());
-    let is_lost_data = params.first("lost_data") == Some("true");
+    let is_lost_data = match params.first("lost_data") {
+        None | Some("false") => false,
+        Some("true") => true,
+        // A guess could remove a node.
+        Some(other) => {
+            return Err(ApiError::bad_data(format!("lost_data is {other:?}: write true or false")));
+        }
+    };
     let forget =
         async move { if is_lost_data { node.acknowledge_loss(&name).await } else { node.forget(&name) } };
     let lines = state.run_on_network(forget).await?;
