@@ -114,8 +114,9 @@ impl Process {
                 TurnAction::Fetch => {
                     scraper.turns.fetched(self.wall, due, !self.disk.is_blind, !self.disk.is_blind)
                 }
-                TurnAction::Offer(node, slot, is_up) => {
-                    self.call_scrapers(key, due, &[node], ScrapeMsg::Offer(slot, is_up), OFFER_MS);
+                TurnAction::Offer(to, is_up) => {
+                    let wait_ms = to.patience_ms.min(OFFER_MS);
+                    self.call_scrapers(key, due, &[to.node], ScrapeMsg::Offer(to.slot, is_up), wait_ms);
                 }
                 TurnAction::Store(slot, is_up) => {
                     scraper.turns.stored();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
@@ -127,33 +128,58 @@ async fn each_interval_has_one_response_through_a_kill_a_rolling_restart_and_a_j
     all_have(&nodes, calm, &before).await;
 }
 
+/// Starts nodes whose targets replace their only series with each scrape.
+async fn with_changing_targets(dir: &Path, count: usize) -> (Vec<Exporter>, Vec<Node>) {
+    let (targets, job) = targets_with(([127, 0, 0, 1], 0).into(), &Behaviour::Changing, 10_000).await;
+    let file = dir.join("koios.yml");
+    std::fs::write(&file, format!("scrape_configs: [{job}]")).unwrap();
+    let first = NodeSpec::new("n0", dir).config(&file);
+    let mut nodes = vec![first.start()];
+    nodes.extend((1..count).map(|n| NodeSpec::new(&format!("n{n}"), dir).config(&file).join(&first).start()));
+    settle(&nodes).await;
+    two_more_scrapes(&targets).await;
+    (targets, nodes)
+}
+
+async fn two_more_scrapes(targets: &[Exporter]) {
+    for (target, before) in Vec::from_iter(targets.iter().map(|target| (target, target.scrapes()))) {
+        until_equal(true, async || Ok(target.scrapes() >= before + 2)).await;
+    }
+}
+
+async fn assert_each_series_has_ended(api: &Api, until: f64) {
+    let query = "max(max_over_time(count by (target) (probe_value)[30s:1s]))";
+    // Whether the answer warns of another node does not matter here.
+    let (_, body) =
+        api.get("/api/v1/query", &[("query", query), ("time", &until.to_string())]).await.unwrap();
+    let answer: serde_json::Value = serde_json::from_str(&body).unwrap();
+    assert_eq!(answer["data"]["result"][0]["value"][1], "1", "{answer}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_restarts_between_two_scrapes_gets_their_staleness_markers() {
     let dir = scratch();
-    let (targets, job) = targets_with(([127, 0, 0, 1], 0).into(), &Behaviour::Changing, 10_000).await;
-    let file = dir.path().join("koios.yml");
-    std::fs::write(&file, format!("scrape_configs: [{job}]")).unwrap();
-    let first = NodeSpec::new("n0", dir.path()).config(&file);
-    let mut nodes = vec![first.start(), NodeSpec::new("n1", dir.path()).config(&file).join(&first).start()];
-    let two_more_scrapes = async || {
-        for (target, before) in Vec::from_iter(targets.iter().map(|target| (target, target.scrapes()))) {
-            until_equal(true, async || Ok(target.scrapes() >= before + 2)).await;
-        }
-    };
-    settle(&nodes).await;
-    two_more_scrapes().await;
+    let (targets, mut nodes) = with_changing_targets(dir.path(), 2).await;
     nodes[1].kill();
     nodes[1] = nodes[1].spec.start();
-    two_more_scrapes().await;
+    two_more_scrapes(&targets).await;
     settle(&nodes).await;
-    let (api, ended) = (nodes[1].api(), now().to_string());
+    let ended = now();
     nodes[0].kill();
+    assert_each_series_has_ended(&nodes[1].api(), ended).await;
+}
 
-    // Whether the answer warns of the other node does not matter here.
-    let query = "max(max_over_time(count by (target) (probe_value)[30s:1s]))";
-    let (_, body) = api.get("/api/v1/query", &[("query", query), ("time", &ended)]).await.unwrap();
-    let answer: serde_json::Value = serde_json::from_str(&body).unwrap();
-    assert_eq!(answer["data"]["result"][0]["value"][1], "1", "{answer}");
+#[tokio::test(flavor = "multi_thread")]
+async fn series_end_when_one_holder_dies_just_after_the_other_has_returned() {
+    let dir = scratch();
+    let (targets, mut nodes) = with_changing_targets(dir.path(), 3).await;
+    nodes[1].kill();
+    two_more_scrapes(&targets).await;
+    nodes[1] = nodes[1].spec.start();
+    lab::all_ready(&nodes).await;
+    nodes[2].kill();
+    two_more_scrapes(&targets).await;
+    assert_each_series_has_ended(&nodes[0].api(), now()).await;
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@
 //! If a target disappears from service discovery, its
 //! scraper stops with stale markers, unless other nodes still know the target. If another node takes over a
 //! slot, the scraper continues with its last configuration until that node reports its first stored scrape
-//! (`handover_notices`), and then stops without stale markers. Bound: 16 messages. After a panic the scrapers
+//! (`handover_notices`), and then is a substitute until it gets no more scrapes. Bound: 16 messages. After a panic the scrapers
 //! are gone too, and discovery sends the job again.
 
 use std::collections::BTreeMap;
@@ -204,11 +204,14 @@ impl ScrapePool {
                 HandoverAction::Stop { key, slot, mark_stale } => {
                     let Entry::Occupied(mut entry) = self.loops.entry(key) else { continue };
                     entry.get_mut().slots.remove(&slot);
-                    if entry.get().slots.is_empty() {
-                        let stopped = entry.remove();
-                        if mark_stale {
-                            stopped.end_series(None);
-                        }
+                    if !entry.get().slots.is_empty() {
+                        continue;
+                    }
+                    if mark_stale {
+                        entry.remove().end_series(None);
+                    } else {
+                        // Its last page may be the only one that outlives the other holder.
+                        entry.get().shared.unschedule();
                     }
                 }
                 HandoverAction::NotifyOwner { to, key, slot, since_ms } => {

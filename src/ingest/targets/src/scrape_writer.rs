@@ -22,7 +22,7 @@ use koios_tsdb::{HeadValue, RejectReason};
 use tokio::time::Sleep;
 
 use crate::job_targets::ActiveTarget;
-use crate::scrape_exchange::{Scrape, ScrapeOrigin};
+use crate::scrape_exchange::{Changes, Scrape};
 
 /// Most series that are processed on the thread of the scrapers. That takes about a millisecond, or ten when all are new.
 const INLINE_SERIES: usize = 5000;
@@ -73,8 +73,6 @@ pub struct ScrapeOutcome {
     pub stored: Result<(), IngestError>,
     /// Samples that the storage rejected, by reason.
     pub refused: HashMap<RejectReason, u64>,
-    /// The samples that depend on the scrape before, if a peer needs them.
-    pub changes: Vec<(Labels, f64)>,
 }
 
 /// Parses the scrapes of one target and stores their samples.
@@ -88,6 +86,8 @@ pub struct ScrapeWriter {
     series_bytes: usize,
     /// Samples that are being written.
     batch: Vec<ScrapedSample>,
+    /// Changes that only a peer has found. They are written with the batch.
+    adopted: Vec<SampleWrite>,
     refused: HashMap<RejectReason, u64>,
 }
 
@@ -105,20 +105,21 @@ impl ScrapeWriter {
         let mut state = ScrapeLoopState::new(target.labels.clone(), settings);
         state.share_families(active.families.clone());
         let affinity = ShardAffinity::BySource(target.key);
-        let (batch, refused) = Default::default();
         Box::new(Self {
             setup: setup.clone(),
             state,
             slot: ReplicaSlot(0),
             affinity,
             series_bytes: SERIES_BYTES_MIN,
-            batch,
-            refused,
+            batch: Vec::new(),
+            adopted: Vec::new(),
+            refused: HashMap::new(),
         })
     }
 
     /// Parses what a target answered to the scrape of `due`, and stores the samples after `pause`. Scrapes that
-    /// reach a shard together share one sync of its WAL.
+    /// reach a shard together share one sync of its WAL. `agree` gets the changes of the scrape if they are shared, and
+    /// returns those that are stored instead.
     pub async fn store(
         self: Box<Self>,
         due: i64,
@@ -126,6 +127,7 @@ impl ScrapeWriter {
         settings: Arc<IngestSettings>,
         scrape: Arc<Scrape>,
         pause: Option<Sleep>,
+        agree: impl AsyncFnOnce(Option<Changes>) -> Option<HashMap<Labels, u64>>,
     ) -> Step<ScrapeOutcome> {
         let seconds = scrape.fetched.seconds;
         let bytes = scrape.fetched.body.as_ref().map_or(0, |page| page.bytes.len());
@@ -139,15 +141,18 @@ impl ScrapeWriter {
             if std::mem::replace(&mut me.slot, slot) != slot {
                 me.state.forget_references();
             }
-            let changes = me.share_changes(&scrape);
+            let changes = scrape.shares_changes().then(|| me.changes());
             me.series_bytes =
                 (bytes / report.scraped.max(1) as usize).clamp(SERIES_BYTES_MIN, SERIES_BYTES_MAX);
             // Only new series can be refused because of their number. `up` must show that, so it is written after them.
             let has_new = me.batch.iter().any(|s| me.state.reference(s.series).is_none());
-            let reports = if has_new { me.state.split_report(&mut me.batch) } else { Vec::new() };
-            (report, reports, changes)
+            (report, has_new, changes)
         };
-        let (me, (report, mut reports, changes)) = self.compute(series, read).await?;
+        let (mut me, (report, has_new, changes)) = self.compute(series, read).await?;
+        if let Some(agreed) = agree(changes).await {
+            (me, ()) = me.compute(agreed.len(), move |me| me.adopt(due, agreed)).await?;
+        }
+        let mut reports = if has_new { me.state.split_report(&mut me.batch) } else { Vec::new() };
         let (mut me, mut stored) = me.write(pause).await?;
         me.count_left_out(due, &report);
         if let Some(up) = reports.first_mut() {
@@ -162,20 +167,36 @@ impl ScrapeWriter {
             me.state.set_exemplars_stored();
         }
         let refused = std::mem::take(&mut me.refused);
-        Ok((me, ScrapeOutcome { report, seconds, stored, refused, changes }))
+        Ok((me, ScrapeOutcome { report, seconds, stored, refused }))
     }
 
-    /// Returns the changes in the current batch if a peer needs them. Only the scraper counts added series then.
-    fn share_changes(&mut self, scrape: &Scrape) -> Vec<(Labels, f64)> {
-        let added = self.state.series_added();
-        if let ScrapeOrigin::Peer { needs_changes: true, .. } = scrape.origin {
-            self.batch.retain(|sample| Some(sample.series) != added);
-        }
-        if scrape.in_need_of_changes().is_empty() {
-            return Vec::new();
-        }
-        let changes = self.batch.iter().filter(|sample| is_stale(sample.v) || Some(sample.series) == added);
-        changes.map(|sample| (self.state.labels_of(sample.series), sample.v)).collect()
+    fn is_change(&self, sample: &ScrapedSample) -> bool {
+        is_stale(sample.v) || Some(sample.series) == self.state.series_added()
+    }
+
+    /// The changes in the current batch.
+    fn changes(&self) -> Changes {
+        let changes = self.batch.iter().filter(|sample| self.is_change(sample));
+        changes.map(|sample| (self.state.labels_of(sample.series), sample.v.to_bits())).collect()
+    }
+
+    /// Replaces the changes in the current batch.
+    fn adopt(&mut self, due: i64, mut agreed: HashMap<Labels, u64>) {
+        let mut batch = std::mem::take(&mut self.batch);
+        batch.retain_mut(|sample| {
+            if !self.is_change(sample) {
+                return true;
+            }
+            let bits = agreed.remove(&self.state.labels_of(sample.series));
+            sample.v = bits.map_or(sample.v, f64::from_bits);
+            bits.is_some()
+        });
+        self.batch = batch;
+        self.adopted = Vec::from_iter(agreed.into_iter().map(|(labels, bits)| SampleWrite {
+            series: WriteKey::Labels(self.slot, labels),
+            t: due,
+            v: f64::from_bits(bits).into(),
+        }));
     }
 
     /// Counts the exposed samples that were not offered to the storage. Skipped new series are refused for the same reason
@@ -242,7 +263,7 @@ impl ScrapeWriter {
     }
 
     /// The current batch, as the storage takes it.
-    fn writes(&self) -> RoutedWrites {
+    fn writes(&mut self) -> RoutedWrites {
         let mut routed = RoutedWrites::new(self.setup.router.shard_count(), self.batch.len(), self.affinity);
         for s in &self.batch {
             // A call of its own keeps the usual sample in registers.
@@ -261,6 +282,7 @@ impl ScrapeWriter {
             };
             routed.add(SampleWrite { series: self.key(s.series), t: s.t, v: value.with_start(s.start) });
         }
+        std::mem::take(&mut self.adopted).into_iter().for_each(|write| routed.add(write));
         routed
     }
 
@@ -275,13 +297,15 @@ impl ScrapeWriter {
                 pause.await;
             }
 
-            let written = match me.setup.router.append(writes).await {
+            let mut written = match me.setup.router.append(writes).await {
                 Ok(written) => written,
                 Err(e) => {
                     me.count_dropped(NOT_WRITTEN, count as u64, me.batch.last().map_or(0, |sample| sample.t));
                     return Ok((me, Err(e)));
                 }
             };
+            // An adopted marker may be that of a series which this node never had.
+            written.rejected.retain(|(at, _)| *at < count);
             (self, ()) = me.compute(count, move |me| me.take_result(&written)).await?;
             if self.batch.is_empty() {
                 break;

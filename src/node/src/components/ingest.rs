@@ -212,7 +212,7 @@ impl IngestComponents {
         job_reports::register(calls, registry, self.scrape_load.clone(), notifier);
         head_reports::register(calls, &self.heads, self.target_registry.clone());
         let writer = Arc::new(self.writer_setup());
-        let exchange = self.exchange(&peer_notifier, &writer);
+        let exchange = self.exchange(&peer_notifier);
         exchange.register(calls);
         let state_dir = settings.args.storage_path.join("cluster");
         let versions = Arc::new(JobVersions::open(&state_dir, peer_notifier.clone(), calls).into());
@@ -264,11 +264,10 @@ impl IngestComponents {
         mailbox
     }
 
-    fn exchange(&self, peers: &PeerNotifier, writer: &Arc<WriterSetup>) -> Arc<ScrapeExchange> {
+    fn exchange(&self, peers: &PeerNotifier) -> Arc<ScrapeExchange> {
         ScrapeExchange::new(ExchangeSetup {
             peers: peers.clone(),
             registry: self.target_registry.clone(),
-            writer: writer.clone(),
             memory: self.runtime.memory.clone(),
             clock: self.runtime.clock.clone(),
         })

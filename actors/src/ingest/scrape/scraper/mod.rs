@@ -122,6 +122,10 @@ impl Scraper {
         let now_ms = self.setup.clock.now_ms();
         let is_paused = !self.setup.peers.gossip.health().clock.is_usable(&*self.setup.clock);
         self.shared.turns.lock().pause(is_paused);
+        if self.shared.turns.lock().position().is_none() {
+            // A substitute misses nothing.
+            self.expected_due = None;
+        }
         self.cancel_needless_request();
         while let Some((due, action)) = self.next_action(now_ms) {
             self.begin(due, action, ctx);
@@ -158,8 +162,8 @@ impl Scraper {
                 }));
             }
             TurnAction::Fetch => self.fetch(due, ctx),
-            TurnAction::Offer(node, slot, scrape) => {
-                let call = self.setup.net.spawn(exchange.offer(self.target.clone(), due, node, slot, scrape));
+            TurnAction::Offer(to, scrape) => {
+                let call = self.setup.net.spawn(exchange.offer(self.target.clone(), due, to, scrape));
                 ctx.spawn(call.into_actor(self).map(move |reply, me, ctx| {
                     let reply = reply.unwrap_or(OfferReply::NoAnswer);
                     me.shared.turns.lock().offered(me.setup.clock.now_ms(), due, reply);

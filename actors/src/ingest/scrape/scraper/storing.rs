@@ -1,13 +1,14 @@
 //! How a scraper stores a scrape, and what it then shows on `/targets`.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use koios_model::ReplicaSlot;
+use koios_model::{Labels, ReplicaSlot};
 use koios_scrape::{next_due, write_time};
-use koios_targets::scrape_exchange::Scrape;
+use koios_targets::scrape_exchange::{Changes, Scrape};
 use koios_targets::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use koios_tsdb::RejectReason;
 
@@ -32,23 +33,12 @@ impl Scraper {
         let now = self.setup.clock.now_ms();
         let wait_ms = if self.at_once { 0 } else { write_time(self.target.interval_ms, due, now) - now };
         let pause = (wait_ms > 0).then(|| tokio::time::sleep(Duration::from_millis(wait_ms as u64)));
-        let receivers = scrape.in_need_of_changes();
-        let work = writer.store(due, slot, self.settings.clone(), scrape, pause);
+        let agree = self.agree_on_changes(due, scrape.clone());
+        let work = writer.store(due, slot, self.settings.clone(), scrape, pause, agree);
         ctx.spawn(work.into_actor(self).map(move |stored, me, ctx| {
             match stored {
-                Ok((writer, mut outcome)) => {
+                Ok((writer, outcome)) => {
                     me.writer = Some(writer);
-                    if !receivers.is_empty() {
-                        let changes = std::mem::take(&mut outcome.changes);
-                        let exchange = me.setup.exchange.clone();
-                        me.setup.net.spawn(exchange.send_changes(
-                            me.target.key,
-                            due,
-                            slot,
-                            receivers,
-                            changes,
-                        ));
-                    }
                     me.finish(due, outcome);
                 }
                 Err(e) => tracing::error!(err = %e, url = %me.target.url, "internal error while scraping"),
@@ -57,6 +47,25 @@ impl Scraper {
             me.shared.turns.lock().stored();
             me.proceed(ctx);
         }));
+    }
+
+    /// Lets peers fetch the changes of a parsed scrape, and fetches theirs if this node lacks the scrape before.
+    fn agree_on_changes(
+        &self,
+        due: i64,
+        scrape: Arc<Scrape>,
+    ) -> impl AsyncFnOnce(Option<Changes>) -> Option<HashMap<Labels, u64>> + use<> {
+        let setup = self.setup.clone();
+        let shared = self.shared.clone();
+        let key = self.target.key;
+        async move |own: Option<Changes>| {
+            let own = own.map(Arc::new);
+            shared.set_parsed(due, own.clone());
+            if !scrape.lacks_changes() {
+                return None;
+            }
+            setup.net.spawn(setup.exchange.clone().agree_on_changes(key, due, scrape, own?)).await.ok()
+        }
     }
 
     /// Notes that the interval of `due` has its scrape, and counts those before it that have got none here.

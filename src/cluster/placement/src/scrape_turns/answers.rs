@@ -67,7 +67,13 @@ impl<S: Clone> ScrapeTurns<S> {
         let Some(round) = self.rounds.get(&due) else { return false };
         let Stage::Offering { offer, awaits_reply: true } = &round.stage else { return false };
         let allowed_ms = SENDING_MS.max(self.timing.interval_ms / 5 * 2);
-        offer.receiver().is_some_and(|node| node == peer) && now_ms - self.time_of(due, round) >= allowed_ms
+        let is_receiver = offer.receiver().is_some_and(|node| node == peer);
+        offer.has_not_reached(peer) || (is_receiver && now_ms - self.time_of(due, round) >= allowed_ms)
+    }
+
+    /// Whether the storage has had an earlier scrape for long, so that the next one would have to wait.
+    pub fn is_storage_behind(&self, now_ms: i64) -> bool {
+        self.storing_since_ms.is_some_and(|since_ms| now_ms - since_ms >= SENDING_MS)
     }
 
     fn is_final(&self, due: i64) -> bool {

@@ -24,7 +24,7 @@ use koios_model::ReplicaSlot;
 
 pub use nodes::TargetNodes;
 use offer::OfferCourse;
-pub use offer::OfferReply;
+pub use offer::{OfferReceiver, OfferReply};
 pub use round::{Progress, ScrapePriority};
 use round::{Round, Stage};
 pub use steps::TurnAction;
@@ -33,6 +33,8 @@ pub use steps::TurnAction;
 const STAGGER_MS_MAX: i64 = 500;
 /// For how long scrapes may wait for their copies or for the storage, milliseconds.
 const BACKLOG_MS: i64 = 5_000;
+/// A node has at least this long to take a scrape, milliseconds.
+const TAKING_MS_MIN: i64 = 1_000;
 /// Number of past intervals about which peers get an answer.
 const REMEMBERED: usize = 32;
 
@@ -55,6 +57,11 @@ impl ScrapeTiming {
     /// How long a node may take to answer an inquiry, to begin its scrape, or to connect.
     pub fn patience_ms(self) -> i64 {
         2 * self.stagger_ms()
+    }
+
+    /// How long a node may take to receive a scrape that another one could get instead.
+    fn taking_ms(self) -> i64 {
+        (self.interval_ms / 5).clamp(TAKING_MS_MIN, BACKLOG_MS)
     }
 
     fn backlog_max(self) -> usize {
@@ -87,7 +94,8 @@ pub struct ScrapeTurns<S> {
     /// `is_final` of the rounds that have ended.
     past: BTreeMap<i64, bool>,
     last: LastScrape,
-    is_storing: bool,
+    /// When the running `TurnAction::Store` began.
+    storing_since_ms: Option<i64>,
     is_stopped: bool,
     is_paused: bool,
 }
@@ -103,7 +111,7 @@ impl<S: Clone> ScrapeTurns<S> {
             rounds: BTreeMap::new(),
             past: BTreeMap::new(),
             last: LastScrape::None,
-            is_storing: false,
+            storing_since_ms: None,
             is_stopped: false,
             is_paused: false,
         }
@@ -111,6 +119,10 @@ impl<S: Clone> ScrapeTurns<S> {
 
     /// Makes this node a holder, or tells it of a change. `next_due` is the first scheduled time in the future.
     pub fn schedule(&mut self, nodes: TargetNodes, timing: ScrapeTiming, next_due: i64) {
+        if self.next_due.is_none() && self.last == LastScrape::Own {
+            // Others have led since.
+            self.last = LastScrape::None;
+        }
         if self.next_due.is_none() || timing.interval_ms != self.timing.interval_ms {
             self.drop_unbegun();
             self.next_due = Some(next_due);
@@ -133,11 +145,16 @@ impl<S: Clone> ScrapeTurns<S> {
         }
     }
 
+    /// Begins no further scrape. Those that have begun are finished, and those of other nodes are still taken.
+    pub fn unschedule(&mut self) {
+        self.next_due = None;
+        self.drop_unbegun();
+    }
+
     /// Begins no further scrape and takes none. Those that have begun are finished.
     pub fn stop(&mut self) {
-        self.next_due = None;
+        self.unschedule();
         self.is_stopped = true;
-        self.drop_unbegun();
     }
 
     fn drop_unbegun(&mut self) {
@@ -156,7 +173,7 @@ impl<S: Clone> ScrapeTurns<S> {
 
     /// Whether it has stopped, and all scrapes are stored.
     pub fn is_finished(&self) -> bool {
-        self.is_stopped && self.rounds.is_empty() && !self.is_storing
+        self.is_stopped && self.rounds.is_empty() && !self.is_storing()
     }
 
     /// The position of this node among the holders; `None` if it makes no scrapes.
@@ -209,7 +226,11 @@ impl<S: Clone> ScrapeTurns<S> {
 
     /// Ends a `TurnAction::Store`.
     pub fn stored(&mut self) {
-        self.is_storing = false;
+        self.storing_since_ms = None;
+    }
+
+    fn is_storing(&self) -> bool {
+        self.storing_since_ms.is_some()
     }
 
     fn leave_to_others(&mut self, due: i64) {

@@ -31,6 +31,17 @@ pub enum OfferReply {
     NoAnswer,
 }
 
+/// The node to which a scrape is offered.
+#[derive(Debug, PartialEq, Eq)]
+pub struct OfferReceiver {
+    /// Its name.
+    pub node: String,
+    /// The slot in which it would store the scrape.
+    pub slot: ReplicaSlot,
+    /// How long it has for a small page, milliseconds.
+    pub patience_ms: i64,
+}
+
 /// How an offer goes on after a reply.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum OfferCourse {
@@ -54,6 +65,8 @@ pub(super) struct Offer {
     slot: Option<ReplicaSlot>,
     copies: usize,
     may_be_taken: bool,
+    /// The nodes that have not answered.
+    silent: Vec<String>,
     pub is_taken: bool,
     pub is_with_owner: bool,
 }
@@ -72,6 +85,7 @@ impl Offer {
             slot: None,
             copies: 1,
             may_be_taken: false,
+            silent: Vec::new(),
             is_taken: false,
             is_with_owner: false,
         }
@@ -82,6 +96,16 @@ impl Offer {
         self.remaining
             .front()
             .filter(|name| self.copies < self.nodes.copies || self.nodes.holders.contains(name))
+    }
+
+    /// Whether the scrape has a second copy, or can get one without the `receiver`.
+    pub fn has_alternative(&self) -> bool {
+        self.is_taken || self.remaining.len() > 1
+    }
+
+    /// Whether the offer has gone on without this node, and no other has taken the scrape.
+    pub fn has_not_reached(&self, node: &str) -> bool {
+        !self.is_taken && self.silent.iter().any(|name| name == node)
     }
 
     /// The slot of the scrape, provided that the next receiver takes it.
@@ -123,6 +147,9 @@ impl Offer {
             _ => self.voters.iter_mut().for_each(|(name, is_missing)| *is_missing |= *name == node),
         }
         self.may_be_taken |= matches!(reply, OfferReply::Taken | OfferReply::NoAnswer);
+        if reply == OfferReply::NoAnswer {
+            self.silent.push(node);
+        }
         OfferCourse::Next
     }
 }

@@ -2,9 +2,9 @@
 
 use koios_model::ReplicaSlot;
 
-use super::offer::Offer;
+use super::offer::{Offer, OfferReceiver};
 use super::round::{Round, ScrapePriority, Stage};
-use super::{LastScrape, REMEMBERED, ScrapeTurns};
+use super::{BACKLOG_MS, LastScrape, REMEMBERED, ScrapeTurns};
 
 /// What the caller must do for the scrape of one scheduled time.
 #[derive(Debug, PartialEq, Eq)]
@@ -13,8 +13,8 @@ pub enum TurnAction<S> {
     Inquire(Vec<String>, ScrapePriority),
     /// Ask the target, and call `fetched`.
     Fetch,
-    /// Offer a node the scrape for a slot, and call `offered`.
-    Offer(String, ReplicaSlot, S),
+    /// Offer a node the scrape, and call `offered`.
+    Offer(OfferReceiver, S),
     /// Store the scrape in a slot, and call `stored`.
     Store(ReplicaSlot, S),
     /// Nothing, because other nodes store the scrape.
@@ -26,7 +26,7 @@ impl<S: Clone> ScrapeTurns<S> {
     pub fn poll(&mut self, now_ms: i64, is_away: &dyn Fn(&str) -> bool) -> Option<(i64, TurnAction<S>)> {
         self.open_rounds(now_ms);
         loop {
-            if let Some(action) = self.end_round() {
+            if let Some(action) = self.end_round(now_ms) {
                 return Some(action);
             }
             let (_, due) = self.next_steps().find(|(at_ms, _)| *at_ms <= now_ms)?;
@@ -70,7 +70,7 @@ impl<S: Clone> ScrapeTurns<S> {
     /// The time of each possible step, and the scheduled time of its round.
     fn next_steps(&self) -> impl Iterator<Item = (i64, i64)> {
         let backlog = self.rounds.values().filter(|round| round.scrape.is_some()).count();
-        let mut may_begin = !self.is_paused && !self.is_storing && backlog < self.timing.backlog_max();
+        let mut may_begin = !self.is_paused && !self.is_storing() && backlog < self.timing.backlog_max();
         self.rounds.iter().filter_map(move |(due, round)| {
             let is_possible = match round.stage {
                 Stage::Waiting => may_begin || round.scrape.is_some(),
@@ -105,7 +105,10 @@ impl<S: Clone> ScrapeTurns<S> {
                 let slot = offer.slot();
                 if let Some(node) = offer.receiver() {
                     *awaits_reply = true;
-                    return Some(TurnAction::Offer(node.clone(), slot, scrape.clone()));
+                    let patience_ms =
+                        if offer.has_alternative() { self.timing.taking_ms() } else { BACKLOG_MS };
+                    let to = OfferReceiver { node: node.clone(), slot, patience_ms };
+                    return Some(TurnAction::Offer(to, scrape.clone()));
                 }
                 self.last = if offer.is_with_owner { LastScrape::None } else { LastScrape::Own };
                 (Stage::Decided { slot, is_final: offer.is_taken || slot == ReplicaSlot(0) }, None)
@@ -138,9 +141,10 @@ impl<S: Clone> ScrapeTurns<S> {
     }
 
     /// Ends the oldest round if it is decided. While the storage does not keep up, the oldest scrapes are left out.
-    fn end_round(&mut self) -> Option<(i64, TurnAction<S>)> {
+    fn end_round(&mut self, now_ms: i64) -> Option<(i64, TurnAction<S>)> {
         loop {
             let decided = self.rounds.values().filter(|round| round.is_decided()).count();
+            let is_storing = self.is_storing();
             let oldest = self.rounds.first_entry()?;
             let is_full = decided > self.timing.backlog_max();
             let Stage::Decided { slot, is_final } = oldest.get().stage else {
@@ -150,7 +154,7 @@ impl<S: Clone> ScrapeTurns<S> {
                 }
                 return None;
             };
-            if self.is_storing && !is_full {
+            if is_storing && !is_full {
                 return None;
             }
             let (due, round) = oldest.remove_entry();
@@ -158,8 +162,8 @@ impl<S: Clone> ScrapeTurns<S> {
             if self.past.len() > REMEMBERED {
                 self.past.pop_first();
             }
-            if !self.is_storing {
-                self.is_storing = round.scrape.is_some();
+            if !is_storing {
+                self.storing_since_ms = round.scrape.is_some().then_some(now_ms);
                 return Some((due, round.scrape.map_or(TurnAction::Skip, |s| TurnAction::Store(slot, s))));
             }
         }

@@ -147,8 +147,8 @@ impl World {
                     let took = if is_reached { self.draw(5_000) } else { failure_ms };
                     self.after(took, node, due, Event::Fetched((self.count, is_reached)));
                 }
-                TurnAction::Offer(to, slot, scrape) => {
-                    self.after(latency, node, due, Event::Offer(to.parse().unwrap(), slot, scrape));
+                TurnAction::Offer(to, scrape) => {
+                    self.after(latency, node, due, Event::Offer(to.node.parse().unwrap(), to.slot, scrape));
                 }
                 TurnAction::Store(slot, scrape) => {
                     let is_in_order = self.stored.range(due..).flat_map(|(_, all)| all).all(|s| s.0 != node);
@@ -308,6 +308,29 @@ fn a_holder_does_not_wait_long_for_a_scrape_that_does_not_get_through() {
     let answers =
         [14_000, 14_100].map(|now| turns.answer_inquiry(now, 10_000, (ScrapePriority::Holder(1), "b"), true));
     assert_eq!(answers, [Progress::Pending, Progress::None]);
+}
+
+#[test]
+fn a_scrape_goes_on_to_a_substitute_soon_and_the_silent_holder_need_not_wait() {
+    let voters = ["a", "b", "c"].map(str::to_owned).to_vec();
+    let (holders, substitutes) = (voters[..2].to_vec(), voters[2..].to_vec());
+    let mut turns = ScrapeTurns::new(TIMING);
+    let nodes = TargetNodes { me: "a".into(), voters, holders, substitutes, copies: 2, ..Default::default() };
+    turns.schedule(nodes, TIMING, 10_000);
+    let mut offers = Vec::new();
+    while let Some((due, action)) = turns.poll(10_040, &|_| false) {
+        match action {
+            TurnAction::Inquire(..) => turns.inquired(10_040, due, Progress::None),
+            TurnAction::Offer(to, ()) => {
+                let answer = turns.answer_inquiry(10_040, due, (ScrapePriority::Holder(1), "b"), true);
+                offers.push((to.node, to.patience_ms, answer));
+                turns.offered(10_040, due, OfferReply::NoAnswer);
+            }
+            _ => turns.fetched(10_040, due, (), true),
+        }
+    }
+    assert_eq!(offers, [("b".into(), 2_000, Progress::Pending), ("c".into(), 5_000, Progress::None)]);
+    assert_eq!([12_000, 12_040].map(|now| turns.is_storage_behind(now)), [false, true]);
 }
 
 #[test]

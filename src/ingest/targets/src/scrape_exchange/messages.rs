@@ -1,12 +1,13 @@
 //! The calls with which the holders of a target share its scrapes. See `docs/internals/formats/replication.md`.
 
-use koios_model::{Labels, MemoryUse};
+use koios_model::MemoryUse;
 use koios_peer_calls::{CallRefusal, Frames};
 use koios_placement::scrape_turns::{OfferReply, Progress, ScrapePriority};
 use koios_scrape::parse::ExpositionFormat;
 use koios_scrape::{FetchResult, PAGE_BYTES_MAX, Page, ScrapeFailure};
 use serde::{Deserialize, Serialize};
 
+use super::Changes;
 use crate::peer_messages::HexKey;
 
 /// Bytes of a page that are compressed into one frame. That takes less than a millisecond.
@@ -17,8 +18,8 @@ koios_peer_calls::peer_call! {
     pub(super) InquireScrape = Read("scrape_inquiry", Inquiry) -> Progress;
     /// A scrape for the called node to store. The frames are its page.
     pub(super) OfferScrape = Write("scrape_offer", OfferHeader) -> OfferResponse;
-    /// What a scrape has changed, between two nodes of which one lacks the scrape before.
-    pub(super) StoreChanges = Write("scrape_changes", ScrapeChanges) -> ();
+    /// What a scrape has changed, for a node that lacks the scrape before.
+    pub(super) FetchChanges = Read("scrape_changes", ChangesRequest) -> ChangesPart;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,16 +54,22 @@ pub(super) enum OfferedContent {
 #[derive(Serialize, Deserialize)]
 pub(super) struct OfferResponse {
     pub reply: OfferReply,
-    pub needs_changes: bool,
+    /// Whether the receiver has the scrape before.
+    pub is_continued: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ScrapeChanges {
+pub(super) struct ChangesRequest {
     pub key: HexKey,
     pub due: i64,
-    pub slot: u8,
-    /// Each with the bits of its value.
-    pub samples: Vec<(Labels, u64)>,
+    /// Number of samples that the caller has.
+    pub skip: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ChangesPart {
+    pub samples: Changes,
+    pub is_last: bool,
 }
 
 impl OfferedContent {

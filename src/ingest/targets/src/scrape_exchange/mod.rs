@@ -1,8 +1,10 @@
 //! Passes scrapes between the holders of a target, so that one node asks the target and several store its response.
 //!
 //! `koios_placement::scrape_turns` decides. This module has its state for each target (`shared_turns`), makes its calls
-//! (`sending`) and answers those of peers (`receiving`). Bound: one entry for each target that this node stores.
+//! (`sending`), answers those of peers (`receiving`) and shares staleness markers (`changes`).
+//! Bound: one entry for each target that this node stores.
 
+mod changes;
 mod messages;
 mod receiving;
 mod sending;
@@ -15,9 +17,8 @@ use koios_model::{Clock, RequestMemory};
 use koios_scrape::Target;
 use parking_lot::Mutex;
 
-use crate::scrape_writer::WriterSetup;
 use crate::{PeerNotifier, TargetRegistry};
-pub(crate) use shared_turns::ScrapeOrigin;
+pub use changes::Changes;
 pub use shared_turns::{Scrape, SharedTurns};
 
 /// Dependencies of the exchange.
@@ -26,8 +27,6 @@ pub struct ExchangeSetup {
     pub peers: PeerNotifier,
     /// The targets that this node knows.
     pub registry: Arc<TargetRegistry>,
-    /// Stores samples.
-    pub writer: Arc<WriterSetup>,
     /// The pages of peers are charged to it.
     pub memory: Arc<RequestMemory>,
     /// Source of the current time.

@@ -3,16 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use koios_heads::shard_routing::RoutedWrites;
-use koios_heads::{SampleWrite, ShardAffinity, WriteKey};
 use koios_model::ReplicaSlot;
 use koios_peer_calls::{CallRefusal, Frames, PeerCalls};
 use koios_placement::scrape_turns::{OfferReply, Progress};
 
-use super::messages::{
-    InquireScrape, Inquiry, OfferHeader, OfferResponse, OfferScrape, ScrapeChanges, StoreChanges,
-};
-use super::{Scrape, ScrapeExchange, ScrapeOrigin, SharedTurns, Substitution};
+use super::messages::{FetchChanges, InquireScrape, Inquiry, OfferHeader, OfferResponse, OfferScrape};
+use super::shared_turns::Partner;
+use super::{Scrape, ScrapeExchange, SharedTurns, Substitution};
 
 fn checked_slot(number: u8) -> Result<ReplicaSlot, CallRefusal> {
     if number < ReplicaSlot::MAX {
@@ -34,7 +31,7 @@ impl ScrapeExchange {
             exchange.clone().answer_offer(header, frames)
         });
         let exchange = self.clone();
-        calls.register::<StoreChanges, _>(move |changes| exchange.clone().store_changes(changes));
+        calls.register::<FetchChanges, _>(move |request| exchange.clone().answer_changes(request));
     }
 
     fn answer_inquiry(&self, inquiry: &Inquiry) -> Progress {
@@ -58,18 +55,22 @@ impl ScrapeExchange {
         let fetched = header.read_scrape(frames, self.setup.memory.request_beyond(usual_bytes * 2)).await?;
         let running_ms = ((self.setup.clock.mono_ns() - self.started_ns) / 1_000_000) as i64;
         if header.due < self.setup.clock.now_ms() - running_ms {
-            return Ok(OfferResponse { reply: OfferReply::Declined, needs_changes: false });
+            return Ok(OfferResponse { reply: OfferReply::Declined, is_continued: false });
         }
         let Some(shared) = self.find(header.key.0).or_else(|| self.substitute(&header)) else {
-            return Ok(OfferResponse { reply: OfferReply::NoTarget, needs_changes: false });
+            return Ok(OfferResponse { reply: OfferReply::NoTarget, is_continued: false });
         };
-        let needs_changes = !(header.is_continued && shared.is_continued(header.due, &fetched));
-        let origin = ScrapeOrigin::Peer { scraper: header.from.clone(), needs_changes };
-        let scrape = Arc::new(Scrape { fetched, origin });
         let now_ms = self.setup.clock.now_ms();
+        let is_continued = shared.is_continued(header.due, &fetched);
+        // The scraper would wait here for staleness markers. A substitute may have them.
+        if !header.is_continued && shared.turns.lock().is_storage_behind(now_ms) {
+            return Ok(OfferResponse { reply: OfferReply::Declined, is_continued });
+        }
+        let scraper = Partner { node: header.from.clone(), is_continued: header.is_continued };
+        let scrape = Arc::new(Scrape::of_peer(fetched, is_continued, scraper));
         let reply = shared.turns.lock().answer_offer(now_ms, header.due, &header.from, slot, scrape);
         shared.changed.notify_one();
-        Ok(OfferResponse { reply, needs_changes: needs_changes && reply == OfferReply::Taken })
+        Ok(OfferResponse { reply, is_continued })
     }
 
     /// Begins to take the scrapes of a target that this node knows and does not hold.
@@ -79,18 +80,5 @@ impl ScrapeExchange {
         let substitution = Substitution { target, _turns: shared.clone() };
         self.substitutions.lock().entry(header.job.clone()).or_default().push(substitution);
         Some(shared)
-    }
-
-    async fn store_changes(self: Arc<Self>, changes: ScrapeChanges) -> Result<(), CallRefusal> {
-        let slot = checked_slot(changes.slot)?;
-        let router = &self.setup.writer.router;
-        let affinity = ShardAffinity::BySource(changes.key.0);
-        let mut writes = RoutedWrites::new(router.shard_count(), changes.samples.len(), affinity);
-        for (labels, bits) in changes.samples {
-            let series = WriteKey::Labels(slot, labels);
-            writes.add(SampleWrite { series, t: changes.due, v: f64::from_bits(bits).into() });
-        }
-        let written = router.append(writes).await.map_err(CallRefusal::failed)?;
-        written.rejected.first().map_or(Ok(()), |(_, why)| Err(CallRefusal::failed(why)))
     }
 }

@@ -5,22 +5,17 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use koios_cluster::Member;
-use koios_model::{Labels, ReplicaSlot};
 use koios_peer_calls::CallError;
-use koios_placement::scrape_turns::{OfferReply, Progress, ScrapePriority};
+use koios_placement::scrape_turns::{OfferReceiver, OfferReply, Progress, ScrapePriority};
 use koios_scrape::Target;
 
-use super::messages::{
-    InquireScrape, Inquiry, OfferHeader, OfferScrape, OfferedContent, ScrapeChanges, StoreChanges, frame,
-};
-use super::shared_turns::timing;
-use super::{Scrape, ScrapeExchange, ScrapeOrigin};
-use crate::peer_messages::{CALL_TIMEOUT, HexKey};
+use super::messages::{InquireScrape, Inquiry, OfferHeader, OfferScrape, OfferedContent, frame};
+use super::shared_turns::{Partner, timing};
+use super::{Scrape, ScrapeExchange};
+use crate::peer_messages::HexKey;
 
-/// An offer may take one millisecond longer than other calls for each so many bytes of its page.
+/// An offer may take one millisecond longer for each so many bytes of its page.
 const PAGE_BYTES_PER_MS: u64 = 5_000;
-/// Most samples in one message with changes.
-const CHANGES_PER_MESSAGE: usize = 2_000;
 
 impl ScrapeExchange {
     /// Whether a node is known not to answer.
@@ -28,7 +23,7 @@ impl ScrapeExchange {
         self.reachable(node).is_none()
     }
 
-    fn reachable(&self, node: &str) -> Option<Arc<Member>> {
+    pub(super) fn reachable(&self, node: &str) -> Option<Arc<Member>> {
         let peers = &self.setup.peers;
         let member = peers.gossip.view().members.get(node)?.clone();
         (member.is_alive() && !peers.peers.reachability().is_ejected(node, member.generation))
@@ -56,15 +51,12 @@ impl ScrapeExchange {
         self: Arc<Self>,
         target: Arc<Target>,
         due: i64,
-        node: String,
-        slot: ReplicaSlot,
+        to: OfferReceiver,
         scrape: Arc<Scrape>,
     ) -> OfferReply {
         let peers = &self.setup.peers;
+        let OfferReceiver { node, slot, patience_ms } = to;
         let Some(member) = self.reachable(&node) else { return OfferReply::Declined };
-        let ScrapeOrigin::Own { is_continued, in_need_of_changes } = &scrape.origin else {
-            unreachable!("BUG: only its scraper offers a scrape")
-        };
         if self.old_peers.lock().get(&node) == Some(&member.generation) {
             return OfferReply::OldVersion;
         }
@@ -76,15 +68,15 @@ impl ScrapeExchange {
             slot: slot.0,
             duration_bits: scrape.fetched.seconds.to_bits(),
             content: OfferedContent::of(&scrape.fetched),
-            is_continued: *is_continued,
+            is_continued: scrape.is_continued,
         };
         let bytes = scrape.fetched.body.as_ref().map_or(0, |page| page.bytes.len() as u64);
-        let timeout = CALL_TIMEOUT + Duration::from_millis(bytes / PAGE_BYTES_PER_MS);
+        let timeout = Duration::from_millis(patience_ms.unsigned_abs() + bytes / PAGE_BYTES_PER_MS);
         let frames = futures::stream::iter(self.frames(scrape.clone()));
         match peers.peers.stream::<OfferScrape, _>(&member, &header, frames, timeout).await {
             Ok(response) => {
-                if response.needs_changes {
-                    in_need_of_changes.lock().push(node);
+                if response.reply == OfferReply::Taken {
+                    scrape.add_partner(Partner { node, is_continued: response.is_continued });
                 }
                 response.reply
             }
@@ -97,6 +89,7 @@ impl ScrapeExchange {
             }
             Err(error) => {
                 self.count_failure(&error);
+                scrape.keep_changes();
                 OfferReply::NoAnswer
             }
         }
@@ -108,31 +101,7 @@ impl ScrapeExchange {
         frames.inspect(move |frame| registry.metrics.sent_bytes.inc_by(frame.len() as u64))
     }
 
-    /// Sends the changes of a scrape to these nodes. What does not arrive is copied when its block is compared.
-    pub async fn send_changes(
-        self: Arc<Self>,
-        key: u64,
-        due: i64,
-        slot: ReplicaSlot,
-        nodes: Vec<String>,
-        samples: Vec<(Labels, f64)>,
-    ) {
-        for node in nodes {
-            let Some(member) = self.reachable(&node) else { continue };
-            for part in samples.chunks(CHANGES_PER_MESSAGE) {
-                let samples = part.iter().map(|(labels, v)| (labels.clone(), v.to_bits())).collect();
-                let changes = ScrapeChanges { key: HexKey(key), due, slot: slot.0, samples };
-                if let Err(error) =
-                    self.setup.peers.peers.call::<StoreChanges>(&member, &changes, CALL_TIMEOUT).await
-                {
-                    self.count_failure(&error);
-                    break;
-                }
-            }
-        }
-    }
-
-    fn count_failure(&self, error: &CallError) {
+    pub(super) fn count_failure(&self, error: &CallError) {
         self.setup.registry.metrics.failed_sends.inc();
         tracing::debug!(err = error.message(), "could not pass a scrape to a peer");
     }

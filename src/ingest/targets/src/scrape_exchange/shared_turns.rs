@@ -1,40 +1,80 @@
 //! The state of one target that its scraper shares with the handlers of calls, so that these never wait for the scraper.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use koios_placement::scrape_turns::{ScrapeTiming, ScrapeTurns, TargetNodes};
 use koios_scrape::{Contact, FetchResult, Target, next_due, start_time};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
+
+use super::changes::{Changes, KeptChanges};
 
 /// The result of one request to a target, from this node or from a peer.
 pub struct Scrape {
     /// The page or the failure.
     pub fetched: FetchResult,
-    pub(crate) origin: ScrapeOrigin,
+    is_own: bool,
+    /// Whether this node has the scrape before.
+    pub(super) is_continued: bool,
+    partners: Mutex<Vec<Partner>>,
+    /// Whether a peer may fetch its changes.
+    keeps_changes: AtomicBool,
 }
 
-/// Staleness markers and `scrape_series_added` are the **changes** of a scrape: they depend on the one before. Unless both
-/// nodes have that, the scraper sends its changes and the receiver its markers, so that the copies are equal.
-pub(crate) enum ScrapeOrigin {
-    Own { is_continued: bool, in_need_of_changes: Mutex<Vec<String>> },
-    Peer { scraper: String, needs_changes: bool },
+/// The node from which a scrape has come, or one that has taken it.
+#[derive(Clone)]
+pub(super) struct Partner {
+    pub node: String,
+    /// Whether it has the scrape before.
+    pub is_continued: bool,
 }
 
 impl Scrape {
-    /// Whether this node has asked the target.
-    pub fn is_own(&self) -> bool {
-        matches!(self.origin, ScrapeOrigin::Own { .. })
+    fn new(fetched: FetchResult, is_own: bool, is_continued: bool) -> Self {
+        Self {
+            fetched,
+            is_own,
+            is_continued,
+            partners: Mutex::default(),
+            keeps_changes: AtomicBool::new(false),
+        }
     }
 
-    /// The peers that wait for its changes.
-    pub fn in_need_of_changes(&self) -> Vec<String> {
-        match &self.origin {
-            ScrapeOrigin::Own { in_need_of_changes, .. } => in_need_of_changes.lock().clone(),
-            ScrapeOrigin::Peer { scraper, needs_changes: true } => vec![scraper.clone()],
-            ScrapeOrigin::Peer { needs_changes: false, .. } => Vec::new(),
+    pub(super) fn of_peer(fetched: FetchResult, is_continued: bool, scraper: Partner) -> Self {
+        let scrape = Self::new(fetched, false, is_continued);
+        scrape.add_partner(scraper);
+        scrape
+    }
+
+    /// Whether this node has asked the target.
+    pub fn is_own(&self) -> bool {
+        self.is_own
+    }
+
+    /// Whether this node has to fetch the changes of the scrape.
+    pub fn lacks_changes(&self) -> bool {
+        !self.is_continued && !self.partners.lock().is_empty()
+    }
+
+    /// Whether this node or a peer needs the changes of the scrape with their labels.
+    pub(crate) fn shares_changes(&self) -> bool {
+        self.lacks_changes() || self.keeps_changes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn keep_changes(&self) {
+        self.keeps_changes.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn add_partner(&self, partner: Partner) {
+        if !partner.is_continued {
+            self.keep_changes();
         }
+        self.partners.lock().push(partner);
+    }
+
+    pub(super) fn partners(&self) -> Vec<Partner> {
+        self.partners.lock().clone()
     }
 }
 
@@ -56,6 +96,7 @@ pub struct SharedTurns {
     /// Size of the last page of which no series was refused, bytes. So much is taken even when memory is short.
     pub usual_bytes: AtomicU64,
     written: Mutex<Option<WrittenScrape>>,
+    pub(super) changes: watch::Sender<KeptChanges>,
 }
 
 pub(super) fn timing(target: &Target) -> ScrapeTiming {
@@ -72,12 +113,19 @@ impl SharedTurns {
             contact: Mutex::default(),
             usual_bytes: AtomicU64::new(0),
             written: Mutex::default(),
+            changes: watch::Sender::default(),
         }
     }
 
     /// Makes this node a holder of the target, or tells it of a change.
     pub fn schedule(&self, target: &Target, nodes: TargetNodes, now_ms: i64) {
         self.turns.lock().schedule(nodes, timing(target), next_due(target.key, target.interval_ms, now_ms));
+        self.changed.notify_one();
+    }
+
+    /// Makes this node a substitute, which only takes scrapes.
+    pub fn unschedule(&self) {
+        self.turns.lock().unschedule();
         self.changed.notify_one();
     }
 
@@ -90,10 +138,12 @@ impl SharedTurns {
     /// The scrape for a result of this node's own request.
     pub fn own_scrape(&self, due: i64, fetched: FetchResult) -> Arc<Scrape> {
         let is_continued = self.is_continued(due, &fetched);
-        Arc::new(Scrape {
-            fetched,
-            origin: ScrapeOrigin::Own { is_continued, in_need_of_changes: Mutex::default() },
-        })
+        Arc::new(Scrape::new(fetched, true, is_continued))
+    }
+
+    /// Notes that a scrape is parsed, with its changes if they are shared.
+    pub fn set_parsed(&self, due: i64, changes: Option<Arc<Changes>>) {
+        self.changes.send_modify(|kept| kept.add(due, changes));
     }
 
     /// Notes that a scrape goes to the writer.
