@@ -4,7 +4,7 @@
 //! The handlers of `Configurations`, `Security` and `Jobs` must be registered with `register_blocking`, because the API
 //! calls them with `call_blocking`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -30,8 +30,9 @@ crate::peer_call! {
     pub TargetMetadata = Read("target_metadata", TargetMetadataRequest) -> Json<Vec<FamilyMetadata>>;
     /// Metadata of scraped and pushed metric families.
     pub Metadata = Read("metadata", MetadataRequest) -> Json<BTreeMap<String, Vec<FamilyMetadata>>>;
-    /// Exemplars in the head.
-    pub Exemplars = Read("exemplars", ExemplarsRequest) -> Json<Vec<SeriesExemplars>>;
+    /// Exemplars in the head: an `ExemplarsHeader` and its lines. If either node is of 0.3.0 or before, a JSON list of
+    /// `SeriesExemplars`.
+    pub Exemplars = Read("exemplars", ExemplarsRequest) -> Binary;
     /// Statistics of the head.
     pub Tsdb = Read("tsdb", TsdbRequest) -> Json<TsdbStatus>;
     /// The Alertmanagers of a node.
@@ -122,6 +123,8 @@ pub struct ExemplarsRequest {
     pub start: i64,
     /// Time of the last exemplar, milliseconds.
     pub end: i64,
+    /// The digests of the series that the caller has already. Nodes up to 0.3.0 neither send nor heed them.
+    pub known_digests: Option<BTreeSet<u64>>,
 }
 
 /// The request of `Tsdb`.

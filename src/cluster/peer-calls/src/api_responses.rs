@@ -2,9 +2,11 @@
 //!
 //! Names and order of the fields are those on the wire and in the HTTP API.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use koios_model::Labels;
+use koios_model::format::parse_go_float;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -63,6 +65,14 @@ pub struct FamilyMetadata {
     pub metric: Option<String>,
 }
 
+/// The first line of a response of `Exemplars`. For each series, a line with the JSON list of its exemplars follows,
+/// as `sort_exemplars` leaves them.
+#[derive(Serialize, Deserialize)]
+pub struct ExemplarsHeader {
+    /// The labels of each series, and a digest of them and its exemplars.
+    pub series: Vec<(Labels, u64)>,
+}
+
 /// The exemplars of a series.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -82,6 +92,16 @@ pub struct ReportedExemplar {
     pub value: String,
     /// Unix seconds.
     pub timestamp: f64,
+}
+
+/// Sorts by time, value and labels, and leaves each exemplar once.
+pub fn sort_exemplars(exemplars: &mut Vec<ReportedExemplar>) {
+    let value = |e: &ReportedExemplar| parse_go_float(&e.value).unwrap_or(f64::NAN);
+    exemplars.sort_by(|a, b| {
+        let by_value = || if a.value == b.value { Ordering::Equal } else { value(a).total_cmp(&value(b)) };
+        a.timestamp.total_cmp(&b.timestamp).then_with(by_value).then_with(|| a.labels.cmp(&b.labels))
+    });
+    exemplars.dedup();
 }
 
 /// Statistics of a head. Each list has the largest entries as `name` and `value`, as in Prometheus.

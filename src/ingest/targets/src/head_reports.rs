@@ -1,18 +1,19 @@
 //! Answers the calls of the HTTP API about the head: statistics, exemplars and metadata.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use koios_heads::{HeadViews, ShardNotOpen};
-use koios_model::format;
+use koios_model::{Exemplar, cooperative, format};
 use koios_peer_calls::api_calls::{
-    Exemplars, ExemplarsRequest, FamilyMetadata, Metadata, MetadataRequest, ReportedExemplar,
-    SeriesExemplars, Tsdb, TsdbStatus,
+    Exemplars, ExemplarsHeader, ExemplarsRequest, FamilyMetadata, Metadata, MetadataRequest,
+    ReportedExemplar, SeriesExemplars, Tsdb, TsdbStatus, sort_exemplars,
 };
-use koios_peer_calls::{CallRefusal, Json, PeerCalls};
+use koios_peer_calls::{Binary, CallRefusal, Json, PeerCalls};
 use koios_tenant::names::split_name;
 use koios_tsdb::Cardinality;
 use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::target_registry::{TargetRegistry, family_metadata};
 
@@ -26,26 +27,60 @@ pub fn register(calls: &PeerCalls, views: &Arc<HeadViews>, targets: Arc<TargetRe
         Json::new(&tsdb(&heads, request.limit.min(TSDB_ENTRIES_MAX)).map_err(CallRefusal::failed)?)
     });
     let heads = views.clone();
-    calls.register_blocking::<Exemplars>(move |request| Json::new(&exemplars(&heads, &request)?));
+    calls.register_blocking::<Exemplars>(move |request| exemplars(&heads, &request));
     let heads = views.clone();
     calls.register_blocking::<Metadata>(move |request| Json::new(&metadata(&heads, &targets, &request)?));
 }
 
-fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Result<Vec<SeriesExemplars>, CallRefusal> {
+fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Result<Binary, CallRefusal> {
     let sets =
         request.selectors.iter().map(|text| koios_promql::parse_selector(text).map_err(CallRefusal::failed));
     let found = heads
         .exemplars(&sets.collect::<Result<Vec<_>, _>>()?, request.start, request.end)
         .map_err(CallRefusal::failed)?;
-    let series = found.into_iter().map(|series| {
-        let exemplars = series.exemplars.into_iter().map(|e| ReportedExemplar {
-            labels: e.labels,
-            value: format::float_f(e.v),
-            timestamp: e.t as f64 / 1000.0,
+    encode_exemplars(found, request.known_digests.as_ref()).map(Binary).map_err(CallRefusal::failed)
+}
+
+fn encode_exemplars(
+    found: Vec<koios_tsdb::SeriesExemplars>,
+    known: Option<&BTreeSet<u64>>,
+) -> serde_json::Result<Vec<u8>> {
+    let Some(known) = known else {
+        let series = found.into_iter().map(|series| SeriesExemplars {
+            series_labels: series.labels,
+            exemplars: reported(series.exemplars),
         });
-        SeriesExemplars { series_labels: series.labels, exemplars: exemplars.collect() }
-    });
-    Ok(series.collect())
+        return serde_json::to_vec(&Vec::from_iter(series));
+    };
+    let all = found.into_iter().map(|series| (digest(&series), series));
+    let new = all.filter(|(digest, _)| !known.contains(digest));
+    let (series, lists): (_, Vec<_>) =
+        new.map(|(digest, series)| ((series.labels, digest), series.exemplars)).unzip();
+    let mut lines = serde_json::to_vec(&ExemplarsHeader { series })?;
+    for exemplars in lists {
+        lines.push(b'\n');
+        serde_json::to_writer(&mut lines, &reported(exemplars))?;
+    }
+    Ok(lines)
+}
+
+fn digest(series: &koios_tsdb::SeriesExemplars) -> u64 {
+    cooperative::yield_now();
+    series.exemplars.iter().fold(series.labels.hash64(), |digest, e| {
+        let numbers = [e.t.to_le_bytes(), e.v.to_le_bytes()];
+        xxh3_64_with_seed(e.labels.packed().as_bytes(), xxh3_64_with_seed(numbers.as_flattened(), digest))
+    })
+}
+
+fn reported(exemplars: Vec<Exemplar>) -> Vec<ReportedExemplar> {
+    cooperative::yield_now();
+    let mut all = Vec::from_iter(exemplars.into_iter().map(|e| ReportedExemplar {
+        labels: e.labels,
+        value: format::float_f(e.v),
+        timestamp: e.t as f64 / 1000.0,
+    }));
+    sort_exemplars(&mut all);
+    all
 }
 
 fn metadata(
@@ -95,4 +130,35 @@ fn tsdb(heads: &HeadViews, limit: usize) -> Result<TsdbStatus, ShardNotOpen> {
         memory_in_bytes_by_label_name: top(&found.bytes_by_label),
         series_count_by_label_value_pair: top(&found.series_by_pair),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_model::{Labels, ReplicaSlot};
+
+    use super::*;
+
+    #[test]
+    fn only_series_that_the_caller_has_exactly_are_left_out() {
+        let series = |job: &str, id: &str, t, v| koios_tsdb::SeriesExemplars {
+            slot: ReplicaSlot(0),
+            labels: Labels::from_pairs([("job", job)]),
+            exemplars: vec![Exemplar { labels: Labels::from_pairs([("id", id)]), t, v }],
+        };
+        let own = || series("j", "a", 1500, 2.0);
+        let known = BTreeSet::from([digest(&own())]);
+        let lines =
+            |series| encode_exemplars(vec![series], Some(&known)).unwrap().split(|b| *b == b'\n').count();
+        assert_eq!(lines(own()), 1);
+        let others = [
+            series("k", "a", 1500, 2.0),
+            series("j", "b", 1500, 2.0),
+            series("j", "a", 1, 2.0),
+            series("j", "a", 1500, 3.0),
+        ];
+        assert_eq!(others.map(lines), [2; 4]);
+        let for_old_nodes =
+            br#"[{"seriesLabels":{"job":"j"},"exemplars":[{"labels":{"id":"a"},"value":"2","timestamp":1.5}]}]"#;
+        assert_eq!(encode_exemplars(vec![own()], None).unwrap(), for_old_nodes);
+    }
 }

@@ -63,6 +63,26 @@ async fn convert<B: Send + 'static, T: Send + 'static>(
     compute(move || read(body)).await.map_err(|e| e.message)?.map_err(|e| e.to_string())
 }
 
+/// Each with the name of its node.
+type Responses<T> = Vec<(String, Result<T, CallError>)>;
+
+/// The converted responses, and a warning for each node that has failed.
+pub(crate) async fn read_reports<C: PeerCall, T: Send + 'static>(
+    responses: Responses<C::Response>,
+    read: fn(C::Response) -> serde_json::Result<T>,
+) -> (Vec<(String, T)>, Vec<String>) {
+    let (mut reports, mut warnings) = (Vec::new(), Vec::new());
+    let word = C::NAME.replace('_', " ");
+    for (name, report) in responses {
+        let value = async { convert(report.map_err(|e| e.to_string())?, read).await };
+        match value.await {
+            Ok(value) => reports.push((name, value)),
+            Err(why) => warnings.push(format!("no {word} from node {name}: {why}")),
+        }
+    }
+    (reports, warnings)
+}
+
 impl ClusterApiResources {
     /// The same for the tenants of a request.
     pub(crate) fn for_request(self, params: &Params) -> Self {
@@ -108,26 +128,22 @@ impl ClusterApiResources {
         request: &C::Request,
         read: fn(C::Response) -> serde_json::Result<T>,
     ) -> (Vec<(String, T)>, Vec<String>) {
-        let (own, others) = join(self.calls.call::<C>(request), self.peer_reports::<C>(request)).await;
-        let (mut reports, mut warnings) = (Vec::new(), Vec::new());
-        let word = C::NAME.replace('_', " ");
-        let own = Some(own).filter(|own| !matches!(own, Err(CallRefusal::NoAnswer)));
-        let own = own.map(|own| (self.me.clone(), own.map_err(|e| CallError::Refused(e.to_string()))));
-        for (name, report) in own.into_iter().chain(others) {
-            let value = async { convert(report.map_err(|e| e.to_string())?, read).await };
-            match value.await {
-                Ok(value) => reports.push((name, value)),
-                Err(why) => warnings.push(format!("no {word} from node {name}: {why}")),
-            }
-        }
-        (reports, warnings)
+        let (mut responses, others) =
+            join(self.own_report::<C>(request), self.peer_reports::<C>(request)).await;
+        responses.extend(others);
+        read_reports::<C, T>(responses, read).await
     }
 
-    /// The response of each other node that can answer, with its name.
-    pub(crate) async fn peer_reports<C: PeerCall>(
-        &self,
-        request: &C::Request,
-    ) -> Vec<(String, Result<C::Response, CallError>)> {
+    /// The response of this node, if it has one.
+    pub(crate) async fn own_report<C: PeerCall>(&self, request: &C::Request) -> Responses<C::Response> {
+        match self.calls.call::<C>(request).await {
+            Err(CallRefusal::NoAnswer) => Vec::new(),
+            own => vec![(self.me.clone(), own.map_err(|e| CallError::Refused(e.to_string())))],
+        }
+    }
+
+    /// The response of each other node that can answer.
+    pub(crate) async fn peer_reports<C: PeerCall>(&self, request: &C::Request) -> Responses<C::Response> {
         let view = self.querier.view();
         let others = Vec::from_iter(view.members.values().filter(|m| m.name != view.me && m.can_answer()));
         let peers = &self.querier.coordinator().peers;
@@ -220,8 +236,9 @@ impl ClusterApiResources {
                     .map_err(|e| ApiError::bad_data(e.to_string()))?;
                 let request =
                     expr.map(|expr| query_exemplars::request(&expr, r.start, r.end, self.tenants()));
-                let series = self.exemplars(request, &resource, &via).await?;
-                compute(move || one(json!(series.found), series.warnings)).await?
+                let (series, warnings) = self.exemplars(request, &resource, &via).await?;
+                let series = convert(series, |text| serde_json::from_str(&text)).await;
+                one(series.map_err(|why| ApiError::internal(&why))?, warnings)
             }
             ApiResourceRequest::Status(r) => {
                 let limit = if r.limit > 0 { r.limit } else { TOP };

@@ -3,25 +3,31 @@
 //!
 //! The replica slots of a target have the same exemplars. The response contains each of them once. If a node
 //! does not report, a warning names it.
+//!
+//! A peer sends only the series in which it differs from this node. Exemplars stay text unless copies must be merged.
 
-use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use actix_web::{HttpResponse, web};
 use futures::future::{OptionFuture, join};
-use koios_model::format::parse_go_float;
 use koios_model::{Labels, LabelsBuilder, cooperative};
-use koios_peer_calls::api_calls::{self, Exemplars, ReportedExemplar, SeriesExemplars};
+use koios_peer_calls::Binary;
+use koios_peer_calls::api_calls::{
+    self, Exemplars, ExemplarsHeader, ReportedExemplar, SeriesExemplars, sort_exemplars,
+};
 use koios_proto::thanos::ExemplarsRequest;
-use koios_store::storeapi::WithWarnings;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_tenant::TenantScope;
 
 use super::admin_tsdb::selector_texts;
-use crate::api_resources::ClusterApiResources;
+use crate::api_resources::{ClusterApiResources, read_reports};
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
-use crate::codec::response::{ApiError, large_success};
+use crate::codec::response::{ApiError, ResponseNotes, json_response, success_body};
 use crate::tenants::compute;
+
+/// The labels of a series, and its sorted exemplars as a JSON list.
+type EncodedSeries = (Labels, String);
 
 /// Answers GET and POST.
 ///
@@ -46,8 +52,8 @@ pub async fn handle(state: web::Data<ApiState>, mut params: Params) -> Result<Ht
     }
     let resources = state.api_resources().for_request(&params);
     let series = async move { resources.exemplars(Some(of_nodes), &of_endpoints, &[]).await };
-    let WithWarnings { found, warnings } = state.run_on_network(series).await?;
-    large_success(move || found, warnings).await
+    let (series, warnings) = state.run_on_network(series).await?;
+    compute(move || success_body(&series, ResponseNotes::of(warnings))).await.map(json_response)
 }
 
 /// The request that each node gets.
@@ -57,33 +63,45 @@ pub(crate) fn request(
     end: i64,
     tenants: Option<&TenantScope>,
 ) -> api_calls::ExemplarsRequest {
-    api_calls::ExemplarsRequest { selectors: selector_texts(&expr.selectors(), tenants), start, end }
+    let selectors = selector_texts(&expr.selectors(), tenants);
+    api_calls::ExemplarsRequest { selectors, start, end, known_digests: Some(BTreeSet::new()) }
 }
 
 impl ClusterApiResources {
-    /// The exemplars of all nodes, if there is a request for them, and of external endpoints.
+    /// The exemplars of all nodes, if there is a request for them, and of external endpoints as JSON, and warnings.
     pub(crate) async fn exemplars(
         &self,
         of_nodes: Option<api_calls::ExemplarsRequest>,
         of_endpoints: &ApiResourceRequest,
         via: &[String],
-    ) -> Result<WithWarnings<SeriesExemplars>, ApiError> {
-        let own = OptionFuture::from(
-            of_nodes.as_ref().map(|r| self.reports::<Exemplars, _>(r, |json| json.parse())),
-        );
+    ) -> Result<(String, Vec<String>), ApiError> {
+        let own = OptionFuture::from(of_nodes.map(|request| self.exemplars_of_nodes(request)));
         let (own, outside) =
             join(own, self.endpoint_reports::<Vec<SeriesExemplars>>(of_endpoints, via)).await;
         let ((own, warnings), resources) = (own.unwrap_or_default(), self.clone());
         let found = compute(move || {
-            let own = own.into_iter().flat_map(|(_, report)| report).filter_map(|series| {
-                Some(SeriesExemplars {
-                    series_labels: resources.shown_labels(series.series_labels)?,
-                    ..series
-                })
-            });
-            merge(own.chain(outside.found.into_iter().flatten()).collect())
+            let mut all = encode(outside.found.into_iter().flatten())?;
+            all.extend(
+                own.into_iter().filter_map(|(labels, text)| Some((resources.shown_labels(labels)?, text))),
+            );
+            merge(all)
         });
-        Ok(WithWarnings { found: found.await?, warnings: [warnings, outside.warnings].concat() })
+        let found = found.await?.map_err(|e| ApiError::internal(&format!("invalid exemplars: {e}")))?;
+        Ok((found, [warnings, outside.warnings].concat()))
+    }
+
+    async fn exemplars_of_nodes(
+        &self,
+        mut request: api_calls::ExemplarsRequest,
+    ) -> (Vec<EncodedSeries>, Vec<String>) {
+        let own = self.own_report::<Exemplars>(&request).await;
+        let (own, warnings) = read_reports::<Exemplars, _>(own, read_report).await;
+        let (mut all, digests) = own.into_iter().next().unwrap_or_default().1;
+        request.known_digests = Some(digests);
+        let others = self.peer_reports::<Exemplars>(&request).await;
+        let (others, of_others) = read_reports::<Exemplars, _>(others, read_report).await;
+        all.extend(others.into_iter().flat_map(|(_, (series, _))| series));
+        (all, [warnings, of_others].concat())
     }
 
     /// The labels with which the client sees a stored series, if it does.
@@ -101,38 +119,68 @@ impl ClusterApiResources {
     }
 }
 
-/// By time, value and labels.
-fn order(a: &ReportedExemplar, b: &ReportedExemplar) -> Ordering {
-    let value = |e: &ReportedExemplar| parse_go_float(&e.value).unwrap_or(f64::NAN);
-    let by_value = || if a.value == b.value { Ordering::Equal } else { value(a).total_cmp(&value(b)) };
-    a.timestamp.total_cmp(&b.timestamp).then_with(by_value).then_with(|| a.labels.cmp(&b.labels))
+/// The series in the response of a node, and their digests.
+fn read_report(Binary(body): Binary) -> serde_json::Result<(Vec<EncodedSeries>, BTreeSet<u64>)> {
+    if body.starts_with(b"[") {
+        return Ok((encode(serde_json::from_slice::<Vec<SeriesExemplars>>(&body)?)?, BTreeSet::new()));
+    }
+    let mut lines = std::str::from_utf8(&body).map_err(serde::de::Error::custom)?.lines();
+    let header: ExemplarsHeader = serde_json::from_str(lines.next().unwrap_or_default())?;
+    let series = header.series.into_iter().zip(lines);
+    Ok(series.map(|((labels, digest), line)| ((labels, line.to_owned()), digest)).unzip())
 }
 
-/// Sorts series and exemplars, and leaves each once. Both come in sorted runs.
-fn merge(mut all: Vec<SeriesExemplars>) -> Vec<SeriesExemplars> {
-    all.sort_by(|a, b| a.series_labels.cmp(&b.series_labels));
-    all.dedup_by(|later, first| {
-        let is_same = later.series_labels == first.series_labels;
-        if is_same && later.exemplars != first.exemplars {
-            first.exemplars.append(&mut later.exemplars);
-        }
-        is_same
-    });
-    for series in &mut all {
+fn encode(all: impl IntoIterator<Item = SeriesExemplars>) -> serde_json::Result<Vec<EncodedSeries>> {
+    all.into_iter().map(|series| Ok((series.series_labels, sorted_text(series.exemplars)?))).collect()
+}
+
+fn sorted_text(mut exemplars: Vec<ReportedExemplar>) -> serde_json::Result<String> {
+    cooperative::yield_now();
+    sort_exemplars(&mut exemplars);
+    serde_json::to_string(&exemplars)
+}
+
+/// `data` of the response: sorted series and exemplars, each once.
+fn merge(mut all: Vec<EncodedSeries>) -> serde_json::Result<String> {
+    all.sort();
+    all.dedup();
+    let mut data = String::from("[");
+    for copies in all.chunk_by(|a, b| a.0 == b.0) {
         cooperative::yield_now();
-        series.exemplars.sort_by(order);
-        series.exemplars.dedup();
+        let labels = serde_json::to_string(&copies[0].0)?;
+        data.extend([if data == "[" { "" } else { "," }, r#"{"seriesLabels":"#, &labels, r#","exemplars":"#]);
+        if copies.len() == 1 {
+            data.push_str(&copies[0].1);
+        } else {
+            let mut exemplars = Vec::new();
+            for (_, text) in copies {
+                exemplars.append(&mut serde_json::from_str(text)?);
+            }
+            data.push_str(&sorted_text(exemplars)?);
+        }
+        data.push('}');
     }
-    all
+    Ok(data + "]")
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
-    fn merge(reports: &[Value]) -> Value {
-        let read = |report: &Value| serde_json::from_value::<Vec<_>>(report.clone()).unwrap();
-        json!(super::merge(reports.iter().flat_map(read).collect()))
+    use super::{Binary, read_report};
+
+    fn merge(reports: &[impl ToString]) -> Value {
+        let all = reports.iter().flat_map(|report| read_report(Binary(report.to_string().into())).unwrap().0);
+        serde_json::from_str(&super::merge(all.collect()).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn lines_are_merged_with_the_list_of_an_older_node() {
+        let [x, y] = ["x\n", "y"].map(|id| json!({"labels": {"id": id}, "value": "1", "timestamp": 1.5}));
+        let series = |a: &str, all: Value| json!({"seriesLabels": {"a": a}, "exemplars": all});
+        let lines = format!("{}\n[{x}]\n[{y}]", json!({"series": [[{"a": "2"}, 7], [{"a": "1"}, 8]]}));
+        let list = json!([series("1", json!([x]))]).to_string();
+        assert_eq!(merge(&[lines, list]), json!([series("1", json!([x, y])), series("2", json!([x]))]));
     }
 
     #[test]
@@ -151,6 +199,6 @@ mod tests {
         let report = |times: &[f64]| json!([{"seriesLabels": {"a": "1"}, "exemplars": times.iter().map(|t| e(*t)).collect::<Vec<_>>()}]);
         let merged = merge(&[report(&[2.0, 3.0]), report(&[1.0, 2.0])]);
         assert_eq!(merged, report(&[1.0, 2.0, 3.0]));
-        assert_eq!(merge(&[]), json!([]));
+        assert_eq!(merge(&[""; 0]), json!([]));
     }
 }
