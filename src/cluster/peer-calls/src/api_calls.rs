@@ -26,8 +26,9 @@ crate::peer_call! {
     pub RelabelSteps = Read("relabel_steps", RelabelStepsRequest) -> Json<Vec<RelabelStep>>;
     /// The settings of a job, in the form of the configuration. A node without the job has no answer.
     pub JobSettings = Read("job_settings", JobSettingsRequest) -> Json<Value>;
-    /// Metadata of metric families for each target.
-    pub TargetMetadata = Read("target_metadata", TargetMetadataRequest) -> Json<Vec<FamilyMetadata>>;
+    /// Metadata of metric families for each target, as JSON: `TargetFamilies`, or their entries if either node is of 0.3.0 or
+    /// before.
+    pub TargetMetadata = Read("target_metadata", TargetMetadataRequest) -> Binary;
     /// Metadata of scraped and pushed metric families.
     pub Metadata = Read("metadata", MetadataRequest) -> Json<BTreeMap<String, Vec<FamilyMetadata>>>;
     /// Exemplars in the head: an `ExemplarsHeader` and its lines. If either node is of 0.3.0 or before, a JSON list of
@@ -98,6 +99,9 @@ pub struct TargetMetadataRequest {
     pub metric: Option<String>,
     /// Maximum number of entries.
     pub limit: usize,
+    /// Whether the caller reads `TargetFamilies`.
+    #[serde(default)]
+    pub reads_sets: bool,
 }
 
 /// The request of `Metadata`.

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use koios_model::Labels;
 use koios_model::format::parse_go_float;
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 /// A replica slot that a node scrapes.
@@ -63,6 +64,46 @@ pub struct FamilyMetadata {
     /// Its name, in a list by target that may have several families.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metric: Option<String>,
+}
+
+/// The metric families of targets. Most targets of a job have the same ones, so they share a set.
+#[derive(Default, Serialize, Deserialize)]
+pub struct TargetFamilies {
+    /// The families have no `target`.
+    pub sets: Vec<Vec<FamilyMetadata>>,
+    /// The labels of each target, and the position of its set.
+    pub targets: Vec<(Labels, usize)>,
+}
+
+impl TargetFamilies {
+    /// Each family of each target.
+    pub fn entries(&self) -> impl Iterator<Item = TargetFamily<'_>> {
+        self.targets.iter().flat_map(|(target, set)| {
+            self.sets.get(*set).into_iter().flatten().map(move |family| TargetFamily { target, family })
+        })
+    }
+}
+
+/// An entry of `/api/v1/targets/metadata`. It is written as a `FamilyMetadata` with its target.
+pub struct TargetFamily<'a> {
+    /// Labels of the target.
+    pub target: &'a Labels,
+    /// One of its families.
+    pub family: &'a FamilyMetadata,
+}
+
+impl Serialize for TargetFamily<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_map(None)?;
+        fields.serialize_entry("type", &self.family.r#type)?;
+        fields.serialize_entry("help", &self.family.help)?;
+        fields.serialize_entry("unit", &self.family.unit)?;
+        fields.serialize_entry("target", self.target)?;
+        if let Some(metric) = &self.family.metric {
+            fields.serialize_entry("metric", metric)?;
+        }
+        fields.end()
+    }
 }
 
 /// The first line of a response of `Exemplars`. For each series, a line with the JSON list of its exemplars follows,

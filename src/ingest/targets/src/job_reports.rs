@@ -8,8 +8,8 @@ use koios_model::Labels;
 use koios_model::duration::format_duration;
 use koios_notifier::Notifier;
 use koios_peer_calls::api_calls::{
-    AlertmanagerErrors, AlertmanagerList, Alertmanagers, FamilyMetadata, JobSettings, Known, RelabelStep,
-    RelabelSteps, SelectedTargets, Slots, TargetMetadata, TargetMetadataRequest, TargetSelection, Targets,
+    AlertmanagerErrors, AlertmanagerList, Alertmanagers, JobSettings, Known, RelabelStep, RelabelSteps,
+    SelectedTargets, Slots, TargetFamilies, TargetMetadata, TargetMetadataRequest, TargetSelection, Targets,
 };
 use koios_peer_calls::{Binary, CallRefusal, Json, PeerCalls};
 use serde_json::{Value, json};
@@ -52,7 +52,13 @@ pub fn register(
     });
     let targets = registry.clone();
     calls.register_blocking::<TargetMetadata>(move |request| {
-        Json::new(&target_metadata(&targets, &request).ok_or(CallRefusal::NoAnswer)?)
+        let found = target_metadata(&targets, &request).ok_or(CallRefusal::NoAnswer)?;
+        let body = if request.reads_sets {
+            serde_json::to_vec(&found)
+        } else {
+            serde_json::to_vec(&Vec::from_iter(found.entries()))
+        };
+        body.map(Binary).map_err(CallRefusal::failed)
     });
     let checked = notifier.clone();
     calls.register_blocking::<AlertmanagerErrors>(move |()| Ok(checked.last_errors()));
@@ -63,7 +69,7 @@ pub fn register(
 }
 
 /// `None` if the selector is invalid.
-fn target_metadata(targets: &TargetRegistry, request: &TargetMetadataRequest) -> Option<Vec<FamilyMetadata>> {
+fn target_metadata(targets: &TargetRegistry, request: &TargetMetadataRequest) -> Option<TargetFamilies> {
     let matchers = match &request.target {
         Some(text) => koios_promql::parse_selector(text).ok()?,
         None => Vec::new(),

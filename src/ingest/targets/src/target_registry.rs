@@ -11,7 +11,7 @@ use koios_config::ScrapeConfig;
 use koios_model::metadata::MetricMetadata;
 use koios_model::timestamp::rfc3339;
 use koios_model::{Matcher, ReplicaSlot};
-use koios_peer_calls::api_calls::{FamilyMetadata, ScrapedSlot, TargetSelection};
+use koios_peer_calls::api_calls::{FamilyMetadata, ScrapedSlot, TargetFamilies, TargetSelection};
 use koios_scrape::{SharedFamilies, Target, TargetHealth, TargetStatus};
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
@@ -142,10 +142,10 @@ impl TargetRegistry {
         matchers: &[Matcher],
         metric: Option<&str>,
         limit: usize,
-    ) -> Vec<FamilyMetadata> {
-        let mut out = Vec::new();
+    ) -> TargetFamilies {
+        let (mut out, mut by_digest, mut entries) = (TargetFamilies::default(), BTreeMap::new(), 0);
         for target in self.scraped() {
-            if out.len() >= limit {
+            if entries >= limit {
                 break;
             }
             let labels = target.status.lock().labels.clone();
@@ -153,11 +153,17 @@ impl TargetRegistry {
                 continue;
             }
             let families = target.families.lock();
-            let sorted = BTreeMap::from_iter(families.select(metric));
-            for (name, family) in sorted {
-                let target = Some(labels.clone());
-                let metric = metric.is_none().then(|| name.to_string());
-                out.push(FamilyMetadata { target, metric, ..family_metadata(family) });
+            let set = *by_digest.entry(families.digest()).or_insert_with(|| {
+                let sorted = BTreeMap::from_iter(families.select(metric));
+                out.sets.push(Vec::from_iter(sorted.into_iter().map(|(name, family)| FamilyMetadata {
+                    metric: metric.is_none().then(|| name.to_owned()),
+                    ..family_metadata(family)
+                })));
+                out.sets.len() - 1
+            });
+            if !out.sets[set].is_empty() {
+                entries += out.sets[set].len();
+                out.targets.push((labels, set));
             }
         }
         out
@@ -267,7 +273,7 @@ mod tests {
         let (registry, before) = (TargetRegistry::default(), job("j", "# HELP a one\n"));
         registry.set_job(JobTargets { lingering: before.active.clone(), active: Vec::new(), ..before });
         assert!(registry.metadata(None, 9, 9).contains_key("a"));
-        assert_eq!(registry.target_metadata(&[], None, 9).len(), 1);
+        assert_eq!(registry.target_metadata(&[], None, 9).entries().count(), 1);
         let sizes = registry.families().into_iter().map(|(_, families)| families.lock().all().count());
         assert_eq!(Vec::from_iter(sizes), [1]);
     }
@@ -287,9 +293,14 @@ mod tests {
         assert_eq!(registry.metadata(Some("a"), 10, 1)["a"].len(), 1);
         assert_eq!((registry.metadata(None, 2, 9).len(), registry.metadata(Some("no"), 9, 9).len()), (2, 0));
         let one = registry.target_metadata(&[Matcher::equal("job", "j0")], None, 9);
-        assert_eq!(one.iter().map(|t| t.metric.as_deref().unwrap()).collect::<Vec<_>>(), ["a", "b"]);
-        assert_eq!(registry.target_metadata(&[], Some("a"), 2).len(), 2);
-        assert_eq!(registry.target_metadata(&[], None, 0).len(), 0);
+        assert_eq!(
+            one.entries().map(|t| t.family.metric.as_deref().unwrap()).collect::<Vec<_>>(),
+            ["a", "b"]
+        );
+        assert_eq!(registry.target_metadata(&[], Some("a"), 2).entries().count(), 2);
+        assert_eq!(registry.target_metadata(&[], None, 0).entries().count(), 0);
+        let all = registry.target_metadata(&[], Some("a"), 9);
+        assert_eq!(Vec::from_iter(all.entries().map(|t| &t.family.help)), ["one", "two", "one"]);
         let slots = json!(registry.slots(|key, _| (key == 1).then(|| ("a".to_owned(), 0))));
         assert_eq!((slots.as_array().unwrap().len(), &slots[0]["labels"]["job"]), (3, &Value::from("j0")));
         assert_eq!((registry.slot_counts().0[&0], registry.slot_counts().1["j1"]), (3, 1));
