@@ -65,6 +65,10 @@ pub struct TargetSelection {
     pub job: Option<String>,
     /// By job, the digest of the dropped targets that the caller has already.
     pub known_digests: BTreeMap<String, u64>,
+    /// Whether the discovered labels of active targets may follow the object too, as its first `labelLines` lines. Nodes up
+    /// to 0.3.0 neither send nor heed it.
+    #[serde(default)]
+    pub label_lines: bool,
 }
 
 /// The request of `Known`.

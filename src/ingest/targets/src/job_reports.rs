@@ -31,7 +31,7 @@ pub fn register(
     });
     let targets = registry.clone();
     calls.register_blocking::<SelectedTargets>(move |wanted| {
-        targets.list(&wanted).into_lines().map(Binary).map_err(CallRefusal::failed)
+        targets.list(&wanted).into_lines(wanted.label_lines).map(Binary).map_err(CallRefusal::failed)
     });
     let targets = registry.clone();
     calls.register_blocking::<Slots>(move |()| Ok(targets.slots(|key, slot| load.previous_owner(key, slot))));

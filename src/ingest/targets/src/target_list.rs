@@ -15,6 +15,8 @@ use crate::job_targets::JobTargets;
 pub(crate) struct TargetList {
     /// One entry for each selected replica slot that the node scrapes.
     active: Vec<TargetEntry>,
+    /// So many of them have their discovered labels in a line of their own: all or none.
+    label_lines: usize,
     /// The keys of the other slots.
     unlisted_keys: Vec<String>,
     dropped: Vec<DroppedTarget>,
@@ -88,9 +90,18 @@ impl TargetList {
     }
 
     /// The response of `SelectedTargets`.
-    pub fn into_lines(mut self) -> serde_json::Result<Vec<u8>> {
+    pub fn into_lines(mut self, has_label_lines: bool) -> serde_json::Result<Vec<u8>> {
         let dropped = std::mem::take(&mut self.dropped);
+        let active = self.active.iter_mut().filter(|_| has_label_lines);
+        let discovered =
+            Vec::from_iter(active.map(|entry| std::mem::take(&mut entry.status.discovered_labels)));
+        self.label_lines = discovered.len();
         let mut lines = serde_json::to_vec(&self)?;
+        for labels in discovered {
+            cooperative::yield_now();
+            lines.push(b'\n');
+            serde_json::to_writer(&mut lines, &labels)?;
+        }
         for target in dropped {
             cooperative::yield_now();
             lines.push(b'\n');

@@ -1,7 +1,8 @@
 //! Collects the targets of all nodes and of external endpoints.
 //!
 //! There may be a hundred times more dropped targets than active ones, and most nodes have the same. So they stay text, and a peer
-//! sends only those of the jobs in which it differs from this node.
+//! sends only those of the jobs in which it differs from this node. The discovered labels of active targets are most of
+//! their size, and stay text too.
 
 use std::collections::BTreeSet;
 
@@ -24,27 +25,45 @@ use crate::tenants::restricted::retain_targets;
 pub(crate) struct TargetReport {
     /// Empty for an endpoint.
     pub node: String,
-    /// `{"active":[…],"dropped":[…],"droppedCounts":{…}}`. It may have targets that were not selected.
+    /// `{"active":[…],"dropped":[…],"droppedCounts":{…}}`. It may have targets that were not selected. With
+    /// `TargetSelection::label_lines`, the `discoveredLabels` of an active target may be a string that holds their JSON.
     pub list: Value,
     /// Further dropped targets, a line of JSON for each.
     pub dropped: String,
+}
+
+impl TargetReport {
+    /// Reads the response of a node.
+    pub(super) fn read(node: String, body: Vec<u8>, parses_dropped: bool) -> serde_json::Result<Self> {
+        let mut dropped = String::from_utf8(body).map_err(serde::de::Error::custom)?;
+        let mut rest = dropped.as_str();
+        let mut next_line = || {
+            let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
+            rest = after;
+            line
+        };
+        let mut list: Value = serde_json::from_str(next_line())?;
+        let label_lines = list["labelLines"].as_u64().unwrap_or(0) as usize;
+        let active = list.get_mut("active").and_then(Value::as_array_mut).into_iter().flatten();
+        for labels in active.take(label_lines).filter_map(|target| target.get_mut("discoveredLabels")) {
+            *labels = next_line().into();
+        }
+        let end = dropped.len() - rest.len();
+        dropped.drain(..end);
+        if let Some(Value::Array(parsed)) = list.get_mut("dropped").filter(|_| parses_dropped) {
+            for line in std::mem::take(&mut dropped).lines() {
+                parsed.push(serde_json::from_str(line)?);
+            }
+        }
+        Ok(Self { node, list, dropped })
+    }
 }
 
 impl ClusterApiResources {
     /// Reads the response of a node, away from the network threads.
     async fn read_targets(&self, node: &str, Binary(body): Binary) -> Result<TargetReport, String> {
         let (node, gets_labels) = (node.to_owned(), self.is_external);
-        let read = koios_scheduler::compute(move || {
-            let mut dropped = String::from_utf8(body).map_err(serde::de::Error::custom)?;
-            let end = dropped.find('\n').map_or(dropped.len(), |at| at + 1);
-            let mut list: Value = serde_json::from_str(dropped.drain(..end).as_str())?;
-            if let Some(Value::Array(parsed)) = list.get_mut("dropped").filter(|_| gets_labels) {
-                for line in std::mem::take(&mut dropped).lines() {
-                    parsed.push(serde_json::from_str(line)?);
-                }
-            }
-            serde_json::Result::Ok(TargetReport { node, list, dropped })
-        });
+        let read = koios_scheduler::compute(move || TargetReport::read(node, body, gets_labels));
         read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
     }
 
@@ -90,6 +109,7 @@ impl ClusterApiResources {
         via: &[String],
     ) -> WithWarnings<TargetReport> {
         wanted.dropped &= self.selectors().is_none();
+        wanted.label_lines &= !self.is_external;
         let resource = ApiResourceRequest::Targets(request);
         let (WithWarnings { mut found, mut warnings }, outside) =
             join(self.targets_of_nodes(wanted), self.endpoint_resources(&resource, via)).await;

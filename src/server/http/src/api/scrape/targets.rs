@@ -26,7 +26,7 @@ use crate::tenants::compute;
 /// # Errors
 /// `internal` if the task panicked. A node that does not respond results in a warning.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    let wanted = selection_of(&params);
+    let wanted = TargetSelection { label_lines: true, ..selection_of(&params) };
     let WithWarnings { found, warnings } = fetch(&state, &params, wanted.clone()).await?;
     compute(move || success_body(&merge(found, &wanted), ResponseNotes::of(warnings)))
         .await
@@ -101,7 +101,7 @@ fn merge_active(reports: &mut [TargetReport], wanted: &TargetSelection) -> Vec<V
 
 /// `data` of the response.
 fn merge(mut reports: Vec<TargetReport>, wanted: &TargetSelection) -> String {
-    let active = serde_json::to_string(&merge_active(&mut reports, wanted)).unwrap_or_default();
+    let active = Vec::from_iter(merge_active(&mut reports, wanted).into_iter().map(entry_text));
     reports.retain(|_| wanted.dropped);
     let parsed = reports.iter_mut().flat_map(|report| take(report.list.get_mut("dropped"), wanted));
     let parsed = Vec::from_iter(parsed.map(|target| target.to_string()));
@@ -114,10 +114,24 @@ fn merge(mut reports: Vec<TargetReport>, wanted: &TargetSelection) -> String {
         *most = count.as_u64().unwrap_or(0).max(*most);
     }
     let counts = json!(wanted.dropped.then_some(counts)).to_string();
-    let mut parts = vec![r#"{"activeTargets":"#, &active, r#","droppedTargets":["#];
+    let mut parts = vec![r#"{"activeTargets":["#];
+    parts.extend(active.iter().flat_map(|target| [",", target.as_str()]).skip(1));
+    parts.push(r#"],"droppedTargets":["#);
     parts.extend(dropped.into_iter().flat_map(|target| [",", target]).skip(1));
     parts.extend([r#"],"droppedTargetCounts":"#, &counts, "}"]);
     parts.concat()
+}
+
+/// An active target as JSON. Its discovered labels, the first of its fields, may be that already.
+fn entry_text(mut entry: Value) -> String {
+    let fields =
+        entry.as_object_mut().filter(|fields| fields.get("discoveredLabels").is_some_and(Value::is_string));
+    let labels = fields.and_then(|fields| fields.shift_remove("discoveredLabels"));
+    let text = serde_json::to_string(&entry).unwrap_or_default();
+    match labels {
+        Some(Value::String(labels)) => [r#"{"discoveredLabels":"#, &labels, ",", &text[1..]].concat(),
+        _ => text,
+    }
 }
 
 fn one_entry(mut scrapers: Vec<(String, Value)>) -> Value {
@@ -172,6 +186,23 @@ mod tests {
             data,
             json!({ "activeTargets": [], "droppedTargets": [a, b, c], "droppedTargetCounts": {} })
         );
+    }
+
+    #[test]
+    fn discovered_labels_in_lines_give_the_same_response() {
+        let target =
+            |url: &str, labels: &Value| json!({ "discoveredLabels": labels, "scrapeUrl": url, "slot": 0 });
+        let (a, b, none) = (json!({ "n": "a\n\"" }), json!({ "n": "b" }), json!({}));
+        let whole = json!({ "active": [target("2", &a), target("1", &b)] });
+        let split = json!({ "active": [target("2", &none), target("1", &none)], "labelLines": 2 });
+        for dropped in ["", "\n{\"scrapePool\":\"j\"}"] {
+            let [whole, split] =
+                [format!("{whole}{dropped}"), format!("{split}\n{a}\n{b}{dropped}")].map(|body| {
+                    let report = TargetReport::read("node".into(), body.into(), false).unwrap();
+                    super::merge(vec![report], &selection("any", None))
+                });
+            assert_eq!(whole, split);
+        }
     }
 
     #[test]
