@@ -218,9 +218,11 @@ impl Scrub {
     fn bad_blocks(&self) -> Vec<BadBlock> {
         let (catalogue, silent) = (self.setup.storage.view(), self.setup.storage.block_pool.silent());
         let damaged = self.setup.storage.block_pool.damaged();
-        let bad = catalogue
-            .active_blocks()
-            .filter(|m| damaged.contains_key(&m.ulid) || silent.contains_key(&m.ulid));
+        let ids = BTreeSet::from_iter(damaged.keys().chain(silent.keys()));
+        let bad = ids
+            .into_iter()
+            .filter(|id| !catalogue.is_superseded(**id))
+            .filter_map(|id| catalogue.blocks().get(id));
         let ledger = self.setup.storage.ledger.lock();
         let without_meta = catalogue.blocks_without_meta(i64::MIN).map(|(id, until, _)| {
             let (from, until) =

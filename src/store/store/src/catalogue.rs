@@ -3,7 +3,7 @@
 //! It lists the blocks with a readable `meta.json`; `meta_cache` reads those that are new. A block without `meta.json`
 //! (its upload is still running) is checked again at the next refresh. Marks and tombstones are found by listing the
 //! whole bucket every five minutes; `block_visibility` decides which blocks count. A peer's `listing` can replace both
-//! kinds of listing. Views are immutable. Bound: 100,000 blocks.
+//! kinds of listing. Views are immutable. Bound: `BLOCKS_MAX`.
 
 mod active_blocks;
 mod listing;
@@ -226,7 +226,7 @@ impl CatalogueView {
 
     /// Blocks that no other one supersedes, ascending by id.
     pub fn active_blocks(&self) -> impl Iterator<Item = &Arc<BlockMeta>> {
-        self.blocks.values().filter(|m| !self.is_superseded(m.ulid))
+        self.active.by_id.iter()
     }
 
     /// Whether undamaged blocks contain everything in this one.
@@ -243,15 +243,22 @@ impl CatalogueView {
 
     /// Start of the oldest block, milliseconds.
     pub fn min_time(&self) -> Option<i64> {
-        self.blocks.values().map(|m| m.min_time).min()
+        self.active.min_time
     }
 
     /// Order-independent digest of the block ids; 0 for an empty bucket.
     pub fn digest(&self) -> u64 {
-        self.blocks.keys().fold(0, |d, id| {
-            let bits = id.to_u128();
-            d ^ ((bits as u64) ^ ((bits >> 64) as u64)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-        })
+        self.active.digest
+    }
+
+    /// The newest block of each cluster, and of those that name none.
+    pub fn newest_of_clusters(&self) -> impl Iterator<Item = &BlockMeta> {
+        self.active.newest_of_clusters.iter().filter_map(|id| Some(&**self.blocks.get(id)?))
+    }
+
+    /// Whether one view was made of the other without a change of its blocks, or of which are damaged.
+    pub fn has_blocks_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.active, &other.active)
     }
 }
 
@@ -510,9 +517,10 @@ mod tests {
             [ids(19, 20), ids(20, 20), ids(0, 19), ids(40, 50)],
             [&[1, 3, 2][..], &[3, 2], &[1, 2], &[]]
         );
-        let is_kept = |gone: u64, damaged| {
-            Arc::ptr_eq(&v.without_blocks(&[id(gone)].into(), damaged).active, &v.active)
-        };
+        let is_kept = |gone: u64, damaged| v.without_blocks(&[id(gone)].into(), damaged).has_blocks_of(&v);
+        let rest = v.without_blocks(&[id(2)].into(), BTreeMap::new());
+        assert_eq!((v.min_time(), rest.min_time(), rest.active_blocks().count()), (Some(0), Some(10), 2));
+        assert_ne!(rest.digest(), v.digest());
         assert!(
             is_kept(9, [].into()) && !is_kept(1, [].into()) && !is_kept(9, [(id(1), String::new())].into())
         );

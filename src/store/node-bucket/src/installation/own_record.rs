@@ -88,7 +88,7 @@ impl InstallationSetup {
         }
         let view = self.storage.view();
         let owners = BlockOwners::new(&own, &others);
-        self.storage.own_blocks().set_owners(owners, view.blocks().values().map(|meta| &**meta));
+        self.storage.own_blocks().set_owners(owners, view.newest_of_clusters());
         self.storage.bucket.set_installation(&own.installation);
     }
 
