@@ -142,8 +142,18 @@ impl Bucket {
 
     /// Ids of everything that looks like a block, complete or not, ascending.
     pub async fn list_blocks(&self) -> Result<Vec<BlockId>, ObjstoreError> {
-        let mut ids: Vec<BlockId> =
-            self.list_folders().await?.iter().filter_map(|name| name.parse().ok()).collect();
+        let names = match self.local_root.clone() {
+            Some(root) => {
+                self.store()?;
+                let listed = tokio::task::spawn_blocking(move || directories_in(&root)).await;
+                listed.unwrap_or_else(|panic| Err(panic.into())).map_err(|e| {
+                    let e = object_store::Error::Generic { store: "LocalFileSystem", source: Box::new(e) };
+                    ObjstoreError::store("list", &Path::default(), e)
+                })?
+            }
+            None => self.list_folders().await?,
+        };
+        let mut ids: Vec<BlockId> = names.iter().filter_map(|name| name.parse().ok()).collect();
         ids.sort();
         Ok(ids)
     }
@@ -352,6 +362,23 @@ impl Bucket {
     }
 }
 
+/// Names of the directories in `root`. It is read every few seconds, and `object_store` would make a system call and a URL for
+/// each of them.
+fn directories_in(root: &FsPath) -> std::io::Result<Vec<String>> {
+    let entries = match std::fs::read_dir(root) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) || entry.path().is_dir() {
+            names.extend(entry.file_name().into_string());
+        }
+    }
+    Ok(names)
+}
+
 /// Checks that a response is complete.
 fn whole(path: &Path, bytes: Bytes, wanted: u64) -> Result<Bytes, ObjstoreError> {
     if bytes.len() as u64 == wanted {
@@ -437,5 +464,14 @@ pub(crate) mod tests {
             bucket.put(&format!("{folder}/meta.json"), "{}").await.unwrap();
         }
         assert_eq!(bucket.list_blocks().await.unwrap(), [id(5), id(9)]);
+        let path = |n| dir.path().join(id(n).to_string());
+        std::fs::write(path(1), "a file").unwrap();
+        std::os::unix::fs::symlink(path(5), path(2)).unwrap();
+        std::os::unix::fs::symlink(path(4), path(3)).unwrap();
+        assert_eq!(
+            bucket.list_blocks().await.unwrap(),
+            [id(2), id(5), id(9)],
+            "a link to a directory counts"
+        );
     }
 }
