@@ -83,6 +83,12 @@ pub struct LostBlock {
     compared: Option<Id>,
 }
 
+impl LostBlock {
+    fn is_listed(&self, now_ms: i64) -> bool {
+        now_ms - self.noticed_ms < LOST_KEPT_MS
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Content {
     entries: BTreeMap<Id, Entry>,
@@ -163,10 +169,15 @@ impl BlockEntries {
         if !catalogue.was_read() || is_moving || is_same {
             return;
         }
-        self.followed = Some(catalogue.clone());
+        let last = self.followed.replace(catalogue.clone());
         self.damaged = if status.is_shared() { Vec::new() } else { damaged_times(catalogue) };
+        let is_settled =
+            self.content.expected.is_empty() && self.content.lost.iter().all(|b| b.is_listed(now_ms));
         let content = if status.is_shared() {
             Content::default()
+        } else if is_settled && last.is_some_and(|last| last.has_blocks_of(catalogue)) {
+            // The catalogue makes a view every few seconds, and the blocks may have millions of sources.
+            return;
         } else {
             self.blocks = held_blocks(catalogue);
             self.next_content(catalogue, now_ms)
@@ -202,7 +213,7 @@ impl BlockEntries {
         }
 
         next.expected = expected.iter().filter(|id| !held.contains_key(id)).copied().collect();
-        next.lost = lost.iter().filter(|b| now_ms - b.noticed_ms < LOST_KEPT_MS).copied().collect();
+        next.lost = lost.iter().filter(|b| b.is_listed(now_ms)).copied().collect();
         for (id, entry) in entries.iter().filter(|(id, _)| !next.entries.contains_key(id)) {
             let mut others = held.get(&entry.source).into_iter().flatten();
             let has_vanished = !others.any(|e| e.provides(entry.resolution)) && !self.retired.contains(&id.0);
@@ -336,6 +347,16 @@ mod tests {
         let mut upgraded = BlockEntries::new(None, true);
         assert_eq!(states(&mut upgraded, &[&cut], &[]), [Expected]);
         assert_eq!(states(&mut upgraded, &[&cut, &imported], &[]), [Expected, Unreplicated]);
+    }
+
+    #[test]
+    fn a_loss_ages_although_the_blocks_stay_the_same() {
+        let (mut ledger, empty) = (BlockEntries::default(), CatalogueView::new([].into(), [].into()));
+        states(&mut ledger, &[&block(1, &[])], &[]);
+        for (now_ms, lost) in [(0, 1), (LOST_KEPT_MS - 1, 1), (LOST_KEPT_MS, 0)] {
+            ledger.update(&Arc::new(empty.clone()), now_ms);
+            assert_eq!(ledger.lost().len(), lost);
+        }
     }
 
     /// A block that was made of block 1.
