@@ -46,3 +46,6 @@ impl BucketCompaction {
         if let Self::Own(local) = self { Some(local) } else { None }
     }
 }
+
+/// Small requests to the bucket that one task has in flight.
+const REQUESTS_AT_ONCE: usize = 32;

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use koios_block::{Block, BlockMeta, Tombstones};
 use koios_compact::coordination::decision::BlockDecision;
 use koios_compact::coordination::lease::LeaseWatcher;
@@ -30,6 +31,7 @@ use koios_store::{BlockPool, CatalogueView, OwnBlocks, PrefetchDepth, PrefetchRe
 use koios_tsdb::HeadDeletion;
 use serde::{Deserialize, Serialize};
 
+use crate::REQUESTS_AT_ONCE;
 use crate::shared_bucket::leases::LeaseManager;
 
 /// Lease that allows one deletion at a time.
@@ -148,10 +150,7 @@ pub(crate) async fn delete_in_blocks(
     let mut is_repeated = false;
     loop {
         let before = touched;
-        for id in bucket.list_blocks().await? {
-            if done.contains(&id) {
-                continue;
-            }
+        for id in list_affected(bucket, block_pool, deletion, &mut done).await? {
             match delete_in(bucket, block_pool, dir, id, deletion).await {
                 Ok(None) => continue,
                 Ok(Some(series)) => touched += series,
@@ -197,7 +196,7 @@ pub async fn count_matching_series(
     deletion: &SeriesDeletion,
 ) -> Result<u64, StorageError> {
     let mut touched = 0;
-    for id in bucket.list_blocks().await? {
+    for id in list_affected(bucket, block_pool, deletion, &mut BTreeSet::new()).await? {
         let count = async {
             let Some(meta) = read_meta(bucket, id).await? else { return Ok(0) };
             Ok::<_, StorageError>(match_block(bucket, block_pool, &meta, deletion).await?.0)
@@ -205,6 +204,29 @@ pub async fn count_matching_series(
         touched += count.await.map_err(|e| StorageError::context(format!("block {id}"), e))?;
     }
     Ok(touched)
+}
+
+/// Lists the blocks that are not `done`. Those whose `meta.json` shows that the deletion leaves them alone become `done` instead.
+async fn list_affected(
+    bucket: &Bucket,
+    block_pool: &BlockPool,
+    deletion: &SeriesDeletion,
+    done: &mut BTreeSet<BlockId>,
+) -> Result<Vec<BlockId>, StorageError> {
+    let mut ids = bucket.list_blocks().await?;
+    ids.retain(|id| !done.contains(id));
+    let mut metas = stream::iter(ids.clone()).map(|id| read_meta(bucket, id)).buffered(REQUESTS_AT_ONCE);
+    for id in &ids {
+        if let Some(Ok(Some(meta))) = metas.next().await
+            && deletion.inside(&meta).is_ok_and(|inside| {
+                inside.is_empty() || block_pool.own_blocks().owner(&meta) == BlockOwner::Other
+            })
+        {
+            done.insert(*id);
+        }
+    }
+    ids.retain(|id| !done.contains(id));
+    Ok(ids)
 }
 
 async fn read_meta(bucket: &Bucket, id: BlockId) -> Result<Option<BlockMeta>, StorageError> {

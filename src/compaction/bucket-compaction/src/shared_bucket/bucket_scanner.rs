@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::{StreamExt, stream};
 use koios_block::BlockMeta;
 use koios_compact::bucket_plan::BlockState;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
@@ -19,6 +20,7 @@ use koios_store::block_visibility::{TOMBSTONES, deletion_mark_time, has_tombston
 use koios_store::write_marks::{BlockMark, is_set_by_failure};
 use koios_store::{Catalogue, Listing, VisibilityDelays};
 
+use crate::REQUESTS_AT_ONCE;
 use crate::series_deletion::read_tombstones;
 use crate::series_steps::{EXPIRED_BY_AGE, GUARD_DETAILS, has_details};
 
@@ -129,6 +131,7 @@ impl BucketScanner {
         }
         self.tested.retain(|(id, file), (bytes, _)| lying.get(id).is_some_and(|l| l.bytes(file) == *bytes));
         self.tombstones.retain(|id, _| lying.contains_key(id));
+        let denied = self.read_deletion_marks(view.blocks().keys().copied().filter(marked).collect()).await?;
         let mut snapshot =
             BucketSnapshot { damaged: view.damaged_blocks().clone(), newest_ms, ..BucketSnapshot::default() };
         for (id, meta) in view.blocks() {
@@ -148,9 +151,8 @@ impl BucketScanner {
                 }
                 seen.meta = meta.into();
             }
-            if files.marked {
-                seen.deletion_ms = or_if_denied(self.deletion_ms(*id).await, Some(i64::MAX))?;
-            }
+            seen.deletion_ms =
+                if denied.contains(id) { Some(i64::MAX) } else { self.deletions.get(id).copied() };
             seen.no_compact = lies.has(BlockMark::NoCompact.file_name());
             seen.no_downsample = lies.has(BlockMark::NoDownsample.file_name());
             for mark in [BlockMark::NoCompact, BlockMark::NoDownsample] {
@@ -203,17 +205,30 @@ impl BucketScanner {
         Ok(ranges)
     }
 
-    async fn deletion_ms(&mut self, id: BlockId) -> Result<Option<i64>, StorageError> {
-        if let Some(ms) = self.deletions.get(&id) {
-            return Ok(Some(*ms));
+    /// Reads those of the deletion marks that are new. Returns the blocks whose mark the store denies.
+    async fn read_deletion_marks(
+        &mut self,
+        mut ids: Vec<BlockId>,
+    ) -> Result<BTreeSet<BlockId>, StorageError> {
+        ids.retain(|id| !self.deletions.contains_key(id));
+        let bucket = &self.bucket;
+        let mut reads = stream::iter(ids)
+            .map(|id| async move { (id, bucket.find(&BlockMark::Deletion.path(id)).await) })
+            .buffer_unordered(REQUESTS_AT_ONCE);
+        let mut denied = BTreeSet::new();
+        while let Some((id, read)) = reads.next().await {
+            match read.map_err(StorageError::from) {
+                Ok(Some(mark)) => {
+                    // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
+                    self.deletions.insert(id, deletion_mark_time(&mark).unwrap_or(i64::MAX));
+                    self.marked_by_age
+                        .extend(has_details(&mark, EXPIRED_BY_AGE).then_some((id, mark.len() as u64)));
+                }
+                Ok(None) => {}
+                Err(why) if why.is_of_one_object() => _ = denied.insert(id),
+                Err(why) => return Err(why),
+            }
         }
-        let Some(mark) = self.bucket.find(&BlockMark::Deletion.path(id)).await? else {
-            return Ok(None);
-        };
-        // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
-        let ms = deletion_mark_time(&mark).unwrap_or(i64::MAX);
-        self.deletions.insert(id, ms);
-        self.marked_by_age.extend(has_details(&mark, EXPIRED_BY_AGE).then_some((id, mark.len() as u64)));
-        Ok(Some(ms))
+        Ok(denied)
     }
 }

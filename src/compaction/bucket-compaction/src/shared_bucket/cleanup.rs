@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::{StreamExt, stream};
 use koios_compact::coordination::block_objects::{self, BlockObjects};
 use koios_compact::coordination::cleanup::{self, PartialBlockAction};
 use koios_compact::coordination::decision::{self, BlockDecision};
@@ -24,6 +25,7 @@ use koios_store::installations::{BlockOwner, BlockOwners};
 use super::leases::LeaseManager;
 use super::publish::complete_publish;
 use super::released_deletions;
+use crate::REQUESTS_AT_ONCE;
 
 const DAY_MS: i64 = 86_400_000;
 /// How long an upload may make no progress, milliseconds: 48 hours, as in Thanos.
@@ -76,8 +78,11 @@ pub async fn remove_partial_uploads(
             remove_remains(bucket, id, now_ms.saturating_sub(age_ms));
         }
     }
-    for path in expired_keys(&own, &blocks, now_ms) {
-        match bucket.delete(&path).await {
+    let mut deletions = stream::iter(expired_keys(&own, &blocks, now_ms))
+        .map(|path| async move { bucket.delete(&path).await })
+        .buffer_unordered(REQUESTS_AT_ONCE);
+    while let Some(deleted) = deletions.next().await {
+        match deleted {
             Err(why) if why.is_denied() => outcome = outcome.and(Err(why.into())),
             deleted => deleted?,
         }

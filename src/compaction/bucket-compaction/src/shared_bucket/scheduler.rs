@@ -7,13 +7,14 @@
 //! Each group with pending steps is processed by one node, the holder of its lease. `rank` gives the nodes
 //! different waiting times, so that they do not all try to take the same lease at once. The work on a group
 //! runs in parallel to the rounds, for at most `at_once` groups at a time. Those that have waited longest come first.
-//! Bounds: 10,000 groups per round, those with the oldest names first.
+//! Bounds: those of the catalogue.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use koios_block::BlockMeta;
 use koios_cluster::{Gossip, ranked};
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
@@ -33,11 +34,10 @@ use super::cleanup::remove_partial_uploads;
 use super::group_runs::{GroupPermit, RunningWork, run_group};
 use super::leases::LeaseManager;
 use super::stats::{CompactionStats, shown_group};
+use crate::REQUESTS_AT_ONCE;
 use crate::activity::{Run, backlog, shared_group};
 use crate::group_worker::GroupWorker;
 
-/// Most groups per round.
-const GROUPS_MAX: usize = 10_000;
 /// Lease group of the cleanup of partial uploads.
 const CLEANUP_GROUP: &str = "uploads";
 /// Names of the scans and of the cleanup among the failures.
@@ -178,7 +178,6 @@ impl CompactionConfig {
         };
         let mut all = of(&self.own, false);
         all.extend(self.others.iter().flat_map(|policy| of(policy, true)));
-        all.truncate(GROUPS_MAX);
         all
     }
 }
@@ -271,22 +270,18 @@ impl CompactionScheduler {
         if self.setup.config.others.is_none() {
             self.leave_streams_to_thanos(&mut groups, snapshot, clean);
         }
-        let (mut pending, mut idle, mut due) = (Vec::new(), Vec::new(), Vec::new());
-        let (running, begun_ns) = (self.running.clone(), self.setup.worker.clock.mono_ns());
-        for mut group in groups {
-            let (name, backlog) = (shared_group(&group.about), backlog(group.blocks.values()));
-            group.policy.clean = clean;
-            running.failures.postpone(&name, &mut group.blocks);
-            let Some(step) = group.policy.next_step(&group.blocks, &snapshot.short, now_ms) else {
-                let shown = shown::CompactionGroup { name, backlog, ..Default::default() };
-                idle.extend((backlog.blocks > 0).then_some(shown));
-                continue;
-            };
-            if chains.is_none() {
-                chains = Some(self.setup.leases.list_terms().await?);
-            }
-            let terms =
-                chains.as_ref().and_then(|chains| chains.get(&group.id)).map_or(&[][..], Vec::as_slice);
+        let (mut pending, mut due) = (Vec::new(), Vec::new());
+        let (running, setup) = (self.running.clone(), self.setup.clone());
+        let begun_ns = setup.worker.clock.mono_ns();
+        let (planned, idle) = self.plan(groups, &snapshot.short, clean, now_ms);
+        if chains.is_none() && !planned.is_empty() {
+            chains = Some(setup.leases.list_terms().await?);
+        }
+        let chains = chains.unwrap_or_default();
+        let reads = planned.iter().map(|(group, ..)| read_lease(&setup.leases, group.id.clone(), &chains));
+        let mut leases = stream::iter(Vec::from_iter(reads)).buffered(REQUESTS_AT_ONCE);
+        for (group, step, backlog) in planned {
+            let Some(lease) = leases.next().await else { break };
             let mut job = CompactionJob {
                 group: group.id.clone(),
                 about: group.about.clone(),
@@ -296,7 +291,7 @@ impl CompactionScheduler {
             };
             let since_ns = *self.waiting_since_ns.entry(group.id.clone()).or_insert(begun_ns);
             let is_running = running.groups.lock().contains(&group.id);
-            match self.free_term(&mut job, terms).await {
+            match lease.map(|lease| self.free_term(&mut job, lease)) {
                 Ok(Some(term)) if !is_running => {
                     if basis == Basis::Estimate && running.permits.available_permits() > 0 {
                         return Ok(true);
@@ -304,7 +299,9 @@ impl CompactionScheduler {
                     "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);
                     due.push((since_ns, pending.len(), group, term));
                 }
-                Err(why) if why.is_of_one_object() => running.failures.set(&name, Some(&why)),
+                Err(why) if why.is_of_one_object() => {
+                    running.failures.set(&shared_group(&group.about), Some(&why))
+                }
                 term => _ = term?,
             }
             pending.push(PendingGroup { job, step, backlog });
@@ -327,6 +324,28 @@ impl CompactionScheduler {
             self.show(&pending, &idle, now_ms);
         }
         Ok(false)
+    }
+
+    /// The groups with a pending step, and what is shown of the others.
+    fn plan(
+        &self,
+        groups: Vec<CompactionGroup>,
+        short: &BTreeSet<BlockId>,
+        clean: bool,
+        now_ms: i64,
+    ) -> (Vec<(CompactionGroup, CompactionStep, Backlog)>, Vec<shown::CompactionGroup>) {
+        let (mut planned, mut idle) = (Vec::new(), Vec::new());
+        for mut group in groups {
+            let (name, backlog) = (shared_group(&group.about), backlog(group.blocks.values()));
+            group.policy.clean = clean;
+            self.running.failures.postpone(&name, &mut group.blocks);
+            if let Some(step) = group.policy.next_step(&group.blocks, short, now_ms) {
+                planned.push((group, step, backlog));
+            } else if backlog.blocks > 0 {
+                idle.push(shown::CompactionGroup { name, backlog, ..Default::default() });
+            }
+        }
+        (planned, idle)
     }
 
     fn forget_other_groups(&mut self, pending: &[PendingGroup]) {
@@ -374,14 +393,9 @@ impl CompactionScheduler {
         });
     }
 
-    /// Reads which node holds the lease of a group, and its progress.
-    async fn read_lease_state(
-        &self,
-        group: &str,
-        terms: &[u64],
-        job: &mut CompactionJob,
-    ) -> Result<Option<lease::LeaseState>, StorageError> {
-        let seen = self.setup.leases.read_state(group, terms).await?;
+    /// The term with which to take the lease of a group, if that is free and this node has waited for its rank. `job` gets
+    /// the holder and its progress.
+    fn free_term(&mut self, job: &mut CompactionJob, (seen, read_ns): ReadLease) -> Option<u64> {
         if let Some(seen) = &seen {
             let beat = seen.beat.clone().unwrap_or_default();
             job.last_leader.clone_from(&seen.lease.owner);
@@ -392,20 +406,10 @@ impl CompactionScheduler {
             job.remaining_ms = beat.remaining_ms();
             (job.term, job.doing, job.samples) = (seen.term, beat.job, beat.samples);
         }
-        Ok(seen)
-    }
-
-    /// The term with which to take the lease of a group, if that is free and this node has waited for its rank.
-    async fn free_term(
-        &mut self,
-        job: &mut CompactionJob,
-        terms: &[u64],
-    ) -> Result<Option<u64>, StorageError> {
-        let seen = self.read_lease_state(&job.group.clone(), terms, job).await?;
         // The nodes try one after the other, at intervals of a sixth of the lease duration.
         let wait_ns = (self.setup.rank)(&job.group) as u64 * self.setup.leases.ttl_ms * 1_000_000 / 6;
         let watch = self.watches.entry(job.group.clone()).or_default();
-        Ok(watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns))
+        watch.update(read_ns, seen, wait_ns)
     }
 
     async fn start_group(
@@ -455,14 +459,14 @@ impl CompactionScheduler {
             return Ok(false);
         }
         let chains = self.setup.leases.list_terms().await?;
-        let terms = chains.get(CLEANUP_GROUP).map_or(&[][..], Vec::as_slice);
+        let lease = read_lease(&self.setup.leases, CLEANUP_GROUP.to_owned(), &chains).await?;
         let mut job = CompactionJob { group: CLEANUP_GROUP.to_owned(), ..CompactionJob::default() };
-        let Some(term) = self.free_term(&mut job, terms).await? else { return Ok(false) };
+        let Some(term) = self.free_term(&mut job, lease) else { return Ok(false) };
         let guard = self.setup.leases.try_acquire(CLEANUP_GROUP, term, CLEANUP).await?;
         let Some(guard) = guard else { return Ok(false) };
         self.cleaned_ns = Some(now_ns);
         let view = self.setup.catalogue.view.load_full();
-        let owners = self.owners(view.blocks().values().map(|meta| &**meta));
+        let owners = self.owners(view.newest_of_clusters());
         let removed = remove_partial_uploads(
             &self.setup.leases,
             &self.setup.worker.scratch.join(CLEANUP_GROUP),
@@ -474,6 +478,18 @@ impl CompactionScheduler {
         self.setup.stats.cleaned.fetch_add(removed? as u64, Ordering::Relaxed);
         Ok(true)
     }
+}
+
+/// The lease of a group, and when it was read, monotonic nanoseconds.
+type ReadLease = (Option<lease::LeaseState>, u64);
+
+async fn read_lease(
+    leases: &LeaseManager,
+    group: String,
+    chains: &BTreeMap<String, Vec<u64>>,
+) -> Result<ReadLease, StorageError> {
+    let terms = chains.get(&group).map_or(&[][..], Vec::as_slice);
+    Ok((leases.read_state(&group, terms).await?, leases.clock.mono_ns()))
 }
 
 /// Time between rounds, milliseconds: short enough to notice an expired lease and a new short block.
