@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures::future::join_all;
+use futures::{StreamExt, stream};
 use koios_block::BlockMeta;
 use koios_deletion::deletions::missed_by_wal;
 use koios_model::{BlockId, Labels};
@@ -19,7 +21,9 @@ use koios_node_storage::wal_blocks::WalBlocks;
 use koios_node_storage::{StorageError, objects};
 use koios_objstore::block_transfer;
 use koios_placement::wal_recovery::{RecoveryCommit, WalId};
-use koios_store::block_import::publish::{BlockOrigin, PublishOutcome, commit_block, write_meta};
+use koios_store::block_import::publish::{
+    BlockOrigin, PublishOutcome, commit_block, discard_upload, write_meta,
+};
 use koios_store::disk_room::FileSystemRoom;
 use koios_tsdb::HeadDeletion;
 use tokio::task::spawn_blocking;
@@ -30,6 +34,8 @@ use crate::restore::{ArchiveRestorer, RestoredWal};
 
 /// An object counts as bad after so many reads: the first may have been damaged on its way.
 const READS: usize = 2;
+/// Each tenant has a block, and an archive has many objects of a few megabytes at most.
+const REQUESTS_AT_ONCE: usize = 8;
 /// Attempts that an `IncompleteRecovery` remembers. More than one, because nodes may differ in their version.
 const ATTEMPTS_MAX: usize = 8;
 /// Object stores round the time of a write down to this, milliseconds.
@@ -53,6 +59,16 @@ pub enum RecoveryOutcome {
     Incomplete(IncompleteRecovery),
     /// The blocks of another node count.
     ByAnother,
+}
+
+/// Runs requests whose order does not matter. After a failure those that have begun are finished, and no others begin.
+async fn side_by_side<T, E>(requests: Vec<impl Future<Output = Result<T, E>>>) -> Result<(), E> {
+    let mut requests = requests.into_iter();
+    while requests.len() > 0 {
+        let batch = join_all(requests.by_ref().take(REQUESTS_AT_ONCE));
+        batch.await.into_iter().try_for_each(|result| result.map(drop))?;
+    }
+    Ok(())
 }
 
 impl WalRecovery {
@@ -102,15 +118,14 @@ impl WalRecovery {
         if decisions::list_wal_objects(bucket, log).await?.numbers != objects.numbers {
             return Err("its objects have changed meanwhile".into());
         }
-        for (dir, id, _) in &made {
-            block_transfer::upload_data(bucket, dir, *id).await?;
-        }
+        side_by_side(made.iter().map(|(dir, id, _)| block_transfer::upload_data(bucket, dir, *id)).collect())
+            .await?;
         // A deletion on this node has either been written to the bucket, or it waits and finds the blocks.
         let _no_deletion = self.storage.cutting.lock().await;
         if !times(&missed_by_wal(&self.storage).await?).is_subset(&applied) {
             return Err("series were deleted meanwhile".into());
         }
-        self.commit_blocks(&made).await?;
+        side_by_side(made.iter().map(|block| self.commit(block)).collect()).await?;
         let blocks = made.iter().map(|(_, id, meta)| (id.to_string(), meta.clone())).collect();
         let mine = RecoveredBlocks::new(blocks, &self.storage.node, wal.settled);
         if let Some(cause) = unread {
@@ -125,9 +140,7 @@ impl WalRecovery {
         }
         if decisions::commit_recovered_blocks(bucket, log, &mine).await? != mine {
             // Blocks without a `meta.json` are never visible.
-            for (_, id, _) in &made {
-                koios_store::block_import::publish::discard_upload(bucket, *id).await?;
-            }
+            side_by_side(made.iter().map(|(_, id, _)| discard_upload(bucket, *id)).collect()).await?;
             return Ok(RecoveryOutcome::ByAnother);
         }
         self.publish(&mine).await?;
@@ -142,10 +155,15 @@ impl WalRecovery {
     ) -> Result<(RestoredWal, Option<String>), StorageError> {
         let (dir, mut bad_object) = (self.scratch(), None);
         let mut restorer = spawn_blocking(move || ArchiveRestorer::new(&dir)).await??;
-        for key in numbers.iter().map(|number| log.segment_key(*number)) {
+        let bucket = &self.storage.bucket;
+        let keys = Vec::from_iter(numbers.iter().map(|number| log.segment_key(*number)));
+        let mut ahead =
+            stream::iter(Vec::from_iter(keys.iter().map(|key| bucket.get(key)))).buffered(REQUESTS_AT_ONCE);
+        for key in &keys {
+            let mut first = ahead.next().await;
             for read in 1..=READS {
                 // An object that is listed and not found is an error too: the next attempt has a new listing.
-                let object = self.storage.bucket.get(&key).await?;
+                let object = if let Some(object) = first.take() { object? } else { bucket.get(key).await? };
                 let restored;
                 (restored, restorer) =
                     spawn_blocking(move || (restorer.restore_object(&object), restorer)).await?;
@@ -185,16 +203,12 @@ impl WalRecovery {
         Ok((blocks.into_iter().map(with_json).collect(), bad_file))
     }
 
-    /// From here on no node treats the uploads as abandoned, however long the rest takes.
-    async fn commit_blocks(&self, made: &[CutBlock]) -> Result<(), StorageError> {
-        for (_, id, meta) in made {
-            let described = BlockMeta::parse(meta.as_bytes()).map_err(StorageError::other)?;
-            let origin = BlockOrigin::of_node(&self.storage.node);
-            if commit_block(&self.storage.bucket, &described, &origin).await? != PublishOutcome::Published {
-                return Err(
-                    format!("another node aborted the upload of block {id}; will upload it again").into()
-                );
-            }
+    /// From here on no node treats the upload as abandoned, however long the rest takes.
+    async fn commit(&self, (_, id, meta): &CutBlock) -> Result<(), StorageError> {
+        let described = BlockMeta::parse(meta.as_bytes()).map_err(StorageError::other)?;
+        let origin = BlockOrigin::of_node(&self.storage.node);
+        if commit_block(&self.storage.bucket, &described, &origin).await? != PublishOutcome::Published {
+            return Err(format!("another node aborted the upload of block {id}; will upload it again").into());
         }
         Ok(())
     }
@@ -227,18 +241,21 @@ impl WalRecovery {
     /// Writes the missing `meta.json` files of blocks whose files are all there, and waits until this node sees them.
     pub(crate) async fn publish(&self, committed: &RecoveredBlocks) -> Result<(), StorageError> {
         let blocks = committed.all().filter_map(|c: &RecoveryCommit| Some((c.block_id()?, &c.meta)));
-        for (id, meta) in blocks {
-            if !self.storage.view().contains_samples_of(id) {
-                write_meta(&self.storage.bucket, id, meta.as_bytes()).await?;
-            }
-        }
+        let writes = blocks.map(|(id, meta)| self.publish_block(id, meta)).collect();
+        side_by_side(writes).await?;
         self.storage.catalogue.refresh().await.map(drop)
     }
 
-    pub(crate) async fn remove_archive(&self, log: &WalId, numbers: &[u64]) -> Result<(), StorageError> {
-        for number in numbers {
-            self.storage.bucket.delete(&log.segment_key(*number)).await?;
+    async fn publish_block(&self, id: BlockId, meta: &str) -> Result<(), StorageError> {
+        if !self.storage.view().contains_samples_of(id) {
+            write_meta(&self.storage.bucket, id, meta.as_bytes()).await?;
         }
+        Ok(())
+    }
+
+    pub(crate) async fn remove_archive(&self, log: &WalId, numbers: &[u64]) -> Result<(), StorageError> {
+        let keys = Vec::from_iter(numbers.iter().map(|number| log.segment_key(*number)));
+        side_by_side(keys.iter().map(|key| self.storage.bucket.delete(key)).collect()).await?;
         Ok(())
     }
 }
