@@ -22,7 +22,7 @@ use koios_node_storage::head_parts::HeadPart;
 use koios_node_storage::{NodeStorage, StorageError};
 use koios_objstore::BucketAccess;
 use koios_store::{BucketIssue, BucketNotice};
-use koios_tsdb::{CutSeries, EndedSeries};
+use koios_tsdb::{CutSeries, EndedSeries, HeadView};
 
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime, respond_later};
 use crate::ingest::{RefuseBefore, ShardRouter, Truncate};
@@ -171,12 +171,7 @@ impl BlockUploaderSetup {
         let (mut made, mut start) = (Vec::new(), first);
         while start <= last {
             let end = ((start.div_euclid(storage.block_range_ms) + 1) * storage.block_range_ms).min(last + 1);
-            for part in HeadPart::all(&views) {
-                let wanted = CutSeries { ended: Some(ended.clone()), ..part.series() };
-                made.extend(
-                    cut_part(&self.storage, &self.writer, &views, &part, wanted, (start, end)).await?,
-                );
-            }
+            made.extend(self.cut_parts(&views, Some(&ended), (start, end)).await?);
             start = end;
         }
         self.truncate(made, (first, last + 1), report, &|shard| Truncate::Ended(ended.clone(), shard))
@@ -234,16 +229,26 @@ impl BlockUploaderSetup {
             shard.ask(RefuseBefore(maxt), TIMEOUT).await??;
         }
         let views = self.storage.heads.all().map_err(StorageError::other)?;
-        let parts = HeadPart::all(&views);
-        let cuts =
-            Vec::from_iter(parts.iter().map(|part| {
-                cut_part(&self.storage, &self.writer, &views, part, part.series(), (mint, maxt))
-            }));
-        // None is given up when another fails, because its files would go on being written.
-        let cuts: Vec<_> = futures::stream::iter(cuts).buffered(BLOCKS_AT_ONCE).collect().await;
-        let made = cuts.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
+        let made = self.cut_parts(&views, None, (mint, maxt)).await?;
         let truncate = |_| if is_stopping { Truncate::AtStop(maxt) } else { Truncate::Before(maxt) };
         self.truncate(made, (mint, maxt), report, &truncate).await
+    }
+
+    /// Writes and uploads a block for each part, of all series or of the `ended` ones. Returns ids and numbers of samples.
+    async fn cut_parts(
+        &self,
+        views: &[Arc<HeadView>],
+        ended: Option<&Arc<[EndedSeries]>>,
+        range: (i64, i64),
+    ) -> Result<Vec<(BlockId, u64)>, StorageError> {
+        let parts = HeadPart::all(views);
+        let cuts = Vec::from_iter(parts.iter().map(|part| {
+            let wanted = CutSeries { ended: ended.cloned(), ..part.series() };
+            cut_part(&self.storage, &self.writer, views, part, wanted, range)
+        }));
+        // None is given up when another fails, because its files would go on being written.
+        let cuts: Vec<_> = futures::stream::iter(cuts).buffered(BLOCKS_AT_ONCE).collect().await;
+        cuts.into_iter().filter_map(Result::transpose).collect()
     }
 
     /// Waits until the blocks are served, and has each shard remove their samples. `made` are ids and numbers of samples.
