@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use futures::{StreamExt, stream};
 use koios_block::BlockError;
 use koios_model::{BlockId, Clock, Labels, SystemClock};
 use koios_objstore::{Bucket, ObjstoreError};
@@ -41,6 +42,7 @@ use crate::sparse_block;
 
 /// Maximum number of open blocks.
 const OPEN_MAX: usize = 4096;
+const TOMBSTONE_READS_IN_FLIGHT: usize = 32;
 /// Default limit for the bytes of fetched blocks on disk.
 pub const CACHE_BYTES: u64 = 20 << 30;
 /// Maximum number of recorded damaged blocks.
@@ -252,8 +254,10 @@ impl BlockPool {
     /// Reads the tombstones again of all blocks in which, according to `view`, series were deleted since the last call.
     pub async fn sync_tombstones(&self, view: &CatalogueView) {
         let fresh = |(id, ms): &(BlockId, i64)| self.deletions.lock().get(id) != Some(ms);
-        for (id, changed_ms) in view.tombstone_times().filter(fresh).collect::<Vec<_>>() {
-            let read = self.reload_tombstones(id).await;
+        let mut reads = stream::iter(Vec::from_iter(view.tombstone_times().filter(fresh)))
+            .map(|(id, changed_ms)| async move { (id, changed_ms, self.reload_tombstones(id).await) })
+            .buffer_unordered(TOMBSTONE_READS_IN_FLIGHT);
+        while let Some((id, changed_ms, read)) = reads.next().await {
             koios_telemetry::log_state!(
                 advice: "remove that cause. Until then, results may show deleted series",
                 read.as_ref().err(),
