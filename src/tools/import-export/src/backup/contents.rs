@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::{StreamExt, stream};
 use koios_block::{Block, BlockMeta, Tombstones};
 use koios_compact::Extraction;
 use koios_compact::series_changes::{AppliedChanges, selectors_in_block};
@@ -14,7 +15,7 @@ use koios_objstore::block_transfer::{META, fetch_block};
 use koios_store::{Catalogue, CatalogueView, VisibilityDelays};
 use koios_tenant::{BLOCK_LABEL, DEFAULT_TENANT};
 
-use super::destination::{Destination, Manifest};
+use super::destination::{Destination, Manifest, REQUESTS_AT_ONCE};
 use crate::{Result, Selection, TransferError};
 
 pub(super) struct Contents {
@@ -68,9 +69,12 @@ impl Contents {
 
     async fn metas(destination: &Destination, manifest: &Manifest) -> Result<Arc<CatalogueView>> {
         let (mut metas, mut damaged) = (BTreeMap::new(), BTreeMap::new());
-        for id in manifest.blocks.keys().filter_map(|id| id.parse::<BlockId>().ok()) {
-            let found =
-                destination.bucket.find(&format!("{id}/{META}")).await?.ok_or("it is missing".to_owned());
+        let ids = Vec::from_iter(manifest.blocks.keys().filter_map(|id| id.parse::<BlockId>().ok()));
+        let mut reads = stream::iter(ids)
+            .map(|id| async move { (id, destination.bucket.find(&format!("{id}/{META}")).await) })
+            .buffer_unordered(REQUESTS_AT_ONCE);
+        while let Some((id, read)) = reads.next().await {
+            let found = read?.ok_or("it is missing".to_owned());
             match found.and_then(|bytes| BlockMeta::parse(&bytes).map_err(|why| why.to_string())) {
                 Ok(meta) => _ = metas.insert(id, Arc::new(meta)),
                 Err(why) => _ = damaged.insert(id, why),

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::{StreamExt, TryStreamExt, stream};
 use koios_block::Tombstones;
 use koios_model::{BlockId, SystemClock};
 use koios_objstore::block_transfer::{META, delete_block};
@@ -17,6 +18,7 @@ use crate::{Result, TransferError};
 const FOLDER: &str = "_koios/backups";
 const FORMAT_PATH: &str = "_koios/backups/format";
 const FORMAT: &str = "1";
+pub(super) const REQUESTS_AT_ONCE: usize = 16;
 /// How long a block stays of which no backup has ever been known.
 const UNNAMED_KEPT_MS: i64 = 86_400_000;
 
@@ -163,9 +165,9 @@ impl Destination {
                     changed_ms < settled_ms || released.contains(&id.to_string());
             }
         }
-        for (id, _) in unnamed.into_iter().filter(|(_, is_settled)| *is_settled) {
-            delete_block(&self.bucket, id).await?;
-        }
+        unnamed.retain(|_, is_settled| *is_settled);
+        let deletions = Vec::from_iter(unnamed.into_keys().map(|id| delete_block(&self.bucket, id)));
+        stream::iter(deletions).buffer_unordered(REQUESTS_AT_ONCE).try_collect::<()>().await?;
         Ok(old.len())
     }
 }
