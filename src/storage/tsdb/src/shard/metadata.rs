@@ -109,6 +109,11 @@ impl Shard {
             let refused = new.keys().filter(|name| !fitting.contains_key(*name));
             for tenant in BTreeSet::from_iter(refused.map(|name| split_name(name).0)) {
                 order.remove_old(&mut known, tenant);
+                koios_telemetry::log_state!(
+                    Some("there is no room for more"),
+                    "pushed metadata is dropped, first that of the metrics that were sent longest ago",
+                    tenant = tenant.unwrap_or(koios_tenant::DEFAULT_TENANT)
+                );
             }
             retain_within_shares(&mut new, &known);
         }

@@ -29,6 +29,12 @@ impl Records {
     pub async fn read(bucket: &Bucket, own: ClusterRecord) -> Result<Self, StorageError> {
         let mut listed = bucket.objects(FOLDER).await?;
         listed.sort_by_key(|(path, _, written_ms)| (*path != self::path(&own.cluster), -written_ms));
+        koios_telemetry::log_state!(
+            (listed.len() > RECORDS_MAX)
+                .then(|| format!("{} instead of at most {RECORDS_MAX}", listed.len())),
+            "too many records of clusters in the bucket; those that were renewed longest ago are not read",
+            folder = FOLDER
+        );
         listed.truncate(RECORDS_MAX);
         let read = |(path, ..): (String, u64, i64)| async move { objects::read_json(bucket, &path).await };
         let found: Vec<Option<ClusterRecord>> =

@@ -61,6 +61,11 @@ impl EndpointSet {
                 specs.insert(address.clone(), EndpointSpec { strict, ..spec.clone() });
             }
         }
+        koios_telemetry::log_state!(
+            advice: "configure fewer. Until then, results lack the data of the others",
+            (specs.len() > ENDPOINTS_MAX).then(|| format!("{} instead of at most {ENDPOINTS_MAX}", specs.len())),
+            "too many endpoints; those with the highest addresses are not asked"
+        );
         let configured = specs.into_iter().map(|(address, spec)| (address, EndpointOrigin::Configured(spec)));
         let sidecars =
             self.sidecars.all().into_iter().map(|n| (n.address.clone(), EndpointOrigin::Sidecar(n)));
