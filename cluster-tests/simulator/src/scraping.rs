@@ -174,7 +174,7 @@ impl Process {
                 waiting.remove(&from);
                 match answer {
                     ScrapeMsg::Reply(reply) => scraper.turns.offered(now, due, reply),
-                    ScrapeMsg::Progress(progress) if progress != Progress::None || waiting.is_empty() => {
+                    ScrapeMsg::Progress(progress) if progress >= Progress::Pending || waiting.is_empty() => {
                         scraper.turns.inquired(now, due, progress);
                     }
                     _ => return,

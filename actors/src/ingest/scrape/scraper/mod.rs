@@ -155,8 +155,9 @@ impl Scraper {
         match action {
             TurnAction::Inquire(nodes, turn) => {
                 let call = self.setup.net.spawn(exchange.inquire(self.target.clone(), due, nodes, turn));
-                ctx.spawn(call.into_actor(self).map(move |progress, me, ctx| {
-                    let progress = progress.unwrap_or(Progress::None);
+                ctx.spawn(call.into_actor(self).map(move |answers, me, ctx| {
+                    let (progress, unreached) = answers.unwrap_or((Progress::None, Vec::new()));
+                    me.shared.turns.lock().note_unreached(due, unreached);
                     me.shared.turns.lock().inquired(me.setup.clock.now_ms(), due, progress);
                     me.proceed(ctx);
                 }));

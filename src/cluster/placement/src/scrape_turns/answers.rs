@@ -23,9 +23,10 @@ impl<S: Clone> ScrapeTurns<S> {
         if self.is_final(due) {
             return Progress::Done;
         }
-        if self.is_stuck(now_ms, due, peer.1)
-            || self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer)
-        {
+        if self.is_stuck(now_ms, due, peer.1) {
+            return Progress::Stuck;
+        }
+        if self.claim(now_ms, due, is_connected).is_none_or(|own| (own, &*self.nodes.me) > peer) {
             return Progress::None;
         }
         // The peer has tried, so there is no need to wait for it.

@@ -186,6 +186,13 @@ impl<S: Clone> ScrapeTurns<S> {
         self.rounds.get(&due).is_some_and(Round::is_fetching)
     }
 
+    /// Notes the nodes that have not answered an inquiry, or with `Progress::Stuck`. The scrape goes to others, if there are any.
+    pub fn note_unreached(&mut self, due: i64, nodes: Vec<String>) {
+        if let Some(round) = self.rounds.get_mut(&due) {
+            round.unreached = nodes;
+        }
+    }
+
     /// Takes the result of `TurnAction::Inquire`.
     pub fn inquired(&mut self, now_ms: i64, due: i64, progress: Progress) {
         let Some(round) = self.rounds.get_mut(&due) else { return };
@@ -193,7 +200,7 @@ impl<S: Clone> ScrapeTurns<S> {
             return;
         }
         match progress {
-            Progress::None => round.enter(Stage::Chosen, now_ms),
+            Progress::None | Progress::Stuck => round.enter(Stage::Chosen, now_ms),
             Progress::Pending => {
                 let stagger_ms = self.timing.stagger_ms();
                 round.enter(Stage::Waiting, now_ms + ((now_ms - due) / 4).clamp(stagger_ms, 4 * stagger_ms));

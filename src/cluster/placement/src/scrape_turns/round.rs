@@ -27,6 +27,8 @@ pub enum ScrapePriority {
 pub enum Progress {
     /// It does not, or only after the node that asks.
     None,
+    /// It has made one, which does not get through to the node that asks.
+    Stuck,
     /// It does.
     Pending,
     /// The interval has its scrape.
@@ -60,16 +62,18 @@ pub(super) struct Round<S> {
     /// When the stage has begun, or when the next step is due, wall-clock milliseconds. `None` before the first step.
     pub at_ms: Option<i64>,
     pub scrape: Option<S>,
+    /// The nodes that will probably not take a scrape of this one.
+    pub unreached: Vec<String>,
 }
 
 impl<S> Round<S> {
     pub fn waiting() -> Self {
-        Self { stage: Stage::Waiting, at_ms: None, scrape: None }
+        Self { stage: Stage::Waiting, at_ms: None, scrape: None, unreached: Vec::new() }
     }
 
     /// The round of an interval whose scrape another node has made. Without the `scrape`, it has its copies elsewhere.
     pub fn of_peer(slot: ReplicaSlot, scrape: Option<S>) -> Self {
-        Self { stage: Stage::Decided { slot, is_final: true }, at_ms: None, scrape }
+        Self { stage: Stage::Decided { slot, is_final: true }, scrape, ..Self::waiting() }
     }
 
     pub fn enter(&mut self, stage: Stage, at_ms: i64) {

@@ -114,7 +114,12 @@ impl<S: Clone> ScrapeTurns<S> {
                 (Stage::Decided { slot, is_final: offer.is_taken || slot == ReplicaSlot(0) }, None)
             }
             (_, Some(_)) => {
-                let offer = Offer::new(self.nodes.clone(), is_away);
+                let is_unreached =
+                    |node: &str| is_away(node) || round.unreached.iter().any(|name| name == node);
+                let mut offer = Offer::new(self.nodes.clone(), &is_unreached);
+                if offer.receiver().is_none() {
+                    offer = Offer::new(self.nodes.clone(), is_away);
+                }
                 (Stage::Offering { offer, awaits_reply: false }, None)
             }
         };

@@ -101,15 +101,18 @@ impl World {
             }
             Event::Inquiry(peers, turn) => {
                 let (mut best, mut wait) = (Progress::None, latency);
+                let mut unreached = Vec::new();
                 for peer in peers.iter().map(|peer| peer.parse().unwrap()) {
                     if self.is_cut(node, peer) || self.is_cut(peer, node) {
                         wait = TIMING.patience_ms();
+                        unreached.push(peer.to_string());
                     } else {
                         let is_connected = self.is_connected[peer];
                         best =
                             best.max(self.nodes[peer].answer_inquiry(now, due, (turn, &name), is_connected));
                     }
                 }
+                self.nodes[node].note_unreached(due, unreached);
                 self.after(wait, node, due, Event::Inquired(best));
             }
             Event::Offer(to, ..) if self.old_version == Some(to) => {
@@ -307,7 +310,7 @@ fn a_holder_does_not_wait_long_for_a_scrape_that_does_not_get_through() {
     }
     let answers =
         [14_000, 14_100].map(|now| turns.answer_inquiry(now, 10_000, (ScrapePriority::Holder(1), "b"), true));
-    assert_eq!(answers, [Progress::Pending, Progress::None]);
+    assert_eq!(answers, [Progress::Pending, Progress::Stuck]);
 }
 
 #[test]
@@ -329,7 +332,7 @@ fn a_scrape_goes_on_to_a_substitute_soon_and_the_silent_holder_need_not_wait() {
             _ => turns.fetched(10_040, due, (), true),
         }
     }
-    assert_eq!(offers, [("b".into(), 2_000, Progress::Pending), ("c".into(), 5_000, Progress::None)]);
+    assert_eq!(offers, [("b".into(), 2_000, Progress::Pending), ("c".into(), 5_000, Progress::Stuck)]);
     assert_eq!([12_000, 12_040].map(|now| turns.is_storage_behind(now)), [false, true]);
 }
 

@@ -30,20 +30,28 @@ impl ScrapeExchange {
             .then_some(member)
     }
 
-    /// Asks these nodes whether one of them makes the scrape of `due` before this one.
+    /// Asks these nodes whether one of them makes the scrape of `due` before this one. Also returns those to which a scrape would
+    /// not get through.
     pub async fn inquire(
         self: Arc<Self>,
         target: Arc<Target>,
         due: i64,
         nodes: Vec<String>,
         turn: ScrapePriority,
-    ) -> Progress {
+    ) -> (Progress, Vec<String>) {
         let peers = &self.setup.peers;
         let inquiry = Inquiry { from: peers.gossip.view().me.clone(), key: HexKey(target.key), due, turn };
         let timeout = Duration::from_millis(timing(&target).patience_ms().unsigned_abs());
         let members = Vec::from_iter(nodes.iter().filter_map(|node| self.reachable(node)));
         let calls = members.iter().map(|member| peers.peers.call::<InquireScrape>(member, &inquiry, timeout));
-        join_all(Vec::from_iter(calls)).await.into_iter().flatten().max().unwrap_or(Progress::None)
+        let answers = join_all(Vec::from_iter(calls)).await;
+        let is_reached = |answer: &Result<Progress, CallError>| match answer {
+            Ok(progress) => *progress != Progress::Stuck,
+            Err(error) => matches!(error, CallError::Refused(_) | CallError::Unknown(_)),
+        };
+        let unreached = members.iter().zip(&answers).filter(|(_, answer)| !is_reached(answer));
+        let unreached = unreached.map(|(member, _)| member.name.clone()).collect();
+        (answers.into_iter().flatten().max().unwrap_or(Progress::None), unreached)
     }
 
     /// Offers a node this node's own scrape of `due`.
