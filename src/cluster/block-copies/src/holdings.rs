@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use koios_block::{Block, BlockMeta};
 use koios_bucket_compaction::LocalBucket;
-use koios_compact::series_holdings::{LackingSamples, SeriesBatch, UP};
+use koios_compact::series_holdings::{LackingSamples, SERIES_MAX, SeriesBatch, UP};
 use koios_model::{METRIC_NAME, Matcher};
 use koios_node_storage::NodeStorage;
 use koios_scheduler::ComputePool;
 use koios_store::own_blocks::tenant_of;
 use koios_tenant::STORED_LABEL;
 
+use crate::compared_series::ComparedSeries;
 use crate::error::CopyError;
 use crate::protocol::{CopyTarget, Holdings, HoldingsRequest};
 
@@ -48,25 +49,23 @@ pub async fn ask(target: &dyn CopyTarget, request: &HoldingsRequest) -> Result<H
     Ok(holdings)
 }
 
-/// Asks all `targets` about the block in `dir`. Calls `each` for every series, with a batch, its position there and its
-/// number in the block, and the holdings of the targets in their order. A target that fails is not asked again, and has `None`.
+/// Asks all `targets` about `series`. Calls `each` for every series, with a batch, its position there and its
+/// number, and the holdings of the targets in their order. A target that fails is not asked again, and has `None`.
 /// Returns the error of each target.
 ///
 /// # Errors
-/// When the block is damaged.
+/// When the series cannot be read.
 pub(crate) async fn request(
     pool: &ComputePool,
-    dir: &Path,
+    series: ComparedSeries,
     targets: &[Arc<dyn CopyTarget>],
     mut each: impl FnMut(&SeriesBatch, (usize, u32), &[Option<Holdings>]) + Send,
 ) -> Result<Vec<Option<CopyError>>, CopyError> {
-    let list = |block: &Block| {
-        let numbers: Arc<[u32]> = block.index().all_series()?.collect();
-        Ok((numbers, tenant_of(block.meta()).map(str::to_owned)))
-    };
-    let (all, tenant) = with_block(pool, dir, list).await?;
+    let series = Arc::new(series);
+    let listed = series.clone();
+    let (all, tenant) = pool.run(move || listed.list()).await??;
     let mut open = Vec::new();
-    let question = Question { pool, dir, targets, tenant };
+    let question = Question { pool, series, targets, tenant };
     let summaries = question.ask_all(all, true, |batch, numbers, answers| {
         let is_clear = |at: usize, answer: &Option<Holdings>| {
             answer.as_ref().is_some_and(|holdings| holdings[at].as_ref().is_none_or(Vec::is_empty))
@@ -86,10 +85,10 @@ pub(crate) async fn request(
     times.await
 }
 
-/// About one block.
+/// About one block, or one part of the head.
 struct Question<'a> {
     pool: &'a ComputePool,
-    dir: &'a Path,
+    series: Arc<ComparedSeries>,
     targets: &'a [Arc<dyn CopyTarget>],
     tenant: Option<String>,
 }
@@ -102,13 +101,20 @@ impl Question<'_> {
         is_summary: bool,
         mut each: impl FnMut(&SeriesBatch, &[u32], &[Option<Holdings>]) + Send,
     ) -> Result<Vec<Option<CopyError>>, CopyError> {
-        let (mut errors, mut start) = (Vec::from_iter(self.targets.iter().map(|_| None)), 0);
+        let mut errors = Vec::from_iter(self.targets.iter().map(|_| None));
+        let mut start = 0;
+        let mut count = SERIES_MAX;
         while start < all.len() {
-            let rest = all.clone();
-            let read = move |block: &Block| SeriesBatch::of_block(block, &rest[start..], is_summary);
-            let (batch, numbers, done) = with_block(self.pool, self.dir, read).await?;
-            start += done;
-            let request = &HoldingsRequest { tenant: self.tenant.clone(), is_up: false, batch };
+            let numbers = all[start..all.len().min(start + count)].to_vec();
+            let series = self.series.clone();
+            let made = self.pool.run(move || series.read(&numbers, is_summary)).await??;
+            start += made.read;
+            // Few series with irregular times fill a batch, and the others would be taken from the head in vain.
+            count = SERIES_MAX.min(2 * made.read);
+            if made.batch.is_empty() {
+                continue;
+            }
+            let request = &HoldingsRequest { tenant: self.tenant.clone(), is_up: false, batch: made.batch };
             let mut asked = Vec::new();
             for (target, error) in self.targets.iter().zip(&mut errors) {
                 asked.push(async move {
@@ -118,7 +124,7 @@ impl Question<'_> {
                     ask(&**target, request).await.map_err(|why| *error = Some(why)).ok()
                 });
             }
-            each(&request.batch, &numbers, &futures::future::join_all(asked).await);
+            each(&request.batch, &made.numbers, &futures::future::join_all(asked).await);
         }
         Ok(errors)
     }

@@ -1,7 +1,7 @@
 //! Second copies of what one node alone holds, and the hand-over of a node that leaves.
 //!
 //! - `open_scrapes` finds the scrapes that other nodes lack. `second_copies` makes the comparisons that `koios_ledger` asks for.
-//! - `holdings` asks other nodes what they lack of a block, `holders` counts the copies, and `placement` sends what has
+//! - `holdings` asks other nodes what they lack of `compared_series`, `holders` counts the copies, and `placement` sends what has
 //!   too few, to other nodes or to the shared bucket.
 //! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
 //!   the messages of `protocol` between nodes.
@@ -9,6 +9,7 @@
 //! - `backup` sends blocks to `koios backup`, and takes those of `koios restore`.
 
 pub mod backup;
+mod compared_series;
 pub mod departure;
 pub mod error;
 pub mod exchange;

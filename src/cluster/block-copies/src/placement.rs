@@ -7,7 +7,7 @@
 //! copies are resumed. A leaving node copies its newest blocks first: if it is interrupted, the missing blocks are old
 //! ones, which are more likely to exist elsewhere. Bound: `BLOCKS_AT_ONCE` blocks at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,12 +17,12 @@ use koios_block::BlockMeta;
 use koios_cluster::{Member, owners};
 use koios_compact::series_holdings::{Times, write_samples};
 use koios_model::BlockId;
+use koios_node_storage::NodeStorage;
 use koios_node_storage::block_ids::derived_block_id;
-use koios_node_storage::{NodeStorage, StorageError};
 use koios_query::coordinator::fragment_plan::block_key;
-use koios_store::block_import::{BlockSource, Check};
 use xxhash_rust::xxh64::Xxh64;
 
+use crate::compared_series::{ComparedSeries, HeadSeries};
 use crate::error::CopyError;
 use crate::holders::{COPIES, Comparison};
 use crate::holdings::{self, is_compared, with_block};
@@ -81,6 +81,14 @@ pub struct PlacedBlock {
     pub receivers: Vec<(String, i64)>,
     /// Errors of the nodes that accepted nothing.
     pub faults: Vec<String>,
+}
+
+/// What other heads lack of a part of this one.
+pub(crate) struct LackingInHeads {
+    /// By the hash of a series: the first and the last time with too few holders.
+    pub series: HashMap<u64, Times>,
+    /// Whether all other samples are in two zones.
+    pub is_zone_safe: bool,
 }
 
 impl CopyPlacement {
@@ -152,9 +160,14 @@ impl CopyPlacement {
         let mut comparison = Comparison::new(&self.nodes, stays);
         comparison.errors = if is_compared(meta) {
             let pool = &self.setup.storage.pool;
-            holdings::request(pool, dir, &self.targets, |batch, series, answers| {
-                comparison.add_series(batch, series, answers);
-            })
+            holdings::request(
+                pool,
+                ComparedSeries::Block(dir.to_owned()),
+                &self.targets,
+                |batch, series, answers| {
+                    comparison.add_series(batch, series, answers);
+                },
+            )
             .await?
         } else {
             let offer = CopyOffer { block: meta.ulid, bytes: 0, max_time: Some(meta.max_time) };
@@ -165,6 +178,27 @@ impl CopyPlacement {
         };
         comparison.needy.sort_by_key(|s| s.part);
         Ok(comparison)
+    }
+
+    /// Compares a part of the head of `me` with the heads of the other nodes.
+    pub(crate) async fn compare_heads(
+        &self,
+        head: HeadSeries,
+        me: &Member,
+    ) -> Result<LackingInHeads, CopyError> {
+        let hashes = head.hashes.clone();
+        let mut comparison = Comparison::new(&self.nodes, Some(me));
+        let pool = &self.setup.storage.pool;
+        holdings::request(pool, ComparedSeries::Head(head), &self.targets, |batch, series, answers| {
+            comparison.add_series(batch, series, answers);
+        })
+        .await?;
+        let mut series: HashMap<u64, Times> = HashMap::new();
+        // The parts of a series ascend.
+        for (number, times) in comparison.needy.iter().map(|holders| holders.part) {
+            series.entry(hashes[number as usize]).or_insert(times).1 = times.1;
+        }
+        Ok(LackingInHeads { series, is_zone_safe: comparison.is_zone_safe })
     }
 
     /// Sends the samples that a comparison has found to have too few holders.
@@ -206,28 +240,6 @@ impl CopyPlacement {
         placed.is_zone_safe = is_zone_safe && needy.iter().all(|s| s.is_zone_safe);
         self.setup.stats.copies.fetch_add(placed.receivers.len() as u64, Ordering::Relaxed);
         placed
-    }
-
-    /// Uploads to the shared bucket what has too few holders of a copy of the head of `me`. Returns the id of that
-    /// block, if one was needed.
-    ///
-    /// # Errors
-    /// The error of the disk or the object store.
-    pub async fn upload_lacking(
-        &self,
-        dir: &Path,
-        meta: &BlockMeta,
-        me: &Member,
-    ) -> Result<Option<BlockId>, CopyError> {
-        let needy = self.compare(dir, meta, Some(me)).await?.needy;
-        if needy.is_empty() {
-            return Ok(None);
-        }
-        let (id, made) = self.write_part(dir, meta, needy.iter().map(|s| s.part).collect()).await?;
-        let source = BlockSource::Directory(&made, Check::Index);
-        self.setup.storage.import(source, None).await.map_err(StorageError::from)?;
-        self.setup.stats.copies.fetch_add(1, Ordering::Relaxed);
-        Ok(Some(id))
     }
 
     /// Sends the block in `dir`, or a block with only these `parts`.

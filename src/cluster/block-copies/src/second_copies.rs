@@ -1,29 +1,34 @@
 //! Carries out the comparisons that `Repair` asks for, and copies what other nodes lack.
 //!
-//! A part of the head is written to temporary blocks, without removing anything from the head. What other nodes lack goes to the
+//! A part of the head is compared with the heads of other nodes. What these lack is written to temporary blocks, and goes to the
 //! bucket if another node reads that, otherwise to another node, at the rate limit of `sender`.
 //!
 //! Safety: a comparison ends only when the receiving node has published that it holds data of that time, or this node which
 //! block in the bucket has it.
 
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster::{ClusterView, Gossip, Member, NodeProblems, Problem, TimeRange};
+use koios_compact::series_holdings::Times;
 use koios_ledger::copy_plan::split_at_blocks;
 use koios_ledger::repair::{BlockOutcome, BlockTask, Outcome, receivers};
 use koios_ledger::{Event, SharedLedger};
 use koios_model::timestamp::rfc3339;
-use koios_node_storage::NodeStorage;
 use koios_node_storage::block_ids::block_id;
 use koios_node_storage::catalogue_handle::{peers_have_catalogue_now, wait_for_peers};
 use koios_node_storage::head_parts::HeadPart;
+use koios_node_storage::{NodeStorage, StorageError};
 use koios_objstore::block_transfer::fetch_block;
 use koios_peer_calls::NodeReports;
-use koios_tsdb::cut_block;
+use koios_store::block_import::{BlockSource, Check};
+use koios_tsdb::{CutSeries, HeadView, cut_block};
 
+use crate::compared_series::HeadSeries;
 use crate::error::CopyError;
 use crate::placement::{CopyPlacement, PlacedBlock, PlacementSetup};
 
@@ -113,24 +118,30 @@ impl SecondCopies {
         let nothing_is_cut = storage.cutting.clone().lock_owned().await;
         let settled_ms = self.settle_shards(from).await?;
         let begun = storage.clock.mono_ns();
-        let made = self.cut(part, me).await?;
+        let to = CopyPlacement::new(self.placement.clone(), receivers(&view));
+        let (made, mut is_zone_safe) = self.cut_lacking(&to, part, me).await?;
         let spent = Duration::from_nanos(storage.clock.mono_ns().saturating_sub(begun));
         tracing::info!(
             from = rfc3339(part.from),
             until = rfc3339(part.until),
-            blocks = made.len(),
-            "comparing a part of the head"
+            seconds = spent.as_secs(),
+            lacking_samples = made.iter().map(|meta| meta.stats.num_samples).sum::<u64>(),
+            "compared a part of the head"
         );
         // Deletions of series wait for the lock too, and then find the blocks in the bucket.
         let nothing_is_cut = is_to_bucket.then_some(nothing_is_cut);
-        let to = CopyPlacement::new(self.placement.clone(), receivers(&view));
         let mut uploaded = None;
-        let mut is_zone_safe = true;
         for meta in &made {
             let dir = self.placement.out_dir.join(meta.ulid.to_string());
             if is_to_bucket {
-                uploaded = to.upload_lacking(&dir, meta, me).await?.or(uploaded);
+                storage
+                    .import(BlockSource::Directory(&dir, Check::Index), None)
+                    .await
+                    .map_err(StorageError::from)?;
+                self.placement.stats.copies.fetch_add(1, Ordering::Relaxed);
+                uploaded = Some(meta.ulid);
             } else {
+                // This also asks for the blocks of the other nodes.
                 is_zone_safe &= self.confirm(meta, to.place(&dir, meta, Some(me)).await).await?;
             }
         }
@@ -145,25 +156,62 @@ impl SecondCopies {
         Ok(Outcome::Head { settled_ms, spent, is_zone_safe })
     }
 
-    async fn cut(&self, part: TimeRange, me: &Member) -> Result<Vec<BlockMeta>, CopyError> {
-        let (storage, out_dir) = (self.storage(), &self.placement.out_dir);
+    /// Writes to blocks what other heads lack. Also returns whether the rest is in two zones.
+    async fn cut_lacking(
+        &self,
+        to: &CopyPlacement,
+        part: TimeRange,
+        me: &Member,
+    ) -> Result<(Vec<BlockMeta>, bool), CopyError> {
+        let storage = self.storage();
+        let out_dir = &self.placement.out_dir;
         koios_runtime::disk::remove_dir(out_dir);
         koios_runtime::disk::create_dir(out_dir).map_err(|e| CopyError::directory(out_dir, e))?;
-        let (views, mut made) = (storage.heads.all().map_err(CopyError::storage)?, Vec::new());
-        // A later copy of the same range may have more samples, so it must have another id.
-        let origin = format!("{}/copy/{}", me.name, storage.clock.now_ms());
-        for content in HeadPart::all(&views) {
-            for range in split_at_blocks(part, storage.block_range_ms) {
-                let (from, end) = (range.from, range.until.saturating_add(1));
-                let id = block_id(&content.origin(&origin), content.slot, (from, end), 0);
-                let (views, series, dir) = (views.clone(), content.series(), out_dir.clone());
-                let mut extras = content.extras(&storage.external.get());
-                if let Some(thanos) = &mut extras.thanos {
-                    thanos.set_copied_head(&me.head_id());
-                }
-                let cut = storage.pool.run(move || cut_block(&views, series, from, end, &dir, id, extras));
-                made.extend(cut.await?.map_err(CopyError::storage)?);
+        let views = storage.heads.all().map_err(CopyError::storage)?;
+        let contents = HeadPart::all(&views);
+        let mut made = Vec::new();
+        let mut is_zone_safe = true;
+        for tenant in BTreeSet::from_iter(contents.iter().map(|content| &content.tenant)) {
+            let listed = views.clone();
+            let name = tenant.clone();
+            let head =
+                storage.pool.run(move || HeadSeries::new(listed, name, (part.from, part.until))).await?;
+            let lacking = to.compare_heads(head.map_err(CopyError::storage)?, me).await?;
+            is_zone_safe &= lacking.is_zone_safe;
+            let lacking = Arc::new(lacking.series);
+            for content in contents.iter().filter(|content| content.tenant == *tenant) {
+                made.extend(self.cut(&views, content, &lacking, me).await?);
             }
+        }
+        Ok((made, is_zone_safe))
+    }
+
+    /// Writes these times of the series with these hashes.
+    async fn cut(
+        &self,
+        views: &[Arc<HeadView>],
+        content: &HeadPart,
+        lacking: &Arc<HashMap<u64, Times>>,
+        me: &Member,
+    ) -> Result<Vec<BlockMeta>, CopyError> {
+        let storage = self.storage();
+        let all = lacking.values().copied().reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+        let Some((from, until)) = all else { return Ok(Vec::new()) };
+        // A later copy of the same range may have more samples, so it must have another id.
+        let origin = content.origin(&format!("{}/copy/{}", me.name, storage.clock.now_ms()));
+        let mut made = Vec::new();
+        for range in split_at_blocks(TimeRange { from, until }, storage.block_range_ms) {
+            let end = range.until.saturating_add(1);
+            let id = block_id(&origin, content.slot, (range.from, end), 0);
+            let views = views.to_vec();
+            let series = CutSeries { times: Some(lacking.clone()), ..content.series() };
+            let dir = self.placement.out_dir.clone();
+            let mut extras = content.extras(&storage.external.get());
+            if let Some(thanos) = &mut extras.thanos {
+                thanos.set_copied_head(&me.head_id());
+            }
+            let cut = storage.pool.run(move || cut_block(&views, series, range.from, end, &dir, id, extras));
+            made.extend(cut.await?.map_err(CopyError::storage)?);
         }
         Ok(made)
     }

@@ -5,7 +5,7 @@
 //!
 //! Safety: a range ends only up to the first sample that may have come too late for the copy. When a node or a disk is gone for
 //! good, all that is still declared is compared again.
-//! Bound: writing the head to blocks takes at most a fifth of the time.
+//! Bound: comparing the head takes at most a fifth of the time.
 
 mod block_queue;
 
@@ -79,7 +79,7 @@ pub enum Action {
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "each variant explains its fields")]
 pub enum Outcome {
-    /// Other nodes can answer for all samples that were stored by `settled_ms`. Writing blocks for that has taken `spent`.
+    /// Other nodes can answer for all samples that were stored by `settled_ms`. Comparing and writing blocks has taken `spent`.
     Head { settled_ms: i64, spent: Duration, is_zone_safe: bool },
     /// `Settle` or `CompareHead` has failed.
     HeadFailed,
@@ -107,7 +107,7 @@ pub struct Repair {
     due_from: i64,
     is_to_bucket: bool,
     is_zone_safe: bool,
-    /// Time spent on writing the head to blocks in this pass.
+    /// Time spent on the head in this pass.
     spent: Duration,
     head_work: Option<HeadWork>,
     /// A time of the head that is compared although it is not declared.

@@ -6,6 +6,7 @@
 //! labels. Memory: the samples of one series, and one batch.
 
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use koios_block::meta::ThanosMeta;
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub const UP: &str = "up";
 /// A batch ends after the series with which it has this many series, samples or runs. It then has about 3 MB as JSON,
 /// and takes a fraction of a second to answer.
-const SERIES_MAX: usize = 50_000;
+pub const SERIES_MAX: usize = 50_000;
 const SAMPLES_MAX: usize = 10_000_000;
 const RUNS_MAX: usize = 100_000;
 /// If a series lacks more ranges than this, everything from the first to the last one counts as lacking.
@@ -115,6 +116,17 @@ pub struct SeriesBatch {
     known_digests: HashMap<u64, u32>,
 }
 
+/// A batch of the first of some numbered series.
+#[derive(Debug, Default)]
+pub struct NumberedBatch {
+    /// Those that have samples.
+    pub batch: SeriesBatch,
+    /// The number of each.
+    pub numbers: Vec<u32>,
+    /// How many series were read for it.
+    pub read: usize,
+}
+
 impl SeriesBatch {
     /// Adds a series with its samples in time order. Returns `false`, and adds nothing, if there are none.
     pub fn add(&mut self, hash: u64, samples: &[(i64, SampleRank)]) -> bool {
@@ -155,37 +167,51 @@ impl SeriesBatch {
         !self.digests.is_empty()
     }
 
-    /// A batch of the first of the series of `block` with these ascending `numbers`. Also returns the number of each
-    /// series in the batch, and how many of `numbers` are done.
+    /// A batch of the first of the series with these `numbers`. `read` returns the hash and the samples of one.
+    ///
+    /// # Errors
+    /// That of `read`.
+    pub fn of_series<E>(
+        numbers: &[u32],
+        is_summary: bool,
+        mut read: impl FnMut(u32) -> Result<(u64, Vec<(i64, SampleRank)>), E>,
+    ) -> Result<NumberedBatch, E> {
+        let add = if is_summary { Self::add_digest } else { Self::add };
+        let mut made = NumberedBatch::default();
+        let mut samples = 0;
+        let mut runs = 0;
+        while made.read < numbers.len().min(SERIES_MAX) && samples < SAMPLES_MAX && runs < RUNS_MAX {
+            cooperative::yield_now();
+            let number = numbers[made.read];
+            let (hash, ranked) = read(number)?;
+            let schedules = made.batch.schedules.len();
+            made.numbers.extend(add(&mut made.batch, hash, &ranked).then_some(number));
+            runs += made.batch.schedules.get(schedules).map_or(0, |new| new.2.len());
+            samples += ranked.len();
+            made.read += 1;
+        }
+        Ok(made)
+    }
+
+    /// The same for series of `block`, whose `numbers` ascend.
     ///
     /// # Errors
     /// When the block is damaged.
-    pub fn of_block(
-        block: &Block,
-        numbers: &[u32],
-        is_summary: bool,
-    ) -> Result<(Self, Vec<u32>, usize), BlockError> {
-        let (mut batch, mut added, mut done) = (Self::default(), Vec::new(), 0);
-        let (mut samples, mut runs) = (0, 0);
-        while done < numbers.len().min(SERIES_MAX) && samples < SAMPLES_MAX && runs < RUNS_MAX {
-            cooperative::yield_now();
-            let (labels, chunks) = block.series_chunks(numbers[done])?;
+    pub fn of_block(block: &Block, numbers: &[u32], is_summary: bool) -> Result<NumberedBatch, BlockError> {
+        let mut made = Self::of_series(numbers, is_summary, |number| {
+            let (labels, chunks) = block.series_chunks(number)?;
             let is_up = labels.get(METRIC_NAME) == Some(UP);
             let ranked = ranked_samples(&chunks, (i64::MIN, i64::MAX), is_up).map_err(undecodable)?;
-            let schedules = batch.schedules.len();
-            let add = if is_summary { Self::add_digest } else { Self::add };
-            added.extend(add(&mut batch, labels.hash64(), &ranked).then_some(numbers[done]));
-            runs += batch.schedules.get(schedules).map_or(0, |new| new.2.len());
-            (samples, done) = (samples + ranked.len(), done + 1);
-        }
-        if let Some((first, last)) = added.first().zip(added.last()) {
+            Ok::<_, BlockError>((labels.hash64(), ranked))
+        })?;
+        if let Some((first, last)) = made.numbers.first().zip(made.numbers.last()) {
             let pairs = |number: &u32| -> Result<_, BlockError> {
                 let labels = block.index().series(*number)?.labels;
                 Ok(labels.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect())
             };
-            batch.bounds = Some([pairs(first)?, pairs(last)?]);
+            made.batch.bounds = Some([pairs(first)?, pairs(last)?]);
         }
-        Ok((batch, added, done))
+        Ok(made)
     }
 
     /// Number of series.
@@ -222,6 +248,8 @@ impl SeriesBatch {
 pub struct LackingSamples<'a> {
     batch: &'a SeriesBatch,
     positions: HashMap<u64, usize>,
+    /// From the least to the greatest. A batch of a head has few of all hashes between these, which saves lookups.
+    hashes: RangeInclusive<u64>,
     lacking: Vec<Lacking>,
 }
 
@@ -229,11 +257,16 @@ impl<'a> LackingSamples<'a> {
     /// At first everything is lacking.
     pub fn new(batch: &'a SeriesBatch) -> Self {
         let positions = batch.series.iter().enumerate().map(|(at, (hash, _))| (*hash, at)).collect();
-        Self { batch, positions, lacking: vec![None; batch.len()] }
+        let hashes = || batch.series.iter().map(|(hash, _)| *hash);
+        let hashes = hashes().min().unwrap_or(0)..=hashes().max().unwrap_or(0);
+        Self { batch, positions, hashes, lacking: vec![None; batch.len()] }
     }
 
     /// The time in which samples of the series with this hash are still lacking.
     pub fn wanted(&self, hash: u64) -> Option<Times> {
+        if !self.hashes.contains(&hash) {
+            return None;
+        }
         let at = *self.positions.get(&hash)?;
         match &self.lacking[at] {
             None => Some(self.batch.times_of(at)),
@@ -284,7 +317,7 @@ impl<'a> LackingSamples<'a> {
         Ok(())
     }
 
-    /// Strikes out the samples of a block. A batch that is not from a block has only `up`.
+    /// Strikes out the samples of a block. Of a batch that is not from a block, only `up` can be found there.
     ///
     /// # Errors
     /// When the block is damaged.

@@ -9,6 +9,7 @@
 //! any more. The caller ensures this with `Shard::refuse_before(maxt)` on every shard before the cut: a sample
 //! that arrives after its series was copied would be lost at the truncation.
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -35,11 +36,21 @@ pub struct CutSeries {
     pub matchers: Vec<Matcher>,
     /// If set, they are among these. It has one entry for each shard.
     pub ended: Option<Arc<[EndedSeries]>>,
+    /// If set, the hashes of their labels are among these, each with the first and the last time to cut.
+    pub times: Option<Arc<HashMap<u64, (i64, i64)>>>,
+}
+
+impl CutSeries {
+    /// The part of `mint..=last` that is cut of a series. It may be empty.
+    fn times_of(&self, hash: u64, mint: i64, last: i64) -> (i64, i64) {
+        let own = self.times.as_ref().and_then(|times| times.get(&hash));
+        own.map_or((mint, last), |(from, until)| (mint.max(*from), last.min(*until)))
+    }
 }
 
 impl From<ReplicaSlot> for CutSeries {
     fn from(slot: ReplicaSlot) -> Self {
-        Self { slot, matchers: Vec::new(), ended: None }
+        Self { slot, matchers: Vec::new(), ended: None, times: None }
     }
 }
 
@@ -113,7 +124,8 @@ pub fn cut_block(
     extras: BlockMetaExtras,
 ) -> Result<Option<BlockMeta>, TsdbError> {
     let Some(last) = maxt.checked_sub(1).filter(|last| *last >= mint) else { return Ok(None) };
-    let listed = ListedSeries::new(views, &wanted.into())?;
+    let wanted = wanted.into();
+    let listed = ListedSeries::new(views, &wanted)?;
     let mut writer: Option<BlockWriter> = None;
     // For each shard and label pair, its symbols in the block once a series has needed them.
     let mut symbols = vec![Vec::new(); views.len()];
@@ -121,11 +133,14 @@ pub fn cut_block(
     for same in LabelOrder::new(&listed.labels, None).iter() {
         cooperative::yield_now();
         chunks.clear();
+        let (from, until) = wanted.times_of(listed.labels.series[same[0] as usize].hash, mint, last);
         let mut parts = 0;
         for position in same {
             let before = chunks.len();
-            listed.read(*position as usize, mint, last, &mut found)?;
-            found.drain(..).try_for_each(|chunk| push_clipped(chunk, mint, last, &mut chunks))?;
+            if from <= until {
+                listed.read(*position as usize, from, until, &mut found)?;
+            }
+            found.drain(..).try_for_each(|chunk| push_clipped(chunk, from, until, &mut chunks))?;
             parts += usize::from(chunks.len() > before);
         }
         match parts {
@@ -187,7 +202,10 @@ impl ListedSeries {
                 let mut table = None;
                 let done = view.for_each_matching(&wanted.matchers, &mut |index, ordinal| {
                     let series = &index.series[ordinal as usize];
-                    if series.slot == wanted.slot && ended.is_none_or(|ended| ended.contains(series.id)) {
+                    if series.slot == wanted.slot
+                        && ended.is_none_or(|ended| ended.contains(series.id))
+                        && wanted.times.as_ref().is_none_or(|times| times.contains_key(&series.hash))
+                    {
                         let table = table.get_or_insert_with(|| index.pairs.clone());
                         listed.labels.push(table, series.run, series.hash, series.slot, 0);
                         listed.locations.push((series.id, series.cell, shard));

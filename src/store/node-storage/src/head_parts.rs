@@ -16,7 +16,7 @@ pub struct HeadPart {
     /// Their replica slot.
     pub slot: ReplicaSlot,
     /// `None` for the default tenant.
-    tenant: Option<String>,
+    pub tenant: Option<String>,
 }
 
 impl HeadPart {
@@ -35,7 +35,7 @@ impl HeadPart {
     /// What to cut.
     pub fn series(&self) -> CutSeries {
         let matchers = vec![Matcher::equal(STORED_LABEL, self.tenant.clone().unwrap_or_default())];
-        CutSeries { slot: self.slot, matchers, ended: None }
+        CutSeries { matchers, ..self.slot.into() }
     }
 
     /// Makes the text from which a block id is derived differ between tenants.

@@ -20,7 +20,8 @@ fn block(dir: &Path, n: u64, series: &[(&str, &[(i64, f64)])]) -> Block {
 
 fn lacking(own: &Block, others: &[Block]) -> Vec<Lacking> {
     let numbers: Vec<u32> = own.index().all_series().unwrap().collect();
-    let (batch, added, done) = SeriesBatch::of_block(own, &numbers, false).unwrap();
+    let NumberedBatch { batch, numbers: added, read: done } =
+        SeriesBatch::of_block(own, &numbers, false).unwrap();
     assert_eq!((&added, done), (&numbers, numbers.len()));
     let batch: SeriesBatch = serde_json::from_str(&serde_json::to_string(&batch).unwrap()).unwrap();
     let mut lacking = LackingSamples::new(&batch);
