@@ -35,6 +35,7 @@ pub fn compaction_policy(config: &Config) -> Result<CompactionPolicy, StorageErr
         // Samples of all replica slots have the same timestamps, so two replicas can be merged exactly.
         replica_labels: vec![REPLICA_LABEL.to_owned()],
         how: DedupMode::Exact,
+        merge_pause_ms: storage.block_range_ms,
         downsample: c.downsampling,
         spans_ms: c.downsample_min_block_ms,
         retention_ms: c.retention_ms,

@@ -32,6 +32,9 @@ const SPANS: [i64; 2] = [40 * HOURS, 240 * HOURS];
 /// Largest index of a merged block, Thanos' bound: 64 GiB less a twentieth.
 const INDEX_BYTES_MAX: u64 = (64 << 30) / 20 * 19;
 
+/// A block with this many times the samples of those that overlap it waits for more of them.
+const LARGE_FACTOR: u64 = 4;
+
 /// A block with its marks.
 #[derive(Clone, Debug)]
 pub struct BlockState {
@@ -73,6 +76,8 @@ pub struct CompactionPolicy {
     pub how: DedupMode,
     /// Whether blocks are merged.
     pub merge: bool,
+    /// How long the result of a merge is not merged with much smaller blocks of its time, milliseconds.
+    pub merge_pause_ms: i64,
     /// Whether every block with tombstones is rewritten, not only those with many.
     pub clean: bool,
     /// Whether downsampled blocks are made.
@@ -104,6 +109,7 @@ impl Default for CompactionPolicy {
             replica_labels: Vec::new(),
             how: DedupMode::Exact,
             merge: true,
+            merge_pause_ms: 0,
             clean: false,
             downsample: true,
             spans_ms: SPANS,
@@ -413,6 +419,7 @@ impl CompactionPolicy {
         let left: BTreeSet<BlockId> = group
             .iter()
             .filter(|s| s.no_compact || s.held || !s.may_be_read(failed) || series.awaits_rewrite(s))
+            .chain(group.iter().filter(|s| self.awaits_small_blocks(&s.meta, group, now_ms)))
             .map(|s| s.meta.ulid)
             .collect();
         let metas: Vec<&BlockMeta> = group.iter().map(|s| &*s.meta).collect();
@@ -431,6 +438,19 @@ impl CompactionPolicy {
             how,
             reason: plan.reason,
         })
+    }
+
+    /// Whether a block was merged a short while ago, and would be written again for little. Repairs bring one small block
+    /// after the other.
+    fn awaits_small_blocks(&self, meta: &BlockMeta, group: &[&BlockState], now_ms: i64) -> bool {
+        let age_ms = now_ms.abs_diff(meta.ulid.timestamp_ms() as i64);
+        if meta.compaction.level < 2 || age_ms >= self.merge_pause_ms.unsigned_abs() {
+            return false;
+        }
+        let is_beside = |m: &BlockMeta| m.ulid != meta.ulid && m.overlaps(meta.min_time, meta.max_time - 1);
+        let samples: u64 =
+            group.iter().filter(|s| is_beside(&s.meta)).map(|s| s.meta.stats.num_samples).sum();
+        (1..meta.stats.num_samples / LARGE_FACTOR).contains(&samples)
     }
 
     /// Whether a merge would take its slot from a block while heads may still have other scrapes of its time. Slots 0 and 1

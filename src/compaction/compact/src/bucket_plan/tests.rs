@@ -346,3 +346,22 @@ fn a_reserve_slot_is_merged_only_when_no_head_has_its_time_any_more() {
     bucket.settle(&policy, 7 * HOUR_MS);
     assert_eq!(bucket.ranges(0), [(0, 2)]);
 }
+
+#[test]
+fn a_merged_block_is_not_written_again_for_each_small_one() {
+    let policy = CompactionPolicy { merge_pause_ms: 2 * HOUR_MS, ..CompactionPolicy::default() };
+    let mut bucket = TestBucket::default();
+    let mut add = |level, samples| {
+        let id = bucket.add((0, 2), 0, &A, KOIOS_SOURCE);
+        let meta = Arc::make_mut(&mut bucket.get(id).meta);
+        meta.compaction.level = level;
+        meta.stats.num_samples = samples;
+        let merged =
+            |now_ms| policy.next_step(&bucket.0, &BTreeSet::new(), now_ms).map_or(0, |s| s.sources().len());
+        [merged(HOUR_MS), merged(3 * HOUR_MS)]
+    };
+    assert_eq!(add(2, 1000), [0, 0]);
+    assert_eq!(add(1, 100), [0, 2], "after the pause, all are merged");
+    assert_eq!(add(1, 100), [2, 3], "small ones are merged with each other");
+    assert_eq!(add(1, 100), [4, 4], "together they are worth it");
+}
