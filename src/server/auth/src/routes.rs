@@ -131,6 +131,7 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/-/drain", "POST PUT", STOP_NODES),
     ("/-/quit", "POST PUT", STOP_NODES),
     ("/api/v1/cluster/forget", "POST PUT", STOP_NODES),
+    ("/api/v1/cluster/forget_loss", "POST PUT", STOP_NODES),
     // Profiles and logs, which have texts of all tenants.
     ("/debug/pprof", "GET", ADMIN),
     ("/debug/pprof/{name:.*}", "GET", ADMIN),

@@ -96,7 +96,8 @@ fn api_routes(config: &mut web::ServiceConfig) {
     config.service(web::resource(RESTORE_PATH).post(backup::restore));
     config.service(post_and_put("/admin/tsdb/snapshot", api::admin_tsdb::snapshot));
     config.service(web::resource(koios_remote_api::import::PATH).post(api::admin_tsdb::import::handle));
-    config.service(post_and_put("/cluster/forget", api::cluster::forget::handle));
+    config.service(post_and_put("/cluster/forget", api::cluster::forget::node));
+    config.service(post_and_put("/cluster/forget_loss", api::cluster::forget::loss));
     config.service(get_and_post("/query", api::query::handle));
     config.service(get_and_post("/query_range", api::query_range::handle));
     config.service(get_and_post("/query_cost", api::query_cost::handle));

@@ -142,9 +142,8 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> 
             (Method::GET, url, "/cluster", params)
         }
         ClusterCommand::Forget { name, lost_data, url } => {
-            let params =
-                [("name", name)].into_iter().chain(lost_data.then(|| ("lost_data", "true".to_owned())));
-            (Method::POST, url, "/api/v1/cluster/forget", params.collect())
+            let path = if lost_data { "/api/v1/cluster/forget_loss" } else { "/api/v1/cluster/forget" };
+            (Method::POST, url, path, vec![("name", name)])
         }
         ClusterCommand::Explain { url, query, target, start, end } => {
             let (start, end) = (start.map(times::api_time), end.map(times::api_time));

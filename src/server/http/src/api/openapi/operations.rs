@@ -105,5 +105,6 @@ pub(super) const OPERATIONS: &[Operation] = &[
     route("get", "/cluster/unused-metrics", &["unused_for ignore_selector[] limit"], "Object", "Metrics that nothing reads"),
     route("get", "/cluster/retention-preview", &["retention_by_series settings"], "Object", "What a retention would save, and who reads further back"),
     route("get", "/cluster/query_stats", &["limit"], "Object", "Most expensive queries"),
-    route(ADMIN, "/cluster/forget", &["name!", "lost_data"], "Object", "Give up a dead node, or lost data"),
+    route(ADMIN, "/cluster/forget", &["name!"], "Object", "Give up a dead node"),
+    route(ADMIN, "/cluster/forget_loss", &["name!"], "Object", "Give up the data that a running node has lost"),
 ];

@@ -58,7 +58,6 @@ const PARAMETERS: &[(&str, &str, &str)] = &[
     ("after", "integer", "Number of the last known event."),
     ("target", "string", "URL, instance or hash of a target."),
     ("id", "string", "ID of a running query."),
-    ("lost_data", "boolean", "Acknowledge the data that a running node has lost."),
     ("name", "string", "Name of the label or node."),
 ];
 
