@@ -10,6 +10,7 @@ use koios_cluster_tests::ack_log::{self, AckLog};
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::binary::koios;
 use koios_cluster_tests::exporter::Behaviour;
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
 
 const TARGETS: usize = 5;
@@ -217,6 +218,28 @@ async fn a_dead_node_is_forgotten_by_itself_with_a_bucket_too() {
         "koios: {cluster: {dead_node_retention: 10s}, storage: {objstore_config_file: bucket.yml}}",
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_keeps_its_head_through_an_announced_restart() {
+    let koios = "koios: {storage: {objstore_config_file: bucket.yml}}";
+    let mut c = Cluster::start(&["n1", "n2", "n3"], koios, Duration::from_secs(1)).await;
+    c.scrape_for(Duration::from_secs(5)).await;
+    c.has_two_copies(ALONE_MAX).await;
+    let mut node = c.nodes.pop().expect("a node");
+    let api = node.api();
+    until_equal(200, async || Ok(api.get("/-/safe-to-stop", &[("restart", "true")]).await?.0)).await;
+    node.terminate();
+    assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()));
+    assert!(!node.log().contains("head uploaded"), "{}", node.log());
+    c.answers_for(Duration::from_secs(3)).await;
+
+    c.nodes.push(node.spec.start());
+    until("all are ready", TIMEOUT, || api.all_ready(3)).await;
+    c.has_two_copies(TIMEOUT).await;
+    c.lose("n1");
+    c.answers_for(Duration::from_secs(3)).await;
+    c.has_every_sample().await;
 }
 
 async fn lose_two_nodes(koios: &str) {

@@ -2,7 +2,7 @@
 //!
 //! Steps: wait until no other node is leaving (`DepartureHandle`), release the compaction of a shared
 //! bucket, notify the peers, hand over the targets, stop scraping and writes, wait for remote write, and write
-//! the head to blocks and upload them. Then delete the WAL archive or copy the blocks to the remaining nodes,
+//! the head to blocks and upload them, unless it stays for a restart. Then finish the WAL archive or copy the blocks to the remaining nodes,
 //! announce the exit, stop serving, sync the WAL, and replace it with
 //! checkpoints, which the next start reads faster. Each step has a timeout, and a failed step does not stop
 //! the rest. A second signal ends the process immediately. While the node waits, it already copies finished
@@ -51,7 +51,7 @@ pub struct DrainContext {
 
 const CUT_TIMEOUT: Duration = Duration::from_secs(120);
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The checkpoint is small after the head was written to blocks. If that failed, it contains the whole head.
+/// The checkpoint is small after the head was written to blocks. Otherwise it contains the whole head.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The last step, also after a second signal. A thread that waits for a disk does not keep the process alive.
@@ -76,7 +76,11 @@ impl DrainContext {
         run_step("tell peers", STEP_TIMEOUT, self.announce(NodeState::Draining, news)).await;
         run_step("stop scraping", STEP_TIMEOUT, self.stop_scraping()).await;
         run_step("send the waiting samples", CUT_TIMEOUT, self.queues.stop().map(Ok)).await;
-        run_step("write the head to a block and upload it", CUT_TIMEOUT, self.upload_head()).await;
+        if self.departure.keeps_head().await {
+            tracing::info!("the head stays on the disk for the restart; other nodes have its samples");
+        } else {
+            run_step("write the head to a block and upload it", CUT_TIMEOUT, self.upload_head()).await;
+        }
         if let Some(archiver) = &self.archiver {
             let finish = async { Ok(archiver.ask(FinishArchive, STEP_TIMEOUT).await??) };
             run_step("finish the WAL archive", STEP_TIMEOUT, finish).await;

@@ -1,6 +1,6 @@
 //! Leaving the cluster: this node's vote on which node may stop, its own permission to stop, and copies of its blocks.
 //!
-//! Messages: `CastVote`, `RequestStop`, `WaitToStop`, `EndSingleCopies`, `HandOverBlocks`. Each of them may be repeated.
+//! Messages: `CastVote`, `RequestStop`, `WaitToStop`, `KeepsHead`, `EndSingleCopies`, `HandOverBlocks`. Each of them may be repeated.
 //! The rules of voting are in `koios_placement::stop_permission`. Calls to peers run on the network runtime, so the actor
 //! votes while it waits for them. Invariant: a vote that was given, and what an operator has announced, outlive a
 //! restart of the actor (`DepartureState`). Bound: `BOUND` messages.
@@ -97,6 +97,18 @@ impl Handler<BoundedMessage<WaitToStop>> for DepartureActor {
 }
 
 #[derive(Clone, Message)]
+#[rtype(result = "bool")]
+struct KeepsHead;
+
+impl Handler<BoundedMessage<KeepsHead>> for DepartureActor {
+    type Result = bool;
+
+    fn handle(&mut self, _: BoundedMessage<KeepsHead>, _: &mut Context<Self>) -> bool {
+        self.state.keeps_head()
+    }
+}
+
+#[derive(Clone, Message)]
 #[rtype(result = "Result<(), CopyError>")]
 struct EndSingleCopies;
 
@@ -177,6 +189,11 @@ impl DepartureHandle {
     /// Waits until this node may leave. Returns the time limit for `hand_over_blocks`, if its blocks are to be copied.
     pub async fn wait_to_stop(&self) -> Option<Duration> {
         self.ask(WaitToStop, RESPONSE_TIMEOUT).await.ok()??.copy_limit
+    }
+
+    /// Whether the head stays on the disk for an announced restart, instead of becoming blocks.
+    pub async fn keeps_head(&self) -> bool {
+        self.ask(KeepsHead, RESPONSE_TIMEOUT).await.unwrap_or(false)
     }
 
     /// Ends all unreplicated ranges after the head was uploaded to a bucket that another node reads. Otherwise results

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
+use koios_cluster::Member;
 use koios_cluster::view::departure::Departure;
 use koios_ledger::repair::receivers;
 use koios_ledger::{Event, Scope};
@@ -57,6 +58,17 @@ impl DepartureState {
             UNANNOUNCED_STOP_TIMEOUT
         };
         StopPlan { copy_limit: (has_remaining_node && self.copies_blocks()).then_some(limit) }
+    }
+
+    /// Whether the head stays on the disk instead of becoming blocks: the node will be back, and nothing is missing
+    /// while it is away. Call it when the node takes no more samples.
+    pub fn keeps_head(&self) -> bool {
+        let view = self.setup.gossip.view();
+        let is_whole = |m: &Member| m.is_ready() && m.record.head.lost.is_empty();
+        self.returns.load(Ordering::Acquire)
+            && self.setup.storage.ledger.lock().unreplicated().node.is_empty()
+            && view.peers().any(|m| m.is_ready())
+            && view.peers().all(|m| m.record.may_hold_from().is_none() || is_whole(m))
     }
 
     /// Whether this node copies its blocks when it stops.
