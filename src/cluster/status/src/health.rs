@@ -151,13 +151,14 @@ pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
     issues.extend(views(view));
     issues.sort_by_key(|i| std::cmp::Reverse(i.level));
     let level = issues.first().map_or(HealthLevel::Healthy, |i| i.level);
+    let waiting = super::second_copies::waiting_text(view);
     let sentence = match issues.first() {
         None if present == 1 => {
             "the only node is ready. Its data has no second copy; start another node with --join".to_owned()
         }
-        None => format!("all {ready} nodes are ready"),
+        None => format!("all {ready} nodes are ready{waiting}"),
         Some(i) if ready == 0 => format!("{}: {}", i.cause, i.advice),
-        Some(i) => format!("{ready} of {present} nodes are ready; {}: {}", i.cause, i.advice),
+        Some(i) => format!("{ready} of {present} nodes are ready; {}: {}{waiting}", i.cause, i.advice),
     };
     ClusterHealth { level, sentence, issues }
 }

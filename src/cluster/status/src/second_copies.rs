@@ -1,7 +1,8 @@
 //! When data with one copy will have a second one, as text for users. Pure.
 
-use koios_cluster::Member;
 use koios_cluster::view::departure::Departure;
+use koios_cluster::{ClusterView, Member};
+use koios_model::format::counted;
 
 use super::StatusInput;
 use super::health::format_seconds;
@@ -33,6 +34,17 @@ pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
         None => "; it is copied to another node within a minute, or every four minutes while no other node \
                  scrapes one of its targets with success"
             .to_owned(),
+    }
+}
+
+/// The end of the sentence on health while ready nodes have data that is still to be copied; otherwise empty. A range
+/// without an end does not count: it lasts for as long as the configuration asks for one copy.
+pub(crate) fn waiting_text(view: &ClusterView) -> String {
+    let waits = |m: &Member| m.is_ready() && m.record.head.unreplicated.iter().any(|r| r.until < i64::MAX);
+    match Vec::from_iter(view.members.values().filter(|m| waits(m)))[..] {
+        [] => String::new(),
+        [one] => format!("; data of {} waits for its second copy", one.name),
+        ref all => format!("; data of {} waits for its second copy", counted(all.len(), "node")),
     }
 }
 

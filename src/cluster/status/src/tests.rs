@@ -49,6 +49,19 @@ fn sentence(v: &ClusterView, ejected: &[&str]) -> (HealthLevel, String) {
 }
 
 #[test]
+fn the_sentence_says_while_data_waits_for_its_second_copy() {
+    let with_one_copy = |name, until| {
+        let mut m = node(name);
+        m.record.head.unreplicated = vec![koios_cluster::TimeRange { from: 0, until }];
+        m
+    };
+    let text = |a, b| sentence(&agreed(vec![with_one_copy("a", a), with_one_copy("b", b), node("c")]), &[]).1;
+    assert_eq!(text(i64::MAX, i64::MAX), "all 3 nodes are ready");
+    assert_eq!(text(9, i64::MAX), "all 3 nodes are ready; data of a waits for its second copy");
+    assert_eq!(text(9, 9), "all 3 nodes are ready; data of 2 nodes waits for its second copy");
+}
+
+#[test]
 fn a_well_cluster_has_nothing_to_say() {
     let v = agreed(vec![node("a"), node("b"), node("c")]);
     assert_eq!(sentence(&v, &[]), (HealthLevel::Healthy, "all 3 nodes are ready".to_owned()));
