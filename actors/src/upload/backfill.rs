@@ -22,8 +22,10 @@ pub async fn start(tasks: &Tasks, importer: BlockImporter, sidecar_dir: Option<&
     let others = [importer.storage.bucket.local_root(), sidecar_dir].map(|dir| dir.map(Path::to_owned));
     let own = root.canonicalize().ok();
     let is_other = move || others.iter().flatten().any(|dir| dir.canonicalize().ok() == own);
-    if tokio::task::spawn_blocking(is_other).await.unwrap_or(true) {
-        return;
+    match tokio::task::spawn_blocking(is_other).await {
+        Ok(false) => {}
+        Ok(true) => return,
+        Err(why) => return tracing::error!(err = %why, "blocks in the storage directory are not imported"),
     }
     let imported = match ImportedBlocks::read(root) {
         Ok(imported) => imported,
