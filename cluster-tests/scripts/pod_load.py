@@ -128,6 +128,6 @@ class Targets:
     def page(self, target: int, second: int) -> bytes:
         return self.templates[target] % values(target % VARIANTS, second) if self.is_on else b""
 
-    def jobs(self, interval: int) -> list[object]:
+    def jobs(self, interval: int) -> list[dict[str, object]]:
         groups = [{"targets": [self.address], "labels": target_labels(n) | {"__metrics_path__": f"/{n}"}} for n in range(len(self.templates))]
         return [{"job_name": "kubelet", "scrape_interval": f"{interval}s", "static_configs": groups}]
