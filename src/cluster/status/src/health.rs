@@ -149,9 +149,12 @@ pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
     issues.extend(view.members.values().filter(|m| input.is_busy(m)).map(|m| busy(input, m)));
     issues.extend(input.endpoints.iter().filter(|e| e.is_covered).map(|e| absent_endpoint(input, e)));
     issues.extend(views(view));
+    let waiting = super::second_copies::waiting(input);
+    issues.extend(waiting.iter().filter(|issue| issue.level > HealthLevel::Healthy).cloned());
     issues.sort_by_key(|i| std::cmp::Reverse(i.level));
+    let beside = waiting.filter(|issue| issues.first() != Some(issue));
+    let waiting = beside.map(|issue| format!("; {}", issue.cause)).unwrap_or_default();
     let level = issues.first().map_or(HealthLevel::Healthy, |i| i.level);
-    let waiting = super::second_copies::waiting_text(view);
     let sentence = match issues.first() {
         None if present == 1 => {
             "the only node is ready. Its data has no second copy; start another node with --join".to_owned()

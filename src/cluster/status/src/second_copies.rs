@@ -1,12 +1,14 @@
 //! When data with one copy will have a second one, as text for users. Pure.
 
 use koios_cluster::view::departure::Departure;
-use koios_cluster::{ClusterView, Member};
+use koios_cluster::{Member, TimeRange};
 use koios_model::format::counted;
 
 use super::StatusInput;
-use super::health::format_seconds;
+use super::health::{HealthIssue, HealthLevel, format_seconds};
 
+/// So much may wait for its copy in a sound cluster, as after its start, or while one node alone reaches a target. Milliseconds.
+const USUAL_WAIT_MS: i64 = 300_000;
 const UNITS: [(&str, u64); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1000)];
 
 /// What happens with the data that only `m` holds; empty if nothing can be said.
@@ -37,15 +39,25 @@ pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
     }
 }
 
-/// The end of the sentence on health while ready nodes have data that is still to be copied; otherwise empty. A range
-/// without an end does not count: it lasts for as long as the configuration asks for one copy.
-pub(crate) fn waiting_text(view: &ClusterView) -> String {
-    let waits = |m: &Member| m.is_ready() && m.record.head.unreplicated.iter().any(|r| r.until < i64::MAX);
-    match Vec::from_iter(view.members.values().filter(|m| waits(m)))[..] {
-        [] => String::new(),
-        [one] => format!("; data of {} waits for its second copy", one.name),
-        ref all => format!("; data of {} waits for its second copy", counted(all.len(), "node")),
-    }
+/// The issue while ready nodes have data that is still to be copied. A range without an end does not count: it lasts for as
+/// long as the configuration asks for one copy.
+pub(crate) fn waiting(input: &StatusInput<'_>) -> Option<HealthIssue> {
+    let ready = input.view.members.values().filter(|m| m.is_ready());
+    let longest = |m: &Member| {
+        let ended = m.record.head.unreplicated.iter().filter(|r| r.until < i64::MAX);
+        let born_ms = (m.record.born / 1_000_000) as i64;
+        // The first range of a disk begins before its first sample.
+        let from = |r: &TimeRange| if r.until < born_ms { r.from } else { r.from.max(born_ms) };
+        ended.map(|r| r.until.min(input.now_ms).saturating_sub(from(r))).max()
+    };
+    let nodes = Vec::from_iter(ready.filter_map(|m| Some((longest(m)?, &m.name))));
+    let (longest_ms, name) = nodes.iter().max()?;
+    let holders = if nodes.len() == 1 { (*name).clone() } else { counted(nodes.len(), "node") };
+    Some(HealthIssue {
+        level: if *longest_ms > USUAL_WAIT_MS { HealthLevel::Degraded } else { HealthLevel::Healthy },
+        cause: format!("data of {holders} waits for its second copy"),
+        advice: "stop no node until that has ended".to_owned(),
+    })
 }
 
 /// Why no other node took the last copy of a node.

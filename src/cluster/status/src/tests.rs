@@ -50,15 +50,19 @@ fn sentence(v: &ClusterView, ejected: &[&str]) -> (HealthLevel, String) {
 
 #[test]
 fn the_sentence_says_while_data_waits_for_its_second_copy() {
-    let with_one_copy = |name, until| {
+    let with_one_copy = |name, (from, until)| {
         let mut m = node(name);
-        m.record.head.unreplicated = vec![koios_cluster::TimeRange { from: 0, until }];
+        m.record.head.unreplicated = vec![koios_cluster::TimeRange { from, until }];
         m
     };
-    let text = |a, b| sentence(&agreed(vec![with_one_copy("a", a), with_one_copy("b", b), node("c")]), &[]).1;
-    assert_eq!(text(i64::MAX, i64::MAX), "all 3 nodes are ready");
-    assert_eq!(text(9, i64::MAX), "all 3 nodes are ready; data of a waits for its second copy");
-    assert_eq!(text(9, 9), "all 3 nodes are ready; data of 2 nodes waits for its second copy");
+    let says = |a, b| sentence(&agreed(vec![with_one_copy("a", a), with_one_copy("b", b), node("c")]), &[]);
+    let open = (0, i64::MAX);
+    let brief = (NOW - 9_000, NOW);
+    assert_eq!(says(open, open), (HealthLevel::Healthy, "all 3 nodes are ready".into()));
+    let text = "all 3 nodes are ready; data of a waits for its second copy";
+    assert_eq!(says(brief, open), (HealthLevel::Healthy, text.into()));
+    let text = "3 of 3 nodes are ready; data of 2 nodes waits for its second copy: stop no node until that has ended";
+    assert_eq!(says(brief, (NOW - 600_000, NOW)), (HealthLevel::Degraded, text.into()));
 }
 
 #[test]
