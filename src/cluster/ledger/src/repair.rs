@@ -5,7 +5,7 @@
 //!
 //! Safety: a range ends only up to the first sample that may have come too late for the copy. When a node or a disk is gone for
 //! good, all that is still declared is compared again.
-//! Bound: comparing the head takes at most a fifth of the time.
+//! Bound: after a comparison of the head, the next one waits four times as long as it took, up to `HEAD_REST_MAX`.
 
 mod block_queue;
 
@@ -29,6 +29,8 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(10);
 /// After work that can wait, the pause is this many times as long as it took.
 const REST_SHARE: u32 = 4;
+/// Data with one copy waits no longer than this for the rest after a comparison of the head.
+const HEAD_REST_MAX: Duration = Duration::from_secs(30);
 /// Pauses while samples come that are too late for each copy.
 const LATE_PAUSES: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(600));
 /// Pause before ranges are compared again that got no copy in another zone.
@@ -113,6 +115,8 @@ pub struct Repair {
     /// A time of the head that is compared although it is not declared.
     doubt: Option<TimeRange>,
     paused_until: Duration,
+    /// Blocks are compared meanwhile, and what is copied already is ended.
+    head_rests_until: Duration,
     zone_paused_until: Duration,
     late_pauses: Backoff,
     blocks: BlockQueue,
@@ -137,6 +141,7 @@ impl Default for Repair {
             head_work: None,
             doubt: None,
             paused_until: Duration::ZERO,
+            head_rests_until: Duration::ZERO,
             zone_paused_until: Duration::ZERO,
             late_pauses: LATE_PAUSES,
             blocks: BlockQueue::default(),
@@ -233,6 +238,7 @@ impl Repair {
         }
         match next_step(&due, s.head, &self.awaited_blocks(ledger, s), &self.pass) {
             CopyStep::Wait => None,
+            CopyStep::Head(_) if s.now < self.head_rests_until => None,
             CopyStep::Head(part) => {
                 self.head_work = Some(HeadWork::Declared(part));
                 Some(Ok(Action::CompareHead { from, part, is_to_bucket: self.is_to_bucket }))
@@ -309,7 +315,8 @@ impl Repair {
             return None;
         }
         let rest = std::mem::take(&mut self.spent) * REST_SHARE;
-        let pause = if self.pass.head.is_some() { rest.max(CHECK_INTERVAL) } else { rest };
+        self.head_rests_until = self.head_rests_until.max(s.now + rest.min(HEAD_REST_MAX));
+        let pause = if self.pass.head.is_some() { CHECK_INTERVAL } else { Duration::ZERO };
         if safe < range.until {
             // What came too late needs another copy.
             self.start_pass();
