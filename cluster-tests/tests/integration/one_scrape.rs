@@ -138,6 +138,7 @@ async fn with_changing_targets(dir: &Path, count: usize) -> (Vec<Exporter>, Vec<
     nodes.extend((1..count).map(|n| NodeSpec::new(&format!("n{n}"), dir).config(&file).join(&first).start()));
     settle(&nodes).await;
     two_more_scrapes(&targets).await;
+    assert_each_series_has_ended(&nodes[0].api(), now()).await;
     (targets, nodes)
 }
 

@@ -56,6 +56,7 @@ impl Scraper {
         let now_ms = self.setup.clock.now_ms();
         ctx.spawn(self.request(now_ms, Contact::default()).into_actor(self).map(move |fetched, me, ctx| {
             let scrape = me.shared.own_scrape(now_ms, fetched);
+            me.shared.turns.lock().lead();
             me.store(now_ms, ReplicaSlot(0), scrape, ctx);
         }));
     }

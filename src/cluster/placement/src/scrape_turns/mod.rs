@@ -231,6 +231,11 @@ impl<S: Clone> ScrapeTurns<S> {
         }
     }
 
+    /// Notes a scrape outside the schedule. No other node has it, so this one makes the next and ends its series.
+    pub fn lead(&mut self) {
+        self.last = LastScrape::Own;
+    }
+
     /// Ends a `TurnAction::Store`.
     pub fn stored(&mut self) {
         self.storing_since_ms = None;
