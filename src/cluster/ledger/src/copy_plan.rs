@@ -95,7 +95,11 @@ pub fn next_step(
         match pass.head.filter(|copied| copied.from <= from && copied.until >= from) {
             // Newer samples are part of a later range.
             Some(copied) => until = until.min(copied.until),
-            None => return CopyStep::Head(TimeRange { from, until }),
+            None => {
+                // A comparison visits all series however short its time is, so one serves all ranges.
+                let first = due.iter().filter_map(|r| r.intersection(held)).map(|r| r.from).min();
+                return CopyStep::Head(TimeRange { from: first.unwrap_or(from), until });
+            }
         }
     }
     let overlaps = |m: &&Arc<BlockMeta>| m.min_time <= until && m.max_time > range.from && !pass.has(m);
@@ -181,6 +185,12 @@ mod tests {
         assert_eq!(all(vec![range(210, 290)], head, &blocks), []);
         assert_eq!(all(vec![range(200, 299)], None, &blocks), [], "the end of a block is exclusive");
         assert_eq!(all(vec![range(10, 20), range(460, 465)], head, &blocks), [(460, 465), (0, 100)]);
+    }
+
+    #[test]
+    fn the_head_is_compared_once_for_all_ranges() {
+        let due = vec![range(10, 20), range(390, 410), range(420, 425), range(460, 465)];
+        assert_eq!(all(due, Some(range(400, 470)), &[]), [(400, 465)]);
     }
 
     #[test]
