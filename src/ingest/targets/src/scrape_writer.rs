@@ -304,7 +304,7 @@ impl ScrapeWriter {
                     return Ok((me, Err(e)));
                 }
             };
-            // An adopted marker may be that of a series which this node never had.
+            // The adopted samples follow the batch. The peer has stored and counted them.
             written.rejected.retain(|(at, _)| *at < count);
             (self, ()) = me.compute(count, move |me| me.take_result(&written)).await?;
             if self.batch.is_empty() {
