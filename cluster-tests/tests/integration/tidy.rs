@@ -9,6 +9,25 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
+/// The folders of `src`, lowest first. A crate uses only its own folder and lower ones.
+const FOLDERS: [&str; 15] = [
+    "common",
+    "storage",
+    "cluster",
+    "store",
+    "query",
+    "remote",
+    "state",
+    "ingest",
+    "compaction",
+    "upload",
+    "rules",
+    "coordination",
+    "server",
+    "tools",
+    "node",
+];
+
 /// Level of each crate, and the crates on its own level that it may use.
 const LEVELS: &[(&str, u8, &[&str])] = &[
     ("model", 0, &[]),
@@ -51,7 +70,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("remote-query", 6, &[]),
     ("heads", 7, &[]),
     ("targets", 7, &["heads"]),
-    ("ruler", 7, &["block-upload", "frontend", "heads", "node-storage"]),
+    ("ruler", 7, &["block-upload", "frontend", "heads", "node-storage", "targets"]),
     ("cluster-config", 7, &["ruler", "targets"]),
     ("membership", 7, &["heads", "node-storage"]),
     ("distributor", 7, &["heads"]),
@@ -236,6 +255,34 @@ fn dependencies_point_down() {
         }
     }
     report(broken);
+}
+
+#[test]
+fn folders_point_down_in_the_order_of_the_architecture_page() {
+    let root = root();
+    let crates = manifests();
+    let position = |name: &str| {
+        let has_crate = |folder: &&str| root.join("src").join(folder).join(name).join("Cargo.toml").exists();
+        FOLDERS.iter().position(has_crate)
+    };
+    let mut broken = Vec::new();
+    for (name, deps) in &crates {
+        let Some(own) = position(name) else { continue };
+        for dep in deps.iter().filter_map(|dep| dep.strip_prefix("koios-")) {
+            if let Some(higher) = position(dep).filter(|theirs| *theirs > own) {
+                broken.push(format!("{}/{name} must not use {}/{dep}", FOLDERS[own], FOLDERS[higher]));
+            }
+        }
+    }
+    report(broken);
+    let entries = fs::read_dir(root.join("src")).expect("directory").map(|entry| entry.expect("entry"));
+    for folder in entries.filter(|entry| entry.path().is_dir()).map(|entry| entry.file_name()) {
+        assert!(FOLDERS.iter().any(|known| folder == *known), "{folder:?} has no place in this test");
+    }
+    let page = fs::read_to_string(root.join("docs/internals/architecture.md")).expect("the page");
+    let rows = page.lines().filter_map(|line| line.trim_start_matches(['|', ' ', '[']).strip_prefix("`src/"));
+    let listed = Vec::from_iter(rows.filter_map(|row| row.split('`').next()).rev());
+    assert_eq!(listed, FOLDERS);
 }
 
 #[test]

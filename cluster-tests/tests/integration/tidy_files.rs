@@ -29,25 +29,25 @@ const OWN_FILES: &str = "
     actors/src/compaction/admin_actions.rs
     actors/src/store/scrub.rs
     actors/src/upload/backfill.rs
-    src/cluster/block-copies/src/backup.rs
-    src/cluster/block-copies/src/holdings.rs
-    src/cluster/block-copies/src/missed_deletions.rs
-    src/cluster/block-copies/src/receiver.rs
-    src/cluster/block-copies/src/sender.rs
-    src/cluster/membership/src/join.rs
     src/common/http-client/src/server_name.rs
     src/compaction/bucket-compaction/src/local_backend.rs
     src/compaction/bucket-compaction/src/local_bucket.rs
     src/compaction/bucket-compaction/src/series_deletion.rs
     src/compaction/bucket-compaction/src/shared_bucket/shared_backend.rs
+    src/coordination/block-copies/src/backup.rs
+    src/coordination/block-copies/src/holdings.rs
+    src/coordination/block-copies/src/missed_deletions.rs
+    src/coordination/block-copies/src/receiver.rs
+    src/coordination/block-copies/src/sender.rs
+    src/coordination/membership/src/join.rs
+    src/coordination/node-bucket/src/installation/claim.rs
+    src/coordination/node-bucket/src/node_bucket.rs
     src/ingest/kubernetes/src/client.rs
     src/ingest/kubernetes/src/own_pod.rs
     src/node/src/components/gossip.rs
     src/node/src/components/runtime.rs
     src/node/src/kubernetes_pod.rs
-    src/store/node-bucket/src/installation/claim.rs
-    src/store/node-bucket/src/node_bucket.rs
-    src/store/node-storage/src/removed_blocks.rs
+    src/state/node-storage/src/removed_blocks.rs
     src/store/objstore/src/block_transfer.rs
     src/store/store/src/block_import/source.rs
     src/store/store/src/sparse_block.rs

@@ -47,7 +47,10 @@ const REMOVALS: &[(&str, &[(&str, &str)])] = &[
         "remove_block(",
         &[
             ("src/storage/block/src/block_dir.rs", "defines it"),
-            ("src/store/node-bucket/src/former_buckets.rs", "blocks that have moved to the present bucket"),
+            (
+                "src/coordination/node-bucket/src/former_buckets.rs",
+                "blocks that have moved to the present bucket",
+            ),
         ],
     ),
     (".retire(", &[]),

@@ -1,4 +1,4 @@
-//! Answers the calls of the HTTP API about jobs, targets and Alertmanagers.
+//! Answers the calls of the HTTP API about jobs and targets.
 
 use std::sync::Arc;
 
@@ -6,10 +6,9 @@ use koios_cluster::view::known_targets::TargetKeys;
 use koios_config::{RelabelRule, ScrapeConfig};
 use koios_model::Labels;
 use koios_model::duration::format_duration;
-use koios_notifier::Notifier;
 use koios_peer_calls::api_calls::{
-    AlertmanagerErrors, AlertmanagerList, Alertmanagers, JobSettings, Known, RelabelStep, RelabelSteps,
-    SelectedTargets, Slots, TargetFamilies, TargetMetadata, TargetMetadataRequest, TargetSelection, Targets,
+    JobSettings, Known, RelabelStep, RelabelSteps, SelectedTargets, Slots, TargetFamilies, TargetMetadata,
+    TargetMetadataRequest, TargetSelection, Targets,
 };
 use koios_peer_calls::{Binary, CallRefusal, Json, PeerCalls};
 use serde_json::{Value, json};
@@ -18,12 +17,7 @@ use crate::scrape_load::ScrapeLoad;
 use crate::target_registry::TargetRegistry;
 
 /// Registers the handlers.
-pub fn register(
-    calls: &PeerCalls,
-    registry: &Arc<TargetRegistry>,
-    load: Arc<ScrapeLoad>,
-    notifier: Arc<Notifier>,
-) {
+pub fn register(calls: &PeerCalls, registry: &Arc<TargetRegistry>, load: Arc<ScrapeLoad>) {
     let targets = registry.clone();
     calls.register_blocking::<Targets>(move |()| {
         let all = TargetSelection { active: true, dropped: true, ..TargetSelection::default() };
@@ -59,12 +53,6 @@ pub fn register(
             serde_json::to_vec(&Vec::from_iter(found.entries()))
         };
         body.map(Binary).map_err(CallRefusal::failed)
-    });
-    let checked = notifier.clone();
-    calls.register_blocking::<AlertmanagerErrors>(move |()| Ok(checked.last_errors()));
-    calls.register_blocking::<Alertmanagers>(move |()| {
-        let urls = notifier.urls();
-        Ok(AlertmanagerList { active: urls.active, dropped: urls.dropped })
     });
 }
 

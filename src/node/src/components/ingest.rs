@@ -209,7 +209,8 @@ impl IngestComponents {
         self.handover_notices.register(calls);
         self.scrape_load.register(calls, peer_notifier.clone());
         let (registry, notifier) = (&self.target_registry, components.notifier.clone());
-        job_reports::register(calls, registry, self.scrape_load.clone(), notifier);
+        job_reports::register(calls, registry, self.scrape_load.clone());
+        koios_ruler::alertmanager_discovery::register_calls(calls, notifier);
         head_reports::register(calls, &self.heads, self.target_registry.clone());
         let writer = Arc::new(self.writer_setup());
         let exchange = self.exchange(&peer_notifier);

@@ -71,7 +71,7 @@ pub struct RunArgs {
     #[command(flatten)]
     pub receive: super::receive::ReceiveArgs,
     #[command(flatten)]
-    pub query_apis: koios_remote_query::query_apis::QueryApiArgs,
+    pub query_apis: koios_ruler::query_apis::QueryApiArgs,
     /// Cluster address of a node to join, default port 7946. Its URL works too. Repeatable.
     #[arg(long = "join", env = "KOIOS_JOIN", value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub join: Vec<String>,

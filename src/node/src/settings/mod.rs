@@ -83,7 +83,7 @@ pub struct Settings {
     /// For pushed series.
     pub write_relabel: Vec<koios_config::RelabelRule>,
     /// The servers that evaluate rules instead of this node.
-    pub query_apis: Option<Arc<koios_remote_query::query_apis::QueryApis>>,
+    pub query_apis: Option<Arc<koios_ruler::query_apis::QueryApis>>,
     /// `None` if the files are not watched.
     pub auto_reload: Option<AutoReload>,
 }

@@ -3,7 +3,9 @@
 //! `sources` and `stored` have the groups that the node knows, and `assignment` learns those of the peers and gives each
 //! group an owner. `query` and `host` connect the groups to storage and Alertmanagers. `problems` reports failures on
 //! `/cluster`, and `api` and `backfill` serve the HTTP API. `NodeRules` has the state that they share.
+//! `query_apis` has other servers evaluate the expressions, and `alertmanager_discovery` finds where alerts go.
 
+pub mod alertmanager_discovery;
 mod api;
 mod assignment;
 mod backfill;
@@ -15,6 +17,7 @@ mod metrics;
 mod node_rules;
 mod problems;
 mod query;
+pub mod query_apis;
 pub mod running;
 mod saved_files;
 mod sources;

@@ -66,7 +66,7 @@ pub struct RuleSetup {
     /// Runs the queries of rules.
     pub frontend: Arc<Frontend>,
     /// Other servers that run them instead.
-    pub query_apis: Option<Arc<koios_remote_query::query_apis::QueryApis>>,
+    pub query_apis: Option<Arc<crate::query_apis::QueryApis>>,
     /// Whether they leave out the endpoints.
     pub skips_sites: bool,
     /// Stores the results of rules.

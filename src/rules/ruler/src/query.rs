@@ -14,7 +14,6 @@ use koios_remote_api::{
     DropReason, PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, SampleAccount,
     WriteBackend, WriteLimits,
 };
-use koios_remote_query::query_apis::QueryApis;
 use koios_rules::backend::to_vector;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
 use koios_scheduler::{ComputePool, TenantWork};
@@ -24,6 +23,7 @@ use parking_lot::Mutex;
 
 use crate::incomplete::accept;
 use crate::joined_writes::{GroupWriter, JoinedWrites};
+use crate::query_apis::QueryApis;
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;

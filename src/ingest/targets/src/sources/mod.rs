@@ -1,6 +1,5 @@
 //! Service discovery on a node: `job_sources` collects the targets of one job, from its configuration and from `shared_sources`.
 
-pub mod alertmanager_discovery;
 pub mod discover_once;
 mod file_sources;
 pub mod job_sources;

@@ -17,7 +17,8 @@ pub struct SharedSources {
     /// API servers.
     pub kubernetes: KubernetesSources,
     pub(super) files: FileSources,
-    pub(super) setup: Arc<SourcesSetup>,
+    /// What all sources need.
+    pub setup: Arc<SourcesSetup>,
 }
 
 impl SharedSources {

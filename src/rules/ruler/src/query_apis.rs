@@ -19,12 +19,11 @@ use koios_http_client::HttpClient;
 use koios_http_client::body::read_body;
 use koios_http_client::http_client::reason;
 use koios_model::{Clock, read_text};
+use koios_remote_query::{HangDetector, shown_url};
 use koios_rules::backend::query_response::read_query_response;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleFailure, RuleQuery};
 use parking_lot::Mutex;
 use reqwest::Method;
-
-use crate::hang_detector::HangDetector;
 
 const LOOKUP_INTERVAL_MS: u64 = 30_000;
 /// The same while no server is known.
@@ -256,7 +255,7 @@ impl QueryApis {
             let Some(answer) = answer else { continue };
             match answer {
                 Err(RuleFailure::Unavailable(failure)) => {
-                    why = format!("{}: {failure}", crate::shown_url(&server.url))
+                    why = format!("{}: {failure}", shown_url(&server.url))
                 }
                 answer => {
                     self.first.store(at, Ordering::Relaxed);

@@ -12,15 +12,25 @@ use koios_config::{AlertmanagerConfig, ScrapeConfig};
 use koios_dns::{Address, AddressBook, Resolved};
 use koios_model::LabelsBuilder;
 use koios_notifier::Notifier;
+use koios_peer_calls::PeerCalls;
+use koios_peer_calls::api_calls::{AlertmanagerErrors, AlertmanagerList, Alertmanagers};
 use koios_runtime::Tasks;
 use koios_scrape::TargetGroup;
 use koios_scrape::target::ADDRESS;
+use koios_targets::scrape_metrics::NOTIFY;
+use koios_targets::sources::job_sources::{DiscoveredGroups, JobSources};
+use koios_targets::{SharedSources, TargetRegistry};
 use tokio::sync::watch;
 
-use super::job_sources::{DiscoveredGroups, JobSources};
-use super::shared_sources::SharedSources;
-use crate::scrape_metrics::NOTIFY;
-use crate::target_registry::TargetRegistry;
+/// Answers the calls of the HTTP API about Alertmanagers.
+pub fn register_calls(calls: &PeerCalls, notifier: Arc<Notifier>) {
+    let checked = notifier.clone();
+    calls.register_blocking::<AlertmanagerErrors>(move |()| Ok(checked.last_errors()));
+    calls.register_blocking::<Alertmanagers>(move |()| {
+        let urls = notifier.urls();
+        Ok(AlertmanagerList { active: urls.active, dropped: urls.dropped })
+    });
+}
 
 /// The sources of each set of Alertmanagers.
 pub struct AlertmanagerDiscovery {

@@ -17,7 +17,8 @@ const CHECK_AFTER: Duration = Duration::from_secs(5);
 /// Requests to a hanging server wait for a check until it is this old, because the server may be back since the last one.
 const CHECK_WAIT: Duration = Duration::from_secs(1);
 
-pub(crate) struct HangDetector {
+/// Knows whether one server hangs.
+pub struct HangDetector {
     timeout: Duration,
     clock: Arc<dyn Clock>,
     hangs: watch::Sender<bool>,
