@@ -4,8 +4,9 @@ use std::path::Path;
 
 use prost::Message;
 
-const FILES: [&str; 14] = [
+const FILES: [&str; 15] = [
     "koios/peer.proto",
+    "koios/pushdown.proto",
     "koios/site.proto",
     "prometheus/remote.proto",
     "prometheus/read.proto",
@@ -35,6 +36,9 @@ fn checked_in_code_is_current() {
     tonic_prost_build::configure()
         .out_dir(out.path())
         .bytes(".koios.peer.v1.Chunk.data")
+        .bytes(".koios.peer.v1.CopyReply.series")
+        .bytes(".koios.peer.v1.HolderRows.rows")
+        .bytes(".koios.peer.v1.ReadOrder.additions")
         .bytes(".thanos.Chunk.data")
         .bytes(".thanos.Series.labels")
         .compile_fds(descriptors)

@@ -217,6 +217,11 @@ async fn everything_is_explained() {
     .await;
     let query = api.data("/api/v1/cluster/explain", &[("query", "sum(probe_value)")]).await.expect("a query");
     assert_eq!(query["selects"][0]["ask"].as_array().map(Vec::len), Some(3), "{query}");
+    assert_eq!(
+        query["selects"][0]["routes"],
+        serde_json::json!(["trial", "pushdown", "all_copies"]),
+        "{query}"
+    );
     let (status, body) = api.get("/api/v1/cluster/explain", &[]).await.expect("an answer");
     assert!(status == 400 && body.contains("set either query="), "{body}");
     assert_eq!(api.get("/api/v1/cluster/explain", &[("target", "no")]).await.expect("an answer").0, 404);

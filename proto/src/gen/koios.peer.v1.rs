@@ -260,7 +260,7 @@ pub struct HeadsRequest {
     /// In the first message.
     #[prost(message, optional, tag = "1")]
     pub part: ::core::option::Option<EvaluateRequest>,
-    /// A frame of a step (`copies_wire.rs`), and whether it is the last one of that.
+    /// A frame of a step (`CopyStep`), and whether it is the last one of that.
     #[prost(bytes = "vec", tag = "3")]
     pub frame: ::prost::alloc::vec::Vec<u8>,
     #[prost(bool, tag = "4")]
@@ -1281,4 +1281,183 @@ pub mod peer_server {
     impl<T> tonic::server::NamedService for PeerServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyStep {
+    /// Changes with the bytes of series or rows, or with the meaning of a digest. A node refuses another one than its own.
+    #[prost(uint32, tag = "2")]
+    pub format: u32,
+    #[prost(oneof = "copy_step::Step", tags = "3, 4, 5, 6")]
+    pub step: ::core::option::Option<copy_step::Step>,
+}
+/// Nested message and enum types in `CopyStep`.
+pub mod copy_step {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "3")]
+        Find(super::FindCopies),
+        #[prost(bytes, tag = "4")]
+        List(::prost::alloc::vec::Vec<u8>),
+        #[prost(bytes, tag = "5")]
+        Send(::prost::alloc::vec::Vec<u8>),
+        #[prost(message, tag = "6")]
+        Read(super::ReadOrder),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindCopies {
+    #[prost(uint32, tag = "1")]
+    pub group_bits: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub ring: ::prost::alloc::vec::Vec<RingNode>,
+    #[prost(bool, tag = "3")]
+    pub has_replicas: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub selector: ::prost::alloc::vec::Vec<Matcher>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RingNode {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub zone: u32,
+    #[prost(uint32, tag = "3")]
+    pub weight: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadOrder {
+    #[prost(bytes = "vec", tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub listed: ::prost::alloc::vec::Vec<u8>,
+    /// Series, as `series_wire.rs` writes them.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub additions: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub blocks: ::core::option::Option<BlockShare>,
+    #[prost(bool, tag = "5")]
+    pub as_rows: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BlockShare {
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<BlockTimes>,
+    #[prost(bool, tag = "2")]
+    pub by_target: bool,
+    #[prost(bytes = "vec", tag = "3")]
+    pub taken: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint32, tag = "4")]
+    pub rest_index: u32,
+    #[prost(uint32, tag = "5")]
+    pub rest_count: u32,
+    #[prost(fixed64, repeated, tag = "6")]
+    pub exceptions: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlockTimes {
+    /// The first and the last time of each range.
+    #[prost(sfixed64, repeated, tag = "1")]
+    pub bounds: ::prost::alloc::vec::Vec<i64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyReply {
+    #[prost(string, repeated, tag = "1")]
+    pub moved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(oneof = "copy_reply::Answer", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    pub answer: ::core::option::Option<copy_reply::Answer>,
+}
+/// Nested message and enum types in `CopyReply`.
+pub mod copy_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "2")]
+        Groups(super::CopyGroups),
+        #[prost(message, tag = "3")]
+        List(super::CopyList),
+        /// As `ReadOrder.additions`.
+        #[prost(bytes, tag = "4")]
+        Series(::prost::bytes::Bytes),
+        #[prost(message, tag = "5")]
+        Rows(super::HolderRows),
+        #[prost(bool, tag = "6")]
+        Indivisible(bool),
+        #[prost(bool, tag = "7")]
+        Outdated(bool),
+        #[prost(message, tag = "8")]
+        NoMemory(super::LackingMemory),
+        #[prost(string, tag = "9")]
+        Declined(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyGroups {
+    #[prost(bool, tag = "1")]
+    pub by_target: bool,
+    #[prost(message, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<GroupSummary>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupSummary {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(uint32, tag = "2")]
+    pub copies: u32,
+    #[prost(fixed64, tag = "3")]
+    pub digest: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyList {
+    #[prost(message, repeated, tag = "1")]
+    pub copies: ::prost::alloc::vec::Vec<ListedCopy>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedCopy {
+    #[prost(fixed64, tag = "1")]
+    pub key: u64,
+    #[prost(bool, tag = "2")]
+    pub is_in_blocks: bool,
+    #[prost(uint32, tag = "3")]
+    pub slot: u32,
+    #[prost(fixed64, tag = "4")]
+    pub digest: u64,
+    #[prost(message, optional, tag = "5")]
+    pub grid: ::core::option::Option<TimeGrid>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeGrid {
+    #[prost(sfixed64, tag = "1")]
+    pub first: i64,
+    #[prost(sfixed64, tag = "2")]
+    pub last: i64,
+    #[prost(uint32, tag = "3")]
+    pub step: u32,
+    #[prost(bool, tag = "4")]
+    pub is_full: bool,
+    #[prost(bool, tag = "5")]
+    pub hides_earlier: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HolderRows {
+    /// Of each part, as `PushdownRows::write` writes them.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(int64, tag = "2")]
+    pub resolution_ms: i64,
+    #[prost(bool, tag = "3")]
+    pub has_other_producers: bool,
+    #[prost(bool, tag = "4")]
+    pub needs_choice: bool,
+    #[prost(uint64, tag = "5")]
+    pub series: u64,
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    #[prost(int64, tag = "7")]
+    pub overlap_ms: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LackingMemory {
+    #[prost(uint64, tag = "1")]
+    pub needed: u64,
+    #[prost(uint64, tag = "2")]
+    pub available: u64,
 }

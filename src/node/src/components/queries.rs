@@ -161,6 +161,7 @@ impl QueryComponents {
             catalogue: blocks.storage.catalogue.view.clone(),
             pool: Arc::new(QueryCompute(self.runtime.pool.for_work(Work::Query))),
             limits: Arc::new(limits),
+            thresholds: Arc::default(),
             served: self.served.clone(),
             memory: self.runtime.memory.clone(),
             peer_requests: self.peer_requests.clone(),

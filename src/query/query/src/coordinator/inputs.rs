@@ -5,11 +5,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use koios_promql::{PushdownParts, PushdownRows, QueryInputs, Select};
 
 use crate::coordinator::prepared_query::RunningQuery;
-use crate::coordinator::pushdown::{FetchedInput, QueryInput};
+use crate::coordinator::pushdown::FetchedInput;
 use crate::coordinator::querier::Querier;
+use crate::coordinator::route::Route;
 use crate::coordinator::select::SelectResult;
 use crate::request::error::QueryError;
-use crate::request::fragment::SeriesForm;
 use crate::request::select_params::SelectParams;
 
 /// Selects of one query that are fetched at the same time.
@@ -61,7 +61,8 @@ impl Querier {
                 };
                 all.selects[select.id].series.overlap = run.setup.trace.overlap.clone();
                 if let Some(part) = &run.batch_part {
-                    part.record(select, &all.selects[select.id], self.clock.mono_ns() - begun_ns);
+                    let thresholds = &self.coordinator.local_querier.thresholds;
+                    part.record(select, &all.selects[select.id], self.clock.mono_ns() - begun_ns, thresholds);
                 }
             }
             Ok(all)
@@ -78,16 +79,14 @@ impl Querier {
         if let Some(selected) = self.fetch_shared(run, select, params).await? {
             return Ok(FetchedInput::Series(selected));
         }
-        let Some(parts) = parts else {
-            return Box::pin(self.coordinator.select(&run.view, params, SeriesForm::Chunks))
-                .await
-                .map(FetchedInput::Series);
-        };
-        let part = parts.iter().find(|part| part.input == select.id);
-        let input = QueryInput { query: &run.query, params: &run.params, select: select.id, part };
-        if let Some(fetched) = Box::pin(self.fetch_beside_endpoints(run, input, params)).await? {
-            return Ok(fetched);
+        let input = run.input(select, parts.unwrap_or_default());
+        let mut route = self.route_of(run, input, params, parts.is_some()).await;
+        if let Route::BesideEndpoints { series } = route {
+            if let Some(fetched) = Box::pin(self.fetch_beside_endpoints(run, input, params, series)).await? {
+                return Ok(fetched);
+            }
+            route = route.fallback();
         }
-        Box::pin(self.coordinator.fetch_input(&run.view, input, params)).await
+        Box::pin(self.coordinator.follow(route, &run.view, input, params)).await
     }
 }

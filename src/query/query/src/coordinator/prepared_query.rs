@@ -17,6 +17,7 @@ use crate::request::error::QueryError;
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::QueryOptions;
 use crate::request::query_trace::QueryTrace;
+use crate::request::thresholds::Work;
 
 /// A query that was parsed and planned.
 #[derive(Debug)]
@@ -81,30 +82,27 @@ pub(super) struct RunningQuery {
     is_simple: bool,
 }
 
-/// The most series and points that are evaluated without the compute pool, and the most bytes of chunks, where each counts
-/// for every step that looks at it.
-const QUICK_SERIES_MAX: u64 = 256;
-const QUICK_POINTS_MAX: u64 = 8192;
-const QUICK_BYTES_MAX: u64 = 128 << 10;
-
 impl RunningQuery {
     /// Whether no other node can be asked.
     pub fn is_alone(&self) -> bool {
         self.view.members.values().all(|m| m.name == self.view.me || !m.can_answer())
     }
 
-    /// Whether this many fetched series are evaluated in about the time of a change of thread. Chunks of blocks are in memory,
-    /// because their checksums were just verified.
-    pub fn is_quick(&self, series: u64) -> bool {
+    /// The work to evaluate this many fetched series. Chunks of blocks are in memory, because their checksums were just verified.
+    pub fn work(&self, series: usize) -> Work {
+        if !self.is_simple {
+            return Work::UNBOUNDED;
+        }
         let QueryParams { start_ms, end_ms, step_ms, lookback_ms, .. } = self.params;
-        let steps_in = |ms: i64| ms.checked_div(step_ms).unwrap_or(0).unsigned_abs() + 1;
+        let steps_in = |ms: i64| ms.checked_div(step_ms).unwrap_or(0).unsigned_abs() as usize + 1;
         let steps = steps_in(end_ms.saturating_sub(start_ms));
         let window_ms = self.plan.selects().iter().map(|s| s.hints.range_ms).fold(lookback_ms, i64::max);
-        let trace = &self.setup.trace;
-        self.is_simple
-            && series <= QUICK_SERIES_MAX
-            && steps.saturating_mul(series + 1) <= QUICK_POINTS_MAX
-            && trace.fetched_bytes().saturating_mul(steps.min(steps_in(window_ms))) <= QUICK_BYTES_MAX
+        // A byte of a chunk counts for every step that looks at it, and costs half of one of a message.
+        let bytes =
+            (self.setup.trace.fetched_bytes() as usize).saturating_mul(steps.min(steps_in(window_ms)));
+        Work::series(series)
+            .max(Work::lookups(steps.saturating_mul(series + 1)))
+            .max(Work::scanned(bytes / 2))
     }
 }
 
@@ -138,7 +136,21 @@ impl Querier {
     ///
     /// # Errors
     /// When the query is invalid, covers more time than its tenants may read, or finds no room.
-    pub async fn prepare(&self, mut request: QueryRequest) -> Result<PreparedQuery, QueryError> {
+    pub async fn prepare(&self, request: QueryRequest) -> Result<PreparedQuery, QueryError> {
+        let query = self.prepare_unnoted(request).await?;
+        for select in query.plan.selects() {
+            if let Some(reads) = reads_of(select) {
+                self.note_use(Reader::Query, reads, query.request.options.tenants.as_ref(), &select.matchers);
+            }
+        }
+        Ok(query)
+    }
+
+    /// `prepare` without noting that the metrics are read.
+    pub(super) async fn prepare_unnoted(
+        &self,
+        mut request: QueryRequest,
+    ) -> Result<PreparedQuery, QueryError> {
         let (params, resolution_ms) = (self.params(&request), self.resolution(&request));
         let (text, planned) = (request.query.clone(), params.clone());
         let read = move || {
@@ -160,11 +172,6 @@ impl Querier {
         if bytes > PARSED_BYTES_FREE && !memory.take(bytes as u64) {
             let why = "too many long queries, or queries with large regular expressions, are in progress. Try again later";
             return Err(QueryError::Overloaded(why.to_owned()));
-        }
-        for select in plan.selects() {
-            reads_of(select)
-                .into_iter()
-                .for_each(|reads| self.note_use(Reader::Query, reads, scope, &select.matchers));
         }
         let deadline =
             self.deadline().within(request.timeout_ms.map_or(Duration::MAX, Duration::from_millis));

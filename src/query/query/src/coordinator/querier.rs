@@ -24,12 +24,12 @@ use crate::coordinator::inputs::FetchedInputs;
 use crate::coordinator::prepared_query::{PreparedQuery, RunningQuery};
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::coordinator::sites::Partitions;
-use crate::leaf::small_selects::ThisThread;
 use crate::request::error::QueryError;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_options::{MaxResolution, QueryOptions};
 use crate::request::query_trace::QueryTrace;
 use crate::request::select_params::SelectParams;
+use crate::request::thresholds::Work;
 use crate::samples::replica_labels::ReplicaLabels;
 use crate::samples::sample_reader::{SampleReader, lookback_of, resolution_of, resolution_warning};
 
@@ -252,8 +252,7 @@ impl Querier {
 
     async fn execute(&self, run: &RunningQuery, push_down: bool) -> Executed {
         let work = async {
-            let restricted = |select| self.restricted(select, run.options.tenants.as_ref());
-            let mut wants = Vec::from_iter(self.unrestricted_selects(run).into_iter().map(restricted));
+            let mut wants = self.selects_of(run);
             let mut sites = Partitions::default();
             if push_down && !self.coordinator.endpoints.is_empty() {
                 sites = Box::pin(self.evaluate_at_sites(run, &mut wants)).await?.unwrap_or_default();
@@ -329,9 +328,10 @@ impl Querier {
         sites: Partitions,
     ) -> Result<QueryOutput, QueryError> {
         let has_rows = !inputs.pushed.is_empty() || !sites.rows.is_empty();
-        let is_quick =
-            !has_rows && run.is_quick(inputs.selects.iter().map(|select| select.series.len() as u64).sum());
-        let (control, helpers) = self.evaluation_tools(run, !is_quick);
+        let series = inputs.selects.iter().map(|select| select.series.len()).sum();
+        let work = if has_rows { Work::UNBOUNDED } else { run.work(series) };
+        let local = &self.coordinator.local_querier;
+        let (control, helpers) = self.evaluation_tools(run, !local.is_quick(work));
         let _stop = CancelQueryOnDrop(control.clone());
         if run.setup.shards > 1
             && !has_rows
@@ -345,12 +345,16 @@ impl Querier {
         }
         let series = inputs.selects.into_iter().map(|select| Box::new(select.series) as _).collect();
         let (plan, inputs) = (run.plan.clone(), koios_promql::QueryInputs { series, pushed: inputs.pushed });
-        let work = move || {
+        let job = move || {
             plan.evaluate_partitions(inputs, &sites.partitioning.names, sites.rows, &control, helpers)
         };
-        let output =
-            if is_quick { run_on_pool(&ThisThread, work).await } else { self.run_on_pool(work).await };
-        Ok(output??)
+        Ok(run_on_pool(local.pool_for(work), job).await??)
+    }
+
+    /// The selects of a query, for the tenants that ask.
+    pub(super) fn selects_of(&self, run: &RunningQuery) -> Vec<SelectParams> {
+        let restricted = |select| self.restricted(select, run.options.tenants.as_ref());
+        self.unrestricted_selects(run).into_iter().map(restricted).collect()
     }
 
     /// The selects of a query. They still have to pass `restricted`.

@@ -30,6 +30,7 @@ use crate::request::fragment_limits::text_memory_bytes;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
+use crate::request::thresholds::Work;
 use crate::samples::merge::{MergedList, MergedSeries};
 use crate::samples::sample_reader::SampleReader;
 use crate::samples::selected_series::{SelectedSeries, SeriesContent};
@@ -41,9 +42,6 @@ use koios_scheduler::Deadline;
 /// How long a node alone is waited for when other nodes have the same data. A node with data that no other has may
 /// take as long as the query: `channels` and `health_calls` detect when it is silent.
 pub(crate) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Series with at most this many chunks together are merged in about a tenth of a millisecond.
-const QUICK_CHUNKS_MAX: usize = 512;
 
 /// Series from the whole cluster.
 #[derive(Debug, Default)]
@@ -223,14 +221,14 @@ impl Coordinator {
         has_keys: bool,
     ) -> Result<SelectResult, QueryError> {
         let size: usize = lists.iter().map(|list| list.series.len().max(list.chunks.len())).sum();
-        let (reader, pool) = (select.reader.clone(), &*self.local_querier.pool);
+        let reader = select.reader.clone();
         let work = move || {
             let mut all = InternedList::default();
             lists.into_iter().for_each(|list| all.append(list));
             let series = SelectedSeries::new(all, &reader, has_keys);
             SelectResult { content: series.content(), series, ..SelectResult::default() }
         };
-        if size <= QUICK_CHUNKS_MAX { Ok(work()) } else { run_on_pool(pool, work).await }
+        run_on_pool(self.local_querier.pool_for(Work::chunks(size)), work).await
     }
 
     /// All matching series with replicas unmerged and chunks as they are stored: one entry for each label set and

@@ -18,7 +18,6 @@ use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::coordinator::prepared_query::{PreparedQuery, RunningQuery};
-use crate::coordinator::pushdown::{SERIES_MIN, SMALL_SERIES_MAX};
 use crate::coordinator::querier::Querier;
 use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::SelectResult;
@@ -27,11 +26,11 @@ use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::{MissingRange, Remedy};
 use crate::request::query_trace::{QueryTrace, SourceCost};
 use crate::request::select_params::SelectParams;
+use crate::request::thresholds::{Thresholds, Work};
 use crate::stats::count;
+use crate::traits::run_on_pool;
 use select_union::{LastFetch, Place, SIZE_MAX, SelectUnion, SmallSelect};
 
-/// What a series adds to the size of a select beside its chunks, bytes. So a union has half of `SMALL_SERIES_MAX`.
-const SERIES_SIZE: u64 = 2 * SIZE_MAX / SMALL_SERIES_MAX;
 /// A union that has grown since the last evaluation is given up at this many bytes.
 const FETCHED_BYTES_MAX: u64 = 32 * SIZE_MAX;
 /// A select that took longer is shared only within its group, so that it delays no other. Nanoseconds.
@@ -84,19 +83,27 @@ impl BatchPart {
     }
 
     /// Remembers a select that was fetched in this time, if it can be shared at the next evaluation.
-    pub(super) fn record(&self, select: &Select, fetched: &SelectResult, duration_ns: u64) {
+    pub(super) fn record(
+        &self,
+        select: &Select,
+        fetched: &SelectResult,
+        duration_ns: u64,
+        thresholds: &Thresholds,
+    ) {
         let (here, elsewhere) = (fetched.series.size(), fetched.evaluated);
         let (series, bytes) = (here.0.saturating_add(elsewhere.0), here.1.saturating_add(elsewhere.1));
         let is_plain = fetched.content.resolution_ms == 0 && !has_damage(&fetched.gaps);
-        if is_plain && series < SERIES_MIN as u64 && bytes < SIZE_MAX {
+        if is_plain && series < thresholds.pushdown_series_min as u64 && bytes < SIZE_MAX {
             let mut sizes = self.sizes.0.lock();
             if sizes.len() == SIZES_MAX {
                 sizes.clear();
             }
             let slow_group = (duration_ns >= SLOW_NS).then(|| Arc::as_ptr(&self.sizes).addr());
+            // So a union has half of the series of a small select.
+            let series_size = 2 * SIZE_MAX / thresholds.small_series_max as u64;
             sizes.insert(
                 self.selects[select.id].0,
-                LastFetch { size: series * SERIES_SIZE + bytes, slow_group },
+                LastFetch { size: series * series_size + bytes, slow_group },
             );
         }
     }
@@ -218,7 +225,7 @@ impl Querier {
             maxt,
             matchers: of_tenant.to_vec(),
             needed,
-            series_max: params.series_max.min(SMALL_SERIES_MAX * sources),
+            series_max: params.series_max.min(data.thresholds.small_series_max as u64 * sources),
             bytes_max: params.bytes_max.min(FETCHED_BYTES_MAX),
             trace: QueryTrace::default(),
             ..params.clone()
@@ -234,11 +241,16 @@ impl Querier {
         if has_damage(&gaps) || list.chunks.iter().any(|chunk| chunk.encoding == Encoding::Aggregate) {
             return None;
         }
-        let (is_slow, added) = (union.selectors().flatten().any(Matcher::needs_automaton), of_tenant.len());
+        let work = if union.selectors().flatten().any(Matcher::needs_automaton) {
+            Work::UNBOUNDED
+        } else {
+            Work::NONE
+        };
+        let added = of_tenant.len();
         let divide = move || {
             let selectors = select.needed.iter().map(|matchers| &matchers[..matchers.len() - added]);
             FetchedUnion { readers: readers::of_series(selectors, &list), list, gaps }
         };
-        if is_slow { self.run_on_pool(divide).await.ok() } else { Some(divide()) }
+        run_on_pool(data.pool_for(work), divide).await.ok()
     }
 }

@@ -26,6 +26,7 @@ use crate::request::fragment::{
     SeriesForm, selectors,
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, STRING_BYTES, text_memory_bytes};
+use crate::request::thresholds::Thresholds;
 use crate::stats::{ServedStats, count};
 use crate::traits::{CpuPool, HeadError, HeadReader, run_cancellable};
 use koios_scheduler::request_admission::RequestAdmission;
@@ -48,6 +49,8 @@ pub struct LocalQuerier {
     pub recently_cut_blocks: Arc<dyn Fn(i64, i64) -> Vec<BlockId> + Send + Sync>,
     /// Limits of one fragment.
     pub limits: Arc<FragmentLimits>,
+    /// When a select changes its route or its thread.
+    pub thresholds: Arc<Thresholds>,
     /// Counters for metrics.
     pub served: Arc<ServedStats>,
     /// Memory that all requests of this node share.
@@ -211,11 +214,13 @@ impl LocalQuerier {
         if self.reads_blocks(scope) {
             return RequestKind::Blocks;
         }
-        let (external, few) = (self.head_labels(scope), SMALL_SERIES_MAX / scope.needed.len().max(1));
+        let external = self.head_labels(scope);
+        let small = self.thresholds.small_series_max;
+        let few = small / scope.needed.len().max(1);
         let selectors =
             selectors(&scope.needed, matchers).filter_map(|m| match_external_labels(&external, m));
-        let mut sizes = selectors.map(|matchers| self.series_at_most(matchers, few + 1..=SMALL_SERIES_MAX));
-        sizes.try_fold(SMALL_SERIES_MAX, usize::checked_sub).map_or(RequestKind::Head, |_| RequestKind::Small)
+        let mut sizes = selectors.map(|matchers| self.series_at_most(matchers, few + 1..=small));
+        sizes.try_fold(small, usize::checked_sub).map_or(RequestKind::Head, |_| RequestKind::Small)
     }
 
     /// Label names (with an empty `name`) or the values of label `name` in a fragment.
@@ -459,8 +464,6 @@ const OPEN_SHARE: f64 = 0.5;
 pub(super) const FETCH_SHARE: f64 = 0.85;
 /// Blocks opened at the same time for one request. The block pool limits its requests to the bucket.
 const OPENED_AT_ONCE: usize = 64;
-/// The most series of the head in a small request. Reading them takes a few milliseconds.
-const SMALL_SERIES_MAX: usize = 1000;
 /// Blocks prefetched at the same time for one request.
 const PREPARED_AT_ONCE: usize = 64;
 

@@ -23,14 +23,8 @@ use crate::old_samples::OldSamples;
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm, selectors};
 use crate::request::fragment_pb;
+use crate::request::thresholds::Work;
 use crate::traits::CpuPool;
-
-/// The most series that are read without the compute pool, and the most times that a series or a value is looked up to find
-/// them. Each takes about a tenth of a millisecond.
-const QUICK_SERIES_MAX: usize = 256;
-const QUICK_LOOKUPS_MAX: usize = 8192;
-/// As many postings are intersected in that time.
-const QUICK_POSTINGS_MAX: usize = 65_536;
 
 koios_peer_calls::peer_call! {
     /// Sent only through `CallStreams`.
@@ -38,7 +32,7 @@ koios_peer_calls::peer_call! {
 }
 
 /// Runs jobs on the thread of the caller.
-pub(crate) struct ThisThread;
+struct ThisThread;
 
 #[async_trait]
 impl CpuPool for ThisThread {
@@ -50,40 +44,61 @@ impl CpuPool for ThisThread {
     }
 }
 
-/// Whether a head finds series quickly. It applies the equality matchers first, and then spends on each other matcher at most
+/// The work of a head to find series. It applies the equality matchers first, and then spends on each other matcher at most
 /// its postings, or a test of each series that is left. `postings` is `HeadReader::matching_at_most` for one matcher.
-fn is_quick_to_find(matchers: &[Matcher], postings: &dyn Fn(&Matcher) -> usize) -> bool {
+fn work_to_find(matchers: &[Matcher], postings: &dyn Fn(&Matcher) -> usize) -> Work {
     if matchers.is_empty() || matchers.iter().any(Matcher::needs_automaton) {
-        return false;
+        return Work::UNBOUNDED;
     }
     let left =
         matchers.iter().filter(|m| m.kind == MatchType::Equal).map(postings).min().unwrap_or(usize::MAX);
     let values = |m: &Matcher| m.regexp().map_or(1, |r| r.literal_set().map_or(usize::MAX, <[String]>::len));
-    left.saturating_mul(matchers.len()) <= QUICK_LOOKUPS_MAX
-        || (matchers.iter().map(values).fold(0, usize::saturating_add) <= QUICK_LOOKUPS_MAX
-            && matchers.iter().map(postings).fold(0, usize::saturating_add) <= QUICK_POSTINGS_MAX)
+    let lookups = Work::lookups(matchers.iter().map(values).fold(0, usize::saturating_add));
+    let intersections = Work::scanned(matchers.iter().map(postings).fold(0, usize::saturating_add));
+    Work::lookups(left.saturating_mul(matchers.len())).min(lookups.max(intersections))
 }
 
 impl LocalQuerier {
+    /// Whether work takes less time than a change of thread.
+    pub(crate) fn is_quick(&self, work: Work) -> bool {
+        work <= self.thresholds.quick_work_max
+    }
+
+    /// Where work is done: on the compute pool, unless it is quick.
+    pub(crate) fn pool_for(&self, work: Work) -> &dyn CpuPool {
+        if self.is_quick(work) { &ThisThread } else { &*self.pool }
+    }
+
     /// Whether a request reads the head of this node and no block.
     pub(crate) fn reads_only_head(&self, scope: &FragmentRequest) -> bool {
         scope.own && !self.reads_blocks(scope) && self.catalogue.load().status().former().is_empty()
     }
 
-    /// Whether the series are found in the head and read in less time than a change of thread takes.
-    fn is_quick(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> bool {
-        let few = QUICK_SERIES_MAX / scope.needed.len().max(1);
-        let take = |left: usize, matchers| left.checked_sub(self.count_quickly(matchers, few)?);
-        scope.label_mode == ExternalLabelMode::WithoutClusterLabels
-            && selectors(&scope.needed, matchers).try_fold(QUICK_SERIES_MAX, take).is_some()
+    /// The work to find and read the series of a request in the head.
+    fn work_in_head(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> Work {
+        if scope.label_mode != ExternalLabelMode::WithoutClusterLabels {
+            return Work::UNBOUNDED;
+        }
+        let parts = scope.needed.len().max(1);
+        let is_few = |series: usize| self.is_quick(Work::series(series.saturating_mul(parts)));
+        let mut series = 0;
+        for matchers in selectors(&scope.needed, matchers) {
+            let Some(found) = self.count_quickly(matchers, is_few) else { return Work::UNBOUNDED };
+            series += found;
+            if !self.is_quick(Work::series(series)) {
+                break;
+            }
+        }
+        Work::series(series)
     }
 
-    /// The number of matching series in the head, or an upper bound of at most `few`. `None` if they are not found quickly.
-    fn count_quickly(&self, matchers: &[Matcher], few: usize) -> Option<usize> {
-        is_quick_to_find(matchers, &|m| self.head.matching_at_most(std::slice::from_ref(m))).then(|| {
-            let bound = self.head.matching_at_most(matchers);
-            if bound <= few { bound } else { self.head.matching(matchers) }
-        })
+    /// The number of matching series in the head, or an upper bound that `is_few`. `None` if they are not found quickly.
+    fn count_quickly(&self, matchers: &[Matcher], is_few: impl Fn(usize) -> bool) -> Option<usize> {
+        if !self.is_quick(work_to_find(matchers, &|m| self.head.matching_at_most(std::slice::from_ref(m)))) {
+            return None;
+        }
+        let bound = self.head.matching_at_most(matchers);
+        Some(if is_few(bound) { bound } else { self.head.matching(matchers) })
     }
 
     /// An upper bound of the matching series in the head. If that by single matchers is within `unclear`, a closer one is tried.
@@ -99,17 +114,18 @@ impl LocalQuerier {
         if matchers.iter().any(Matcher::needs_automaton) {
             matchers.to_mut().retain(|m| !m.needs_automaton());
         }
-        self.count_quickly(&matchers, 0).unwrap_or(bound)
+        self.count_quickly(&matchers, |bound| bound == 0).unwrap_or(bound)
     }
 
     /// Whether a request that reads only the head takes a few milliseconds at most.
     pub(crate) fn is_small(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> bool {
-        self.request_kind(scope, matchers) == RequestKind::Small || self.is_quick(scope, matchers)
+        self.request_kind(scope, matchers) == RequestKind::Small
+            || self.is_quick(self.work_in_head(scope, matchers))
     }
 
     /// Where the head is read for a request.
     pub(super) fn pool_for_head(&self, scope: &FragmentRequest, matchers: &[Matcher]) -> &dyn CpuPool {
-        if self.is_quick(scope, matchers) { &ThisThread } else { &*self.pool }
+        self.pool_for(self.work_in_head(scope, matchers))
     }
 
     /// The position of a matcher whose label no series of the head has.
@@ -175,6 +191,7 @@ fn to_reply(answer: FragmentResponse, takes_list: bool) -> pb::SmallSelectReply 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::request::thresholds::Thresholds;
 
     #[test]
     fn patterns_are_quick_if_they_name_their_values_or_test_few_series() {
@@ -187,7 +204,8 @@ mod tests {
         ] {
             let matchers =
                 [Matcher::equal("job", "a"), Matcher::new(MatchType::Regex, "n", pattern).unwrap()];
-            assert_eq!(is_quick_to_find(&matchers, &|_| series), is_quick, "{series} {pattern}");
+            let work = work_to_find(&matchers, &|_| series);
+            assert_eq!(work <= Thresholds::default().quick_work_max, is_quick, "{series} {pattern}");
         }
     }
 }

@@ -1,9 +1,10 @@
-//! The steps of `copies` and their replies as bytes. What a peer sends is checked.
+//! The steps of `copies` and their replies as protobuf. What a peer sends is checked.
 
-use koios_chunk::{CopyContent, SeriesCopy, TimeGrid};
-use koios_model::{BlockId, NoMemory, ReplicaSlot};
+use koios_chunk::{CopyContent, InternedList, SeriesCopy, TimeGrid};
+use koios_model::{NoMemory, ReplicaSlot};
 use koios_promql::{PushdownRows, WireReader, WireWriter};
-use koios_proto::peer as pb;
+use koios_proto::peer::{self as pb, copy_reply::Answer, copy_step::Step};
+use koios_proto::prost::Message;
 use tonic::codegen::Bytes;
 
 use crate::request::copies::{
@@ -18,9 +19,9 @@ use crate::samples::selected_series::SeriesContent;
 
 /// Size of the frames in which a step or a reply travels, bytes. Each copy of a much larger one would get fresh pages.
 const FRAME_BYTES: usize = 128 << 10;
-/// The number of the first step. It changes with the bytes or the meaning of any step or reply, also of rows and digests, so
-/// that nodes of other builds refuse the pushdown instead of misreading it.
-const FIND: u8 = 12;
+/// Changes with the bytes of series or rows, or with the meaning of a digest, so that nodes of other builds refuse the pushdown
+/// instead of misreading it. A field that they may ignore needs no new number.
+const FORMAT: u32 = 13;
 
 /// Cuts a message into frames, each with whether it is the last one.
 pub(crate) fn frames(message: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, bool)> {
@@ -32,195 +33,212 @@ pub(crate) fn frames(message: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, bool)> 
 }
 
 impl CopyStep {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut w = WireWriter::default();
-        match self {
-            Self::Find { grouping, has_replicas, selector } => {
-                w.0.extend([FIND, u8::from(*has_replicas), grouping.bits()]);
-                w.list(grouping.ring(), |w, node| {
-                    w.bytes(node.name.as_bytes());
-                    w.number(node.zone.into());
-                    w.number(node.weight.into());
-                });
-                w.list(&matchers_to_pb(selector), |w, m| {
-                    w.number(m.kind as u64);
-                    w.bytes(m.name.as_bytes());
-                    w.bytes(m.value.as_bytes());
-                });
-            }
-            Self::List(bits) | Self::Send(bits) => {
-                w.number(if let Self::List(_) = self { 1 } else { 3 });
-                w.bytes(&bits.0);
-            }
-            Self::Read(order) => {
-                w.0.extend([4, u8::from(order.as_rows)]);
-                w.bytes(&order.groups.0);
-                w.bytes(&order.listed.0);
-                write_series(&mut w, &order.additions, &order.additions.series);
-                w.list(order.blocks.as_slice(), write_share);
-            }
-        }
-        w.0
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let step = match self {
+            Self::Find { grouping, has_replicas, selector } => Step::Find(pb::FindCopies {
+                group_bits: grouping.bits().into(),
+                ring: grouping.ring().iter().map(node_to_pb).collect(),
+                has_replicas,
+                selector: matchers_to_pb(&selector),
+            }),
+            Self::List(bits) => Step::List(bits.0),
+            Self::Send(bits) => Step::Send(bits.0),
+            Self::Read(order) => Step::Read(pb::ReadOrder {
+                groups: order.groups.0,
+                listed: order.listed.0,
+                additions: series_to_bytes(&order.additions),
+                blocks: order.blocks.map(share_to_pb),
+                as_rows: order.as_rows,
+            }),
+        };
+        pb::CopyStep { format: FORMAT, step: Some(step) }.encode_to_vec()
     }
 
-    /// `None` if the message is malformed.
+    /// `None` if the message is malformed, or has another format.
     pub(crate) fn decode(message: Vec<u8>) -> Option<Self> {
-        let whole = Bytes::from(message);
-        let r = &mut WireReader::new(&whole);
-        Some(match r.number::<u8>()? {
-            FIND => {
-                let has_replicas = read_flag(r)?;
-                let node = |r: &mut WireReader<'_>| {
-                    Some(RingNode { name: r.text()?, zone: r.number()?, weight: r.number()? })
-                };
-                let grouping = Grouping::new(r.number()?, r.list(node)?)?;
-                let matchers =
-                    r.list(|r| Some(pb::Matcher { kind: r.number()?, name: r.text()?, value: r.text()? }))?;
-                Self::Find { has_replicas, grouping, selector: matchers_from_pb(&matchers).ok()? }
+        let pb::CopyStep { format: FORMAT, step: Some(step) } = Message::decode(Bytes::from(message)).ok()?
+        else {
+            return None;
+        };
+        Some(match step {
+            Step::Find(find) => {
+                let ring = find.ring.into_iter().map(node_from_pb).collect::<Option<_>>()?;
+                Self::Find {
+                    grouping: Grouping::new(find.group_bits.try_into().ok()?, ring)?,
+                    has_replicas: find.has_replicas,
+                    selector: matchers_from_pb(&find.selector).ok()?,
+                }
             }
-            1 => Self::List(read_bits(r)?),
-            3 => Self::Send(read_bits(r)?),
-            4 => Self::Read(Box::new(ReadOrder {
-                as_rows: read_flag(r)?,
-                groups: read_bits(r)?,
-                listed: read_bits(r)?,
-                additions: read_series(r, &whole)?,
-                blocks: r.list(read_share)?.pop(),
+            Step::List(bits) => Self::List(CopyBits(bits)),
+            Step::Send(bits) => Self::Send(CopyBits(bits)),
+            Step::Read(order) => Self::Read(Box::new(ReadOrder {
+                groups: CopyBits(order.groups),
+                listed: CopyBits(order.listed),
+                additions: series_from_bytes(&order.additions)?,
+                blocks: order.blocks.map(share_from_pb),
+                as_rows: order.as_rows,
             })),
-            _ => return None,
         })
     }
 }
 
 impl CopyReply {
     pub(crate) fn encode(self) -> Vec<u8> {
-        let mut bytes = WireWriter::default();
-        let w = &mut bytes;
-        w.list(&self.moved, |w, id| w.bytes(id.to_string().as_bytes()));
-        match &self.answer {
-            CopyAnswer::Groups(CopyGroups { by_target, groups }) => {
-                w.number((*by_target).into());
-                w.list(groups, |w, summary| {
-                    w.number(summary.group.into());
-                    w.number(summary.copies.into());
-                    w.word(summary.digest);
-                });
-            }
+        let answer = match self.answer {
+            CopyAnswer::Groups(CopyGroups { by_target, groups }) => Answer::Groups(pb::CopyGroups {
+                by_target,
+                groups: groups.into_iter().map(group_to_pb).collect(),
+            }),
             CopyAnswer::List(list) => {
-                w.number(2);
-                w.list(list, |w, ListedCopy { key, is_in_blocks, copy }| {
-                    w.word(*key);
-                    w.number((*is_in_blocks).into());
-                    w.number(copy.slot.0.into());
-                    w.word(copy.content.digest);
-                    w.list(copy.content.grid.as_slice(), |w, grid| {
-                        [grid.first, grid.last].iter().for_each(|t| w.word(*t as u64));
-                        w.number(grid.step.into());
-                        w.0.extend([u8::from(grid.is_full), u8::from(grid.hides_earlier)]);
-                    });
-                });
+                Answer::List(pb::CopyList { copies: list.into_iter().map(copy_to_pb).collect() })
             }
-            CopyAnswer::Series(list) => {
-                w.number(3);
-                write_series(w, list, &list.series);
+            CopyAnswer::Series(list) => Answer::Series(series_to_bytes(&list)),
+            CopyAnswer::Rows(rows) => Answer::Rows(rows_to_pb(rows)),
+            CopyAnswer::Indivisible => Answer::Indivisible(true),
+            CopyAnswer::Outdated => Answer::Outdated(true),
+            CopyAnswer::NoMemory(NoMemory { needed, available }) => {
+                Answer::NoMemory(pb::LackingMemory { needed, available })
             }
-            CopyAnswer::Rows(HolderRows { rows, content, series, bytes, overlap_ms }) => {
-                w.0.extend([4, content.has_other_producers.into(), content.needs_choice.into()]);
-                [content.resolution_ms as u64, *series, *bytes, *overlap_ms as u64]
-                    .into_iter()
-                    .for_each(|n| w.number(n));
-                w.list(rows, |w, part| part.write(w));
-            }
-            CopyAnswer::Indivisible => w.number(6),
-            CopyAnswer::Outdated => w.number(8),
-            CopyAnswer::NoMemory(e) => [9, e.needed, e.available].into_iter().for_each(|n| w.number(n)),
-            CopyAnswer::Declined(why) => {
-                w.number(7);
-                w.bytes(why.as_bytes());
-            }
-        }
-        bytes.0
+            CopyAnswer::Declined(why) => Answer::Declined(why),
+        };
+        let moved = self.moved.iter().map(ToString::to_string).collect();
+        pb::CopyReply { moved, answer: Some(answer) }.encode_to_vec()
     }
 
     /// `None` if the message is malformed.
     pub(crate) fn decode(message: Vec<u8>) -> Option<Self> {
-        let whole = Bytes::from(message);
-        let r = &mut WireReader::new(&whole);
-        let moved = r.list(|r| r.text()?.parse::<BlockId>().ok())?;
-        let answer = match r.number::<u8>()? {
-            kind @ (0 | 1) => {
-                let groups = r.list(|r| {
-                    Some(GroupSummary { group: r.number()?, copies: r.number()?, digest: r.word()? })
-                })?;
-                CopyAnswer::Groups(CopyGroups { by_target: kind == 1, groups })
+        let reply = pb::CopyReply::decode(Bytes::from(message)).ok()?;
+        let answer = match reply.answer? {
+            Answer::Groups(pb::CopyGroups { by_target, groups }) => {
+                let groups = groups.into_iter().map(group_from_pb).collect::<Option<_>>()?;
+                CopyAnswer::Groups(CopyGroups { by_target, groups })
             }
-            2 => CopyAnswer::List(r.list(read_listed).filter(|list| list.is_sorted_by_key(|copy| copy.key))?),
-            3 => CopyAnswer::Series(read_series(r, &whole)?),
-            4 => {
-                let (has_other_producers, needs_choice) = (read_flag(r)?, read_flag(r)?);
-                let content = SeriesContent { has_other_producers, needs_choice, resolution_ms: r.number()? };
-                let (series, bytes, overlap_ms) = (r.number()?, r.number()?, r.number()?);
-                CopyAnswer::Rows(HolderRows {
-                    content,
-                    series,
-                    bytes,
-                    overlap_ms,
-                    rows: r.list(PushdownRows::read)?,
-                })
+            Answer::List(list) if list.copies.is_sorted_by_key(|copy| copy.key) => {
+                CopyAnswer::List(list.copies.into_iter().map(copy_from_pb).collect::<Option<_>>()?)
             }
-            6 => CopyAnswer::Indivisible,
-            7 => CopyAnswer::Declined(r.text()?),
-            8 => CopyAnswer::Outdated,
-            9 => CopyAnswer::NoMemory(NoMemory { needed: r.number()?, available: r.number()? }),
-            _ => return None,
+            Answer::List(_) => return None,
+            Answer::Series(bytes) => CopyAnswer::Series(series_from_bytes(&bytes)?),
+            Answer::Rows(rows) => CopyAnswer::Rows(rows_from_pb(rows)?),
+            Answer::Indivisible(_) => CopyAnswer::Indivisible,
+            Answer::Outdated(_) => CopyAnswer::Outdated,
+            Answer::NoMemory(pb::LackingMemory { needed, available }) => {
+                CopyAnswer::NoMemory(NoMemory { needed, available })
+            }
+            Answer::Declined(why) => CopyAnswer::Declined(why),
         };
+        let moved = reply.moved.iter().map(|id| id.parse().ok()).collect::<Option<_>>()?;
         Some(Self { answer, moved })
     }
 }
 
-fn read_flag(r: &mut WireReader<'_>) -> Option<bool> {
-    Some(r.number::<u8>()? == 1)
+fn to_bytes(write: impl FnOnce(&mut WireWriter)) -> Bytes {
+    let mut writer = WireWriter::default();
+    write(&mut writer);
+    writer.0.into()
 }
 
-fn read_bits(r: &mut WireReader<'_>) -> Option<CopyBits> {
-    r.bytes().map(|bytes| CopyBits(bytes.to_vec()))
+fn series_to_bytes(list: &InternedList) -> Bytes {
+    to_bytes(|writer| write_series(writer, list, &list.series))
 }
 
-fn read_listed(r: &mut WireReader<'_>) -> Option<ListedCopy> {
-    let (key, is_in_blocks, slot) = (r.word()?, read_flag(r)?, ReplicaSlot(r.number()?));
-    let mut content = CopyContent { digest: r.word()?, grid: None };
-    if read_flag(r)? {
-        let (first, last, step) = (r.word()? as i64, r.word()? as i64, r.number()?);
-        let grid = TimeGrid { first, last, step, is_full: read_flag(r)?, hides_earlier: read_flag(r)? };
-        // Otherwise it could cover itself.
-        content.grid = Some((first <= last).then_some(grid)?);
+fn series_from_bytes(bytes: &Bytes) -> Option<InternedList> {
+    read_series(&mut WireReader::new(bytes), bytes)
+}
+
+fn node_to_pb(node: &RingNode) -> pb::RingNode {
+    pb::RingNode { name: node.name.clone(), zone: node.zone.into(), weight: node.weight.into() }
+}
+
+fn node_from_pb(node: pb::RingNode) -> Option<RingNode> {
+    Some(RingNode { name: node.name, zone: node.zone.try_into().ok()?, weight: node.weight.try_into().ok()? })
+}
+
+fn group_to_pb(GroupSummary { group, copies, digest }: GroupSummary) -> pb::GroupSummary {
+    pb::GroupSummary { group: group.into(), copies, digest }
+}
+
+fn group_from_pb(pb::GroupSummary { group, copies, digest }: pb::GroupSummary) -> Option<GroupSummary> {
+    Some(GroupSummary { group: group.try_into().ok()?, copies, digest })
+}
+
+fn copy_to_pb(ListedCopy { key, is_in_blocks, copy }: ListedCopy) -> pb::ListedCopy {
+    let grid = copy.content.grid.map(|TimeGrid { first, last, step, is_full, hides_earlier }| pb::TimeGrid {
+        first,
+        last,
+        step,
+        is_full,
+        hides_earlier,
+    });
+    pb::ListedCopy { key, is_in_blocks, slot: copy.slot.0.into(), digest: copy.content.digest, grid }
+}
+
+fn copy_from_pb(
+    pb::ListedCopy { key, is_in_blocks, slot, digest, grid }: pb::ListedCopy,
+) -> Option<ListedCopy> {
+    // Such a copy could cover itself.
+    if grid.is_some_and(|grid| grid.first > grid.last) {
+        return None;
     }
-    Some(ListedCopy { key, is_in_blocks, copy: SeriesCopy { slot, content } })
+    let grid = grid.map(|pb::TimeGrid { first, last, step, is_full, hides_earlier }| TimeGrid {
+        first,
+        last,
+        step,
+        is_full,
+        hides_earlier,
+    });
+    let copy = SeriesCopy { slot: ReplicaSlot(slot.try_into().ok()?), content: CopyContent { digest, grid } };
+    Some(ListedCopy { key, is_in_blocks, copy })
 }
 
-fn write_share(w: &mut WireWriter, share: &BlockShare) {
-    let range =
-        |w: &mut WireWriter, range: &(i64, i64)| [range.0, range.1].iter().for_each(|t| w.word(*t as u64));
-    w.list(&share.ranges, |w, ranges| w.list(ranges, range));
-    [share.by_target.into(), share.rest.index, share.rest.count].into_iter().for_each(|n| w.number(n.into()));
-    w.bytes(&share.taken.0);
-    w.list(&Vec::from_iter(&share.exceptions), |w, key| w.word(**key));
+fn rows_to_pb(HolderRows { rows, content, series, bytes, overlap_ms }: HolderRows) -> pb::HolderRows {
+    let SeriesContent { resolution_ms, has_other_producers, needs_choice } = content;
+    let rows = rows.into_iter().map(|part| to_bytes(|writer| part.write(writer))).collect();
+    pb::HolderRows { rows, resolution_ms, has_other_producers, needs_choice, series, bytes, overlap_ms }
 }
 
-fn read_share(r: &mut WireReader<'_>) -> Option<BlockShare> {
-    Some(BlockShare {
-        ranges: r.list(|r| r.list(|r| Some((r.word()? as i64, r.word()? as i64))))?,
-        by_target: read_flag(r)?,
-        rest: FragmentShard { index: r.number()?, count: r.number()? },
-        taken: read_bits(r)?,
-        exceptions: r.list(WireReader::word)?.into_iter().collect(),
-    })
+fn rows_from_pb(message: pb::HolderRows) -> Option<HolderRows> {
+    let pb::HolderRows { rows, resolution_ms, has_other_producers, needs_choice, series, bytes, overlap_ms } =
+        message;
+    if resolution_ms < 0 || overlap_ms < 0 {
+        return None;
+    }
+    let rows =
+        rows.iter().map(|part| PushdownRows::read(&mut WireReader::new(part))).collect::<Option<_>>()?;
+    let content = SeriesContent { resolution_ms, has_other_producers, needs_choice };
+    Some(HolderRows { rows, content, series, bytes, overlap_ms })
+}
+
+fn share_to_pb(share: BlockShare) -> pb::BlockShare {
+    let times = |ranges: Vec<(i64, i64)>| pb::BlockTimes {
+        bounds: ranges.into_iter().flat_map(<[i64; 2]>::from).collect(),
+    };
+    pb::BlockShare {
+        ranges: share.ranges.into_iter().map(times).collect(),
+        by_target: share.by_target,
+        taken: share.taken.0,
+        rest_index: share.rest.index,
+        rest_count: share.rest.count,
+        exceptions: share.exceptions.into_iter().collect(),
+    }
+}
+
+fn share_from_pb(share: pb::BlockShare) -> BlockShare {
+    let ranges = |times: &pb::BlockTimes| {
+        times.bounds.as_chunks().0.iter().map(|&[first, last]| (first, last)).collect()
+    };
+    BlockShare {
+        ranges: share.ranges.iter().map(ranges).collect(),
+        by_target: share.by_target,
+        taken: CopyBits(share.taken),
+        rest: FragmentShard { index: share.rest_index, count: share.rest_count },
+        exceptions: share.exceptions.into_iter().collect(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use koios_chunk::{Chunk, Encoding, InternedList, SeriesChunks};
-    use koios_model::Labels;
+    use koios_chunk::{Chunk, Encoding, SeriesChunks};
+    use koios_model::{BlockId, Labels};
 
     use super::*;
     use crate::request::copies::GROUP_BITS_MAX;
@@ -255,11 +273,21 @@ mod tests {
             });
         let others = [CopyStep::List(bits()), CopyStep::Send(bits())];
         for step in finds.into_iter().chain(others).chain(reads) {
-            let message = step.encode();
+            let message = step.clone().encode();
+            assert!(message[0] >= 16, "released versions would take it for a step of theirs");
             assert!((0..message.len()).all(|len| CopyStep::decode(message[..len].to_vec()).is_none()));
             assert_eq!(format!("{:?}", CopyStep::decode(message)), format!("{:?}", Some(step)));
         }
-        assert!(CopyStep::decode(vec![FIND, 0, GROUP_BITS_MAX + 1, 0, 0]).is_none());
+        let find = |format, group_bits: u8| {
+            let step = Step::Find(pb::FindCopies { group_bits: group_bits.into(), ..Default::default() });
+            CopyStep::decode(pb::CopyStep { format, step: Some(step) }.encode_to_vec()).is_some()
+        };
+        assert_eq!([FORMAT - 1, FORMAT, FORMAT + 1].map(|format| find(format, 0)), [false, true, false]);
+        assert!(!find(FORMAT, GROUP_BITS_MAX + 1));
+        assert!(
+            (8..=12).all(|first| CopyStep::decode(vec![first, 0, 0, 0, 0]).is_none()),
+            "steps up to 0.3.0"
+        );
         assert!(
             CopyStep::decode(vec![6, 0]).or(CopyStep::decode(vec![7, 0, 1, 0])).is_none(),
             "steps of 0.2.0"
@@ -317,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_rows_change_only_with_the_number_of_the_first_step() {
+    fn the_bytes_of_rows_change_only_with_the_format() {
         let row = koios_promql::PushdownRow {
             key: Labels::empty(),
             labels: Labels::empty(),
@@ -326,17 +354,13 @@ mod tests {
             values: vec![0.0].into(),
             encoded: vec![9],
         };
-        let rows = vec![PushdownRows { rows: vec![row], samples_read: 3, ..Default::default() }];
-        let answer = CopyAnswer::Rows(HolderRows { rows, series: 5, ..Default::default() });
-        let (before, row) = ([0, 4, 0, 0, 0, 5, 0, 0, 1, 1], [0, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 9]);
-        let bytes = [&before[..], &row, &[0, 0, 3, 0]].concat();
-        assert_eq!((FIND, CopyReply { answer, moved: Vec::new() }.encode()), (12, bytes));
-        let find = |number| CopyStep::decode(vec![number, 0, 0, 0, 0]).is_some();
-        assert_eq!([FIND - 1, FIND, FIND + 1].map(find), [false, true, false]);
+        let rows = PushdownRows { rows: vec![row], samples_read: 3, ..Default::default() };
+        let bytes = [1, 0, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 9, 0, 0, 3, 0];
+        assert_eq!((FORMAT, &to_bytes(|writer| rows.write(writer))[..]), (13, &bytes[..]));
     }
 
     #[test]
-    fn the_digests_of_a_head_change_only_with_the_number_of_the_first_step() {
+    fn the_digests_of_a_head_change_only_with_the_format() {
         use koios_chunk::Window;
         use koios_tsdb::{AppendBatch, FoundSeries, SampleEntry, SeriesKey, Shard, ShardOptions};
 
@@ -359,7 +383,7 @@ mod tests {
                 all = all.rotate_left(1) ^ copy.content.digest;
             });
         }
-        assert_eq!((FIND, all), (12, 0x241d_92f0_0091_dd7a));
+        assert_eq!((FORMAT, all), (13, 0x241d_92f0_0091_dd7a));
     }
 
     #[test]

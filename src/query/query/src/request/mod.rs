@@ -20,3 +20,4 @@ pub mod select_params;
 pub(crate) mod series_wire;
 pub mod status;
 pub mod taken_shares;
+pub mod thresholds;

@@ -12,7 +12,8 @@ use crate::samples::sample_reader::SampleReader;
 
 /// Why all copies of a select are fetched instead of a pushdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fallback {
+#[expect(missing_docs, reason = "each variant has its text")]
+pub enum Fallback {
     #[error("data may be missing")]
     MissingData,
     #[error("some blocks are coarser than the requested resolution")]

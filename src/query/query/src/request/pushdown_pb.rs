@@ -2,7 +2,7 @@
 //!
 //! Nodes of version 0.1.0 have other steps, and sums that depend on their order. They never set `Scope::own` in a request
 //! and refuse one that has it. This version does the opposite, so that each falls back to fetching chunks from the other.
-//! So do nodes of 0.2.0, whose first step has another number.
+//! So do all nodes whose steps have another format (`copies_wire`).
 
 use koios_promql::{EngineOptions, PushdownParts, QueryParams};
 use koios_proto::peer as pb;

@@ -6,7 +6,7 @@ use koios_model::Labels;
 use koios_promql::EvalError;
 use koios_tenant::{BLOCK_LABEL, Resource};
 
-use super::{FetchedInput, QueryInput, SERIES_MIN};
+use super::{FetchedInput, QueryInput};
 use crate::coordinator::endpoints::EndpointRequest;
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::querier::{CancelQueryOnDrop, Querier};
@@ -33,24 +33,21 @@ fn shown_sets(one: &EndpointRequest, own: &Labels, select: &SelectParams) -> Vec
 }
 
 impl Querier {
-    /// `None` if the select has no endpoints, is small, or needs all copies.
+    /// `None` if the select needs all copies. `series` is an estimate of those in the cluster.
     pub(in crate::coordinator) async fn fetch_beside_endpoints(
         &self,
         run: &RunningQuery,
         input: QueryInput<'_>,
         select: &SelectParams,
+        series: usize,
     ) -> Result<Option<FetchedInput>, QueryError> {
         let (coordinator, view, data) = (&self.coordinator, &run.view, &self.coordinator.local_querier);
         let found = coordinator.matching_endpoints(view, select, false);
-        let has_endpoints = !found.requests.is_empty() || !found.absent.is_empty();
-        if !has_endpoints || select.by_selector().is_some() || !select.site_labels().is_empty() {
-            return Ok(None);
-        }
-        let (own, series, mut inside) =
-            (data.block_pool.own_labels(), coordinator.matching_here(select).await, select.clone());
+        let own = data.block_pool.own_labels();
+        let mut inside = select.clone();
         let sets = Vec::from_iter(found.requests.iter().flat_map(|one| shown_sets(one, &own, select)));
         inside.outside.skips_all = true;
-        if series < SERIES_MIN || !coordinator.possible_sets(view, &inside, &sets).await?.is_empty() {
+        if !coordinator.possible_sets(view, &inside, &sets).await?.is_empty() {
             return Ok(None);
         }
         let budget =

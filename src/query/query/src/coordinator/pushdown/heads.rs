@@ -20,16 +20,11 @@ use crate::request::copy_groups::Grouping;
 use crate::request::fragment::FragmentShard;
 use crate::request::pushdown::Fallback;
 use crate::request::query_trace::SourceCost;
+use crate::request::thresholds::Work;
 use crate::traits::run_on_pool;
 
 /// Series in a group. A write in progress makes few of such groups differ, and their summaries are small.
 const GROUP_SERIES: usize = 32;
-/// Lists of up to this many copies are compared without a change of thread.
-const QUICK_COPIES_MAX: usize = 256;
-/// With up to this many copies on all nodes, this node evaluates those that it has itself: that costs less than asking.
-const UNDIVIDED_COPIES_MAX: usize = 30_000;
-/// With this many holders, asking them is about as much work as the share of one. So this node takes none.
-const SPARED_HOLDERS_MIN: usize = 8;
 
 /// The result of an attempt: rows, or else series.
 #[derive(Default)]
@@ -72,9 +67,8 @@ impl Attempt<'_> {
         let as_rows =
             wants_rows && orders.iter().enumerate().any(|(at, order)| order.is_some() && !self.is_own(at));
         let additions = if as_rows { std::mem::take(&mut sent) } else { Vec::new() };
-        let is_quick = additions.is_empty();
-        let steps =
-            self.compute(is_quick, move || read_steps(orders, as_rows, &additions, &choice)).await??;
+        let work = Work::series(additions.iter().map(|list| list.series.len()).sum());
+        let steps = self.compute(work, move || read_steps(orders, as_rows, &additions, &choice)).await??;
         let answers = self.round(links, steps, true).await?;
         for ((node, _), _) in self.holders.nodes.iter().zip(&answers).filter(|(_, answer)| answer.is_none()) {
             self.select.trace.add(
@@ -92,13 +86,12 @@ impl Attempt<'_> {
         self.holders.nodes[at].0.name == self.view.me
     }
 
-    async fn compute<T: Send + 'static>(
+    pub(super) async fn compute<T: Send + 'static>(
         &self,
-        is_quick: bool,
-        work: impl FnOnce() -> T + Send + 'static,
+        work: Work,
+        job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Setback> {
-        let pool = &*self.coordinator.local_querier.pool;
-        if is_quick { Ok(work()) } else { run_on_pool(pool, work).await.map_err(Setback::declined) }
+        run_on_pool(self.coordinator.local_querier.pool_for(work), job).await.map_err(Setback::declined)
     }
 
     /// Steps 1 and 2.
@@ -125,14 +118,15 @@ impl Attempt<'_> {
         let summaries: Vec<CopyGroups> =
             answers.into_iter().map(summary).collect::<Option<_>>().ok_or_else(Setback::unexpected)?;
         let all = || summaries.iter().flat_map(|summary| &summary.groups);
+        let thresholds = &self.coordinator.local_querier.thresholds;
         // Every row or chunk of a series ends up here anyway.
         let is_reduced = wants_rows && holders.nodes[0].1.what.partial;
-        let is_divided =
-            is_reduced && all().map(|group| group.copies as usize).sum::<usize>() > UNDIVIDED_COPIES_MAX;
+        let is_divided = is_reduced
+            && all().map(|group| group.copies as usize).sum::<usize>() > thresholds.undivided_copies_max;
         let (own, readers) = ((0..links.len()).find(|at| self.is_own(*at)), holders.block_readers());
         let wishes = Wishes {
             preferred: own.filter(|_| !is_divided),
-            spared: own.filter(|_| is_divided && links.len() >= SPARED_HOLDERS_MIN),
+            spared: own.filter(|_| is_divided && links.len() >= thresholds.spared_holders_min),
             evaluators: if readers.is_empty() { (0..links.len()).collect() } else { readers },
         };
         let groups = GroupChoice::new(&summaries, &wishes);
@@ -144,8 +138,8 @@ impl Attempt<'_> {
         };
         let answers = self.round(links, groups.differing.iter().map(step).collect(), false).await?;
         let lists = answers.into_iter().map(list).collect::<Result<Vec<_>, _>>()?;
-        let is_quick = lists.iter().all(|list| list.len() <= QUICK_COPIES_MAX);
-        Ok((groups, self.compute(is_quick, move || CopyChoice::new(&lists, &wishes)).await?))
+        let work = Work::series(lists.iter().map(Vec::len).max().unwrap_or(0));
+        Ok((groups, self.compute(work, move || CopyChoice::new(&lists, &wishes)).await?))
     }
 
     /// What each holder reads, if anything. Series that are only in the shared bucket go to those that read it anyway.

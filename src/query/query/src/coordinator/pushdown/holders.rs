@@ -19,7 +19,7 @@ use crate::request::select_params::SelectParams;
 const BLOCK_READERS_MAX: usize = 16;
 
 /// The nodes of one attempt.
-pub(super) struct Holders {
+pub(in crate::coordinator) struct Holders {
     /// Each node with what it is asked for.
     pub nodes: Vec<(Arc<Member>, Arc<PushdownRequest>)>,
     /// The nodes that are not asked although they may have data.
@@ -104,7 +104,7 @@ impl Holders {
     }
 
     /// The most samples that an average series of one of the blocks has in the time of a select; at least 1.
-    pub(super) fn series_samples(&self, select: &SelectParams) -> u64 {
+    pub(in crate::coordinator) fn series_samples(&self, select: &SelectParams) -> u64 {
         let samples = self.blocks.keys().map(|id| &self.catalogue.blocks()[id]).map(|meta| {
             let share =
                 select.maxt.abs_diff(select.mint) as f64 / meta.max_time.abs_diff(meta.min_time) as f64;

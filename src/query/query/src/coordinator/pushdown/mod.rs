@@ -1,6 +1,6 @@
 //! Pushdown: each series is read once, on a node that holds it, and parts of a query are evaluated there.
 //!
-//! Owns the conditions, and what happens after a setback. The select must be large,
+//! Owns what happens after a setback. `route` decides whether a select is large enough,
 //! and `holders` must find nodes that together have all data. `koios_promql` says which parts of a query can be evaluated
 //! elsewhere; of other selects the chunks of one copy are fetched. A holder that is silent is left out of the next
 //! attempt, and a new block is read in it. Without memory the query waits. After any other failure
@@ -17,42 +17,24 @@ mod rounds;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use koios_cluster::ownership::replica_placement::FACTOR_MAX;
 use koios_cluster::{ClusterView, Member};
-use koios_model::Matcher;
 use koios_promql::{PushdownParts, PushdownRows, QueryParams, SeriesSet};
 use koios_store::ExternalLabelMode;
-use koios_store::served_block::match_external_labels;
 use koios_tenant::Resource;
 
 use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::request::error::QueryError;
-use crate::request::fragment::{FragmentRequest, SeriesForm};
+use crate::request::fragment::FragmentRequest;
 use crate::request::pushdown::{Fallback, PushdownRequest};
-use crate::request::query_trace::{QueryTrace, SourceCost};
+use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
 
 use crate::stats::count;
-use crate::traits::run_on_pool;
 use heads::ReadCopies;
 use holders::{HolderInput, Holders};
 use rounds::{Attempt, Setback};
 
-/// With fewer series in the whole cluster, in all or for each other holder, fetching all copies costs less than a second
-/// request to each node.
-pub(super) const SERIES_MIN: usize = 200;
-const SERIES_PER_HOLDER_MIN: usize = 25;
-/// The same if blocks are read, in which a series has more samples.
-const SERIES_MIN_WITH_BLOCKS: usize = 100;
-/// A select that seemed to be small is given up at this many series for each head and block, or more in a large cluster.
-pub(super) const SMALL_SERIES_MAX: u64 = 1000;
-/// Series that are only in blocks have no copies to compare, and the owners of a block have it open, while each other node would fetch
-/// the same parts from the bucket. So they are small up to this many series, or up to `SMALL_SERIES_MAX` with about this many samples.
-const OLD_SERIES_MAX: u64 = 100;
-const OLD_SAMPLES_MAX: u64 = 500_000;
-/// Up to this many series are counted in the head without a change of thread.
-const QUICK_SERIES_MAX: usize = 20_000;
 /// Attempts before all copies are fetched.
 const ATTEMPTS_MAX: usize = 3;
 /// Approximate size of a sample in a chunk, and of the labels and the chunk that are fetched for a series at least, bytes.
@@ -86,12 +68,12 @@ pub enum FetchedInput {
 }
 
 impl QueryInput<'_> {
-    fn wants_rows(&self, select: &SelectParams) -> bool {
+    pub(super) fn wants_rows(&self, select: &SelectParams) -> bool {
         self.part.is_some_and(|part| are_rows_cheaper(part, (select.mint, select.maxt)))
     }
 
     /// The request for all holders.
-    fn request(&self, select: &SelectParams) -> PushdownRequest {
+    pub(super) fn request(&self, select: &SelectParams) -> PushdownRequest {
         PushdownRequest {
             scope: FragmentRequest {
                 series_max: select.limit(Resource::QuerySeries, select.series_max),
@@ -120,102 +102,25 @@ fn are_rows_cheaper(part: &PushdownParts, range: (i64, i64)) -> bool {
 }
 
 impl Coordinator {
-    /// Fetches the input of a query, by pushdown if it is large.
-    ///
-    /// The size is estimated from this node's head. If that has few of the series, all copies are fetched with a low
-    /// limit, so that the other nodes stop early if they have many.
-    ///
-    /// # Errors
-    /// As `select`.
-    pub async fn fetch_input(
-        &self,
-        view: &Arc<ClusterView>,
-        input: QueryInput<'_>,
-        select: &SelectParams,
-    ) -> Result<FetchedInput, QueryError> {
-        let fetch = |select| self.select(view, select, SeriesForm::Chunks);
-        let Some(holders) = self.holders(view, &input.request(select), select, &mut Vec::new()) else {
-            return fetch(select).await.map(FetchedInput::Series);
-        };
-        let mut here = 0;
-        for part in select.by_selector().as_deref().unwrap_or(std::slice::from_ref(select)) {
-            here += self.matching_here(part).await;
-        }
-        let mut series = here * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
-        let series_min = if holders.blocks.is_empty() { SERIES_MIN } else { SERIES_MIN_WITH_BLOCKS };
-        let series_min = series_min.max(SERIES_PER_HOLDER_MIN * holders.others);
-        let is_old = holders.others == 0 && series == 0 && input.wants_rows(select);
-        let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
-        let series_max = if is_old {
-            (OLD_SAMPLES_MAX / holders.series_samples(select)).clamp(OLD_SERIES_MAX, SMALL_SERIES_MAX)
-        } else {
-            series_max
-        };
-        let small = SelectParams {
-            series_max: series_max.min(select.series_max),
-            trace: QueryTrace::default(),
-            ..select.clone()
-        };
-        if series < series_min {
-            match fetch(&small).await {
-                Err(QueryError::Limit(_)) if series_max < select.series_max => {
-                    series = 8 * series_max as usize
-                }
-                fetched => {
-                    select.trace.add_all(&small.trace);
-                    return fetched.map(FetchedInput::Series);
-                }
-            }
-        }
-        if let Some(fetched) = Box::pin(self.push_down(view, input, select, series)).await? {
-            return Ok(fetched);
-        }
-        fetch(select).await.map(FetchedInput::Series)
-    }
-
-    /// About how many series of this node's head match.
-    async fn matching_here(&self, select: &SelectParams) -> usize {
-        let external = if select.label_mode == ExternalLabelMode::All {
-            self.local_querier.block_pool.own_labels()
-        } else {
-            Default::default()
-        };
-        let (head, Some(matchers)) = (
-            self.local_querier.head.clone(),
-            match_external_labels(&external, &select.matchers).map(Vec::from),
-        ) else {
-            return 0;
-        };
-        match head.matching_at_most(&matchers) {
-            0 => 0,
-            1..=QUICK_SERIES_MAX if !matchers.iter().any(Matcher::needs_automaton) => {
-                head.matching(&matchers)
-            }
-            _ => run_on_pool(&*self.local_querier.pool, move || head.matching(&matchers)).await.unwrap_or(0),
-        }
-    }
-
-    /// The nodes for an attempt. Adds those that are known to be unreachable to `silent`.
-    fn holders(
+    /// The nodes for an attempt; `None` if this node would read all. Adds those that are known to be unreachable to `silent`.
+    pub(super) fn holders(
         &self,
         view: &ClusterView,
         request: &PushdownRequest,
         select: &SelectParams,
         silent: &mut Vec<Arc<Member>>,
-    ) -> Option<Holders> {
+    ) -> Result<Option<Holders>, Fallback> {
         let is_ejected =
             |m: &&Arc<Member>| m.can_answer() && self.peers.reachability().is_ejected(&m.name, m.generation);
         silent.extend(view.members.values().filter(is_ejected).cloned());
         let input = HolderInput { view, select, request, silent, avoid: &|m| self.should_avoid(m) };
-        let planned =
-            if select.exclude_local || !self.has_distinct_keys(select) || !select.site_labels().is_empty() {
-                Err(Fallback::Request)
-            } else if self.needs_endpoints(view, select) {
-                Err(Fallback::Endpoints)
-            } else {
-                Holders::plan(&input, self.local_querier.catalogue.load_full())
-            };
-        planned.map_err(|reason| self.record_fallback(select, reason, reason.to_string())).ok()?
+        if select.exclude_local || !self.has_distinct_keys(select) || !select.site_labels().is_empty() {
+            Err(Fallback::Request)
+        } else if self.needs_endpoints(view, select) {
+            Err(Fallback::Endpoints)
+        } else {
+            Holders::plan(&input, self.local_querier.catalogue.load_full())
+        }
     }
 
     /// Keys leave out the external labels of the cluster. So series that show these must all have the same values.
@@ -283,7 +188,11 @@ impl Coordinator {
         let mut reasons = HashMap::new();
         for _ in 0..ATTEMPTS_MAX {
             request.scope.timeout = select.deadline.time_left();
-            let Some(holders) = self.holders(view, &request, select, &mut silent) else {
+            let planned = self.holders(view, &request, select, &mut silent);
+            if let Err(reason) = planned {
+                self.record_fallback(select, reason, reason.to_string());
+            }
+            let Ok(Some(holders)) = planned else {
                 failure = None;
                 break;
             };

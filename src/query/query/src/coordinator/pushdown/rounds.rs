@@ -23,10 +23,7 @@ use crate::leaf::head_copies::HeldCopies;
 use crate::request::copies::{CopyAnswer, CopyReply, CopyStep};
 use crate::request::error::QueryError;
 use crate::request::select_params::SelectParams;
-use crate::traits::run_on_pool;
-
-/// A reply of up to this size is decoded without a change of thread, bytes.
-const QUICK_BYTES_MAX: usize = 64 << 10;
+use crate::request::thresholds::Work;
 
 /// Why an attempt has no result.
 #[derive(Debug)]
@@ -178,7 +175,8 @@ impl Attempt<'_> {
     }
 
     async fn ask_peer(&self, at: usize, link: &mut Link, step: CopyStep) -> Result<CopyReply, Setback> {
-        let (is_last, step) = (matches!(step, CopyStep::Read(_)), step.encode());
+        let is_last = matches!(step, CopyStep::Read(_));
+        let step = step.encode();
         let ((node, request), coordinator) = (&self.holders.nodes[at], self.coordinator);
         let message = match &mut link.peer {
             Some(call) => {
@@ -201,12 +199,7 @@ impl Attempt<'_> {
             CallError::Unreachable(why) => Setback::Silent(vec![node.clone()], why),
             other => Setback::declined(other),
         })?;
-        let reply = if message.len() <= QUICK_BYTES_MAX {
-            CopyReply::decode(message)
-        } else {
-            let pool = &*coordinator.local_querier.pool;
-            run_on_pool(pool, move || CopyReply::decode(message)).await.map_err(Setback::declined)?
-        };
+        let reply = self.compute(Work::scanned(message.len()), move || CopyReply::decode(message)).await?;
         reply.ok_or_else(|| Setback::Declined(format!("{}: a reply is malformed", node.name)))
     }
 }

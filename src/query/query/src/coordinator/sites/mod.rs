@@ -162,7 +162,7 @@ impl Querier {
         Ok(None)
     }
 
-    fn shares(&self, run: &RunningQuery, wants: &[SelectParams]) -> Vec<Share> {
+    pub(super) fn shares(&self, run: &RunningQuery, wants: &[SelectParams]) -> Vec<Share> {
         let Some(first) = wants.first() else { return Vec::new() };
         let requests = self.endpoints_of(&run.view, wants).requests;
         let mut shares = shares::shares_of(&requests, &first.reader.replica_labels.names);

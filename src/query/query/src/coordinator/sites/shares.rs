@@ -19,7 +19,7 @@ const SHARES_PER_SITE_MAX: usize = 32;
 
 /// See the module documentation.
 #[derive(Clone, Debug)]
-pub(super) struct Share {
+pub(in crate::coordinator) struct Share {
     /// As in `SiteShare`.
     pub labels: Labels,
     pub hidden: Labels,

@@ -336,6 +336,7 @@ impl Cluster {
                 pool: pool.clone(),
                 recently_cut_blocks: Arc::new(move |_, _| cut_head.cut.lock().clone()),
                 limits: Arc::new(limits.clone()),
+                thresholds: Arc::default(),
                 served: Arc::default(),
                 problems: Arc::default(),
                 memory: RequestMemory::new(Box::new(move || free.load(Ordering::SeqCst)), clock.clone()),

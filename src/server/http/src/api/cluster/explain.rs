@@ -1,5 +1,5 @@
-//! `/api/v1/cluster/explain`: with `query=` (and `time`, or `start` and `end`), which nodes would receive a
-//! request for which data, and why. With `target=` (URL, `instance` or key), which nodes scrape the target,
+//! `/api/v1/cluster/explain`: with `query=` (and `time`, or `start` and `end`), the route of each select, which nodes
+//! would receive a request for which data, and why. With `target=` (URL, `instance` or key), which nodes scrape the target,
 //! and why.
 //!
 //! `lines` contains the same as text for a terminal.
@@ -8,7 +8,7 @@ use actix_web::{HttpResponse, web};
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_peer_calls::api_calls::ScrapedSlot;
-use koios_query::{QueryOptions, QueryRequest};
+use koios_query::{QueryOptions, QueryRequest, Route, SelectPlan};
 use koios_status::{PlanExplanation, explain};
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ const TARGETS_MAX: usize = 20;
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let given = |name: &str| params.first(name).filter(|t| !t.is_empty()).map(str::to_owned);
     match (given("query"), given("target")) {
-        (Some(query), None) => explain_query(&state, &params, query),
+        (Some(query), None) => explain_query(&state, &params, query).await,
         (None, Some(target)) => explain_target(&state, &target).await,
         _ => Err(ApiError::bad_data(
             "set either query= (with time=, or start= and end=) or target= (URL, instance or hash)".into(),
@@ -40,28 +40,44 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     }
 }
 
-fn explain_query(state: &ApiState, params: &Params, query: String) -> Result<HttpResponse, ApiError> {
+async fn explain_query(state: &ApiState, params: &Params, query: String) -> Result<HttpResponse, ApiError> {
     let now = state.clock.now_ms();
     let end_ms = params.time("end", Some(params.time("time", Some(now))?))?;
     let start_ms = params.time("start", Some(end_ms))?;
     let step_ms = if start_ms == end_ms { 0 } else { params.duration("step")?.unwrap_or(15_000) };
-    let options = QueryOptions::default();
+    let options = QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() };
     let (lookback_ms, timeout_ms, partial) = (None, None, None);
     let request =
         QueryRequest { query, start_ms, end_ms, step_ms, lookback_ms, timeout_ms, partial, options };
     let (mut selects, mut lines) = (Vec::new(), Vec::new());
-    for s in state.querier.plan_selects(&request)? {
+    for plan in state.querier.explain(request).await? {
+        let s = &plan.select;
         let e = koios_status::with_status_input(&state.querier, now, |status| {
             explain::explain_range(status, s.min_time_ms, s.max_time_ms)
         });
         let matchers: Vec<String> = s.matchers.iter().map(ToString::to_string).collect();
         let (from, until) = (rfc3339(s.min_time_ms), rfc3339(s.max_time_ms));
         lines.push(format!("{{{}}} from {from} to {until}", matchers.join(",")));
+        lines.extend(route_sentences(&plan));
         lines.extend(to_sentences(&e));
-        selects.push(select(&e, &matchers, &from, &until));
+        selects.push(select(&plan, &e, &matchers, &from, &until));
     }
     let data = json!({ "observer": state.node_info.node, "selects": selects, "lines": lines });
     Ok(field_names::answer(data, ResponseNotes::default()))
+}
+
+/// The route of a select, and its fallbacks.
+fn routes(plan: &SelectPlan) -> impl Iterator<Item = Route> {
+    std::iter::successors(Some(plan.route), |route| Some(route.fallback()).filter(|next| next != route))
+}
+
+fn route_sentences(plan: &SelectPlan) -> Vec<String> {
+    let sites = plan.asks_sites.then(|| "other sites evaluate their own series".to_owned());
+    let steps = sites.into_iter().chain(routes(plan).map(|route| route.to_string()));
+    steps
+        .enumerate()
+        .map(|(at, step)| format!("  {} {step}", if at == 0 { "plan:" } else { "otherwise:" }))
+        .collect()
 }
 
 fn to_sentences(e: &PlanExplanation) -> Vec<String> {
@@ -87,11 +103,12 @@ fn to_sentences(e: &PlanExplanation) -> Vec<String> {
     lines
 }
 
-fn select(e: &PlanExplanation, matchers: &[String], from: &str, until: &str) -> Value {
+fn select(plan: &SelectPlan, e: &PlanExplanation, matchers: &[String], from: &str, until: &str) -> Value {
     json!({
         "matchers": matchers,
         "from": from,
         "until": until,
+        "routes": plan.asks_sites.then_some("sites").into_iter().chain(routes(plan).map(Route::name)).collect::<Value>(),
         "ask": e.asked.iter().map(|a| json!({
             "node": a.node,
             "own": a.own,
