@@ -6,7 +6,7 @@
 //! Safety: a comparison ends only when the receiving node has published that it holds data of that time, or this node which
 //! block in the bucket has it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +30,7 @@ use koios_tsdb::{CutSeries, HeadView, cut_block};
 
 use crate::compared_series::HeadSeries;
 use crate::error::CopyError;
-use crate::placement::{CopyPlacement, PlacedBlock, PlacementSetup};
+use crate::placement::{CopyPlacement, LackingInHeads, PlacedBlock, PlacementSetup};
 
 /// How long a node may take to publish that it holds a copy, or sees it in the bucket.
 const PUBLISHED: Duration = Duration::from_secs(10);
@@ -114,12 +114,15 @@ impl SecondCopies {
         if is_to_bucket {
             storage.bucket.check_writable()?;
         }
-        // Otherwise the head could be truncated while it is read.
-        let nothing_is_cut = storage.cutting.clone().lock_owned().await;
         let settled_ms = self.settle_shards(from).await?;
         let begun = storage.clock.mono_ns();
         let to = CopyPlacement::new(self.placement.clone(), receivers(&view));
-        let (made, mut is_zone_safe) = self.cut_lacking(&to, part, me).await?;
+        // What a cut takes from the head meanwhile is in a block, for which the range then waits.
+        let lacking = self.find_lacking(&to, part, me).await?;
+        let mut is_zone_safe = lacking.values().all(|of_tenant| of_tenant.is_zone_safe);
+        // Otherwise the head could be truncated while it is written.
+        let nothing_is_cut = storage.cutting.clone().lock_owned().await;
+        let made = self.cut_lacking(lacking, me).await?;
         let spent = Duration::from_nanos(storage.clock.mono_ns().saturating_sub(begun));
         tracing::info!(
             from = rfc3339(part.from),
@@ -156,34 +159,45 @@ impl SecondCopies {
         Ok(Outcome::Head { settled_ms, spent, is_zone_safe })
     }
 
-    /// Writes to blocks what other heads lack. Also returns whether the rest is in two zones.
-    async fn cut_lacking(
+    /// What other heads lack, by tenant.
+    async fn find_lacking(
         &self,
         to: &CopyPlacement,
         part: TimeRange,
         me: &Member,
-    ) -> Result<(Vec<BlockMeta>, bool), CopyError> {
+    ) -> Result<BTreeMap<Option<String>, LackingInHeads>, CopyError> {
         let storage = self.storage();
-        let out_dir = &self.placement.out_dir;
-        koios_runtime::disk::remove_dir(out_dir);
-        koios_runtime::disk::create_dir(out_dir).map_err(|e| CopyError::directory(out_dir, e))?;
         let views = storage.heads.all().map_err(CopyError::storage)?;
-        let contents = HeadPart::all(&views);
-        let mut made = Vec::new();
-        let mut is_zone_safe = true;
-        for tenant in BTreeSet::from_iter(contents.iter().map(|content| &content.tenant)) {
+        let mut lacking = BTreeMap::new();
+        for tenant in BTreeSet::from_iter(HeadPart::all(&views).into_iter().map(|content| content.tenant)) {
             let listed = views.clone();
             let name = tenant.clone();
             let head =
                 storage.pool.run(move || HeadSeries::new(listed, name, (part.from, part.until))).await?;
-            let lacking = to.compare_heads(head.map_err(CopyError::storage)?, me).await?;
-            is_zone_safe &= lacking.is_zone_safe;
-            let lacking = Arc::new(lacking.series);
-            for content in contents.iter().filter(|content| content.tenant == *tenant) {
-                made.extend(self.cut(&views, content, &lacking, me).await?);
+            lacking.insert(tenant, to.compare_heads(head.map_err(CopyError::storage)?, me).await?);
+        }
+        Ok(lacking)
+    }
+
+    /// Writes that to blocks.
+    async fn cut_lacking(
+        &self,
+        lacking: BTreeMap<Option<String>, LackingInHeads>,
+        me: &Member,
+    ) -> Result<Vec<BlockMeta>, CopyError> {
+        let out_dir = &self.placement.out_dir;
+        koios_runtime::disk::remove_dir(out_dir);
+        koios_runtime::disk::create_dir(out_dir).map_err(|e| CopyError::directory(out_dir, e))?;
+        let views = self.storage().heads.all().map_err(CopyError::storage)?;
+        let contents = HeadPart::all(&views);
+        let mut made = Vec::new();
+        for (tenant, of_tenant) in lacking {
+            let series = Arc::new(of_tenant.series);
+            for content in contents.iter().filter(|content| content.tenant == tenant) {
+                made.extend(self.cut(&views, content, &series, me).await?);
             }
         }
-        Ok((made, is_zone_safe))
+        Ok(made)
     }
 
     /// Writes these times of the series with these hashes.

@@ -6,7 +6,6 @@
 //! labels. Memory: the samples of one series, and one batch.
 
 use std::collections::HashMap;
-use std::ops::RangeInclusive;
 use std::path::Path;
 
 use koios_block::meta::ThanosMeta;
@@ -244,12 +243,35 @@ impl SeriesBatch {
     }
 }
 
+/// Rules out most series that are not in a batch, in a fraction of the time of a lookup. All series of a head are tested for
+/// each batch.
+struct HashFilter(Vec<u64>);
+
+impl HashFilter {
+    /// Has about 32 bits for each hash.
+    fn of(hashes: impl ExactSizeIterator<Item = u64>) -> Self {
+        let mut filter = Self(vec![0; (hashes.len() / 2).next_power_of_two()]);
+        for hash in hashes {
+            let word = filter.word_of(hash);
+            filter.0[word] |= 1 << (hash % 64);
+        }
+        filter
+    }
+
+    fn word_of(&self, hash: u64) -> usize {
+        (hash / 64) as usize & (self.0.len() - 1)
+    }
+
+    fn may_contain(&self, hash: u64) -> bool {
+        self.0[self.word_of(hash)] >> (hash % 64) & 1 == 1
+    }
+}
+
 /// Strikes out of a batch what this node has.
 pub struct LackingSamples<'a> {
     batch: &'a SeriesBatch,
     positions: HashMap<u64, usize>,
-    /// From the least to the greatest. A batch of a head has few of all hashes between these, which saves lookups.
-    hashes: RangeInclusive<u64>,
+    filter: HashFilter,
     lacking: Vec<Lacking>,
 }
 
@@ -257,14 +279,13 @@ impl<'a> LackingSamples<'a> {
     /// At first everything is lacking.
     pub fn new(batch: &'a SeriesBatch) -> Self {
         let positions = batch.series.iter().enumerate().map(|(at, (hash, _))| (*hash, at)).collect();
-        let hashes = || batch.series.iter().map(|(hash, _)| *hash);
-        let hashes = hashes().min().unwrap_or(0)..=hashes().max().unwrap_or(0);
-        Self { batch, positions, hashes, lacking: vec![None; batch.len()] }
+        let filter = HashFilter::of(batch.series.iter().map(|(hash, _)| *hash));
+        Self { batch, positions, filter, lacking: vec![None; batch.len()] }
     }
 
     /// The time in which samples of the series with this hash are still lacking.
     pub fn wanted(&self, hash: u64) -> Option<Times> {
-        if !self.hashes.contains(&hash) {
+        if !self.filter.may_contain(hash) {
             return None;
         }
         let at = *self.positions.get(&hash)?;
