@@ -174,7 +174,7 @@ impl Fetcher {
 
 impl From<BodyError> for ScrapeFailure {
     fn from(error: BodyError) -> Self {
-        Self { cause: error.to_string(), too_big: error.is_too_big() }
+        Self::of_fetch(error.to_string(), error.is_too_big())
     }
 }
 

@@ -27,8 +27,8 @@ pub use fetcher::{FetchResult, Fetcher};
 pub use file_sd::{FileDiscovery, FileWatch, static_groups};
 pub use http_sd::{HttpSdClient, SourceTargetList, source_key};
 pub use ingest::{
-    CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLoopState, ScrapeReport, ScrapedSample,
-    SharedFamilies,
+    CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLimit, ScrapeLoopState, ScrapeReport,
+    ScrapedSample, SharedFamilies,
 };
 pub use koios_http_client::body::BODY_MAX as PAGE_BYTES_MAX;
 pub use koios_http_client::contact::Contact;

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use koios_config::ScrapeConfig;
 use koios_model::duration::format_go_duration;
-use koios_scrape::ScrapeReport;
+use koios_scrape::{ScrapeLimit, ScrapeReport};
 use koios_telemetry::{Counter, MetricWriter, Summary};
 use koios_tsdb::RejectReason;
 use parking_lot::Mutex;
@@ -17,11 +17,11 @@ use crate::job_targets::JobTargets;
 const INTERVALS_MAX: usize = 100;
 const QUANTILES: &[f64] = &[0.01, 0.05, 0.5, 0.9, 0.99];
 /// How the error of a scrape that exceeds a limit begins, and the counter of such scrapes.
-const LIMITS: [(&str, &str); 4] = [
-    ("body size limit", "prometheus_target_scrapes_exceeded_body_size_limit_total"),
-    ("sample limit", "prometheus_target_scrapes_exceeded_sample_limit_total"),
-    ("histogram bucket limit", "prometheus_target_scrapes_exceeded_native_histogram_bucket_limit_total"),
-    ("label_", "prometheus_target_scrape_pool_exceeded_label_limits_total"),
+const LIMITS: [(ScrapeLimit, &str); 4] = [
+    (ScrapeLimit::BodySize, "prometheus_target_scrapes_exceeded_body_size_limit_total"),
+    (ScrapeLimit::Samples, "prometheus_target_scrapes_exceeded_sample_limit_total"),
+    (ScrapeLimit::HistogramBuckets, "prometheus_target_scrapes_exceeded_native_histogram_bucket_limit_total"),
+    (ScrapeLimit::Labels, "prometheus_target_scrape_pool_exceeded_label_limits_total"),
 ];
 
 /// The label `name` of `prometheus_sd_*` for scrape jobs.
@@ -135,8 +135,7 @@ impl ScrapeMetrics {
     /// Counts the duplicates of a scrape, and the limit that it has exceeded.
     pub fn record_scrape(&self, report: &ScrapeReport) {
         self.duplicate.inc_by(report.duplicates);
-        let error = report.error.as_deref().unwrap_or_default();
-        if let Some(limit) = LIMITS.iter().position(|(start, _)| error.starts_with(start)) {
+        if let Some(limit) = LIMITS.iter().position(|(limit, _)| report.limit == Some(*limit)) {
             self.limits_exceeded[limit].inc();
         }
     }

@@ -39,7 +39,7 @@ impl Scraper {
             me.request = None;
             me.is_heavy = match &fetched.body {
                 Ok(page) => page.bytes.len() > INLINE_PAGE_BYTES,
-                Err(failure) => failure.too_big || fetched.seconds > INLINE_FAILURE_SECONDS,
+                Err(failure) => failure.is_too_big() || fetched.seconds > INLINE_FAILURE_SECONDS,
             };
             let is_reached = contact.is_connected();
             if let (Err(failure), false) = (&fetched.body, is_reached) {

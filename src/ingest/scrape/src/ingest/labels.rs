@@ -66,7 +66,8 @@ impl Labeller {
         if !scheme.metric_ok(name) || !labels.iter().take(checked).all(|(n, _)| scheme.label_ok(n)) {
             return Err(format!("invalid metric name or label names: {labels}").into());
         }
-        check_limits(&labels, &settings.limits)?;
+        check_limits(&labels, &settings.limits)
+            .map_err(|cause| super::ScrapeLimit::Labels.exceeded(cause))?;
         Ok(Some(labels))
     }
 }

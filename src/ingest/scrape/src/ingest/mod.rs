@@ -142,13 +142,44 @@ pub struct ScrapeBody<'a> {
 pub struct ScrapeFailure {
     /// Error message as in Prometheus, shown on /targets.
     pub cause: String,
+    /// The limit that the scrape has exceeded.
+    pub limit: Option<ScrapeLimit>,
+}
+
+/// A limit of a job, which fails a scrape.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScrapeLimit {
+    /// `body_size_limit`.
+    BodySize,
+    /// `sample_limit`.
+    Samples,
+    /// `native_histogram_bucket_limit`.
+    HistogramBuckets,
+    /// `label_limit`, or one on the length of names or values.
+    Labels,
+}
+
+impl ScrapeLimit {
+    pub(crate) fn exceeded(self, cause: String) -> ScrapeFailure {
+        ScrapeFailure { cause, limit: Some(self) }
+    }
+}
+
+impl ScrapeFailure {
+    /// A scrape that got no body. `too_big`: whether the body exceeded its size limit.
+    pub fn of_fetch(cause: String, too_big: bool) -> Self {
+        Self { cause, limit: too_big.then_some(ScrapeLimit::BodySize) }
+    }
+
     /// Whether the body exceeded its size limit.
-    pub too_big: bool,
+    pub fn is_too_big(&self) -> bool {
+        self.limit == Some(ScrapeLimit::BodySize)
+    }
 }
 
 impl From<String> for ScrapeFailure {
     fn from(cause: String) -> Self {
-        Self { cause, too_big: false }
+        Self { cause, limit: None }
     }
 }
 
@@ -159,6 +190,8 @@ pub struct ScrapeReport {
     pub up: bool,
     /// Error of a failed scrape.
     pub error: Option<String>,
+    /// The limit that it has exceeded.
+    pub limit: Option<ScrapeLimit>,
     /// Number of exposed samples.
     pub scraped: u64,
     /// Number of samples after metric relabelling.
@@ -173,6 +206,16 @@ pub struct ScrapeReport {
     pub inconsistent: u64,
     /// Size of the body in bytes; -1 when it exceeds the limit, 0 after other failures.
     pub body_size: i64,
+}
+
+impl ScrapeReport {
+    /// Keeps the first failure.
+    fn fail(&mut self, failure: ScrapeFailure) {
+        if self.error.is_none() {
+            self.error = Some(failure.cause);
+            self.limit = failure.limit;
+        }
+    }
 }
 
 /// The state of one scrape loop.
@@ -251,14 +294,14 @@ impl ScrapeLoopState {
                     unit: FamilyUnit::default(),
                 };
                 if let Err(e) = parse::parse(body.format, body.bytes, options, &mut reader) {
-                    report.error.get_or_insert(e.to_string());
+                    report.fail(e.to_string().into());
                 }
                 let families = PageFamilies::of(metadata, body, options);
                 self.families.lock().update(families);
             }
             Err(failed) => {
-                report.body_size = if failed.too_big { -1 } else { 0 };
-                report.error = Some(failed.cause);
+                report.body_size = if failed.is_too_big() { -1 } else { 0 };
+                report.fail(failed);
             }
         }
         report.up = report.error.is_none();
@@ -400,7 +443,7 @@ impl SampleSink for BodyReader<'_> {
         let start = sample.start_ms.filter(|_| settings.histograms.start_timestamps).unwrap_or(0);
         match sample.histogram.map(|h| settings.resolution.apply(h.clone())).transpose() {
             Ok(histogram) => self.out.push(ScrapedSample { series, t, v: sample.value, histogram, start }),
-            Err(cause) => self.report.error = Some(cause),
+            Err(cause) => self.report.fail(ScrapeLimit::HistogramBuckets.exceeded(cause)),
         }
         if !sample.exemplars.is_empty() {
             self.state.exemplars.add(series, self.state.cache.reference(series), &sample, t);
@@ -427,7 +470,7 @@ impl BodyReader<'_> {
         self.report.post_relabel += 1;
         let limit = self.state.settings().limits.samples;
         if limit > 0 && self.report.post_relabel > limit && self.report.error.is_none() {
-            self.report.error = Some("sample limit exceeded".to_owned());
+            self.report.fail(ScrapeLimit::Samples.exceeded("sample limit exceeded".to_owned()));
         }
         if self.report.error.is_some() {
             return None;
@@ -456,9 +499,7 @@ impl BodyReader<'_> {
             }
             // After an error such as the sample limit, samples are still counted, but they must not fill the cache.
             Ok(labels) => self.report.post_relabel += u64::from(labels.is_some()),
-            Err(failure) => {
-                self.report.error.get_or_insert(failure.cause);
-            }
+            Err(failure) => self.report.fail(failure),
         }
         None
     }

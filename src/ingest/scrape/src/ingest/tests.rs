@@ -79,7 +79,7 @@ fn failed_scrape_rolls_back_and_ends_everything() {
     assert_eq!(report.error.as_deref(), Some("line 3, column 5: \"a\" is not a number"));
     assert_eq!((report.up, report.scraped, report.post_relabel, report.series_added), (false, 2, 2, 1));
     // A second failure writes no more staleness markers. After recovery the series are back, and `c` never existed.
-    let failed = ScrapeFailure { cause: "connection refused".into(), too_big: false };
+    let failed = ScrapeFailure::of_fetch("connection refused".into(), false);
     let mut out = Vec::new();
     let report = s.ingest(3, Err(failed), 0.0, &mut out);
     assert_eq!(show(&s, &out, true)[0], "up 0 @3");
@@ -93,7 +93,7 @@ fn body_size_of_failures() {
     let mut s = state("extra_scrape_metrics: true");
     for (too_big, want) in [(true, "scrape_body_size_bytes -1 @1"), (false, "scrape_body_size_bytes 0 @1")] {
         let mut out = Vec::new();
-        s.ingest(1, Err(ScrapeFailure { cause: "x".into(), too_big }), 0.0, &mut out);
+        s.ingest(1, Err(ScrapeFailure::of_fetch("x".into(), too_big)), 0.0, &mut out);
         assert_eq!(show(&s, &out, true).last().unwrap(), want);
     }
 }
@@ -265,6 +265,10 @@ fn limits_fail_the_scrape_and_say_why() {
             (0, Some(cause), post),
             "{job}"
         );
+        let limit = [("sample_", ScrapeLimit::Samples), ("label_", ScrapeLimit::Labels)]
+            .into_iter()
+            .find(|(key, _)| job.starts_with(key));
+        assert_eq!(report.limit, limit.map(|(_, limit)| limit), "{job}");
     }
     let mut s = state(
         "sample_limit: 2\nmetric_relabel_configs: [{source_labels: [__name__], regex: b, action: drop}]",

@@ -76,7 +76,7 @@ impl OfferedContent {
     pub fn of(fetched: &FetchResult) -> Self {
         match &fetched.body {
             Ok(page) => Self::Page { format: page.format, bytes: page.bytes.len() },
-            Err(failure) => Self::Failure { cause: failure.cause.clone(), too_big: failure.too_big },
+            Err(failure) => Self::Failure { cause: failure.cause.clone(), too_big: failure.is_too_big() },
         }
     }
 }
@@ -96,7 +96,7 @@ impl OfferHeader {
     ) -> Result<FetchResult, CallRefusal> {
         let body = match self.content {
             OfferedContent::Failure { ref cause, too_big } => {
-                Err(ScrapeFailure { cause: cause.clone(), too_big })
+                Err(ScrapeFailure::of_fetch(cause.clone(), too_big))
             }
             OfferedContent::Page { bytes, .. } if bytes as u64 > PAGE_BYTES_MAX => {
                 return Err(CallRefusal::failed("the page is larger than any scrape may be"));
