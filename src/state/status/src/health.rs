@@ -284,7 +284,10 @@ fn members(input: &StatusInput<'_>, complete: bool) -> Vec<HealthIssue> {
     let degraded =
         |cause: String, advice: String| HealthIssue { level: HealthLevel::Degraded, cause, advice };
     let mut issues = Vec::new();
-    for m in input.view.members.values() {
+    // Dead nodes come before nodes that are starting or stopping.
+    let mut members = Vec::from_iter(input.view.members.values());
+    members.sort_by_key(|m| m.shown_state() != "dead");
+    for m in members {
         let for_s = (input.now_ms - super::since(m)).max(0) / 1000;
         match m.shown_state() {
             "dead" => issues.push(degraded(
@@ -320,8 +323,6 @@ fn members(input: &StatusInput<'_>, complete: bool) -> Vec<HealthIssue> {
             _ => {}
         }
     }
-    // Dead nodes come before nodes that are starting or stopping.
-    issues.sort_by_key(|i| !i.cause.contains("is dead"));
     issues
 }
 
