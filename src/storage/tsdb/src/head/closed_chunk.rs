@@ -1,7 +1,7 @@
 //! Closed chunks in 32 bytes each, whether their data is in memory or in a mapped file.
 //!
 //! The data of most closed chunks is a part of a large mapped file: a spill file (`spill`), or the checkpoint
-//! that the head was opened from. Such a chunk holds a reference to the whole mapping and its offset in it. A
+//! that the head was opened from. Such a chunk holds a reference to many chunks and its offset in them. A
 //! chunk in memory holds its own allocation in the same way. Chunks that span more time than a head chunk may
 //! are refused.
 

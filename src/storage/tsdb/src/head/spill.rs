@@ -6,17 +6,19 @@
 //! checkpoint have all samples. When the disk refuses a write, the chunks stay in memory.
 //!
 //! This is the only place of this crate with `unsafe`. A mapping is sound only while nobody shortens the file
-//! or writes to bytes that somebody reads. No other process can name the file, and bytes that were handed out
-//! are never written again.
+//! or writes to bytes that somebody reads. No other process can name the file, and slices are made only of
+//! finished writes, whose bytes are never written again.
 #![allow(unsafe_code)]
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use memmap2::{MmapOptions, MmapRaw};
 
 use super::closed_chunk::MappedRange;
 
@@ -27,8 +29,22 @@ const NAME: &str = "spill.tmp";
 
 struct SpillFile {
     file: File,
-    map: Arc<Bytes>,
+    map: Arc<MmapRaw>,
     used: u64,
+}
+
+/// The bytes of a finished write.
+struct Written {
+    map: Arc<MmapRaw>,
+    range: Range<usize>,
+}
+
+impl AsRef<[u8]> for Written {
+    fn as_ref(&self) -> &[u8] {
+        // SAFETY: see the module's documentation. `try_write` has checked that the range is within the mapping, which lives as
+        // long as `self`, and later writes go after the range.
+        unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(self.range.start), self.range.len()) }
+    }
 }
 
 /// Writes the closed chunks of one shard to spill files.
@@ -49,10 +65,8 @@ impl SpillFile {
         let made = file.set_len(bytes);
         fs::remove_file(&path)?;
         made?;
-        // SAFETY: see the module's documentation. The file has its full length and no name, and `write` only
-        // writes after the bytes that were handed out.
-        let map = unsafe { memmap2::Mmap::map(&file) }?;
-        Ok(Self { file, map: Arc::new(Bytes::from_owner(map)), used: 0 })
+        let map = Arc::new(MmapOptions::new().map_raw_read_only(&file)?);
+        Ok(Self { file, map, used: 0 })
     }
 }
 
@@ -84,11 +98,14 @@ impl ChunkSpill {
             Some(current) if current.used + len <= current.map.len() as u64 => current,
             vacant => vacant.insert(SpillFile::create(&self.dir, FILE_BYTES.max(len))?),
         };
-        let at = u32::try_from(current.used).map_err(io::Error::other)?;
+        // Chunks refer to their data by offsets of 32 bits.
+        u32::try_from(len).map_err(io::Error::other)?;
+        let start = current.used as usize;
         // Bytes of a failed write are after `used`, so no reader has them.
         current.file.write_all_at(bytes, current.used)?;
         current.used += len;
-        Ok(MappedRange { whole: current.map.clone(), at })
+        let written = Written { map: current.map.clone(), range: start..start + bytes.len() };
+        Ok(MappedRange { whole: Arc::new(Bytes::from_owner(written)), at: 0 })
     }
 }
 
