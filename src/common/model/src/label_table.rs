@@ -153,6 +153,12 @@ impl LabelTable {
         &self.lists[list.at as usize >> 16][list.at as usize & (LIST_PAGE - 1)..][..list.len as usize]
     }
 
+    /// The same pairs with the lists of another table.
+    #[must_use]
+    pub fn with_lists_of(self, other: Self) -> Self {
+        Self { lists: other.lists, ..self }
+    }
+
     /// Removes all lists, and returns a table without pairs that has them.
     pub fn take_lists(&mut self) -> Self {
         Self { lists: std::mem::take(&mut self.lists), ..Self::default() }

@@ -9,6 +9,8 @@
 //! Invariants: `series` is sorted by reference; postings are strictly ascending; a pair without series is
 //! removed when its postings are pruned.
 
+mod renumbering;
+
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
 use std::ops::Bound;
@@ -19,6 +21,7 @@ pub(crate) use koios_model::label_table::PairId;
 use koios_model::label_table::{LabelPair, LabelTable, PairList};
 use koios_model::{Labels, ReplicaSlot};
 
+pub(crate) use self::renumbering::Renumbering;
 use super::series::SeriesPage;
 
 /// Index entry of a series.
@@ -54,13 +57,6 @@ pub(crate) struct HeadIndex {
     pub(crate) epoch: u64,
     /// Ordinals without a series.
     gaps: usize,
-}
-
-/// The parts of an index that a renumbering replaces.
-pub(crate) struct Numbering {
-    pairs: Arc<LabelTable>,
-    postings: Vec<Vec<u32>>,
-    series: Vec<IndexedSeries>,
 }
 
 /// The cell of an ordinal whose series was removed.
@@ -183,37 +179,6 @@ impl HeadIndex {
         had
     }
 
-    /// The series without gaps, when more than a fifth and more than `gaps_max` are gaps. Their order stays. The
-    /// postings must have been pruned. This takes long, and changes nothing so that readers can go on.
-    pub(crate) fn renumbered(&self, gaps_max: usize) -> Option<Numbering> {
-        let left = self.series.len() - self.gaps;
-        if self.gaps <= gaps_max.max(left / 4) {
-            return None;
-        }
-        let mut table = LabelTable::clone(&self.pairs);
-        table.take_lists();
-        let (mut series, mut rank) =
-            (Vec::with_capacity(left + left / 4), Vec::with_capacity(self.series.len()));
-        for s in &self.series {
-            rank.push(series.len() as u32);
-            if s.cell != NO_CELL {
-                series.push(IndexedSeries { run: table.add_list(self.pairs_of(s)), ..*s });
-            }
-        }
-        let postings = self.postings.iter().map(|list| list.iter().map(|o| rank[*o as usize]).collect());
-        Some(Numbering { pairs: Arc::new(table), postings: postings.collect(), series })
-    }
-
-    /// Applies the result of `renumbered`, since which nothing may have changed. `numbering` gets the old parts, so that
-    /// they can be freed without the lock.
-    pub(crate) fn swap_numbering(&mut self, numbering: &mut Numbering) {
-        std::mem::swap(&mut self.pairs, &mut numbering.pairs);
-        std::mem::swap(&mut self.postings, &mut numbering.postings);
-        std::mem::swap(&mut self.series, &mut numbering.series);
-        self.gaps = 0;
-        self.epoch += 1;
-    }
-
     fn remove_pair(&mut self, id: PairId) {
         let pair = Arc::make_mut(&mut self.pairs).replace(id, LabelPair::default());
         self.postings[id as usize] = Vec::new();
@@ -313,14 +278,15 @@ mod tests {
         assert_eq!(select(&index, MatchType::NotEqual, "job", "j1").len(), 67);
 
         remove(&mut index, 10..100);
-        assert_eq!((index.renumbered(90).is_some(), index.series.len()), (false, 100));
+        assert_eq!((Renumbering::begin(&index, 90).is_some(), index.series.len()), (false, 100));
         assert_eq!(
             select(&index, MatchType::NotEqual, "job", "j1").len(),
             100 - 3,
             "gaps are the reader's to skip"
         );
-        let mut numbering = index.renumbered(89).unwrap();
-        index.swap_numbering(&mut numbering);
+        let mut renumbering = Renumbering::begin(&index, 89).unwrap();
+        while !renumbering.advance(&index, 7) {}
+        renumbering.finish(&index).unwrap().swap(&mut index);
         assert_eq!((index.series.len(), index.epoch), (10, 1));
         assert_eq!(index.values("n", Bound::Unbounded).count(), 10);
         assert_eq!(select(&index, MatchType::Equal, "job", "j1"), [2, 5, 8]);

@@ -2,15 +2,15 @@
 //!
 //! When all series of a large head end at once, removing them in one go would block appends for seconds. So the
 //! work is done in steps of a few milliseconds, between which the shard's owner appends: first the chunks, then the
-//! series, then their entries in the postings. Between steps readers may see series without samples and label
-//! values without series, but never wrong samples. Invariant: a series that gets a sample meanwhile stays.
+//! series, then their entries in the postings, then the gaps in the index. Between steps readers may see series without
+//! samples and label values without series, but never wrong samples. Invariant: a series that gets a sample meanwhile stays.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Shard;
 use super::truncate::TruncateReport;
 use crate::error::TsdbError;
-use crate::head::index::PairId;
+use crate::head::index::{PairId, Renumbering};
 use crate::wal::record::Truncation;
 
 /// Cells checked in one step.
@@ -21,6 +21,8 @@ const SERIES: usize = 512;
 const POSTINGS: usize = 50_000;
 /// Fixed cost of removing a label pair, counted in postings.
 const PAIR_COST: usize = 50;
+/// Number of gaps among the ordinals up to which the index is not renumbered.
+const GAPS_MAX: usize = 4096;
 
 /// A set of label pairs. A bit set, because sorting the pairs of a million series would take longer than one step
 /// may.
@@ -58,6 +60,7 @@ pub(super) struct HeadGc {
     dead: Vec<u32>,
     /// Label pairs of the removed series.
     pairs: LabelPairSet,
+    renumbering: Option<Renumbering>,
     /// Oldest sample time that was found or appended since the start.
     pub(super) min_time: i64,
     report: TruncateReport,
@@ -76,6 +79,7 @@ impl Shard {
             cells: self.table.hot.len(),
             dead: Vec::new(),
             pairs: LabelPairSet::default(),
+            renumbering: None,
             min_time: i64::MAX,
             report: TruncateReport::default(),
         });
@@ -91,7 +95,7 @@ impl Shard {
             self.gc_series(&mut sweep);
         } else if !sweep.pairs.list.is_empty() {
             self.gc_postings(&mut sweep);
-        } else {
+        } else if self.gc_gaps(&mut sweep) {
             self.end_gc(&sweep);
             return Ok(Some(sweep.report));
         }
@@ -145,8 +149,21 @@ impl Shard {
         }
     }
 
+    /// Renumbers the index if it has many gaps. Returns whether that is finished.
+    fn gc_gaps(&mut self, sweep: &mut HeadGc) -> bool {
+        let begun =
+            sweep.renumbering.take().or_else(|| Renumbering::begin(&self.view.index.read(), GAPS_MAX));
+        let Some(mut renumbering) = begun else { return true };
+        let is_finished = renumbering.advance(&self.view.index.read(), POSTINGS);
+        if is_finished {
+            self.table.renumber(&self.view, renumbering);
+        } else {
+            sweep.renumbering = Some(renumbering);
+        }
+        is_finished
+    }
+
     fn end_gc(&mut self, sweep: &HeadGc) {
-        self.table.renumber(&self.view);
         self.view.changes.lock().truncate(sweep.before.min(sweep.min_time));
         self.knows_newest = sweep.keeps;
         let counters = &self.view.counters;

@@ -13,7 +13,7 @@ use parking_lot::MutexGuard;
 use super::append_states::{AppendStates, FREE, SeriesAppendState};
 use super::head_gc::LabelPairSet;
 use crate::head::HeadView;
-use crate::head::index::{HeadIndex, PairId};
+use crate::head::index::{HeadIndex, PairId, Renumbering};
 use crate::head::locking::for_each_locked;
 use crate::head::series::{NEIGHBOURS, PAGE, SeriesPage, SeriesState};
 use crate::series_limit::{CountedSeries, SeriesLimit};
@@ -22,8 +22,6 @@ use crate::types::HeadValue;
 /// Cell, time and value of a float sample.
 pub(super) type CellSample = (u32, i64, f64);
 
-/// Number of gaps among the ordinals up to which the index is not renumbered.
-const GAPS_MAX: usize = 4096;
 /// Marks a reference without a cell.
 const NONE: u32 = u32::MAX;
 /// References per page of the map.
@@ -247,11 +245,11 @@ impl SeriesTable {
         }
     }
 
-    /// Renumbers the index once it has many gaps.
-    pub(super) fn renumber(&mut self, view: &HeadView) {
+    /// Applies a renumbering of the index.
+    pub(super) fn renumber(&mut self, view: &HeadView, renumbering: Renumbering) {
         // Only the shard changes the index, so it stays the same between the two locks.
-        let Some(mut numbering) = view.index.read().renumbered(GAPS_MAX) else { return };
-        view.index.write().swap_numbering(&mut numbering);
+        let Some(mut numbering) = renumbering.finish(&view.index.read()) else { return };
+        numbering.swap(&mut view.index.write());
         for (ordinal, series) in view.index.read().series.iter().enumerate() {
             self.hot[series.cell as usize].ordinal = ordinal as u32;
         }
