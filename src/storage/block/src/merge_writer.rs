@@ -37,7 +37,7 @@ impl MergeBlockWriter {
         streamed: Option<&StreamedOutput>,
     ) -> Result<Self, BlockError> {
         let draft = UnfinishedBlock::create_verified(parent, id, streamed)?;
-        let index = MergeIndexWriter::create(draft.dir(), symbols)?;
+        let index = MergeIndexWriter::create_part(draft.dir(), symbols)?;
         Ok(Self { draft, index, streamed: streamed.cloned() })
     }
 
@@ -78,9 +78,9 @@ impl MergeBlockWriter {
         Ok(())
     }
 
-    /// Approximate size of the index if it were finished now, bytes.
-    pub fn index_bytes(&self) -> u64 {
-        self.index.bytes()
+    /// Whether further series belong in another block, because the index has about `index_bytes_max` or nears a limit of the format.
+    pub fn is_full(&self, index_bytes_max: u64) -> bool {
+        self.index.is_full(index_bytes_max)
     }
 
     /// Whether there are no series yet.

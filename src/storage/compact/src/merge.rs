@@ -110,7 +110,7 @@ pub(crate) fn merge_with(
         if merged.as_ref().is_some_and(Vec::is_empty) {
             continue;
         }
-        if !writer.is_empty() && writer.index_bytes() >= merge.index_bytes_max {
+        if !writer.is_empty() && writer.is_full(merge.index_bytes_max) {
             let next = writer.new_with_same_symbols(merge.parent, output_id(merge.id, done.len() + 1))?;
             done.push(std::mem::replace(&mut writer, next).close()?);
         }

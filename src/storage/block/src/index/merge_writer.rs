@@ -29,6 +29,8 @@ const CHECKS_MAX: u32 = 1 << 10;
 /// Size of a postings list and its table entry without series numbers and symbols: lengths, checksum, padding,
 /// offset.
 const LIST_BYTES: u64 = 22;
+/// A section of an index has at most 4 GiB. Half of that leaves room for the error of an estimate.
+const SECTION_BYTES_SAFE: u64 = 2 << 30;
 const SYMBOLS_SPOOL: &str = "symbols.spool";
 
 /// Writes the index file of a merge. Series must come in order.
@@ -37,6 +39,8 @@ pub struct MergeIndexWriter {
     /// Offset of the first series.
     pub(crate) series_start: u64,
     symbols: Arc<Symbols>,
+    /// See `SECTION_BYTES_SAFE`. More symbols than that are not written until it is known which of them are used.
+    section_bytes_max: u64,
     postings: PostingsSpool,
     /// The symbols that are names or values of labels.
     used: SymbolSet,
@@ -60,7 +64,15 @@ impl MergeIndexWriter {
         dir: &Path,
         texts: impl Iterator<Item = Result<&'a str, BlockError>>,
     ) -> Result<Self, BlockError> {
-        Self::over(dir, Arc::new(spool_symbols(dir, texts)?))
+        Self::over(dir, Arc::new(spool_symbols(dir, texts)?), u64::MAX)
+    }
+
+    /// As `create`, for any amount of symbols. Use `is_full` and `finish_with_used_symbols`.
+    pub(crate) fn create_part<'a>(
+        dir: &Path,
+        texts: impl Iterator<Item = Result<&'a str, BlockError>>,
+    ) -> Result<Self, BlockError> {
+        Self::over(dir, Arc::new(spool_symbols(dir, texts)?), SECTION_BYTES_SAFE)
     }
 
     /// Starts another index with the same symbols.
@@ -68,18 +80,23 @@ impl MergeIndexWriter {
     /// # Errors
     /// `BlockError::Io`.
     pub fn new_with_same_symbols(&self, dir: &Path) -> Result<Self, BlockError> {
-        Self::over(dir, self.symbols.clone())
+        Self::over(dir, self.symbols.clone(), self.section_bytes_max)
     }
 
-    fn over(dir: &Path, symbols: Arc<Symbols>) -> Result<Self, BlockError> {
+    fn over(dir: &Path, symbols: Arc<Symbols>, section_bytes_max: u64) -> Result<Self, BlockError> {
         let mut out = IndexFile::create(&dir.join(INDEX_FILE))?;
         out.write(&MAGIC.to_be_bytes())?;
         out.write(&[VERSION])?;
-        out.framed_file(symbols.count, &symbols.bytes)?;
+        if symbols.bytes.len() as u64 <= section_bytes_max {
+            out.framed_file(symbols.count, &symbols.bytes)?;
+        } else {
+            out.framed_file(0, &bytes::Bytes::new().into())?;
+        }
         Ok(Self {
             series_start: out.at,
             out,
             symbols,
+            section_bytes_max,
             postings: PostingsSpool::new(dir, RUN_BYTES),
             used: SymbolSet::default(),
             last: None,
@@ -159,17 +176,30 @@ impl MergeIndexWriter {
     /// Approximate size of the file if it were finished now: the bytes written so far, a number in a postings list
     /// for each label of each series, and for each value a list and a table entry.
     pub fn bytes(&self) -> u64 {
+        self.out.at + self.postings.entries * 4 + self.table_bytes()
+    }
+
+    /// Approximate size of the postings table, which has all symbols that are used, and of the frames of its lists.
+    fn table_bytes(&self) -> u64 {
         let text = self.symbols.bytes.len() as u64 / u64::from(self.symbols.count);
-        self.out.at + self.postings.entries * 4 + self.used.count * (LIST_BYTES + text * 2)
+        self.used.count * (LIST_BYTES + text * 2)
+    }
+
+    /// Whether further series belong in another index, because this one has `bytes_max` or a section is getting too large.
+    pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
+        self.bytes() >= bytes_max || self.table_bytes() >= self.section_bytes_max
     }
 
     /// As `finish`, but leaves out the symbols that no series has. Also returns the size of the largest series entry.
     pub(crate) fn finish_with_used_symbols(mut self) -> Result<(u64, u64), BlockError> {
         let used = std::mem::take(&mut self.used);
-        let has_unused = used.count + 1 < u64::from(self.symbols.count);
-        let (dir, series_max) = (self.dir.clone(), self.series_max);
+        let symbols = self.symbols.clone();
+        let is_final = used.count + 1 == u64::from(symbols.count)
+            && symbols.bytes.len() as u64 <= self.section_bytes_max;
+        let dir = self.dir.clone();
+        let series_max = self.series_max;
         let bytes = self.finish()?;
-        if has_unused { keep_only(&used, &dir) } else { Ok((bytes, series_max)) }
+        if is_final { Ok((bytes, series_max)) } else { keep_only(&used, &symbols, &dir) }
     }
 
     /// Writes the rest of the file, syncs it, and returns its size.
@@ -282,6 +312,35 @@ mod tests {
         assert_eq!(a.len() as u64, size);
         assert!(a == b);
         assert_eq!(fs::read_dir(&two).unwrap().count(), 1, "no spool is left");
+    }
+
+    #[test]
+    fn more_symbols_than_a_section_takes_are_divided_among_parts() {
+        let root = tempfile::tempdir().unwrap();
+        let values = Vec::from_iter((0..1000).map(|n| format!("v{n:030}")));
+        let texts = std::iter::once("a").chain(values.iter().map(String::as_str)).map(Ok);
+        let symbols = Arc::new(spool_symbols(root.path(), texts).unwrap());
+        let section_bytes_max = symbols.bytes.len() as u64 / 4;
+        let mut found = Vec::new();
+        while found.len() < values.len() {
+            let dir = tempfile::tempdir().unwrap();
+            let mut writer = MergeIndexWriter::over(dir.path(), symbols.clone(), section_bytes_max).unwrap();
+            assert!(writer.series_start < 100, "all symbols were written");
+            for at in found.len()..values.len() {
+                writer.add_series(&[(1, at as u32 + 2)], &[]).unwrap();
+                if writer.is_full(u64::MAX) {
+                    break;
+                }
+            }
+            writer.finish_with_used_symbols().unwrap();
+            let index = IndexReader::open_file(&dir.path().join(INDEX_FILE)).unwrap();
+            assert!(
+                index.symbols().map(|text| text.unwrap().len() as u64 + 1).sum::<u64>() < section_bytes_max
+            );
+            let value = |number| index.series(number).unwrap().labels.value("a").to_owned();
+            found.extend(index.all_series().unwrap().map(value));
+        }
+        assert_eq!(found, values);
     }
 
     #[test]

@@ -5,13 +5,14 @@
 use std::fs;
 use std::path::Path;
 
+use super::tables::Symbols;
 use super::{INDEX_FILE, IndexReader, MergeIndexWriter};
 use crate::error::BlockError;
 use crate::mmap::WINDOW_BYTES;
 
-/// The index with all symbols, while the other one is written.
+/// The index with the numbers of all symbols, while the other one is written.
 const FIRST_INDEX_FILE: &str = "index.spool";
-/// Number of symbols after which the pages of the first index are released from memory.
+/// Number of symbols after which their pages are released from memory.
 const RELEASE_SYMBOLS: usize = 1 << 14;
 
 /// A set of symbol numbers.
@@ -49,14 +50,14 @@ impl SymbolSet {
 }
 
 /// Replaces the index in `dir`. Returns the size of the file and that of its largest series entry, bytes.
-pub(super) fn keep_only(used: &SymbolSet, dir: &Path) -> Result<(u64, u64), BlockError> {
+pub(super) fn keep_only(used: &SymbolSet, symbols: &Symbols, dir: &Path) -> Result<(u64, u64), BlockError> {
     let first = dir.join(FIRST_INDEX_FILE);
     fs::rename(dir.join(INDEX_FILE), &first).map_err(BlockError::io("rename", &first))?;
     let index = IndexReader::open_file(&first)?;
     fs::remove_file(&first).map_err(BlockError::io("remove", &first))?;
-    let texts = index.symbols().enumerate().filter_map(|(symbol, text)| {
+    let texts = symbols.iter().enumerate().filter_map(|(symbol, text)| {
         if symbol % RELEASE_SYMBOLS == 0 {
-            index.release_pages();
+            symbols.bytes.release_all_pages();
         }
         (used.contains(symbol) || text.is_err()).then_some(text)
     });
