@@ -10,6 +10,7 @@ use koios_cluster_tests::ack_log::{self, AckLog};
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::binary::koios;
 use koios_cluster_tests::exporter::Behaviour;
+use koios_cluster_tests::netns::lab::all_ready;
 use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
 
@@ -55,10 +56,7 @@ impl Cluster {
         it.nodes[0].ready().await;
         it.scrape_for(alone).await;
         it.nodes.extend(names[1..].iter().map(|name| spec(name).join(&first).start()));
-        for node in &it.nodes {
-            let api = node.api();
-            until("all are ready", TIMEOUT, || api.all_ready(names.len())).await;
-        }
+        all_ready(&it.nodes).await;
         it
     }
 
@@ -157,10 +155,7 @@ async fn a_lost_disk_gets_its_second_copies_back() {
     again.dir = c.dir.path().join("n3-new");
     c.nodes.push(again.start());
     c.nodes[2].ready().await;
-    for node in &c.nodes {
-        let api = node.api();
-        until("all are ready", TIMEOUT, || api.all_ready(3)).await;
-    }
+    all_ready(&c.nodes).await;
     c.has_two_copies(TIMEOUT).await;
     c.lose("n2");
     c.answers_for(Duration::from_secs(10)).await;
@@ -235,7 +230,8 @@ async fn a_node_keeps_its_head_through_an_announced_restart() {
     c.answers_for(Duration::from_secs(3)).await;
 
     c.nodes.push(node.spec.start());
-    until("all are ready", TIMEOUT, || api.all_ready(3)).await;
+    // A peer that does not know yet that the node is ready would rightly warn of two missing nodes.
+    all_ready(&c.nodes).await;
     c.has_two_copies(TIMEOUT).await;
     c.lose("n1");
     c.answers_for(Duration::from_secs(3)).await;
