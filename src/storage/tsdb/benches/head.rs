@@ -192,10 +192,14 @@ fn queries(shard: &Shard, series: usize, samples: usize) {
     }
     println!("decode everything   {:8.2} ns/sample", (cpu_ns() - start) as f64 / samples as f64);
     let start = cpu_ns();
-    let one = [Matcher::equal("__name__", "some_metric_name_7_total"), Matcher::equal("path", "/healthz")];
-    let found = view.select(&one, i64::MIN, i64::MAX).expect("select").len();
+    // The series of one metric are scattered over all targets.
+    let of_metric = |metric| {
+        let matchers = [Matcher::equal("__name__", &format!("some_metric_name_{metric}_total"))];
+        view.select(&matchers, i64::MIN, i64::MAX).expect("select").len()
+    };
+    let found: usize = (0..TARGET / 4).map(of_metric).sum();
     println!(
-        "select one metric   {:8.0} ns/series, {found} series",
+        "select each metric  {:8.0} ns/series, {found} series",
         (cpu_ns() - start) as f64 / found as f64
     );
 }
