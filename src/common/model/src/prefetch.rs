@@ -14,8 +14,14 @@ const BYTES_MAX: usize = 8 * CACHE_LINE_BYTES;
 /// Starts to load a value, or the start of a long one, into the processor's cache. It follows no pointers.
 #[inline(always)]
 pub fn prefetch<T: ?Sized>(value: &T) {
+    prefetch_from(value, size_of_val(value));
+}
+
+/// The same for some bytes from the start of a value on, which may reach beyond it.
+#[inline(always)]
+pub fn prefetch_from<T: ?Sized>(value: &T, bytes: usize) {
     let start = std::ptr::from_ref(value).cast::<u8>();
-    let Some(last) = size_of_val(value).min(BYTES_MAX).checked_sub(1) else { return };
+    let Some(last) = bytes.min(BYTES_MAX).checked_sub(1) else { return };
     let mut at = 0;
     while at < last {
         prefetch_line(start.wrapping_add(at));

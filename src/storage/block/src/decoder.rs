@@ -8,6 +8,9 @@ use crate::crc::{Crc, crc32c};
 use crate::error::BlockError;
 use crate::mmap::{FileBytes, WINDOW_BYTES};
 
+/// The longest length before a chunk or a series, bytes. That allows 32 GiB, and no entry with its checksum is shorter.
+pub(crate) const LENGTH_BYTES_MAX: u64 = 5;
+
 /// Decodes a part of a file from front to back.
 #[derive(Clone, Copy)]
 pub(crate) struct BlockDecoder<'a> {
@@ -25,17 +28,53 @@ impl<'a> BlockDecoder<'a> {
         Ok(Self { rest, file, end: bytes.len() as u64 })
     }
 
+    /// Reads at most `len` bytes of a file from `offset` on.
+    #[inline]
+    pub(crate) fn part(
+        bytes: &'a FileBytes,
+        file: &'a str,
+        offset: u64,
+        len: u64,
+    ) -> Result<Self, BlockError> {
+        let end = offset.saturating_add(len).min(bytes.len() as u64);
+        let rest = usize::try_from(offset).ok().and_then(|start| bytes.get(start..end as usize));
+        let rest = rest.ok_or_else(|| damaged(file, offset, "points past the end of the file"))?;
+        Ok(Self { rest, file, end })
+    }
+
+    /// Reads the length at `offset`, a uvarint. Returns it with a decoder of that many bytes after it, and `more`.
+    #[inline]
+    pub(crate) fn after_length(
+        bytes: &'a FileBytes,
+        file: &'a str,
+        offset: u64,
+        more: u64,
+    ) -> Result<(usize, Self), BlockError> {
+        let mut d = Self::part(bytes, file, offset, LENGTH_BYTES_MAX)?;
+        let len = d.uvarint()?;
+        Ok((len as usize, Self::part(bytes, file, d.offset(), len + more)?))
+    }
+
+    /// The same for a length of 32 bits, and a checksum.
+    fn after_length_u32(
+        bytes: &'a FileBytes,
+        file: &'a str,
+        offset: u64,
+    ) -> Result<(usize, Self), BlockError> {
+        let mut d = Self::part(bytes, file, offset, 4)?;
+        let len = d.be32()?;
+        Ok((len as usize, Self::part(bytes, file, d.offset(), u64::from(len) + 4)?))
+    }
+
     /// Opens a section with the layout `u32 length, content, u32 crc of the content`.
-    pub(crate) fn framed_u32(bytes: &'a [u8], file: &'a str, offset: u64) -> Result<Self, BlockError> {
-        let mut d = Self::new(bytes, file, offset)?;
-        let len = d.be32()? as usize;
+    pub(crate) fn framed_u32(bytes: &'a FileBytes, file: &'a str, offset: u64) -> Result<Self, BlockError> {
+        let (len, d) = Self::after_length_u32(bytes, file, offset)?;
         d.checked_content(len)
     }
 
     /// Like `framed_u32`, for large sections. Releases their pages from memory after the checksum.
     pub(crate) fn section(bytes: &'a FileBytes, file: &'a str, offset: u64) -> Result<Self, BlockError> {
-        let mut d = Self::new(bytes, file, offset)?;
-        let len = d.be32()? as usize;
+        let (len, mut d) = Self::after_length_u32(bytes, file, offset)?;
         let at = d.offset();
         let content = d.take(len)?;
         let (mut crc, mut behind) = (Crc::new(), bytes.page_releaser(at));
@@ -52,9 +91,12 @@ impl<'a> BlockDecoder<'a> {
     }
 
     /// Opens a section with the layout `uvarint length, content, u32 crc of the content`.
-    pub(crate) fn framed_uvarint(bytes: &'a [u8], file: &'a str, offset: u64) -> Result<Self, BlockError> {
-        let mut d = Self::new(bytes, file, offset)?;
-        let len = usize::try_from(d.uvarint()?).map_err(|_| d.damaged("length does not fit"))?;
+    pub(crate) fn framed_uvarint(
+        bytes: &'a FileBytes,
+        file: &'a str,
+        offset: u64,
+    ) -> Result<Self, BlockError> {
+        let (len, d) = Self::after_length(bytes, file, offset, 4)?;
         d.checked_content(len)
     }
 
@@ -73,6 +115,11 @@ impl<'a> BlockDecoder<'a> {
 
     pub(crate) fn offset(&self) -> u64 {
         self.end - self.rest.len() as u64
+    }
+
+    /// Offset in the file after the last byte that it reads.
+    pub(crate) fn end(&self) -> u64 {
+        self.end
     }
 
     pub(crate) fn remaining(&self) -> usize {

@@ -3,20 +3,21 @@
 //! This is the only place of this crate with `unsafe`. A mapping is sound only while nobody truncates or rewrites
 //! the file. Blocks, and checkpoints of a head, are written under another name, renamed when they are complete, and
 //! never changed again. Deleting a file keeps its mapping valid. The sparse files of blocks that are fetched in
-//! parts are filled while they are mapped. This is sound because a range is read only after it was added to
-//! `ByteRanges`, which happens after it was written. All code that uses the bytes checks bounds and checksums.
+//! parts are filled while they are mapped. So `FileBytes` gives out no slice of a whole file, only of the ranges
+//! that are asked for: an entry or a section, which its reader has fetched before. All code that uses the bytes checks bounds and
+//! checksums.
 //!
 //! Pages that were read count as memory of this process until the kernel reclaims them. So code that reads much of
 //! a file releases the pages after reading them. They stay in the page cache.
 #![allow(unsafe_code)]
 
 use std::fs::File;
-use std::ops::{Deref, Range};
+use std::ops::{Index, Range};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use memmap2::{Mmap, MmapOptions, UncheckedAdvice};
+use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
 
 use crate::error::BlockError;
 
@@ -60,11 +61,25 @@ pub(crate) struct FileBytes {
 }
 
 #[derive(Clone, Debug)]
-struct SharedMmap(Arc<Mmap>);
+struct SharedMmap(Arc<MmapRaw>);
 
+impl SharedMmap {
+    /// `None` if the range is not within the file.
+    #[inline]
+    fn get(&self, range: Range<usize>) -> Option<&[u8]> {
+        if range.start > range.end || range.end > self.0.len() {
+            return None;
+        }
+        // SAFETY: the range is within the mapping, which lives as long as `self`. Nobody truncates the file, or changes bytes that
+        // are read: see the module's documentation.
+        Some(unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(range.start), range.len()) })
+    }
+}
+
+/// Called once, to learn the address, before anyone else has the mapping.
 impl AsRef<[u8]> for SharedMmap {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        self.get(0..self.0.len()).unwrap_or_default()
     }
 }
 
@@ -87,11 +102,28 @@ impl FileBytes {
         }
         let mut options = MmapOptions::new();
         options.offset(region.offset).len(region.bytes as usize);
-        // SAFETY: see the module's documentation. Nobody truncates the file, and bytes are only read after they were
-        // written.
-        let map = unsafe { options.map(region.file) }.map_err(BlockError::io("map", path))?;
+        let map = options.map_raw_read_only(region.file).map_err(BlockError::io("map", path))?;
         let map = SharedMmap(Arc::new(map));
         Ok(Self { bytes: Bytes::from_owner(map.clone()), map: Some(map) })
+    }
+
+    /// Size of the file, bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// The bytes of a range, which nobody may be writing. `None` if it is not within the file.
+    #[inline]
+    pub(crate) fn get(&self, range: Range<usize>) -> Option<&[u8]> {
+        match &self.map {
+            Some(map) => map.get(range),
+            None => self.bytes.get(range),
+        }
+    }
+
+    /// All bytes of a file that is complete, such as one that this process has written.
+    pub(crate) fn complete(&self) -> &[u8] {
+        &self.bytes
     }
 
     /// A slice that stays valid after this value is dropped.
@@ -125,11 +157,12 @@ impl From<Bytes> for FileBytes {
     }
 }
 
-impl Deref for FileBytes {
-    type Target = [u8];
+impl Index<Range<usize>> for FileBytes {
+    type Output = [u8];
 
-    fn deref(&self) -> &[u8] {
-        &self.bytes
+    #[inline]
+    fn index(&self, range: Range<usize>) -> &[u8] {
+        self.get(range).expect("BUG: the range is within the file")
     }
 }
 
@@ -182,8 +215,9 @@ mod tests {
         let region = FileRegion { file: &file, offset: 64 << 10, bytes: 10 };
         let part = FileBytes::map_region(&region).unwrap();
         file.write_all_at(b"hello", region.offset + 2).unwrap();
-        assert_eq!(&part[..], b"\0\0hello\0\0\0");
-        assert!(FileBytes::map_region(&FileRegion { bytes: 0, ..region }).unwrap().is_empty());
+        assert_eq!(&part[0..10], b"\0\0hello\0\0\0");
+        assert_eq!([part.get(10..10), part.get(9..11)], [Some(&[][..]), None]);
+        assert!(FileBytes::map_region(&FileRegion { bytes: 0, ..region }).unwrap().complete().is_empty());
     }
 
     /// Resident pages of mapped files, KiB.
@@ -201,14 +235,14 @@ mod tests {
         std::fs::write(&path, &content).unwrap();
         let file = FileBytes::map(&path).unwrap();
         let part = file.slice(5000..9000);
-        assert!(file[..] == content[..]);
+        assert!(file.complete() == content);
         let all = resident_kib();
         file.release_all_pages();
         // Other tests map files too, but none as large as this one.
         assert!(resident_kib() + (16 << 10) < all, "{} of {all} KiB are left", resident_kib());
-        assert!(part[..] == content[5000..9000] && file[..] == content[..]);
+        assert!(part[..] == content[5000..9000] && file.complete() == content);
         let memory = FileBytes::from(Bytes::from(content.clone()));
         memory.release_all_pages();
-        assert!(memory[..] == content[..]);
+        assert!(memory.complete() == content);
     }
 }

@@ -130,7 +130,7 @@ mod tests {
         let bytes = std::fs::read(path(segment)).unwrap();
         let (mut sum, mut at) = (OrderedChecksum::default(), HEADER_BYTES);
         while at < bytes.len() {
-            let frame = checked_frame(&bytes, segment, at as u64).unwrap();
+            let frame = checked_frame(&bytes::Bytes::from(bytes.clone()).into(), segment, at as u64).unwrap();
             sum.add([at as u64, u64::from(frame.checksum)]);
             at = frame.end;
         }

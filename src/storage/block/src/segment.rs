@@ -19,7 +19,7 @@ use koios_model::failpoint::{self, FailpointWriter};
 use crate::block_dir::{list, sync_dir};
 use crate::byte_ranges::PresentRanges;
 use crate::crc::{Crc, crc32c};
-use crate::decoder::{BlockDecoder, damaged};
+use crate::decoder::{BlockDecoder, LENGTH_BYTES_MAX, damaged};
 use crate::error::BlockError;
 use crate::index::ChunkRef;
 use crate::meta::FileEntry;
@@ -138,7 +138,7 @@ impl SegmentReader {
     /// Byte range of a chunk in its segment, from its length prefix.
     pub(crate) fn range(&self, reference: u64) -> Result<Range<u64>, BlockError> {
         let (file, bytes, offset) = self.segment(reference)?;
-        let mut d = BlockDecoder::new(bytes, file, offset)?;
+        let mut d = BlockDecoder::part(bytes, file, offset, LENGTH_BYTES_MAX)?;
         let len = d.uvarint()?;
         // Plus encoding byte and checksum.
         let end = d.offset().saturating_add(len).saturating_add(5);
@@ -218,9 +218,8 @@ pub(crate) struct CheckedFrame {
 
 /// Reads and verifies the entry at an offset of a segment. `file` is its name for errors.
 #[inline]
-pub(crate) fn checked_frame(bytes: &[u8], file: &str, offset: u64) -> Result<CheckedFrame, BlockError> {
-    let mut d = BlockDecoder::new(bytes, file, offset)?;
-    let len = usize::try_from(d.uvarint()?).map_err(|_| d.damaged("length does not fit"))?;
+pub(crate) fn checked_frame(bytes: &FileBytes, file: &str, offset: u64) -> Result<CheckedFrame, BlockError> {
+    let (len, mut d) = BlockDecoder::after_length(bytes, file, offset, 1 + CHECKSUM_BYTES as u64)?;
     let start = d.offset() as usize + 1;
     let body = d.take(len.saturating_add(1))?;
     let checksum = d.be32()?;
@@ -231,8 +230,8 @@ pub(crate) fn checked_frame(bytes: &[u8], file: &str, offset: u64) -> Result<Che
     Ok(CheckedFrame { encoding: body[0], data: start..start + len, end, checksum })
 }
 
-pub(crate) fn check_header(bytes: &[u8], file: &str) -> Result<(), BlockError> {
-    let mut d = BlockDecoder::new(bytes, file, 0)?;
+pub(crate) fn check_header(bytes: &FileBytes, file: &str) -> Result<(), BlockError> {
+    let mut d = BlockDecoder::part(bytes, file, 0, HEADER_BYTES as u64)?;
     if d.be32()? != MAGIC {
         return Err(damaged(file, 0, "magic number is not that of a chunk segment"));
     }

@@ -243,7 +243,7 @@ fn spool_symbols<'a>(
         count = count.checked_add(1).ok_or_else(|| BlockError::Write("more than 2^32 texts".to_owned()))?;
     }
     let bytes = spool.finish()?;
-    Symbols::scan(&bytes, BlockDecoder::new(&bytes, SYMBOLS_SPOOL, 0)?, count)
+    Symbols::scan(&bytes, BlockDecoder::new(bytes.complete(), SYMBOLS_SPOOL, 0)?, count)
 }
 
 /// Writes all postings lists. Returns their number and the entries of the postings table.

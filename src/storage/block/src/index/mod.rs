@@ -72,10 +72,6 @@ impl Toc {
         out
     }
 
-    pub(crate) fn read(file: &[u8]) -> Result<Self, BlockError> {
-        Self::read_tail(file, file.len() as u64)
-    }
-
     /// Decodes the table of contents from the last bytes of a file of `file_bytes` bytes.
     pub(crate) fn read_tail(tail: &[u8], file_bytes: u64) -> Result<Self, BlockError> {
         let Some(begin) = tail.len().checked_sub(TOC_BYTES).filter(|_| tail.len() as u64 <= file_bytes)

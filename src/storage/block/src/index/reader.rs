@@ -14,7 +14,7 @@ use super::matching_series::MatchPlan;
 use super::tables::{PostingsTable, Symbols};
 use super::{ChunkRef, HEADER_BYTES, INDEX_FILE, MAGIC, SERIES_ALIGN, TOC_BYTES, Toc};
 use crate::byte_ranges::PresentRanges;
-use crate::decoder::{BlockDecoder, damaged};
+use crate::decoder::{BlockDecoder, LENGTH_BYTES_MAX, damaged};
 use crate::error::BlockError;
 use crate::mmap::FileBytes;
 use crate::postings::PostingsCache;
@@ -61,7 +61,7 @@ impl IndexReader {
     }
 
     pub(crate) fn over(bytes: FileBytes) -> Result<Self, BlockError> {
-        let mut d = BlockDecoder::new(&bytes, INDEX_FILE, 0)?;
+        let mut d = BlockDecoder::part(&bytes, INDEX_FILE, 0, HEADER_BYTES)?;
         if d.be32()? != MAGIC {
             return Err(damaged(INDEX_FILE, 0, "magic number is not that of an index"));
         }
@@ -69,7 +69,8 @@ impl IndexReader {
         if !matches!(version, 1..=3) {
             return Err(BlockError::Version { file: INDEX_FILE, version });
         }
-        let toc = Toc::read(&bytes)?;
+        let toc =
+            Toc::read_tail(&bytes[bytes.len().saturating_sub(TOC_BYTES)..bytes.len()], bytes.len() as u64)?;
         if toc.symbols < HEADER_BYTES {
             return Err(damaged(
                 INDEX_FILE,
@@ -116,14 +117,14 @@ impl IndexReader {
     /// Byte range of a series entry, from its length prefix.
     pub(crate) fn entry_range(&self, number: u32) -> Result<Range<u64>, BlockError> {
         let start = self.offset(number);
-        let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, start)?;
+        let mut d = BlockDecoder::part(&self.bytes, INDEX_FILE, start, LENGTH_BYTES_MAX)?;
         let len = d.uvarint()?;
         self.inside(start, d.offset().saturating_add(len).saturating_add(4))
     }
 
     /// Byte range of a postings list, from its length prefix.
     pub(crate) fn list_range(&self, start: u64) -> Result<Range<u64>, BlockError> {
-        let len = BlockDecoder::new(&self.bytes, INDEX_FILE, start)?.be32()?;
+        let len = BlockDecoder::part(&self.bytes, INDEX_FILE, start, 4)?.be32()?;
         self.inside(start, start.saturating_add(8).saturating_add(u64::from(len)))
     }
 
@@ -275,8 +276,8 @@ impl IndexReader {
     /// Prefetches the start of the entry of a series into the processor's cache.
     #[inline]
     pub fn prefetch_entry(&self, number: u32) {
-        let entry = self.bytes.get(self.offset(number) as usize..).and_then(<[u8]>::first_chunk::<64>);
-        entry.inspect(|start| koios_model::prefetch::prefetch(*start));
+        let start = self.offset(number) as usize;
+        self.bytes.get(start..start).inspect(|place| koios_model::prefetch::prefetch_from(*place, 64));
     }
 
     pub(super) fn entry(&self, number: u32) -> Result<BlockDecoder<'_>, BlockError> {

@@ -109,7 +109,7 @@ impl PostingsSpool {
         };
         let mut runs = Vec::new();
         for bytes in &self.spooled {
-            let mut run = BlockDecoder::new(bytes, POSTINGS_SPOOL, 0)?;
+            let mut run = BlockDecoder::new(bytes.complete(), POSTINGS_SPOOL, 0)?;
             runs.push((next_label(&mut run)?, run));
         }
         let (mut parts, mut read) = (Vec::new(), 0);

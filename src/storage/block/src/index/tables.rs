@@ -27,6 +27,8 @@ const LIST_BYTES_MIN: u64 = 12;
 #[derive(Debug)]
 pub(crate) struct Symbols {
     pub(super) bytes: FileBytes,
+    /// Offset after the last symbol.
+    end: u64,
     pub(super) count: u32,
     /// Offsets of symbols 0, 8, 16, … in the file.
     samples: Vec<u64>,
@@ -58,7 +60,12 @@ impl Symbols {
                 escaped.insert(at, text.into());
             }
         }
-        Ok(Self { bytes: bytes.clone(), count, samples, by_position: None, escaped })
+        Ok(Self { bytes: bytes.clone(), end: d.end(), count, samples, by_position: None, escaped })
+    }
+
+    #[inline]
+    fn decoder_at(&self, offset: u64) -> Result<BlockDecoder<'_>, BlockError> {
+        BlockDecoder::part(&self.bytes, INDEX_FILE, offset, self.end.saturating_sub(offset))
     }
 
     /// The symbol that `d` reads next.
@@ -71,7 +78,7 @@ impl Symbols {
     /// All symbols in the order of the file.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Result<&str, BlockError>> {
         let first = self.samples.first().copied().unwrap_or_default();
-        let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, first).ok();
+        let mut d = self.decoder_at(first).ok();
         (0..self.count).map_while(move |_| Some(self.text(d.as_mut()?)))
     }
 
@@ -81,13 +88,13 @@ impl Symbols {
             if !texts.contains(&n) {
                 return Err(damaged(INDEX_FILE, n, "a series names a symbol outside of the symbols"));
             }
-            return self.text(&mut BlockDecoder::new(&self.bytes, INDEX_FILE, n)?);
+            return self.text(&mut self.decoder_at(n)?);
         }
         let sample = usize::try_from(n).ok().filter(|_| n < u64::from(self.count));
         let Some(n) = sample else {
             return Err(damaged(INDEX_FILE, 0, "a series names a symbol that does not exist"));
         };
-        let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, self.samples[n / SYMBOL_STRIDE])?;
+        let mut d = self.decoder_at(self.samples[n / SYMBOL_STRIDE])?;
         d.skip_texts(n % SYMBOL_STRIDE)?;
         self.text(&mut d)
     }
@@ -106,6 +113,8 @@ struct NameRange {
 #[derive(Debug)]
 pub(crate) struct PostingsTable {
     bytes: FileBytes,
+    /// Offset after the last entry.
+    end: u64,
     names: Vec<NameRange>,
     all: Option<u64>,
     /// End of the postings section.
@@ -127,12 +136,14 @@ impl PostingsTable {
         lists_end: u64,
         is_sorted: bool,
     ) -> Result<Self, BlockError> {
-        let mut table = Self { bytes: bytes.clone(), names: Vec::new(), all: None, lists_end, whole: None };
+        let mut table =
+            Self { bytes: bytes.clone(), end: 0, names: Vec::new(), all: None, lists_end, whole: None };
         if !is_sorted {
             table.load_whole(offset)?;
             return Ok(table);
         }
         let mut d = BlockDecoder::section(bytes, INDEX_FILE, offset)?;
+        table.end = d.end();
         let mut behind = bytes.page_releaser(offset);
         let count = d.be32()?;
         let mut last_value: &[u8] = &[];
@@ -199,6 +210,10 @@ impl PostingsTable {
         whole.or_else(|| Some(self.names[self.position(name)?].count)).unwrap_or(0)
     }
 
+    fn decoder_at(&self, offset: u64) -> Result<BlockDecoder<'_>, BlockError> {
+        BlockDecoder::part(&self.bytes, INDEX_FILE, offset, self.end.saturating_sub(offset))
+    }
+
     fn position(&self, name: &str) -> Option<usize> {
         self.names.binary_search_by(|n| (*n.name).cmp(name)).ok()
     }
@@ -207,7 +222,7 @@ impl PostingsTable {
     fn after(&self, name: Option<usize>) -> Result<u64, BlockError> {
         let next = self.names.get(name.map_or(0, |i| i + 1));
         let Some(&at) = next.and_then(|n| n.samples.first()) else { return Ok(self.lists_end) };
-        let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, at)?;
+        let mut d = self.decoder_at(at)?;
         Ok(read_entry(&mut d)?.1)
     }
 
@@ -249,10 +264,10 @@ impl PostingsTable {
         let (mut low, mut high) = (0, range.samples.len());
         while high - low > 1 {
             let mid = (low + high) / 2;
-            let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, range.samples[mid])?;
+            let mut d = self.decoder_at(range.samples[mid])?;
             if read_entry(&mut d)?.0 <= start.as_bytes() { low = mid } else { high = mid }
         }
-        let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, range.samples[low])?;
+        let mut d = self.decoder_at(range.samples[low])?;
         let mut entry = read_entry(&mut d)?;
         for i in low * STRIDE..range.count {
             let next =

@@ -188,7 +188,7 @@ fn version_1_is_read() {
     assert_eq!(one(Matcher::new(MatchType::Regex, "a", "1|3").unwrap()), [25]);
     assert_eq!(one(Matcher::equal("b", "")), [25]);
     let good = small_v1();
-    let table_at = super::Toc::read(&good).unwrap().label_indices_table as usize;
+    let table_at = super::Toc::read_tail(&good, good.len() as u64).unwrap().label_indices_table as usize;
     for i in 0..good.len() {
         let mut bad = good.clone();
         bad[i] ^= 0x04;

@@ -104,7 +104,8 @@ impl IndexWriter {
         let mut index = MergeIndexWriter::create(&self.dir, sorted.iter().map(|(text, _)| Ok(&**text)))?;
         drop(sorted);
         let spool = self.spool.finish()?;
-        let (mut d, mut behind) = (BlockDecoder::new(&spool, SERIES_SPOOL, 0)?, spool.page_releaser(0));
+        let (mut d, mut behind) =
+            (BlockDecoder::new(spool.complete(), SERIES_SPOOL, 0)?, spool.page_releaser(0));
         let mut labels = Vec::new();
         while d.remaining() > 0 {
             koios_model::cooperative::yield_now();
@@ -184,7 +185,7 @@ impl IndexFile {
     /// Like `framed_parts`, for a number of entries and a file that contains them. Releases its pages from memory.
     pub(super) fn framed_file(&mut self, count: u32, entries: &FileBytes) -> Result<(), BlockError> {
         let (mut behind, mut at) = (entries.page_releaser(0), 0);
-        let windows = entries.chunks(WINDOW_BYTES as usize).inspect(|window| {
+        let windows = entries.complete().chunks(WINDOW_BYTES as usize).inspect(|window| {
             behind.passed(at);
             at += window.len() as u64;
         });
