@@ -9,12 +9,16 @@ import urllib.parse
 from dataclasses import dataclass
 from pathlib import Path
 
+# Entries in one page of a listing, as in S3.
+PAGE = 1000
+
 
 @dataclass
 class Request:
     arrived: float
     key: str
     size: int
+    method: str
 
 
 class SlowS3(http.server.ThreadingHTTPServer):
@@ -39,14 +43,21 @@ class SlowS3(http.server.ThreadingHTTPServer):
         return f"--objstore.config={{type: S3, config: {{bucket: month, endpoint: '127.0.0.1:{self.server_port}', {access}}}}}"
 
     def listing(self, query: dict[str, str]) -> bytes:
-        prefix, files, folders = query.get("prefix", ""), [], set()
-        for key in sorted(key for key in self.objects if key.startswith(prefix) and key > query.get("start-after", "")):
-            if query.get("delimiter") and (end := key.find("/", len(prefix))) >= 0:
-                folders.add(f"<CommonPrefixes><Prefix>{html.escape(key[: end + 1])}</Prefix></CommonPrefixes>")
+        prefix, after, names = query.get("prefix", ""), query.get("start-after", ""), set()
+        for key in self.objects:
+            if key.startswith(prefix) and key > after:
+                end = key.find("/", len(prefix)) if query.get("delimiter") else -1
+                names.add(key[: end + 1] or key)
+        left = sorted(name for name in names if name > query.get("continuation-token", ""))
+        files, folders = [], []
+        for name in left[:PAGE]:
+            if name in self.objects:
+                about = f"<Size>{len(self.objects[name])}</Size><LastModified>2024-01-01T00:00:00.000Z</LastModified>"
+                files.append(f"<Contents><Key>{html.escape(name)}</Key>{about}</Contents>")
             else:
-                about = f"<Size>{len(self.objects[key])}</Size><LastModified>2024-01-01T00:00:00.000Z</LastModified>"
-                files.append(f"<Contents><Key>{html.escape(key)}</Key>{about}</Contents>")
-        return f"<ListBucketResult><IsTruncated>false</IsTruncated>{''.join(files + sorted(folders))}</ListBucketResult>".encode()
+                folders.append(f"<CommonPrefixes><Prefix>{html.escape(name)}</Prefix></CommonPrefixes>")
+        more = f"<NextContinuationToken>{html.escape(left[PAGE - 1])}</NextContinuationToken>" if len(left) > PAGE else ""
+        return f"<ListBucketResult><IsTruncated>{str(bool(more)).lower()}</IsTruncated>{more}{''.join(files + folders)}</ListBucketResult>".encode()
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -77,7 +88,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             status, body = 206, body[start:end]
         headers["Content-Length"] = str(len(body))
         body = b"" if self.command == "HEAD" else body
-        self.server.requests.append(Request(arrived, key, len(body)))
+        self.server.requests.append(Request(arrived, key, len(body), self.command))
         time.sleep(max(0, arrived + self.server.delay - time.monotonic()))
         self.send_response(status)
         for header in headers.items():
