@@ -194,7 +194,7 @@ fn queries(shard: &Shard, series: usize, samples: usize) {
     let start = cpu_ns();
     // The series of one metric are scattered over all targets.
     let of_metric = |metric| {
-        let matchers = [Matcher::equal("__name__", &format!("some_metric_name_{metric}_total"))];
+        let matchers = [Matcher::equal("__name__", format!("some_metric_name_{metric}_total"))];
         view.select(&matchers, i64::MIN, i64::MAX).expect("select").len()
     };
     let found: usize = (0..TARGET / 4).map(of_metric).sum();

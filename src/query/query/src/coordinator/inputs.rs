@@ -7,8 +7,8 @@ use koios_promql::{PushdownParts, PushdownRows, QueryInputs, Select};
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::pushdown::FetchedInput;
 use crate::coordinator::querier::Querier;
-use crate::coordinator::route::Route;
 use crate::coordinator::select::SelectResult;
+use crate::coordinator::select_plan::Route;
 use crate::request::error::QueryError;
 use crate::request::select_params::SelectParams;
 

@@ -1,6 +1,6 @@
 //! The coordinator: plans a query, asks the nodes that hold its data, and merges what they answer.
 //!
-//! Owns the life of a query (`querier`) and of each of its selects (`select`): its route (`select_plan`, `route`), which node is asked
+//! Owns the life of a query (`querier`) and of each of its selects (`select`): its route (`select_plan`), which node is asked
 //! for what (`fragment_plan`, `fragment_scheduler`), sending the requests (`fan_out`, `hedge`, `query_client`),
 //! endpoints beside the cluster (`endpoints`), parts that other nodes and clusters evaluate (`pushdown`, `sites`), and
 //! whether the response is complete (`completeness`, `unread_bucket`). Reads local data through `leaf` alone.
@@ -26,7 +26,6 @@ pub mod querier;
 pub mod query_client;
 pub mod remote_read;
 mod returning_nodes;
-pub mod route;
 pub mod select;
 pub mod select_plan;
 mod selectors;

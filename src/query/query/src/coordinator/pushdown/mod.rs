@@ -1,6 +1,6 @@
 //! Pushdown: each series is read once, on a node that holds it, and parts of a query are evaluated there.
 //!
-//! Owns what happens after a setback. `route` decides whether a select is large enough,
+//! Owns what happens after a setback. `select_plan` decides whether a select is large enough,
 //! and `holders` must find nodes that together have all data. `koios_promql` says which parts of a query can be evaluated
 //! elsewhere; of other selects the chunks of one copy are fetched. A holder that is silent is left out of the next
 //! attempt, and a new block is read in it. Without memory the query waits. After any other failure

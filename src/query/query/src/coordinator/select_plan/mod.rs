@@ -2,6 +2,8 @@
 //!
 //! Two decisions concern several selects and come first: what other `sites` evaluate, and the unions of `shared_selects`.
 
+mod route;
+
 use std::sync::Arc;
 
 use koios_cluster::ClusterView;
@@ -10,10 +12,11 @@ use koios_promql::{PushdownParts, Select};
 use koios_store::ExternalLabelMode;
 use koios_store::served_block::match_external_labels;
 
+pub use self::route::Route;
+use self::route::{SelectEstimate, Sources};
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::pushdown::{FetchedInput, QueryInput};
 use crate::coordinator::querier::{Querier, QueryRequest};
-use crate::coordinator::route::{Route, SelectEstimate, Sources};
 use crate::coordinator::select::Coordinator;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
