@@ -88,9 +88,8 @@ class Installation(contextlib.ExitStack):
             address = free_address()
             self.write_url = f"http://{address}/api/v1/receive"
             ranges = [f"--tsdb.{end}-block-duration={self.block_range}" for end in ("min", "max")]
-            receive = self.system.start_thanos(
-                "receive", f"--remote-write.address={address}", '--label=receive="new"', *ranges, self.store.flag()
-            )
+            listeners = [f"--remote-write.address={address}", f"--receive.capnproto-address={free_address()}"]
+            receive = self.system.start_thanos("receive", *listeners, '--label=receive="new"', *ranges, self.store.flag())
             store = self.system.start_thanos("store", "--data-dir=store", self.store.flag())
             self.system.start_thanos("query", receive, store, "--query.enforce-tenancy")
         until("whole answer", self.has_history, 0.2)
