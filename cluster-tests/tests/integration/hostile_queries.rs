@@ -47,7 +47,8 @@ fn hostile() -> Vec<(&'static str, String, Option<&'static str>, &'static [&'sta
         format!("label_replace({q}, \"path\", \"$1$1\", \"path\", \"(.*)\")")
     });
     let tower = (0..40).fold("load".to_owned(), |q, _| format!("max_over_time(({q})[1h:1s])"));
-    let flat_tower = (0..4).fold("load".to_owned(), |q, _| format!("sum_over_time(({q})[1h:1s])"));
+    // Four levels take half a second of CPU time, so a fast machine would finish them in time.
+    let flat_tower = (0..12).fold("load".to_owned(), |q, _| format!("sum_over_time(({q})[1h:1s])"));
     let wide: String = (0..1000).map(|i| format!("(a{i}?|b{i})*")).collect();
     vec![
         ("parentheses", format!("{}1{}", "(".repeat(100_000), ")".repeat(100_000)), None, REFUSED),
