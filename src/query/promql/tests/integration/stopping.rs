@@ -9,8 +9,8 @@ use koios_model::histogram::Buckets;
 use koios_model::{FloatHistogram, Labels, SampleColumns, SystemClock};
 use koios_promql::{EvalError, EvalLimits, MemorySeries, QueryControl, QueryParams, QueryPlan, parse};
 
-/// Deadlines, milliseconds after the start of an evaluation.
-const DEADLINES_MS: [u64; 3] = [10, 40, 120];
+/// Deadlines, milliseconds after the start of an evaluation. On a fast machine, only the first one stops the shorter loops.
+const DEADLINES_MS: [u64; 4] = [1, 10, 40, 120];
 /// Maximum delay after the deadline, milliseconds.
 const LATE_MS: u64 = if cfg!(debug_assertions) { 1000 } else { 100 };
 const SERIES: usize = if cfg!(debug_assertions) { 8_000 } else { 50_000 };
@@ -127,10 +127,10 @@ const LONG_QUERIES: [(&str, &str, bool); 13] = [
 #[test]
 fn a_deadline_stops_every_loop() {
     let stopped = run_all(&store(), &QUERIES);
-    assert!(stopped > 24, "only {stopped} evaluations were long enough to be stopped");
+    assert!(stopped > 32, "only {stopped} evaluations were long enough to be stopped");
     // In the same test, so that the two do not compete for the CPU.
     let stopped = run_all(&long_labels(), &LONG_QUERIES);
-    assert!(stopped > 6, "only {stopped} evaluations were long enough to be stopped");
+    assert!(stopped > 8, "only {stopped} evaluations were long enough to be stopped");
 }
 
 /// Runs every query with every deadline. Returns how many were stopped by it.
