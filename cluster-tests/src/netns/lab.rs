@@ -102,6 +102,21 @@ pub async fn all_ready(nodes: &[Node]) {
     }
 }
 
+/// As `all_ready`, after a node was killed and started at once. Its peers may still list the former process as ready.
+pub async fn all_ready_after_restart(nodes: &[Node]) {
+    until("all nodes list the same processes", TIMEOUT, || async {
+        let mut lists = BTreeSet::new();
+        for node in nodes {
+            let data = node.api().data("/api/v1/cluster/nodes", &[]).await?;
+            let members = data["nodes"].as_array().into_iter().flatten();
+            lists.insert(BTreeSet::from_iter(members.map(|m| format!("{} {}", m["name"], m["generation"]))));
+        }
+        if lists.len() == 1 { Ok(()) } else { Err(format!("{lists:?}")) }
+    })
+    .await;
+    all_ready(nodes).await;
+}
+
 /// Waits until `api` reports node `name` in `state`.
 pub async fn state_is(api: &Api, name: &str, state: &str) {
     until(&format!("{name} is {state}"), TIMEOUT, || async {

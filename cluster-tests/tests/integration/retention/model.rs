@@ -93,9 +93,7 @@ impl Run {
     }
 
     pub(super) async fn all_ready(&self) {
-        for node in &self.nodes {
-            until("all are ready", TIMEOUT, || async { node.api().all_ready(self.nodes.len()).await }).await;
-        }
+        koios_cluster_tests::netns::lab::all_ready_after_restart(&self.nodes).await;
     }
 
     pub(super) fn buckets(&self) -> Vec<PathBuf> {
