@@ -65,6 +65,15 @@ pub fn due_ranges(ranges: &[TimeRange], now_ms: i64, late_ms: i64, shares: bool)
     ranges.iter().filter(is_due).map(until_now).collect()
 }
 
+/// The `due` ranges that one comparison serves. That of a range that may still get samples is repeated, so it leaves out the others.
+pub fn compared_together(mut due: Vec<TimeRange>, now_ms: i64, late_ms: i64) -> Vec<TimeRange> {
+    let may_get_samples = |r: &TimeRange| r.until.saturating_add(late_ms) > now_ms;
+    if due.iter().any(may_get_samples) {
+        due.retain(may_get_samples);
+    }
+    due
+}
+
 /// Splits a part of the head where blocks end, so that its copies merge with one block each. What is older than
 /// `RANGES_MAX` blocks stays together.
 pub fn split_at_blocks(part: TimeRange, block_range_ms: i64) -> Vec<TimeRange> {
@@ -191,6 +200,15 @@ mod tests {
     fn the_head_is_compared_once_for_all_ranges() {
         let due = vec![range(10, 20), range(390, 410), range(420, 425), range(460, 465)];
         assert_eq!(all(due, Some(range(400, 470)), &[]), [(400, 465)]);
+    }
+
+    #[test]
+    fn the_whole_head_is_not_compared_for_a_range_that_needs_another_comparison() {
+        let step = |now_ms| {
+            let due = compared_together(vec![range(0, 400), range(420, 465)], now_ms, 10);
+            next_step(&due, Some(range(0, 470)), &[], &CopyPass::default())
+        };
+        assert_eq!([474, 475].map(step), [range(420, 465), range(0, 465)].map(CopyStep::Head));
     }
 
     #[test]

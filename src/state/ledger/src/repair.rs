@@ -20,7 +20,7 @@ use koios_store::{BucketIssue, CatalogueView};
 use self::block_queue::BlockQueue;
 pub use self::block_queue::{BlockOutcome, BlockTask};
 use crate::blocks::BlockCopies;
-use crate::copy_plan::{CopyPass, CopyStep, due_ranges, next_step};
+use crate::copy_plan::{CopyPass, CopyStep, compared_together, due_ranges, next_step};
 use crate::ledger::{Event, Ledger, UnreplicatedRanges};
 
 /// How often the caller asks.
@@ -236,6 +236,7 @@ impl Repair {
         if !s.catalogue.was_read() {
             return None;
         }
+        let due = compared_together(due, s.now_ms, s.late_ms);
         match next_step(&due, s.head, &self.awaited_blocks(ledger, s), &self.pass) {
             CopyStep::Wait => None,
             CopyStep::Head(_) if s.now < self.head_rests_until => None,
