@@ -79,6 +79,7 @@ impl MergeBlockWriter {
     }
 
     /// Whether further series belong in another block, because the index has about `index_bytes_max` or nears a limit of the format.
+    /// Never with `u64::MAX`.
     pub fn is_full(&self, index_bytes_max: u64) -> bool {
         self.index.is_full(index_bytes_max)
     }

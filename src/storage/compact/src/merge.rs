@@ -41,7 +41,7 @@ pub struct MergeOptions<'a> {
     pub how: DedupMode,
     /// External labels of the output; without them those of the sources, which then must agree.
     pub labels: Option<BTreeMap<String, String>>,
-    /// Largest index of an output, bytes. A larger output is split into several blocks by series.
+    /// Largest index of an output, bytes. A larger output is split into several blocks by series. `u64::MAX` asks for one block.
     pub index_bytes_max: u64,
     /// Uploads the output while it is written. With `None` all of it is written to `parent`.
     pub streamed: Option<&'a StreamedOutput>,

@@ -186,8 +186,9 @@ impl MergeIndexWriter {
     }
 
     /// Whether further series belong in another index, because this one has `bytes_max` or a section is getting too large.
+    /// Never with `u64::MAX`: its caller needs one index, or an error.
     pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
-        self.bytes() >= bytes_max || self.table_bytes() >= self.section_bytes_max
+        bytes_max < u64::MAX && (self.bytes() >= bytes_max || self.table_bytes() >= self.section_bytes_max)
     }
 
     /// As `finish`, but leaves out the symbols that no series has. Also returns the size of the largest series entry.
@@ -328,7 +329,8 @@ mod tests {
             assert!(writer.series_start < 100, "all symbols were written");
             for at in found.len()..values.len() {
                 writer.add_series(&[(1, at as u32 + 2)], &[]).unwrap();
-                if writer.is_full(u64::MAX) {
+                assert!(!writer.is_full(u64::MAX), "one index is wanted");
+                if writer.is_full(60 << 30) {
                     break;
                 }
             }
