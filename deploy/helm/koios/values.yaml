@@ -141,7 +141,7 @@ podDisruptionBudget:
 terminationGracePeriodSeconds: 3600
 minReadySeconds: 10
 
-# Enough for 400,000 scraped series on three nodes, also while one is lost. See docs/operate/sizing.md.
+# For about 400,000 scraped series on three nodes, as extrapolated in docs/operate/sizing.md.
 resources:
   requests: {cpu: 250m, memory: 1Gi}
 
