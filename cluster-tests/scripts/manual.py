@@ -46,10 +46,11 @@ def follow(page: str, terminal: Terminal) -> None:
                     terminal.run(f"koios check config {step.name}")
             case Command():
                 terminal.run(step.text, step.output)
-            case NotRun():
-                print(f"  not run ({step.reason}): {step.text.splitlines()[0]}")
     if before:
         raise Failure(f"manual_setup.py names sections without code: {list(before)}")
+    for step in steps(page):
+        if isinstance(step, NotRun):
+            print(f"  not run ({step.reason}): {step.text.splitlines()[0]}")
 
 
 def isolate(koios: Path, directory: Path) -> Terminal:
@@ -79,8 +80,8 @@ def check(koios: Path, page: str) -> bool:
     with tempfile.TemporaryDirectory(prefix="koios-manual-") as directory:
         command = ["timeout", "--signal=KILL", PAGE_TIMEOUT, *in_namespaces(__file__, koios, page, "--inside", directory)]
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
-    verdict = "FAILED" if done.returncode else "ok"
-    print(f"{verdict} {page} ({time.monotonic() - started:.0f} s)\n{done.stdout}", end="", flush=True)
+    verdict, stream = ("FAILED", sys.stderr) if done.returncode else ("ok", sys.stdout)
+    print(f"{verdict} {page} ({time.monotonic() - started:.0f} s)\n{done.stdout}", end="", file=stream, flush=True)
     return done.returncode == 0
 
 

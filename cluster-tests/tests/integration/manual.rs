@@ -25,7 +25,8 @@ fn commands_work_as_printed() {
     require(&["openssl", "curl", "python3", "ip"]);
     let script = root().join("cluster-tests/scripts/manual.py");
     let output = Command::new("python3").arg(script).arg(koios()).output().expect("python3 runs");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    // The failed pages come first, because a log may show only the beginning of this message.
+    let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     assert!(output.status.success(), "{text}");
 }
 
