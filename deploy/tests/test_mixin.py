@@ -6,7 +6,7 @@ import unittest
 
 import yaml
 
-from support import DEPLOY, KOIOS, LOCAL, Process, query, run, scratch, until
+from support import DEPLOY, KOIOS, LOCAL, Process, query, request, run, scratch, until
 
 MIXIN = DEPLOY / "mixin"
 RULE_FILES = sorted(MIXIN.rglob("*.rules.yml"))
@@ -83,12 +83,15 @@ class Mixin(unittest.TestCase):
             assert not wanted, wanted
             return True
 
-        with start_node(9090, config, "--endpoint=127.0.0.1:9191", "--rules.own-cluster"), start_node(9190, {}, bucket):
-            until("series", all_have_series, seconds=90, pause=2)
-            alerts = {series["metric"]["alertname"] for series in query(LOCAL, "ALERTS")}
-            # The Alertmanager cannot be reached, so the nodes are degraded.
-            expected = {"KoiosDiscoveryFailing", "KoiosRuleEvaluationsMissed", "KoiosClusterDegraded"}
-            self.assertLessEqual(alerts, expected)
+        with start_node(9190, {}, bucket):
+            # An endpoint that does not listen yet counts as down until its next check, which an alert would show.
+            until("the endpoint", lambda: request("http://127.0.0.1:9190/-/ready"))
+            with start_node(9090, config, "--endpoint=127.0.0.1:9191", "--rules.own-cluster"):
+                until("series", all_have_series, seconds=90, pause=2)
+                alerts = {series["metric"]["alertname"] for series in query(LOCAL, "ALERTS")}
+                # The Alertmanager cannot be reached, so the nodes are degraded.
+                expected = {"KoiosDiscoveryFailing", "KoiosRuleEvaluationsMissed", "KoiosClusterDegraded"}
+                self.assertLessEqual(alerts, expected)
         wanted |= of_refusals
         with start_node(9090, {**config, "koios": {"storage": {"max_series_per_metric": 1}}}):
             until("series of a node that refuses some", all_have_series, seconds=90, pause=2)
