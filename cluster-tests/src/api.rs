@@ -196,14 +196,15 @@ impl Api {
             .map_or(Ok(()), |n| Err(n.to_string()))
     }
 
-    /// Checks that the node knows exactly `count` nodes and all of them are ready.
+    /// Checks that the node knows exactly `count` nodes and all of them are ready, and that it takes requests.
+    /// It lists itself as ready a moment before it does.
     ///
     /// # Errors
-    /// The nodes that it knows instead.
+    /// The nodes that it knows instead, or why it takes no requests.
     pub async fn all_ready(&self, count: usize) -> Result<(), String> {
         let nodes = self.nodes().await?;
         if nodes.len() == count && nodes.values().all(|s| s == "ready") {
-            Ok(())
+            self.ready().await
         } else {
             Err(format!("{nodes:?}"))
         }
