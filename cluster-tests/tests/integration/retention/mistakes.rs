@@ -105,8 +105,8 @@ impl Run {
     }
 
     async fn mistaken_deletion(&mut self) {
-        let (before, (selector, matches)) =
-            (self.model.clone(), SELECTORS[self.random.below(SELECTORS.len())]);
+        let before = self.model.clone();
+        let (selector, matches) = SELECTORS[self.random.below(SELECTORS.len())];
         let api = self.nodes[self.random.below(3)].api();
         let reply =
             api.request("POST", "/api/v1/admin/tsdb/delete_series", &[("match[]", selector)], &[]).await;
@@ -138,18 +138,20 @@ impl Run {
         slowly(async || {
             let text = run(&self.root, &["cluster", "retention-preview", "planned.yml", "--json", &url])?;
             let preview: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
-            let (mut bytes, mut saved) = (0.0, 0.0);
+            let mut bytes = 0.0;
+            let mut saved = 0.0;
             for (level, resolution) in RESOLUTIONS.into_iter().enumerate() {
                 for dir in self.buckets().iter().flat_map(|bucket| blocks(bucket, resolution)) {
                     let block = Block::open(&dir).map_err(|e| e.to_string())?;
-                    let (series, meta) = (block.select(&[], i64::MIN, i64::MAX).unwrap(), block.meta());
-                    let share = |labels| {
-                        let expired_ms = self.rules[rule_of(labels)].1[level] - meta.min_time;
-                        (expired_ms as f64 / (meta.max_time - meta.min_time) as f64).clamp(0.0, 1.0)
-                    };
+                    // By samples and not by the time of the block, which a series of a rewrite does not fill.
+                    let mut samples = 0;
+                    let mut expired = 0;
+                    for (labels, values) in stored_in(&block)? {
+                        samples += values.len();
+                        expired += values.range(..self.rules[rule_of(&labels)].1[level]).count();
+                    }
                     bytes += block.bytes() as f64;
-                    saved += block.bytes() as f64 * series.iter().map(|s| share(&s.labels)).sum::<f64>()
-                        / series.len() as f64;
+                    saved += block.bytes() as f64 * expired as f64 / samples as f64;
                 }
             }
             let share = preview["savedBytes"].as_f64().unwrap() / preview["storedBytes"].as_f64().unwrap();

@@ -79,20 +79,27 @@ fn add(all: &mut Samples, labels: Labels, values: impl IntoIterator<Item = (i64,
     all.extend((!known.is_empty()).then_some((labels, known)));
 }
 
-/// The raw samples in some buckets, or the counts of their windows.
+/// The raw samples of a block, or the counts of its windows.
+fn stored_in(block: &Block) -> Result<Samples, String> {
+    let is_raw = block.meta().resolution() == 0;
+    let mut all = Samples::new();
+    for series in block.select(&[], i64::MIN, i64::MAX).map_err(|e| e.to_string())? {
+        let mut read = SampleColumns::default();
+        for chunk in series.chunks {
+            let chunk = if is_raw { chunk } else { chunk.aggregate(Aggregate::Count).unwrap().unwrap() };
+            chunk.read(i64::MIN, i64::MAX, &mut read).unwrap();
+        }
+        add(&mut all, series.labels, read.iter().map(|s| (s.t, s.v as i64)));
+    }
+    Ok(all)
+}
+
+/// The same of all blocks of one resolution in some buckets.
 fn stored(buckets: &[PathBuf], resolution: i64) -> Result<Samples, String> {
     let mut all = Samples::new();
     for dir in buckets.iter().flat_map(|bucket| blocks(bucket, resolution)) {
-        for series in
-            Block::open(&dir).and_then(|b| b.select(&[], i64::MIN, i64::MAX)).map_err(|e| e.to_string())?
-        {
-            let mut read = SampleColumns::default();
-            for chunk in series.chunks {
-                let chunk =
-                    if resolution == 0 { chunk } else { chunk.aggregate(Aggregate::Count).unwrap().unwrap() };
-                chunk.read(i64::MIN, i64::MAX, &mut read).unwrap();
-            }
-            add(&mut all, series.labels, read.iter().map(|s| (s.t, s.v as i64)));
+        for (labels, values) in stored_in(&Block::open(&dir).map_err(|e| e.to_string())?)? {
+            add(&mut all, labels, values);
         }
     }
     Ok(all)
