@@ -12,7 +12,7 @@ use reqwest::header::{CONTENT_ENCODING, CONTENT_LENGTH, TRANSFER_ENCODING};
 use reqwest::{Response, Version};
 
 use crate::http_client::reason;
-use crate::transport_error::lacks_close_notify;
+use crate::transport_error::is_unexpected_end;
 
 /// Maximum size of any decompressed body in bytes, whatever the caller allows.
 pub const BODY_MAX: u64 = 2 << 30;
@@ -107,7 +107,8 @@ pub fn pieces(response: Response) -> BoxStream<'static, reqwest::Result<bytes::B
     Box::pin(futures::stream::try_unfold(response, next))
 }
 
-/// The next part of a body, or `None` at its end. Use it in place of `Response::chunk`.
+/// The next part of a body, or `None` at its end. Use it in place of `Response::chunk`, but not with a client that
+/// decompresses: that hides the length of the body, so one that is cut off would seem whole.
 ///
 /// # Errors
 /// The connection has failed.
@@ -120,7 +121,7 @@ pub async fn next_piece(response: &mut Response) -> reqwest::Result<Option<bytes
     };
     match response.chunk().await {
         // Many servers end such a body without the last message of TLS, and Go accepts that.
-        Err(error) if lacks_close_notify(&error) && ends_with_connection(response) => Ok(None),
+        Err(error) if is_unexpected_end(&error) && ends_with_connection(response) => Ok(None),
         chunk => chunk,
     }
 }

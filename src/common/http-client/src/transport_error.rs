@@ -1,4 +1,4 @@
-//! What the errors of the HTTP and TLS libraries mean. Only their texts tell them apart.
+//! What the errors of the HTTP and TLS libraries mean. Most have no public type, so their texts tell them apart.
 
 /// Whether a server of HTTP/2 says that it has not begun the request.
 pub(crate) fn is_not_begun(error: &(dyn std::error::Error + 'static)) -> bool {
@@ -20,9 +20,12 @@ pub(crate) fn is_closed_connection(error: &reqwest::Error) -> bool {
     CLOSED.iter().any(|text| why.contains(text))
 }
 
-/// Whether the server has closed the connection without saying so in TLS.
-pub(crate) fn lacks_close_notify(error: &reqwest::Error) -> bool {
-    innermost(error).contains("without sending TLS close_notify")
+/// Whether the connection ended too early. For a body without a length, that is a TLS connection without `close_notify`.
+pub(crate) fn is_unexpected_end(error: &reqwest::Error) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    causes
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|e| e.kind() == std::io::ErrorKind::UnexpectedEof)
 }
 
 fn innermost(mut at: &(dyn std::error::Error + 'static)) -> String {

@@ -78,6 +78,6 @@ impl Downstream {
         {
             response.append_header((name.as_str(), value.as_bytes()));
         }
-        Ok(response.streaming(koios_http_client::body::pieces(answer)))
+        Ok(response.streaming(answer.bytes_stream()))
     }
 }

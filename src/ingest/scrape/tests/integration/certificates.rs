@@ -57,6 +57,11 @@ fn server_config(dir: &Path, chain: &[&str]) -> ServerConfig {
 
 /// Answers one connection with this chain of certificates. Returns the address.
 fn serve_once(dir: &Path, chain: &[&str]) -> String {
+    answer_once(dir, chain, response(TEXT, b"a 1\n"))
+}
+
+/// The same with these bytes, after which the connection is closed without `close_notify`.
+fn answer_once(dir: &Path, chain: &[&str], answer: Vec<u8>) -> String {
     let config = server_config(dir, chain);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -64,7 +69,7 @@ fn serve_once(dir: &Path, chain: &[&str]) -> String {
         let mut stream =
             StreamOwned::new(ServerConnection::new(Arc::new(config)).unwrap(), listener.accept().unwrap().0);
         if stream.read(&mut [0; 4096]).is_ok_and(|n| n > 0) {
-            stream.write_all(&response(TEXT, b"a 1\n")).unwrap();
+            stream.write_all(&answer).unwrap();
         }
     });
     address
@@ -106,6 +111,23 @@ async fn a_ca_file_trusts_what_go_trusts_and_no_more() {
         let got = scrape(&job, &serve_once(dir, chain)).await.error;
         let is_expected = error.map_or(got.is_none(), |part| got.as_ref().is_some_and(|e| e.contains(part)));
         assert!(is_expected, "{chain:?} with {trusted} {more}: {got:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_closed_connection_ends_only_a_body_without_a_length() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    issue(dir, "root", None, Kind::Authority);
+    let job = job(&format!("scheme: https\ntls_config: {{ca_file: {}/root.pem}}", dir.display()));
+    for (rest, is_whole) in [
+        ("\r\na 1\n", true),
+        ("Content-Length: 8\r\n\r\na 1\n", false),
+        ("Transfer-Encoding: chunked\r\n\r\n4\r\na 1\n\r\n", false),
+    ] {
+        let answer = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\n{rest}");
+        let error = scrape(&job, &answer_once(dir, &["root"], answer.into_bytes())).await.error;
+        assert_eq!(error.is_none(), is_whole, "{rest:?}: {error:?}");
     }
 }
 
