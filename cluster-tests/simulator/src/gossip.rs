@@ -11,7 +11,7 @@ use std::sync::Arc;
 use koios_cluster::gossip::gossip_keys::HeadSummary;
 use koios_cluster::ownership::replica_placement;
 use koios_cluster::view::trouble::{Trouble, kept_roles};
-use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeRoles, NodeState, TimeRange};
+use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeRole, NodeRoles, NodeState, TimeRange};
 use koios_ledger::{Event, Scope, TAKEOVER_MS};
 
 use super::ingest::WINDOW_MS;
@@ -171,7 +171,7 @@ impl Process {
         // When it becomes ready, and periodically after that.
         if state == NodeState::Ready && (!self.is_ready() || self.ticks.is_multiple_of(2)) {
             let ring = replica_placement::write_ring(&self.view, self.wall);
-            let ready = self.view.ready_members("scrape");
+            let ready = self.view.ready_members(NodeRole::Scrape);
             let others = ready.iter().filter(|m| m.name != self.name()).count();
             let lone = self.view.known.lone();
             // In a ring of two, a node may acknowledge a write alone just before a partition. That is a known limit.

@@ -35,7 +35,8 @@ impl Process {
     pub fn import(&mut self, data: BlockData) {
         let id = self.add_block(Rc::new(data), false);
         if let Some(id) = id.filter(|_| self.common.bug == Bug::ImportCountsAsCopied) {
-            let (meta, revision) = (&self.disk.blocks[&id].0, self.disk.ledger.revision());
+            let meta = &self.disk.blocks[&id].0;
+            let revision = self.disk.ledger.revision();
             self.disk.ledger.apply(Event::BlockCompared { meta, revision, is_zone_safe: true });
         }
     }

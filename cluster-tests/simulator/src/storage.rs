@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use koios_block::BlockMeta;
 use koios_block::meta::Compaction;
-use koios_cluster::{ClusterId, Member};
+use koios_cluster::{ClusterId, Member, NodeRole};
 use koios_model::BlockId;
 use koios_placement::archived_wals::{ArchiveCoverage, ListedWal};
 use koios_placement::block_unload::UnloadAction;
@@ -243,7 +243,7 @@ impl Process {
     }
 
     fn follow_blocks(&mut self) {
-        let stores = self.ownership_view.ready_members("store");
+        let stores = self.ownership_view.ready_members(NodeRole::Store);
         let mut known = std::mem::take(&mut self.loading.owners);
         if known.0 != self.ownership_view.seq {
             known = (self.ownership_view.seq, BTreeMap::new());

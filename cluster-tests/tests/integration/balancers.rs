@@ -35,7 +35,8 @@ impl Balancer {
     }
 
     fn nginx(dir: &Path, nodes: &[Node]) -> Self {
-        let ([http, grpc], file) = (free_ports(), dir.join("nginx.conf"));
+        let [http, grpc] = free_ports();
+        let file = dir.join("nginx.conf");
         let servers = |port: usize| {
             Vec::from_iter(nodes.iter().map(|n| format!("server 127.0.0.1:{};", n.spec.ports[port]))).concat()
         };
@@ -56,7 +57,8 @@ impl Balancer {
 
     /// With the settings of the manual.
     fn haproxy(dir: &Path, nodes: &[Node]) -> Self {
-        let (ports, file) = (free_ports::<2>(), dir.join("haproxy.cfg"));
+        let ports = free_ports::<2>();
+        let file = dir.join("haproxy.cfg");
         let mut text = "global\n maxconn 200\ndefaults\n timeout connect 2s\n timeout client 130s\n timeout server 130s\n \
             option redispatch 1\n"
             .to_owned();
@@ -116,7 +118,8 @@ async fn no_query_fails_through_reloads_and_a_rolling_restart() {
 
     let is_done = AtomicBool::new(false);
     let failures_of = async |(way, api): (usize, &Api)| {
-        let (mut count, mut failures) = (0, Vec::new());
+        let mut count = 0;
+        let mut failures = Vec::new();
         let mut pace = tokio::time::interval(Duration::from_millis(15));
         while count < QUERIES_MIN || !is_done.load(Ordering::Relaxed) {
             pace.tick().await;

@@ -136,8 +136,8 @@ impl Rollouts {
     }
 
     fn check_plan(&self, old: Version, new: Version) {
-        let (comes, goes) =
-            (new.has_extra_target & !old.has_extra_target, old.has_extra_target & !new.has_extra_target);
+        let comes = new.has_extra_target & !old.has_extra_target;
+        let goes = old.has_extra_target & !new.has_extra_target;
         let kept = LASTING_TARGETS + usize::from(old.has_extra_target && new.has_extra_target);
         let ends = old.has_extra_rule && !new.has_extra_rule;
         let counts = [
@@ -174,7 +174,8 @@ impl Rollouts {
         }
         assert_eq!(self.reload(n).await, 500);
         self.restart(n).await;
-        let (api, invalid) = (self.nodes[n].api(), "koios_configuration_problems{kind=\"invalid\"}");
+        let api = self.nodes[n].api();
+        let invalid = "koios_configuration_problems{kind=\"invalid\"}";
         until_equal(true, async || Ok(api.metric(invalid).await? > 0.0)).await;
         self.until_in_force(version).await;
         self.write(&self.dir, &format!("n{n}"), version, "");
@@ -207,7 +208,8 @@ impl Rollouts {
 
 /// The values of each series of a query, every quarter of a second.
 async fn steps(api: &Api, query: &str, start: f64, end: f64) -> Result<Vec<Vec<f64>>, String> {
-    let (start, end) = (format!("{start:.0}"), format!("{end:.0}"));
+    let start = format!("{start:.0}");
+    let end = format!("{end:.0}");
     let data = api
         .data("/api/v1/query_range", &[("query", query), ("start", &start), ("end", &end), ("step", "0.25")])
         .await?;
@@ -220,6 +222,15 @@ async fn steps(api: &Api, query: &str, start: f64, end: f64) -> Result<Vec<Vec<f
             .collect()
     };
     Ok(data["result"].as_array().into_iter().flatten().map(values).collect())
+}
+
+fn random_version(random: &mut QueryRng) -> Version {
+    Version {
+        team: random.below(3),
+        path: random.below(2),
+        has_extra_target: random.below(2) == 0,
+        has_extra_rule: random.below(2) == 0,
+    }
 }
 
 async fn run(seed: u64, with_files: usize, has_secret: bool) {
@@ -253,19 +264,15 @@ async fn run(seed: u64, with_files: usize, has_secret: bool) {
     }
     lab::all_ready(&cluster.nodes).await;
     cluster.until_in_force(versions[0]).await;
-    let (api, begun) = (cluster.nodes[0].api().uncached(), now() + 1.0);
+    let api = cluster.nodes[0].api().uncached();
+    let begun = now() + 1.0;
     let lasting = alerts(&api).await.expect("alerts");
 
     for step in 0..4 {
-        let (old, random) = (versions[step], &mut cluster.random);
-        let new = match random.below(4) {
+        let old = versions[step];
+        let new = match cluster.random.below(4) {
             0 if step > 0 => versions[step - 1],
-            _ => Version {
-                team: random.below(3),
-                path: random.below(2),
-                has_extra_target: random.below(2) == 0,
-                has_extra_rule: random.below(2) == 0,
-            },
+            _ => random_version(&mut cluster.random),
         };
         println!("seed {seed}, at {:.1}: {new:?}", now());
         cluster.check_plan(old, new);

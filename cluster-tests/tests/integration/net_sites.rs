@@ -38,7 +38,8 @@ struct World {
 impl World {
     async fn start(seed: u64, rng: &mut Rng) -> Self {
         let lab = Lab::start(SITES + 1, seed);
-        let (mut nodes, mut names) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut names = Vec::new();
         for id in 0..=SITES {
             let file = |name: &str, content: Value| {
                 let path = lab.dir.path().join(format!("{name}{id}.yml"));
@@ -68,7 +69,8 @@ impl World {
         }
         world.push().await;
         for id in 0..=SITES {
-            let (api, wanted) = (world.nodes[id].api(), world.weight(id));
+            let api = world.nodes[id].api();
+            let wanted = world.weight(id);
             until_equal(wanted, async || api.number("sum(weight)", now()).await).await;
         }
         world
@@ -176,7 +178,8 @@ async fn answers_are_whole_or_warn_and_alerts_go_on() {
             futures::future::join_all((0..=SITES).map(|id| world.check(id))).await;
         }
         world.lab.net.router.heal();
-        let (api, wanted) = (world.nodes[HUB].api(), Ok(world.weight(HUB)));
+        let api = world.nodes[HUB].api();
+        let wanted = Ok(world.weight(HUB));
         until("the hub has all sites again", lab::TIMEOUT, || async {
             let sum = api.number("sum(weight)", now()).await;
             if sum == wanted { Ok(()) } else { Err(format!("seed {seed}: {sum:?}")) }

@@ -64,8 +64,8 @@ fn make_odd(block: &Path) {
 
 /// A segment of Prometheus' WAL with one record of series and one of samples.
 fn write_odd_wal(dir: &Path) {
-    let (mut series, mut points) =
-        (vec![1], [&[2][..], &1_u64.to_be_bytes(), &START_MS.to_be_bytes()].concat());
+    let mut series = vec![1];
+    let mut points = [&[2][..], &1_u64.to_be_bytes(), &START_MS.to_be_bytes()].concat();
     for (reference, pairs) in (1_u64..).zip(SERIES) {
         series.extend(reference.to_be_bytes());
         series.push(pairs.len() as u8);
@@ -166,7 +166,8 @@ async fn every_reader_takes_odd_series() {
         let spec = NodeSpec::new(name, root.path()).config(&place("block").0.join("serving.yml"));
         spec.arg("--storage.tsdb.retention.time=100y").arg("--web.enable-admin-api")
     };
-    let (wal, taken_over) = (own("wal"), own("taken-over"));
+    let wal = own("wal");
+    let taken_over = own("taken-over");
     write_odd_wal(&wal.dir.join("wal"));
     has_all_samples(wal.start(), "WAL").await;
     make_odd(&write_block(&taken_over.dir, START_MS));

@@ -98,7 +98,8 @@ async fn each_interval_has_one_response_through_a_kill_a_rolling_restart_and_a_j
     let joining = |name| NodeSpec::new(name, dir.path()).config(&file).join(&first);
     let mut nodes = vec![first.start(), joining("n1").start(), joining("n2").start()];
     settle(&nodes).await;
-    let (api, begun) = (nodes[0].api(), now());
+    let api = nodes[0].api();
+    let begun = now();
     let calm = (begun, asked_once(&api).await);
     let before = scrapes(&api, calm.0, calm.1).await.unwrap();
     let replicas = [("query", "count by (replica) (probe_value)"), ("dedup", "false")];
@@ -193,7 +194,9 @@ async fn the_scrapes_of_a_node_that_was_cut_off_change_no_value_of_the_others() 
     lab.configure(&job);
     let mut nodes = lab.cluster(&[lab.spec(0), lab.spec(1), lab.spec(2)]).await;
     settle(&nodes).await;
-    let (api, lone, begun) = (nodes[0].api(), nodes[2].api(), now());
+    let api = nodes[0].api();
+    let lone = nodes[2].api();
+    let begun = now();
     asked_once(&api).await;
 
     lab.net.router.between(&[0, 1], &[2], &Link::cut(Cut::All));

@@ -127,7 +127,8 @@ async fn check_all_clients(dir: &Path, name: &str, ending: &str, tls: &Value, to
 
     let node = client_node(dir, name, tls, addresses.clone()).start();
     node.ready().await;
-    let (api, remote) = (node.api(), to.koios.api());
+    let api = node.api();
+    let remote = to.koios.api();
     until_equal(2.0, async || api.number("count(koios_build_info)", now()).await).await;
     until_equal(8.0, async || api.number("served", now()).await).await;
     let reads = "sum_over_time(kept{way=\"read\"}[1h])";

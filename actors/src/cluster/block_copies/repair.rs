@@ -48,7 +48,8 @@ fn now(copies: &SecondCopies) -> Duration {
 }
 
 fn next_action(copies: &SecondCopies, repair: &mut Repair) -> Option<Action> {
-    let (storage, view) = (copies.storage(), copies.gossip.view());
+    let storage = copies.storage();
+    let view = copies.gossip.view();
     let head = storage.heads.stats()?;
     let now_ms = storage.clock.now_ms();
     let late_ms = (copies.scrape_late_ms)() + copies.scrape_lag_ms();
@@ -114,7 +115,8 @@ async fn publish_end(copies: &SecondCopies, range: TimeRange) {
 
 /// Publishes the lost blocks, and the size of those that wait for a copy. `sizes` has that of each, in bytes.
 fn publish_progress(copies: &SecondCopies, sizes: &mut BTreeMap<BlockId, u64>) {
-    let (storage, view) = (copies.storage(), copies.gossip.view());
+    let storage = copies.storage();
+    let view = copies.gossip.view();
     let has_nothing_to_copy = view.local_member().is_none_or(|me| me.record.head.unreplicated.is_empty());
     if has_nothing_to_copy || storage.own_bucket && receivers(&view).is_empty() {
         copies.clear_refusal();

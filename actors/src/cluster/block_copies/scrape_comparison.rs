@@ -46,7 +46,9 @@ async fn round(setup: &SecondCopies, open: &Arc<Mutex<OpenScrapes>>) -> Result<(
     let (storage, view) = (&setup.placement.storage, setup.gossip.view());
     let Some(me) = view.local_member().filter(|me| me.is_ready()) else { return Ok(()) };
     let peers = Vec::from_iter(view.peers().filter(|m| m.can_answer() && m.record.may_hold_from().is_some()));
-    let (now_ms, late_ms, lag_ms) = (storage.clock.now_ms(), (setup.scrape_late_ms)(), setup.scrape_lag_ms());
+    let now_ms = storage.clock.now_ms();
+    let late_ms = (setup.scrape_late_ms)();
+    let lag_ms = setup.scrape_lag_ms();
     // A node that is alone has declared all that it scrapes.
     let scrapes = if peers.is_empty() { Vec::new() } else { new_scrapes(setup, open).await? };
     // After the head was read: only then is it certain that the copy of a declared range has these scrapes.
@@ -61,7 +63,8 @@ async fn round(setup: &SecondCopies, open: &Arc<Mutex<OpenScrapes>>) -> Result<(
         asked.push(async move { (*peer, ask(setup, peer, request).await, hashes) });
     }
     let answers = futures::future::join_all(asked).await;
-    let (mut open, mut contacts) = (open.lock(), BTreeMap::new());
+    let mut open = open.lock();
+    let mut contacts = BTreeMap::new();
     for (peer, holdings, hashes) in answers {
         if let Some(holdings) = holdings {
             open.answered(&peer.name, peer.record.zone == me.record.zone, &hashes, &holdings);
@@ -73,7 +76,7 @@ async fn round(setup: &SecondCopies, open: &Arc<Mutex<OpenScrapes>>) -> Result<(
     let due = open.end_round(&round, &|node| contacts.get(node).copied().unwrap_or(PeerContact::Away));
     let recent = open.unreplicated_ranges(&round);
     // Without a peer nothing was compared.
-    let before = setup.ledger().lock().scrapes_compared().filter(|_| peers.is_empty());
+    let before = if peers.is_empty() { setup.ledger().lock().scrapes_compared() } else { None };
     let until = before.unwrap_or_else(|| open.compared_until());
     setup.ledger().apply(Event::ScrapesCompared { due: &due, recent: &recent, until });
     setup.ledger().publish(&setup.gossip);
@@ -86,9 +89,11 @@ async fn new_scrapes(
     open: &Arc<Mutex<OpenScrapes>>,
 ) -> Result<Vec<(u64, (i64, SampleRank))>, CopyError> {
     let storage = &setup.placement.storage;
-    let (heads, open) = (storage.heads.all().map_err(CopyError::storage)?, open.clone());
+    let heads = storage.heads.all().map_err(CopyError::storage)?;
+    let open = open.clone();
     let read = move || {
-        let (open, mut scrapes) = (open.lock(), Vec::new());
+        let open = open.lock();
+        let mut scrapes = Vec::new();
         let times = |hash| (open.next_time(hash), i64::MAX);
         for head in heads {
             for (hash, chunks) in

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use koios_cluster::gossip::gossip_keys::{NodeRecord, TimeRange};
-use koios_cluster::{Gossip, GossipOptions, KeyRing};
+use koios_cluster::{Gossip, GossipOptions, KeyRing, NodeRole};
 use koios_heads::HeadViews;
 use koios_ledger::{Event, Scope, SharedLedger};
 use koios_model::{ManualClock, SystemClock};
@@ -79,7 +79,8 @@ async fn first_words_when_ready(peers: usize) -> NodeRecord {
     }
     let own = gossip(dir.path(), "me", NodeState::Joining, &seeds).await;
     let mut views = own.subscribe();
-    let met = views.wait_for(|v| v.local_member().is_some() && v.ready_members("scrape").len() == peers);
+    let met =
+        views.wait_for(|v| v.local_member().is_some() && v.ready_members(NodeRole::Scrape).len() == peers);
     tokio::time::timeout(TIMEOUT, met).await.expect("peers in time").unwrap();
     let runtime = crate::testing::runtime(SystemClock::shared());
     let mailbox = Membership::start(&runtime, setup(dir.path(), &own));

@@ -47,7 +47,8 @@ impl DiscoveredJob {
     /// Starts the pool.
     pub fn open(config: Arc<ScrapeConfig>, setup: &DiscoverySetup) -> Self {
         let mailbox = Mailbox::new("scrape-pool", pool::BOUND);
-        let (pool_setup, pool_name) = (setup.pool.clone(), config.job_name.clone());
+        let pool_setup = setup.pool.clone();
+        let pool_name = config.job_name.clone();
         let supervisor =
             Supervisor::start(&setup.pool.tasks, mailbox.clone(), setup.arbiter.clone(), move |exit_guard| {
                 ScrapePool::new(pool_name.clone(), pool_setup.clone(), exit_guard)
@@ -113,16 +114,18 @@ impl DiscoveredJob {
 
     /// `None` for a job that is leaving.
     pub fn version(&self) -> Option<&VersionedJob> {
-        self.found.as_ref().filter(|_| !self.is_leaving).map(|found| &found.version)
+        if self.is_leaving { None } else { self.found.as_ref().map(|found| &found.version) }
     }
 
     /// Sends the targets to the pool if they or their `changes` are new to it. Returns whether they were sent.
     pub fn post(&mut self, changes: JobChanges) -> bool {
         let posted = (Arc::new(changes), self.supervisor.restarts());
-        let Some(found) = self.found.as_ref().filter(|_| self.posted.as_ref() != Some(&posted)) else {
+        if self.posted.as_ref() == Some(&posted) {
             return false;
-        };
-        let (mut set, changes) = (found.set.clone(), posted.0.clone());
+        }
+        let Some(found) = &self.found else { return false };
+        let mut set = found.set.clone();
+        let changes = posted.0.clone();
         if !changes.ends.is_empty() {
             Arc::make_mut(&mut set).active.retain(|target| !changes.ends.contains_key(&target.key));
         }

@@ -158,13 +158,15 @@ async fn an_endpoint_that_sends_chunks_leaves_the_pushdown_of_the_cluster_on() {
 
 #[tokio::test]
 async fn a_cluster_that_asks_others_is_a_site_itself() {
-    let (dir, t) = (scratch(), ms());
+    let dir = scratch();
+    let t = ms();
     let west = started(&site("west", dir.path(), "env: prod, site: west", "")).await;
     let east = started(&asking(site("east", dir.path(), "env: prod, site: east", ""), &[&west])).await;
     push(&west, &[("__name__", "m")], &[(t, 1.0)]).await;
     push(&east, &[("__name__", "m")], &[(t, 10.0)]).await;
     push(&east, &[("__name__", "m"), ("site", "south")], &[(t, 100.0)]).await;
-    let (api, at) = (east.api(), t as f64 / 1000.0);
+    let api = east.api();
+    let at = t as f64 / 1000.0;
     for (query, wanted) in [
         ("sum(m)", 111.0),
         ("sum(m{site='east'})", 10.0),

@@ -56,7 +56,8 @@ async fn a_bucket_with_a_folder_for_each_tenant_is_copied_whole() {
     {
         let labels = Labels::from_pairs([("__name__", "load"), ("n", &n.to_string())]);
         let shard = [("__compactor_shard_id__", &*format!("{}_of_4", n + 1))];
-        let (folder, start) = (source.join(tenant), START_MS - n);
+        let folder = source.join(tenant);
+        let start = START_MS - n;
         write_block_of(
             &folder,
             (start, START_MS + 7_200_000),

@@ -66,7 +66,8 @@ async fn delete(node: &Node, selector: &str) {
 
 async fn back_up_and_restore(is_shared: bool) {
     koios_testing::require(&["prometheus"]);
-    let (root, end_s) = (scratch(), now() as i64);
+    let root = scratch();
+    let end_s = now() as i64;
     let dir = root.path();
     let nodes = cluster(&dir.join("old"), is_shared).await;
     let url = |node: &Node| format!("--url={}", node.spec.http());
@@ -135,8 +136,10 @@ async fn nodes_with_a_shared_bucket_get_everything_back() {
 
 #[tokio::test]
 async fn a_backup_touches_no_bucket_and_a_restore_names_damaged_blocks() {
-    let (root, end_s) = (scratch(), now() as i64);
-    let (dir, node) = (root.path(), spec("n", root.path(), "koios: {compact: {enabled: false}}").start());
+    let root = scratch();
+    let end_s = now() as i64;
+    let dir = root.path();
+    let node = spec("n", root.path(), "koios: {compact: {enabled: false}}").start();
     node.ready().await;
     let url = format!("--url={}", node.spec.http());
     std::fs::write(dir.join("orders.om"), history(end_s)).unwrap();

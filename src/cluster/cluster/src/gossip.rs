@@ -19,6 +19,7 @@ pub mod key_ring;
 pub mod nonce_cache;
 pub mod peer_record;
 pub mod protection;
+pub mod roles;
 pub mod sealed;
 mod task;
 pub mod transport;

@@ -21,9 +21,10 @@ mod testing;
 pub mod view;
 
 pub use error::{ClusterError, JoinProblem, ParseError};
-pub use gossip::gossip_keys::{HeadSummary, NodeRecord, NodeRoles, NodeState, TimeRange};
+pub use gossip::gossip_keys::{HeadSummary, NodeRecord, NodeState, TimeRange};
 pub use gossip::key_ring::KeyRing;
 pub use gossip::protection::Protection;
+pub use gossip::roles::{NodeRole, NodeRoles};
 pub use gossip::{DuplicateNode, Gossip, GossipHealth, GossipOptions};
 pub use join::cluster_id::{ClusterId, Membership, MembershipFile};
 pub use ownership::ownership_freeze::OwnershipFreeze;

@@ -25,7 +25,7 @@ use crate::call::{Body, CallKind, CallRefusal, PeerCall};
 use crate::channels::{ChannelPurpose, PEERS_MAX, PeerChannels};
 use crate::health_calls::{self, Health, HealthExchange, HealthRequest, HealthResponse};
 use crate::peer_connector::PeerConnector;
-use crate::protocol::{OVERLOADED_HEADER, RESPONSE_BYTES_MAX};
+use crate::protocol::{ExceededLimit, OVERLOADED_HEADER, RESPONSE_BYTES_MAX};
 use crate::{NodeReports, PeerCalls, legacy, peer_auth};
 
 /// A peer gets a health call when another call has waited this long for it.
@@ -48,7 +48,7 @@ pub enum CallError {
     /// The response to a typed call cannot be read.
     Malformed(String),
     /// The response would exceed a limit.
-    Limit(String),
+    Limit(ExceededLimit),
     /// The peer is overloaded; another node may not be.
     Full(String),
     /// This node has no memory for the response.
@@ -60,12 +60,12 @@ impl CallError {
     pub fn message(&self) -> &str {
         match self {
             CallError::NoMemory(_) => "no memory for the response",
+            CallError::Limit(limit) => &limit.text,
             CallError::Unreachable(t)
             | CallError::Late(t)
             | CallError::Refused(t)
             | CallError::Unknown(t)
             | CallError::Malformed(t)
-            | CallError::Limit(t)
             | CallError::Full(t) => t,
         }
     }
@@ -396,7 +396,9 @@ fn failure(name: &str, status: &Status) -> CallError {
         return CallError::Full(text);
     }
     match status.code() {
-        Code::ResourceExhausted if is_from_peer(status) => CallError::Limit(status.message().to_owned()),
+        Code::ResourceExhausted if is_from_peer(status) => {
+            CallError::Limit(ExceededLimit::from_status(status))
+        }
         Code::Unauthenticated
         | Code::PermissionDenied
         | Code::InvalidArgument
@@ -449,5 +451,13 @@ mod tests {
             Member { name: "n".into(), generation: 1, gossip: rpc, liveness: Liveness::Alive, record };
         let answer = peers.call::<crate::api_calls::Targets>(&member, &(), Duration::from_secs(5)).await;
         assert!(matches!(answer, Err(CallError::Unreachable(_))), "{:?}", answer.err());
+    }
+
+    #[test]
+    fn the_kind_of_a_limit_reaches_the_caller() {
+        for is_of_query_bytes in [false, true] {
+            let limit = ExceededLimit { text: "too large".to_owned(), is_of_query_bytes };
+            assert_eq!(failure("b", &limit.to_status()), CallError::Limit(limit));
+        }
     }
 }

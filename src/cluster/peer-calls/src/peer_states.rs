@@ -69,7 +69,8 @@ impl<R: Report> PeerStates<R> {
         limit: usize,
         fetch: impl Fn(Arc<Member>, Option<R>) -> F,
     ) -> bool {
-        let (mut names, mut fetches) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut fetches = Vec::new();
         for (peer, report) in self.changed(view, reports, limit) {
             names.push(peer.name.clone());
             fetches.push(fetch(peer, report));
@@ -111,7 +112,8 @@ mod tests {
             of_a.publish(Some(&Revision(revision)));
             own.apply(of_a.changes_since(own.versions("a", usize::MAX)));
         };
-        let (view, mut states) = (view_of("b", members.clone()), PeerStates::<Revision>::default());
+        let view = view_of("b", members.clone());
+        let mut states = PeerStates::<Revision>::default();
         let mut asked = |limit, failing: &str| {
             let names = std::cell::RefCell::new(String::new());
             let fetch = |peer: Arc<Member>, _| {

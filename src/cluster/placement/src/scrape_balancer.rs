@@ -23,6 +23,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use koios_cluster::NodeRole;
 use koios_model::ReplicaSlot;
 
 use crate::scrape_handover::{candidates, slot_owners};
@@ -206,7 +207,7 @@ impl ScrapeBalancer {
 
     /// Mean load of all ready nodes that scrape; `None` while one of them is unknown.
     fn mean(&self) -> Option<f64> {
-        let nodes = self.view.ready_members("scrape");
+        let nodes = self.view.ready_members(NodeRole::Scrape);
         let load =
             |m: &Arc<Member>| if m.name == self.view.me { self.load } else { m.record.load.map(f64::from) };
         let loads: Vec<f64> = nodes.iter().map(load).collect::<Option<_>>()?;
@@ -260,7 +261,7 @@ impl ScrapeBalancer {
     /// Samples per second that each other node can still take.
     fn free_capacity(&self, now_ns: u64, mean: f64) -> BTreeMap<String, f64> {
         let mut room = BTreeMap::new();
-        for m in self.view.ready_members("scrape") {
+        for m in self.view.ready_members(NodeRole::Scrape) {
             if m.name != self.view.me && !self.refused.contains_key(&m.name) {
                 let fresh =
                     |g: &&MovedSlot| g.with.0 == m.name && now_ns.saturating_sub(g.since_ns) < FRESH_NS;

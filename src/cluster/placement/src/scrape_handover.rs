@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use koios_cluster::NodeRole;
 use koios_model::ReplicaSlot;
 
 use crate::scrape_balancer::SlotAssignments;
@@ -34,7 +35,7 @@ pub fn overlap_ms(interval_ms: i64) -> i64 {
 
 /// Nodes that can own slots of the target with hash `key`: ready nodes that scrape and know it.
 pub fn candidates(view: &ClusterView, key: u64) -> Vec<Arc<Member>> {
-    let mut ready = view.ready_members("scrape");
+    let mut ready = view.ready_members(NodeRole::Scrape);
     ready.retain(|m| view.known.may_own(&m.name, key));
     ready
 }
@@ -168,7 +169,7 @@ impl ScrapeHandover {
         moves: &SlotAssignments,
     ) -> Vec<HandoverAction> {
         let mut steps = Vec::new();
-        let ready = view.ready_members("scrape");
+        let ready = view.ready_members(NodeRole::Scrape);
         let mut intervals: BTreeMap<u64, i64> = BTreeMap::new();
         let mut owners: BTreeMap<(u64, ReplicaSlot), String> = BTreeMap::new();
         for t in targets {

@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use koios_cluster::NodeRole;
 use koios_cluster::ownership::ranked;
 use koios_cluster::view::cluster_view::{ClusterView, Member};
 
@@ -27,7 +28,7 @@ const RANK_REFRESHES: u64 = 2;
 /// The ready nodes of this node's zone that scrape, the leader for the source with hash `key` first.
 pub fn ranks(view: &ClusterView, key: u64) -> Vec<Arc<Member>> {
     let Some(zone) = view.local_member().map(|m| m.record.zone.clone()) else { return Vec::new() };
-    let mut candidates = view.ready_members("scrape");
+    let mut candidates = view.ready_members(NodeRole::Scrape);
     candidates.retain(|m| m.record.zone == zone);
     ranked(&candidates, key)
 }

@@ -17,7 +17,8 @@ pub fn expand_globs(patterns: &[PathBuf]) -> Vec<PathBuf> {
 
 /// Whether the last element of a path matches that of a pattern.
 pub fn matches_file_name(pattern: &Path, path: &Path) -> bool {
-    let (wanted, name) = (pattern.file_name().unwrap_or_default(), path.file_name().unwrap_or_default());
+    let wanted = pattern.file_name().unwrap_or_default();
+    let name = path.file_name().unwrap_or_default();
     matcher(&wanted.to_string_lossy()).map_or(wanted == name, |matcher| matcher.is_match(name))
 }
 

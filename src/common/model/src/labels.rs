@@ -2,7 +2,7 @@
 //!
 //! Owns the identity of a series: sorted name/value pairs, packed into one shared string. Each text follows its
 //! length, which is stored in 6-bit groups. These bytes are below 0x80, so the whole string stays valid UTF-8 and
-//! can be sliced without `unsafe`. Cloning only increments a reference count. The head interns labels: see `label_table`.
+//! can be sliced without `unsafe`. Cloning only increments a reference count. The head interns labels: see `table`.
 //!
 //! Invariants: names ascend strictly by bytes; there are no empty values. Label sets are ordered label by label,
 //! name before value, like `labels.Compare` orders series in Prometheus.
@@ -10,6 +10,7 @@
 mod builder;
 mod parts;
 mod serde_map;
+pub mod table;
 
 use std::cmp::Ordering;
 use std::fmt;

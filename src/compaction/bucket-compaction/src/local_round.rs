@@ -72,7 +72,10 @@ impl LocalBucket {
             if self.should_stop() {
                 break;
             }
-            let policy = freeing.as_ref().filter(|_| is_too_large).unwrap_or(&self.setup.policy);
+            let policy = match &freeing {
+                Some(freeing) if is_too_large => freeing,
+                _ => &self.setup.policy,
+            };
             let Some(step) = self.take_step(&view, policy, &self.failures, true).await? else {
                 if is_too_large && !self.should_stop() && freeing.take().is_some() {
                     continue;

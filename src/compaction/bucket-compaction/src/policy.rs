@@ -50,7 +50,10 @@ pub fn compaction_policy(config: &Config) -> Result<CompactionPolicy, StorageErr
 
 /// Says which work is not done because the settings of compaction contradict each other.
 pub fn switched_off(config: &Config, own_bucket: bool) -> Option<String> {
-    let why = compaction_policy(config).err().filter(|_| config.koios.compact.enabled)?;
+    if !config.koios.compact.enabled {
+        return None;
+    }
+    let why = compaction_policy(config).err()?;
     let what = if own_bucket {
         "downsampling and the retention by resolution are"
     } else {

@@ -48,7 +48,7 @@ impl PlanText {
         Self {
             rules: rules_text(&Vec::from_iter(compact.retention_by_series.iter().map(in_force))),
             local_ms: local_ms.unwrap_or(0),
-            of_blocks: of_blocks.filter(|_| compact.enabled || local_ms.is_none()).collect(),
+            of_blocks: if compact.enabled || local_ms.is_none() { of_blocks.collect() } else { Vec::new() },
             external_labels: Some(external.collect()),
             tenant_limits: Labels::from_pairs([("limits", config.tenant_limits.concat())]).hash64(),
         }

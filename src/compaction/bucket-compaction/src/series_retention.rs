@@ -139,7 +139,8 @@ impl SeriesRetention {
     }
 
     fn update(&self, state: &mut RetentionState) {
-        let (hold, now_ms) = (self.hold.get(), self.storage.clock.now_ms());
+        let hold = self.hold.get();
+        let now_ms = self.storage.clock.now_ms();
         if hold.is_disputed {
             state.history.postpone(now_ms - now_ms % MINUTE_MS);
         }
@@ -198,8 +199,11 @@ impl SeriesRetention {
 
     /// Says what the end of the grace period will remove. All nodes word it alike, so that `/cluster` shows it once.
     fn grace_note(&self, history: &RetentionHistory) -> Option<Problem> {
-        let (plans, view, now_ms) = (self.policy.retention.get(), self.storage.view(), self.now_ms());
-        let (present, earlier) = plans.split_first().filter(|_| history.changed_ms().is_some())?;
+        let plans = self.policy.retention.get();
+        let view = self.storage.view();
+        let now_ms = self.now_ms();
+        history.changed_ms()?;
+        let (present, earlier) = plans.split_first()?;
         let blocks = view.active_blocks().filter(|meta| (self.applies_to)(meta));
         let losing =
             blocks.filter(|meta| earlier.iter().any(|plan| plan.keeps_more_than(present, meta, now_ms)));

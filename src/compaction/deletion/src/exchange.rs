@@ -84,7 +84,8 @@ impl Deletions {
 
     /// Takes the lists of the living peers that have changed. Returns whether all answered.
     async fn request_lists(&self, seen: &mut PeerStates<ListSummary>) -> bool {
-        let (view, peers) = (self.setup.gossip.view(), &self.setup.peers);
+        let view = self.setup.gossip.view();
+        let peers = &self.setup.peers;
         let own = &summary(self.log.lock().all());
         // A node that starts needs the present lists, and a report may be some seconds old.
         let is_caught_up = *self.caught_up.borrow();

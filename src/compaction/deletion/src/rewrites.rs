@@ -71,13 +71,16 @@ fn compile(known: &KnownDeletion, rewrite: &KnownRewrite) -> Result<SeriesRewrit
 /// The rewrites of a log, each with what follows it. What was undone selects nothing.
 fn compile_all(log: &[KnownDeletion]) -> Vec<Arc<SeriesRewrite>> {
     let undone = BTreeSet::from_iter(log.iter().filter_map(KnownDeletion::undoes));
-    let (mut rewrites, mut later) = (Vec::new(), LaterChanges::default());
+    let mut rewrites = Vec::new();
+    let mut later = LaterChanges::default();
     for known in log.iter().rev().filter(|known| known.undoes().is_none()) {
         let is_undone = undone.contains(&*known.id);
         let Some(rewrite) = &known.rewrite else {
             let range = Interval { mint: known.mint, maxt: known.maxt.min(known.at) };
-            let sets = matcher_sets(known).unwrap_or_default().into_iter().filter(|_| !is_undone);
-            later.deletions.extend(sets.map(|set| (set, range)));
+            if !is_undone {
+                let sets = matcher_sets(known).unwrap_or_default();
+                later.deletions.extend(sets.into_iter().map(|set| (set, range)));
+            }
             continue;
         };
         let compiled = compile(known, rewrite);
@@ -100,7 +103,8 @@ fn compile_all(log: &[KnownDeletion]) -> Vec<Arc<SeriesRewrite>> {
 impl Deletions {
     /// Gives compaction the rewrites of the log.
     pub(crate) fn publish_rewrites(&self) {
-        let (log, now_ms) = (self.log.lock(), self.storage.clock.now_ms());
+        let log = self.log.lock();
+        let now_ms = self.storage.clock.now_ms();
         let is_needless = |known: &&KnownDeletion| known.rewrite.is_none() || now_ms - known.at >= KEPT_MS;
         let needed = Vec::from_iter(log.all().skip_while(is_needless));
         let mut published = self.published.lock();

@@ -130,7 +130,8 @@ impl Deletions {
     }
 
     fn end_grace_periods(&self) {
-        let (removed, (kept, log)) = (&self.storage.removed, self.kept_with_log());
+        let removed = &self.storage.removed;
+        let (kept, log) = self.kept_with_log();
         if kept.is_empty() {
             return;
         }

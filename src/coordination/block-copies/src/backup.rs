@@ -131,7 +131,8 @@ impl CopyExchange {
     }
 
     async fn head_blocks(&self, is_wanted: bool) -> Result<BackupList, CopyError> {
-        let (storage, dir) = (&self.receiver.storage, self.backup_dir()?);
+        let storage = &self.receiver.storage;
+        let dir = self.backup_dir()?;
         let mut list = BackupList::default();
         let _no_cut = self.deletions.pause().await.map_err(CopyError::storage)?;
         koios_runtime::disk::remove_dir(&dir);

@@ -277,7 +277,8 @@ mod tests {
         silence: PeerContact,
         peer: impl Fn(i64, i64) -> Option<Option<SampleRank>>,
     ) -> (Vec<i64>, Vec<(i64, i64)>) {
-        let (mut ledger, declared) = (OpenScrapes::new(0), UnreplicatedRanges::default());
+        let mut ledger = OpenScrapes::new(0);
+        let declared = UnreplicatedRanges::default();
         let (mut single, mut copied) = (Vec::new(), Vec::new());
         for now in 0..seconds {
             let round = ScrapeRound { now_ms: now * 1000, late_ms: 8_000, lag_ms: 0, declared: &declared };

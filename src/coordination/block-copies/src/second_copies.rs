@@ -109,7 +109,8 @@ impl SecondCopies {
         part: TimeRange,
         is_to_bucket: bool,
     ) -> Result<Outcome, CopyError> {
-        let (storage, view) = (self.storage(), self.gossip.view());
+        let storage = self.storage();
+        let view = self.gossip.view();
         let me = local_member(&view)?;
         if is_to_bucket {
             storage.bucket.check_writable()?;
@@ -252,7 +253,8 @@ impl SecondCopies {
         task: &BlockTask,
         setup: PlacementSetup,
     ) -> Result<BlockOutcome, CopyError> {
-        let (view, meta) = (self.gossip.view(), &task.meta);
+        let view = self.gossip.view();
+        let meta = &task.meta;
         let to = CopyPlacement::new(setup, receivers(&view));
         let comparison = to.compare(dir, meta, Some(local_member(&view)?)).await?;
         if task.is_expected && !comparison.needy.is_empty() {

@@ -17,7 +17,10 @@ impl LastGood {
 
     /// Gives the parts of `config` that have mistakes their saved version.
     pub fn restore(&self, config: &mut Config) {
-        let text = std::fs::read_to_string(&self.0).ok().filter(|_| !config.discovery_mistakes().is_empty());
+        if config.discovery_mistakes().is_empty() {
+            return;
+        }
+        let text = std::fs::read_to_string(&self.0).ok();
         if let Some(good) = text.and_then(|text| koios_config::parse(&text, "").ok()) {
             config.restore_from(&good);
         }
@@ -25,7 +28,7 @@ impl LastGood {
 
     /// Saves the parts of the active configuration.
     pub fn save(&self, config: &Config) {
-        let text = config.last_good_text().filter(|_| config.file.is_some());
+        let text = if config.file.is_some() { config.last_good_text() } else { None };
         let error = match text {
             _ if text == std::fs::read_to_string(&self.0).ok() => None,
             Some(text) => atomic_file::write_private(&self.0, text.as_bytes()).err().map(|e| e.to_string()),

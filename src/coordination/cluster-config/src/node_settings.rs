@@ -272,8 +272,8 @@ mod tests {
 
     #[test]
     fn the_size_of_one_disk_deletes_nothing_on_a_follower_while_another_node_keeps_more() {
-        let (dir, mut peers) =
-            (tempfile::tempdir().unwrap(), peer("storage: {tsdb: {retention: {size: 1MB}}}"));
+        let dir = tempfile::tempdir().unwrap();
+        let mut peers = peer("storage: {tsdb: {retention: {size: 1MB}}}");
         let mut node = open("", dir.path());
         node.state.settings = SettingStates(peers["b"].0.clone());
         node.state.settings.0.values_mut().for_each(|state| state.source = ValueSource::Cluster);

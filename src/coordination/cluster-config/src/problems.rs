@@ -28,7 +28,8 @@ fn first_line(error: &impl ToString) -> String {
 impl ConfigLoaderSetup {
     /// Takes the configuration that is active now. Blocks.
     pub(crate) fn record_active(&self, config: &Config) {
-        let (configuration, me) = (&self.configuration, self.gossip.view().me.clone());
+        let configuration = &self.configuration;
+        let me = self.gossip.view().me.clone();
         configuration.last_good.save(config);
         let digest = configuration.record().digest;
         let changes =
@@ -36,7 +37,7 @@ impl ConfigLoaderSetup {
         let mut loaded = configuration.loaded.lock();
         loaded.changes = changes;
         loaded.queues = config.remote_write.iter().map(|queue| queue.url.to_string()).collect();
-        let at_start = loaded.at_start.clone().filter(|_| config.file.is_some());
+        let at_start = if config.file.is_some() { loaded.at_start.clone() } else { None };
         drop(loaded);
 
         let keys = at_start

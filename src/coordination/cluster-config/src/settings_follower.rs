@@ -156,7 +156,8 @@ impl SettingsFollower {
 
     /// Returns the latest time from which ages are counted.
     fn advance_time(&self, progress: &mut Progress, me: &str) -> i64 {
-        let (wall_ms, mono_ns) = (self.setup.clock.now_ms(), self.setup.clock.mono_ns());
+        let wall_ms = self.setup.clock.now_ms();
+        let mono_ns = self.setup.clock.mono_ns();
         let saved = || state_file::read(&self.elapsed_file).unwrap_or(ElapsedTime::starting_at(wall_ms));
         let (elapsed, until_ns) = progress.elapsed.get_or_insert_with(|| (saved(), mono_ns));
         let passed_ms = mono_ns.saturating_sub(*until_ns) / 1_000_000;
@@ -219,7 +220,7 @@ impl SettingsFollower {
         problems.set_configuration(
             ConfigurationIssue::NeedsRestart,
             "pending settings",
-            Some(note).filter(|_| !pending.is_empty()),
+            if pending.is_empty() { None } else { Some(note) },
         );
         Ok(())
     }

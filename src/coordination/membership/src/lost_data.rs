@@ -82,7 +82,8 @@ impl LostData {
         if !failures.is_empty() {
             return Err(AcknowledgeError::Unanswered(failures));
         }
-        let (from, until) = (rfc3339(first.from), rfc3339(last.until));
+        let from = rfc3339(first.from);
+        let until = rfc3339(last.until);
         tracing::info!(member = name, from, until, "a loss of data is acknowledged");
         Ok(format!("Queries no longer warn of what {name} has lost between {from} and {until}"))
     }

@@ -13,7 +13,7 @@ use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
 use koios_cluster::join::peer_book::replaced_before;
 use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
 use koios_cluster::ownership::replica_placement::{survives_zone_loss, write_ring};
-use koios_cluster::{ClusterView, Gossip, NodeState, OwnershipFreeze};
+use koios_cluster::{ClusterView, Gossip, NodeRole, NodeState, OwnershipFreeze};
 use koios_heads::HeadViews;
 use koios_ledger::{Event, Scope, SharedLedger};
 use koios_model::Clock;
@@ -145,10 +145,13 @@ impl StatePublisher {
     /// Whether all new samples get a copy on another node, and in another zone. That takes a second holder for each target.
     /// For zones, remote write must also not acknowledge samples with all copies in one.
     fn has_peers(&self, view: &ClusterView) -> (bool, bool) {
-        let Some(me) = view.local_member().filter(|_| self.setup.replicas > 1) else { return (false, false) };
+        if self.setup.replicas <= 1 {
+            return (false, false);
+        }
+        let Some(me) = view.local_member() else { return (false, false) };
         // The copies of a node that only receives are on other receivers.
-        let only_receives = me.record.roles.has("receive") && !me.record.roles.has("scrape");
-        let ready = view.ready_members(if only_receives { "receive" } else { "scrape" });
+        let only_receives = me.record.roles.has(NodeRole::Receive) && !me.record.roles.has(NodeRole::Scrape);
+        let ready = view.ready_members(if only_receives { NodeRole::Receive } else { NodeRole::Scrape });
         let near = ready.iter().any(|m| m.name != me.name);
         let far = ready.iter().any(|m| m.record.zone != me.record.zone);
         let outlives = survives_zone_loss(&write_ring(view, self.setup.clock.now_ms()));
@@ -165,7 +168,8 @@ impl StatePublisher {
         min_time: Option<i64>,
         is_ready: bool,
     ) {
-        let (ledger, now_ms) = (&self.setup.ledger, self.setup.clock.now_ms());
+        let ledger = &self.setup.ledger;
+        let now_ms = self.setup.clock.now_ms();
         if is_ready {
             // While ownership is frozen, no other node takes over targets.
             let frozen = if self.freeze.is_frozen() { (FREEZE_NS / 1_000_000) as i64 } else { 0 };
@@ -180,12 +184,14 @@ impl StatePublisher {
             }
         }
         // Until the bucket is read, older ranges may be in blocks of this node.
-        if let Some(oldest) = min_time.filter(|_| catalogue.was_read()) {
+        if catalogue.was_read()
+            && let Some(oldest) = min_time
+        {
             ledger.apply(Event::OldestSample(oldest));
         }
         // A clock that is far ahead must not end a warning.
         let is_clock_right = is_ready && self.setup.gossip.health().clock.is_usable(&*self.setup.clock);
-        if let Some(me) = view.local_member().filter(|_| is_clock_right) {
+        if is_clock_right && let Some(me) = view.local_member() {
             let retained_from = now_ms.saturating_sub((self.setup.longest_retention_ms)());
             let recovered_until = catalogue.archives().recovered_until.get(&me.name).copied();
             let wanted_from = round_down(retained_from.max(0)).max(recovered_until.unwrap_or(0));

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{Gossip, Member, NodeState, owners};
+use koios_cluster::{Gossip, Member, NodeRole, NodeState, owners};
 use koios_node_storage::BlockStorage;
 use koios_objstore::{Bucket, BucketConfig};
 use koios_peer_calls::{NodeReports, Report};
@@ -146,7 +146,7 @@ pub fn copier_rank(
             let is_stopping =
                 |me: &&Arc<Member>| matches!(me.record.state, NodeState::Draining | NodeState::Leaving);
             let stopping = view.local_member().filter(is_stopping).cloned();
-            view.ready_members("store").into_iter().filter(knows).chain(stopping).collect()
+            view.ready_members(NodeRole::Store).into_iter().filter(knows).chain(stopping).collect()
         } else {
             nodes_on_bucket(&view, &view.local_member()?.record.bucket)
         };

@@ -26,7 +26,10 @@ impl<'a> Declaration<'a> {
         samples: &[&[PushSample]],
         now_ms: i64,
     ) -> Self {
-        let samples = samples.iter().filter(|_| !scopes.is_empty()).copied().flatten();
+        if scopes.is_empty() {
+            return Self { ledger, scopes, publish, range: None };
+        }
+        let samples = samples.iter().copied().flatten();
         let times = samples.map(|sample| sample.t).filter(|t| *t <= now_ms.saturating_add(FUTURE_MS));
         let (from, until) = times.fold((i64::MAX, i64::MIN), |(from, until), t| (from.min(t), until.max(t)));
         Self { ledger, scopes, publish, range: (from <= until).then_some(TimeRange { from, until }) }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use koios_cluster::ownership::ranked;
-use koios_cluster::{ClusterView, Member};
+use koios_cluster::{ClusterView, Member, NodeRole};
 use koios_config::ReceiveSection;
 use koios_remote_api::ha_pairs::{BatchPart, HaLabels, Sender};
 use koios_remote_api::replication::CopySource;
@@ -72,7 +72,7 @@ impl HaRouter {
         let view = self.views.borrow().clone();
         let client = SenderClient(&*self.peers, sender.header());
         let can_own = |node: &Arc<Member>| node.record.elects_ha_senders() && !client.is_ejected(node);
-        let ranked = ranked(&view.ready_members("receive"), sender.pair);
+        let ranked = ranked(&view.ready_members(NodeRole::Receive), sender.pair);
         let Some(owner) = ranked.into_iter().take_while(|m| m.name != view.me).find(can_own) else {
             return self.elections.push(sender, batch).await;
         };

@@ -53,7 +53,8 @@ fn matchers(series: &[&Labels]) -> Vec<Matcher> {
 impl SeriesReader for ClusterSeries {
     async fn read(&self, lookup: SeriesLookup<'_>) -> Result<StoredChunks, PushError> {
         let mut found = StoredChunks { series: vec![None; lookup.series.len()], is_complete: true };
-        let (mut positions, rules) = (HashMap::new(), self.relabel.current());
+        let mut positions = HashMap::new();
+        let rules = self.relabel.current();
         for (at, labels) in lookup.series.into_iter().enumerate() {
             if let Some(stored) = new_labels(&stored_labels(labels, lookup.mark), &rules) {
                 positions.entry(stored).or_insert_with(Vec::new).push(at);

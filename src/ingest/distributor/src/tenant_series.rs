@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use koios_chunk::Window;
-use koios_cluster::{ClusterView, Member};
+use koios_cluster::{ClusterView, Member, NodeRole};
 use koios_heads::{HeadViews, LocalPush};
 use koios_model::Matcher;
 use koios_placement::tenant_shard::tenant_shard;
@@ -43,7 +43,7 @@ pub(crate) fn nodes_of_tenant(
 
 /// The part of a tenant's limit on series that each of its nodes applies.
 pub(crate) fn share_of_node(limit: u64, tenant: &TenantScope, view: &ClusterView) -> u64 {
-    let ready = view.ready_members("receive");
+    let ready = view.ready_members(NodeRole::Receive);
     let nodes = match tenant.limit(Resource::ShardSize) {
         Some(size) => tenant_shard(&ready, size.tenant(), size.value as usize, &|_| true).len(),
         None => ready.len(),

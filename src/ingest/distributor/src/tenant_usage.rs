@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, ConfigurationIssue, Gossip, Member, NodeProblems, Problem};
+use koios_cluster::{ClusterView, ConfigurationIssue, Gossip, Member, NodeProblems, NodeRole, Problem};
 use koios_heads::HeadViews;
 use koios_peer_calls::{PeerCalls, PeerClients, Report};
 use koios_runtime::{Tasks, next_tick};
@@ -142,7 +142,8 @@ impl UsageExchange {
     /// One problem for each flag in which the receiving nodes differ. All nodes word it alike.
     fn differing_flags(&self, view: &ClusterView) -> Vec<Problem> {
         let mut nodes: BTreeMap<String, BTreeMap<String, &str>> = BTreeMap::new();
-        for node in view.members.values().filter(|node| node.can_answer() && node.record.roles.has("receive"))
+        for node in
+            view.members.values().filter(|node| node.can_answer() && node.record.roles.has(NodeRole::Receive))
         {
             for (flag, value) in
                 self.peers.reports().get::<TenantFlags>(node).into_iter().flat_map(|flags| flags.0)

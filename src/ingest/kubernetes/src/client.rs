@@ -115,9 +115,11 @@ impl ApiClient {
             // Only this request is repeated, so that a list keeps its earlier pages.
             let pause_s =
                 response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-            match pause_s.filter(|_| response.status() == 429 && repeats.next().is_some()) {
-                Some(pause_s) => tokio::time::sleep(Duration::from_secs(PAUSE_S_MAX.min(pause_s))).await,
-                None => break response,
+            match pause_s {
+                Some(pause_s) if response.status() == 429 && repeats.next().is_some() => {
+                    tokio::time::sleep(Duration::from_secs(PAUSE_S_MAX.min(pause_s))).await;
+                }
+                _ => break response,
             }
             *self.metrics.requests.lock().entry(Some(429)).or_default() += 1;
         };

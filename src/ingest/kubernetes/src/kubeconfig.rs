@@ -60,7 +60,10 @@ pub(crate) async fn read(path: &Path, now_ms: i64) -> Result<Endpoint, ApiError>
     let ca = pem(cluster, "certificate-authority", dir)?;
     // As in kubectl, the file wins if it exists, because it is renewed.
     let has_file = blocking(|| dir.join(user.text("tokenFile")).is_file());
-    let token = inline(&user["token"]).filter(|_| !has_file).or_else(|| file(user, "tokenFile", dir));
+    let token = match inline(&user["token"]) {
+        Some(token) if !has_file => Some(token),
+        _ => file(user, "tokenFile", dir),
+    };
     let basic = inline(&user["username"]).zip(inline(&user["password"]));
     let issued = if user["auth-provider"].is_object() {
         credential_plugin::of_provider(&user["auth-provider"], now_ms + RENEWAL_MARGIN_MS).await?

@@ -92,9 +92,12 @@ impl TargetList {
     /// The response of `SelectedTargets`.
     pub fn into_lines(mut self, has_label_lines: bool) -> serde_json::Result<Vec<u8>> {
         let dropped = std::mem::take(&mut self.dropped);
-        let active = self.active.iter_mut().filter(|_| has_label_lines);
-        let discovered =
-            Vec::from_iter(active.map(|entry| std::mem::take(&mut entry.status.discovered_labels)));
+        let mut discovered = Vec::new();
+        if has_label_lines {
+            discovered.extend(
+                self.active.iter_mut().map(|entry| std::mem::take(&mut entry.status.discovered_labels)),
+            );
+        }
         self.label_lines = discovered.len();
         let mut lines = serde_json::to_vec(&self)?;
         for labels in discovered {

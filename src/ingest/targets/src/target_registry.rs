@@ -143,7 +143,9 @@ impl TargetRegistry {
         metric: Option<&str>,
         limit: usize,
     ) -> TargetFamilies {
-        let (mut out, mut by_digest, mut entries) = (TargetFamilies::default(), BTreeMap::new(), 0);
+        let mut out = TargetFamilies::default();
+        let mut by_digest = BTreeMap::new();
+        let mut entries = 0;
         for target in self.scraped() {
             if entries >= limit {
                 break;

@@ -11,7 +11,7 @@ use koios_bucket_compaction::{
     BucketCompaction, CompactionConfig, LeaseManager, LocalBucket, LocalBucketSetup, SharedCompactorSetup,
     WorkerContext,
 };
-use koios_cluster::Gossip;
+use koios_cluster::{Gossip, NodeRole};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::merge_budget::MergeBudget;
 use koios_compact::retention::{Retention, RetentionHold};
@@ -93,7 +93,7 @@ impl BlockComponents {
             }
         };
         let compact = &settings.config.koios.compact;
-        let has_role = gossip.view().local_member().is_none_or(|m| m.record.roles.has("compact"));
+        let has_role = gossip.view().local_member().is_none_or(|m| m.record.roles.has(NodeRole::Compact));
         if !compact.enabled || !has_role {
             return CompactionStop::default();
         }

@@ -10,7 +10,7 @@ use koios_actors::ingest::remote_write::RemoteWriteQueues;
 use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
 use koios_bucket_compaction::policy::switched_off;
 use koios_bucket_compaction::series_retention::SeriesRetention;
-use koios_cluster::{ConfigurationIssue, EventLog, KeyRing, Problem};
+use koios_cluster::{ConfigurationIssue, EventLog, KeyRing, NodeRole, Problem};
 use koios_cluster_config::{
     ApplyError, ConfigLoaderSetup, ConfigurableNode, NodeConfiguration, jobs, reload_secrets,
 };
@@ -40,8 +40,8 @@ pub fn start_loader(
 ) -> ConfigLoaderHandle {
     let Wiring { settings, components, gossip, peers, frontend, .. } = wiring;
     let events = &components.events;
-    let compacts = settings.own_bucket || settings.roles.has("compact");
-    let off = switched_off(&settings.config, settings.own_bucket).filter(|_| compacts);
+    let compacts = settings.own_bucket || settings.roles.has(NodeRole::Compact);
+    let off = if compacts { switched_off(&settings.config, settings.own_bucket) } else { None };
     let off = off.map(|cause| Problem::degraded(&cause, "correct these settings, and restart the node"));
     components.queries.problems.set_configuration(
         ConfigurationIssue::SwitchedOff,

@@ -200,7 +200,8 @@ impl IngestComponents {
         let Wiring { settings, me, components, gossip, peers, .. } = wiring;
         *self.applied.lock() =
             jobs::initial(&settings.configuration, &settings.config, settings.scrapes_nodes());
-        let (net, clock) = (&self.runtime.net, &self.runtime.clock);
+        let net = &self.runtime.net;
+        let clock = &self.runtime.clock;
         let knowledge = TargetKnowledge::new(gossip.clone(), peers.clone(), net.clone(), clock.clone());
         let peer_notifier = PeerNotifier { gossip: gossip.clone(), peers: peers.clone(), net: net.clone() };
         let calls = &components.cluster.calls;

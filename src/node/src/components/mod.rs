@@ -24,7 +24,7 @@ mod wal_archive;
 
 use std::sync::Arc;
 
-use koios_cluster::{EventLog, Gossip};
+use koios_cluster::{EventLog, Gossip, NodeRole};
 use koios_model::Clock;
 use koios_node_bucket::operation_check::OperationCheck;
 use koios_notifier::Notifier;
@@ -99,7 +99,7 @@ impl NodeComponents {
     /// Starts to test the operations of the bucket, if this node writes to it.
     pub fn check_bucket(&self, settings: &Settings) {
         let (compact, storage) = (&settings.config.koios.compact, &self.blocks.storage);
-        let compacts = compact.enabled && settings.roles.has("compact");
+        let compacts = compact.enabled && settings.roles.has(NodeRole::Compact);
         let has_compactor = compact.only_node.is_some() || settings.args.overrides.compacts_all_blocks;
         if compacts || settings.stores_samples() {
             let check = OperationCheck {

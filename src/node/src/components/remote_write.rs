@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_actors::ingest::remote_write::{RemoteWriteQueues, SendingSetup};
+use koios_cluster::NodeRole;
 use koios_distributor::ha_routing::{HaRouter, ha_settings};
 use koios_distributor::ha_tracker::HaElections;
 use koios_distributor::ha_tracker::holders::ClusterHolders;
@@ -42,7 +43,8 @@ impl WritePath {
         let Wiring { settings, components, gossip, peers, .. } = wiring;
         let NodeComponents { runtime, ingest, cluster, blocks, .. } = components;
         let receive = &settings.config.koios.receive;
-        let (ledger, publisher) = (cluster.ledger.clone(), gossip.clone());
+        let ledger = cluster.ledger.clone();
+        let publisher = gossip.clone();
         let publish_ledger = Arc::new(move || ledger.publish(&publisher));
         let cache = Arc::new(SeriesCache::new(runtime.clock.clone()));
         let shards = LocalPush::new(ingest.router.clone(), cache.clone(), ingest.series_limit.clone());
@@ -79,7 +81,7 @@ impl WritePath {
         let writes = open_receiver(wiring, writer, cache);
         let (receiver, memory) = (is_receiver(settings).then(|| writes.clone()), writes.memory());
         let otlp = start_otlp(wiring, writes);
-        let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
+        let replica_writer = settings.roles.has(NodeRole::Receive).then(|| -> Arc<dyn ReplicaWriter> {
             Arc::new(LocalReplicaWriter {
                 local,
                 shards,
@@ -116,7 +118,8 @@ fn open_receiver(
     cache: Arc<SeriesCache>,
 ) -> Arc<Receiver> {
     let Wiring { settings, components, .. } = wiring;
-    let (writer, limits) = (relabelling(wiring).before(writer), write_limits(&settings.config.koios.receive));
+    let writer = relabelling(wiring).before(writer);
+    let limits = write_limits(&settings.config.koios.receive);
     let receiver =
         Receiver::new(writer, limits, settings.push_messages.clone(), components.runtime.memory.clone())
             .with_account(components.runtime.accounts.open("remote_write", ""));
@@ -182,12 +185,12 @@ fn start_otlp(wiring: Wiring<'_>, writes: Arc<Receiver>) -> Option<Arc<OtlpRecei
 
 /// Whether flag and role enable OTLP on this node.
 pub fn is_otlp_receiver(settings: &Settings) -> bool {
-    settings.accepts_otlp() && settings.roles.has("receive")
+    settings.accepts_otlp() && settings.roles.has(NodeRole::Receive)
 }
 
 /// Whether flag and role enable remote write on this node.
 pub fn is_receiver(settings: &Settings) -> bool {
-    settings.args.web_enable_remote_write_receiver && settings.roles.has("receive")
+    settings.args.web_enable_remote_write_receiver && settings.roles.has(NodeRole::Receive)
 }
 
 /// The messages in `--web.remote-write-receiver.accepted-protobuf-messages`. Default: all.

@@ -48,7 +48,8 @@ impl NodeComponents {
             problems: self.queries.problems.clone(),
         };
         limit_watcher.start(&self.runtime.tasks);
-        let (storage, roles) = (self.blocks.storage.blocks.clone(), wiring.settings.roles);
+        let storage = self.blocks.storage.blocks.clone();
+        let roles = wiring.settings.roles;
         let memory = self.runtime.memory.clone();
         let free_memory = Arc::new(move || memory.available());
         TroubleWatcher { gossip: gossip.clone(), peers: peers.clone(), storage, free_memory, roles }

@@ -111,7 +111,8 @@ pub fn start(
     let reflection = described().build_v1().map_err(wrong)?;
     let reflection_alpha = described().build_v1alpha().map_err(wrong)?;
     let resources = ApiResourceService::new(services.sources.clone());
-    let (shares, metrics) = (services.shares, services.metrics);
+    let shares = services.shares;
+    let metrics = services.metrics;
     let server = with_limits(Server::builder())
         .layer(tower::layer::layer_fn(move |inner| CountedService(inner, metrics.clone())))
         .layer(tower::layer::layer_fn(move |inner| AuthorizedService {

@@ -29,7 +29,7 @@ use cli::RunArgs;
 use features::Features;
 use koios_actors::cluster::configuration::AutoReload;
 use koios_cluster::join::identity::check_name;
-use koios_cluster::{KeyRing, NodeRoles};
+use koios_cluster::{KeyRing, NodeRole, NodeRoles};
 use koios_cluster_config::{NodeConfiguration, SelectedConfiguration};
 use koios_compact::retention::Retention;
 use koios_config::{Config, ConfigErrors, WalSync};
@@ -195,12 +195,12 @@ impl Settings {
 
     /// Whether the node has the built-in job when it has no other.
     pub fn scrapes_nodes(&self) -> bool {
-        self.roles.has("scrape") && !self.args.replaces_thanos
+        self.roles.has(NodeRole::Scrape) && !self.args.replaces_thanos
     }
 
     /// Whether the node stores samples that it scrapes, receives or records.
     pub fn stores_samples(&self) -> bool {
-        ["scrape", "receive", "rules"].iter().any(|role| self.roles.has(role))
+        [NodeRole::Scrape, NodeRole::Receive, NodeRole::Rules].into_iter().any(|role| self.roles.has(role))
     }
 
     /// The retention of each tenant, which follows the files of limits.

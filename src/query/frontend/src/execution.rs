@@ -76,16 +76,16 @@ impl<'a> Execution<'a> {
         }
         if self.limits.needs_estimate() {
             let limits = self.limits.clone();
-            limits.check(self.estimate().await).map_err(QueryError::Limit)?;
+            limits.check(self.estimate().await).map_err(|text| QueryError::Limit(text.into()))?;
         }
         match self.answer_with_cache(normalized).await {
             Ok(response) => Ok(QueryResponse { timings: self.work.timings, ..response }),
-            Err(QueryError::Limit(text)) => {
+            Err(QueryError::Limit(mut limit)) => {
                 self.permit = None;
-                let advice = self.estimate().await.advice();
-                Err(QueryError::Limit(
-                    advice.map_or_else(|| text.clone(), |advice| format!("{text}. {advice}")),
-                ))
+                if let Some(advice) = self.estimate().await.advice() {
+                    limit.text = format!("{limit}. {advice}");
+                }
+                Err(QueryError::Limit(limit))
             }
             Err(e) => Err(e),
         }

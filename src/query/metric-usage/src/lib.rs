@@ -39,9 +39,10 @@ impl MetricUsage {
     /// Notes that a selector was used. For a name that was noted within `RESOLUTION_MS`, this is two lookups under a shared
     /// lock. `tenants` is `None` for the default tenant.
     pub fn note(&self, tenants: Option<&TenantScope>, matchers: &[Matcher], reads: Reads, used: LastUse) {
-        let Some(what) = selectors::used_by(matchers, reads).filter(|_| !is_browsing(matchers)) else {
+        let Some(what) = selectors::used_by(matchers, reads) else { return };
+        if is_browsing(matchers) {
             return;
-        };
+        }
         let (kind, keys) = match &what {
             Used::Names(names) => (Kind::Name, *names),
             Used::Selector(text) => (Kind::Selector, std::slice::from_ref(text)),

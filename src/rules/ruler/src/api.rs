@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::Member;
+use koios_cluster::{Member, NodeRole};
 use koios_node_storage::StorageError;
 use koios_peer_calls::rule_reports::GroupReport;
 use koios_peer_calls::{CallError, CallRefusal, PeerCalls};
@@ -162,7 +162,7 @@ impl NodeRules {
         let nodes = view
             .members
             .values()
-            .filter(|m| m.name == view.me || (m.can_answer() && m.record.roles.has("rules")));
+            .filter(|m| m.name == view.me || (m.can_answer() && m.record.roles.has(NodeRole::Rules)));
         let assigned = self.assigned.load_full();
         let by_short_key: BTreeMap<_, _> = assigned.values().map(|a| (a.loaded.short_key, a)).collect();
         let calls = nodes.map(|node| async move { (&node.name, self.status_of(node, wanted, detail).await) });

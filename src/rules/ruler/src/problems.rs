@@ -1,6 +1,6 @@
 //! Reports on `/cluster` why rules are not evaluated as they are written, or why their alerts do not arrive.
 
-use koios_cluster::{ConfigurationIssue, Problem};
+use koios_cluster::{ConfigurationIssue, NodeRole, Problem};
 use koios_rules::{RuleFailure, RuleGroup};
 
 use crate::node_rules::NodeRules;
@@ -68,8 +68,8 @@ impl NodeRules {
         self.problems.set("rules over sites", note);
 
         // Every node that may get an alerting rule checks, also while another one evaluates it.
-        let may_own =
-            is_ready && self.gossip.view().local_member().is_some_and(|me| me.record.roles.has("rules"));
+        let may_own = is_ready
+            && self.gossip.view().local_member().is_some_and(|me| me.record.roles.has(NodeRole::Rules));
         let alerts = may_own && known.groups.iter().any(|g| g.group.rules.iter().any(|rule| rule.alert));
         let undelivered = alerts.then(|| self.notifier.check_delivery().err()).flatten();
         let advice = undelivered.as_ref().map_or("", |why| why.advice());

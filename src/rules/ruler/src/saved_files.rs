@@ -36,7 +36,7 @@ impl SavedFiles {
         };
         let what =
             "its directory was missing or empty at the start. Reload when it is back, or to end these rules";
-        let files = self.files.get(&*pattern.to_string_lossy()).filter(|_| self.is_of_last_process);
+        let files = if self.is_of_last_process { self.files.get(&*pattern.to_string_lossy()) } else { None };
         let absent = files.into_iter().flatten().filter(is_absent);
         absent.map(|text| RuleError { file: text.file.clone(), what: what.to_owned() }).collect()
     }

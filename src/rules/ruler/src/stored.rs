@@ -92,7 +92,8 @@ impl RuleStore {
     }
 
     fn set(&self, rules: StoredRules, error: Option<RuleError>) {
-        let (digest, texts) = (StoredDigest(rules.digest()), rules.texts());
+        let digest = StoredDigest(rules.digest());
+        let texts = rules.texts();
         self.rules.store(Arc::new(rules));
         *self.digest.lock() = digest;
         self.sources.set_stored(texts.into_iter().map(Ok).chain(error.map(Err)));

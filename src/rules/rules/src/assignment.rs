@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use koios_cluster::ownership::owners;
-use koios_cluster::{ClusterView, Member};
+use koios_cluster::{ClusterView, Member, NodeRole};
 use serde::{Deserialize, Serialize};
 
 use crate::rule_set::LoadedGroup;
@@ -253,7 +253,7 @@ impl ClusterGroups {
             .iter()
             .filter_map(|name| Some((name, self.peers.get(name)?.matched.as_ref()?)))
             .collect();
-        let ready = view.ready_members("rules");
+        let ready = view.ready_members(NodeRole::Rules);
         let knows_peers = view.peers().any(|peer| peer.is_ready())
             && ready.iter().all(|node| node.name == view.me || on_peers.contains_key(&node.name));
         let assign = |loaded: &Arc<LoadedGroup>| {

@@ -201,7 +201,9 @@ async fn around_api(
             None => Some(HeaderValue::from_static("*")),
         });
     let state = request.app_data::<web::Data<ApiState>>().cloned();
-    if let Some(state) = state.as_ref().filter(|_| is_refused_by_agents(request.path())) {
+    if let Some(state) = &state
+        && is_refused_by_agents(request.path())
+    {
         lifecycle::wait_for_start(state).await;
     }
     let starting = state.as_ref().is_some_and(|s| s.readiness() == Readiness::Starting);

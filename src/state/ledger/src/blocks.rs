@@ -328,8 +328,8 @@ mod tests {
 
     #[test]
     fn a_block_has_one_copy_unless_it_or_its_sources_are_known() {
-        let (mut ledger, [cut, imported, unseen]) =
-            (BlockEntries::default(), [1, 2, 3].map(|n| block(n, &[])));
+        let mut ledger = BlockEntries::default();
+        let [cut, imported, unseen] = [1, 2, 3].map(|n| block(n, &[]));
         ledger.expect(&cut);
         assert_eq!(states(&mut ledger, &[&cut, &imported], &[]), [Expected, Unreplicated]);
         assert_eq!(Vec::from_iter(ledger.unreplicated_ranges()), [TimeRange { from: 20, until: 30 }]);
@@ -351,7 +351,8 @@ mod tests {
 
     #[test]
     fn a_loss_ages_although_the_blocks_stay_the_same() {
-        let (mut ledger, empty) = (BlockEntries::default(), CatalogueView::new([].into(), [].into()));
+        let mut ledger = BlockEntries::default();
+        let empty = CatalogueView::new([].into(), [].into());
         states(&mut ledger, &[&block(1, &[])], &[]);
         for (now_ms, lost) in [(0, 1), (LOST_KEPT_MS - 1, 1), (LOST_KEPT_MS, 0)] {
             ledger.update(&Arc::new(empty.clone()), now_ms);
@@ -412,7 +413,8 @@ mod tests {
 
     #[test]
     fn a_damaged_block_has_one_copy_unless_a_comparison_still_holds() {
-        let (mut ledger, [a, b]) = (BlockEntries::default(), [1, 2].map(|n| block(n, &[])));
+        let mut ledger = BlockEntries::default();
+        let [a, b] = [1, 2].map(|n| block(n, &[]));
         let starts =
             |ledger: &BlockEntries| Vec::from_iter(ledger.unreplicated_ranges().map(|times| times.from));
         states(&mut ledger, &[&a, &b], &[]);

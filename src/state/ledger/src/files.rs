@@ -87,7 +87,8 @@ impl LedgerFiles {
     /// Begins to write what has changed, and what a failure has left. Returns the last write, unless it has ended.
     pub fn save(&mut self, ledger: &mut Ledger) -> Option<PendingWrite> {
         self.follow_write();
-        let (next, saved) = (&ledger.ranges, &self.saved);
+        let next = &ledger.ranges;
+        let saved = &self.saved;
         self.certain.node = self.certain.node.within(&next.node);
         self.certain.zone = self.certain.zone.within(&next.zone);
         let has_other_losses = next.lost != saved.lost || next.lost_unreplicated != saved.lost_unreplicated;
@@ -176,13 +177,15 @@ mod tests {
         std::fs::remove_file(dir.path().join("lost-alone.json")).unwrap();
         assert_eq!(read(dir.path()).lost_unreplicated, set(90, 100));
         NAMES.iter().for_each(|name| std::fs::write(dir.path().join(name), "{").unwrap());
-        let (node, zone) = (set(0, i64::MAX), set(0, i64::MAX));
+        let node = set(0, i64::MAX);
+        let zone = set(0, i64::MAX);
         assert_eq!(read(dir.path()), Ranges { node, zone, lost: set(0, 7), lost_unreplicated: set(0, 7) });
     }
 
     #[test]
     fn a_range_leaves_the_file_of_the_node_only_after_that_of_the_zone_has_it() {
-        let (dir, range) = (tempfile::tempdir().unwrap(), set(1, 2)[0]);
+        let dir = tempfile::tempdir().unwrap();
+        let range = set(1, 2)[0];
         let (mut files, mut ledger) = LedgerFiles::open(dir.path(), false, 0);
         ledger.apply(Event::Declared(Scope::Node, range));
         files.save_ranges(&mut ledger).unwrap().wait().unwrap();

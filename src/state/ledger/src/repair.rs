@@ -263,10 +263,13 @@ impl Repair {
             self.start_pass();
         }
         let nodes = receivers(s.view);
-        let due = me.filter(|_| is_to_bucket || !nodes.is_empty()).map(|me| {
-            let has_other_zone = nodes.iter().any(|m| m.record.zone != me.record.zone);
-            self.due_ranges(ledger, s, is_to_bucket || has_other_zone)
-        });
+        let due = match me {
+            Some(me) if is_to_bucket || !nodes.is_empty() => {
+                let has_other_zone = nodes.iter().any(|m| m.record.zone != me.record.zone);
+                Some(self.due_ranges(ledger, s, is_to_bucket || has_other_zone))
+            }
+            _ => None,
+        };
         let is_void = std::mem::replace(&mut self.revision, ledger.revision()) != ledger.revision();
         if is_void || due.as_ref().is_none_or(Vec::is_empty) {
             self.start_pass();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use koios_block::BlockMetaExtras;
 use koios_heads::{HeadViews, IngestError};
-use koios_model::{BlockId, Labels, Matcher, ReplicaSlot};
+use koios_model::{BlockId, Labels, Matcher, ReplicaSlot, TimeRange};
 use koios_tsdb::{CutSeries, HeadDeletion, HeadView, WalSyncer, cut_block};
 
 use crate::StorageError;
@@ -48,7 +48,7 @@ impl NodeStorage {
     /// # Errors
     /// When the head is not open, or a block cannot be written.
     pub async fn copy_head(&self, dir: &Path) -> Result<(), StorageError> {
-        for cut in self.head_cuts(&[], (i64::MIN, i64::MAX))? {
+        for cut in self.head_cuts(&[], TimeRange::EVER)? {
             let dir = dir.to_owned();
             self.pool.run(move || cut.write(&dir)).await??;
         }
@@ -61,8 +61,9 @@ impl NodeStorage {
     /// As `copy_head`.
     pub async fn keep_deleted(&self, change: &str, deletion: &HeadDeletion) -> Result<(), StorageError> {
         for set in &deletion.sets {
-            let cuts = self.head_cuts(set, (deletion.mint, deletion.maxt))?;
-            let (removed, change) = (self.removed.clone(), change.to_owned());
+            let cuts = self.head_cuts(set, TimeRange { from: deletion.mint, until: deletion.maxt })?;
+            let removed = self.removed.clone();
+            let change = change.to_owned();
             let keep = move |cut: HeadCut| removed.keep_with(&change, cut.id, |dir| cut.write(dir));
             self.pool.run(move || cuts.into_iter().try_for_each(keep)).await??;
         }
@@ -70,14 +71,13 @@ impl NodeStorage {
     }
 
     /// One for each part of the head, with an id that no other call gives.
-    fn head_cuts(
-        &self,
-        matchers: &[Matcher],
-        (first, last): (i64, i64),
-    ) -> Result<Vec<HeadCut>, StorageError> {
+    fn head_cuts(&self, matchers: &[Matcher], times: TimeRange) -> Result<Vec<HeadCut>, StorageError> {
         let views = self.heads.all().map_err(StorageError::other)?;
         let stats = self.heads.stats().ok_or("the head is not open yet")?;
-        let range = (stats.min_time.max(first), stats.max_time.min(last).saturating_add(1));
+        let range = (stats.min_time.max(times.from), stats.max_time.min(times.until).saturating_add(1));
+        if range.0 >= range.1 {
+            return Ok(Vec::new());
+        }
         let origin = format!("{} {} {} {matchers:?}", self.node, self.clock.now_ms(), self.clock.mono_ns());
         let cut = |part: HeadPart| {
             let mut series = part.series();
@@ -85,7 +85,7 @@ impl NodeStorage {
             let id = block_id(&part.origin(&origin), part.slot, range, 0);
             HeadCut { views: views.to_vec(), series, range, id, extras: part.extras(&self.external.get()) }
         };
-        Ok(HeadPart::all(&views).into_iter().filter(|_| range.0 < range.1).map(cut).collect())
+        Ok(HeadPart::all(&views).into_iter().map(cut).collect())
     }
 }
 

@@ -138,7 +138,7 @@ impl RemovedBlocks {
     /// # Errors
     /// As `keep_with`.
     pub async fn keep(self: &Arc<Self>, change: &str, id: BlockId) -> Result<(), StorageError> {
-        let own = self.bucket.local_block_dir(id).filter(|_| self.is_own_bucket);
+        let own = if self.is_own_bucket { self.bucket.local_block_dir(id) } else { None };
         let tombstones =
             if own.is_some() { None } else { self.bucket.find(&format!("{id}/{TOMBSTONES}")).await? };
         let write = move |dir: &Path| {
@@ -150,7 +150,8 @@ impl RemovedBlocks {
             }
             Ok(true)
         };
-        let (removed, change) = (self.clone(), change.to_owned());
+        let removed = self.clone();
+        let change = change.to_owned();
         tokio::task::spawn_blocking(move || removed.keep_with(&change, id, write)).await?
     }
 

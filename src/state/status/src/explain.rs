@@ -3,7 +3,7 @@
 //! The plan is the one that queries use. No request is sent, so a node that would not answer shows up only if it
 //! failed before.
 
-use koios_cluster::{ClusterView, Member, ranked};
+use koios_cluster::{ClusterView, Member, NodeRole, ranked};
 use koios_placement::scrape_handover;
 
 use super::StatusInput;
@@ -107,7 +107,7 @@ fn why_not(m: &Member) -> String {
 /// The nodes that own the replica slots of the target with `key`, by slot, and all candidates in order of rank.
 pub fn explain_target(view: &ClusterView, key: u64, replicas: u8) -> (Vec<String>, Vec<String>) {
     let owners = scrape_handover::slot_owners(view, key, replicas).iter().map(|m| m.name.clone()).collect();
-    let rank = ranked(&view.ready_members("scrape"), key)
+    let rank = ranked(&view.ready_members(NodeRole::Scrape), key)
         .into_iter()
         .map(|m| format!("{} (zone {})", m.name, m.record.zone));
     (owners, rank.collect())

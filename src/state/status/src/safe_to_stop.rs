@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use koios_cluster::view::departure::Departure;
-use koios_cluster::{ClusterView, ConfigurationIssue, Liveness, Member};
+use koios_cluster::{ClusterView, ConfigurationIssue, Liveness, Member, NodeRole};
 use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_query::request::missing_range::RESTORE_BLOCK;
@@ -53,7 +53,7 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
         );
         return out;
     }
-    for role in ["scrape", "query"] {
+    for role in [NodeRole::Scrape, NodeRole::Query] {
         if me.record.roles.has(role) && !others.iter().any(|m| m.record.roles.has(role)) {
             out.push(format!("no other ready node has the role {role}: start one that has"));
         }
@@ -62,8 +62,9 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
     let obstacles = input.configuration.iter().filter(|(issue, _)| *issue == obstacle);
     out.extend(obstacles.map(|(_, problem)| format!("{}; {}", problem.plain_cause(), problem.advice)));
     if let Err(why) = quorum(input, &|m| m.name != view.me) {
-        let away =
-            view.peers().filter(|m| m.record.roles.has("receive") && others.iter().all(|o| o.name != m.name));
+        let away = view
+            .peers()
+            .filter(|m| m.record.roles.has(NodeRole::Receive) && others.iter().all(|o| o.name != m.name));
         let advice = match Vec::from_iter(away.map(|m| m.name.as_str())).join(", ") {
             names if names.is_empty() => "add a node first".to_owned(),
             names => format!("bring back {names} first"),
@@ -127,7 +128,8 @@ fn newly_missing(
     others: &[&Arc<Member>],
     failure: Option<&str>,
 ) -> Vec<String> {
-    let shared = others.iter().any(|m| m.record.bucket == me.record.bucket && m.record.roles.has("store"));
+    let shared =
+        others.iter().any(|m| m.record.bucket == me.record.bucket && m.record.roles.has(NodeRole::Store));
     if let Some(notice) = input.catalogue.status().first_notice(&[BucketIssue::Moving]).filter(|_| shared) {
         return vec![format!("{}. Wait and try again", notice.cause)];
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use koios_cluster::NodeRole;
 use koios_model::Clock;
 use koios_query::Querier;
 use koios_store::endpoints::failover::SITE_NODES_MAX;
@@ -79,7 +80,7 @@ pub fn describe(querier: Arc<Querier>, clock: Arc<dyn Clock>, url: String) -> De
         let mut site = querier.describe_site(access.map(|access| &access.scope))?;
         if access.is_none_or(|access| access.is_operator) {
             crate::with_status_input(&querier, clock.now_ms(), |status| {
-                let mut ready = status.view.ready_members("query");
+                let mut ready = status.view.ready_members(NodeRole::Query);
                 // Other zones first, because the node that answers may be lost with its own.
                 ready.sort_by_key(|m| {
                     status.view.local_member().is_some_and(|me| me.record.zone == m.record.zone)

@@ -23,12 +23,15 @@ impl Block {
     /// # Errors
     /// When the index is damaged.
     pub fn is_regular(&self) -> Result<bool, BlockError> {
-        let (index, reader) = (self.index(), SequentialReader::new(self, CHECKED_BYTES));
+        let index = self.index();
+        let reader = SequentialReader::new(self, CHECKED_BYTES);
         if index.has_escaped_texts() || !index.has_numbered_symbols() {
             return Ok(!index.has_escaped_texts());
         }
         let empty = index.symbols().next().transpose()?.is_some_and(str::is_empty).then_some(0);
-        let (mut labels, mut before, mut chunks) = (Vec::new(), Vec::new(), Vec::new());
+        let mut labels = Vec::new();
+        let mut before = Vec::new();
+        let mut chunks = Vec::new();
         for (at, number) in index.all_series()?.enumerate() {
             reader.series(number, &mut labels, &mut chunks)?;
             let has_empty = labels.iter().any(|label| [Some(label.0), Some(label.1)].contains(&empty));
@@ -75,7 +78,8 @@ impl Block {
         };
         let index = write();
         let _ = std::fs::remove_dir_all(&dir);
-        let (index, mut tombstones) = (index?, Tombstones::default());
+        let index = index?;
+        let mut tombstones = Tombstones::default();
         for (new, (numbers, _)) in index.all_series()?.zip(all.values()) {
             let deleted = numbers.iter().flat_map(|old| self.tombstones().get((*old).into()));
             deleted.for_each(|interval| tombstones.add(new.into(), *interval));

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use koios_model::label_table::{LabelTable, PairId, PairList};
+use koios_model::labels::table::{LabelTable, PairId, PairList};
 use koios_model::{Labels, ReplicaSlot};
 
 use crate::{Chunk, SeriesChunks};

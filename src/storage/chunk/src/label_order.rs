@@ -10,8 +10,8 @@ use std::ops::Range;
 
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use koios_model::cooperative;
-use koios_model::label_table::{LabelTable, PairId};
 use koios_model::labels::common_prefix;
+use koios_model::labels::table::{LabelTable, PairId};
 use koios_model::prefetch::{look_ahead, prefetch};
 
 use crate::InternedList;

@@ -20,8 +20,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::error::TsdbError;
 use crate::head::HeadView;
+use crate::head::cell::CellId;
 use crate::head::isolation::VisibleBatches;
-use crate::head::series::{ChunkRule, PAGE, SeriesPage, push_clipped, range_end};
+use crate::head::series::{ChunkRule, SeriesPage, push_clipped, range_end};
 use crate::shard::EndedSeries;
 
 /// Samples per chunk when overlapping chunks of several shards are merged.
@@ -188,7 +189,7 @@ struct ListedSeries {
     /// Without chunks. All series of a shard have the same table.
     labels: InternedList,
     /// Reference, cell and shard of each series.
-    locations: Vec<(u64, u32, u32)>,
+    locations: Vec<(u64, CellId, u32)>,
     shards: Vec<(Vec<Arc<SeriesPage>>, ChunkRule)>,
 }
 
@@ -227,7 +228,7 @@ impl ListedSeries {
     fn read(&self, position: usize, mint: i64, last: i64, out: &mut Vec<Chunk>) -> Result<(), TsdbError> {
         let (id, cell, shard) = self.locations[position];
         let (pages, rule) = &self.shards[shard as usize];
-        let state = pages[cell as usize / PAGE].cell(cell as usize).lock();
+        let state = pages[cell.page()].cell(cell.offset()).lock();
         // The cell may belong to another series by now. Then this one has no samples any more.
         if state.id == id {
             state.read(mint, last, VisibleBatches::ALL, *rule, out)?;

@@ -87,7 +87,8 @@ impl MeasuredStore {
     }
 
     async fn measure<T>(&self, operation: Operation, request: impl Future<Output = Result<T>>) -> Result<T> {
-        let (metrics, begun_ns) = (&METRICS[operation as usize], self.clock.mono_ns());
+        let metrics = &METRICS[operation as usize];
+        let begun_ns = self.clock.mono_ns();
         metrics.total.inc();
         let result = request.await;
         metrics.durations.observe(self.clock.mono_ns().saturating_sub(begun_ns) as f64 / 1e9);

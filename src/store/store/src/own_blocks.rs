@@ -114,7 +114,10 @@ impl OwnBlocks {
 
     /// If a site wrote the block: the external labels with which that shows it today.
     pub fn labels_at_site(&self, meta: &BlockMeta) -> Option<Labels> {
-        let cluster = meta.cluster().filter(|_| meta.is_from_koios())?;
+        if !meta.is_from_koios() {
+            return None;
+        }
+        let cluster = meta.cluster()?;
         let labels = self.sites.get().get(cluster)?.clone();
         Some(tenant_of(meta).map_or_else(|| labels.clone(), |tenant| labels.with(BLOCK_LABEL, tenant)))
     }
@@ -151,7 +154,9 @@ impl OwnBlocks {
                 !m.needs_automaton() && !m.matches(value) && self.labels().value(&m.name) != value
             }) && (m.name != meta.slot_label() || meta.is_foreign())
         };
-        if let Some(labels) = self.labels_at_site(meta).filter(|_| !self.contains(meta)) {
+        if let Some(labels) = self.labels_at_site(meta)
+            && !self.contains(meta)
+        {
             let shown = different_labels(&labels, &self.labels());
             return matchers
                 .iter()

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use koios_chunk::{Chunk, Encoding, encode_xor};
 use koios_model::timestamp::rfc3339;
-use koios_model::{Labels, SampleColumns, SystemClock};
+use koios_model::{Labels, SampleColumns, SystemClock, TimeRange};
 use koios_remote_api::WriteLimits;
 use koios_remote_api::import::{BODY_BYTES_MAX, ImportError, PATH, SERIES_MAX, SPAN_MS_MAX};
 use koios_remote_api::read::checked_chunks::count_samples;
@@ -73,7 +73,11 @@ impl Import {
         let identity = format!("{} {}", node.identity, selection.identity());
         let open = |input: String| {
             let named = |key: &str| {
-                state_file.or_else(|| Some(format!("koios-import-{key}.json").into())).filter(|_| !is_dry_run)
+                if is_dry_run {
+                    None
+                } else {
+                    state_file.or_else(|| Some(format!("koios-import-{key}.json").into()))
+                }
             };
             Checkpoint::open(&format!("{identity} {input}"), named)
         };
@@ -110,8 +114,8 @@ impl Import {
             node.warn_of_retention().await?;
         } else {
             node.report(&state.skipped).await;
-            if let Some(range) = node.sent {
-                wait_for_copies(&node.server, range, reporter).await;
+            if let Some((from, until)) = node.sent {
+                wait_for_copies(&node.server, TimeRange { from, until }, reporter).await;
             }
         }
         Ok((state.counts.samples, state.skipped))
@@ -271,11 +275,12 @@ impl<'a> Uploader<'a> {
 /// node says of their retention.
 pub(crate) async fn wait_for_copies(
     server: &Server,
-    (first, last): (i64, i64),
+    times: TimeRange,
     reporter: &dyn Reporter,
 ) -> Vec<String> {
     reporter.begin("waiting for the other nodes", None, 0);
-    let (range, mut reply) = ([("start", rfc3339(first)), ("end", rfc3339(last))], Value::Null);
+    let range = [("start", rfc3339(times.from)), ("end", rfc3339(times.until))];
+    let mut reply = Value::Null;
     for _ in 0..REPLICATION_CHECKS {
         match post(server, &range, Bytes::new()).await {
             Ok(last) => reply = last,

@@ -151,7 +151,8 @@ impl HistoryImport {
 
     /// One sentence for each retention by time that has ended for a sample of the time `t`.
     fn age_warnings(&self, tenant: Option<&str>, t: i64) -> Vec<String> {
-        let (plan, age_ms) = (self.by_time.plan(), self.importer.storage.clock.now_ms().saturating_sub(t));
+        let plan = self.by_time.plan();
+        let age_ms = self.importer.storage.clock.now_ms().saturating_sub(t);
         let parts = if plan.rules.is_empty() {
             let none =
                 RetentionPlan { external_labels: plan.external_labels.clone(), ..RetentionPlan::default() };

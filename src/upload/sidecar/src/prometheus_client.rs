@@ -129,7 +129,8 @@ fn parse_oldest_sample(metrics: &str) -> Option<i64> {
 
 /// Reads the body up to a maximum size.
 async fn body(response: Response, bytes_max: usize) -> Result<Vec<u8>, String> {
-    let (mut all, mut chunks) = (Vec::new(), koios_http_client::body::pieces(response));
+    let mut all = Vec::new();
+    let mut chunks = koios_http_client::body::pieces(response);
     while let Some(chunk) = chunks.next().await {
         all.extend_from_slice(&chunk.map_err(error_text)?);
         if all.len() > bytes_max {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, ranked};
+use koios_cluster::{ClusterView, NodeRole, ranked};
 use koios_model::Labels;
 use koios_node_storage::{StorageError, objects};
 use koios_placement::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
@@ -83,7 +83,8 @@ impl RecoveryState {
 /// theirs.
 fn is_only_reading(view: &ClusterView) -> bool {
     let mut roles = view.members.values().map(|m| m.record.roles);
-    !view.members.is_empty() && !roles.any(|r| r.has("scrape") || r.has("receive") || r.has("rules"))
+    !view.members.is_empty()
+        && !roles.any(|r| r.has(NodeRole::Scrape) || r.has(NodeRole::Receive) || r.has(NodeRole::Rules))
 }
 
 impl WalRecovery {

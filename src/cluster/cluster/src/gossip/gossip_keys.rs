@@ -10,9 +10,10 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use koios_model::Labels;
-use serde::{Deserialize, Serialize};
+pub use koios_model::TimeRange;
 
 use crate::gossip::protection::Protection;
+use crate::gossip::roles::NodeRoles;
 use crate::view::configuration::ConfigurationRecord;
 use crate::view::departure::Departure;
 use crate::view::removed_nodes::CopyRecord;
@@ -47,62 +48,6 @@ const CONFIGURATION: &str = "c";
 const COPIES: &str = "f";
 /// Generation of the process. It stays the same when the process gossips under a new chitchat identity.
 pub const PROCESS: &str = "g";
-
-/// The roles of a node, as bits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NodeRoles(u8);
-
-impl NodeRoles {
-    const NAMES: [(&'static str, u8); 6] =
-        [("scrape", 1), ("receive", 2), ("store", 4), ("query", 8), ("compact", 16), ("rules", 32)];
-
-    /// All roles.
-    pub fn all() -> Self {
-        Self(63)
-    }
-
-    /// Parses a comma-separated list. `all` means every role.
-    ///
-    /// # Errors
-    /// The first unknown role name.
-    pub fn parse(text: &str) -> Result<Self, crate::ParseError> {
-        let mut bits = 0;
-        for word in text.split(',').map(str::trim).filter(|w| !w.is_empty()) {
-            match (word, Self::NAMES.iter().find(|(n, _)| *n == word)) {
-                ("all", _) => bits |= 63,
-                (_, Some((_, bit))) => bits |= bit,
-                _ => return Err(crate::ParseError::Role(word.to_owned())),
-            }
-        }
-        Ok(Self(bits))
-    }
-
-    /// Whether the node has the role `name`.
-    pub fn has(self, name: &str) -> bool {
-        Self::NAMES.iter().any(|(n, bit)| *n == name && self.0 & bit != 0)
-    }
-
-    /// Without the role `name`.
-    #[must_use]
-    pub fn without(self, name: &str) -> Self {
-        Self(Self::NAMES.iter().filter(|(n, _)| *n == name).fold(self.0, |bits, (_, bit)| bits & !bit))
-    }
-
-    /// Whether samples are scraped or received.
-    pub fn take_samples(self) -> bool {
-        self.has("receive") || self.has("scrape")
-    }
-
-    /// `NodeRecord::stored_blocks` of a node that starts at `now_ms`. One that only reads must not put the present in doubt.
-    pub fn unread_blocks(self, now_ms: i64) -> TimeRange {
-        TimeRange { from: i64::MIN, until: if self.take_samples() { now_ms } else { now_ms - BLOCK_AGE_MS } }
-    }
-
-    /// Names of the roles in this set.
-    pub fn names(self) -> Vec<&'static str> {
-        Self::NAMES.iter().filter(|(_, bit)| self.0 & bit != 0).map(|(n, _)| *n).collect()
-    }
-}
 
 /// Lifecycle state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -156,44 +101,8 @@ impl fmt::Display for NodeState {
     }
 }
 
-/// A time range, both ends inclusive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TimeRange {
-    /// First millisecond.
-    pub from: i64,
-    /// Last millisecond; `i64::MAX` while the range is still growing.
-    pub until: i64,
-}
-
-impl TimeRange {
-    /// All of time.
-    pub const EVER: Self = Self { from: i64::MIN, until: i64::MAX };
-
-    /// The time that is in both ranges.
-    pub fn intersection(self, other: Self) -> Option<Self> {
-        let (from, until) = (self.from.max(other.from), self.until.min(other.until));
-        (from <= until).then_some(Self { from, until })
-    }
-
-    /// Sorts the ranges by time and merges those that overlap.
-    pub fn merged(mut ranges: Vec<Self>) -> Vec<Self> {
-        ranges.sort_by_key(|r| r.from);
-        let mut merged: Vec<Self> = Vec::with_capacity(ranges.len());
-        for r in ranges {
-            match merged.last_mut() {
-                Some(last) if r.from <= last.until => last.until = last.until.max(r.until),
-                _ => merged.push(r),
-            }
-        }
-        merged
-    }
-}
-
 /// The default out-of-order window (30 minutes), and 10 minutes for gossip to spread.
 const HEAD_SLACK_MS: i64 = 40 * 60_000;
-
-/// Prometheus and Thanos cut a block of two hours this long after its end, milliseconds.
-const BLOCK_AGE_MS: i64 = 3_600_000;
 
 /// Largest accepted difference between the clocks of senders and nodes, milliseconds.
 pub const SKEW_MS: i64 = 600_000;
@@ -372,7 +281,8 @@ impl NodeRecord {
 
     /// The record as key/value pairs for gossip.
     pub fn encode(&self) -> Vec<(&'static str, String)> {
-        let (unreplicated, holes) = (ranges_text(&self.head.unreplicated), ranges_text(&self.head.lost));
+        let unreplicated = ranges_text(&self.head.unreplicated);
+        let holes = ranges_text(&self.head.lost);
         let min = self.head.min_time.map_or_else(|| "none".to_owned(), |t| t.to_string());
         let load = self.load.map(|n| n.to_string()).unwrap_or_default();
         let (warming, blocks) =
@@ -428,10 +338,7 @@ impl NodeRecord {
             format_version: fields(VERSION).and_then(|f| f.get(3)?.parse().ok()).unwrap_or(1),
             resumed_ms: fields(VERSION).and_then(|f| f.get(4)?.parse().ok()),
             trouble: Trouble::ALL.into_iter().find(|trouble| state.get(3) == Some(&trouble.as_str())),
-            // A later version may have further roles.
-            roles: NodeRoles(
-                roles.first()?.split(',').flat_map(NodeRoles::parse).fold(0, |bits, one| bits | one.0),
-            ),
+            roles: NodeRoles::known_of(roles.first()?),
             weight: roles.get(1)?.parse::<u16>().ok()?.clamp(1, 10_000),
             sidecar: roles.get(2).and_then(|text| serde_json::from_str(text).ok()),
             zone: one(ZONE),
@@ -478,16 +385,17 @@ pub fn drop_oversized(pairs: Vec<(&'static str, String)>) -> (Vec<(&'static str,
 
 fn parse_head<'a>(fields: &impl Fn(&str) -> Option<Vec<&'a str>>) -> HeadSummary {
     let list = |key: &str| fields(key).and_then(|f| parse_ranges(f.first()?));
-    // Not received yet, or not understood: the node may hold anything.
-    let head = fields(HEAD)
-        .and_then(|f| parse_own_head(&f))
-        .unwrap_or(HeadSummary { min_time: Some(0), ..HeadSummary::default() });
+    let own = fields(HEAD).and_then(|f| parse_own_head(&f));
+    // Versions without this key do not separate lost from existing unreplicated ranges.
+    let lost_unreplicated = list(LOST_ALONE).or_else(|| Some(own.as_ref()?.unreplicated.clone()));
+    // Not received yet, or not understood: the node may hold anything, and be the only one that does.
+    let unknown =
+        || HeadSummary { min_time: Some(0), unreplicated: vec![TimeRange::EVER], ..HeadSummary::default() };
     HeadSummary {
         // Versions without this key: all replicas may be in one zone.
         zone_unreplicated: list(ZONE_SOLE).unwrap_or_else(|| vec![TimeRange::EVER]),
-        // Versions without this key do not separate lost from existing unreplicated ranges.
-        lost_unreplicated: list(LOST_ALONE).unwrap_or_else(|| head.unreplicated.clone()),
-        ..head
+        lost_unreplicated: lost_unreplicated.unwrap_or_default(),
+        ..own.unwrap_or_else(unknown)
     }
 }
 

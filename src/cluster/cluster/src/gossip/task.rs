@@ -244,7 +244,8 @@ impl GossipTask {
     }
 
     fn prune_book(&mut self) {
-        let (view, clock) = (self.channels.view_tx.borrow().clone(), &self.options.clock);
+        let view = self.channels.view_tx.borrow().clone();
+        let clock = &self.options.clock;
         // The first view lacks the peers of the book.
         let is_shown = |(name, peer): (&String, &KnownPeer)| peer.removed || view.members.contains_key(name);
         let has_peers = view.members.len() > 1 || self.book.iter().all(is_shown);

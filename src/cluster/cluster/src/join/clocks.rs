@@ -106,8 +106,10 @@ impl ClockLeads {
 impl Joiner {
     /// Compares the clocks again, and publishes the verdict. A living peer that does not answer counts as before.
     pub(super) async fn follow_clocks(&self, leads: &mut ClockLeads) {
-        let (verdict, view) = (&self.gossip.health().clock, self.gossip.view());
-        let (step_ms, offset_ms) = (verdict.step_ms(&*self.clock), offset_ms(&*self.clock));
+        let verdict = &self.gossip.health().clock;
+        let view = self.gossip.view();
+        let step_ms = verdict.step_ms(&*self.clock);
+        let offset_ms = offset_ms(&*self.clock);
         leads.0.retain(|name, _| view.members.get(name).is_some_and(|member| member.is_alive()));
         leads.0.values_mut().for_each(|lead_ms| *lead_ms += step_ms);
         leads.0.extend(self.compare_clocks(std::iter::empty()).await.0);
@@ -170,7 +172,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_has_made_a_step_is_not_used_before_the_next_comparison() {
-        let (clock, verdict) = (koios_model::ManualClock::at(100_000), ClockVerdict::default());
+        let clock = koios_model::ManualClock::at(100_000);
+        let verdict = ClockVerdict::default();
         assert!(verdict.is_usable(&*clock));
         *verdict.0.lock() = Some(Compared { is_far_off: false, offset_ms: offset_ms(&*clock) });
         clock.advance_ms(60_000);

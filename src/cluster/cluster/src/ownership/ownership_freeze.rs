@@ -140,7 +140,7 @@ mod tests {
     }
 
     fn ready(v: &ClusterView) -> usize {
-        v.ready_members("scrape").len()
+        v.ready_members(crate::NodeRole::Scrape).len()
     }
 
     #[test]

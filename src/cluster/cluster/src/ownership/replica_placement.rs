@@ -13,6 +13,7 @@ use std::sync::Arc;
 use koios_model::format::counted;
 use xxhash_rust::xxh64::xxh64;
 
+use crate::NodeRole;
 use crate::ownership::preferred_nodes;
 use crate::ownership::ranked;
 use crate::view::cluster_view::{ClusterView, Liveness, Member};
@@ -67,7 +68,7 @@ pub fn is_expected(view: &ClusterView, m: &Member, now_ms: i64) -> bool {
 pub fn write_ring(view: &ClusterView, now_ms: i64) -> Vec<Arc<Member>> {
     view.members
         .values()
-        .filter(|m| m.record.roles.has("receive") && is_expected(view, m, now_ms))
+        .filter(|m| m.record.roles.has(NodeRole::Receive) && is_expected(view, m, now_ms))
         .cloned()
         .collect()
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use xxhash_rust::xxh64::xxh64;
 
+use crate::NodeRole;
 use crate::gossip::gossip_keys::{NodeRecord, NodeState};
 use crate::view::known_targets::KnownTargets;
 use crate::view::notice::Notice;
@@ -146,8 +147,8 @@ impl ClusterView {
         self.members.get(&self.me)
     }
 
-    /// Ready nodes with the role `role`, in name order.
-    pub fn ready_members(&self, role: &str) -> Vec<Arc<Member>> {
+    /// Ready nodes with the role, in name order.
+    pub fn ready_members(&self, role: NodeRole) -> Vec<Arc<Member>> {
         self.members.values().filter(|m| m.is_ready() && m.record.roles.has(role)).cloned().collect()
     }
 

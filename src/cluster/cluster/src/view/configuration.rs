@@ -151,8 +151,10 @@ pub fn choose(view: &ClusterView, followed: Option<&Followed>) -> Option<u64> {
         |view| files(view).filter(move |(m, r)| m.is_alive() || !is_replaced || r.digest != followed.digest);
     let is_held = files(view).any(|(_, r)| r.digest == followed.digest);
     // The last holder died: a different file that existed at that time does not succeed it.
-    let changed_after =
-        followed.orphaned_ms.filter(|_| !is_held && !is_replaced).map_or(i64::MIN, |t| t - SKEW_MS);
+    let changed_after = match followed.orphaned_ms {
+        Some(t) if !is_held && !is_replaced => t - SKEW_MS,
+        _ => i64::MIN,
+    };
     most_frequent(files(view).filter(|(_, r)| r.since > changed_after), followed).or(Some(followed.digest))
 }
 

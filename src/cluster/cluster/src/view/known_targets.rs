@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh64::xxh64;
 
+use crate::NodeRole;
 use crate::view::cluster_view::{ClusterView, Member};
 
 pub use learner::{TargetFetch, TargetLearner};
@@ -206,7 +207,8 @@ impl KnownTargets {
             return SingleOwnerTargets::default();
         };
         let is_whole = |also: &dyn Fn(&Member) -> bool| {
-            let ready = view.members.values().filter(|m| m.is_ready() && m.record.roles.has("scrape"));
+            let ready =
+                view.members.values().filter(|m| m.is_ready() && m.record.roles.has(NodeRole::Scrape));
             let others: Vec<_> = ready.filter(|m| m.name != me.name && also(m)).collect();
             let sets: Vec<_> = others.iter().map(|m| self.nodes.get(&m.name).map(|n| &n.keys)).collect();
             let has_all = |keys: &Option<&Arc<TargetKeys>>| keys.is_none_or(|k| Arc::ptr_eq(k, &own.keys));
@@ -221,7 +223,7 @@ impl KnownTargets {
     /// Finds the targets that no ready node may scrape, except those in `dropped`, which this node has dropped since.
     /// Equal sets are checked once.
     fn find_unscraped(&mut self, view: &ClusterView, dropped: &BTreeSet<u64>) {
-        let scrapes = |m: &Member| m.is_ready() && m.record.roles.has("scrape");
+        let scrapes = |m: &Member| m.is_ready() && m.record.roles.has(NodeRole::Scrape);
         let mut covered: Vec<&Arc<TargetKeys>> = Vec::new();
         for m in view.members.values().filter(|m| scrapes(m)) {
             match self.nodes.get(&m.name) {

@@ -2,7 +2,7 @@
 //!
 //! Every version follows the roles that a node publishes. The reason is published beside them.
 
-use crate::{ClusterView, Member, NodeRoles, Problem};
+use crate::{ClusterView, Member, NodeRole, NodeRoles, Problem};
 
 /// A trouble counts when it has lasted this long, nanoseconds.
 const BEGINS_NS: u64 = 2_000_000_000;
@@ -35,10 +35,10 @@ impl Trouble {
 
     /// The roles whose work it spoils. Scrapes that cannot be passed on are still stored. Targets that have filled the memory
     /// would fill that of the next node.
-    fn roles(self) -> &'static [&'static str] {
+    fn roles(self) -> &'static [NodeRole] {
         match self {
-            Self::Clock | Self::Disk => &["scrape", "rules", "compact"],
-            Self::Network | Self::Memory => &["rules", "compact"],
+            Self::Clock | Self::Disk => &[NodeRole::Scrape, NodeRole::Rules, NodeRole::Compact],
+            Self::Network | Self::Memory => &[NodeRole::Rules, NodeRole::Compact],
         }
     }
 
@@ -91,8 +91,10 @@ impl TroubleState {
 /// Those of the `given` roles that this node keeps with a trouble: also the ones that no sound node has.
 pub fn kept_roles(given: NodeRoles, trouble: Option<Trouble>, view: &ClusterView) -> NodeRoles {
     let takes = |m: &Member, role| m.is_ready() && m.record.trouble.is_none() && m.record.roles.has(role);
-    let spoiled = trouble.iter().flat_map(|trouble| trouble.roles());
-    spoiled.filter(|role| view.peers().any(|m| takes(m, role))).fold(given, |roles, role| roles.without(role))
+    let spoiled = trouble.iter().flat_map(|trouble| trouble.roles()).copied();
+    spoiled
+        .filter(|role| view.peers().any(|m| takes(m, *role)))
+        .fold(given, |roles, role| roles.without(role))
 }
 
 #[cfg(test)]
@@ -101,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_trouble_must_last_and_must_stay_away() {
-        let (mut state, disk) = (TroubleState::default(), Some(Trouble::Disk));
+        let mut state = TroubleState::default();
+        let disk = Some(Trouble::Disk);
         let steps =
             [(0, disk), (1, None), (2, disk), (4, disk), (5, None), (19, disk), (20, None), (35, None)];
         let counted = steps.map(|(second, seen)| state.update(seen, second * 1_000_000_000));
@@ -110,7 +113,9 @@ mod tests {
 
     #[test]
     fn a_trouble_that_comes_with_the_work_moves_it_less_and_less_often() {
-        let (mut state, mut counted, mut moves) = (TroubleState::default(), None, 0);
+        let mut state = TroubleState::default();
+        let mut counted = None;
+        let mut moves = 0;
         for second in 0..3600 {
             let next = state.update(counted.is_none().then_some(Trouble::Memory), second * 1_000_000_000);
             moves += usize::from(std::mem::replace(&mut counted, next) != next);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use koios_cluster::ownership::owners;
-use koios_cluster::{ClusterView, Member, NodeState};
+use koios_cluster::{ClusterView, Member, NodeRole, NodeState};
 use koios_model::ReplicaSlot;
 
 use crate::scrape_balancer::SlotAssignments;
@@ -46,7 +46,8 @@ impl TargetNodes {
             (false, true) => target.may_be_owned_by(&member.name, view),
             (false, false) => view.known.has(&member.name, key),
         };
-        let scrapes = |m: &&Arc<Member>| m.record.state == NodeState::Ready && m.record.roles.has("scrape");
+        let scrapes =
+            |m: &&Arc<Member>| m.record.state == NodeState::Ready && m.record.roles.has(NodeRole::Scrape);
         let names = |members: &[Arc<Member>], count| {
             Vec::from_iter(owners(members, key, count).iter().map(|member| member.name.clone()))
         };

@@ -21,6 +21,12 @@ pub enum TurnAction<S> {
     Skip,
 }
 
+struct PossibleStep {
+    at_ms: i64,
+    /// The scheduled time of its round.
+    due: i64,
+}
+
 impl<S: Clone> ScrapeTurns<S> {
     /// The next action and its scheduled time. `is_away` tells which nodes are known not to answer.
     pub fn poll(&mut self, now_ms: i64, is_away: &dyn Fn(&str) -> bool) -> Option<(i64, TurnAction<S>)> {
@@ -29,7 +35,7 @@ impl<S: Clone> ScrapeTurns<S> {
             if let Some(action) = self.end_round(now_ms) {
                 return Some(action);
             }
-            let (_, due) = self.next_steps().find(|(at_ms, _)| *at_ms <= now_ms)?;
+            let due = self.next_steps().find(|step| step.at_ms <= now_ms)?.due;
             let mut round = self.rounds.remove(&due)?;
             // What the target exposes now belongs to a later time.
             let is_late = now_ms >= due + self.timing.delay_ms + self.timing.interval_ms;
@@ -47,7 +53,7 @@ impl<S: Clone> ScrapeTurns<S> {
     /// When to call `poll` again if nothing happens, wall-clock milliseconds.
     pub fn next_poll_ms(&self) -> Option<i64> {
         let opening_ms = self.next_due.map(|due| due + self.timing.delay_ms);
-        self.next_steps().map(|(at_ms, _)| at_ms).chain(opening_ms).min()
+        self.next_steps().map(|step| step.at_ms).chain(opening_ms).min()
     }
 
     /// Opens the rounds of the current and the next interval, and leaves out those whose interval has passed.
@@ -67,8 +73,7 @@ impl<S: Clone> ScrapeTurns<S> {
         self.rounds.retain(|due, round| may_begin(due) || round.at_ms.is_some() || round.is_decided());
     }
 
-    /// The time of each possible step, and the scheduled time of its round.
-    fn next_steps(&self) -> impl Iterator<Item = (i64, i64)> {
+    fn next_steps(&self) -> impl Iterator<Item = PossibleStep> {
         let backlog = self.rounds.values().filter(|round| round.scrape.is_some()).count();
         let mut may_begin = !self.is_paused && !self.is_storing() && backlog < self.timing.backlog_max();
         self.rounds.iter().filter_map(move |(due, round)| {
@@ -79,7 +84,7 @@ impl<S: Clone> ScrapeTurns<S> {
                 Stage::Inquiring | Stage::Fetching | Stage::Decided { .. } => false,
             };
             may_begin &= !round.needs_target();
-            is_possible.then(|| (self.time_of(*due, round), *due))
+            is_possible.then(|| PossibleStep { at_ms: self.time_of(*due, round), due: *due })
         })
     }
 

@@ -87,7 +87,9 @@ impl World {
     }
 
     fn handle(&mut self, node: usize, due: i64, event: Event) {
-        let (now, name, latency) = (self.now, node.to_string(), self.draw(self.latency_max));
+        let now = self.now;
+        let name = node.to_string();
+        let latency = self.draw(self.latency_max);
         match event {
             Event::Poll => {}
             Event::View(order) if order[2] == node && self.nodes[node].position().is_none() => {}
@@ -95,12 +97,14 @@ impl World {
             Event::View(order) => {
                 let voters = order.map(|node| node.to_string()).to_vec();
                 let substitutes = Vec::from_iter(voters[2..].iter().filter(|other| **other != name).cloned());
-                let (holders, reserve_slot) = (voters[..2].to_vec(), ReplicaSlot(1 + node as u8));
+                let holders = voters[..2].to_vec();
+                let reserve_slot = ReplicaSlot(1 + node as u8);
                 let nodes = TargetNodes { me: name, holders, substitutes, copies: 2, voters, reserve_slot };
                 self.nodes[node].schedule(nodes, TIMING, (now / 10_000 + 1) * 10_000);
             }
             Event::Inquiry(peers, turn) => {
-                let (mut best, mut wait) = (Progress::None, latency);
+                let mut best = Progress::None;
+                let mut wait = latency;
                 let mut unreached = Vec::new();
                 for peer in peers.iter().map(|peer| peer.parse().unwrap()) {
                     if self.is_cut(node, peer) || self.is_cut(peer, node) {
@@ -316,7 +320,8 @@ fn a_holder_does_not_wait_long_for_a_scrape_that_does_not_get_through() {
 #[test]
 fn a_scrape_goes_on_to_a_substitute_soon_and_the_silent_holder_need_not_wait() {
     let voters = ["a", "b", "c"].map(str::to_owned).to_vec();
-    let (holders, substitutes) = (voters[..2].to_vec(), voters[2..].to_vec());
+    let holders = voters[..2].to_vec();
+    let substitutes = voters[2..].to_vec();
     let mut turns = ScrapeTurns::new(TIMING);
     let nodes = TargetNodes { me: "a".into(), voters, holders, substitutes, copies: 2, ..Default::default() };
     turns.schedule(nodes, TIMING, 10_000);

@@ -46,7 +46,8 @@ impl LocalBucket {
                 "deleting a block because of the retention"
             );
         }
-        let (mut retired, mut missed) = (Vec::new(), Vec::new());
+        let mut retired = Vec::new();
+        let mut missed = Vec::new();
         let others_keep_more = self.setup.policy.hold.get().others_keep_more;
         for (block, why) in gone.iter().filter_map(|(id, why)| Some((view.blocks().get(id)?, *why))) {
             self.stats.expired_until_ms.fetch_max(block.max_time, Ordering::Relaxed);
@@ -109,8 +110,8 @@ impl LocalBucket {
     ) -> Result<Vec<(BlockId, ExpiryReason)>, StorageError> {
         let hold = self.setup.policy.hold.get();
         let mut limits = hold.limit(limits);
-        if let Some(newest_ms) =
-            blocks.iter().map(|block| block.max_time).max().filter(|_| limits.time_ms > 0)
+        if limits.time_ms > 0
+            && let Some(newest_ms) = blocks.iter().map(|block| block.max_time).max()
         {
             limits.time_ms = hold.extend(limits.time_ms, newest_ms);
         }

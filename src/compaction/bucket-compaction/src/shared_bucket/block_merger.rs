@@ -162,7 +162,8 @@ impl BlockMerger {
                 Err(e) => return Ok(Err(e.into())),
             }
         }
-        let (dir, scratch) = (dir.unwrap_or_default(), self.dir.clone());
+        let dir = dir.unwrap_or_default();
+        let scratch = self.dir.clone();
         Ok(context.pool.run(move || Block::open(&dir)?.for_merge(&scratch)).await?.map_err(StoreError::Block))
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use koios_block::BlockMeta;
-use koios_cluster::{Gossip, ranked};
+use koios_cluster::{Gossip, NodeRole, ranked};
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::coordination::lease::{self, LeaseWatcher};
 use koios_compact::coordination::thanos_streams::ThanosStreams;
@@ -79,7 +79,7 @@ pub fn leader_rank(gossip: &Arc<Gossip>) -> LeaderRank {
     Arc::new(move |group| {
         let view = gossip.view();
         let Some(me) = view.local_member() else { return 0 };
-        let mut able = view.ready_members("compact");
+        let mut able = view.ready_members(NodeRole::Compact);
         able.retain(|m| m.record.bucket == me.record.bucket);
         let key = Labels::from_pairs([("group", group)]).hash64();
         ranked(&able, key).iter().position(|m| m.name == me.name).unwrap_or(able.len())
@@ -270,7 +270,8 @@ impl CompactionScheduler {
         if self.setup.config.others.is_none() {
             self.leave_streams_to_thanos(&mut groups, snapshot, clean);
         }
-        let (mut pending, mut due) = (Vec::new(), Vec::new());
+        let mut pending = Vec::new();
+        let mut due = Vec::new();
         let (running, setup) = (self.running.clone(), self.setup.clone());
         let begun_ns = setup.worker.clock.mono_ns();
         let (planned, idle) = self.plan(groups, &snapshot.short, clean, now_ms);
@@ -334,7 +335,8 @@ impl CompactionScheduler {
         clean: bool,
         now_ms: i64,
     ) -> (Vec<(CompactionGroup, CompactionStep, Backlog)>, Vec<shown::CompactionGroup>) {
-        let (mut planned, mut idle) = (Vec::new(), Vec::new());
+        let mut planned = Vec::new();
+        let mut idle = Vec::new();
         for mut group in groups {
             let (name, backlog) = (shared_group(&group.about), backlog(group.blocks.values()));
             group.policy.clean = clean;

@@ -140,7 +140,8 @@ async fn call(ecs: &Service<'_>, action: &str, body: Value, result: &str) -> Res
 }
 
 async fn list(ecs: &Service<'_>, action: &str, result: &str, mut body: Value) -> Result<BTreeSet<String>> {
-    let (mut arns, mut cursor) = (BTreeSet::new(), Cursor::default());
+    let mut arns = BTreeSet::new();
+    let mut cursor = Cursor::default();
     loop {
         let page = call(ecs, action, body.clone(), result).await?;
         arns.extend(page.texts(result, ""));

@@ -37,7 +37,8 @@ const NODE_EXPORTER: &Fields =
 
 pub(crate) async fn targets(provider: &Provider) -> Targets {
     let kafka = Service::of(provider, "kafka").await?;
-    let (arns, mut clusters) = (provider.config.texts("clusters"), Vec::new());
+    let arns = provider.config.texts("clusters");
+    let mut clusters = Vec::new();
     if arns.is_empty() {
         let query = [("clusterTypeFilter", "PROVISIONED")];
         clusters = list(&kafka, "/api/v2/clusters", &query, "clusterInfoList").await?;
@@ -84,7 +85,8 @@ async fn get(kafka: &Service<'_>, path: &str, query: &Query<'_>) -> Result<Reply
 }
 
 async fn list(kafka: &Service<'_>, path: &str, query: &Query<'_>, field: &str) -> Result<Vec<Value>> {
-    let (mut items, mut cursor) = (Vec::new(), Cursor::default());
+    let mut items = Vec::new();
+    let mut cursor = Cursor::default();
     loop {
         let query = [query, &[("nextToken", cursor.token.as_str())]].concat();
         let page = get(kafka, path, &query).await?.page(field, &[])?;

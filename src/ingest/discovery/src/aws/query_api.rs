@@ -16,7 +16,8 @@ pub(super) async fn list(
 ) -> Result<Vec<Value>> {
     let version = if service.name == "rds" { "2014-10-31" } else { "2015-02-02" };
     let token = if action == "DescribeServerlessCaches" { "NextToken" } else { "Marker" };
-    let (mut all, mut cursor) = (Vec::new(), Cursor::default());
+    let mut all = Vec::new();
+    let mut cursor = Cursor::default();
     loop {
         let call = [("Action", action), ("Version", version), (token, cursor.token.as_str())];
         let answer = service.form_call(&call, parameters).await?.xml(&format!("{action}Response"))?;

@@ -38,7 +38,8 @@ const INSTANCE_FIELDS: &str = "arn=DBInstanceArn identifier=DBInstanceIdentifier
 
 pub(crate) async fn targets(provider: &Provider) -> Targets {
     let rds = Service::of(provider, "rds").await?;
-    let (chosen, mut clusters) = (provider.config.texts("clusters"), Vec::new());
+    let chosen = provider.config.texts("clusters");
+    let mut clusters = Vec::new();
     if chosen.is_empty() {
         clusters = list(&rds, CLUSTERS, &[]).await?;
     }

@@ -53,7 +53,8 @@ impl<'a> Service<'a> {
 
     /// All pages of what a compartment holds.
     async fn list(&self, path: &str, compartment: &str, more: &Query<'_>) -> Result<Vec<Value>> {
-        let (mut items, mut cursor) = (Vec::new(), Cursor::default());
+        let mut items = Vec::new();
+        let mut cursor = Cursor::default();
         loop {
             let query = [more, &[("compartmentId", compartment), ("page", cursor.token.as_str())]].concat();
             let reply = self.get(path, &query).await?;

@@ -118,7 +118,8 @@ impl Enforcement {
     pub fn limit_job(&self, job: &mut ScrapeConfig) {
         job.honor_labels &= !self.overrides_honor_labels;
         job.honor_timestamps &= !self.overrides_honor_timestamps;
-        let (own, most) = (&mut job.limits, &self.limits);
+        let own = &mut job.limits;
+        let most = &self.limits;
         for (own, most) in [
             (&mut own.body_size, most.body_size),
             (&mut own.samples, most.samples),

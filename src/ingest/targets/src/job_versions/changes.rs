@@ -113,7 +113,8 @@ impl OwnJobs {
         let before = std::mem::replace(&mut self.marks, marks);
         let has_changed =
             |job: &str| before.get(job).map(Arc::as_ptr) != self.marks.get(job).map(Arc::as_ptr);
-        let (old, new) = (listed(&before, has_changed), listed(&self.marks, has_changed));
+        let old = listed(&before, has_changed);
+        let new = listed(&self.marks, has_changed);
         self.former.retain(|former| {
             let is_back =
                 has_changed(&former.job) && new.iter().any(|(_, mark)| mark.key == former.end.target.key);
@@ -126,7 +127,8 @@ impl OwnJobs {
             if end.target.key != end.successor.key {
                 // One that has given way to a peer must not begin again.
                 let end = *self.replaced.get(job).and_then(|ends| ends.get(&end.target.key)).unwrap_or(&end);
-                let (job, successor_job) = (job.to_owned(), successor_job.to_owned());
+                let job = job.to_owned();
+                let successor_job = successor_job.to_owned();
                 self.former.push(FormerTarget { job, successor_job, end, is_of_version });
             }
         }

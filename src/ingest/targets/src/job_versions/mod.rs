@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use koios_cluster::{ClusterView, NodeProblems, state_file};
+use koios_cluster::{ClusterView, NodeProblems, NodeRole, state_file};
 use koios_config::ScrapeConfig;
 use koios_peer_calls::{PeerCalls, PeerStates, Report};
 use koios_scrape::Target;
@@ -104,7 +104,8 @@ impl JobVersions {
         self.own.record(&digests, marks, &histories, now_ms);
         self.publish();
 
-        let scrapers = Vec::from_iter(view.living_peers().filter(|peer| peer.record.roles.has("scrape")));
+        let scrapers =
+            Vec::from_iter(view.living_peers().filter(|peer| peer.record.roles.has(NodeRole::Scrape)));
         let told =
             Vec::from_iter(scrapers.iter().filter_map(|&peer| Some((peer, self.reports.get(&peer.name)?))));
         let needed = told.iter().filter(|(peer, history)| peer.is_ready() && self.own.needs_marks(history));

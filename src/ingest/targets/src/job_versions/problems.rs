@@ -1,7 +1,7 @@
 //! What `/cluster` and `safe-to-stop` say of jobs that differ between the nodes.
 
 use koios_cluster::view::known_targets::is_machine_bound;
-use koios_cluster::{ClusterView, ConfigurationIssue, NodeProblems, Problem};
+use koios_cluster::{ClusterView, ConfigurationIssue, NodeProblems, NodeRole, Problem};
 use koios_model::format::counted;
 
 use super::LEAD_MS;
@@ -15,9 +15,10 @@ pub(super) fn report(
     now_ms: i64,
 ) {
     let me = &view.me;
-    let others = view.ready_members("scrape");
+    let others = view.ready_members(NodeRole::Scrape);
     let others = Vec::from_iter(others.iter().filter(|node| node.name != *me));
-    let (mut outdated, mut lone) = (Vec::new(), Vec::new());
+    let mut outdated = Vec::new();
+    let mut lone = Vec::new();
     for (job, marks) in &own.marks {
         let newer =
             peers.iter().find(|peer| peer.member.is_ready() && peer.history.replaces(&own.history, job));

@@ -70,7 +70,8 @@ pub struct TargetMark {
 
 fn rules(rules: &[RelabelRule]) -> Value {
     let fields = |r: &RelabelRule| {
-        let (regex, action) = (r.regex.as_str(), r.action.as_str());
+        let regex = r.regex.as_str();
+        let action = r.action.as_str();
         json!([r.source_labels, r.separator, regex, r.modulus, r.target_label, r.replacement, action])
     };
     rules.iter().map(fields).collect()
@@ -146,7 +147,8 @@ impl TargetEnd {
     /// When to write the markers. A head refuses a sample for the time of a marker, so they come after the samples of a
     /// successor that may continue the series.
     pub fn write_ms(&self, last_ms: i64) -> i64 {
-        let (old, new) = (self.target, self.successor);
+        let old = self.target;
+        let new = self.successor;
         let may_continue = old.key != new.key && (old.names.0[0] == new.names.0[0] || new.honors_labels);
         match (self.is_urgent, may_continue) {
             (true, _) => i64::MIN,

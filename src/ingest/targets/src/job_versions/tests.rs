@@ -24,14 +24,16 @@ fn node(settings: u64) -> JobHistory {
 
 #[test]
 fn jobs_that_have_always_differed_do_not_replace_each_other() {
-    let (mut a, b) = (node(1), node(2));
+    let mut a = node(1);
+    let b = node(2);
     change(&mut a, Some(3), &[&b], 1_000);
     assert!(!a.replaces(&b, JOB) && !b.replaces(&a, JOB));
 }
 
 #[test]
 fn a_version_stays_replaced_after_the_node_that_replaced_it_has_left() {
-    let (mut first, returning) = (node(1), node(1));
+    let mut first = node(1);
+    let returning = node(1);
     change(&mut first, Some(2), &[], 1_000);
     let mut joined = node(2);
     assert!(!joined.replaces(&returning, JOB));
@@ -41,7 +43,8 @@ fn a_version_stays_replaced_after_the_node_that_replaced_it_has_left() {
 
 #[test]
 fn a_changed_target_file_does_not_bring_earlier_settings_back() {
-    let (mut new, mut old) = (node(1), node(1));
+    let mut new = node(1);
+    let mut old = node(1);
     change(&mut new, Some(2), &[&old], 1_000);
     old.record(&[(JOB, JobDigest { settings: 1, lists: 2 })].into(), &[&new], 2_000);
     assert!(new.replaces(&old, JOB) && !old.replaces(&new, JOB));

@@ -81,7 +81,8 @@ impl Frontend {
 
     async fn exchange_usage(self: Arc<Self>) {
         let mut taken = PeerStates::<UsageRevision>::default();
-        let (frontend, reports) = (&*self, self.querier.coordinator().peers.reports());
+        let frontend = &*self;
+        let reports = self.querier.coordinator().peers.reports();
         loop {
             tokio::time::sleep(EXCHANGE_INTERVAL).await;
             let fetch = |peer: Arc<Member>, _| async move { frontend.take_usage(&peer, None).await };

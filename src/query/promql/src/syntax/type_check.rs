@@ -48,7 +48,7 @@ pub(super) fn check(expr: &mut Expr, input: &str) -> ParseResult<ValueType> {
 }
 
 fn fault<T>(span: Span, message: impl Into<String>) -> ParseResult<T> {
-    Err(SyntaxError { span, message: message.into() })
+    Err(SyntaxError::new(span, message.into()))
 }
 
 fn expect(expr: &mut Expr, want: ValueType, context: &str, input: &str) -> ParseResult<()> {
@@ -63,7 +63,8 @@ fn expect(expr: &mut Expr, want: ValueType, context: &str, input: &str) -> Parse
 fn selector(v: &VectorSelector, span: Span) -> ParseResult<ValueType> {
     if v.name.is_empty() {
         if v.matchers.iter().all(koios_model::Matcher::matches_empty) {
-            return fault(span, "vector selector must contain at least one non-empty matcher");
+            let message = "vector selector must contain at least one non-empty matcher".to_owned();
+            return Err(SyntaxError { span, message, matches_all: true });
         }
         let names: Vec<_> = v
             .matchers

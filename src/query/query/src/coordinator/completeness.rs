@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use koios_cluster::ownership::replica_placement::{RING_GRACE_MS, ZONES_SAFE};
-use koios_cluster::{ClusterView, Liveness, Member, NodeState, TimeRange};
+use koios_cluster::{ClusterView, Liveness, Member, NodeRole, NodeState, TimeRange};
 use koios_placement::archived_wals::is_known;
 use koios_store::CatalogueView;
 
@@ -46,7 +46,7 @@ pub struct AbsentNode {
 /// here, so that a ring of three asked for copies in two. With fewer zones, this one might go on alone behind a
 /// network partition, with declarations that do not arrive here.
 fn spread_zone(view: &ClusterView, m: &Member) -> Option<String> {
-    let others = view.members.values().filter(|o| o.is_alive() && o.record.roles.has("receive"));
+    let others = view.members.values().filter(|o| o.is_alive() && o.record.roles.has(NodeRole::Receive));
     let zones: BTreeSet<&str> =
         others.map(|o| o.record.zone.as_str()).filter(|zone| *zone != m.record.zone).collect();
     (zones.len() + 1 >= ZONES_SAFE).then(|| m.record.zone.clone())
@@ -310,7 +310,7 @@ mod tests {
         assert!(!missing(vec![in_zone("b", "b"), in_zone("c", "c")]));
         assert!(missing(vec![in_zone("b", "b"), in_zone("b2", "b")]), "two zones acknowledge in one");
         let mut no_copies = in_zone("c", "c");
-        no_copies.record.roles = koios_cluster::gossip::gossip_keys::NodeRoles::parse("query").unwrap();
+        no_copies.record.roles = koios_cluster::NodeRoles::parse("query").unwrap();
         assert!(missing(vec![in_zone("b", "b"), no_copies]));
     }
 

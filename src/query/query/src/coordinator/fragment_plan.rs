@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use koios_cluster::{ClusterView, Member, owners, ranked};
+use koios_cluster::{ClusterView, Member, NodeRole, owners, ranked};
 use koios_model::BlockId;
 use koios_store::CatalogueView;
 use xxhash_rust::xxh64::xxh64;
@@ -105,7 +105,7 @@ pub const BLOCK_OWNERS: usize = 2;
 
 /// Nodes that serve a bucket.
 pub fn nodes_on_bucket(view: &ClusterView, bucket: &str) -> Vec<Arc<Member>> {
-    view.ready_members("store").into_iter().filter(|m| m.record.bucket == bucket).collect()
+    view.ready_members(NodeRole::Store).into_iter().filter(|m| m.record.bucket == bucket).collect()
 }
 
 /// Those of `stores` that keep a block loaded, best first.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::{Matcher, MemoryUse, NoMemory};
+use koios_peer_calls::protocol::ExceededLimit;
 use koios_peer_calls::{CallError, ChannelPurpose, Protobuf};
 use koios_proto::peer as pb;
 use tonic::{Code, Status};
@@ -13,7 +14,7 @@ use tonic::{Code, Status};
 use crate::coordinator::select::Coordinator;
 use crate::leaf::small_selects::SmallSelect;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues};
-use crate::request::fragment_limits::{SERIES_BYTES, chunk_memory_bytes, query_limit_text};
+use crate::request::fragment_limits::{QueryLimit, SERIES_BYTES, chunk_memory_bytes};
 use crate::request::fragment_pb;
 
 impl Coordinator {
@@ -42,7 +43,7 @@ impl Coordinator {
         let mut answer = FragmentResponse::default();
         match add_reply(&mut answer, reply, scope, budget) {
             Err(status) if status.code() == Code::ResourceExhausted => {
-                Err(CallError::Limit(status.message().to_owned()))
+                Err(CallError::Limit(ExceededLimit::from_status(&status)))
             }
             added => Ok(added.unwrap_or(false).then_some(answer)),
         }
@@ -182,10 +183,10 @@ fn add_reply(
     let bytes = list.chunk_bytes();
     answer.series.append(list);
     if !budget.charge_decoded(bytes, memory) {
-        return Err(Status::resource_exhausted(query_limit_text("bytes", budget.most, "max_bytes")));
+        return Err(QueryLimit::Bytes.of_query(budget.most).to_status());
     }
     if answer.series.series.len() as u64 > scope.series_max {
-        return Err(Status::resource_exhausted(query_limit_text("series", scope.series_max, "max_series")));
+        return Err(QueryLimit::Series.of_query(scope.series_max).to_status());
     }
     let Some(trailer) = reply.trailer else { return Ok(false) };
     fragment_pb::merge_trailer(trailer, answer).map_err(Status::data_loss)?;

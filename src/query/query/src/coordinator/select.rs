@@ -359,7 +359,7 @@ impl Coordinator {
                         rounds.record_response(&node, &scope, account.missing);
                         rounds.record_cut_blocks(&node, &account.moved);
                     }
-                    Err(CallError::Limit(text)) => return Err(QueryError::Limit(text)),
+                    Err(CallError::Limit(limit)) => return Err(QueryError::Limit(limit)),
                     Err(CallError::NoMemory(e)) => return Err(e.into()),
                     Err(CallError::Full(why)) => rounds.record_overloaded(
                         &node,
@@ -425,7 +425,7 @@ fn trace_failure<T>(
 
 fn own_failure(e: QueryError) -> CallError {
     match e {
-        QueryError::Limit(text) => CallError::Limit(text),
+        QueryError::Limit(limit) => CallError::Limit(limit),
         QueryError::NoMemory(e) => CallError::NoMemory(e),
         QueryError::Overloaded(text) => CallError::Full(text),
         other => CallError::Refused(other.to_string()),

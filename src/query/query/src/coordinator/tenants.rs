@@ -14,7 +14,7 @@ use crate::coordinator::querier::Querier;
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
-use crate::request::fragment_limits::query_limit_text;
+use crate::request::fragment_limits::QueryLimit;
 use crate::request::missing_range::MissingRange;
 use crate::request::select_params::SelectParams;
 
@@ -30,15 +30,15 @@ impl SelectParams {
 
     /// Applies the limits of the node and of the tenants to the series of the result, and to the size of their chunks.
     pub(super) fn check_size(&self, series: u64, bytes: u64) -> Result<(), QueryError> {
-        for (resource, size, own, what, setting) in [
-            (Resource::QuerySeries, series, self.series_max, "series", "max_series"),
-            (Resource::QueryBytes, bytes, self.bytes_max, "bytes", "max_bytes"),
+        for (resource, size, own, counted) in [
+            (Resource::QuerySeries, series, self.series_max, QueryLimit::Series),
+            (Resource::QueryBytes, bytes, self.bytes_max, QueryLimit::Bytes),
         ] {
             if let Some(scope) = &self.reader.tenants {
-                scope.check(resource, size).map_err(|limit| QueryError::Limit(limit.to_string()))?;
+                scope.check(resource, size).map_err(|limit| QueryError::Limit(limit.to_string().into()))?;
             }
             if size > own {
-                return Err(QueryError::Limit(query_limit_text(what, own, setting)));
+                return Err(QueryError::Limit(counted.of_query(own)));
             }
         }
         Ok(())
@@ -157,8 +157,8 @@ impl Coordinator {
             SelectParams { bytes_max: bytes.map_or(select.bytes_max, |limit| limit.value), ..select.clone() };
         self.fetch_series(view, &select, form).await.map_err(|e| match (e, bytes) {
             // Peers know only the number, and name the usual setting.
-            (QueryError::Limit(text), Some(limit)) if text.contains("query.max_bytes") => {
-                QueryError::Limit(limit.to_string())
+            (QueryError::Limit(exceeded), Some(limit)) if exceeded.is_of_query_bytes => {
+                QueryError::Limit(limit.to_string().into())
             }
             (e, _) => e,
         })

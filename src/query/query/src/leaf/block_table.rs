@@ -10,8 +10,8 @@ use hashbrown::HashMap;
 use koios_block::{Block, BlockError, ChunkRef};
 use koios_chunk::{CopyContent, SeriesCopy, key_of, target_of};
 use koios_model::Labels;
-use koios_model::label_table::{LabelTable, PairId, PairList};
 use koios_model::labels::hash_labels;
+use koios_model::labels::table::{LabelTable, PairId, PairList};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::request::fragment::FragmentShard;
@@ -142,7 +142,9 @@ impl<'a> TableBuilder<'a> {
 
     /// Sets `previous` to these labels. Returns whether they are sorted and have values.
     fn look_up(&mut self, symbols: &[Symbols]) -> Result<bool, BlockError> {
-        let (index, mut has_other_names, mut has_empty) = (self.block.index(), false, false);
+        let index = self.block.index();
+        let mut has_other_names = false;
+        let mut has_empty = false;
         self.previous.resize(symbols.len(), ((u64::MAX, u64::MAX), PairId::MAX, ""));
         for (&symbols, (before, id, name)) in symbols.iter().zip(&mut self.previous) {
             if symbols.0 != before.0 || *id == PairId::MAX {
@@ -172,10 +174,11 @@ impl<'a> TableBuilder<'a> {
 
     pub fn finish(mut self, is_truncated: bool) -> BlockTable {
         self.rows.shrink_to_fit();
-        let replacing = self.replacing.filter(|_| self.block.meta().is_from_koios());
+        let replacing = if self.block.meta().is_from_koios() { self.replacing } else { None };
         let replaced = replacing.map(|pair| self.labels.text(pair).0.to_owned());
         let distinct = || hashbrown::HashSet::<u64>::from_iter(self.rows.iter().map(|row| row.hash)).len();
-        let merged_by = replaced.clone().filter(|_| distinct() < self.rows.len());
+        let merged_by =
+            if replaced.is_some() && distinct() < self.rows.len() { replaced.clone() } else { None };
         BlockTable { labels: Arc::new(self.labels), rows: self.rows, is_truncated, replaced, merged_by }
     }
 }

@@ -9,7 +9,8 @@ use crate::samples::interned_labels::{edit_labels, renew_hashes};
 
 /// Returns the name of a label that has lost another value. Hashes stay as they are.
 pub(super) fn add_external_labels(list: &mut InternedList, external: &Labels) -> Option<String> {
-    let (names, mut replaced) = (Vec::from_iter(external.iter().map(|(name, _)| name.to_owned())), None);
+    let names = Vec::from_iter(external.iter().map(|(name, _)| name.to_owned()));
+    let mut replaced = None;
     if !names.is_empty() {
         edit_labels(list, &names, &mut |stored, _| {
             if let Some((name, _)) = stored.iter().find(|(name, value)| external.get(name) != Some(*value)) {

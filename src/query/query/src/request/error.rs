@@ -1,6 +1,7 @@
 //! Why a query failed.
 
 use koios_model::{ErrorCode, HasErrorCode, NoMemory};
+use koios_peer_calls::protocol::ExceededLimit;
 use koios_promql::{EvalError, ParseError};
 
 use crate::request::missing_range::MissingRange;
@@ -32,7 +33,7 @@ pub enum QueryError {
     TimeoutWaiting(String),
     /// The query would fetch more than its limits allow.
     #[error("{0}")]
-    Limit(String),
+    Limit(ExceededLimit),
     /// This node has no memory left for the request.
     #[error(transparent)]
     NoMemory(#[from] NoMemory),

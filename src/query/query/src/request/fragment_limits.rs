@@ -5,6 +5,7 @@
 //! raises it. Below both is the size from which a fragment is requested in shards instead.
 
 use koios_chunk::Chunk;
+use koios_peer_calls::protocol::ExceededLimit;
 
 use crate::request::error::QueryError;
 use crate::request::fragment::FragmentRequest;
@@ -81,40 +82,60 @@ impl FragmentSize {
     }
 
     fn refusal(&self, scope: &FragmentRequest, own: &FragmentLimits) -> Result<(), QueryError> {
-        for (what, held, left, most, of_query, of_fragment) in [
-            ("series", self.series, scope.series_max, own.series_max, "max_series", "fragment_max_series"),
-            ("bytes", self.bytes, scope.bytes_max, own.bytes_max, "max_bytes", "fragment_max_bytes"),
-            (
-                "samples",
-                self.samples,
-                scope.samples_max,
-                own.samples_max,
-                "max_fetched_samples",
-                "fragment_max_samples",
-            ),
+        for (limit, held, left, most) in [
+            (QueryLimit::Series, self.series, scope.series_max, own.series_max),
+            (QueryLimit::Bytes, self.bytes, scope.bytes_max, own.bytes_max),
+            (QueryLimit::Samples, self.samples, scope.samples_max, own.samples_max),
         ] {
             if held > left.min(most) {
-                let text = if left <= most {
-                    query_limit_text(what, left, of_query)
-                } else {
-                    format!(
-                        "the query reads more than {most} {what} on one node. Select fewer series or a shorter \
-                             time range, or raise koios.query.{of_fragment} on that node"
-                    )
-                };
-                return Err(QueryError::Limit(text));
+                let exceeded = if left <= most { limit.of_query(left) } else { limit.of_fragment(most) };
+                return Err(QueryError::Limit(exceeded));
             }
         }
         Ok(())
     }
 }
 
-/// The error text for a query that exceeds its own limit.
-pub(crate) fn query_limit_text(what: &str, left: u64, setting: &str) -> String {
-    format!(
-        "the query fetches more than {left} {what}. Select fewer series or a shorter time range, or raise \
+/// What a limit counts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum QueryLimit {
+    Series,
+    Bytes,
+    Samples,
+}
+
+impl QueryLimit {
+    fn unit(self) -> &'static str {
+        match self {
+            Self::Series => "series",
+            Self::Bytes => "bytes",
+            Self::Samples => "samples",
+        }
+    }
+
+    /// The error for a query that exceeds its own limit.
+    pub(crate) fn of_query(self, left: u64) -> ExceededLimit {
+        let unit = self.unit();
+        let setting = match self {
+            Self::Series => "max_series",
+            Self::Bytes => "max_bytes",
+            Self::Samples => "max_fetched_samples",
+        };
+        let text = format!(
+            "the query fetches more than {left} {unit}. Select fewer series or a shorter time range, or raise \
              koios.query.{setting} on the node that received the query"
-    )
+        );
+        ExceededLimit { text, is_of_query_bytes: self == Self::Bytes }
+    }
+
+    /// The error for a fragment that exceeds the limit of the node that serves it.
+    fn of_fragment(self, most: u64) -> ExceededLimit {
+        let unit = self.unit();
+        ExceededLimit::from(format!(
+            "the query reads more than {most} {unit} on one node. Select fewer series or a shorter time range, or \
+             raise koios.query.fragment_max_{unit} on that node"
+        ))
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ pub(crate) fn status(e: &QueryError) -> Status {
     match (e, e.code()) {
         (QueryError::Overloaded(_), _) => overloaded_status(e.to_string()),
         _ if e.no_memory().is_some() => overloaded_status(e.to_string()),
-        (QueryError::Limit(_), _) => Status::resource_exhausted(e.to_string()),
+        (QueryError::Limit(limit), _) => limit.to_status(),
         (_, ErrorCode::BadData) => Status::invalid_argument(e.to_string()),
         (_, ErrorCode::Timeout) => Status::deadline_exceeded(e.to_string()),
         (_, ErrorCode::Unavailable) => Status::unavailable(e.to_string()),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use koios_chunk::{InternedList, InternedSeries, SeriesTables};
-use koios_model::label_table::{LabelTable, NameFinder, PairId};
 use koios_model::labels::hash_labels;
+use koios_model::labels::table::{LabelTable, NameFinder, PairId};
 use koios_model::prefetch::prefetch;
 use koios_model::{Labels, ReplicaSlot, cooperative};
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use koios_chunk::replicas::{ReadOptions, Replica, ReplicaReader, Replicas, is_one_observer, resolution};
 use koios_chunk::{Chunk, InternedList, InternedSeries, LabelOrder, SeriesChunks};
-use koios_model::label_table::LabelTable;
+use koios_model::labels::table::LabelTable;
 use koios_model::prefetch::prefetch;
 use koios_model::{Labels, METRIC_NAME, MemoryUse, NoMemory, SampleColumns, cooperative};
 use koios_promql::{EvalError, SeriesReader, SeriesSet};

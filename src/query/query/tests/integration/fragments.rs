@@ -194,7 +194,10 @@ async fn both_levels_of_limits_refuse_and_say_who_they_are() {
         asked: impl Future<Output = Result<koios_query::coordinator::select::SelectResult, QueryError>>,
     ) -> String {
         match asked.await {
-            Err(QueryError::Limit(text)) => text,
+            Err(QueryError::Limit(limit)) => {
+                assert_eq!(limit.is_of_query_bytes, limit.text.contains("koios.query.max_bytes"), "{limit}");
+                limit.text
+            }
             other => panic!("not refused: {other:?}"),
         }
     }

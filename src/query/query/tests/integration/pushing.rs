@@ -393,7 +393,7 @@ async fn limits_hold_for_the_sum_of_all_holders_and_count_one_copy() {
         ] {
             let refused = is_pushed(&c, &a, query, &select).await;
             assert!(
-                matches!(&refused, Err(QueryError::Limit(text)) if text.contains(setting)),
+                matches!(&refused, Err(QueryError::Limit(limit)) if limit.text.contains(setting)),
                 "{query}: {refused:?}"
             );
         }

@@ -239,7 +239,7 @@ async fn limits_refuse_and_a_damaged_block_is_missing_as_a_whole() {
         (SelectParams { samples_max: 400, ..all.clone() }, "400 samples"),
     ] {
         let refused = node.select(&select).await.unwrap_err();
-        assert!(matches!(&refused, QueryError::Limit(text) if text.contains(said)), "{refused}");
+        assert!(matches!(&refused, QueryError::Limit(limit) if limit.text.contains(said)), "{refused}");
     }
 
     let (node, damaged) = (Node::new(&mut Random(2), true, true).await, BlockId::from_parts(1, 0));

@@ -22,7 +22,8 @@ fn a_failed_scrape_is_sent_at_once_and_only_once_also_when_the_sender_dies() {
     for killed in [None, Some(0), Some(1), Some(2)] {
         let mut world = World::new(1, 3, "queue_config: {batch_send_deadline: 1s}");
         world.run(2);
-        let (t, [up, gone]) = (world.now_ms(), ["up", "gone"].map(metric));
+        let t = world.now_ms();
+        let [up, gone] = ["up", "gone"].map(metric);
         for holder in [0, 1] {
             world.append(holder, 0, &up, t, 0.0);
             world.append(holder, 0, &gone, t, stale_nan());

@@ -35,7 +35,7 @@ const MAX_TIME: &str = "292277025-08-18T07:12:54.999999999Z";
 const SELECTOR_PARAMETERS: [&str; 2] = ["match[]", "storeMatch[]"];
 
 /// Selectors, or why they do not parse.
-type ParsedSelectors = Result<Vec<Vec<Matcher>>, String>;
+type ParsedSelectors = Result<Vec<Vec<Matcher>>, koios_promql::ParseError>;
 
 /// The decoded parameters of a request.
 #[derive(Clone, Debug, Default)]
@@ -196,7 +196,7 @@ impl Params {
 
     /// Lets `selectors` accept `{job!="a"}`, as Prometheus does for federation and deletions. `{}` selects nothing there.
     pub(crate) async fn allow_empty_matches(mut self) -> Result<Self, ApiError> {
-        if !self.parsed_selectors("match[]").is_err_and(|why| why.ends_with(MATCHES_ALL)) {
+        if !self.parsed_selectors("match[]").is_err_and(|why| why.matches_all) {
             return Ok(self);
         }
         let widen = move || {
@@ -214,7 +214,7 @@ impl Params {
     pub(crate) fn parsed_selectors(&self, name: &str) -> ParsedSelectors {
         match self.parsed.iter().find(|(parameter, _)| *parameter == name) {
             Some((_, parsed)) => parsed.clone(),
-            None => koios_promql::parse_selectors(self.all(name)).map_err(|e| e.to_string()),
+            None => koios_promql::parse_selectors(self.all(name)),
         }
     }
 
@@ -226,7 +226,7 @@ impl Params {
     pub(crate) fn selectors(&self) -> Result<Vec<Vec<Matcher>>, String> {
         let selectors = self.parsed_selectors("match[]").map_err(|why| {
             // As in Prometheus, the message for `match[]` has no position.
-            if why.ends_with(MATCHES_ALL) { MATCH_MATCHES_ALL.to_owned() } else { why }
+            if why.matches_all { MATCH_MATCHES_ALL.to_owned() } else { why.to_string() }
         })?;
         if selectors.iter().any(|matchers| matchers.iter().all(Matcher::matches_empty)) {
             return Err(MATCH_MATCHES_ALL.to_owned());
@@ -237,7 +237,6 @@ impl Params {
     }
 }
 
-const MATCHES_ALL: &str = "vector selector must contain at least one non-empty matcher";
 const MATCH_MATCHES_ALL: &str = "match[] must contain at least one non-empty matcher";
 
 /// The error `invalid parameter "x": …`.
@@ -257,7 +256,7 @@ pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
 /// A selector that PromQL accepts, for parameters in which Prometheus takes one that matches an empty label set. Such a
 /// selector gets a matcher for the label `present`, which all candidates have. `None` if it has no matcher at all.
 pub(crate) fn with_non_empty_matcher(selector: &str, present: &str) -> Option<String> {
-    if !koios_promql::parse_selector(selector).is_err_and(|e| e.message == MATCHES_ALL) {
+    if !koios_promql::parse_selector(selector).is_err_and(|e| e.matches_all) {
         return Some(selector.to_owned());
     }
     let widened = selector.replacen('{', &format!("{{{present}!=\"\","), 1);

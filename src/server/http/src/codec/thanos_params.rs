@@ -17,7 +17,8 @@ const LABELS_MAX: usize = 1024;
 /// Reads Thanos' parameters of a request.
 pub fn query_options(params: &Params) -> Result<QueryOptions, ApiError> {
     let replica_labels: Vec<String> = params.all("replicaLabels[]").map(str::to_owned).collect();
-    let stores = params.parsed_selectors("storeMatch[]").map_err(|why| wrong("storeMatch[]", &why))?;
+    let stores =
+        params.parsed_selectors("storeMatch[]").map_err(|why| wrong("storeMatch[]", &why.to_string()))?;
     Ok(QueryOptions {
         resolution: resolution(params)?,
         replica_labels: (!replica_labels.is_empty()).then_some(replica_labels),

@@ -16,7 +16,8 @@ fn losses(ledger: &Ledger) -> [Vec<TimeRange>; 2] {
 
 #[test]
 fn a_range_is_open_while_the_node_has_no_peer() {
-    let (mut ledger, scope) = (Ledger::default(), Scope::Node);
+    let mut ledger = Ledger::default();
+    let scope = Scope::Node;
     ledger.apply(Event::PeersAbsent { scope, now_ms: 100_000 });
     ledger.apply(Event::PeersAbsent { scope, now_ms: 150_000 });
     assert_eq!(ledger.declared().node, [range(80_000, i64::MAX)]);
@@ -27,7 +28,8 @@ fn a_range_is_open_while_the_node_has_no_peer() {
 
 #[test]
 fn a_range_from_a_fast_clock_begins_now() {
-    let (mut ledger, scope) = (Ledger::default(), Scope::Zone);
+    let mut ledger = Ledger::default();
+    let scope = Scope::Zone;
     ledger.apply(Event::PeersAbsent { scope, now_ms: 9_000_000 });
     ledger.apply(Event::PeersPresent { scope, now_ms: 100_000, linger_ms: 12_000 });
     assert_eq!(ledger.declared().zone, [range(80_000, 112_000)]);

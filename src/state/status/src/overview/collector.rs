@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use koios_cluster::{ClusterView, Member};
+use koios_cluster::{ClusterView, Member, NodeRole};
 use koios_model::Clock;
 use koios_peer_calls::api_calls::Metrics;
 use koios_peer_calls::{CallError, PeerCalls};
@@ -147,7 +147,7 @@ impl ReportCollector {
 /// This node, and some of each bucket. Those that compact come first, because only they know the groups.
 fn bucket_reporters(view: &ClusterView) -> BTreeSet<String> {
     let mut peers = Vec::from_iter(view.peers().filter(|m| m.is_ready()));
-    peers.sort_by_key(|m| (&m.record.bucket, !m.record.roles.has("compact")));
+    peers.sort_by_key(|m| (&m.record.bucket, !m.record.roles.has(NodeRole::Compact)));
     let by_bucket = peers.chunk_by(|a, b| a.record.bucket == b.record.bucket);
     let chosen = by_bucket.flat_map(|nodes| nodes.iter().take(BUCKET_REPORTERS));
     chosen.map(|m| m.name.clone()).chain([view.me.clone()]).collect()

@@ -24,7 +24,8 @@ pub(super) struct SymbolSet {
 
 impl SymbolSet {
     pub fn add(&mut self, symbol: u32) {
-        let (word, bit) = (symbol as usize / 64, 1 << (symbol % 64));
+        let word = symbol as usize / 64;
+        let bit = 1 << (symbol % 64);
         if word >= self.bits.len() {
             self.bits.resize(word + 1, 0);
         }
@@ -63,7 +64,9 @@ pub(super) fn keep_only(used: &SymbolSet, symbols: &Symbols, dir: &Path) -> Resu
     });
     let mut writer = MergeIndexWriter::create(dir, texts)?;
     let new_number = used.numbering();
-    let (mut old, mut new, mut chunks) = (Vec::new(), Vec::new(), Vec::new());
+    let mut old = Vec::new();
+    let mut new = Vec::new();
+    let mut chunks = Vec::new();
     let mut released = 0;
     for series in index.all_series()? {
         koios_model::cooperative::yield_now();

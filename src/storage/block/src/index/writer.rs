@@ -104,8 +104,8 @@ impl IndexWriter {
         let mut index = MergeIndexWriter::create(&self.dir, sorted.iter().map(|(text, _)| Ok(&**text)))?;
         drop(sorted);
         let spool = self.spool.finish()?;
-        let (mut d, mut behind) =
-            (BlockDecoder::new(spool.complete(), SERIES_SPOOL, 0)?, spool.page_releaser(0));
+        let mut d = BlockDecoder::new(spool.complete(), SERIES_SPOOL, 0)?;
+        let mut behind = spool.page_releaser(0);
         let mut labels = Vec::new();
         while d.remaining() > 0 {
             koios_model::cooperative::yield_now();

@@ -117,7 +117,10 @@ impl AppliedChanges {
 
 /// The external labels that the cluster had when it wrote a block. Empty for a block of another producer.
 fn labels_of_cluster(meta: &BlockMeta) -> Labels {
-    let labels = meta.thanos.iter().filter(|_| meta.is_from_koios()).flat_map(|thanos| &thanos.labels);
+    if !meta.is_from_koios() {
+        return Labels::empty();
+    }
+    let labels = meta.thanos.iter().flat_map(|thanos| &thanos.labels);
     Labels::from_pairs(labels.filter(|(name, _)| ![meta.slot_label(), BLOCK_LABEL].contains(&name.as_str())))
 }
 

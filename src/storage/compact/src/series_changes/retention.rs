@@ -128,8 +128,10 @@ impl RetentionPlan {
     /// The external labels with which the rules see the stored series of a block. If those of the cluster have changed, a
     /// sample stays while either keep it, so that one wrong file ends no history.
     fn external_labels_of(&self, meta: &BlockMeta) -> Vec<Labels> {
-        let today = self.external_labels.clone().filter(|_| meta.is_from_koios());
-        let mut all = today.map_or(vec![Labels::empty()], |today| vec![labels_of_cluster(meta), today]);
+        let mut all = match &self.external_labels {
+            Some(today) if meta.is_from_koios() => vec![labels_of_cluster(meta), today.clone()],
+            _ => vec![Labels::empty()],
+        };
         all.dedup();
         all
     }

@@ -118,11 +118,12 @@ impl SeriesRewrite {
             }
             let Some(next) = &later.rewrite else { return deleted };
             for (labels, times) in std::mem::take(&mut parts) {
-                let moved = common(times, next.range)
-                    .filter(|_| next.selectors.iter().any(|set| is_selected(set, &labels)));
-                let Some(moved) = moved else {
-                    parts.push((labels, times));
-                    continue;
+                let moved = match common(times, next.range) {
+                    Some(moved) if next.selectors.iter().any(|set| is_selected(set, &labels)) => moved,
+                    _ => {
+                        parts.push((labels, times));
+                        continue;
+                    }
                 };
                 parts.extend(next.relabel(&labels, meta).map(|new| (new, moved)));
                 let before = (times.mint < moved.mint).then(|| Interval { maxt: moved.mint - 1, ..times });

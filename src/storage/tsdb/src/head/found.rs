@@ -8,15 +8,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use koios_chunk::{CopyContent, InternedList, SeriesCopy, Window, key_of, target_of};
-use koios_model::label_table::LabelTable;
+use koios_model::labels::table::LabelTable;
 use koios_model::metadata::REPORT_SERIES;
 use koios_model::prefetch::prefetch;
 use koios_model::{METRIC_NAME, Matcher, SampleColumns, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::cell::NO_CELL;
 use super::classes::KnownClasses;
 use super::digest;
-use super::index::{HeadIndex, NO_CELL};
+use super::index::HeadIndex;
 use super::isolation::IsolationReader;
 use super::open_chunk::OpenChunkCopies;
 use super::view::{HeadState, HeadView, PIECE};
@@ -182,7 +183,8 @@ impl FoundSeries {
     pub fn describe(&self, wanted: &dyn Fn(usize) -> bool, visit: &mut dyn FnMut(usize, SeriesCopy)) {
         let (window, mut chunks, mut samples) = (&self.window, Vec::new(), SampleColumns::default());
         for shard in &self.shards {
-            let (view, mut reports) = (&shard.view, None);
+            let view = &shard.view;
+            let mut reports = None;
             let (reader, settings) = (&shard.reader, (view.rule(), view.encodings.start_timestamps));
             for piece in shard.pieces() {
                 let index = view.index.read();

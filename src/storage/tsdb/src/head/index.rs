@@ -17,11 +17,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
-pub(crate) use koios_model::label_table::PairId;
-use koios_model::label_table::{LabelPair, LabelTable, PairList};
+pub(crate) use koios_model::labels::table::PairId;
+use koios_model::labels::table::{LabelPair, LabelTable, PairList};
 use koios_model::{Labels, ReplicaSlot};
 
 pub(crate) use self::renumbering::Renumbering;
+use super::cell::{CellId, NO_CELL};
 use super::series::SeriesPage;
 
 /// Index entry of a series.
@@ -29,7 +30,7 @@ use super::series::SeriesPage;
 pub(crate) struct IndexedSeries {
     pub(crate) id: u64,
     /// The cell that holds its samples.
-    pub(crate) cell: u32,
+    pub(crate) cell: CellId,
     pub(crate) slot: ReplicaSlot,
     /// Whether it is known to be scraped. The first slot has pushed series too.
     pub(crate) is_scraped: bool,
@@ -59,20 +60,17 @@ pub(crate) struct HeadIndex {
     gaps: usize,
 }
 
-/// The cell of an ordinal whose series was removed.
-pub(crate) const NO_CELL: u32 = u32::MAX;
-
 impl HeadIndex {
     /// Adds a series whose reference is greater than all others'. Returns its ordinal.
     #[cfg(test)]
-    pub(crate) fn add(&mut self, id: u64, cell: u32, slot: ReplicaSlot, labels: &Labels) -> u32 {
+    pub(crate) fn add(&mut self, id: u64, cell: CellId, slot: ReplicaSlot, labels: &Labels) -> u32 {
         debug_assert!(self.series.last().is_none_or(|s| s.id < id), "BUG: references must ascend");
         let pairs: Vec<PairId> = labels.iter().map(|(n, v)| self.intern(n, v)).collect();
         self.add_interned(id, cell, slot, &pairs)
     }
 
     /// Like `add`, with labels that are interned already, in label order.
-    pub(crate) fn add_interned(&mut self, id: u64, cell: u32, slot: ReplicaSlot, pairs: &[PairId]) -> u32 {
+    pub(crate) fn add_interned(&mut self, id: u64, cell: CellId, slot: ReplicaSlot, pairs: &[PairId]) -> u32 {
         let ordinal = self.series.len() as u32;
         for &p in pairs {
             self.postings[p as usize].push(ordinal);
@@ -150,9 +148,8 @@ impl HeadIndex {
         self.series.partition_point(|s| s.id <= id)
     }
 
-    pub(crate) fn cell(&self, cell: u32) -> Option<&parking_lot::Mutex<super::series::SeriesState>> {
-        let cell = cell as usize;
-        self.pages.get(cell / super::series::PAGE).map(|p| p.cell(cell))
+    pub(crate) fn cell(&self, cell: CellId) -> Option<&parking_lot::Mutex<super::series::SeriesState>> {
+        self.pages.get(cell.page()).map(|page| page.cell(cell.offset()))
     }
 
     /// Removes a series and leaves a gap at its ordinal. Returns its pairs, whose postings `prune_postings`
@@ -265,7 +262,7 @@ mod tests {
     fn finds_removes_and_reuses() {
         let mut index = HeadIndex::default();
         for i in 0..100 {
-            assert_eq!(index.add(i + 1, i as u32, ReplicaSlot(0), &labels(i)), i as u32);
+            assert_eq!(index.add(i + 1, CellId::at(i as usize), ReplicaSlot(0), &labels(i)), i as u32);
         }
         assert!(
             index.has_labels(7, &labels(7))
@@ -291,7 +288,7 @@ mod tests {
         assert_eq!(index.values("n", Bound::Unbounded).count(), 10);
         assert_eq!(select(&index, MatchType::Equal, "job", "j1"), [2, 5, 8]);
         let pairs = index.pairs.len();
-        assert_eq!(index.add(200, 50, ReplicaSlot(1), &labels(200)), 10);
+        assert_eq!(index.add(200, CellId::at(50), ReplicaSlot(1), &labels(200)), 10);
         assert_eq!(index.pairs.len(), pairs, "a freed pair is used again");
         assert_eq!(index.labels(&index.series[10]), labels(200));
         remove(&mut index, 0..11);

@@ -7,7 +7,7 @@
 use std::ops::Bound;
 
 use hashbrown::HashSet;
-use koios_model::label_table::{LabelTable, NameFinder, PairList};
+use koios_model::labels::table::{LabelTable, NameFinder, PairList};
 use koios_model::prefetch::{look_ahead, prefetch};
 use koios_model::{Matcher, TextSet, cooperative};
 

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::ops::Bound;
 
 use koios_block::{DecidingValues, intersect, subtract, union};
-use koios_model::label_table::NameFinder;
+use koios_model::labels::table::NameFinder;
 use koios_model::regexp::without_prefix;
 use koios_model::{MatchType, Matcher};
 

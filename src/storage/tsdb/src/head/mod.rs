@@ -11,6 +11,7 @@
 //! sample at a time, or to move its open chunk. Only the writer may wait for the lock of a series while it has that of
 //! another. It takes the index lock only to add or remove series, a few at a time.
 
+pub(crate) mod cell;
 mod changes;
 mod classes;
 pub(crate) mod closed_chunk;

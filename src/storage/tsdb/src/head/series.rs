@@ -48,15 +48,15 @@ impl SeriesPage {
         Self(std::array::from_fn(|_| Mutex::new(SeriesState::default())))
     }
 
-    pub(crate) fn cell(&self, i: usize) -> &Mutex<SeriesState> {
-        &self.0[i % PAGE]
+    pub(crate) fn cell(&self, offset: usize) -> &Mutex<SeriesState> {
+        &self.0[offset]
     }
 
     /// Gives the open chunks of a cell and of its neighbours a new allocation. Only the writer may call it, because it waits for
     /// a lock while it has others.
-    pub(crate) fn gather_chunks(&self, cell: usize) {
+    pub(crate) fn gather_chunks(&self, offset: usize) {
         let mut neighbours =
-            self.0.as_chunks::<NEIGHBOURS>().0[cell % PAGE / NEIGHBOURS].each_ref().map(Mutex::lock);
+            self.0.as_chunks::<NEIGHBOURS>().0[offset / NEIGHBOURS].each_ref().map(Mutex::lock);
         XorAppender::gather(neighbours.iter_mut().filter_map(|series| match &mut series.open {
             Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) => Some(open),
             _ => None,

@@ -13,10 +13,11 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, ReplicaSlot, cooperative};
 use parking_lot::{Mutex, RwLock};
 
+use super::cell::NO_CELL;
 use super::changes::HeadChanges;
 use super::classes::KnownClasses;
 use super::exemplars::ExemplarRing;
-use super::index::{HeadIndex, NO_CELL};
+use super::index::HeadIndex;
 use super::isolation::{Isolation, IsolationReader, VisibleBatches};
 use super::open_chunk::OpenChunkCopies;
 use super::series::ChunkRule;

@@ -15,6 +15,7 @@ use super::append_states::NewestSample;
 use super::out_of_order::StagedOutOfOrder;
 use super::series_table::{CellSample, SeriesTable, series_hash};
 use crate::error::TsdbError;
+use crate::head::cell::CellId;
 use crate::head::out_of_order::BatchVisibility;
 use crate::head::series::{ChunkRule, SeriesState};
 use crate::options::BATCH_ENTRIES_MAX;
@@ -31,14 +32,14 @@ const KEEP_FRAMES: usize = 4 << 20;
 
 /// A series that this batch creates.
 struct PendingSeries {
-    cell: u32,
+    cell: CellId,
     slot: ReplicaSlot,
     labels: Labels,
 }
 
 /// A histogram in the batch.
 struct StagedHistogram {
-    cell: u32,
+    cell: CellId,
     /// Number of the batch's floats that come before it.
     after: usize,
     raw: RawValue,
@@ -59,7 +60,7 @@ pub(super) struct StagedBatch {
     framed: usize,
     pending: Vec<PendingSeries>,
     /// The newest samples of cells before this batch changed them, in order.
-    undo: Vec<(u32, NewestSample)>,
+    undo: Vec<(CellId, NewestSample)>,
     pub(super) late: Vec<StagedOutOfOrder>,
     /// Time ranges of the samples of the open batch, which readers do not see yet.
     hidden: Vec<(i64, i64)>,
@@ -129,7 +130,7 @@ impl Shard {
         for piece in cells.chunks(REGISTER_PIECE) {
             let mut index = self.view.index.write();
             for cell in piece {
-                index.series[self.table.hot[*cell as usize].ordinal as usize].is_scraped = true;
+                index.series[self.table.hot[*cell].ordinal as usize].is_scraped = true;
             }
         }
     }
@@ -202,7 +203,7 @@ impl Shard {
             SeriesKey::Ref(r) => self.table.cell_of(r.0),
             SeriesKey::New(slot, labels) => self.find_labels(*slot, labels, series_hash(*slot, labels)),
         };
-        let last_t = cell.map_or(i64::MIN, |cell| self.table.hot[cell as usize].last_t);
+        let last_t = cell.map_or(i64::MIN, |cell| self.table.hot[cell].last_t);
         // An empty head accepts any time, and would then reach back to the start of its oldest target.
         let after = last_t.max(entry.t.saturating_sub(self.opts.block_range_ms / 2));
         if start <= after || start >= entry.t || entry.t > bounds.ceiling || v.is_stale() || !v.is_valid() {
@@ -223,7 +224,7 @@ impl Shard {
                 self.find_labels(*slot, labels, hash)
             }
         };
-        let id = known.map_or(0, |cell| self.table.hot[cell as usize].id);
+        let id = known.map_or(0, |cell| self.table.hot[cell].id);
         let t = entry.t;
         if t < bounds.floor {
             return Err((id, RejectReason::TooOld));
@@ -242,7 +243,7 @@ impl Shard {
             (None, SeriesKey::New(slot, labels)) => self.create(*slot, labels, hash).map_err(|r| (0, r))?,
             (None, SeriesKey::Ref(_)) => unreachable!("BUG: an unknown reference was refused above"),
         };
-        let hot = &mut self.table.hot[cell as usize];
+        let hot = &mut self.table.hot[cell];
         let Some(v) = float.filter(|_| !hot.is_histogram()) else {
             return self.stage_value(cell, t, value, start, bounds);
         };
@@ -265,13 +266,13 @@ impl Shard {
     #[cold]
     fn stage_value(
         &mut self,
-        cell: u32,
+        cell: CellId,
         t: i64,
         v: &HeadValue,
         start: i64,
         bounds: &AppendBounds,
     ) -> Result<u64, (u64, RejectReason)> {
-        let hot = self.table.hot[cell as usize];
+        let hot = self.table.hot[cell];
         let last = self.table.histograms.get(&cell).filter(|_| hot.is_histogram());
         let v = match (v, last) {
             (HeadValue::Float(f), Some(last)) if koios_model::is_stale(*f) => last.stale_of_kind(),
@@ -292,7 +293,7 @@ impl Shard {
         }
         self.staged.undo.push((cell, hot.newest()));
         let segment = self.wal.segment();
-        let hot = &mut self.table.hot[cell as usize];
+        let hot = &mut self.table.hot[cell];
         if let HeadValue::Float(v) = v {
             self.staged.starts.set(self.staged.samples.len(), start);
             self.staged.unframed_starts.set(self.columns.len(), start);
@@ -337,7 +338,7 @@ impl Shard {
     }
 
     /// The cell of a series whose `series_hash` is `hash`.
-    pub(super) fn find_labels(&self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Option<u32> {
+    pub(super) fn find_labels(&self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Option<CellId> {
         self.table.find(hash, |_, hot| {
             // Pending series are not in the index yet. They have the last references.
             if hot.ordinal == u32::MAX {
@@ -350,7 +351,7 @@ impl Shard {
         })
     }
 
-    fn create(&mut self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Result<u32, RejectReason> {
+    fn create(&mut self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Result<CellId, RejectReason> {
         self.table.counted.try_add(labels)?;
         let cell = self.table.allocate(self.next_id, hash);
         self.next_id += 1;
@@ -366,7 +367,7 @@ impl Shard {
         let prefix = self.frames.len();
         if !self.staged.pending.is_empty() {
             let hot = &self.table.hot;
-            let series = self.staged.pending.iter().map(|p| (hot[p.cell as usize].id, p.slot, &p.labels));
+            let series = self.staged.pending.iter().map(|p| (hot[p.cell].id, p.slot, &p.labels));
             put_frame(&mut self.frames, |out| encode_series(out, series));
         }
         self.encode_staged();
@@ -386,7 +387,7 @@ impl Shard {
             };
         }
         for (cell, before) in self.staged.undo.drain(..).rev() {
-            self.table.hot[cell as usize].undo(before);
+            self.table.hot[cell].undo(before);
         }
         for p in self.staged.pending.drain(..).rev() {
             self.table.release(p.cell);
@@ -452,7 +453,7 @@ impl Shard {
         self.note_samples(apply.min.min(oldest_late), apply.max, count as u64, apply.closed.len() as u64);
         if !self.table.histograms.is_empty() {
             for (cell, ..) in &self.staged.samples {
-                if !self.table.hot[*cell as usize].is_histogram() {
+                if !self.table.hot[*cell].is_histogram() {
                     self.table.histograms.remove(cell);
                 }
             }
@@ -475,11 +476,11 @@ struct BatchApplier {
     min: i64,
     max: i64,
     /// For each chunk that was opened, its cell.
-    closed: Vec<u32>,
+    closed: Vec<CellId>,
     /// Cells whose open chunks have no room left.
-    full: Vec<u32>,
+    full: Vec<CellId>,
     /// Cells whose out-of-order samples were merged, each with the wrapping change of its number of chunks.
-    merged: Vec<(u32, u64)>,
+    merged: Vec<(CellId, u64)>,
 }
 
 impl BatchApplier {
@@ -496,7 +497,7 @@ impl BatchApplier {
     fn sample(
         &mut self,
         series: &mut SeriesState,
-        cell: u32,
+        cell: CellId,
         t: i64,
         append: impl FnOnce(&mut SeriesState, ChunkRule) -> usize,
     ) {

@@ -4,6 +4,7 @@
 
 use std::ops::{Index, IndexMut};
 
+use crate::head::cell::CellId;
 use crate::head::series::PAGE;
 
 /// State of one series.
@@ -77,10 +78,10 @@ impl AppendStates {
     }
 
     /// Adds a free cell.
-    pub(super) fn add_cell(&mut self) -> u32 {
+    pub(super) fn add_cell(&mut self) -> CellId {
         self.len += 1;
         self.pages.resize(self.len.div_ceil(PAGE), None);
-        (self.len - 1) as u32
+        CellId::at(self.len - 1)
     }
 
     /// Frees a page if all its cells are free, and returns whether they are.
@@ -90,19 +91,19 @@ impl AppendStates {
     }
 }
 
-impl Index<usize> for AppendStates {
+impl Index<CellId> for AppendStates {
     type Output = SeriesAppendState;
 
     #[inline]
-    fn index(&self, cell: usize) -> &SeriesAppendState {
-        self.pages[cell / PAGE].as_ref().map_or(&FREE, |states| &states[cell % PAGE])
+    fn index(&self, cell: CellId) -> &SeriesAppendState {
+        self.pages[cell.page()].as_ref().map_or(&FREE, |states| &states[cell.offset()])
     }
 }
 
-impl IndexMut<usize> for AppendStates {
+impl IndexMut<CellId> for AppendStates {
     #[inline]
-    fn index_mut(&mut self, cell: usize) -> &mut SeriesAppendState {
-        &mut self.pages[cell / PAGE].get_or_insert_with(new_page)[cell % PAGE]
+    fn index_mut(&mut self, cell: CellId) -> &mut SeriesAppendState {
+        &mut self.pages[cell.page()].get_or_insert_with(new_page)[cell.offset()]
     }
 }
 

@@ -13,6 +13,7 @@ use koios_chunk::varint::put_varint;
 use super::Shard;
 use super::replay::decode_absolute;
 use crate::error::TsdbError;
+use crate::head::cell::CellId;
 use crate::wal::fields::{BadRecord, Fields};
 use crate::wal::record;
 use crate::wal::segment::{SegmentItem, SegmentKind, WalFrameReader, put_frame, segment_path};
@@ -70,8 +71,8 @@ impl Shard {
         &self,
         moment_ms: i64,
         ids: &[u64],
-    ) -> Result<HashMap<u32, LaterSamples>, TsdbError> {
-        let mut found: HashMap<u32, LaterSamples> = HashMap::new();
+    ) -> Result<HashMap<CellId, LaterSamples>, TsdbError> {
+        let mut found: HashMap<CellId, LaterSamples> = HashMap::new();
         if self.last_arrival <= moment_ms {
             return Ok(found);
         }
@@ -110,11 +111,11 @@ impl Shard {
         }
     }
 
-    fn add_later_samples(&self, payload: &[u8], ids: &[u64], found: &mut HashMap<u32, LaterSamples>) {
+    fn add_later_samples(&self, payload: &[u8], ids: &[u64], found: &mut HashMap<CellId, LaterSamples>) {
         let late = payload.strip_prefix(&[record::LATE]);
         // Records without samples do not decode. Values of floats are wrong here, and only their times are used.
         for sample in decode_absolute(late.unwrap_or(payload)).unwrap_or_default() {
-            let is_selected = |cell: &u32| ids.binary_search(&self.table.hot[*cell as usize].id).is_ok();
+            let is_selected = |cell: &CellId| ids.binary_search(&self.table.hot[*cell].id).is_ok();
             let Some(cell) = self.table.cell_of(sample.id).filter(is_selected) else { continue };
             let later = found.entry(cell).or_default();
             if late.is_some() {

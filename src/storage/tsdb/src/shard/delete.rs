@@ -13,6 +13,7 @@ use koios_model::Matcher;
 use super::Shard;
 use super::spill_chunks::PIECE;
 use crate::error::TsdbError;
+use crate::head::cell::CellId;
 use crate::types::{HeadValue, Lsn};
 use crate::wal::segment::put_frame;
 use crate::wal::tombstones::{self, Tombstone};
@@ -129,9 +130,9 @@ impl Shard {
         outcome
     }
 
-    fn delete_from_series(&mut self, cell: u32, mint: i64, maxt: i64) -> Result<(), TsdbError> {
+    fn delete_from_series(&mut self, cell: CellId, mint: i64, maxt: i64) -> Result<(), TsdbError> {
         self.table.series(cell).remove(mint, maxt, self.rule())?;
-        if (mint..=maxt).contains(&self.table.hot[cell as usize].last_t) {
+        if (mint..=maxt).contains(&self.table.hot[cell].last_t) {
             let (t, v) = self.table.series(cell).last().unwrap_or((i64::MIN, HeadValue::Float(0.0)));
             self.table.set_newest(cell, t, &v);
         }

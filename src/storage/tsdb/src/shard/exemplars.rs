@@ -71,7 +71,7 @@ impl Shard {
             SeriesKey::Ref(r) => self.table.cell_of(r.0),
             SeriesKey::New(slot, labels) => self.find_labels(*slot, labels, series_hash(*slot, labels)),
         };
-        let hot = &self.table.hot[cell.ok_or(ExemplarRejectReason::UnknownSeries)? as usize];
+        let hot = &self.table.hot[cell.ok_or(ExemplarRejectReason::UnknownSeries)?];
         let ring = self.view.exemplars.read();
         let (last, new) = (newest.get(&hot.id).copied().or_else(|| ring.newest(hot.id)), &entry.exemplar);
         let is_same = |last: &Exemplar| last.v.to_bits() == new.v.to_bits() && last.labels == new.labels;

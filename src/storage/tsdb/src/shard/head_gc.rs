@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Shard;
 use super::truncate::TruncateReport;
 use crate::error::TsdbError;
+use crate::head::cell::CellId;
 use crate::head::index::{PairId, Renumbering};
 use crate::wal::record::Truncation;
 
@@ -57,7 +58,7 @@ pub(super) struct HeadGc {
     /// Number of cells at the start. Later series have no old samples.
     cells: usize,
     /// Cells that had no samples left when they were checked.
-    dead: Vec<u32>,
+    dead: Vec<CellId>,
     /// Label pairs of the removed series.
     pairs: LabelPairSet,
     renumbering: Option<Renumbering>,
@@ -108,8 +109,8 @@ impl Shard {
         let to = (from + CELLS).min(sweep.cells);
         sweep.cell = to;
         let (mut had, mut has, mut outcome) = (0, 0, Ok(()));
-        for cell in (from..to).filter(|c| self.table.hot[*c].id != 0) {
-            let mut series = self.table.series(cell as u32);
+        for cell in (from..to).map(CellId::at).filter(|c| self.table.hot[*c].id != 0) {
+            let mut series = self.table.series(cell);
             debug_assert_eq!(series.id, self.table.hot[cell].id, "BUG: a cell belongs to another series");
             had += series.chunk_count() as u64;
             let truncated = series.truncate(sweep.before, rule);
@@ -119,7 +120,7 @@ impl Shard {
             match truncated {
                 Ok(true) => sweep.min_time = sweep.min_time.min(series.first_time().unwrap_or(i64::MAX)),
                 Ok(false) if is_known => {}
-                Ok(false) => sweep.dead.push(cell as u32),
+                Ok(false) => sweep.dead.push(cell),
                 Err(e) => outcome = Err(e.into()),
             }
             has += series.chunk_count() as u64;
@@ -133,7 +134,7 @@ impl Shard {
 
     fn gc_series(&mut self, sweep: &mut HeadGc) {
         let from = sweep.dead.len().saturating_sub(SERIES);
-        let dead: Vec<u32> = sweep.dead.drain(from..).collect();
+        let dead: Vec<CellId> = sweep.dead.drain(from..).collect();
         let before = self.table.len();
         self.table.remove(&self.view, &dead, &mut sweep.pairs);
         sweep.report.series_removed += (before - self.table.len()) as u64;

@@ -90,7 +90,8 @@ impl Shard {
         &mut self,
         families: &'a [(String, MetricMetadata)],
     ) -> BTreeMap<&'a str, MetricMetadata> {
-        let (mut known, order) = (self.view.metadata.write(), &mut self.metadata_order);
+        let mut known = self.view.metadata.write();
+        let order = &mut self.metadata_order;
         let mut new = BTreeMap::new();
         order.writes += 1;
         for (name, m) in families.iter().filter(|(n, _)| !n.is_empty() && n.len() <= TEXT_MAX) {

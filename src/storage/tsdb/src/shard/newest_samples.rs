@@ -35,7 +35,7 @@ impl Shard {
         }
         let (mut floats, mut others) = (WalSampleColumns::default(), [Vec::new(), Vec::new()]);
         for cell in self.table.cells() {
-            let hot = &self.table.hot[cell as usize];
+            let hot = &self.table.hot[cell];
             if self.table.series(cell).last_time().unwrap_or(i64::MIN) >= hot.last_t {
                 continue;
             }
@@ -76,7 +76,7 @@ impl Shard {
     /// Restores one of them after the chunks of its series.
     pub(super) fn restore_newest(&mut self, id: u64, t: i64, v: &HeadValue) {
         let Some(cell) = self.table.cell_of(id) else { return };
-        if t > self.table.hot[cell as usize].last_t {
+        if t > self.table.hot[cell].last_t {
             self.knows_newest = true;
             self.max_time = self.max_time.max(t);
             self.table.set_newest(cell, t, v);

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Shard;
 use super::append::AppendBounds;
+use crate::head::cell::CellId;
 use crate::head::out_of_order::BatchVisibility;
 use crate::types::{HeadValue, RejectReason};
 use crate::wal::histograms::{self, RawValue};
@@ -20,7 +21,7 @@ use crate::wal::start_timestamps::StartColumn;
 
 /// An out-of-order sample in the batch.
 pub(super) struct StagedOutOfOrder {
-    cell: u32,
+    cell: CellId,
     t: i64,
     v: HeadValue,
     start: i64,
@@ -39,13 +40,13 @@ impl Shard {
     #[cold]
     pub(super) fn stage_out_of_order(
         &mut self,
-        cell: u32,
+        cell: CellId,
         t: i64,
         v: &HeadValue,
         start: i64,
         bounds: &AppendBounds,
     ) -> Result<u64, (u64, RejectReason)> {
-        let id = self.table.hot[cell as usize].id;
+        let id = self.table.hot[cell].id;
         if self.opts.out_of_order_window_ms == 0 {
             return Err((id, RejectReason::OutOfOrder));
         }
@@ -62,7 +63,7 @@ impl Shard {
         for run in
             self.staged.late.chunk_by(|a, b| std::mem::discriminant(&a.v) == std::mem::discriminant(&b.v))
         {
-            let id = |s: &StagedOutOfOrder| hot[s.cell as usize].id;
+            let id = |s: &StagedOutOfOrder| hot[s.cell].id;
             let (mut columns, mut values) = (WalSampleColumns::default(), Vec::new());
             for s in run {
                 match s.v {

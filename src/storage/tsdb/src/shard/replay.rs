@@ -23,6 +23,7 @@ use super::{Shard, WAL_DIR, WalPart};
 use crate::disk::Disk;
 use crate::error::TsdbError;
 use crate::head::HeadView;
+use crate::head::cell::CellId;
 use crate::head::out_of_order::BatchVisibility;
 use crate::head::spill::ChunkSpill;
 use crate::options::ShardOptions;
@@ -204,7 +205,7 @@ pub(super) struct WalReplay {
     /// Start timestamps for the next record, if nothing is missing before it.
     starts: StartColumn,
     /// Cells in which a chunk was closed.
-    closed: Vec<u32>,
+    closed: Vec<CellId>,
     /// Time range and number of chunks, for the counters.
     pub(super) bounds: Times,
     pub(super) chunks: u64,
@@ -263,7 +264,7 @@ impl WalReplay {
     fn exemplar(&mut self, id: u64, e: Exemplar) {
         let shard = &mut self.shard;
         let Some(cell) = shard.table.cell_of(id) else { return };
-        let hot = &shard.table.hot[cell as usize];
+        let hot = &shard.table.hot[cell];
         let index = shard.view.index.read();
         let mut ring = shard.view.exemplars.write();
         if ring.check(hot.id, &e, i64::MAX) == Ok(true) {
@@ -406,7 +407,7 @@ impl WalReplay {
     fn apply_out_of_order(&mut self, id: u64, t: i64, v: &HeadValue) {
         self.append_waiting_of(id);
         let shard = &mut self.shard;
-        let known = shard.table.cell_of(id).map(|cell| (cell, shard.table.hot[cell as usize].last_t));
+        let known = shard.table.cell_of(id).map(|cell| (cell, shard.table.hot[cell].last_t));
         let Some((cell, _)) = known.filter(|(_, last)| t < *last) else {
             // Newer than all samples left in the series, because damage or a deletion removed the others.
             return self.sample(id, t, v);
@@ -434,7 +435,7 @@ impl WalReplay {
             }
             return;
         };
-        if t <= shard.table.hot[cell as usize].last_t {
+        if t <= shard.table.hot[cell].last_t {
             self.report.known_samples += 1;
             return;
         }
@@ -449,7 +450,7 @@ impl WalReplay {
     }
 
     /// Records that a chunk of this cell may have been closed.
-    pub(super) fn closes(&mut self, cell: u32) {
+    pub(super) fn closes(&mut self, cell: CellId) {
         self.closed.push(cell);
         if self.closed.len() >= PIECE {
             self.shard.spill_cells(&mut self.closed);

@@ -12,6 +12,7 @@ use hashbrown::HashMap;
 use super::replay::WalReplay;
 use super::series_table::SeriesTable;
 use super::wal_damage::Times;
+use crate::head::cell::CellId;
 use crate::head::series::PAGE;
 use crate::wal::fields::BadRecord;
 use crate::wal::samples::{self, BaseValues, RawSample};
@@ -36,8 +37,8 @@ struct WaitingSample {
 
 impl WaitingSample {
     /// `None` when the time needs all its bits.
-    fn new(cell: u32, t: i64, v: f64) -> Option<Self> {
-        let sample = Self { time_and_offset: t << OFFSET_BITS | i64::from(cell % PAGE as u32), v };
+    fn new(cell: CellId, t: i64, v: f64) -> Option<Self> {
+        let sample = Self { time_and_offset: t << OFFSET_BITS | cell.offset() as i64, v };
         (sample.time() == t).then_some(sample)
     }
 
@@ -77,9 +78,7 @@ impl BaseValues for (&SeriesTable, &mut SegmentBases) {
     fn base(&mut self, id: u64) -> &mut f64 {
         let (table, bases) = self;
         match table.cell_of(id) {
-            Some(cell) if !bases.has_aliases || table.hot[cell as usize].id == id => {
-                &mut bases.by_cell[cell as usize]
-            }
+            Some(cell) if !bases.has_aliases || table.hot[cell].id == id => &mut bases.by_cell[cell.index()],
             Some(_) => bases.aliases.entry(id).or_insert(0.0),
             None => &mut bases.unknown,
         }
@@ -132,7 +131,7 @@ impl WalReplay {
                 }
                 continue;
             };
-            let (page, start) = (cell as usize / PAGE, starts.get(at));
+            let (page, start) = (cell.page(), starts.get(at));
             let Some(sample) = WaitingSample::new(cell, t, v).filter(|_| start == 0) else {
                 self.append_waiting(page);
                 self.append_floats(cell, std::iter::once((t, v, start)));
@@ -156,7 +155,7 @@ impl WalReplay {
     /// Appends the samples that wait for the series with this reference.
     pub(super) fn append_waiting_of(&mut self, id: u64) {
         if let Some(cell) = self.shard.table.cell_of(id) {
-            self.append_waiting(cell as usize / PAGE);
+            self.append_waiting(cell.page());
         }
     }
 
@@ -181,7 +180,7 @@ impl WalReplay {
             &sorted
         };
         for same in samples.chunk_by(|a, b| a.page_offset() == b.page_offset()) {
-            let cell = (page * PAGE + same[0].page_offset()) as u32;
+            let cell = CellId::at(page * PAGE + same[0].page_offset());
             self.append_floats(cell, same.iter().map(|sample| (sample.time(), sample.v, 0)));
         }
         waiting.clear();
@@ -190,9 +189,9 @@ impl WalReplay {
 
     /// Appends those samples that are newer than all of the series. Each is time, value and start timestamp.
     #[inline]
-    fn append_floats(&mut self, cell: u32, samples: impl Iterator<Item = (i64, f64, i64)>) {
+    fn append_floats(&mut self, cell: CellId, samples: impl Iterator<Item = (i64, f64, i64)>) {
         let (rule, table) = (self.shard.rule(), &mut self.shard.table);
-        let (mut last_t, mut last_v, mut opened) = (table.hot[cell as usize].last_t, None, 0);
+        let (mut last_t, mut last_v, mut opened) = (table.hot[cell].last_t, None, 0);
         let mut series = table.series(cell);
         for (t, v, start) in samples {
             if t <= last_t {

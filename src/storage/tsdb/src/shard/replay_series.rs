@@ -53,7 +53,7 @@ impl WalReplay {
                 shard.table.register(&mut index, cell, slot, &pairs);
                 cell
             });
-            if shard.table.hot[cell as usize].id != recorded {
+            if shard.table.hot[cell].id != recorded {
                 shard.table.set_ref(recorded, cell);
                 self.aliases.push(recorded);
             }

@@ -13,6 +13,7 @@ use parking_lot::MutexGuard;
 use super::append_states::{AppendStates, FREE, SeriesAppendState};
 use super::head_gc::LabelPairSet;
 use crate::head::HeadView;
+use crate::head::cell::{CellId, NO_CELL};
 use crate::head::index::{HeadIndex, PairId, Renumbering};
 use crate::head::locking::for_each_locked;
 use crate::head::series::{NEIGHBOURS, PAGE, SeriesPage, SeriesState};
@@ -20,10 +21,8 @@ use crate::series_limit::{CountedSeries, SeriesLimit};
 use crate::types::HeadValue;
 
 /// Cell, time and value of a float sample.
-pub(super) type CellSample = (u32, i64, f64);
+pub(super) type CellSample = (CellId, i64, f64);
 
-/// Marks a reference without a cell.
-const NONE: u32 = u32::MAX;
 /// References per page of the map.
 const REFS: u64 = 256;
 
@@ -33,13 +32,13 @@ static EMPTY_PAGE: LazyLock<Arc<SeriesPage>> = LazyLock::new(|| Arc::new(SeriesP
 #[derive(Default)]
 pub(super) struct SeriesTable {
     pub(super) hot: AppendStates,
-    free: Vec<u32>,
-    by_labels: HashTable<u32>,
+    free: Vec<CellId>,
+    by_labels: HashTable<CellId>,
     /// Cells by reference. The first page begins with reference `first_page` x 256.
-    by_ref: Vec<Option<Box<[u32; REFS as usize]>>>,
+    by_ref: Vec<Option<Box<[CellId; REFS as usize]>>>,
     first_page: u64,
     /// The last sample of each cell, where it is a histogram.
-    pub(super) histograms: HashMap<u32, HeadValue>,
+    pub(super) histograms: HashMap<CellId, HeadValue>,
     pub(super) pages: Vec<Arc<SeriesPage>>,
     /// Counts the series of this table for the limit. `allocate` expects that the new one is counted already.
     pub(super) counted: CountedSeries,
@@ -66,8 +65,8 @@ impl SeriesTable {
 
     /// Locks the samples in a cell.
     #[inline]
-    pub(super) fn series(&self, cell: u32) -> MutexGuard<'_, SeriesState> {
-        self.pages[cell as usize / PAGE].cell(cell as usize).lock()
+    pub(super) fn series(&self, cell: CellId) -> MutexGuard<'_, SeriesState> {
+        self.pages[cell.page()].cell(cell.offset()).lock()
     }
 
     /// Calls `append` with the position of each sample and its series, in order.
@@ -77,28 +76,27 @@ impl SeriesTable {
         samples: &[CellSample],
         append: impl FnMut(usize, &mut SeriesState),
     ) {
-        let cells = samples.iter().map(|(cell, ..)| *cell as usize);
-        let cells = cells.map(|cell| self.pages[cell / PAGE].cell(cell));
+        let cells = samples.iter().map(|(cell, ..)| self.pages[cell.page()].cell(cell.offset()));
         for_each_locked(cells, |_| (), SeriesState::prefetch, append);
     }
 
     /// Makes room in the open chunks of these cells, and in those of their neighbours.
-    pub(super) fn gather_chunks(&self, mut cells: Vec<u32>) {
+    pub(super) fn gather_chunks(&self, mut cells: Vec<CellId>) {
         cells.sort_unstable();
-        cells.dedup_by_key(|cell| *cell as usize / NEIGHBOURS);
-        cells.into_iter().for_each(|cell| self.pages[cell as usize / PAGE].gather_chunks(cell as usize));
+        cells.dedup_by_key(|cell| cell.index() / NEIGHBOURS);
+        cells.into_iter().for_each(|cell| self.pages[cell.page()].gather_chunks(cell.offset()));
     }
 
     /// The cells that are in use.
-    pub(super) fn cells(&self) -> impl Iterator<Item = u32> {
-        (0..self.hot.len() as u32).filter(|cell| self.hot[*cell as usize].id != 0)
+    pub(super) fn cells(&self) -> impl Iterator<Item = CellId> {
+        (0..self.hot.len()).map(CellId::at).filter(|cell| self.hot[*cell].id != 0)
     }
 
     /// Sets the newest sample of a cell to one that is in no current segment, so that no value is encoded relative to
     /// it.
     #[inline]
-    pub(super) fn set_newest(&mut self, cell: u32, t: i64, v: &HeadValue) {
-        let hot = &mut self.hot[cell as usize];
+    pub(super) fn set_newest(&mut self, cell: CellId, t: i64, v: &HeadValue) {
+        let hot = &mut self.hot[cell];
         if let HeadValue::Float(v) = v {
             if hot.is_histogram() {
                 self.histograms.remove(&cell);
@@ -112,14 +110,14 @@ impl SeriesTable {
 
     /// The cell of a reference.
     #[inline]
-    pub(super) fn cell_of(&self, id: u64) -> Option<u32> {
+    pub(super) fn cell_of(&self, id: u64) -> Option<CellId> {
         let page = (id / REFS).checked_sub(self.first_page)?;
         let page = self.by_ref.get(usize::try_from(page).ok()?)?.as_ref()?;
-        Some(page[(id % REFS) as usize]).filter(|c| *c != NONE)
+        Some(page[(id % REFS) as usize]).filter(|c| *c != NO_CELL)
     }
 
     /// Maps a reference to a cell.
-    pub(super) fn set_ref(&mut self, id: u64, cell: u32) {
+    pub(super) fn set_ref(&mut self, id: u64, cell: CellId) {
         if self.by_ref.is_empty() {
             self.first_page = id / REFS;
         }
@@ -132,7 +130,8 @@ impl SeriesTable {
         if page >= self.by_ref.len() {
             self.by_ref.resize_with(page + 1, || None);
         }
-        self.by_ref[page].get_or_insert_with(|| Box::new([NONE; REFS as usize]))[(id % REFS) as usize] = cell;
+        self.by_ref[page].get_or_insert_with(|| Box::new([NO_CELL; REFS as usize]))[(id % REFS) as usize] =
+            cell;
     }
 
     pub(super) fn clear_ref(&mut self, id: u64) {
@@ -140,8 +139,8 @@ impl SeriesTable {
         if let Some(slot) = self.by_ref.get_mut(page as usize)
             && let Some(cells) = slot
         {
-            cells[(id % REFS) as usize] = NONE;
-            if cells.iter().all(|c| *c == NONE) {
+            cells[(id % REFS) as usize] = NO_CELL;
+            if cells.iter().all(|c| *c == NO_CELL) {
                 *slot = None;
             }
         }
@@ -155,34 +154,38 @@ impl SeriesTable {
     }
 
     /// Returns the cell with this hash for which `same` is true.
-    pub(super) fn find(&self, hash: u64, same: impl Fn(u32, &SeriesAppendState) -> bool) -> Option<u32> {
-        let is = |&c: &u32| {
-            let hot = &self.hot[c as usize];
+    pub(super) fn find(
+        &self,
+        hash: u64,
+        same: impl Fn(CellId, &SeriesAppendState) -> bool,
+    ) -> Option<CellId> {
+        let is = |&c: &CellId| {
+            let hot = &self.hot[c];
             hot.hash == hash && same(c, hot)
         };
         self.by_labels.find(hash, is).copied()
     }
 
     /// Takes a free cell for a series that was accepted before a restart.
-    pub(super) fn restore(&mut self, id: u64, hash: u64) -> u32 {
+    pub(super) fn restore(&mut self, id: u64, hash: u64) -> CellId {
         self.counted.add_known();
         self.allocate(id, hash)
     }
 
     /// Takes a free cell for a new series. The memory for its samples exists after `register`.
-    pub(super) fn allocate(&mut self, id: u64, hash: u64) -> u32 {
+    pub(super) fn allocate(&mut self, id: u64, hash: u64) -> CellId {
         let cell = self.free.pop().unwrap_or_else(|| self.hot.add_cell());
-        let hot = &mut self.hot[cell as usize];
+        let hot = &mut self.hot[cell];
         (hot.id, hot.hash) = (id, hash);
         self.set_ref(id, cell);
         let hots = &self.hot;
-        self.by_labels.insert_unique(hash, cell, |&c| hots[c as usize].hash);
+        self.by_labels.insert_unique(hash, cell, |&c| hots[c].hash);
         cell
     }
 
     /// Frees a cell: its series was removed or not created after all.
-    pub(super) fn release(&mut self, cell: u32) {
-        let hot = std::mem::replace(&mut self.hot[cell as usize], FREE);
+    pub(super) fn release(&mut self, cell: CellId) {
+        let hot = std::mem::replace(&mut self.hot[cell], FREE);
         if let Ok(entry) = self.by_labels.find_entry(hot.hash, |&c| c == cell) {
             entry.remove();
             self.counted.remove_one();
@@ -195,18 +198,24 @@ impl SeriesTable {
     }
 
     /// Adds a series with its label pairs to the index, and prepares the memory for its samples.
-    pub(super) fn register(&mut self, index: &mut HeadIndex, cell: u32, slot: ReplicaSlot, pairs: &[PairId]) {
+    pub(super) fn register(
+        &mut self,
+        index: &mut HeadIndex,
+        cell: CellId,
+        slot: ReplicaSlot,
+        pairs: &[PairId],
+    ) {
         while self.pages.len() * PAGE < self.hot.len() {
             self.pages.push(EMPTY_PAGE.clone());
             index.pages.push(EMPTY_PAGE.clone());
         }
-        let page = cell as usize / PAGE;
+        let page = cell.page();
         if Arc::ptr_eq(&self.pages[page], &EMPTY_PAGE) {
             self.pages[page] = Arc::new(SeriesPage::new());
             index.pages[page] = self.pages[page].clone();
         }
-        self.series(cell).reset(self.hot[cell as usize].id);
-        let hot = &mut self.hot[cell as usize];
+        self.series(cell).reset(self.hot[cell].id);
+        let hot = &mut self.hot[cell];
         hot.ordinal = index.add_interned(hot.id, cell, slot, pairs);
         index.series[hot.ordinal as usize].hash = hot.hash ^ spread(slot);
     }
@@ -214,18 +223,18 @@ impl SeriesTable {
     /// Reserves memory for a number of series.
     pub(super) fn reserve(&mut self, index: &mut HeadIndex, series: usize) {
         let hots = &self.hot;
-        self.by_labels.reserve(series, |&c| hots[c as usize].hash);
+        self.by_labels.reserve(series, |&c| hots[c].hash);
         index.series.reserve(series);
     }
 
     /// Removes series, unless they have samples again. Adds their label pairs to `pairs`, whose postings must still
     /// be pruned.
-    pub(super) fn remove(&mut self, view: &HeadView, dead: &[u32], pairs: &mut LabelPairSet) {
+    pub(super) fn remove(&mut self, view: &HeadView, dead: &[CellId], pairs: &mut LabelPairSet) {
         let mut index = view.index.write();
         for &cell in dead {
             if self.series(cell).chunk_count() == 0 {
                 self.series(cell).reset(0);
-                let buried = index.remove_series(self.hot[cell as usize].ordinal);
+                let buried = index.remove_series(self.hot[cell].ordinal);
                 buried.iter().for_each(|&p| pairs.add(p));
                 self.release(cell);
             }
@@ -236,9 +245,9 @@ impl SeriesTable {
     }
 
     /// Frees the pages of these cells that have no series left.
-    fn free_pages(&mut self, index: &mut HeadIndex, cells: &[u32]) {
-        for same in cells.chunk_by(|a, b| *a as usize / PAGE == *b as usize / PAGE) {
-            let page = same[0] as usize / PAGE;
+    fn free_pages(&mut self, index: &mut HeadIndex, cells: &[CellId]) {
+        for same in cells.chunk_by(|a, b| a.page() == b.page()) {
+            let page = same[0].page();
             if self.hot.free_page(page) {
                 (self.pages[page], index.pages[page]) = (EMPTY_PAGE.clone(), EMPTY_PAGE.clone());
             }
@@ -251,7 +260,7 @@ impl SeriesTable {
         let Some(mut numbering) = renumbering.finish(&view.index.read()) else { return };
         numbering.swap(&mut view.index.write());
         for (ordinal, series) in view.index.read().series.iter().enumerate() {
-            self.hot[series.cell as usize].ordinal = ordinal as u32;
+            self.hot[series.cell].ordinal = ordinal as u32;
         }
     }
 }
@@ -271,7 +280,7 @@ mod tests {
         };
         let are_empty =
             |pages: &[Arc<SeriesPage>]| [0, 1, 2].map(|at: usize| Arc::ptr_eq(&pages[at], &EMPTY_PAGE));
-        let cells: Vec<u32> = (1..=600).map(|id| add(&mut t, &mut index, id)).collect();
+        let cells: Vec<CellId> = (1..=600).map(|id| add(&mut t, &mut index, id)).collect();
         for &cell in &cells[1..] {
             t.release(cell);
         }
@@ -279,28 +288,29 @@ mod tests {
         assert_eq!([are_empty(&t.pages), are_empty(&index.pages)], [[false, true, true]; 2]);
         let cell = add(&mut t, &mut index, 601);
         assert_eq!([are_empty(&t.pages), are_empty(&index.pages)], [[false, true, false]; 2]);
-        let ids = [0, cell - PAGE as u32, cell].map(|cell| index.cell(cell).unwrap().lock().id);
+        let ids = [CellId::at(0), CellId::at(cell.index() - PAGE), cell]
+            .map(|cell| index.cell(cell).unwrap().lock().id);
         assert_eq!(ids, [1, 0, 601]);
     }
 
     #[test]
     fn references_come_and_go() {
         let mut t = SeriesTable::default();
-        let cells: Vec<u32> = (1000..2000).map(|id| t.restore(id, id * 7)).collect();
+        let cells: Vec<CellId> = (1000..2000).map(|id| t.restore(id, id * 7)).collect();
         assert_eq!(
             (t.cell_of(1000), t.cell_of(1999), t.cell_of(999), t.cell_of(2000)),
-            (Some(0), Some(999), None, None)
+            (Some(CellId::at(0)), Some(CellId::at(999)), None, None)
         );
-        assert_eq!(t.find(1500 * 7, |_, h| h.id == 1500), Some(500));
+        assert_eq!(t.find(1500 * 7, |_, h| h.id == 1500), Some(CellId::at(500)));
         for &c in &cells[..900] {
             t.release(c);
         }
         t.trim_refs();
         assert!(t.first_page > 5 && t.by_ref.len() < 3);
-        assert_eq!((t.cell_of(1899), t.cell_of(1900), t.len()), (None, Some(900), 100));
+        assert_eq!((t.cell_of(1899), t.cell_of(1900), t.len()), (None, Some(CellId::at(900)), 100));
         let again = t.restore(5000, 1);
-        assert!(again < 900, "a freed cell is used again");
+        assert!(again.index() < 900, "a freed cell is used again");
         t.set_ref(3, again);
-        assert_eq!((t.cell_of(3), t.cell_of(1900)), (Some(again), Some(900)));
+        assert_eq!((t.cell_of(3), t.cell_of(1900)), (Some(again), Some(CellId::at(900))));
     }
 }

@@ -4,13 +4,14 @@
 //! disk. Only the shard changes chunks, so the chunks are the same when they are replaced as when they were copied.
 
 use super::Shard;
+use crate::head::cell::CellId;
 
 /// Series whose chunks are written together.
 pub(super) const PIECE: usize = 1024;
 
 impl Shard {
     /// Moves the closed chunks of these cells to disk. Empties `cells`.
-    pub(super) fn spill_cells(&mut self, cells: &mut Vec<u32>) {
+    pub(super) fn spill_cells(&mut self, cells: &mut Vec<CellId>) {
         if !self.spill.is_on() {
             return cells.clear();
         }

@@ -79,7 +79,8 @@ proptest! {
             apply(&mut shard, change, now, true);
             for (from, to) in [(0, 0), (300, 0), (1500, 700), (9000, 0)] {
                 let window = Window { mint: now - from, maxt: now - to, newest_at: None };
-                let (found, mut contents) = (FoundSeries::new(vec![shard.view()], &[], window), BTreeMap::new());
+                let found = FoundSeries::new(vec![shard.view()], &[], window);
+                let mut contents = BTreeMap::new();
                 found.describe(&|_| true, &mut |at, copy| contents.extend([(found.hashes()[at], copy.content)]));
                 for series in found.read(&|_| true, true).unwrap().into_series() {
                     let hash = series.labels.hash64();

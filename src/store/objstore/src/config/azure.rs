@@ -113,8 +113,9 @@ fn connection_part(text: &str, name: &str) -> String {
 /// Account, key and URL from a connection string. One with a signature and an endpoint need not name the account.
 fn connection(text: &str, named_account: String) -> Result<(String, String, String), ObjstoreError> {
     let part = |name: &str| connection_part(text, name);
-    let (mut account, key, is_signed) =
-        (part("AccountName"), part("AccountKey"), !part(SIGNATURE).is_empty());
+    let mut account = part("AccountName");
+    let key = part("AccountKey");
+    let is_signed = !part(SIGNATURE).is_empty();
     if account.is_empty() && is_signed && !part("BlobEndpoint").is_empty() {
         account = if named_account.is_empty() { "account".to_owned() } else { named_account };
     }

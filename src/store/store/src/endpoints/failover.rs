@@ -71,7 +71,8 @@ impl EndpointSet {
         &self,
         call: impl Fn() -> F,
     ) -> Result<T, Status> {
-        let (begun_ns, mut repeats) = (self.clock.mono_ns(), 0);
+        let begun_ns = self.clock.mono_ns();
+        let mut repeats = 0;
         loop {
             let result = call().await;
             let is_early = Duration::from_nanos(self.clock.mono_ns() - begun_ns) < PROBE_TIMEOUT;

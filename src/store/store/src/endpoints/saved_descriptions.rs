@@ -34,7 +34,10 @@ struct Description {
 
 impl Description {
     fn of(endpoint: &Endpoint) -> Option<Self> {
-        let info = endpoint.info.clone().filter(|_| endpoint.sidecar.is_none())?;
+        if endpoint.sidecar.is_some() {
+            return None;
+        }
+        let info = endpoint.info.clone()?;
         let pairs =
             |set: &Labels| set.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Some(Self {

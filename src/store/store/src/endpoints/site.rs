@@ -64,7 +64,9 @@ impl SiteInfo {
 impl super::EndpointSet {
     /// The sites whose series this node merges or doubles, given its own replica labels.
     pub fn label_problems(&self, replica_labels: &[String]) -> Vec<Problem> {
-        let (view, mut first_of, mut problems) = (self.view(), BTreeMap::new(), Vec::new());
+        let view = self.view();
+        let mut first_of = BTreeMap::new();
+        let mut problems = Vec::new();
         for (endpoint, site) in view.values().filter_map(|e| Some((e, e.site()?))) {
             let (first, cluster) = first_of.entry(&site.labels).or_insert((endpoint, &site.cluster));
             if **cluster != site.cluster {

@@ -68,7 +68,8 @@ impl Contents {
     }
 
     async fn metas(destination: &Destination, manifest: &Manifest) -> Result<Arc<CatalogueView>> {
-        let (mut metas, mut damaged) = (BTreeMap::new(), BTreeMap::new());
+        let mut metas = BTreeMap::new();
+        let mut damaged = BTreeMap::new();
         let ids = Vec::from_iter(manifest.blocks.keys().filter_map(|id| id.parse::<BlockId>().ok()));
         let mut reads = stream::iter(ids)
             .map(|id| async move { (id, destination.bucket.find(&format!("{id}/{META}")).await) })
@@ -107,7 +108,8 @@ impl Contents {
         all: &Extraction,
         parent: &Path,
     ) -> Result<Option<BlockMeta>> {
-        let (bucket, id) = (&self.destination.bucket, meta.ulid);
+        let bucket = &self.destination.bucket;
+        let id = meta.ulid;
         let selectors = selectors_in_block(meta, &all.selectors);
         if selectors.is_empty() {
             return Ok(None);

@@ -76,7 +76,8 @@ struct Download<'a> {
 
 impl Download<'_> {
     async fn all(&mut self) -> Result<Manifest> {
-        let (mut lists, mut failed_before) = (0, BTreeSet::new());
+        let mut lists = 0;
+        let mut failed_before = BTreeSet::new();
         loop {
             let time_ms = SystemClock::shared().now_ms();
             let BackupList { blocks, rules, external_labels, missing } = self.list().await?;
@@ -155,7 +156,8 @@ impl Download<'_> {
         if !is_stored(stored.get(&block.id), &block.files) {
             self.copy(block).await?;
         }
-        let (size, mut bytes) = (block.files.get(TOMBSTONES).copied().unwrap_or(0), Vec::new());
+        let size = block.files.get(TOMBSTONES).copied().unwrap_or(0);
+        let mut bytes = Vec::new();
         if size <= Tombstones::default().encode().len() as u64 {
             return Ok(None);
         }
@@ -209,7 +211,8 @@ impl Download<'_> {
 
     /// The next bytes of a file of this `size`.
     async fn piece(&self, block: &HeldBlock, file: &str, offset: u64, size: u64) -> Result<Vec<u8>> {
-        let (server, length) = (&self.server, PIECE_BYTES.min(size - offset));
+        let server = &self.server;
+        let length = PIECE_BYTES.min(size - offset);
         let params = [
             ("node", block.node.clone()),
             ("block", block.id.clone()),

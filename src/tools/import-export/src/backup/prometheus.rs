@@ -35,8 +35,8 @@ pub(super) async fn write(
         }
         let _ = std::fs::remove_dir_all(&scratch);
         std::fs::create_dir_all(&scratch).map_err(TransferError::io(scratch.display()))?;
-        let (failed, mut sources) =
-            (|why: &dyn std::fmt::Display| TransferError::input(dir.display(), why), Vec::new());
+        let failed = |why: &dyn std::fmt::Display| TransferError::input(dir.display(), why);
+        let mut sources = Vec::new();
         for meta in group {
             if let Some(part) = summary.unless_skipped(contents.extract(meta, extraction, &scratch).await)? {
                 sources.push(Block::open(&scratch.join(part.ulid.to_string())).map_err(|why| failed(&why))?);
@@ -80,7 +80,8 @@ fn readable_blocks<'a>(contents: &'a Contents, summary: &mut RestoreSummary) -> 
         [(foreign, "of other producers"), (downsampled, "with samples that are left only downsampled")]
     {
         if let Some(last_ms) = blocks.iter().map(|meta| meta.max_time).max() {
-            let (count, last) = (counted(blocks.len(), "block"), rfc3339(last_ms));
+            let count = counted(blocks.len(), "block");
+            let last = rfc3339(last_ms);
             summary.missing.push(format!(
                 "Prometheus cannot read {count} {what}, up to {last}. Restore them into Koios"
             ));
@@ -91,11 +92,12 @@ fn readable_blocks<'a>(contents: &'a Contents, summary: &mut RestoreSummary) -> 
 
 /// Groups blocks that are sorted by their start, so that no two groups overlap.
 fn overlapping<'a>(blocks: &[&'a BlockMeta]) -> Vec<Vec<&'a BlockMeta>> {
-    let (mut groups, mut end_ms) = (Vec::<Vec<&BlockMeta>>::new(), i64::MIN);
+    let mut groups = Vec::<Vec<&BlockMeta>>::new();
+    let mut end_ms = i64::MIN;
     for meta in blocks {
-        match groups.last_mut().filter(|_| meta.min_time < end_ms) {
-            Some(group) => group.push(meta),
-            None => groups.push(vec![meta]),
+        match groups.last_mut() {
+            Some(group) if meta.min_time < end_ms => group.push(meta),
+            _ => groups.push(vec![meta]),
         }
         end_ms = end_ms.max(meta.max_time);
     }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use koios_block::BlockMeta;
 use koios_compact::Extraction;
-use koios_model::BlockId;
 use koios_model::timestamp::rfc3339;
+use koios_model::{BlockId, TimeRange};
 use koios_objstore::BucketConfig;
 use koios_objstore::block_transfer::block_files;
 use koios_store::block_import::backup_list::{PIECE_BYTES, RESTORE_PATH, RestoreTarget};
@@ -138,13 +138,15 @@ impl Upload<'_> {
         let extraction = Extraction { origin: checkpoint.state.job.clone(), rewrites, ..extraction };
 
         self.reporter.begin("restoring", Some(contents.blocks.len() as u64), 0);
-        let mut sent: Option<(i64, i64)> = None;
+        let mut sent: Option<TimeRange> = None;
         for (done, meta) in contents.blocks.iter().enumerate() {
             self.reporter.advance(done as u64, format!("at {}", rfc3339(meta.min_time)));
             if summary.unless_skipped(self.block(contents, meta, &extraction).await)?.is_some() {
                 summary.blocks += 1;
-                let (first, last) = sent.unwrap_or((meta.min_time.max(extraction.range.0), i64::MIN));
-                sent = Some((first, last.max(meta.max_time.min(extraction.range.1))));
+                let from = meta.min_time.max(extraction.range.0);
+                let until = meta.max_time.min(extraction.range.1);
+                let times = sent.get_or_insert(TimeRange { from, until });
+                times.until = times.until.max(until);
             }
         }
         checkpoint.finish();
@@ -173,14 +175,16 @@ impl Upload<'_> {
         if contents.extract(source, extraction, scratch.path()).await?.is_none() {
             return Ok(None);
         }
-        let (dir, mut files) = (scratch.path().join(id.to_string()), BTreeMap::new());
+        let dir = scratch.path().join(id.to_string());
+        let mut files = BTreeMap::new();
         for file in block_files(&dir)? {
             let size = dir.join(&file).metadata().map_err(TransferError::io(file.display()))?.len();
             files.insert(file.display().to_string(), size);
         }
         let state = self.post("offer", &offer(files.values().sum())).await?;
         if let Some(why) = state["refused"].as_str().filter(|why| !why.is_empty()) {
-            let (first, last) = (rfc3339(source.min_time), rfc3339(source.max_time));
+            let first = rfc3339(source.min_time);
+            let last = rfc3339(source.max_time);
             return Err(TransferError::Block {
                 id: source.ulid,
                 why: format!("the node refuses {first} to {last}, because {why}"),

@@ -159,7 +159,8 @@ async fn replicate_tenants(
     clock: &dyn Clock,
     out: &mut dyn Write,
 ) -> ToolResult {
-    let (mut tenants, mut failed) = (0_usize, 0_usize);
+    let mut tenants = 0_usize;
+    let mut failed = 0_usize;
     for tenant in from.list_folders().await? {
         let folder = open_folder(&args.bucket, &tenant).await?;
         // Mimir has folders of its own beside those of tenants.

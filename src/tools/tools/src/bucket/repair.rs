@@ -14,7 +14,8 @@ use crate::ToolResult;
 /// Repairs the block in `dir`. Returns the ids of what was uploaded.
 pub(super) async fn repair(bucket: &Bucket, dir: &Path, scratch: &Path) -> ToolResult<Vec<BlockId>> {
     std::fs::create_dir_all(scratch).map_err(|e| format!("{}: {e}", scratch.display()))?;
-    let (from, parent) = (dir.to_owned(), scratch.to_owned());
+    let from = dir.to_owned();
+    let parent = scratch.to_owned();
     let write = move || write_again(&from, &parent).map_err(|why| why.to_string());
     let made = tokio::task::spawn_blocking(write).await??;
     for id in &made {
@@ -29,7 +30,8 @@ pub(super) async fn repair(bucket: &Bucket, dir: &Path, scratch: &Path) -> ToolR
 
 fn write_again(dir: &Path, parent: &Path) -> ToolResult<Vec<BlockId>> {
     let mut block = Block::open(dir)?.for_merge(parent)?;
-    let (meta, mut tombstones) = (block.meta(), block.tombstones().clone());
+    let meta = block.meta();
+    let mut tombstones = block.tombstones().clone();
     for number in block.index().all_series()? {
         let chunks = block.index().series(number)?.chunks;
         let outside = [

@@ -114,6 +114,18 @@ fn a_head_that_was_not_heard_may_hold_anything() {
 }
 
 #[test]
+fn a_head_that_is_not_understood_may_have_no_second_copy() {
+    let mut map: HashMap<&str, String> = record().encode().into_iter().collect();
+    map.remove("x");
+    for unknown in [None, Some("2|7||3"), Some("1|7|soon|3"), Some("1|7||3|soon")] {
+        let get = |key: &str| if key == "h" { unknown } else { map.get(key).map(String::as_str) };
+        let head = NodeRecord::decode(get).unwrap().head;
+        assert_eq!(head.unreplicated, [TimeRange::EVER], "{unknown:?}");
+        assert!(head.lost.is_empty() && head.lost_unreplicated.is_empty(), "nothing is known to be lost");
+    }
+}
+
+#[test]
 fn unknown_fields_are_ignored_and_bad_ones_hide_the_node() {
     let mut map: HashMap<&str, String> = record().encode().into_iter().collect();
     map.insert("s", "1|ready|5|future|fields".into());

@@ -50,7 +50,7 @@ impl PeerBook {
         // An earlier copy may lack any time, because old blocks arrive too. But of a range that was still growing it has the
         // beginning.
         let held = TimeRange { from, until };
-        let kept_until = reverted_to.filter(|_| !is_other_disk(&old)).unwrap_or(i64::MIN);
+        let kept_until = if is_other_disk(&old) { i64::MIN } else { reverted_to.unwrap_or(i64::MIN) };
         let own = old.head.unreplicated.iter().map(|r| match r.until {
             i64::MAX => TimeRange { from: r.from.max(kept_until), ..*r },
             _ => *r,
@@ -78,7 +78,8 @@ impl PeerBook {
             let record = self.add_lost_ranges(other, &record).unwrap_or(record);
             let removed = me.record.copies.iter().flat_map(|copies| &copies.removed);
             let unlisted = removed.filter(|r| r.is_named(other) && !lists(old, r)).map(RemovedNode::range);
-            let holes = record.head.lost.iter().filter(|_| !has_taken_over(old, other, &record)).copied();
+            let holes =
+                if has_taken_over(old, other, &record) { Vec::new() } else { record.head.lost.clone() };
             let shared =
                 if record.zone == old.zone { &old.head.zone_unreplicated[..] } else { &[TimeRange::EVER] };
             times.extend(
@@ -164,7 +165,8 @@ mod tests {
     fn a_disk_that_is_behind_what_was_heard_of_its_node_has_lost_the_rest() {
         let holes = |resumed_ms| {
             let dir = tempfile::tempdir().unwrap();
-            let (mut book, mut peer) = (PeerBook::open(dir.path()), on_disk("a", "z", AT));
+            let mut book = PeerBook::open(dir.path());
+            let mut peer = on_disk("a", "z", AT);
             book.record_alive(&peer, &me(), AT);
             book.record_heard("a", peer.generation, AT + 50_000);
             (peer.generation, peer.record.resumed_ms) = (peer.generation + 1, resumed_ms);

@@ -1,7 +1,8 @@
 //! What a node learns of its peers' targets, when it asks them, and which targets no node scrapes.
 
 use super::*;
-use crate::gossip::gossip_keys::{NodeRoles, NodeState};
+use crate::gossip::gossip_keys::NodeState;
+use crate::gossip::roles::NodeRoles;
 use crate::testing::member;
 use crate::view::cluster_view::Liveness;
 use proptest::prelude::*;

@@ -29,6 +29,8 @@ pub struct ParseError {
     pub end: usize,
     /// The error message.
     pub message: String,
+    /// Whether the mistake is a selector that matches a series without labels.
+    pub matches_all: bool,
     query: String,
 }
 
@@ -54,7 +56,7 @@ pub fn parse(query: &str) -> Result<Expr, ParseError> {
     let mut p = Parser::new(query);
     let levels = p.levels();
     let parsed = crate::deep_recursion::with_stack_for(levels, move || p.whole());
-    let nowhere = |message| SyntaxError { span: Span::default(), message };
+    let nowhere = |message| SyntaxError::new(Span::default(), message);
     parsed.map_err(nowhere).and_then(|r| r).map_err(|f| f.located(query))
 }
 
@@ -67,12 +69,12 @@ pub fn parse_selector(query: &str) -> Result<Vec<Matcher>, ParseError> {
     match expr.kind {
         ExprKind::Vector(v) if v.has_modifier() => {
             let message = "a series selector takes no `offset`, `@` or other modifier".to_owned();
-            Err(SyntaxError { span: expr.span, message }.located(query))
+            Err(SyntaxError::new(expr.span, message).located(query))
         }
         ExprKind::Vector(v) => Ok(v.matchers),
         _ => {
             let message = format!("expected type instant vector selector, got {}", kind_name(&expr));
-            Err(SyntaxError { span: expr.span, message }.located(query))
+            Err(SyntaxError::new(expr.span, message).located(query))
         }
     }
 }
@@ -88,9 +90,7 @@ pub fn parse_selectors<'a>(
     let one = |text: &str| {
         let matchers = parse_selector(text)?;
         let counted = matchers.iter().try_for_each(|m| budget.add(m));
-        counted
-            .map(|()| matchers)
-            .map_err(|e| SyntaxError { span: Span::default(), message: e.to_string() }.located(text))
+        counted.map(|()| matchers).map_err(|e| SyntaxError::new(Span::default(), e.to_string()).located(text))
     };
     texts.into_iter().map(one).collect()
 }
@@ -109,14 +109,20 @@ fn kind_name(expr: &Expr) -> &'static str {
 pub(crate) struct SyntaxError {
     pub span: Span,
     pub message: String,
+    pub matches_all: bool,
 }
 
 impl SyntaxError {
+    pub fn new(span: Span, message: String) -> Self {
+        Self { span, message, matches_all: false }
+    }
+
     pub fn located(self, query: &str) -> ParseError {
         ParseError {
             start: self.span.start,
             end: self.span.end,
             message: self.message,
+            matches_all: self.matches_all,
             query: query.to_owned(),
         }
     }
@@ -214,7 +220,7 @@ impl<'a> Parser<'a> {
     }
 
     fn fault_at(&self, span: Span, message: impl Into<String>) -> SyntaxError {
-        SyntaxError { span, message: message.into() }
+        SyntaxError::new(span, message.into())
     }
 
     /// The error for an unexpected token. An error of the lexer has priority.

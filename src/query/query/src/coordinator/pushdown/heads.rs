@@ -125,8 +125,8 @@ impl Attempt<'_> {
             && all().map(|group| group.copies as usize).sum::<usize>() > thresholds.undivided_copies_max;
         let (own, readers) = ((0..links.len()).find(|at| self.is_own(*at)), holders.block_readers());
         let wishes = Wishes {
-            preferred: own.filter(|_| !is_divided),
-            spared: own.filter(|_| is_divided && links.len() >= thresholds.spared_holders_min),
+            preferred: if is_divided { None } else { own },
+            spared: if is_divided && links.len() >= thresholds.spared_holders_min { own } else { None },
             evaluators: if readers.is_empty() { (0..links.len()).collect() } else { readers },
         };
         let groups = GroupChoice::new(&summaries, &wishes);

@@ -3,7 +3,7 @@
 use hashbrown::HashMap;
 use koios_chunk::InternedList;
 use koios_model::Matcher;
-use koios_model::label_table::NameFinder;
+use koios_model::labels::table::NameFinder;
 
 // Each selector of a union has a bit.
 const _: () = assert!(crate::request::fragment::NEEDED_MAX <= u64::BITS as usize);

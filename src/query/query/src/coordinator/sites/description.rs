@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use koios_block::meta::REPLICA_LABEL;
 use koios_cluster::Member;
-use koios_model::Labels;
+use koios_model::{Labels, TimeRange};
 use koios_store::endpoints::site::{Producer, SiteInfo};
 use koios_store::endpoints::{EndpointSet, NO_CLUSTER};
 use koios_store::own_blocks::tenant_of;
@@ -50,11 +50,11 @@ impl Querier {
                 &cluster,
                 &cluster,
                 0,
-                (if knows_blocks { mint } else { i64::MIN }, i64::MAX),
+                TimeRange { from: if knows_blocks { mint } else { i64::MIN }, until: i64::MAX },
             ));
         }
         for meta in catalogue.active_blocks() {
-            let range = (meta.min_time, meta.max_time.saturating_sub(1));
+            let range = TimeRange { from: meta.min_time, until: meta.max_time.saturating_sub(1) };
             if own.contains(meta) {
                 add(producer(own.labels(), &bucket, &cluster, 0, range));
             } else if is_visible(tenant_of(meta)) {
@@ -68,20 +68,14 @@ impl Querier {
             }
         }
         for (node, range) in view.other_buckets() {
-            add(producer(
-                Labels::empty(),
-                &format!("{cluster} {}", node.record.bucket),
-                "",
-                1,
-                (range.from, range.until),
-            ));
+            add(producer(Labels::empty(), &format!("{cluster} {}", node.record.bucket), "", 1, range));
         }
         add_endpoints(&self.coordinator.endpoints, &cluster, is_visible, add);
         let replicas = &self.limits().replica_labels;
         Some(SiteInfo {
             cluster,
             labels: own.labels(),
-            replica_labels: replicas.names.iter().filter(|_| replicas.is_named).cloned().collect(),
+            replica_labels: if replicas.is_named { replicas.names.to_vec() } else { Vec::new() },
             bucket,
             producers: all.into_values().collect(),
             ..SiteInfo::default()
@@ -101,15 +95,15 @@ fn keep_nearest(all: &mut BTreeMap<(Labels, String, String), Producer>, found: P
     }
 }
 
-fn producer(labels: Labels, place: &str, writer: &str, hops: u8, (mint, maxt): (i64, i64)) -> Producer {
+fn producer(labels: Labels, place: &str, writer: &str, hops: u8, times: TimeRange) -> Producer {
     Producer {
         labels,
         place: place.to_owned(),
         writer: writer.to_owned(),
         hops,
         path: Vec::new(),
-        mint,
-        maxt,
+        mint: times.from,
+        maxt: times.until,
     }
 }
 
@@ -141,7 +135,7 @@ fn add_endpoints(
                     } else {
                         Labels::empty()
                     };
-                    add(producer(labels, place, "", 1, (info.mint, info.maxt)));
+                    add(producer(labels, place, "", 1, TimeRange { from: info.mint, until: info.maxt }));
                 }
             }
             (info, _) => add(producer(
@@ -149,7 +143,7 @@ fn add_endpoints(
                 place,
                 "",
                 1,
-                info.as_ref().map_or((i64::MIN, i64::MAX), |i| (i.mint, i.maxt)),
+                info.as_ref().map_or(TimeRange::EVER, |i| TimeRange { from: i.mint, until: i.maxt }),
             )),
         }
     }

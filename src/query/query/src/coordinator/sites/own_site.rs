@@ -117,7 +117,8 @@ impl Coordinator {
         name: &'a str,
     ) -> Fetching<'a, TextSet> {
         Box::pin(async move {
-            let (labels, parts) = (select.site_labels(), select.of_own_site());
+            let labels = select.site_labels();
+            let parts = select.of_own_site();
             let requests = Vec::from_iter(parts.iter().map(|part| self.fetch_values(view, part, name)));
             let (mut values, gaps) = fetch_each(requests).await?;
             if name.is_empty() && values.iter().any(|names| !names.is_empty()) {

@@ -37,7 +37,8 @@ pub async fn list(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> 
     if !state.admin {
         return Ok(disabled());
     }
-    let (copies, calls) = (state.node.copies(), state.calls.clone());
+    let copies = state.node.copies();
+    let calls = state.calls.clone();
     let mut list = state.on_network(async move { copies.list_for_backup(&calls).await }).await?;
     list.rules = state.node.rules().stored();
     Ok(answer(&json!(list)))
@@ -57,7 +58,8 @@ pub async fn piece(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
         offset: parsed(&params, "offset")?,
         length: parsed(&params, "length")?,
     };
-    let (copies, node) = (state.node.copies(), params.required("node")?.to_owned());
+    let copies = state.node.copies();
+    let node = params.required("node")?.to_owned();
     let bytes =
         state.on_network(async move { copies.fetch_piece(&node, &piece).await }).await?.map_err(refused)?;
     Ok(HttpResponse::Ok().content_type("application/octet-stream").body(bytes))
@@ -71,7 +73,8 @@ pub async fn end(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> {
     if !state.admin {
         return Ok(disabled());
     }
-    let (copies, calls) = (state.node.copies(), state.calls.clone());
+    let copies = state.node.copies();
+    let calls = state.calls.clone();
     state.on_network(async move { copies.end_backup(&calls).await }).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -88,7 +91,8 @@ pub async fn restore(
     if !state.admin {
         return Ok(disabled());
     }
-    let (params, copies) = (Params::from_url(&request)?, state.node.copies());
+    let params = Params::from_url(&request)?;
+    let copies = state.node.copies();
     let memory = state.querier.coordinator().local_querier.memory.request();
     let body = collect(&request, body, &memory).await?;
     let unreadable = |why: serde_json::Error| ApiError::bad_data(format!("the body is invalid: {why}"));
@@ -132,7 +136,8 @@ async fn restore_rules(
 ) -> Result<usize, ApiError> {
     let rules = state.node.rules();
     let store = async move {
-        let (present, mut count) = (rules.stored(), 0);
+        let present = rules.stored();
+        let mut count = 0;
         for (namespace, groups) in namespaces {
             let is_new = |group: &&Value| {
                 present[&namespace].as_array().into_iter().flatten().all(|old| old["name"] != group["name"])

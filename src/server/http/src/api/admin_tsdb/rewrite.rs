@@ -193,8 +193,9 @@ pub async fn start(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
     let sets = Vec::from_iter(sets.iter().flat_map(|set| with_external_labels(set, &external)));
     // PromQL takes no selector that matches a series without labels.
     let named_series = |mut set: Vec<Matcher>| {
-        let matches_empty = set.iter().all(|m| m.matches(""));
-        set.extend(Matcher::new(MatchType::NotEqual, METRIC_NAME, "").into_iter().filter(|_| matches_empty));
+        if set.iter().all(|m| m.matches("")) {
+            set.extend(Matcher::new(MatchType::NotEqual, METRIC_NAME, ""));
+        }
         set
     };
     let sets = Vec::from_iter(sets.into_iter().map(named_series));

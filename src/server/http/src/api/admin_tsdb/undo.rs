@@ -55,7 +55,8 @@ pub async fn start(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
     if !state.admin {
         return Ok(disabled());
     }
-    let (change, deletions) = (params.required("change")?.to_owned(), state.node.deletions());
+    let change = params.required("change")?.to_owned();
+    let deletions = state.node.deletions();
     let is_rewrite =
         deletions.setup.retention.policy.rewrites.get().iter().any(|rewrite| rewrite.id == change);
     // A rewrite that has not reached a block yet is ended.

@@ -50,7 +50,7 @@ impl TargetReport {
         }
         let end = dropped.len() - rest.len();
         dropped.drain(..end);
-        if let Some(Value::Array(parsed)) = list.get_mut("dropped").filter(|_| parses_dropped) {
+        if parses_dropped && let Some(Value::Array(parsed)) = list.get_mut("dropped") {
             for line in std::mem::take(&mut dropped).lines() {
                 parsed.push(serde_json::from_str(line)?);
             }

@@ -192,7 +192,9 @@ mod tests {
     fn discovered_labels_in_lines_give_the_same_response() {
         let target =
             |url: &str, labels: &Value| json!({ "discoveredLabels": labels, "scrapeUrl": url, "slot": 0 });
-        let (a, b, none) = (json!({ "n": "a\n\"" }), json!({ "n": "b" }), json!({}));
+        let a = json!({ "n": "a\n\"" });
+        let b = json!({ "n": "b" });
+        let none = json!({});
         let whole = json!({ "active": [target("2", &a), target("1", &b)] });
         let split = json!({ "active": [target("2", &none), target("1", &none)], "labelLines": 2 });
         for dropped in ["", "\n{\"scrapePool\":\"j\"}"] {

@@ -91,7 +91,8 @@ async fn affected(
         options: QueryOptions { tenants: params.tenants().cloned(), ..QueryOptions::default() },
     };
     let (series, _) = state.run_on_network(async move { querier.series(&request, usize::MAX).await }).await?;
-    let (plan, age_ms) = (plan.clone(), reader.age_ms);
+    let plan = plan.clone();
+    let age_ms = reader.age_ms;
     let tenant = params.tenants().and_then(TenantScope::mark).map(str::to_owned);
     let too_short = tenants::compute(move || {
         Vec::from_iter(series.iter().map(plan.of_series(tenant.as_deref())).filter(|ms| ms[0] < age_ms))
@@ -109,7 +110,8 @@ async fn affected(
 /// For each entry that applies to the tenant, the number of recent series that get its retention.
 async fn entries(state: &ApiState, params: &Params, plan: &RetentionPlan) -> Result<Vec<Value>, ApiError> {
     let rules = plan.rules_of_tenant(params.tenants().and_then(TenantScope::mark));
-    let (external, now_ms) = (state.node_info.external.get(), state.clock.now_ms());
+    let external = state.node_info.external.get();
+    let now_ms = state.clock.now_ms();
     let mut listed = Vec::new();
     for (at, (matchers, retention_ms)) in rules[..rules.len() - 1].iter().enumerate().take(ENTRIES_MAX) {
         let mut selectors = with_external_labels(matchers, &external);
@@ -129,7 +131,7 @@ async fn entries(state: &ApiState, params: &Params, plan: &RetentionPlan) -> Res
             |labels: &&Labels| !rules[..at].iter().any(|(earlier, _)| plan.selects(earlier, labels));
         listed.push(json!({
             "selector": selector_texts(&[matchers], None).concat(),
-            "keptSeconds": Some(retention_ms[2] / 1000).filter(|_| retention_ms[2] < i64::MAX),
+            "keptSeconds": if retention_ms[2] < i64::MAX { Some(retention_ms[2] / 1000) } else { None },
             "series": series.iter().filter(is_first).count(),
             "hasMore": series.len() >= SERIES_MAX,
         }));
@@ -150,7 +152,8 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         tenant: only.map(str::to_owned),
     };
     let (deletions, calls) = (state.node.deletions(), state.calls.clone());
-    let (retention, planned) = (deletions.setup.retention.clone(), request.clone());
+    let retention = deletions.setup.retention.clone();
+    let planned = request.clone();
     let (plan, of_entries) =
         tenants::compute(move || retention.planned(planned.rules.as_deref(), &planned.settings))
             .await?
@@ -165,7 +168,9 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         warnings.push("the bytes are those of all tenants, the readers those of the default tenant. Name another one in a header".to_owned());
     }
 
-    warnings.extend(of_entries.into_iter().filter(|_| only.is_none()));
+    if only.is_none() {
+        warnings.extend(of_entries);
+    }
     let plan = Arc::new(plan);
     let shortest_ms = plan.shortest_ms(params.tenants().and_then(TenantScope::mark));
     let (mut all, mut listed) = (readers(&state, &params, &mut warnings).await?, Vec::new());

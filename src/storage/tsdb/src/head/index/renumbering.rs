@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
-use koios_model::label_table::{LabelTable, PairList};
+use koios_model::labels::table::{LabelTable, PairList};
 
-use super::{HeadIndex, IndexedSeries, NO_CELL};
+use super::{HeadIndex, IndexedSeries};
+use crate::head::cell::NO_CELL;
 
 /// A renumbering between two steps.
 pub(crate) struct Renumbering {
@@ -117,7 +118,7 @@ mod tests {
 
     fn add(index: &mut HeadIndex, id: u64) {
         let labels = Labels::from_pairs([("a", &*(id % 7).to_string()), ("b", &id.to_string())]);
-        index.add(id, id as u32, ReplicaSlot(0), &labels);
+        index.add(id, crate::head::cell::CellId::at(id as usize), ReplicaSlot(0), &labels);
     }
 
     fn remove(index: &mut HeadIndex, ordinal: u32) {

@@ -25,9 +25,11 @@ impl TlsSettings {
     pub(super) fn channel(&self, endpoint: Endpoint, address: &str) -> Result<Channel, EndpointError> {
         let origin =
             Uri::try_from(format!("https://{address}")).map_err(|e| EndpointError::unusable(address, e))?;
-        let (settings, address) = (self.clone(), address.to_owned());
+        let settings = self.clone();
+        let address = address.to_owned();
         Ok(endpoint.origin(origin).connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-            let (Self { config, name }, address) = (settings.clone(), address.clone());
+            let Self { config, name } = settings.clone();
+            let address = address.clone();
             async move {
                 let socket = TcpStream::connect(address).await?;
                 socket.set_nodelay(true)?;

@@ -30,7 +30,9 @@ impl Plan<'_> {
         );
 
         let running = self.fetch("/api/v1/rules", &[]).await?;
-        let (mut ended, mut firing, mut queries) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut ended = Vec::new();
+        let mut firing = Vec::new();
+        let mut queries = BTreeSet::new();
         for group in list(&running["groups"]) {
             // The others were stored through the API, or come from flags or objects of the operator.
             let file = Path::new(group["file"].as_str().unwrap_or_default());

@@ -47,7 +47,8 @@ fn found_by(job: &ScrapeConfig, all: &Value) -> TargetGroup {
 impl Plan<'_> {
     pub(super) async fn targets(&self) -> ToolResult<Vec<Section>> {
         let all = self.fetch("/api/v1/targets", &[]).await?;
-        let (mut planned, mut unknown) = (BTreeSet::<ShownTarget>::new(), Vec::new());
+        let mut planned = BTreeSet::<ShownTarget>::new();
+        let mut unknown = Vec::new();
         for job in &self.planned.scrape_configs {
             let mut groups =
                 [static_groups(job), FileDiscovery::new(&job.file_sd_configs).poll().groups].concat();
