@@ -181,6 +181,72 @@ async fn targets_stay_with_the_node_that_knows_them_and_are_missed_without_it() 
     drop(a);
 }
 
+/// Starts a node that scrapes the job `shop` alone for eight intervals, and then two peers with the job `peers_job`.
+async fn join_a_scraping_node(root: &Path, exporter: SocketAddr, peers_job: &str) -> [Node; 3] {
+    let spec = |name: &str, job: &str| {
+        let file = root.join(format!("{name}.yml"));
+        write_config(&file, exporter, &[(job, 1)]);
+        NodeSpec::new(name, root).config(&file).arg("--web.enable-lifecycle")
+    };
+    let first = spec("a", "shop");
+    let a = first.start();
+    let enough_scrapes = "count(count_over_time(up[1m]) >= 8)";
+    until_equal(SHOPS as f64, async || a.api().number(enough_scrapes, now()).await).await;
+    [a, spec("b", peers_job).join(&first).start(), spec("c", peers_job).join(&first).start()]
+}
+
+async fn unreplicated_ranges(node: &Node) -> Result<Vec<Value>, String> {
+    let data = node.api().data("/api/v1/cluster/nodes", &[]).await?;
+    let own = data["nodes"].as_array().into_iter().flatten().find(|n| n["name"] == node.spec.name);
+    own.and_then(|n| n["head"]["singleCopyRanges"].as_array().cloned()).ok_or_else(|| data.to_string())
+}
+
+async fn may_restart(node: &Node) -> Result<(), String> {
+    match node.api().get("/-/safe-to-stop", &[("restart", "true")]).await? {
+        (200, _) => Ok(()),
+        (_, why) => Err(why),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_alone_may_restart_only_when_its_samples_have_copies() {
+    let root = scratch();
+    let exporter = Exporter::start("shop", Behaviour::Series(1)).await;
+    let started_ms = (now() * 1000.0) as i64;
+    let [a, _b, _c] = join_a_scraping_node(root.path(), exporter.addr, "shop").await;
+    until("it may restart", 3 * TIMEOUT, || may_restart(&a)).await;
+    let ranges = unreplicated_ranges(&a).await.expect("ranges");
+    assert!(ranges.iter().all(|range| range["from"].as_i64() > Some(started_ms)), "{ranges:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_copies_what_one_node_scraped_also_if_its_peers_get_the_job_after_the_yes() {
+    let root = scratch();
+    let exporter = Exporter::start("shop", Behaviour::Series(1)).await;
+    let [mut a, b, c] = join_a_scraping_node(root.path(), exporter.addr, "other").await;
+    until("it may restart", 3 * TIMEOUT, || may_restart(&a)).await;
+    let before_reload = now() - 3.0;
+    for peer in [&b, &c] {
+        let file = root.path().join(format!("{}.yml", peer.spec.name));
+        write_config(&file, exporter.addr, &[("other", 1), ("shop", 1)]);
+        reload(peer).await;
+    }
+    until("the range with one copy has an end", TIMEOUT, || async {
+        let ranges = unreplicated_ranges(&a).await?;
+        if ranges.iter().any(|range| range["until"].is_null()) { Err(format!("{ranges:?}")) } else { Ok(()) }
+    })
+    .await;
+    let query = r#"sum(count_over_time(up{job="shop"}[5m]))"#;
+    let scraped =
+        until("the scrapes are counted", TIMEOUT, || async { a.api().number(query, before_reload).await })
+            .await;
+    a.terminate();
+    assert!(a.wait(TIMEOUT).is_some_and(|status| status.success()));
+    for peer in [&b, &c] {
+        until_equal(scraped, async || peer.api().number(query, before_reload).await).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_targets_begin_only_on_their_owners_also_if_just_one_node_gets_them() {
     let root = scratch();

@@ -48,9 +48,9 @@ impl DepartureState {
         }
         let has_remaining_node = self.wait_for_permission().await;
         if self.setup.local.is_some() && !self.copies_blocks() {
-            let declared = self.setup.storage.ledger.lock().declared();
-            let is_open = declared.node.last().is_some_and(|range| range.until == i64::MAX);
-            return StopPlan { copy_limit: (has_remaining_node && is_open).then_some(RESTART_TIMEOUT) };
+            // The permission relied on the copy of a range without an end, which may have got one since.
+            let has_range = !self.setup.storage.ledger.lock().declared().node.is_empty();
+            return StopPlan { copy_limit: (has_remaining_node && has_range).then_some(RESTART_TIMEOUT) };
         }
         let limit = if self.leaves.load(Ordering::Acquire) {
             PERMANENT_STOP_TIMEOUT
@@ -126,6 +126,10 @@ impl DepartureState {
         storage.follow_blocks();
         let revision = storage.ledger.lock().revision();
         let ranges = storage.ledger.lock().unreplicated().node;
+        // They were copied during the shutdown, so the head may have stayed on the disk.
+        if ranges.is_empty() {
+            return Ok(());
+        }
         let to = CopyPlacement::new(placement.clone(), receivers(&view));
         for meta in catalogue.active_blocks().filter(|m| ranges.iter().any(|r| m.overlaps(r.from, r.until))) {
             let placed = to.place(&local.root.join(meta.ulid.to_string()), meta, Some(me)).await;

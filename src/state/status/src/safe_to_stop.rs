@@ -82,7 +82,7 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
     // A node with a shared bucket accepts copies, but sends none when it stops.
     // One that returns copies only the range of targets that no other node has, because waiting would not end it.
     let is_open = me.record.head.unreplicated.iter().map(|range| range.until).eq([i64::MAX]);
-    let has_copies = !returns || (is_open && view.known.lone().node && input.absent().is_empty());
+    let has_copies = !returns || (is_open && view.known.differs_from_peers() && input.absent().is_empty());
     let hands_over = has_copies && !status.is_shared() && copies(me) && others.iter().any(|m| copies(m));
     // Blocks outside the bucket are neither uploaded nor handed over at a stop.
     let outside = [BucketIssue::Former, BucketIssue::Moving, BucketIssue::Import];

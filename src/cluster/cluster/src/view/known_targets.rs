@@ -136,6 +136,7 @@ pub struct KnownTargets {
     nodes: BTreeMap<String, NodeTargets>,
     unscraped: Vec<UnscrapedTarget>,
     lone: SingleOwnerTargets,
+    differs_from_peers: bool,
     /// Without them, no target is new.
     earlier: Option<EarlierTargets>,
 }
@@ -187,6 +188,12 @@ impl KnownTargets {
     /// Whether any target of this node has had no second possible owner for some seconds.
     pub fn lone(&self) -> SingleOwnerTargets {
         self.lone
+    }
+
+    /// Whether the other ready nodes have lacked a target of this node for some seconds. Unlike with `lone`, the time
+    /// in which there was no such node does not count, because nodes that have just joined probably have the target.
+    pub fn differs_from_peers(&self) -> bool {
+        self.differs_from_peers
     }
 
     /// Hashes of targets that living nodes know and that are not in `scraped`, at most `limit`.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::own_history::{EarlierTargets, OwnHistory};
 use super::{KnownTargets, NodeTargets, SingleOwnerTargets, TargetKeys};
+use crate::NodeRole;
 use crate::view::cluster_view::{ClusterView, Member};
 
 /// How long this node waits before it asks about an unknown digest, in case its own targets change to the same set,
@@ -70,6 +71,8 @@ pub struct TargetLearner {
     known: Arc<KnownTargets>,
     /// Whether targets have only one possible owner now, and since when any has, monotonic nanoseconds.
     lone: (SingleOwnerTargets, Option<u64>),
+    /// Since when other nodes are ready and all of them lack a target, monotonic nanoseconds.
+    differs_since_ns: Option<u64>,
 }
 
 impl TargetLearner {
@@ -175,8 +178,7 @@ impl TargetLearner {
         };
         let basis: Vec<_> = nodes.iter().map(line).collect();
         if basis != self.basis {
-            let mut known =
-                KnownTargets { nodes, unscraped: Vec::new(), lone: self.known.lone, earlier: None };
+            let mut known = KnownTargets { nodes, lone: self.known.lone, ..KnownTargets::default() };
             known.find_unscraped(view, &self.dropped);
             self.lone.0 = known.find_lone(view);
             (self.basis, self.known) = (basis, Arc::new(known));
@@ -186,8 +188,17 @@ impl TargetLearner {
         *since_ns = since;
         let lone = if since.is_none_or(|t| now_ns >= t + LONE_NS) { *lone } else { self.known.lone };
         let earlier = Some(self.earlier_targets(now_ns, view));
-        if lone != self.known.lone || earlier != self.known.earlier {
-            self.known = Arc::new(KnownTargets { lone, earlier, ..KnownTargets::clone(&self.known) });
+        let differs_from_peers = self.differs_from_peers(now_ns, view);
+        let last = &*self.known;
+        if lone != last.lone || differs_from_peers != last.differs_from_peers || earlier != last.earlier {
+            self.known = Arc::new(KnownTargets { lone, differs_from_peers, earlier, ..last.clone() });
         }
+    }
+
+    fn differs_from_peers(&mut self, now_ns: u64, view: &ClusterView) -> bool {
+        let has_peers = view.ready_members(NodeRole::Scrape).iter().any(|m| m.name != view.me);
+        let differs = has_peers && self.lone.0.node;
+        self.differs_since_ns = differs.then(|| self.differs_since_ns.unwrap_or(now_ns));
+        self.differs_since_ns.is_some_and(|since| now_ns >= since + LONE_NS)
     }
 }

@@ -125,6 +125,26 @@ fn a_starting_node_is_not_alone_with_its_targets_until_it_has_the_lists_of_its_p
     }
 }
 
+#[test]
+fn only_the_time_with_ready_peers_shows_that_they_lack_a_target() {
+    let mut l = TargetLearner::default();
+    l.set_own(keys(&[1]));
+    let mut at = |second: u64, view: &ClusterView| {
+        l.update(second * S, view);
+        (l.known().lone().node, l.known().differs_from_peers())
+    };
+    let alone = view(&[]);
+    let lacking = view(&[("x", Some(0))]);
+    let equal = view(&[("x", Some(keys(&[1]).digest()))]);
+    assert_eq!(at(0, &alone), (false, false));
+    assert_eq!(at(60, &alone), (true, false));
+    assert_eq!(at(61, &lacking), (true, false), "its discovery may still run");
+    assert_eq!(at(65, &lacking), (true, false));
+    assert_eq!(at(66, &lacking), (true, true));
+    assert_eq!(at(67, &equal), (false, false));
+    assert_eq!(at(68, &lacking), (true, false), "the time begins again");
+}
+
 /// This node knows the targets 1 and 2, and its peer `x` knows 2, 3 and 4.
 fn with_a_peer() -> (TargetLearner, ClusterView) {
     let mut l = TargetLearner::default();
