@@ -9,6 +9,7 @@ mod history;
 mod peer_marks;
 mod problems;
 mod successors;
+mod target_names;
 #[cfg(test)]
 mod tests;
 
@@ -26,8 +27,9 @@ pub use changes::JobChanges;
 use changes::{JobMarks, OwnJobs, PeerJobs};
 use history::{JobDigest, JobHistory};
 use peer_marks::PeerMarks;
-pub use successors::{TargetEnd, TargetNames, take_successions};
+pub use successors::TargetEnd;
 use successors::{TargetMark, settings_digest};
+pub use target_names::{TargetNames, take_successions};
 
 /// Time from a change until it takes effect, in which reports and marks reach the other nodes. Milliseconds.
 const LEAD_MS: i64 = 5_000;

@@ -1,60 +1,20 @@
-//! Finds the target that takes the place of another one in a new version of the jobs. Pure.
+//! How a target gives way to the one that takes its place in a new version of the jobs. Pure.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use koios_config::{RelabelRule, ScrapeConfig};
-use koios_model::Labels;
 use koios_scrape::{Target, next_due};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::target_names::{TargetNames, take_successions};
 
 /// Time for the samples of a scrape to be stored after its response, milliseconds.
 const STORING_MS: i64 = 1_000;
 /// The last scrape of a target is at most this long before the first of its successor, so that they do not overtake each
 /// other. At most a quarter of the interval. Milliseconds.
 const DISTANCE_MS: i64 = 1_000;
-
-const NAME_KINDS: usize = 5;
-
-/// Digests of what a successor may have in common with a target, the most certain first: its labels; URL, `job` and
-/// `instance`; URL and `instance`; `job` and `instance`; or its URL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetNames([u64; NAME_KINDS]);
-
-impl TargetNames {
-    /// Those of a target with these labels and this URL.
-    pub fn of(labels: &Labels, url: &str) -> Self {
-        let url = xxh3_64(url.as_bytes());
-        let instance = |seed| xxh3_64_with_seed(labels.value("instance").as_bytes(), seed);
-        let job = xxh3_64(labels.value("job").as_bytes());
-        Self([labels.hash64(), instance(url ^ job), instance(url), instance(job), url])
-    }
-}
-
-/// Takes the targets that have `ended` and their successors among those that have `begun` out of both lists.
-pub fn take_successions<T>(
-    ended: &mut Vec<T>,
-    begun: &mut Vec<T>,
-    names: impl Fn(&T) -> TargetNames,
-) -> Vec<(T, T)> {
-    let mut left = Vec::from_iter(begun.drain(..).map(Some));
-    let mut pairs = Vec::new();
-    for kind in 0..NAME_KINDS {
-        let mut by_name: HashMap<u64, Vec<usize>> = HashMap::new();
-        for (at, one) in left.iter().enumerate().filter_map(|(at, one)| Some((at, one.as_ref()?))) {
-            by_name.entry(names(one).0[kind]).or_default().push(at);
-        }
-        for one in std::mem::take(ended) {
-            match by_name.get_mut(&names(&one).0[kind]).and_then(Vec::pop).and_then(|at| left[at].take()) {
-                Some(successor) => pairs.push((one, successor)),
-                None => ended.push(one),
-            }
-        }
-    }
-    begun.extend(left.into_iter().flatten());
-    pairs
-}
 
 /// What tells whether two targets are the same, or versions of one. It reveals neither labels nor URLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,19 +58,20 @@ impl TargetMark {
     /// Those of the targets of a job.
     pub fn of_job(job: &ScrapeConfig, targets: &[Target]) -> Vec<Self> {
         let form = form_of(job);
-        let mark = |target: &Target| {
+        let names = TargetNames::of_all(targets.iter().map(|target| (&target.labels, target.url.reveal())));
+        let mark = |(target, names): (&Target, TargetNames)| {
             let kinds = target.histograms;
             let kinds = [kinds.native, kinds.convert_classic, kinds.classic].map(u8::from);
             Self {
                 key: target.key,
                 form: xxh3_64_with_seed(&kinds, form.wrapping_add_signed(target.interval_ms)),
-                names: TargetNames::of(&target.labels, target.url.reveal()),
+                names,
                 interval_ms: target.interval_ms,
                 timeout_ms: target.timeout_ms,
                 honors_labels: job.honor_labels,
             }
         };
-        targets.iter().map(mark).collect()
+        targets.iter().zip(names).map(mark).collect()
     }
 
     /// Changes with any of the marks.
@@ -149,7 +110,7 @@ impl TargetEnd {
     pub fn write_ms(&self, last_ms: i64) -> i64 {
         let old = self.target;
         let new = self.successor;
-        let may_continue = old.key != new.key && (old.names.0[0] == new.names.0[0] || new.honors_labels);
+        let may_continue = old.key != new.key && (old.names.has_labels_of(&new.names) || new.honors_labels);
         match (self.is_urgent, may_continue) {
             (true, _) => i64::MIN,
             (false, true) => self.time(last_ms) + new.timeout_ms + STORING_MS,

@@ -16,6 +16,10 @@ fn change(node: &mut JobHistory, settings: Option<u64>, peers: &[&JobHistory], n
     node.record(&jobs, peers, now_ms);
 }
 
+fn names_of(labels: &Labels, url: &str) -> TargetNames {
+    TargetNames::of_all([(labels, url)].into_iter())[0]
+}
+
 fn node(settings: u64) -> JobHistory {
     let mut node = JobHistory::default();
     change(&mut node, Some(settings), &[], 0);
@@ -54,7 +58,7 @@ fn a_changed_target_file_does_not_bring_earlier_settings_back() {
 fn a_removed_job_does_not_take_the_successor_of_a_changed_one() {
     let target = |job, team| {
         let labels = Labels::from_pairs([("instance", "a"), ("job", job), ("team", team)]);
-        (job, TargetNames::of(&labels, "a/metrics"))
+        (job, names_of(&labels, "a/metrics"))
     };
     let mut ended = vec![target("removed", "x"), target(JOB, "x")];
     take_successions(&mut ended, &mut vec![target(JOB, "y")], |(_, names)| *names);
@@ -91,7 +95,7 @@ proptest! {
 fn a_successor_is_found_by_labels_then_by_instance_and_url() {
     let target = |name, instance, team, url| {
         let labels = Labels::from_pairs([("instance", instance), ("job", JOB), ("team", team)]);
-        (name, TargetNames::of(&labels, url))
+        (name, names_of(&labels, url))
     };
     let mut ended = vec![
         target("old path", "a", "x", "a/1"),
@@ -107,4 +111,42 @@ fn a_successor_is_found_by_labels_then_by_instance_and_url() {
     let pairs = Vec::from_iter(pairs.iter().map(|(old, new)| (old.0, new.0)));
     assert_eq!(pairs, [("old path", "new path"), ("old label", "new label")]);
     assert_eq!((ended[0].0, begun[0].0, ended.len(), begun.len()), ("gone", "new", 1, 1));
+}
+
+/// Targets of one instance, by the number in their label `name`. All have the labels `others`.
+fn modules(
+    numbers: &[u8],
+    name: &str,
+    others: &[(&str, &str)],
+    url: fn(u8) -> String,
+) -> Vec<(u8, TargetNames)> {
+    let target = |number: &u8| {
+        let own = [("instance", "a"), (name, &number.to_string())];
+        (Labels::from_pairs(own.iter().chain(others).copied()), url(*number))
+    };
+    let targets = Vec::from_iter(numbers.iter().map(target));
+    let names = TargetNames::of_all(targets.iter().map(|(labels, url)| (labels, url.as_str())));
+    numbers.iter().copied().zip(names).collect()
+}
+
+#[test]
+fn targets_of_one_instance_find_their_successors_by_the_values_that_tell_them_apart() {
+    let all = [0, 1, 2, 3, 4, 5];
+    let job = ("job", JOB);
+    let one_url: fn(u8) -> String = |_| "a/metrics".to_owned();
+    let probe: fn(u8) -> String = |number| format!("a/probe?module={number}");
+    let moved: fn(u8) -> String = |number| format!("a/v2/probe?module={number}");
+    for (change, url, mut begun) in [
+        ("a changed label", one_url, modules(&all, "module", &[job, ("team", "y")], one_url)),
+        ("a removed label", one_url, modules(&all, "module", &[job], one_url)),
+        ("a renamed label", one_url, modules(&all, "check", &[job, ("team", "x")], one_url)),
+        ("a renamed job", one_url, modules(&all, "module", &[("job", "other"), ("team", "x")], one_url)),
+        ("fewer targets", one_url, modules(&[0, 2, 5], "module", &[job, ("team", "y")], one_url)),
+        ("a label and the URLs", probe, modules(&all, "module", &[job, ("team", "y")], moved)),
+    ] {
+        let wanted = Vec::from_iter(begun.iter().map(|(number, _)| (*number, *number)));
+        let mut ended = modules(&all, "module", &[job, ("team", "x")], url);
+        let pairs = take_successions(&mut ended, &mut begun, |(_, names)| *names);
+        assert_eq!(Vec::from_iter(pairs.iter().map(|(old, new)| (old.0, new.0))), wanted, "{change}");
+    }
 }

@@ -44,6 +44,15 @@ fn found_by(job: &ScrapeConfig, all: &Value) -> TargetGroup {
     TargetGroup { targets: targets.filter(is_of_server).map(own).collect(), ..TargetGroup::default() }
 }
 
+/// The targets of one version that another one lacks.
+fn only_in<'a>(
+    version: &'a BTreeSet<ShownTarget>,
+    other: &BTreeSet<ShownTarget>,
+) -> Vec<(&'a ShownTarget, TargetNames)> {
+    let names = TargetNames::of_all(version.iter().map(|(labels, url)| (labels, url.as_str())));
+    version.iter().zip(names).filter(|(target, _)| !other.contains(target)).collect()
+}
+
 impl Plan<'_> {
     pub(super) async fn targets(&self) -> ToolResult<Vec<Section>> {
         let all = self.fetch("/api/v1/targets", &[]).await?;
@@ -82,10 +91,10 @@ impl Plan<'_> {
         };
         let running = BTreeSet::from_iter(list(&all["activeTargets"]).filter(is_compared).map(shown));
 
-        let mut ended = Vec::from_iter(running.difference(&planned));
-        let mut begun = Vec::from_iter(planned.difference(&running));
-        let changed = take_successions(&mut ended, &mut begun, |(labels, url)| TargetNames::of(labels, url));
-        let line = |(labels, url): &ShownTarget| format!("{url} {labels}");
+        let mut ended = only_in(&running, &planned);
+        let mut begun = only_in(&planned, &running);
+        let changed = take_successions(&mut ended, &mut begun, |(_, names)| *names);
+        let line = |((labels, url), _): (&ShownTarget, TargetNames)| format!("{url} {labels}");
         Ok(vec![
             Section::change("Targets that come", begun.into_iter().map(line)),
             Section::loss("Targets that go", ended.into_iter().map(line)),
