@@ -71,7 +71,7 @@ impl DrainContext {
         // Gossip needs two intervals to spread the news. A node without peers does not wait. Peers without
         // heartbeats count too, because they may only be new or slow.
         let view = self.gossip.view();
-        let alone = !view.peers().any(|m| m.shown_state() != "left");
+        let alone = view.peers().all(|m| m.has_left());
         let news = if alone { Duration::ZERO } else { self.gossip_interval * 2 };
         run_step("tell peers", STEP_TIMEOUT, self.announce(NodeState::Draining, news)).await;
         run_step("stop scraping", STEP_TIMEOUT, self.stop_scraping()).await;

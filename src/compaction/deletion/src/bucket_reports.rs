@@ -122,9 +122,7 @@ impl Deletions {
     /// By bucket, and of each the best one to ask first.
     fn storing_nodes(&self) -> Vec<Arc<Member>> {
         let view = self.setup.gossip.view();
-        let stores = |m: &&Arc<Member>| {
-            m.name == view.me || (m.shown_state() != "left" && !m.record.bucket.is_empty())
-        };
+        let stores = |m: &&Arc<Member>| m.name == view.me || (!m.has_left() && !m.record.bucket.is_empty());
         let mut nodes = Vec::from_iter(view.members.values().filter(stores).cloned());
         nodes.sort_by_cached_key(|m| (m.record.bucket.clone(), m.name != view.me, !m.can_answer()));
         nodes

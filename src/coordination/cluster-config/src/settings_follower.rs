@@ -104,7 +104,7 @@ impl SettingsFollower {
         let ConfigLoaderSetup { configuration, gossip, peers: clients, problems, .. } = &*self.setup;
         let (mut progress, view, reports) = (self.progress.lock().await, gossip.view(), clients.reports());
         // A dead node counts, because it may return.
-        let members = || view.peers().filter(|peer| peer.shown_state() != "left");
+        let members = || view.peers().filter(|peer| !peer.has_left());
         let version = |m: &Arc<Member>| {
             (m.name.clone(), m.generation, m.is_alive(), reports.version::<SettingStates>(m))
         };
@@ -199,7 +199,7 @@ impl SettingsFollower {
             progress.applied = settings.states().clone();
         }
         let is_waiting = progress.expects_peers == Some(true) && settings.waits_for_peers();
-        let members = view.peers().filter(|peer| peer.shown_state() != "left").count() + 1;
+        let members = view.peers().filter(|peer| !peer.has_left()).count() + 1;
         let has_majority = 2 * (view.living_peers().count() + 1) > members;
         progress.is_known =
             !is_waiting && has_majority && view.living_peers().all(|peer| peers.contains_key(&peer.name));

@@ -24,7 +24,7 @@ pub struct ScrapeJobs {
 
 /// All nodes that were not shut down in order, so that a dead node has `up` = 0.
 pub fn own_group(view: &ClusterView) -> TargetGroup {
-    let shown = view.members.values().filter(|m| m.shown_state() != "left");
+    let shown = view.members.values().filter(|m| !m.has_left());
     let targets = shown.map(|m| Labels::from_pairs([("__address__", m.record.http.to_string())])).collect();
     TargetGroup { source: "cluster".to_owned(), labels: Labels::empty(), targets }
 }

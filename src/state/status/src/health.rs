@@ -123,7 +123,7 @@ pub fn agreement(view: &ClusterView) -> ViewAgreement {
 /// The health of the cluster.
 pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
     let view = input.view;
-    let present = view.members.values().filter(|m| m.shown_state() != "left").count();
+    let present = view.members.values().filter(|m| !m.has_left()).count();
     let ready = view.members.values().filter(|m| m.is_ready()).count();
     let (waits, other_notices): (Vec<&Notice>, Vec<&Notice>) =
         view.notices.iter().partition(|n| n.is_waiting);

@@ -119,7 +119,7 @@ impl Joiner {
     /// Asks the nodes at `seeds`, and members of the cluster. Those that count as dead come first: a wrong clock may be why.
     pub(super) async fn compare_clocks(&self, seeds: impl Iterator<Item = SocketAddr>) -> ClockLeads {
         let view = self.gossip.view();
-        let mut members = Vec::from_iter(view.peers().filter(|member| member.shown_state() != "left"));
+        let mut members = Vec::from_iter(view.peers().filter(|member| !member.has_left()));
         members.sort_by_key(|member| member.is_alive());
         let addresses =
             BTreeSet::from_iter(seeds.chain(members.iter().map(|member| member.gossip)).take(COMPARED_MAX));

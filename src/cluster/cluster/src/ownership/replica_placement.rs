@@ -59,7 +59,7 @@ pub fn is_expected(view: &ClusterView, m: &Member, now_ms: i64) -> bool {
     match m.liveness {
         Liveness::Alive => true,
         Liveness::Dead { since } => {
-            m.shown_state() != "left" && (now_ms - since < RING_GRACE_MS || view.has_wrong_clock())
+            !m.has_left() && (now_ms - since < RING_GRACE_MS || view.has_wrong_clock())
         }
     }
 }

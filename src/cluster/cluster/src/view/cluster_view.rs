@@ -74,12 +74,17 @@ impl Member {
         self.is_alive() && self.record.state.serves_own_data()
     }
 
+    /// Whether the node has stopped after a drain.
+    pub fn has_left(&self) -> bool {
+        !self.is_alive() && self.record.state == NodeState::Leaving
+    }
+
     /// State as shown to users: the node's own state, `dead`, or `left` after a drain.
     pub fn shown_state(&self) -> &'static str {
-        match (self.liveness, self.record.state) {
-            (Liveness::Alive, state) => state.as_str(),
-            (Liveness::Dead { .. }, NodeState::Leaving) => "left",
-            (Liveness::Dead { .. }, _) => "dead",
+        match self.liveness {
+            Liveness::Alive => self.record.state.as_str(),
+            Liveness::Dead { .. } if self.has_left() => "left",
+            Liveness::Dead { .. } => "dead",
         }
     }
 }

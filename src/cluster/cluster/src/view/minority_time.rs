@@ -15,7 +15,7 @@ pub struct MinorityTime {
 impl MinorityTime {
     /// The longest time that a peer can count as dead, milliseconds.
     pub fn dead_ms_max(&mut self, view: &ClusterView, now_ns: u64) -> i64 {
-        let members = view.members.values().filter(|m| m.shown_state() != "left").count();
+        let members = view.members.values().filter(|m| !m.has_left()).count();
         if 2 * view.members.values().filter(|m| m.is_alive()).count() > members {
             self.since_ns = None;
             return i64::MAX;

@@ -133,23 +133,20 @@ impl Frontend {
     /// Merges the records of all peers. Returns a warning for each that gave none.
     pub async fn take_usage_of_all(&self, tenant: &str) -> BTreeSet<String> {
         let view = self.querier.view();
-        let calls =
-            Vec::from_iter(view.peers().filter(|peer| peer.shown_state() != "left").map(|peer| async move {
-                let taken = match peer.can_answer() {
-                    true => self.take_usage(peer, Some(tenant.to_owned())).await,
-                    false => Err(CallError::Unreachable(format!("it is {}", peer.shown_state()))),
-                };
-                taken.err().map(|error| match error {
-                    CallError::Unknown(_) => {
-                        format!("node {} does not record which metrics it reads. Upgrade it", peer.name)
-                    }
-                    other => format!(
-                        "the latest uses through node {} may be missing: {}",
-                        peer.name,
-                        other.message()
-                    ),
-                })
-            }));
+        let calls = Vec::from_iter(view.peers().filter(|peer| !peer.has_left()).map(|peer| async move {
+            let taken = match peer.can_answer() {
+                true => self.take_usage(peer, Some(tenant.to_owned())).await,
+                false => Err(CallError::Unreachable(format!("it is {}", peer.shown_state()))),
+            };
+            taken.err().map(|error| match error {
+                CallError::Unknown(_) => {
+                    format!("node {} does not record which metrics it reads. Upgrade it", peer.name)
+                }
+                other => {
+                    format!("the latest uses through node {} may be missing: {}", peer.name, other.message())
+                }
+            })
+        }));
         futures::stream::iter(calls)
             .buffer_unordered(PEERS_AT_ONCE)
             .collect::<Vec<_>>()

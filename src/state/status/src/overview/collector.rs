@@ -46,7 +46,7 @@ impl Reports {
         match self.result(m) {
             Some(Err(why)) => (*why).to_owned(),
             _ if m.is_alive() => "it has not been asked yet".to_owned(),
-            _ if m.shown_state() == "left" => "it has stopped in order".to_owned(),
+            _ if m.has_left() => "it has stopped in order".to_owned(),
             _ => "it sends no heartbeats".to_owned(),
         }
     }
