@@ -304,3 +304,24 @@ async fn connection_storm_and_slow_readers() {
     writer.stop().await;
     until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
 }
+
+/// Fault: a node restarts, and gossip needs longer to hear one of its peers, or all of them, than the node to start.
+/// Expected: it is not ready while they count as dead. This holds for the first node too, which has no seed.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_restarted_node_is_ready_only_when_it_hears_the_running_peers() {
+    let lab = Lab::start(3, 1);
+    let mut nodes = lab.whole().await;
+    let slow = Link { delay: Duration::from_millis(150), ..Link::open() };
+    for (at, distant) in [(0, &[1, 2][..]), (1, &[2])] {
+        nodes[at].terminate();
+        assert!(nodes[at].wait(lab::TIMEOUT).is_some_and(|status| status.success()));
+        lab.net.router.between(&[at], distant, &slow);
+        nodes[at] = nodes[at].spec.start();
+        nodes[at].ready().await;
+        let states = nodes[at].api().nodes().await.unwrap();
+        assert!(states.len() == 3 && states.values().all(|state| state != "dead"), "n{at}: {states:?}");
+        lab.net.router.heal();
+        lab::all_ready(&nodes).await;
+    }
+}

@@ -400,6 +400,7 @@ impl RunningNode {
             joiner: self.gossiping.joiner.clone(),
             contacts: self.gossiping.contacts.clone(),
             restarted: self.me.generation.restarted,
+            has_running_peers: self.gossiping.has_running_peers,
             state_dir: self.settings.args.storage_path.join("cluster"),
             gossip: gossip.clone(),
             peers: api.peers.clone(),

@@ -79,6 +79,8 @@ pub struct ClusterJoin {
     pub contacts: Contacts,
     /// Whether an earlier process ran on this data directory.
     pub restarted: bool,
+    /// Whether a node of its cluster has responded since this process began.
+    pub has_running_peers: bool,
     /// The directory `cluster` below the storage path.
     pub state_dir: PathBuf,
     /// The gossip service.
@@ -105,7 +107,7 @@ impl ClusterJoin {
         if self.contacts.are_only_static() {
             return Ok(self.joiner.meet_static_peers().await);
         }
-        self.joiner.meet_seeds().await
+        self.joiner.meet_seeds(self.has_running_peers).await
     }
 
     /// Starts to look for other clusters and for peers that cannot connect, unless all peers are static.

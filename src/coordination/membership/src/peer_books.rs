@@ -56,10 +56,12 @@ async fn run_round(gossip: &Gossip, peers: &PeerClients, round: usize) -> Durati
     let error = responses.iter().find_map(|response| response.as_ref().err()).filter(|_| !is_answered);
     koios_telemetry::log_state!(level: INFO, error, "no peer has said which nodes are down, will retry");
     let books = Vec::from_iter(responses.into_iter().flatten());
-    let knows_living = |view: &Arc<ClusterView>| {
-        books.iter().flatten().all(|entry| !entry.is_alive || view.members.contains_key(&entry.name))
+    // After a restart the view has all earlier peers at once, but as dead ones.
+    let hears_living = |view: &Arc<ClusterView>| {
+        let mut living = books.iter().flatten().filter(|entry| entry.is_alive);
+        living.all(|entry| view.members.get(&entry.name).is_some_and(|m| m.is_alive()))
     };
-    let _ = tokio::time::timeout(view.paced(GOSSIP_TIMEOUT), gossip.subscribe().wait_for(knows_living)).await;
+    let _ = tokio::time::timeout(view.paced(GOSSIP_TIMEOUT), gossip.subscribe().wait_for(hears_living)).await;
     for entries in books {
         gossip.learn(entries).await;
     }

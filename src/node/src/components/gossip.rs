@@ -30,6 +30,8 @@ pub struct GossipStart {
     pub warnings: Vec<String>,
     pub joiner: Joiner,
     pub contacts: Contacts,
+    /// Whether a node of the same cluster has responded.
+    pub has_running_peers: bool,
 }
 
 /// Time between gossip rounds.
@@ -77,6 +79,9 @@ pub async fn start(
     {
         membership.set(Membership::Member(id));
     }
+    let has_running_peers = ring.membership().cluster().is_some_and(|id| {
+        responses.iter().any(|(_, peer)| peer.node != me.name && peer.membership.cluster() == Some(id))
+    });
     let record = first_record(settings, me, cluster, bucket, listening.addresses(advertise));
     let rpc = record.rpc;
     let options = GossipOptions {
@@ -106,7 +111,7 @@ pub async fn start(
     let caller = Caller::new(&me.name, me.generation.value);
     let joiner =
         Joiner::new(settings.join.clone(), caller, callers, membership, gossip.clone(), clock.clone());
-    Ok(GossipStart { gossip, rpc, warnings: Vec::from_iter(warning), joiner, contacts })
+    Ok(GossipStart { gossip, rpc, warnings: Vec::from_iter(warning), joiner, contacts, has_running_peers })
 }
 
 fn listen_addresses(settings: &Settings) -> ListenAddresses {

@@ -75,17 +75,21 @@ impl Joiner {
     }
 
     /// Calls all seeds until the node belongs to a cluster and, if there are other nodes, has met one of
-    /// them.
+    /// them. `has_running_peers`: a node of its cluster has responded since this process began.
     ///
     /// # Errors
     /// A problem that waiting cannot solve, if no other seed matches.
-    pub async fn meet_seeds(&mut self) -> Result<JoinResult, JoinProblem> {
-        if self.seeds.names.is_empty() {
-            return Ok(JoinResult::Alone);
-        }
-        let joined = self.call_until_joined().await;
+    pub async fn meet_seeds(&mut self, has_running_peers: bool) -> Result<JoinResult, JoinProblem> {
+        let joined =
+            if self.seeds.names.is_empty() { Ok(JoinResult::Alone) } else { self.call_until_joined().await };
         self.gossip.set_notices(Vec::new());
-        joined
+        match joined? {
+            // The first node has no other seed, but its peers count as dead until gossip hears them.
+            JoinResult::Alone if has_running_peers && wait_for_peer(&self.gossip).await => {
+                Ok(JoinResult::Met)
+            }
+            joined => Ok(joined),
+        }
     }
 
     async fn call_until_joined(&mut self) -> Result<JoinResult, JoinProblem> {
