@@ -60,7 +60,7 @@ impl Balancer {
         let ports = free_ports::<2>();
         let file = dir.join("haproxy.cfg");
         let mut text = "global\n maxconn 200\ndefaults\n timeout connect 2s\n timeout client 130s\n timeout server 130s\n \
-            option redispatch 1\n"
+            timeout check 5s\n option redispatch 1\n default-server inter 1s fall 2\n"
             .to_owned();
         for (at, mode) in ["http", "tcp"].into_iter().enumerate() {
             text += &format!("listen {mode}\n mode {mode}\n bind 127.0.0.1:{}\n", ports[at]);

@@ -1,9 +1,11 @@
 //! Nodes leave one at a time: a "yes" from `/-/safe-to-stop` stays valid until the node has left, whichever other nodes
-//! ask meanwhile.
+//! ask meanwhile. A node that leaves answers the connections that it has accepted.
 
 use std::time::Duration;
 
 use koios_cluster_tests::{Api, NodeSpec, scratch, until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -42,4 +44,26 @@ async fn of_two_that_ask_at_the_same_moment_one_waits_for_the_other() {
     assert!(log.contains("the remaining nodes have all data of this node"), "no yes before that: {log}");
     let ended = nodes[winner].wait(TIMEOUT);
     assert!(ended.is_some_and(|s| s.success()), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_request_that_is_on_its_way_when_the_port_closes_is_answered() {
+    let root = scratch();
+    let mut node = NodeSpec::new("n", root.path()).start();
+    node.ready().await;
+    let mut connection = TcpStream::connect(node.spec.http()).await.unwrap();
+    // The node accepts connections in their order.
+    node.ready().await;
+    node.terminate();
+    let closed = async {
+        while TcpStream::connect(node.spec.http()).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, closed).await.expect("the port closes");
+    connection.write_all(b"GET /-/healthy HTTP/1.1\r\nHost: n\r\n\r\n").await.unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response:?}");
+    assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()));
 }

@@ -7,7 +7,6 @@ use actix_service::map_config;
 use actix_web::dev::{AppConfig, Extensions};
 use actix_web::middleware::from_fn;
 use actix_web::{App, web};
-use futures::FutureExt;
 use koios_flags::router::RouterFlags;
 use koios_http::api::remote_write::only_writes;
 use koios_http::raw_urls::RawUrlStream;
@@ -21,7 +20,7 @@ use koios_security::open_connections::OpenConnections;
 use koios_telemetry::Registry;
 use tokio::runtime::Handle;
 
-use crate::servers::http::{Signals, http1_builder, socket_service};
+use crate::servers::http::{Signals, http1_builder, socket_service, stop_signal};
 use crate::servers::{listeners, open_files};
 use crate::settings::Settings;
 use crate::version::VERSION;
@@ -66,7 +65,7 @@ pub async fn run(
 fn serve(settings: &Settings, router: Arc<Router>, security: Arc<NodeSecurity>) -> Result<Server, String> {
     let connections = OpenConnections::new(open_files::http_connections_max());
     let mut server = Server::build().shutdown_timeout(SHUTDOWN_TIMEOUT_S).disable_signals();
-    let shutdown = server.graceful_shutdown_signal();
+    let stopping = stop_signal(&server);
     let service = move |is_write_port: bool| {
         let app = App::new()
             .app_data(web::Data::from(security.clone()))
@@ -76,11 +75,7 @@ fn serve(settings: &Settings, router: Arc<Router>, security: Arc<NodeSecurity>) 
             .wrap(from_fn(track_request))
             .wrap(from_fn(koios_http::request_ids::identify))
             .configure(|config| router.clone().configure(config));
-        let shutdown = shutdown.clone();
-        let stopping = move || {
-            let shutdown = shutdown.clone();
-            async move { shutdown.notified().await }.boxed_local()
-        };
+        let stopping = stopping.clone();
         let http = http1_builder()
             .graceful_shutdown_signal(stopping.clone())
             .on_connect_ext(|stream: &RawUrlStream<ClientStream>, data: &mut Extensions| {

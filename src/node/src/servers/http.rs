@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_http::{HttpServiceBuilder, Protocol, Request};
-use actix_server::Server;
+use actix_server::{Server, ServerBuilder};
 use actix_service::{Service, ServiceFactory, fn_factory, fn_service, map_config};
 use actix_web::dev::{AppConfig, Extensions, ServerHandle};
 use actix_web::middleware::from_fn;
@@ -34,6 +34,9 @@ use koios_security::open_connections::OpenConnections;
 
 /// Seconds that open connections have to finish at shutdown.
 const SHUTDOWN_TIMEOUT_S: u64 = 5;
+/// How long open connections still take requests after the port has closed. It does not delay the exit, because actix
+/// looks for open connections only once a second.
+const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Starts the HTTP workers.
 ///
@@ -55,16 +58,12 @@ pub fn start(
         .max_concurrent_connections(connections_max.div_ceil(workers))
         .shutdown_timeout(SHUTDOWN_TIMEOUT_S)
         .disable_signals();
-    let shutdown = server.graceful_shutdown_signal();
+    let stopping = stop_signal(&server);
     // What `actix_web::HttpServer` builds, which cannot wrap its sockets.
     let service = move |is_write_port: bool| {
         // As in Thanos, the paths of the port for writes have no prefix.
         let prefix = if is_write_port { RoutePrefix::default() } else { prefix.clone() };
-        let shutdown = shutdown.clone();
-        let stopping = move || {
-            let shutdown = shutdown.clone();
-            async move { shutdown.notified().await }.boxed_local()
-        };
+        let stopping = stopping.clone();
         let app = App::new()
             .app_data(AllowedOrigins(origins.clone()))
             .app_data(web::Data::from(security.clone()))
@@ -101,6 +100,21 @@ pub fn start(
     let handle = server.handle();
     actix::spawn(super::serve_or_exit("HTTP", readiness, server));
     Ok(handle)
+}
+
+/// Tells each connection when to close. That is a moment after the server stops, because a request may be on its way, and
+/// clients and load balancers do not repeat the first request of a connection.
+pub fn stop_signal(
+    server: &ServerBuilder,
+) -> impl Fn() -> LocalBoxFuture<'static, ()> + Clone + Send + use<> {
+    let shutdown = server.graceful_shutdown_signal();
+    move || {
+        let shutdown = shutdown.clone();
+        Box::pin(async move {
+            shutdown.notified().await;
+            tokio::time::sleep(LAST_REQUESTS_TIMEOUT).await;
+        })
+    }
 }
 
 /// The settings of HTTP/1 that nodes and routers share.
