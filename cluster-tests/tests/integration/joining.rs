@@ -2,7 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use koios_cluster_tests::store_api_client::StoreApiClient;
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
+use koios_proto::site::site_client::SiteClient;
+use koios_proto::thanos::info::info_client::InfoClient;
+use koios_proto::{site, thanos};
+use tonic::Code;
 
 const MEET: Duration = Duration::from_secs(5);
 
@@ -145,4 +150,30 @@ async fn storage_is_used_by_one_process() {
     let ended = second.command().output().expect("koios runs");
     assert!(!ended.status.success());
     says(&String::from_utf8_lossy(&ended.stderr), "in use by another Koios process", "--storage.path");
+}
+
+/// It would answer without the data of its peers.
+#[tokio::test]
+async fn a_node_refuses_grpc_reads_until_it_is_ready() {
+    let dir = scratch();
+    let seed = NodeSpec::new("seed", dir.path());
+    let node = NodeSpec::new("node", dir.path()).join(&seed).start();
+    let address = (node.spec.ip, node.spec.ports[1]);
+    until("it listens", Duration::from_secs(30), || async {
+        tokio::net::TcpStream::connect(address).await.map_err(|e| e.to_string())
+    })
+    .await;
+    let client = StoreApiClient::to(&node).await;
+    let errors = async || {
+        let errors = [
+            client.names(thanos::LabelNamesRequest::default()).await.err(),
+            InfoClient::new(client.channel.clone()).info(thanos::info::InfoRequest {}).await.err(),
+            SiteClient::new(client.channel.clone()).evaluate(site::SiteRequest::default()).await.err(),
+        ];
+        errors.map(|error| error.map(|status| status.code()))
+    };
+    assert_eq!(errors().await, [Some(Code::Unavailable); 3]);
+    let _seed = seed.start();
+    node.ready().await;
+    assert_eq!(errors().await, [None, None, Some(Code::InvalidArgument)], "the last names no cluster");
 }

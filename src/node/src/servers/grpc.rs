@@ -15,6 +15,7 @@ use futures::StreamExt;
 use koios_actors::actix_ext::NodeRuntime;
 use koios_frontend::{Frontend, SiteService};
 use koios_http::Readiness;
+use koios_http::grpc_start::RefuseWhileStarting;
 use koios_peer_calls::cancelled_calls::accept_cancelled;
 use koios_peer_calls::{CoalescingStream, PeerService};
 use koios_proto::DESCRIPTORS;
@@ -111,6 +112,10 @@ pub fn start(
     let reflection = described().build_v1().map_err(wrong)?;
     let reflection_alpha = described().build_v1alpha().map_err(wrong)?;
     let resources = ApiResourceService::new(services.sources.clone());
+    let store = StoreService::new(services.sources.clone(), runtime.clock.clone());
+    let info = InfoService::new(services.sources, services.site);
+    let query = QueryService::new(services.frontend.querier().clone());
+    let when_started = RefuseWhileStarting(runtime.readiness.clone());
     let shares = services.shares;
     let metrics = services.metrics;
     let server = with_limits(Server::builder())
@@ -122,17 +127,15 @@ pub fn start(
         }))
         .add_service(services.peer)
         .add_service(services.otlp)
-        .add_service(SnappyService(
-            StoreService::new(services.sources.clone(), runtime.clock.clone()).into_server(),
-        ))
-        .add_service(SnappyService(InfoService::new(services.sources, services.site).into_server()))
-        .add_service(SnappyService(resources.rules()))
-        .add_service(SnappyService(resources.targets()))
-        .add_service(SnappyService(resources.metadata()))
-        .add_service(SnappyService(resources.exemplars()))
-        .add_service(SnappyService(resources.status()))
-        .add_service(SnappyService(QueryService::new(services.frontend.querier().clone()).into_server()))
-        .add_service(SiteService::server(services.frontend))
+        .add_service(when_started.around(SnappyService(store.into_server())))
+        .add_service(when_started.around(SnappyService(info.into_server())))
+        .add_service(when_started.around(SnappyService(resources.rules())))
+        .add_service(when_started.around(SnappyService(resources.targets())))
+        .add_service(when_started.around(SnappyService(resources.metadata())))
+        .add_service(when_started.around(SnappyService(resources.exemplars())))
+        .add_service(when_started.around(SnappyService(resources.status())))
+        .add_service(when_started.around(SnappyService(query.into_server())))
+        .add_service(when_started.around(SiteService::server(services.frontend)))
         .add_service(SnappyService(services.writes))
         .add_service(SnappyService(health))
         .add_service(SnappyService(reflection))

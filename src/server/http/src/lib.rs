@@ -15,6 +15,7 @@ pub mod compression;
 pub mod debug;
 pub mod downstream;
 pub mod drain;
+pub mod grpc_start;
 pub mod lifecycle;
 pub mod pages;
 pub mod raw_urls;
