@@ -2,7 +2,7 @@
 name: koios
 
 x-node: &node
-  image: koios:0.4.0
+  image: koios:0.5.0
   command: ["--join=koios-1,koios-2,koios-3"]
   read_only: true
   restart: unless-stopped

@@ -246,7 +246,7 @@ spec:
             app.kubernetes.io/instance: koios
       containers:
       - name: koios
-        image: koios:0.4.0
+        image: koios:0.5.0
         imagePullPolicy: IfNotPresent
         securityContext:
           allowPrivilegeEscalation: false
