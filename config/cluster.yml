@@ -73,7 +73,7 @@ koios:
     # replica_labels: [prometheus_replica]   # labels in which the two Prometheus of an HA pair differ. Koios' own replicas need none
     slot_label: replica        # shows Koios' own replicas to Thanos
     auto_downsampling: false   # range queries may read downsampled blocks with a resolution of up to step/5
-    partial_response: true     # if some data may be missing, return the rest with a warning, not an error
+    # partial_response: true   # if data may be missing, return what there is, even if sums are too low
     self_check_interval: 5s    # how often the node runs a small query, whose failure /cluster shows; 0s: never
     hedging: true              # if a node is slow, send the request to a second node too (at most 5 % of requests)
     max_series: 10000000       # maximum number of series that one query may select

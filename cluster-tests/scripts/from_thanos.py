@@ -128,7 +128,7 @@ class Migration:
         self.follow(5, slice(0, 1))
         self.send_to(f"http://localhost:{CLUSTER}/api/v1/receive")
         self.terminal.stop(RECEIVE)
-        self.follow(5, slice(1, 2))
+        self.follow(5, slice(1, 3))
         # Receive does not upload its last millisecond, and serves it again on the way back. No comparison includes it.
         time.sleep(3)
         self.compare("step 5", CLUSTER)
@@ -164,7 +164,7 @@ class Migration:
         self.thanos("compact")
         self.compare("back from 7", CLUSTER)
         self.follow(2, slice(0, 1))
-        self.follow(5, slice(1, 2))
+        self.follow(5, slice(2, 3))
         self.thanos("rule")
         self.terminal.run(self.without_rules())
         self.compare("back from 6", CLUSTER)

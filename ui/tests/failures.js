@@ -57,7 +57,10 @@ scenario(
   "an incomplete answer, then none",
   async ({ page, open, click, sees, inspect }) => {
     [single, first].forEach(({ child }) => child.kill("SIGKILL"));
-    await open(queryPath({ expr: "app_orders_total", tab: "graph", range_input: "10m" }));
+    const panel = { expr: "app_orders_total", tab: "graph", range_input: "10m" };
+    await open(queryPath({ ...panel, expr: "sum(app_orders_total)", tab: "table" }));
+    await sees(/may be missing because .*partial_response=true/);
+    await open(queryPath({ ...panel, partial_response: "1" }));
     await sees("may be incomplete", page.locator(".origin"));
     assert.equal(await page.locator(".notice", { hasText: single.grpc }).count(), 1);
     await page.locator(".origin > summary").click();

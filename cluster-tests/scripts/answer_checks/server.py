@@ -65,6 +65,8 @@ class Server:
             raise NoJudge
         if any(not re.match(r"PromQL|results truncated|\d+ more", warning) for warning in answer.get("warnings", [])):
             raise Incomplete(answer["warnings"])
+        if "may be missing" in answer.get("error", ""):
+            raise Incomplete([answer["error"]])
         return answer
 
     def write(self, entries: list[list[bytes]], headers: dict[str, str] | None = None) -> None:

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use koios_cluster::TimeRange;
 use koios_model::{BlockId, ReplicaSlot};
-use koios_rules::partial_response::PartialStrategy;
 
 use super::Counts;
 use super::bucket::SimBucket;
@@ -27,6 +26,8 @@ const SCRAPE_MS: Ms = 3_000;
 pub const NOTICED_MS: Ms = 20_000;
 /// How long after its end a fault may still have effects.
 const AFTER_MS: Ms = 40_000;
+/// A missing range that has ended this long ago does not concern an instant selector, whose series have newer samples.
+const PRESENT_MS: Ms = 15_000;
 /// Maximum time without progress while at most one fault is active.
 const STOP_MS: Ms = 30_000;
 
@@ -102,7 +103,7 @@ pub struct Demand {
 /// Whether a rule that reads `range` up to the present would fail on this result.
 fn stops_rule(asked: Asked, range: (Ms, Ms), a: &ReadAnswer) -> bool {
     let is_present = range.1 >= EPOCH + asked.at;
-    is_present && a.gaps.iter().any(|(_, until)| !PartialStrategy::default().evaluates(*until, range.1))
+    is_present && a.gaps.iter().any(|(_, until)| *until >= range.1 - PRESENT_MS)
 }
 
 /// Value of a conflicting sample. Its bits are smaller than those of any correct value.

@@ -105,7 +105,7 @@ impl Writer {
     pub async fn check(&self, api: &Api) -> Result<QueryCheck, String> {
         let before = self.batches();
         let now = crate::api::now();
-        // Start at the first batch. Earlier times may have warnings for other reasons.
+        // Start at the first batch. Earlier times may be missing for other reasons.
         let age = now - before.keys().next().map_or(now, |t| *t as f64 / 1000.0);
         let (now, question) =
             (format!("{now:.3}"), format!("{}[{}ms]", self.name, (age * 1000.0) as i64 + 5));

@@ -1,5 +1,5 @@
-//! The bucket is unavailable for a while: heads take samples and answer queries, results for older times have a
-//! warning, and everything recovers.
+//! The bucket is unavailable for a while: heads take samples and answer queries, queries for older times are
+//! refused, and everything recovers.
 //!
 //! The bucket is a directory that is moved away, like a volume that is not mounted. This is the worst kind of outage,
 //! because it looks like an empty bucket.
@@ -54,8 +54,7 @@ async fn the_bucket_is_away_for_a_while() {
             let fresh = node.api().number("count_over_time(fresh[1m])", now() + 1.0).await;
             assert_eq!(fresh, Ok(sent.len() as f64), "the heads answer, whole and without a warning");
             let old = node.api().number(OLD, long_ago).await;
-            let is_flagged =
-                old.as_ref().is_err_and(|why| why.contains("warnings") && why.contains("missing"));
+            let is_flagged = old.as_ref().is_err_and(|why| why.starts_with("503") && why.contains("missing"));
             assert!(is_flagged || old == Ok(5.0), "silently short: {old:?}");
         }
         tokio::time::sleep(Duration::from_millis(300)).await;

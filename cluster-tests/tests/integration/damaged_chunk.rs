@@ -37,14 +37,15 @@ async fn is_named_and_nothing_else_suffers() {
     let api = node.api();
     let (early, late) = ((START_MS / 1000 + 60).to_string(), (START_MS / 1000 + 3600).to_string());
 
-    let whole = [("query", "sum(torn)"), ("time", &late), ("partial_response", "false")];
+    let whole = [("query", "sum(torn)"), ("time", &late)];
     let (status, answer) = ask(&api, "/api/v1/query", &whole).await;
     assert_eq!((status, &answer["errorType"]), (503, &Value::from("unavailable")), "{answer}");
     assert!(answer["error"].as_str().is_some_and(|e| e.contains("checksum")), "{answer}");
-    let (status, answer) = ask(&api, "/api/v1/query", &[("query", "sum(torn)"), ("time", &late)]).await;
+    let partial = [whole[0], whole[1], ("partial_response", "true")];
+    let (status, answer) = ask(&api, "/api/v1/query", &partial).await;
     assert_eq!((status, answer["data"]["result"].as_array().map(Vec::len)), (200, Some(0)), "{answer}");
     assert!(answer["warnings"][0].as_str().is_some_and(|w| w.contains("checksum")), "{answer}");
-    let range = [("query", "rate(torn[5m])"), ("start", &early), ("end", &late), ("step", "60")];
+    let range = [("query", "rate(torn[5m])"), ("start", &early), ("end", &late), ("step", "60"), partial[2]];
     let (status, answer) = ask(&api, "/api/v1/query_range", &range).await;
     assert!(status == 200 && answer["warnings"][0].is_string(), "{answer}");
 

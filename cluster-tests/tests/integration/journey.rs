@@ -78,7 +78,7 @@ impl Journey {
                     let (status, body) = api.request("GET", path, &[], header.as_slice()).await?;
                     // Stored rules reach a new node a moment after it is ready.
                     let is_late = !path.contains("query") && case["answer"][1] != body;
-                    if is_late || body.contains("\"warnings\"") {
+                    if is_late || body.contains("may be missing") {
                         Err(body)
                     } else {
                         Ok(json!([status, body]))

@@ -96,6 +96,7 @@ mod request_forms;
 mod resource_limits;
 mod restarts;
 mod retention;
+mod right_or_refused;
 mod rules;
 mod s3_stores;
 mod scrub;

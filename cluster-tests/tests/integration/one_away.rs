@@ -110,23 +110,18 @@ struct Killing {
     after_ms: u64,
 }
 
-/// Asks the nodes until `is_over` is true of the time that has passed. Returns the number of queries and the longest time in which one had a
-/// warning.
-async fn watch(nodes: &[&Node], targets: usize, is_over: impl Fn(Duration) -> bool) -> (usize, Duration) {
-    let (begun, mut asked, mut flagged, mut longest) = (Instant::now(), 0, None, Duration::ZERO);
+/// Asks the nodes until `is_over` is true of the time that has passed. Returns the number of queries.
+async fn watch(nodes: &[&Node], targets: usize, is_over: impl Fn(Duration) -> bool) -> usize {
+    let (begun, mut asked) = (Instant::now(), 0);
     while !is_over(begun.elapsed()) {
         for node in nodes {
-            let query = [("query", "sum(up{job=\"probe\"})")];
-            let (status, body) = node.api().get("/api/v1/query", &query).await.expect("an answer");
-            let value = format!(",\"{targets}\"]");
-            assert!(status == 200 && body.contains(&value), "{}: {status} {body}", node.spec.name);
+            let sum = node.api().number("sum(up{job=\"probe\"})", now()).await;
+            assert_eq!(sum, Ok(targets as f64), "{}", node.spec.name);
             asked += 1;
-            flagged = body.contains("\"warnings\"").then(|| flagged.unwrap_or_else(Instant::now));
-            longest = longest.max(flagged.map_or(Duration::ZERO, |at: Instant| at.elapsed()));
         }
         tokio::time::sleep(PAUSE).await;
     }
-    (asked, longest)
+    asked
 }
 
 /// Times at which the deduplicated series of all targets lack more than one scrape.
@@ -143,8 +138,8 @@ async fn gaps(api: &Api, range: &str) -> Vec<String> {
 }
 
 /// Restarts the nodes one after the other as the manual says, while the others are asked. Returns what `watch` does.
-async fn restart_all(nodes: &mut [Node], targets: usize) -> (usize, Duration) {
-    let (mut asked, mut longest) = (0, Duration::ZERO);
+async fn restart_all(nodes: &mut [Node], targets: usize) -> usize {
+    let mut asked = 0;
     for _ in 0..nodes.len() {
         let (node, others) = nodes.split_first_mut().expect("nodes");
         let is_back = Cell::new(false);
@@ -164,14 +159,14 @@ async fn restart_all(nodes: &mut [Node], targets: usize) -> (usize, Duration) {
         };
         let others: Vec<&Node> = others.iter().collect();
         let ((), seen) = tokio::join!(restart, watch(&others, targets, |_| is_back.get()));
-        (asked, longest) = (asked + seen.0, longest.max(seen.1));
+        asked += seen;
         nodes.rotate_left(1);
     }
-    (asked, longest)
+    asked
 }
 
 /// `kill -9` of any one node of three at random moments, then a rolling restart, while 200 targets (40 in the usual share)
-/// are scraped and samples are pushed: no query fails, no acknowledged sample is lost, and no series lacks more than one scrape.
+/// are scraped and samples are pushed: no query fails or warns, no acknowledged sample is lost, and no series lacks more than one scrape.
 // The targets need their own threads: killing a node checks its blocks, which can take longer than a scrape may.
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_dies_at_random_moments() {
@@ -203,23 +198,25 @@ async fn any_node_dies_at_random_moments() {
     let mut writer = Writer::start("pushed", 20, &nodes);
     let begun = Instant::now();
     let mut rng = QueryRng::new(20);
-    let (mut asked, mut longest) = (0, Duration::ZERO);
+    let mut asked = 0;
     for moment in 0..moments {
         let killing = Killing { node: rng.below(3), after_ms: 1000 + rng.below(4000) as u64 };
+        for api in nodes.iter().map(Node::api) {
+            until("two copies of everything", TIMEOUT, || api.has_two_copies()).await;
+        }
         let running: Vec<&Node> = nodes.iter().collect();
         let calm = watch(&running, targets, |t| t >= Duration::from_millis(killing.after_ms)).await;
         nodes[killing.node].kill();
         let others: Vec<&Node> =
             nodes.iter().enumerate().filter(|(i, _)| *i != killing.node).map(|(_, n)| n).collect();
         let away = watch(&others, targets, |t| t >= Duration::from_secs(10)).await;
-        asked += calm.0 + away.0;
-        longest = longest.max(calm.1).max(away.1);
+        asked += calm + away;
         nodes[killing.node] = nodes[killing.node].spec.start();
         let api = nodes[(killing.node + 1) % 3].api();
         until(&format!("all are back after moment {moment}"), TIMEOUT, || api.all_ready(3)).await;
     }
     let rolling = restart_all(&mut nodes, targets).await;
-    eprintln!("rolling restart: {} queries, none failed; warnings for at most {:?}", rolling.0, rolling.1);
+    eprintln!("rolling restart: {rolling} queries, none failed");
     writer.stop().await;
     let range = format!("{}s", begun.elapsed().as_secs());
     for node in &nodes {
@@ -229,6 +226,6 @@ async fn any_node_dies_at_random_moments() {
         assert!(gaps.is_empty(), "{} series lack scrapes: {:?}", gaps.len(), &gaps[..gaps.len().min(5)]);
     }
     let acked = writer.acked();
-    eprintln!("{asked} queries, none failed; warnings for at most {longest:?}; {acked} batches");
+    eprintln!("{asked} queries, none failed; {acked} batches");
     koios_cluster_tests::report_share(moments, 20, "moments at which a node is killed");
 }

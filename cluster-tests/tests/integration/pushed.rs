@@ -149,13 +149,10 @@ async fn one_node_less_changes_nothing_and_two_are_named() {
     let (start, end) = ((at - 10.0).to_string(), (at + 10.0).to_string());
     let range = [("query", "sum(kept)"), ("start", start.as_str()), ("end", end.as_str()), ("step", "5")];
     let (status, body) = api.get("/api/v1/query_range", &range).await.unwrap();
-    assert!(
-        status == 200 && body.contains("warnings") && body.contains("n1") && body.contains("n2"),
-        "{status} {body}"
-    );
+    assert!(status == 503 && body.contains("n1") && body.contains("n2"), "{status} {body}");
     let (status, body) =
         api.get("/api/v1/query", &[("query", "sum(kept)"), ("time", &at.to_string())]).await.unwrap();
-    assert!(status == 200 && body.contains("warnings"), "{status} {body}");
+    assert!(status == 503 && body.contains("may be missing"), "{status} {body}");
     let (status, body) = push(&nodes[0], "lost", 10, ms()).await;
     assert_eq!(status, 503, "{body}");
     assert!(body.contains("quorum"), "{body}");

@@ -401,16 +401,16 @@ async fn what_is_wrong_or_missing_is_said() {
     // Kill a node that holds some samples alone.
     nodes[1].kill();
     for kinds in [[0], [1]] {
-        let (status, _, text) = read(&nodes[0], "?partial_response=false", question(&all, &kinds)).await;
+        let (status, _, text) = read(&nodes[0], "", question(&all, &kinds)).await;
         let text = String::from_utf8_lossy(&text);
         assert!(status == 503 && text.contains("n1"), "{status}: {text}");
-        let (status, headers, _) = read(&nodes[0], "", question(&all, &kinds)).await;
+        let (status, headers, _) = read(&nodes[0], "?partial_response=true", question(&all, &kinds)).await;
         let missing = headers.get("x-koios-missing").and_then(|v| v.to_str().ok()).unwrap_or("");
         assert!(status == 200 && missing.contains("n1"), "{status}: {missing}");
     }
-    let partial = client.get(&federate).send().await.expect("an answer");
+    let partial = client.get(format!("{federate}&partial_response=true")).send().await.expect("an answer");
     assert!(partial.status() == 200 && partial.headers().contains_key("x-koios-missing"), "{partial:?}");
-    let whole = client.get(format!("{federate}&partial_response=false")).send().await;
+    let whole = client.get(&federate).send().await;
     assert_eq!(whole.expect("an answer").status(), 503);
 }
 

@@ -71,7 +71,7 @@ async fn two_servers_read_each_other_and_count_each_sample_once() {
 
     b.kill();
     let answer = text(&a, "/api/v1/query", "both").await;
-    assert!(answer.contains("\"2\"]") && answer.contains("warnings") && answer.contains("far"), "{answer}");
+    assert!(answer.contains("unavailable") && answer.contains("far"), "{answer}");
     let reported =
         async || Ok(text(&a, "/api/v1/cluster", "").await.contains("remote_read far cannot be read"));
     until_equal(true, reported).await;
@@ -183,7 +183,7 @@ async fn a_bad_row_costs_only_itself_and_requests_have_hints() {
 }
 
 #[tokio::test]
-async fn a_response_of_samples_is_read_and_a_harmful_one_is_a_warning() {
+async fn a_response_of_samples_is_read_and_a_harmful_one_is_missing_data() {
     let (root, server) = (scratch(), FixedServer::start().await);
     configure(root.path(), "n", server.addr, "headers: {X-Team: shop}, authorization: {credentials: word}");
     let node = start(NodeSpec::new("n", root.path()).arg("--tenants.enabled")).await;

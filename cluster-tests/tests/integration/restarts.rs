@@ -184,7 +184,9 @@ async fn a_damaged_log_is_said_and_costs_only_its_time() {
     let node = spec.start();
     node.ready().await;
     let api = node.api();
-    let (status, body) = api.get("/api/v1/query", &[("query", "count_over_time(visits[5m])")]).await.unwrap();
+    let query = [("query", "count_over_time(visits[5m])"), ("partial_response", "true")];
+    assert_eq!(api.get("/api/v1/query", &query[..1]).await.unwrap().0, 503);
+    let (status, body) = api.get("/api/v1/query", &query).await.unwrap();
     assert!(status == 200 && body.contains("may be missing"), "{status} {body}");
     assert!(!body.contains("\"result\":[]"), "the records before the damage are kept: {body}");
     let (_, page) = api.get("/cluster", &[]).await.unwrap();

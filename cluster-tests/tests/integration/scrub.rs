@@ -173,7 +173,7 @@ async fn is_missed_without_its_node(file: &str, stop: fn(&mut Node)) {
     }
     stop(&mut a);
     let found = b.api().vector("last_over_time(orders[1d])", now() - 40.0 * 3600.0).await;
-    assert!(found.as_ref().is_err_and(|why| why.contains("warnings")), "{found:?}");
+    assert!(found.as_ref().is_err_and(|why| why.contains("may be missing")), "{found:?}");
 }
 
 #[tokio::test]
@@ -211,5 +211,5 @@ async fn a_damaged_block_of_a_former_bucket_is_missed_after_its_node_has_left() 
     a.terminate();
     a.wait(std::time::Duration::from_secs(120)).expect("the node stops");
     let found = b.api().vector("last_over_time(orders[1d])", now() - 4.0 * 3600.0).await;
-    assert!(found.as_ref().is_err_and(|why| why.contains("warnings")), "{found:?}");
+    assert!(found.as_ref().is_err_and(|why| why.contains("may be missing")), "{found:?}");
 }

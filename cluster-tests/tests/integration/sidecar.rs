@@ -313,7 +313,7 @@ async fn queries_equal_and_blocks_are_whole_and_killing_loses_nothing() {
     // Without the sidecar, which is killed during an upload.
     stage.beside.kill();
     let (status, body) = api.get("/api/v1/query", &recent).await.expect("an answer");
-    assert!(status == 200 && body.contains("warnings") && body.contains("n0"), "{status} {body}");
+    assert!(status == 503 && body.contains("n0"), "{status} {body}");
     fill(&root, stage.range.0 - 2 * 86_400, 480, "oldest");
     for id in blocks(&data(&root)).difference(&blocks(&bucket)) {
         std::fs::create_dir_all(bucket.join(id)).expect("a directory");

@@ -149,7 +149,7 @@ async fn what_a_short_query_began_serves_the_next() {
     let b = Bench::start(12, &[]).await;
     b.proxy.set(StoreBehaviour { delay: Duration::from_millis(700), ..StoreBehaviour::default() });
     let (status, _, first) = b.count(&[("timeout", "1s")]).await;
-    assert!(status == 200 && first.contains("has not sent it yet"), "{status} {first}");
+    assert!(status == 503 && first.contains("has not sent it yet"), "{status} {first}");
     until("complete answers", Duration::from_secs(30), || async {
         match b.count(&[("timeout", "1s")]).await {
             (200, Some(n), _) if n == (12 * SAMPLES) as f64 => Ok(()),
@@ -166,15 +166,15 @@ async fn a_block_that_does_not_come_costs_its_own_range() {
     let b = Bench::start(6, &["--query.timeout=6s"]).await;
     let (whole, silent) = (Some((6 * SAMPLES) as f64), id(2).to_string());
     b.proxy.set(StoreBehaviour { hangs: Some(silent.clone()), ..StoreBehaviour::default() });
-    let most = Some((5 * SAMPLES) as f64);
+    let (most, partial) = (Some((5 * SAMPLES) as f64), [("partial_response", "true")]);
     for _ in 0..2 {
-        let (status, number, said) = b.count(&[]).await;
+        let (status, number, said) = b.count(&partial).await;
         assert_eq!((status, number), (200, most), "{said}");
         for words in [silent.as_str(), "bucket koios at 127.0.0.1", "2023-11-"] {
             assert!(said.contains(words), "want {words:?} in {said}");
         }
     }
-    let (status, _, said) = b.count(&[("partial_response", "false")]).await;
+    let (status, _, said) = b.count(&[]).await;
     assert!(status == 503 && said.contains(&silent), "{status} {said}");
     until("the status page names the store", Duration::from_secs(20), || async {
         let _ = b.count(&[]).await;
@@ -183,7 +183,7 @@ async fn a_block_that_does_not_come_costs_its_own_range() {
     })
     .await;
     b.proxy.set(StoreBehaviour { stalls: Some(silent), ..StoreBehaviour::default() });
-    assert_eq!(b.count(&[]).await.1, most, "an answer that stops is none");
+    assert_eq!(b.count(&partial).await.1, most, "an answer that stops is none");
     b.proxy.set(StoreBehaviour::default());
     until("it answers again", Duration::from_secs(40), || async {
         let (_, number, said) = b.count(&[]).await;

@@ -436,10 +436,10 @@ async fn an_endpoint_that_dies_is_named() {
     );
     first.kill();
     let (status, body) = second.api().get("/api/v1/query", &query).await.expect("an answer");
-    assert!(status == 200 && body.contains("\"warnings\"") && body.contains("endpoint 127.0.0.1:"), "{body}");
+    assert!(status == 503 && body.contains("endpoint 127.0.0.1:"), "{body}");
     let range = [("query", "demo_up"), ("start", "1792180800"), ("end", "1792184400"), ("step", "60")];
     let (status, body) = second.api().get("/api/v1/query_range", &range).await.expect("an answer");
-    assert!(status == 200 && body.contains("\"warnings\"") && body.contains("endpoint 127.0.0.1:"), "{body}");
+    assert!(status == 503 && body.contains("endpoint 127.0.0.1:"), "{body}");
     first = first.spec.start();
     first.ready().await;
     until("it is back", TIMEOUT, || async { second.api().data("/api/v1/query", &query).await.map(drop) })

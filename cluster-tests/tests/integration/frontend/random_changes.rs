@@ -67,7 +67,7 @@ async fn push_random(node: &Node, rng: &mut QueryRng, times: &[i64]) {
 async fn compare(node: &Node, panel: Panel<'_>) {
     let before = panel.ask(node, &NO_STORE).await;
     let answer = panel.ask(node, &[]).await;
-    if answer != before && !answer["warnings"].to_string().contains("may be missing") {
+    if answer != before && !answer.to_string().contains("may be missing") {
         assert!(before != panel.ask(node, &NO_STORE).await, "{panel:?}\nplain:  {before}\ncached: {answer}");
     }
 }

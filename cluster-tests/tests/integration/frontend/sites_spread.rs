@@ -143,6 +143,16 @@ async fn answers(node: &Node, query: &str, until: i64) -> [Value; 2] {
     ]
 }
 
+/// Labels, time and value of each point of a range query.
+fn points(answer: &Value) -> std::collections::BTreeSet<String> {
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let of_series = |series: Value| {
+        let all = [list(&series["values"]), list(&series["histograms"])].concat();
+        all.into_iter().map(move |point| format!("{} {point}", series["metric"]))
+    };
+    list(&answer["data"]["result"]).into_iter().flat_map(of_series).collect()
+}
+
 #[tokio::test]
 #[ignore = "needs ../shared"]
 async fn all_queries_give_the_bits_of_one_node_and_warn_of_a_lost_site() {
@@ -197,16 +207,19 @@ async fn all_queries_give_the_bits_of_one_node_and_warn_of_a_lost_site() {
 
     us.kill();
     let in_blocks = all.iter().filter(|one| one.region != "us" || one.in_block() > 0).count();
-    let [left, _] = answers(&top, "count({__name__=~'.+'})", t).await;
+    let path = format!("query?partial_response=true&time={}", t / 1000);
+    let left = Panel("count({__name__=~'.+'})", t, t, MINUTE).send(&top, &path, &[]).await.unwrap();
     assert_eq!(left["data"]["result"][0]["value"][1], in_blocks.to_string(), "{left}");
     let mut warned = 0;
     for (query, [_, wanted]) in &with_results {
         let [_, got] = answers(&top, query, end).await;
-        let is_named = got["warnings"].to_string().contains("site region=us");
+        let is_named = got.to_string().contains("site region=us");
         assert!(
             is_named || got["data"] == wanted["data"] || got["error"].is_string(),
             "seed {seed}: {query}: {got}"
         );
+        let whole = points(wanted);
+        assert!(wanted["error"].is_string() || points(&got).is_subset(&whole), "seed {seed}: {query}: {got}");
         warned += usize::from(is_named);
     }
     assert!(warned > with_results.len() / 2, "{warned} of {}", with_results.len());

@@ -156,8 +156,8 @@ pub struct QuerySection {
     pub slot_label: String,
     /// Whether range queries may read downsampled blocks with a resolution of up to a fifth of their step.
     pub auto_downsampling: bool,
-    /// Whether a query that may lack some data returns the rest with a warning.
-    pub partial_response: bool,
+    /// Whether a query that may lack some data returns what there is, or an error. `None` returns only what is right.
+    pub partial_response: Option<bool>,
     /// Time between the small queries by which a node checks itself, milliseconds; 0 for none.
     pub self_check_interval_ms: i64,
 }
@@ -361,7 +361,7 @@ fn query(s: &mut Section<'_>) -> QuerySection {
         replica_labels,
         slot_label: label_name(s, "slot_label").unwrap_or("replica".into()),
         auto_downsampling: s.flag("auto_downsampling"),
-        partial_response: s.boolean("partial_response").unwrap_or(true),
+        partial_response: s.boolean("partial_response"),
         self_check_interval_ms: s.duration("self_check_interval").unwrap_or(5000),
     }
 }

@@ -218,7 +218,7 @@ pub async fn wait_for_bucket(bucket: &Bucket, catalogue: &CatalogueHandle) {
         }
     };
     if tokio::time::timeout(BUCKET_TIMEOUT, read).await.is_err() {
-        tracing::warn!("cannot read the bucket yet. Query results carry a warning until it works");
+        tracing::warn!("cannot read the bucket yet. Queries that need it fail until it works");
     }
 }
 

@@ -196,7 +196,7 @@ pub struct RunArgs {
     /// Range queries may use downsampled data with a resolution of up to step/5, unless max_source_resolution is set.
     #[arg(long = "query.auto-downsampling")]
     pub query_auto_downsampling: bool,
-    /// If some data may be missing, return the rest with a warning (default). Requests can set partial_response.
+    /// If data may be missing, return what there is with a warning. Sums may then be too low. Requests can set partial_response.
     #[arg(
         long = "query.partial-response",
         value_name = "BOOL",
@@ -205,7 +205,7 @@ pub struct RunArgs {
         require_equals = true
     )]
     pub query_partial_response: Option<bool>,
-    /// If some data may be missing, return an error instead of a partial result.
+    /// If data may be missing, always return an error, not the rows and steps that are right.
     #[arg(long = "no-query.partial-response", conflicts_with = "query_partial_response")]
     pub no_query_partial_response: bool,
     #[command(flatten)]

@@ -187,10 +187,10 @@ impl Settings {
         self.args.query_auto_downsampling || self.config.koios.query.auto_downsampling
     }
 
-    /// Whether queries return partial results by default.
-    pub fn partial_response(&self) -> bool {
-        let asked = self.args.query_partial_response.unwrap_or(self.config.koios.query.partial_response);
-        asked && !self.args.no_query_partial_response
+    /// `partial_response` of requests that do not set it.
+    pub fn partial_response(&self) -> Option<bool> {
+        let asked = self.args.query_partial_response.or(self.config.koios.query.partial_response);
+        if self.args.no_query_partial_response { Some(false) } else { asked }
     }
 
     /// Whether the node has the built-in job when it has no other.

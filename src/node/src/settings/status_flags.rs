@@ -133,7 +133,7 @@ impl Settings {
             ("query.lookback-delta", format_duration(self.lookback_ms)),
             ("query.max-concurrency", self.query_concurrency.to_string()),
             ("query.max-samples", self.query_samples_max.to_string()),
-            ("query.partial-response", self.partial_response().to_string()),
+            ("query.partial-response", self.partial_response().unwrap_or(false).to_string()),
             ("query.replica-label", self.replica_labels().names.join(",")),
             ("query.timeout", format_duration(self.query_timeout_ms as i64)),
             ("roles", self.roles.names().join(",")),

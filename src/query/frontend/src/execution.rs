@@ -79,7 +79,10 @@ impl<'a> Execution<'a> {
             limits.check(self.estimate().await).map_err(|text| QueryError::Limit(text.into()))?;
         }
         match self.answer_with_cache(normalized).await {
-            Ok(response) => Ok(QueryResponse { timings: self.work.timings, ..response }),
+            Ok(mut response) => {
+                self.frontend.querier.decide_query(self.query, &mut response)?;
+                Ok(QueryResponse { timings: self.work.timings, ..response })
+            }
             Err(QueryError::Limit(mut limit)) => {
                 self.permit = None;
                 if let Some(advice) = self.estimate().await.advice() {

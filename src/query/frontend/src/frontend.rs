@@ -160,7 +160,8 @@ impl Frontend {
         })
     }
 
-    /// Answers the query of a rule. It waits for no slot and is neither cached nor limited by an estimate.
+    /// Answers the query of a rule. It waits for no slot and is neither cached nor limited by an estimate. The response
+    /// still has to pass `Querier::decide_rule`.
     ///
     /// # Errors
     /// Those of the querier, and `Canceled` if somebody stopped it.

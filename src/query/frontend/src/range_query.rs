@@ -265,6 +265,7 @@ impl Execution<'_> {
             return Ok(None);
         }
         let gaps = join_ranges(parts.iter_mut().flat_map(|(_, r)| std::mem::take(&mut r.gaps)).collect());
+        let unknown = parts.iter_mut().flat_map(|(_, r)| std::mem::take(&mut r.unknown)).collect();
         let old = cached.map(|cached| (runs(&cached.is_cached, true), cached.extent.clone()));
         let work = move || {
             let old = old
@@ -293,7 +294,7 @@ impl Execution<'_> {
             stats: cached.and_then(|cached| cached.extent.stats).unwrap_or(self.work.stats),
             has_unordered_ties: false,
         };
-        Ok(Some((QueryResponse { output, gaps, timings: self.work.timings }, notes)))
+        Ok(Some((QueryResponse { output, gaps, unknown, timings: self.work.timings }, notes)))
     }
 
     async fn store(

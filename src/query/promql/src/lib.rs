@@ -22,6 +22,6 @@ pub mod syntax;
 pub use api::*;
 pub use engine::{Partitioning, QueryInputs, bare_notes, summarizes_steps};
 pub use parse_cost::is_quick_to_parse;
-pub use plan::{QueryPlan, StepWindows};
+pub use plan::{Evidence, MissingSamples, QueryPlan, Shortfall, StepWindows};
 pub use syntax::ast::Expr;
 pub use syntax::{ParseError, expr_to_json, parse, parse_selector, parse_selectors, prettify};

@@ -7,7 +7,7 @@
 //! PromQL semantics are in the crate `promql`, and block formats in `block`. Entry points return boxed futures, because each
 //! calling crate would compile those of an `async fn` again.
 //!
-//! Invariants: a response is complete or names what is missing and why; the same query over settled data gives the same bits
+//! Invariants: an answer is right, or is refused with what is missing and why, unless a partial one was asked for; the same query over settled data gives the same bits
 //! on every node; a partial response is never presented as complete.
 
 pub mod coordinator;
@@ -40,6 +40,7 @@ pub use old_samples::OldSamples;
 pub use request::error::QueryError;
 pub use request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart, MissingReason};
 pub use request::fragment_limits::FragmentLimits;
+pub use request::missing_data::UnknownRows;
 pub use request::missing_range::MissingRange;
 pub use request::query_options::{EndpointOptions, MaxResolution, QueryOptions};
 pub use request::query_trace::{QueryTrace, SourceCost};

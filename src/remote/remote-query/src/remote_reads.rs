@@ -105,7 +105,7 @@ impl Failures {
         let mut all = self.by_name.lock();
         koios_telemetry::log_state!(
             failure.as_ref(),
-            "remote read fails; query results carry a warning",
+            "remote read fails, and so do the queries that need it",
             remote = name
         );
         if let Some(why) = failure {
@@ -244,8 +244,10 @@ impl RemoteSource for RemoteServer {
         &self.name
     }
 
-    fn reads_recent(&self) -> bool {
-        self.config.read_recent
+    fn last_needed_ms(&self) -> i64 {
+        (self.oldest)()
+            .filter(|_| !self.config.read_recent)
+            .map_or(i64::MAX, |oldest| oldest.saturating_sub(1))
     }
 
     fn narrow(&self, request: &mut SeriesRequest, external: &Labels) -> Option<Labels> {

@@ -71,6 +71,7 @@ impl NodeRules {
             cluster.assign(&self.sources.known().groups, &view, self.clock.now_ms(), self.clock.mono_ns());
         self.assigned.store(Arc::new(assigned.into_iter().map(|a| (a.loaded.key, a)).collect()));
         self.actors.run_groups(self.assigned.load_full()).await;
+        self.exchange_unrecorded();
         self.publish_problems(view.local_member().is_some_and(|me| me.is_ready()));
     }
 

@@ -1,48 +1,169 @@
-//! Whether a rule takes a result that may lack data, and which of its series are unknown then.
+//! What the queries of rules learn about missing data.
 //!
-//! A lost site costs only its own series. Where a rule mixes sites, it goes on without the lost one if that can raise no alert by
-//! itself, and keeps all that it had before.
+//! A recording rule without data leaves a gap. For the rules that read its metric, that gap is missing data too: otherwise an
+//! alert would end five minutes later. So nodes tell each other which of their recording rules have no result.
 
-use koios_frontend::FrontendResponse;
-use koios_model::Labels;
-use koios_query::coordinator::prepared_query::PreparedQuery;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use koios_model::{ErrorCode, HasErrorCode, Labels, METRIC_NAME, MatchType};
+use koios_peer_calls::Report;
+use koios_promql::{Evidence, Select, Shortfall};
 use koios_query::request::missing_range::{MissingRange, Remedy};
-use koios_query::{Querier, QueryError};
-use koios_rules::{PartialStrategy, RuleAnswer, RuleQuery};
+use koios_query::{PreparedQuery, Querier, QueryError, QueryResponse};
+use koios_rules::backend::to_vector;
+use koios_rules::{PartialStrategy, RuleAnswer, RuleFailure, RuleQuery};
+use koios_tenant::names::split_name;
+use serde::{Deserialize, Serialize};
 
-/// Returns an answer without samples.
-pub(crate) fn accept(
+use crate::node_rules::NodeRules;
+
+/// Longest chain of recording rules along which a gap is passed on. It ends the gap of rules that read each other.
+const HOPS_MAX: u8 = 8;
+/// Time for another node to continue a group, besides two intervals. Milliseconds.
+const TAKEOVER_MS: i64 = 30_000;
+
+/// A metric whose recording rule lacked data at its last evaluation.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UnrecordedMetric {
+    tenant: Option<String>,
+    name: String,
+    /// As `RuleAnswer::unknown`.
+    unknown: Vec<Labels>,
+    /// As `RuleAnswer::hops`.
+    hops: u8,
+    /// When this is outdated, even if its node never reports again. Unix milliseconds.
+    expires_ms: i64,
+}
+
+/// Those of the groups that a node evaluates.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct UnrecordedReport(Vec<UnrecordedMetric>);
+
+impl Report for UnrecordedReport {
+    const NAME: &'static str = "unrecorded_metrics";
+}
+
+/// Those of all nodes, by name.
+#[derive(Clone, Default)]
+pub struct UnrecordedMetrics(Arc<ArcSwap<BTreeMap<String, Vec<UnrecordedMetric>>>>);
+
+impl NodeRules {
+    /// Publishes the unrecorded metrics of this node, and takes those of its peers.
+    pub(crate) fn exchange_unrecorded(&self) {
+        let mut own = Vec::new();
+        for group in self.running.load().values() {
+            let status = group.status.borrow();
+            let (group, lasts_ms) = (&status.loaded.group, 2 * status.loaded.interval_ms + TAKEOVER_MS);
+            for (rule, state) in group.rules.iter().zip(&status.rules).filter(|(rule, _)| !rule.alert) {
+                let Some(outcome) = state.outcome.as_ref().filter(|o| !o.unknown.is_empty()) else {
+                    continue;
+                };
+                let kept = |set: &Labels| set.filtered(|name| !rule.labels.contains_key(name));
+                own.push(UnrecordedMetric {
+                    tenant: split_name(&group.file).0.map(str::to_owned),
+                    name: rule.name.clone(),
+                    unknown: outcome.unknown.iter().map(kept).collect(),
+                    hops: outcome.hops,
+                    expires_ms: outcome.started_ms + (status.seconds * 1e3) as i64 + lasts_ms,
+                });
+            }
+        }
+        let (reports, view, now_ms) = (self.peers.reports(), self.gossip.view(), self.clock.now_ms());
+        reports.publish((!own.is_empty()).then(|| UnrecordedReport(own.clone())).as_ref());
+        let of_peers =
+            view.peers().filter_map(|peer| reports.get::<UnrecordedReport>(peer)).flat_map(|r| r.0);
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for metric in own.into_iter().chain(of_peers).filter(|m| m.hops < HOPS_MAX && now_ms < m.expires_ms) {
+            all.entry(metric.name.clone()).or_default().push(metric);
+        }
+        self.unrecorded.0.store(Arc::new(all));
+    }
+}
+
+impl UnrecordedMetrics {
+    /// Adds to the query of a rule the gaps of the metrics that it reads. Returns the least number of hops to their cause.
+    pub(crate) fn add_gaps(&self, query: &mut PreparedQuery, tenant: Option<&str>) -> u8 {
+        let (all, mut hops) = (self.0.load(), HOPS_MAX);
+        for select @ Select { min_time_ms, max_time_ms, .. } in query.plan.selects() {
+            let names = || select.matchers.iter().filter(|m| m.name == METRIC_NAME);
+            let candidates = match names().find(|m| m.kind == MatchType::Equal) {
+                Some(m) => Vec::from_iter(all.get(&m.value)),
+                None => all.values().collect(),
+            };
+            for metric in candidates.into_iter().flatten() {
+                if metric.tenant.as_deref() == tenant && names().all(|m| m.matches(&metric.name)) {
+                    hops = hops.min(metric.hops + 1);
+                    let gap = MissingRange {
+                        from: *min_time_ms,
+                        until: *max_time_ms,
+                        holders: vec![format!("the rule that records {}", metric.name)],
+                        reason: "lacks data".to_owned(),
+                        remedy: Remedy::CheckRule,
+                        label_sets: metric.unknown.clone(),
+                        outdated_at: None,
+                    };
+                    query.known_gaps.push((select.id, gap));
+                }
+            }
+        }
+        hops
+    }
+}
+
+pub(crate) fn to_failure(e: QueryError) -> RuleFailure {
+    match (&e, e.code()) {
+        (QueryError::Incomplete(gaps), _) => {
+            RuleFailure::incomplete(&gaps.first().map(MissingRange::to_warning).unwrap_or_default())
+        }
+        (_, ErrorCode::Unavailable | ErrorCode::Timeout) => RuleFailure::Unavailable(e.to_string()),
+        _ => RuleFailure::Invalid(e.to_string()),
+    }
+}
+
+/// The answer for a rule. If the unknown rows of an alert were left out, also a query for those of them that the present data
+/// proves. `hops` is that of `add_gaps`.
+pub(crate) fn to_answer(
     querier: &Querier,
     query: RuleQuery<'_>,
-    prepared: &PreparedQuery,
-    response: &FrontendResponse,
-) -> Result<RuleAnswer, QueryError> {
-    // The cluster has the present itself, whatever a server with its history may have of it.
-    let is_past = |gap: &MissingRange| gap.remedy == Remedy::CheckHistory || gap.is_brief && query.has_alerts;
-    let until = |gap: &MissingRange| if is_past(gap) { i64::MIN } else { gap.until };
-    let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
-    let newest_ms = read_ms.unwrap_or(i64::MAX).min(query.t_ms);
-    let mut gaps = Vec::from_iter(&response.response.gaps);
-    gaps.sort_by_key(|gap| until(gap));
-    let mut answer = RuleAnswer { warning: gaps.last().map(|gap| gap.to_warning()), ..RuleAnswer::default() };
-    // What a cluster records of its own series must not end when it gets an endpoint.
-    let goes_on = || {
-        if query.is_alert {
-            !prepared.expr.reacts_to_missing_series()
-        } else {
-            response.trace.has_own_series()
+    mut prepared: PreparedQuery,
+    mut response: QueryResponse,
+    hops: u8,
+) -> Result<(RuleAnswer, Option<String>), RuleFailure> {
+    let mut answer =
+        RuleAnswer { samples_used: Some(response.output.stats.samples_queryable), ..RuleAnswer::default() };
+    let mut evidence = Evidence::Operands(Vec::new());
+    if let Some(last) = response.gaps.iter().max_by_key(|gap| gap.until) {
+        answer.warning = Some(last.to_warning());
+        if response.gaps.iter().all(|gap| gap.remedy == Remedy::CheckRule) {
+            // An error would lose the number of hops.
+            (answer.hops, prepared.request.partial) =
+                (hops, prepared.request.partial.filter(|partial| *partial));
         }
-    };
-    for gap in gaps.into_iter().rev() {
-        let lacks_present = !PartialStrategy::default().evaluates(until(gap), newest_ms);
-        let sets = match querier.affected_series(prepared, gap) {
-            Some(sets) if lacks_present => sets,
-            _ if query.partial.evaluates(until(gap), newest_ms) => continue,
-            _ if querier.is_of_other_site(gap) && goes_on() => vec![Labels::empty()],
-            _ => return Err(QueryError::Incomplete(vec![gap.clone()])),
-        };
-        answer.unknown.extend(sets);
-        answer.lost_sites.extend(gap.holders.iter().cloned());
+        let mut shortfalls = vec![Shortfall::Nothing; prepared.plan.selects().len()];
+        response.unknown.iter().for_each(|part| shortfalls[part.select] = part.shortfall);
+        if query.is_alert && query.partial != PartialStrategy::Warn {
+            evidence = prepared.plan.evidence(&shortfalls);
+        }
+        // With `warn` any result counts, but that says nothing about a site of which it has nothing.
+        let is_kept = |labels: &Labels| query.partial != PartialStrategy::Warn || !labels.is_empty();
+        answer.unknown = response.unknown.iter().map(|part| part.labels.clone()).filter(is_kept).collect();
+        answer.unknown.sort();
+        answer.unknown.dedup();
+        let is_present = |gap: &MissingRange| gap.until >= prepared.plan.sample_range().1;
+        let causes =
+            response.gaps.iter().flat_map(|g| g.holders.iter().map(|name| (name.clone(), is_present(g))));
+        answer.causes = causes.collect();
     }
-    Ok(answer)
+    querier.decide_rule(&prepared, &mut response, evidence == Evidence::All).map_err(to_failure)?;
+    answer.samples = to_vector(response.output.value)?;
+    let proven = match evidence {
+        // A line break ends a comment.
+        Evidence::Operands(all) => {
+            Vec::from_iter(all.into_iter().map(|at| format!("({}\n)", &query.expr[at])))
+        }
+        Evidence::All => Vec::new(),
+    };
+    Ok((answer, (!proven.is_empty()).then(|| proven.join(" or "))))
 }

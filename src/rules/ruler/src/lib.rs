@@ -1,7 +1,8 @@
 //! The rules of a node in a cluster. The rules crate evaluates them.
 //!
 //! `sources` and `stored` have the groups that the node knows, and `assignment` learns those of the peers and gives each
-//! group an owner. `query` and `host` connect the groups to storage and Alertmanagers. `problems` reports failures on
+//! group an owner. `query` and `host` connect the groups to storage and Alertmanagers, and `incomplete` says what data they
+//! lack. `problems` reports failures on
 //! `/cluster`, and `api` and `backfill` serve the HTTP API. `NodeRules` has the state that they share.
 //! `query_apis` has other servers evaluate the expressions, and `alertmanager_discovery` finds where alerts go.
 

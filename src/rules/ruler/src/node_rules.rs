@@ -24,6 +24,7 @@ use koios_tenant::Tenancy;
 use tokio::sync::watch;
 
 use crate::host::NodeRuleHost;
+use crate::incomplete::UnrecordedMetrics;
 use crate::joined_writes::{GroupWriter, JoinedWrites};
 use crate::metrics::RuleMetrics;
 use crate::query::RuleStorage;
@@ -113,6 +114,7 @@ pub struct NodeRules {
     pub(crate) skips_sites: bool,
     /// The groups that this node evaluates.
     pub running: RunningGroups,
+    pub(crate) unrecorded: UnrecordedMetrics,
     /// The result of the last assignment.
     pub(crate) assigned: ArcSwap<BTreeMap<u64, GroupAssignment>>,
     pub(crate) actors: Box<dyn RuleActors>,
@@ -123,7 +125,7 @@ pub struct NodeRules {
 impl NodeRules {
     /// Loads the rules. The caller starts the actors, and then calls `register`.
     pub fn open(runtime: RuleRuntime, setup: RuleSetup, config: &Config, registry: &Registry) -> Arc<Self> {
-        let running = RunningGroups::default();
+        let (running, unrecorded) = (RunningGroups::default(), UnrecordedMetrics::default());
         let querier = setup.frontend.querier().clone();
         let host = NodeRuleHost {
             gossip: setup.gossip.clone(),
@@ -135,6 +137,7 @@ impl NodeRules {
                 file: String::new(),
                 group: String::new(),
                 selects: Arc::default(),
+                unrecorded: unrecorded.clone(),
                 writer: Arc::new(GroupWriter::new(
                     JoinedWrites::new(setup.writer, runtime.clock.clone()).into(),
                 )),
@@ -170,6 +173,7 @@ impl NodeRules {
             accepts_changes: setup.accepts_changes,
             skips_sites: setup.skips_sites,
             running,
+            unrecorded,
             assigned: ArcSwap::default(),
             actors: runtime.actors,
         });

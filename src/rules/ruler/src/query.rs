@@ -5,23 +5,22 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use koios_frontend::Frontend;
-use koios_model::{ErrorCode, HasErrorCode, Labels};
+use koios_model::Labels;
 use koios_promql::{SampleValue, VectorSample};
 use koios_query::samples::site_share::has_labels;
-use koios_query::{QueryError, QueryOptions, QueryRequest, SelectSizes};
+use koios_query::{QueryOptions, QueryRequest, SelectSizes};
 use koios_remote_api::tenant_write::TenantWrite;
 use koios_remote_api::{
     DropReason, PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, SampleAccount,
     WriteBackend, WriteLimits,
 };
-use koios_rules::backend::to_vector;
-use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
+use koios_rules::{RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
 use koios_scheduler::{ComputePool, TenantWork};
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
 use parking_lot::Mutex;
 
-use crate::incomplete::accept;
+use crate::incomplete::{UnrecordedMetrics, to_answer, to_failure};
 use crate::joined_writes::{GroupWriter, JoinedWrites};
 use crate::query_apis::QueryApis;
 
@@ -46,6 +45,7 @@ pub struct RuleStorage {
     pub file: String,
     pub group: String,
     pub selects: Arc<SelectSizes>,
+    pub unrecorded: UnrecordedMetrics,
     pub writer: Arc<GroupWriter>,
     /// The writes of each tenant with groups on this node. A batch belongs to one tenant.
     pub writers: Arc<Mutex<HashMap<String, Weak<JoinedWrites>>>>,
@@ -116,6 +116,29 @@ impl RuleStorage {
         }))
     }
 
+    /// One query of this cluster. Returns what `to_answer` does.
+    async fn evaluate(&self, query: RuleQuery<'_>) -> Result<(RuleAnswer, Option<String>), RuleFailure> {
+        let mut request = to_request(query);
+        request.options.tenants = self.tenant();
+        request.options.skips_sites = self.skips_sites;
+        let (frontend, file, group) = (self.frontend.clone(), self.file.clone(), self.group.clone());
+        let tenant = request.options.tenants.as_ref().and_then(|scope| scope.names()?.first());
+        let work = tenant.map(|tenant| TenantWork::new(self.pool.clone(), tenant));
+        let (selects, unrecorded) = (self.selects.clone(), self.unrecorded.clone());
+        let evaluation = async move {
+            let mut prepared = frontend.querier().prepare(request).await?;
+            let hops = unrecorded.add_gaps(&mut prepared, split_name(&file).0);
+            frontend.querier().share_selects(&mut prepared, &selects).await;
+            Ok((frontend.rule_query(&prepared, &file, &group).await?, prepared, hops))
+        };
+        let evaluated = match work {
+            Some(work) => work.run(evaluation).await,
+            None => evaluation.await,
+        };
+        let (response, prepared, hops) = evaluated.map_err(to_failure)?;
+        to_answer(self.frontend.querier(), query, prepared, response.response, hops)
+    }
+
     /// The backend whose queries count as those of a group.
     pub fn for_group(&self, group: &RuleGroup) -> Self {
         let mut writers = self.writers.lock();
@@ -142,19 +165,8 @@ pub fn to_request(query: RuleQuery<'_>) -> QueryRequest {
         step_ms: 0,
         lookback_ms: query.lookback_ms,
         timeout_ms: None,
-        partial: Some(query.partial != PartialStrategy::Abort),
+        partial: query.partial.partial_response(),
         options: QueryOptions::default(),
-    }
-}
-
-fn to_failure(e: QueryError) -> RuleFailure {
-    match (&e, e.code()) {
-        (QueryError::Incomplete(gaps), _) => RuleFailure::Unavailable(format!(
-            "{}. With `partial_response_strategy: warn` the group is evaluated over the available data",
-            gaps.first().map(|gap| gap.to_warning()).unwrap_or_default()
-        )),
-        (_, ErrorCode::Unavailable | ErrorCode::Timeout) => RuleFailure::Unavailable(e.to_string()),
-        _ => RuleFailure::Invalid(e.to_string()),
     }
 }
 
@@ -180,31 +192,12 @@ impl RuleBackend for RuleStorage {
             return apis.query(query).await;
         }
         let _running = self.writer.begin_query();
-        let mut request = to_request(query);
-        request.options.tenants = self.tenant();
-        request.options.skips_sites = self.skips_sites;
-        let (frontend, file, group) = (self.frontend.clone(), self.file.clone(), self.group.clone());
-        let tenant = request.options.tenants.as_ref().and_then(|scope| scope.names()?.first());
-        let work = tenant.map(|tenant| TenantWork::new(self.pool.clone(), tenant));
-        let selects = self.selects.clone();
-        let evaluation = async move {
-            let mut prepared = frontend.querier().prepare(request).await?;
-            frontend.querier().share_selects(&mut prepared, &selects).await;
-            Ok((frontend.rule_query(&prepared, &file, &group).await?, prepared))
-        };
-        let evaluated = match work {
-            Some(work) => work.run(evaluation).await,
-            None => evaluation.await,
-        };
-        let (response, prepared) = evaluated.map_err(to_failure)?;
-        let mut answer = accept(self.frontend.querier(), query, &prepared, &response).map_err(to_failure)?;
-        let output = response.response.output;
-        // A set without labels stands for a result that mixes sites.
-        let is_unknown =
-            |s: &VectorSample| answer.unknown.iter().any(|set| !set.is_empty() && has_labels(&s.labels, set));
-        let mut samples = to_vector(output.value)?;
-        samples.retain(|s| query.partial == PartialStrategy::Warn || !is_unknown(s));
-        (answer.samples, answer.samples_used) = (samples, Some(output.stats.samples_queryable));
+        let (mut answer, proven) = self.evaluate(query).await?;
+        if let Some(expr) = proven {
+            let (more, _) = self.evaluate(RuleQuery { expr: &expr, ..query }).await?;
+            let is_unknown = |s: &VectorSample| answer.unknown.iter().any(|set| has_labels(&s.labels, set));
+            answer.samples.extend(more.samples.into_iter().filter(is_unknown));
+        }
         Ok(answer)
     }
 

@@ -1,19 +1,19 @@
 //! One evaluation of an alerting rule.
 //!
 //! If the evaluation before was not made here, the state is first taken from the storage. That one mechanism serves a
-//! restart, a takeover from another node, and the end of a partition. A rule that lacks data takes the firing alerts
-//! from there too, so that they are still sent.
+//! restart, a takeover from another node, and the end of a partition. Alerts that missing data may hide stay as they are,
+//! whether a site, the bucket, a disk or nodes are missing, or the query has failed.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use koios_model::Labels;
 use koios_promql::VectorSample;
 
 use crate::alert_restore::{self, StoredAlert};
-use crate::alert_state::{Alert, AlertResult, AlertSet};
+use crate::alert_state::{Alert, AlertContent, AlertResult, AlertSet};
 use crate::alert_templates;
-use crate::backend::{RuleAnswer, RuleFailure, RuleQuery};
+use crate::backend::{RuleAnswer, RuleFailure, RuleQuery, float_sample};
 use crate::group_runner::Evaluation;
 use crate::rule::Rule;
 
@@ -26,14 +26,15 @@ pub(crate) struct AlertingState {
     pub alerts: AlertSet,
     /// Time of the last successful evaluation.
     pub evaluated_at: Option<i64>,
-    /// While the rule lacks data: the time of the last successful evaluation on any node.
-    held_since: Option<i64>,
     /// Whether the result of that evaluation was written.
     pub is_stored: bool,
+    /// Time of the last one that had all data.
+    complete_at: Option<i64>,
     /// Alerts from before an outage. They may return one evaluation later, when there are new samples.
     interrupted: BTreeMap<Labels, StoredAlert>,
-    /// The sites that its result lacks, and the evaluation at which the last of them was lost. Later alerts are not theirs.
-    lost_sites: (Vec<String>, i64),
+    /// `RuleAnswer::causes`, and the evaluation at which the last of them appeared. A later alert has come from the data that is
+    /// there, and ends with it.
+    missing: (BTreeSet<(String, bool)>, i64),
     /// Duration of the last restoration, nanoseconds.
     pub restore_ns: u64,
 }
@@ -73,6 +74,13 @@ impl AlertingState {
         series: &mut HashSet<Labels>,
     ) -> Result<Vec<VectorSample>, RuleFailure> {
         let mut result = to_alerts(e, rule, answer.samples).await?;
+        let is_complete = answer.unknown.is_empty();
+        if is_complete && !self.is_stored {
+            // This node may have been cut off, while another one evaluated the rule.
+            self.evaluated_at = self.complete_at;
+        }
+        // The stored alerts may be incomplete too.
+        self.is_stored &= is_complete;
         let restores = self.evaluated_at != Some(e.previous().t_ms);
         if restores {
             let start_ns = e.clock.mono_ns();
@@ -80,22 +88,24 @@ impl AlertingState {
             self.restore_ns = e.clock.mono_ns() - start_ns;
             series.extend(self.alerts.samples(0).into_iter().map(|s| s.labels));
         }
-        let is_new = restores || answer.lost_sites.iter().any(|site| !self.lost_sites.0.contains(site));
-        self.lost_sites = (answer.lost_sites, if is_new { e.t_ms } else { self.lost_sites.1 });
-        let pending = self.keep_unknown(e, rule, &answer.unknown, &mut result);
+        let is_new = restores || !answer.causes.is_subset(&self.missing.0);
+        self.missing = (answer.causes, if is_new { e.t_ms } else { self.missing.1 });
+        let pending = self.keep_unknown(e, rule, &answer.unknown, &mut result).await;
         for (labels, stored) in self.interrupted.extract_if(.., |labels, _| result.contains_key(labels)) {
             self.alerts.0.insert(labels, stored.to_alert(e, rule));
         }
         if !restores {
             self.interrupted.clear();
         }
-        self.alerts.trim(e.options.alerts_max);
+        // Without all data an end is not repeated: this node may be cut off, and the alert firing again elsewhere.
+        self.alerts.trim(if is_complete { e.options.alerts_max } else { 0 });
         self.alerts.advance(rule, result, e.t_ms);
         for labels in pending {
             // Only a result can make it fire.
             self.alerts.0.entry(labels).and_modify(|alert| alert.fired_at = None);
         }
-        (self.evaluated_at, self.held_since, self.is_stored) = (Some(e.t_ms), None, false);
+        (self.evaluated_at, self.is_stored) = (Some(e.t_ms), false);
+        self.complete_at = if is_complete { self.evaluated_at } else { self.complete_at };
         let (active, limit) = (self.alerts.active().count(), e.loaded.group.limit);
         let checked = if limit > 0 && active as u64 > limit {
             Err(RuleFailure::Invalid(format!("exceeded limit of {limit} with {active} alerts")))
@@ -106,60 +116,50 @@ impl AlertingState {
         Ok(self.alerts.samples(e.sample_ms()))
     }
 
-    /// Adds the alerts of lost sites to a result, and returns the pending ones.
-    fn keep_unknown(
+    /// Adds to a result the alerts that missing data may hide, and returns the pending ones.
+    async fn keep_unknown(
         &self,
         e: Evaluation<'_>,
         rule: &Arc<Rule>,
         unknown: &[Labels],
         result: &mut AlertResult,
     ) -> Vec<Labels> {
-        let is_unknown = |labels: &Labels| rule.may_come_from(labels, unknown);
-        let active = self
-            .alerts
-            .active()
-            .filter(|(labels, alert)| is_unknown(labels) && alert.active_at < self.lost_sites.1)
-            .map(|(labels, alert)| (labels, alert.clone()));
-        let stored = self
-            .interrupted
-            .iter()
-            .filter(|(labels, _)| is_unknown(labels))
-            .map(|(labels, stored)| (labels, stored.to_alert(e, rule)));
-        let mut pending = Vec::new();
-        for (labels, alert) in active.chain(stored.filter(|(_, alert)| alert.fired_at.is_some())) {
-            if !result.contains_key(labels) {
-                pending.extend(alert.fired_at.is_none().then(|| labels.clone()));
-                result.insert(labels.clone(), alert.content);
+        let is_hidden = |labels: &Labels| rule.may_come_from(labels, unknown) && !result.contains_key(labels);
+        let (mut kept, mut pending) = (AlertResult::new(), Vec::new());
+        for (labels, alert) in
+            self.alerts.active().filter(|(l, a)| is_hidden(l) && a.active_at <= self.missing.1)
+        {
+            pending.extend(alert.fired_at.is_none().then(|| labels.clone()));
+            kept.insert(labels.clone(), alert.content.clone());
+        }
+        // An alert that the last evaluations lack has ended, although this node may have missed its staleness marker.
+        let last_ms = self.interrupted.values().map(|stored| stored.seen_at).max().unwrap_or(e.t_ms);
+        let was_firing = |stored: &StoredAlert| {
+            last_ms - stored.seen_at <= 2 * e.schedule.interval_ms
+                && stored.to_alert(e, rule).fired_at.is_some()
+        };
+        let stored =
+            self.interrupted.iter().filter(|(labels, stored)| is_hidden(labels) && was_firing(stored));
+        let stored = BTreeSet::from_iter(stored.map(|(labels, _)| labels.clone()));
+        if !stored.is_empty() {
+            pending.retain(|labels| !stored.contains(labels));
+            let mut earlier =
+                earlier_alerts(Evaluation { t_ms: last_ms, ..e }, rule).await.unwrap_or_default();
+            for labels in stored {
+                kept.insert(labels.clone(), earlier.remove(&labels).unwrap_or_default());
             }
         }
-        pending
-    }
-
-    /// The rule lacks data. Finds the alerts that were firing when it was last evaluated, here or on another node.
-    pub(crate) async fn hold(&mut self, e: Evaluation<'_>, rule: &Arc<Rule>) {
-        if self.held_since.is_some() || !e.loaded.group.partial.keeps_sending(e.t_ms, e.t_ms) {
-            return;
+        // Annotations are not stored. Without the earlier result they are made from the labels.
+        let bare = kept
+            .iter()
+            .filter(|(_, content)| !rule.annotations.is_empty() && **content == AlertContent::default());
+        let bare =
+            Vec::from_iter(bare.map(|(labels, _)| float_sample(labels.clone(), e.sample_ms(), f64::NAN)));
+        for (labels, content) in to_alerts(e, rule, bare).await.unwrap_or_default() {
+            kept.entry(labels).and_modify(|bare| *bare = content);
         }
-        let Ok(stored) = alert_restore::read(e, rule).await else { return };
-        let newest = stored.values().map(|alert| alert.seen_at).max();
-        self.held_since = newest.max(self.evaluated_at);
-        let Some(t_ms) = newest.filter(|t| Some(*t) > self.evaluated_at) else { return };
-        let mut contents = earlier_alerts(Evaluation { t_ms, ..e }, rule).await.unwrap_or_default();
-        // An alert that the last evaluations lack has ended, although this node may have missed its staleness marker.
-        let recent =
-            stored.into_iter().filter(|(_, stored)| t_ms - stored.seen_at <= 2 * e.schedule.interval_ms);
-        let firing = recent.map(|(labels, stored)| (labels, stored.to_alert(e, rule)));
-        let firing = firing.filter(|(_, alert)| alert.fired_at.is_some()).take(e.options.alerts_max);
-        let with_content = |(labels, alert)| {
-            let content = contents.remove(&labels).unwrap_or_default();
-            (labels, Alert { content, ..alert })
-        };
-        self.alerts.0 = firing.map(with_content).collect();
-    }
-
-    /// The time of the evaluation that gave the alerts.
-    pub(crate) fn known_at(&self) -> Option<i64> {
-        self.held_since.or(self.evaluated_at)
+        result.append(&mut kept);
+        pending
     }
 
     async fn restore(
@@ -169,7 +169,7 @@ impl AlertingState {
         result: &AlertResult,
     ) -> Result<(), RuleFailure> {
         let stored = alert_restore::read(e, rule).await?;
-        if self.is_stored && self.held_since.is_none() {
+        if self.is_stored {
             // Another node has resolved and sent these.
             self.alerts.0.retain(|labels, alert| {
                 alert.resolved_at.is_some() || stored.contains_key(labels) || result.contains_key(labels)

@@ -2,6 +2,8 @@
 
 pub mod query_response;
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use koios_model::{Labels, Reloadable, stale_nan};
 use koios_promql::{QueryValue, SampleValue, VectorSample};
@@ -19,6 +21,15 @@ pub enum RuleFailure {
     Invalid(String),
 }
 
+impl RuleFailure {
+    /// For a rule that needs the data of which `warning` says that it may be missing.
+    pub fn incomplete(warning: &str) -> Self {
+        Self::Unavailable(format!(
+            "{warning}. With `partial_response_strategy: warn` the group is evaluated over the available data"
+        ))
+    }
+}
+
 /// An instant query.
 #[derive(Clone, Copy, Debug)]
 pub struct RuleQuery<'a> {
@@ -30,8 +41,6 @@ pub struct RuleQuery<'a> {
     pub lookback_ms: Option<i64>,
     /// Which partial responses are accepted.
     pub partial: PartialStrategy,
-    /// Whether its group has alerts. A brief missing range then counts as missed scrapes, also in the present.
-    pub has_alerts: bool,
     /// Whether it is the query of an alerting rule.
     pub is_alert: bool,
 }
@@ -39,14 +48,7 @@ pub struct RuleQuery<'a> {
 impl<'a> RuleQuery<'a> {
     /// A query that needs all data.
     pub fn whole(expr: &'a str, t_ms: i64) -> Self {
-        Self {
-            expr,
-            t_ms,
-            lookback_ms: None,
-            partial: PartialStrategy::Abort,
-            has_alerts: false,
-            is_alert: false,
-        }
+        Self { expr, t_ms, lookback_ms: None, partial: PartialStrategy::Abort, is_alert: false }
     }
 
     /// A query that takes whatever data there is.
@@ -64,10 +66,24 @@ pub struct RuleAnswer {
     pub warning: Option<String>,
     /// Number of samples that the query has worked on, if it is known.
     pub samples_used: Option<u64>,
-    /// Series with all labels of one of these sets may be those of a lost site. Their alerts stay, and they do not end.
+    /// Series with all labels of one of these sets may be missing from `samples`. They do not end, and their alerts stay.
     pub unknown: Vec<Labels>,
-    /// The names of these sites.
-    pub lost_sites: Vec<String>,
+    /// Whose data is missing, and whether that includes the present.
+    pub causes: BTreeSet<(String, bool)>,
+    /// If only results of recording rules are missing: how many of these lie between the missing data and this rule.
+    pub hops: u8,
+}
+
+impl RuleAnswer {
+    /// Stands for a query that has failed.
+    pub(crate) fn of_failure() -> Self {
+        Self { unknown: vec![Labels::empty()], causes: [(String::new(), true)].into(), ..Self::default() }
+    }
+
+    /// Whether any series may be missing from it.
+    pub(crate) fn is_all_unknown(&self) -> bool {
+        self.unknown.iter().any(Labels::is_empty)
+    }
 }
 
 /// The storage that a rule group reads and writes.

@@ -9,7 +9,8 @@ use koios_promql::VectorSample;
 
 use crate::alert_state::{Notification, valid_until};
 use crate::alerting::AlertingState;
-use crate::backend::{RuleBackend, RuleFailure, RuleOptions, RuleQuery, stale_marker};
+use crate::backend::{RuleAnswer, RuleBackend, RuleFailure, RuleOptions, RuleQuery, stale_marker};
+use crate::partial_response::PartialStrategy;
 use crate::recording;
 use crate::rule::Rule;
 use crate::rule_set::LoadedGroup;
@@ -74,29 +75,31 @@ impl RuleRunner {
         let (started_ms, start_ns) = (e.clock.now_ms(), e.clock.mono_ns());
         let query =
             RuleQuery { is_alert: self.rule.alert, ..RuleQuery::whole(&self.rule.expr, e.sample_ms()) };
-        let mut answer = e.backend.query(query).await;
-        let unknown = match &answer {
-            Ok(answer) if !self.rule.alert => answer.unknown.clone(),
-            _ => Vec::new(),
+        let (mut answer, failure) = match e.backend.query(query).await {
+            Ok(answer) => (answer, None),
+            Err(why @ RuleFailure::Unavailable(_)) => (RuleAnswer::of_failure(), Some(why)),
+            Err(why) => (RuleAnswer::default(), Some(why)),
         };
-        let warning = answer.as_mut().ok().and_then(|answer| answer.warning.take());
-        self.has_few_samples =
-            answer.as_ref().is_ok_and(|a| a.samples_used.is_some_and(|n| n < LIGHT_SAMPLES));
-        let result = match answer {
-            Ok(a) if self.rule.alert => self.alerting.evaluate(e, &self.rule, a, &mut self.series).await,
-            Ok(a) => recording::evaluate(e, &self.rule, a.samples).await,
-            Err(why) => Err(why),
+        let unknown = if self.rule.alert { Vec::new() } else { answer.unknown.clone() };
+        let (warning, hops) = (answer.warning.take(), answer.hops);
+        self.has_few_samples = answer.samples_used.is_some_and(|n| n < LIGHT_SAMPLES);
+        let keeps_alerts =
+            self.rule.alert && answer.is_all_unknown() && e.loaded.group.partial != PartialStrategy::Abort;
+        let result = match (&failure, &warning) {
+            (Some(why), _) if !keeps_alerts => Err(why.clone()),
+            _ if self.rule.alert => self.alerting.evaluate(e, &self.rule, answer, &mut self.series).await,
+            (_, Some(warning)) if answer.is_all_unknown() => Err(RuleFailure::incomplete(warning)),
+            _ => recording::evaluate(e, &self.rule, answer.samples).await,
         };
-        if self.rule.alert && matches!(result, Err(RuleFailure::Unavailable(_))) {
-            self.alerting.hold(e, &self.rule).await;
-        }
         self.outcome = Some(RuleOutcome {
             started_ms,
             seconds: (e.clock.mono_ns() - start_ns) as f64 / 1e9,
             samples: result.as_ref().map_or(0, Vec::len),
             has_result: result.is_ok(),
-            error: result.as_ref().err().cloned(),
-            warning,
+            error: failure.or(result.as_ref().err().cloned()),
+            warning: warning.filter(|_| result.is_ok()),
+            unknown: unknown.clone(),
+            hops,
         });
         let Ok(mut samples) = result else { return Vec::new() };
         let before = std::mem::replace(&mut self.series, samples.iter().map(|s| s.labels.clone()).collect());
@@ -117,6 +120,9 @@ impl RuleRunner {
         self.alerting.is_stored = result.is_ok();
         if let Err(why) = result {
             outcome.error = Some(why.clone());
+            if !self.rule.alert && matches!(why, RuleFailure::Unavailable(_)) {
+                (outcome.unknown, outcome.hops) = (vec![Labels::empty()], 0);
+            }
             // Their markers are tried again.
             self.series.extend(samples[outcome.samples..].iter().take(series_max).map(|s| s.labels.clone()));
         }
@@ -201,8 +207,7 @@ impl GroupRunner {
         // Counted from the time of a slow evaluation, the end could have passed. That would resolve the alerts.
         let ends_ms = valid_until(t_ms.max(self.clock.now_ms() - interval_ms), resend_ms.max(interval_ms));
         for r in &mut self.rules {
-            let sends =
-                |o: &&RuleOutcome| o.sends_alerts(self.loaded.group.partial, r.alerting.known_at(), t_ms);
+            let sends = |o: &&RuleOutcome| o.sends_alerts(self.loaded.group.partial);
             let Some(outcome) = r.outcome.as_ref().filter(sends) else { continue };
             // A rule without data resolves nothing: this node may be cut off, and the alert firing again elsewhere.
             let due = r.alerting.alerts.take_due(t_ms, resend_ms, ends_ms, outcome.has_result);
@@ -217,7 +222,7 @@ impl GroupRunner {
         let status = |r: &RuleRunner| RuleStatus {
             outcome: r.outcome.clone(),
             alerts: Vec::from_iter(r.alerting.alerts.active().map(|(l, alert)| (l.clone(), alert.clone()))),
-            known_at: r.alerting.known_at(),
+            known_at: r.alerting.evaluated_at,
             restore_seconds: r.alerting.restore_ns as f64 / 1e9,
         };
         self.rules.iter().map(status).collect()

@@ -1,6 +1,6 @@
 //! Waits a limited time for whole answers and for a write quorum, then follows `partial_response_strategy`.
 //!
-//! A group with alerts waits only for an answer that its strategy accepts, and only until its next evaluation is due.
+//! A group with alerts waits only for an answer without which a rule would fail, and only until its next evaluation is due.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -84,8 +84,13 @@ impl RuleBackend for RetryingBackend<'_> {
     async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         let Self { partial, has_alerts, .. } = *self;
         let takes_any = query.partial == PartialStrategy::Warn;
-        let query = if takes_any { query } else { RuleQuery { partial, has_alerts, ..query } };
-        let is_whole = |answer: &RuleAnswer| takes_any || has_alerts || answer.warning.is_none();
+        let query = if takes_any { query } else { RuleQuery { partial, ..query } };
+        let is_whole = |answer: &RuleAnswer| {
+            takes_any
+                || query.is_alert
+                || answer.warning.is_none()
+                || (has_alerts && !answer.is_all_unknown())
+        };
         self.retry(|| self.inner.query(query), is_whole).await
     }
 

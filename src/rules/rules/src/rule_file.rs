@@ -199,7 +199,7 @@ fn check_groups(file: &str, raw: Vec<RawGroup>, dialect: Dialect) -> Result<Vec<
             ));
         }
         let partial = match g.partial_response_strategy.unwrap_or_default().to_lowercase().as_str() {
-            "" => PartialStrategy::CompletePresent,
+            "" => PartialStrategy::Unset,
             "abort" => PartialStrategy::Abort,
             "warn" => PartialStrategy::Warn,
             _ => {

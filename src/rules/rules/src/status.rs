@@ -26,13 +26,17 @@ pub struct RuleOutcome {
     pub error: Option<RuleFailure>,
     /// What may have been missing in its data.
     pub warning: Option<String>,
+    /// Of a recording rule that lacked data: `RuleAnswer::unknown`.
+    pub unknown: Vec<Labels>,
+    /// `RuleAnswer::hops`.
+    pub hops: u8,
 }
 
 impl RuleOutcome {
-    /// Whether the alerts of the rule, which are known for the time `known_at`, are sent at `t_ms`.
-    pub(crate) fn sends_alerts(&self, partial: PartialStrategy, known_at: Option<i64>, t_ms: i64) -> bool {
+    /// Whether the alerts of the rule are sent.
+    pub(crate) fn sends_alerts(&self, partial: PartialStrategy) -> bool {
         let lacks_data = matches!(self.error, Some(RuleFailure::Unavailable(_)));
-        self.has_result || (lacks_data && known_at.is_some_and(|at| partial.keeps_sending(at, t_ms)))
+        self.has_result || (lacks_data && partial != PartialStrategy::Abort)
     }
 }
 

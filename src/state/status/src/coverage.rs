@@ -105,7 +105,7 @@ pub(super) fn unreadable_blocks(catalogue: &CatalogueView) -> Vec<MissingRange> 
             holders,
             reason,
             remedy,
-            is_brief: false,
+            ..MissingRange::default()
         })
     };
     let listed = catalogue.active_blocks().filter_map(unreadable);

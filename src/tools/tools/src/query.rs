@@ -41,6 +41,9 @@ pub struct QueryArgs {
     /// With an instant or a range query, also print what each source cost, and why a pushdown was not used.
     #[arg(long, global = true)]
     stats: bool,
+    /// If data may be missing, print what there is, even if sums are too low.
+    #[arg(long, global = true)]
+    partial_response: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -221,6 +224,7 @@ pub(crate) async fn run(args: QueryArgs) -> ToolResult<bool> {
     let format = args.format.unwrap_or(if width.is_some() { Format::Table } else { Format::Api });
     let mut request = args.what.request(format)?;
     request.params.extend(args.stats.then(|| ("stats", "all".to_owned())));
+    request.params.extend(args.partial_response.then(|| ("partial_response", "true".to_owned())));
     let (client, url) = (args.client.open(true)?, request.url.unwrap_or(args.url));
     // With a pipe, the next program may be writing to the terminal.
     let progress = width.map(|_| ProgressLine::new("waiting for the answer", None));

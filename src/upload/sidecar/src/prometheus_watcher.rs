@@ -189,7 +189,7 @@ impl PrometheusWatcher {
         }
         koios_telemetry::log_state!(
             known.unavailable.as_ref(),
-            "cannot reach the Prometheus (--prometheus.url). Query results carry a warning"
+            "cannot reach the Prometheus (--prometheus.url). Queries that need it fail"
         );
         if known.external != before.external {
             let labels = known.external.as_ref().map(Labels::to_string);

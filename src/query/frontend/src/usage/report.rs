@@ -175,7 +175,8 @@ impl Frontend {
                 func: String::new(),
                 range_ms: 0,
                 bytes_max: limits.fetch_bytes_max,
-                partial: true,
+                is_instant: false,
+                partial: Some(true),
                 tenants: tenant.cloned(),
             };
             match self.querier.remote_read(select, &Labels::empty()).await {

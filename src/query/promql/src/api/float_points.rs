@@ -21,6 +21,16 @@ enum PointTimes {
     Own(Vec<i64>),
 }
 
+impl PointTimes {
+    #[inline]
+    fn get(&self, at: usize) -> i64 {
+        match self {
+            Self::Steps(first, step) => first.saturating_add(step.saturating_mul(at as i64)),
+            Self::Own(times) => times[at],
+        }
+    }
+}
+
 impl Default for PointTimes {
     fn default() -> Self {
         Self::Steps(0, 1)
@@ -45,13 +55,19 @@ impl FloatPoints {
         self.values.push(v);
     }
 
+    /// Removes the points at these times.
+    pub fn remove(&mut self, times: std::ops::RangeInclusive<i64>) {
+        for (at, value) in self.values.iter_mut().enumerate() {
+            if times.contains(&self.times.get(at)) {
+                *value = Self::ABSENT;
+            }
+        }
+    }
+
     /// Iterates over the points.
     pub fn iter(&self) -> impl Iterator<Item = (i64, f64)> + '_ {
-        let time = move |i: usize| match &self.times {
-            PointTimes::Steps(first, step) => first.saturating_add(step.saturating_mul(i as i64)),
-            PointTimes::Own(times) => times[i],
-        };
-        self.values.iter().enumerate().filter(|(_, v)| Self::is_point(**v)).map(move |(i, v)| (time(i), *v))
+        let points = self.values.iter().enumerate().filter(|(_, v)| Self::is_point(**v));
+        points.map(|(i, v)| (self.times.get(i), *v))
     }
 
     /// First time, step in milliseconds, and one value per step, if the points are at regular steps.

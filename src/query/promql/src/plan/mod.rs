@@ -6,8 +6,10 @@
 mod build;
 mod division;
 mod duration;
+mod evidence;
 mod grouped_join;
 mod locality;
+mod missing_steps;
 mod node;
 mod parts;
 mod per_series;
@@ -23,6 +25,8 @@ use crate::engine::{self, Ctx};
 use crate::syntax::ast::{Expr, ValueType};
 
 pub use division::StepWindows;
+pub use evidence::{Evidence, Shortfall};
+pub use missing_steps::MissingSamples;
 pub(crate) use node::{
     AggregateNode, BinaryNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, SelectNode, SubqueryNode,
     has_one_name,

@@ -15,9 +15,6 @@ use koios_store::CatalogueView;
 
 use crate::request::missing_range::{MissingRange, REASON_SEPARATOR, Remedy};
 
-/// The longest range that is brief, milliseconds. The loss of one peer makes a node declare about 45 s, and the default
-/// lookback bridges 5 minutes.
-const BRIEF_MS: i64 = 120_000;
 const EVER: (i64, i64) = (i64::MIN, i64::MAX);
 
 /// A node that could not be asked in this query.
@@ -218,7 +215,7 @@ pub fn missing_ranges(absent: &[AbsentNode], mint: i64, maxt: i64) -> Vec<Missin
             holders: holders.iter().map(|node| node.name.clone()).collect(),
             reason: reason.to_owned(),
             remedy,
-            is_brief: whole.1.saturating_sub(whole.0) <= BRIEF_MS,
+            ..MissingRange::default()
         }));
     };
     let held = |a: &AbsentNode| Some((a.from?, a.until));
@@ -330,15 +327,6 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_brief_by_its_whole_length() {
-        let is_brief = |list: &[AbsentNode]| missing_ranges(list, 50, 60)[0].is_brief;
-        let node = |name, unreplicated: &[_]| absent(name, 0, i64::MAX, unreplicated);
-        assert!(is_brief(&[node("a", &[(0, BRIEF_MS)])]));
-        assert!(!is_brief(&[node("a", &[(0, BRIEF_MS + 1)])]));
-        assert!(!is_brief(&[node("a", &[]), node("b", &[])]));
-    }
-
-    #[test]
     fn an_adopted_log_leaves_only_its_tail_missing() {
         let recovered_until = [("a".to_owned(), 700)].into();
         let archives = ArchiveCoverage { recovered_until, ..ArchiveCoverage::default() };
@@ -405,7 +393,7 @@ mod tests {
                 holders,
                 reason: reason.into(),
                 remedy: Remedy::Wait,
-                is_brief: false,
+                ..MissingRange::default()
             }
             .reason_text()
         };

@@ -304,7 +304,7 @@ impl FragmentScheduler {
                             MissingReason::Loading => Remedy::CheckBucket,
                             _ => Remedy::Wait,
                         },
-                        is_brief: false,
+                        ..MissingRange::default()
                     });
                 }
             }
@@ -441,7 +441,14 @@ impl FragmentScheduler {
             return;
         }
         let reason = format!("cannot be read: {why}");
-        self.gaps.push(MissingRange { from, until, holders: vec![holder], reason, remedy, is_brief: false });
+        self.gaps.push(MissingRange {
+            from,
+            until,
+            holders: vec![holder],
+            reason,
+            remedy,
+            ..MissingRange::default()
+        });
     }
 
     /// Reports the whole time range of the select as missing.
@@ -452,7 +459,7 @@ impl FragmentScheduler {
             holders,
             reason: reason.to_owned(),
             remedy: Remedy::Wait,
-            is_brief: false,
+            ..MissingRange::default()
         });
     }
 

@@ -51,8 +51,10 @@ impl Querier {
             all.selects.resize_with(selects.len(), SelectResult::default);
             for (select, input) in needed.into_iter().zip(fetched) {
                 all.selects[select.id] = match input {
+                    FetchedInput::Series(selected) if select.hints.range_ms > 0 => selected,
                     FetchedInput::Series(selected) => {
-                        self.without_outdated(selected, select, run.params.lookback_ms).await?
+                        let times = (select.min_time_ms, select.max_time_ms);
+                        self.mark_outdated(selected, times, run.params.lookback_ms).await?
                     }
                     FetchedInput::Rows(part, rows, selected) => {
                         all.pushed.push((part, rows));

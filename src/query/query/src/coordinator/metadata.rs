@@ -7,6 +7,7 @@ use koios_scheduler::{Purpose, Requester};
 use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
+use crate::request::missing_data::Answer;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_options::QueryOptions;
 use crate::request::select_params::SelectParams;
@@ -26,7 +27,7 @@ pub struct MetadataRequest {
     pub mint: i64,
     /// End of the time range, inclusive, milliseconds.
     pub maxt: i64,
-    /// Whether a partial response is accepted; `None` for the default policy.
+    /// As `QueryRequest::partial`.
     pub partial: Option<bool>,
     /// Replicas, and what is left out.
     pub options: QueryOptions,
@@ -87,7 +88,8 @@ impl Querier {
             };
             all = self.run_on_pool(add).await??;
         }
-        self.apply_partial_policy(all, gaps, request.partial)
+        gaps.dedup();
+        self.decide(Answer::Findings, &gaps, request.partial).map(|()| (all, gaps))
     }
 
     /// Label names (with an empty `name`) or the values of label `name`, sorted.
@@ -120,7 +122,8 @@ impl Querier {
         if let Some(replicas) = &request.options.replica_labels {
             all.retain(|word| !replicas.iter().any(|r| if name.is_empty() { r == word } else { r == name }));
         }
-        self.apply_partial_policy(all, gaps, request.partial)
+        gaps.dedup();
+        self.decide(Answer::Findings, &gaps, request.partial).map(|()| (all, gaps))
     }
 
     fn metadata_select(&self, request: &MetadataRequest, matchers: Vec<Matcher>) -> SelectParams {

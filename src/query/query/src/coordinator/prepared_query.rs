@@ -14,6 +14,7 @@ use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTim
 use crate::coordinator::shared_selects::BatchPart;
 use crate::coordinator::tenants::check_query_length;
 use crate::request::error::QueryError;
+use crate::request::missing_range::MissingRange;
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::QueryOptions;
 use crate::request::query_trace::QueryTrace;
@@ -34,6 +35,8 @@ pub struct PreparedQuery {
     pub resolution_ms: i64,
     /// When its time is over.
     pub deadline: Deadline,
+    /// What the caller knows to be missing, by `Select::id`.
+    pub known_gaps: Vec<(usize, MissingRange)>,
     pub(super) batch_part: Option<Arc<BatchPart>>,
     _memory: CapacityUse,
 }
@@ -75,7 +78,7 @@ pub(super) struct RunningQuery {
     pub query: String,
     pub params: QueryParams,
     pub deadline: Deadline,
-    pub partial: bool,
+    pub known_gaps: Vec<(usize, MissingRange)>,
     pub pending: PendingRequests,
     pub setup: EvaluationSetup,
     pub batch_part: Option<Arc<BatchPart>>,
@@ -182,6 +185,7 @@ impl Querier {
             plan,
             resolution_ms,
             deadline,
+            known_gaps: Vec::new(),
             batch_part: None,
             _memory: memory,
         })
@@ -200,7 +204,8 @@ impl Querier {
         }
     }
 
-    /// Fetches and evaluates the steps in an inclusive `range`, without waiting for a permit.
+    /// Fetches and evaluates the steps in an inclusive `range`, without waiting for a permit. The response still has to pass
+    /// `decide_query` or `decide_rule`.
     ///
     /// # Errors
     /// As `query`.
@@ -214,14 +219,13 @@ impl Querier {
         let run = self.begin(query, range, setup).await?;
         let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run)).await;
         let is_late = run.deadline.time_left().is_zero();
-        let (output, gaps, fetched_ns) =
-            executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;
+        let (response, fetched_ns) = executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;
         let timings = QueryTimings {
             queue_ns: 0,
             fetch_ns: fetched_ns.saturating_sub(begun_ns),
             eval_ns: self.clock.mono_ns().saturating_sub(fetched_ns),
         };
-        Ok(QueryResponse { output, gaps, timings })
+        Ok(QueryResponse { timings, ..response })
     }
 
     /// An id that is unique in the cluster, and for which `FragmentRequest::has_several_selects` holds.
@@ -263,7 +267,7 @@ impl Querier {
             options: request.options.clone(),
             params,
             deadline: query.deadline.clone(),
-            partial: request.partial.unwrap_or(self.limits().partial_response),
+            known_gaps: query.known_gaps.clone(),
             pending: PendingRequests::default(),
             setup: setup.clone(),
             batch_part,

@@ -1,8 +1,7 @@
 //! The querier: entry point for HTTP, rules and the adapters to Thanos.
 //!
 //! Owns the life of a query: parse, plan, admit, pin a view, fetch every select, check completeness, and evaluate on
-//! the compute pool. The policy on partial responses is here only: a response that may lack data has warnings,
-//! and fails instead if the caller or this node's configuration asks for complete responses.
+//! the compute pool. `request::missing_data` decides what missing data does to a response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +15,7 @@ use koios_promql::{
     bare_notes, parse,
 };
 use koios_store::{ExternalLabelMode, SeriesShard};
-use koios_tenant::Tenancy;
+use koios_tenant::{BLOCK_LABEL, Tenancy};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -25,6 +24,7 @@ use crate::coordinator::prepared_query::{PreparedQuery, RunningQuery};
 use crate::coordinator::select::{Coordinator, SelectResult};
 use crate::coordinator::sites::Partitions;
 use crate::request::error::QueryError;
+use crate::request::missing_data::{Answer, UnknownRows, decide};
 use crate::request::missing_range::MissingRange;
 use crate::request::query_options::{MaxResolution, QueryOptions};
 use crate::request::query_trace::QueryTrace;
@@ -38,8 +38,8 @@ use crate::traits::{PoolHelpers, QueryAdmission, run_on_pool};
 use koios_scheduler::memory_queue::MemoryQueue;
 use koios_scheduler::{Deadline, QueryClass};
 
-/// The result of a query, what is missing, and the time when everything was fetched.
-type Executed = Result<(QueryOutput, Vec<MissingRange>, u64), QueryError>;
+/// The response without its timings, and the time when everything was fetched.
+type Executed = Result<(QueryResponse, u64), QueryError>;
 
 /// Limits and defaults for all queries of a node.
 #[derive(Clone, Debug)]
@@ -64,8 +64,8 @@ pub struct QuerierLimits {
     pub replica_labels: ReplicaLabels,
     /// Whether range queries may read samples as coarse as a fifth of their step by default.
     pub auto_downsampling: bool,
-    /// Whether responses may be partial by default.
-    pub partial_response: bool,
+    /// For requests that do not set `partial`.
+    pub partial_response: Option<bool>,
 }
 
 /// A query from the API.
@@ -83,7 +83,7 @@ pub struct QueryRequest {
     pub lookback_ms: Option<i64>,
     /// A shorter timeout, milliseconds.
     pub timeout_ms: Option<u64>,
-    /// Whether a partial response is accepted; `None` for the default policy.
+    /// If data may be missing: whether to return what there is, or an error. `None` returns only what is right.
     pub partial: Option<bool>,
     /// Resolution, replicas, and what is left out.
     pub options: QueryOptions,
@@ -96,6 +96,8 @@ pub struct QueryResponse {
     pub output: QueryOutput,
     /// What may be missing; empty if the response is complete.
     pub gaps: Vec<MissingRange>,
+    /// The rows and steps that `gaps` may change.
+    pub unknown: Vec<UnknownRows>,
     /// Duration of each stage.
     pub timings: QueryTimings,
 }
@@ -225,7 +227,7 @@ impl Querier {
     /// Parses, fetches and evaluates a query.
     ///
     /// # Errors
-    /// See `QueryError`; `Incomplete` depends on the policy on partial responses.
+    /// See `QueryError`.
     pub async fn query(&self, request: QueryRequest) -> Result<QueryResponse, QueryError> {
         let query = self.prepare(request).await?;
         let asked_ns = self.clock.mono_ns();
@@ -234,10 +236,63 @@ impl Querier {
         let _permit = self.admission.admit(class, timeout_ms).await?;
         let queue_ns = self.clock.mono_ns().saturating_sub(asked_ns);
         let range = (query.params.start_ms, query.params.end_ms);
-        let QueryResponse { output, gaps, timings } =
-            self.evaluate(&query, range, &self.setup(QueryTrace::default())).await?;
+        let mut response = self.evaluate(&query, range, &self.setup(QueryTrace::default())).await?;
+        let QueryResponse { output, timings, .. } = &mut response;
         self.admission.record_answer(timings.fetch_ns, timings.eval_ns, output.stats.samples_queryable);
-        Ok(QueryResponse { output, gaps, timings: QueryTimings { queue_ns, ..timings } })
+        timings.queue_ns = queue_ns;
+        self.decide_query(&query, &mut response)?;
+        Ok(response)
+    }
+
+    /// Removes from an evaluation what missing data may change.
+    ///
+    /// # Errors
+    /// `Incomplete` if the response is refused.
+    pub fn decide_query(
+        &self,
+        query: &PreparedQuery,
+        response: &mut QueryResponse,
+    ) -> Result<(), QueryError> {
+        let QueryResponse { output, gaps, unknown, .. } = response;
+        self.decide(Answer::Rows(&mut output.value, unknown), gaps, query.request.partial)
+    }
+
+    /// The same for a rule. The default of this node does not apply. Rows stay if the result `is_proven`.
+    ///
+    /// # Errors
+    /// `Incomplete` if the rule takes only complete responses.
+    pub fn decide_rule(
+        &self,
+        query: &PreparedQuery,
+        response: &mut QueryResponse,
+        is_proven: bool,
+    ) -> Result<(), QueryError> {
+        let QueryResponse { output, gaps, unknown, .. } = response;
+        let answer = if is_proven { Answer::Findings } else { Answer::RuleRows(&mut output.value, unknown) };
+        self.decide_and_count(answer, gaps, query.request.partial)
+    }
+
+    /// `partial` is that of the request.
+    pub(super) fn decide(
+        &self,
+        answer: Answer<'_>,
+        gaps: &[MissingRange],
+        partial: Option<bool>,
+    ) -> Result<(), QueryError> {
+        self.decide_and_count(answer, gaps, partial.or(self.limits.partial_response))
+    }
+
+    fn decide_and_count(
+        &self,
+        answer: Answer<'_>,
+        gaps: &[MissingRange],
+        partial: Option<bool>,
+    ) -> Result<(), QueryError> {
+        let (decided, stats) = (decide(answer, gaps, partial), &self.coordinator.stats);
+        if !gaps.is_empty() {
+            count(if decided.is_ok() { &stats.partial } else { &stats.refused });
+        }
+        decided
     }
 
     /// The limit on running queries.
@@ -268,11 +323,17 @@ impl Querier {
         let (mut inputs, mut sites, wants) = worked.map_err(|_| QueryError::timeout(&run.pending))??;
 
         inputs.selects.iter_mut().zip(sites.selects.drain(..)).for_each(|(sum, more)| sum.add(more));
-        let (mut thanos, mut warnings, mut gaps) = (run.options.named, Vec::new(), Vec::new());
+        let (mut thanos, mut warnings) = (run.options.named, Vec::new());
+        let (mut gaps, mut unknown) = (Vec::new(), Vec::new());
         let is_explicit = matches!(run.options.resolution, MaxResolution::Fixed(_));
         for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(&mut inputs.selects) {
             let SelectResult { content, gaps: more, .. } = selected;
-            gaps.append(more);
+            more.extend(run.known_gaps.iter().filter(|(id, _)| *id == select.id).map(|(_, gap)| gap.clone()));
+            if !more.is_empty() {
+                let is_shown = |name: &str, value: &str| self.shows_source_label(params, name, value);
+                unknown.extend(UnknownRows::find(&run.plan, select, more, is_shown));
+                gaps.append(more);
+            }
             if content.needs_choice {
                 params.trace.record_range_dependence();
             }
@@ -282,13 +343,6 @@ impl Querier {
             }
         }
         gaps.dedup();
-        if !gaps.is_empty() {
-            let stats = &self.coordinator.stats;
-            count(if run.partial { &stats.partial } else { &stats.refused });
-        }
-        if !gaps.is_empty() && !run.partial {
-            return Err(QueryError::Incomplete(gaps));
-        }
         let fetched_ns = self.clock.mono_ns();
         let mut output = self.evaluate_inputs(run, inputs, sites).await?;
         if output.has_unordered_ties {
@@ -301,7 +355,15 @@ impl Querier {
         warnings.sort();
         warnings.dedup();
         output.warnings.extend(warnings);
-        Ok((output, gaps, fetched_ns))
+        Ok((QueryResponse { output, gaps, unknown, timings: QueryTimings::default() }, fetched_ns))
+    }
+
+    /// Whether the series of a source are sure to have one of its external labels in a result.
+    fn shows_source_label(&self, select: &SelectParams, name: &str, value: &str) -> bool {
+        self.coordinator.local_querier.block_pool.own_labels().get(name) != Some(value)
+            && !select.reader.replica_labels.names.iter().any(|replica| replica == name)
+            && ![BLOCK_LABEL, koios_block::meta::REPLICA_LABEL].contains(&name)
+            && !name.starts_with("__")
     }
 
     /// What stops an evaluation, and the threads that may help it.
@@ -427,20 +489,6 @@ impl Querier {
 
     pub(super) fn query_id(&self) -> String {
         self.next_id.fetch_add(1, Ordering::Relaxed).to_string()
-    }
-
-    pub(super) fn apply_partial_policy<T>(
-        &self,
-        all: T,
-        mut gaps: Vec<MissingRange>,
-        partial: Option<bool>,
-    ) -> Result<(T, Vec<MissingRange>), QueryError> {
-        gaps.dedup();
-        if gaps.is_empty() || partial.unwrap_or(self.limits.partial_response) {
-            Ok((all, gaps))
-        } else {
-            Err(QueryError::Incomplete(gaps))
-        }
     }
 }
 

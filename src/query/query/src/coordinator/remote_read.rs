@@ -17,12 +17,12 @@ use crate::coordinator::select::SelectResult;
 use crate::coordinator::tenants::check_select_length;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
+use crate::request::missing_data::Answer;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_options::EndpointOptions;
 use crate::request::select_params::SelectParams;
 use crate::samples::merge::MergedList;
 use crate::samples::sample_reader::{SampleReader, read_options};
-use crate::stats::count;
 
 /// A selector whose samples are returned without evaluation.
 #[derive(Clone, Debug)]
@@ -39,8 +39,10 @@ pub struct ReadSelect {
     pub range_ms: i64,
     /// Maximum size of all chunks, bytes; never more than the limit for a query.
     pub bytes_max: u64,
-    /// Whether a partial response is accepted.
-    pub partial: bool,
+    /// Whether the client gets only the newest sample of each series.
+    pub is_instant: bool,
+    /// As `QueryRequest::partial`.
+    pub partial: Option<bool>,
     /// As `QueryOptions::tenants`.
     pub tenants: Option<TenantScope>,
 }
@@ -50,13 +52,14 @@ impl Querier {
     /// query, and waits for memory only within `with_memory`.
     ///
     /// # Errors
-    /// See `QueryError`. Missing data is an error unless `partial` is true.
+    /// See `QueryError`. Missing data is an error unless a partial response is accepted.
     pub async fn remote_read(
         &self,
         request: ReadSelect,
         external: &Labels,
     ) -> Result<(MergedList, Vec<MissingRange>), QueryError> {
-        let ReadSelect { matchers, mint, maxt, func, range_ms, bytes_max, partial, tenants } = request;
+        let ReadSelect { matchers, mint, maxt, func, range_ms, bytes_max, is_instant, partial, tenants } =
+            request;
         let (limits, (asked, shown)) = (self.limits(), external_labels::split_matchers(external, matchers));
         // The counter aggregate has no resets to count.
         let func = if func == "resets" { "" } else { &func };
@@ -77,13 +80,14 @@ impl Querier {
         let select = self.restricted(select, tenants.as_ref());
         let mut work = std::pin::pin!(self.fetch_as_query(&view, &selector, &select));
         let worked = tokio::time::timeout(select.deadline.time_left(), &mut work).await;
-        let SelectResult { series, gaps, .. } =
-            worked.map_err(|_| QueryError::timeout(&select.pending))??;
-        if !gaps.is_empty() {
-            let stats = &self.coordinator.stats;
-            count(if partial { &stats.partial } else { &stats.refused });
+        let mut selected = worked.map_err(|_| QueryError::timeout(&select.pending))??;
+        if is_instant {
+            selected = self.mark_outdated(selected, (mint, maxt), limits.lookback_ms).await?;
         }
-        let (_, gaps) = self.apply_partial_policy(Vec::<()>::new(), gaps, Some(partial))?;
+        let SelectResult { series, mut gaps, .. } = selected;
+        gaps.retain(|gap| gap.outdated_at.is_none());
+        gaps.dedup();
+        self.decide(Answer::Samples, &gaps, partial)?;
         let (external, memory) = (external.clone(), self.coordinator.local_querier.memory.request());
         let add_labels = move |list| external_labels::add_external_labels(list, &external, &shown);
         Ok((self.run_on_pool(move || series.into_list(&memory).map(add_labels)).await??, gaps))

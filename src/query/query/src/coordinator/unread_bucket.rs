@@ -39,7 +39,7 @@ pub fn unread_bucket(
         holders: vec![format!("the bucket of {}", view.me)],
         reason: reason.to_owned(),
         remedy,
-        is_brief: false,
+        ..MissingRange::default()
     })
 }
 
@@ -54,7 +54,7 @@ pub fn blocks_without_meta(
         holders: vec![format!("block {id}")],
         reason: format!("cannot be read: {why}"),
         remedy: Remedy::RestoreBlock,
-        is_brief: false,
+        ..MissingRange::default()
     })
 }
 

@@ -19,7 +19,7 @@ pub enum QueryError {
     /// The request is invalid.
     #[error("{0}")]
     BadData(String),
-    /// The response would be partial, and a complete one was requested.
+    /// Data may be missing, and a partial response was not asked for.
     #[error("{}", describe(.0))]
     Incomplete(Vec<MissingRange>),
     /// Too many requests are running.

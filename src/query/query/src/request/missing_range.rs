@@ -1,5 +1,7 @@
 //! A time range for which a response may lack data, its warning text, and what to do about it.
 
+use koios_model::Labels;
+
 /// Stands between the reasons of two nodes.
 pub(crate) const REASON_SEPARATOR: &str = "; ";
 
@@ -21,8 +23,10 @@ pub enum Remedy {
     RecoverWal,
     /// A node has more requests than it can serve.
     ReduceLoad,
-    /// A server of `remote_read:` that is asked only for the past has to be reached again. Rules do not wait for it.
-    CheckHistory,
+    /// A recording rule has no results.
+    CheckRule,
+    /// An endpoint answers, but says that it lacks data.
+    FollowWarning,
     /// An endpoint outside the cluster or a Prometheus has to be started or reached again.
     CheckEndpoint,
     /// A node runs but does not respond.
@@ -44,7 +48,7 @@ pub enum Remedy {
 }
 
 /// A time range for which data may be missing.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MissingRange {
     /// First millisecond.
     pub from: i64,
@@ -56,8 +60,10 @@ pub struct MissingRange {
     pub reason: String,
     /// What can be done about it.
     pub remedy: Remedy,
-    /// Whether all of it, also beyond the times of the query, is no longer than some missed scrapes.
-    pub is_brief: bool,
+    /// The missing series have all labels of one of these sets, such as the external labels of a site. Empty for any series.
+    pub label_sets: Vec<Labels>,
+    /// From this time on, each series of an instant selector has a newer sample.
+    pub outdated_at: Option<i64>,
 }
 
 impl MissingRange {
@@ -69,7 +75,7 @@ impl MissingRange {
             holders: vec![format!("the external label {label}")],
             reason: "replaces the only label in which some series differ".to_owned(),
             remedy: Remedy::RenameLabel,
-            is_brief: false,
+            ..MissingRange::default()
         }
     }
 
@@ -121,7 +127,9 @@ impl MissingRange {
                     .to_owned()
             }
             Remedy::ReduceLoad => REDUCE_LOAD.to_owned(),
-            Remedy::CheckEndpoint | Remedy::CheckHistory => {
+            Remedy::CheckRule => "see the error of that rule on /rules".to_owned(),
+            Remedy::FollowWarning => format!("mend what {any} reports"),
+            Remedy::CheckEndpoint => {
                 format!("start {any} again, or check the network to it and the settings for TLS")
             }
             Remedy::CheckNode => format!("check whether {any} is overloaded, and the network to it"),
@@ -162,7 +170,7 @@ pub fn join_ranges(mut ranges: Vec<MissingRange>) -> Vec<MissingRange> {
     let mut joined: Vec<MissingRange> = Vec::with_capacity(ranges.len());
     for range in ranges {
         let touches = |last: &&mut MissingRange| {
-            (&last.reason, last.remedy) == (&range.reason, range.remedy)
+            (&last.reason, last.remedy, &last.label_sets) == (&range.reason, range.remedy, &range.label_sets)
                 && range.from <= last.until.saturating_add(1)
         };
         match joined.last_mut().filter(touches) {
@@ -190,7 +198,7 @@ mod tests {
             holders: vec![format!("block {n}")],
             reason: reason.into(),
             remedy: Remedy::CheckStore,
-            is_brief: false,
+            ..MissingRange::default()
         };
         let silent = "cannot be read: s does not answer";
         let all = [5, 1, 2, 3, 4, 7].map(|n| range(n, silent)).into_iter().chain([range(6, "is corrupted")]);
@@ -208,7 +216,7 @@ mod tests {
             holders: vec!["a".into(), "b".into()],
             reason: "is dead".into(),
             remedy: Remedy::StartNode,
-            is_brief: false,
+            ..MissingRange::default()
         };
         assert_eq!(
             missing.to_warning(),

@@ -10,6 +10,7 @@ pub mod error;
 pub mod fragment;
 pub mod fragment_limits;
 pub(crate) mod fragment_pb;
+pub mod missing_data;
 pub mod missing_range;
 pub mod pending_requests;
 pub mod pushdown;

@@ -133,12 +133,6 @@ impl QueryTrace {
         self.shared.sources.lock().keys().any(|(_, kind)| *kind == "endpoints")
     }
 
-    /// Whether a node of this cluster has sent series of its own.
-    pub fn has_own_series(&self) -> bool {
-        let is_own = |kind: &str| !matches!(kind, "site" | "endpoints" | "blocks");
-        self.shared.sources.lock().iter().any(|((_, kind), cost)| is_own(kind) && cost.series > 0)
-    }
-
     /// All sources so far.
     pub fn sources(&self) -> QuerySources {
         self.shared.sources.lock().clone()

@@ -22,7 +22,17 @@ fn queriers(c: &Cluster) -> [Querier; 2] {
 
 fn select(matchers: Vec<Matcher>, (mint, maxt): (i64, i64)) -> ReadSelect {
     let func = String::new();
-    ReadSelect { matchers, mint, maxt, func, range_ms: 0, bytes_max: u64::MAX, partial: false, tenants: None }
+    ReadSelect {
+        matchers,
+        mint,
+        maxt,
+        func,
+        range_ms: 0,
+        bytes_max: u64::MAX,
+        is_instant: false,
+        partial: Some(false),
+        tenants: None,
+    }
 }
 
 /// The series that have samples, and the size of all chunks.

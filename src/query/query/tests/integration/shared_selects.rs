@@ -78,7 +78,7 @@ pub fn querier(c: &Cluster, series_max: u64) -> Querier {
             ..Default::default()
         },
         auto_downsampling: false,
-        partial_response: true,
+        partial_response: Some(true),
     };
     let views = tokio::sync::watch::channel(c.view("a")).1;
     Querier::new(c.coordinator(0), views, Arc::new(NoAdmission), SystemClock::shared(), limits)

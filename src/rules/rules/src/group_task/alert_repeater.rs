@@ -49,8 +49,7 @@ impl AlertRepeater {
         let (group, now_ms) = (&status.loaded.group, clock.now_ms());
         let period_ms = options.resend_ms.max(status.loaded.interval_ms);
         for (rule, state) in group.rules.iter().zip(&status.rules) {
-            let is_sent =
-                state.outcome.as_ref().is_some_and(|o| o.sends_alerts(group.partial, state.known_at, now_ms));
+            let is_sent = state.outcome.as_ref().is_some_and(|o| o.sends_alerts(group.partial));
             if !is_sent || state.known_at < newest_ms {
                 continue;
             }

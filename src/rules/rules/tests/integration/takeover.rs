@@ -123,9 +123,9 @@ impl RuleBackend for WithoutPresent<'_> {
 }
 
 #[test]
-fn firing_alerts_are_sent_for_an_hour_without_data_also_by_the_next_owner() {
+fn firing_alerts_are_sent_without_data_also_by_the_next_owner() {
     for (strategy, moves, last_minute) in
-        [("''", false, Some(64)), ("''", true, Some(65)), ("abort", false, None)]
+        [("''", false, Some(78)), ("''", true, Some(79)), ("abort", false, None)]
     {
         let store = store(&["7x20 0x99".into(), "1 1 0x99".into()]);
         let rule = "{alert: A, expr: x > 0, annotations: {v: '{{ $value }}'}}";
@@ -148,7 +148,7 @@ fn firing_alerts_are_sent_for_an_hour_without_data_also_by_the_next_owner() {
                 sent.push(minute);
             });
         }
-        let want = (last_minute, last_minute.map_or(0, |_| 30));
+        let want = (last_minute, last_minute.map_or(0, |_| 37));
         assert_eq!((sent.last().copied(), sent.len()), want, "{strategy} {moves}");
     }
 }

@@ -3,8 +3,7 @@
 //!
 //! The format is that of Prometheus: untyped, with timestamps, sorted by name. Series without external labels
 //! get them, and series without `instance` get `instance=""`. Native histograms with exponential buckets
-//! need protobuf. If data may be missing, a header says so, or the response is an error if
-//! `partial_response` is false.
+//! need protobuf. If data may be missing, the response is an error. With `partial_response`, a header says so instead.
 
 use std::sync::Arc;
 
@@ -38,7 +37,7 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
 
 async fn answer(state: &ApiState, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
     let params = Params::from_url(request)?.parse_slow_selectors().await?.allow_empty_matches().await?;
-    let partial = params.partial()?.unwrap_or(state.querier.limits().partial_response);
+    let partial = params.partial()?;
     let selectors = params.selectors().map_err(ApiError::bad_data)?;
     let accept = request.headers().get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
     let form = negotiate(accept);
@@ -68,7 +67,7 @@ async fn newest(
     querier: &Querier,
     selectors: Vec<Vec<Matcher>>,
     now: i64,
-    partial: bool,
+    partial: Option<bool>,
     tenants: Option<&TenantScope>,
 ) -> Result<(Vec<ExposedSample>, Vec<MissingRange>), QueryError> {
     // The lookback range is open on the left: a sample that is exactly as old as the lookback delta does not
@@ -86,6 +85,7 @@ async fn newest(
             mint,
             maxt: now,
             bytes_max: querier.limits().fetch_bytes_max,
+            is_instant: true,
             partial,
             tenants: tenants.cloned(),
         };

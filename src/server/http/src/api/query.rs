@@ -66,7 +66,7 @@ pub(super) async fn run(
     let answer = state.run_query(async move { frontend.query(request, caller).await }).await?;
     let sources =
         if params.first("stats") == Some("all") { query_stats::sources(&answer) } else { String::new() };
-    let QueryResponse { mut output, gaps, timings } = answer.response;
+    let QueryResponse { mut output, gaps, timings, .. } = answer.response;
     let mut notes =
         ResponseNotes { warnings: output.warnings, infos: output.infos }.with_missing_ranges(&gaps);
     if query_result::truncate(&mut output.value, limit) {

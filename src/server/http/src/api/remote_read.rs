@@ -1,8 +1,8 @@
 //! `/api/v1/read`: remote read of the samples of the whole cluster.
 //!
 //! Limits the number of concurrent requests and sends the responses. `koios-remote-api` has the formats of
-//! requests and responses. If data may be missing, a header says so, or the response is an error if
-//! `partial_response` is false. All queries of a request together may fetch as much as one PromQL query.
+//! requests and responses. If data may be missing, the response is an error; with `partial_response`, a header
+//! says so instead. All queries of a request together may fetch as much as one PromQL query.
 
 use actix_web::http::header::{self, ContentEncoding};
 use actix_web::web::Bytes;
@@ -44,7 +44,7 @@ async fn answer(
 ) -> Result<HttpResponse, ApiError> {
     let params = Params::from_url(request)?;
     let is_labelled = params.boolean("external_labels").map_err(|why| invalid("external_labels", &why))?;
-    let partial = params.partial()?.unwrap_or(state.querier.limits().partial_response);
+    let partial = params.partial()?;
     let bad = |e: ReadError| ApiError::bad_data(e.to_string());
     let (body, tenants) = (collect(body).await?, crate::tenants::scope(request));
     crate::tenants::share(request).iter().try_for_each(|share| share.take_memory(body.len()))?;
@@ -109,7 +109,7 @@ async fn select(
     querier: &Querier,
     queries: Vec<ReadQuery>,
     external: &Labels,
-    partial: bool,
+    partial: Option<bool>,
     tenants: Option<&TenantScope>,
 ) -> Result<(Vec<ReadResult>, Vec<MissingRange>), QueryError> {
     let mut bytes_left = querier.limits().fetch_bytes_max;
@@ -130,6 +130,7 @@ async fn select(
                 func: hints.func,
                 range_ms: hints.range_ms,
                 bytes_max: bytes_left,
+                is_instant: false,
                 partial,
                 tenants: tenants.cloned(),
             };

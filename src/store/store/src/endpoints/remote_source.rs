@@ -19,8 +19,8 @@ pub trait RemoteSource: Send + Sync {
     /// Its name for users, without secrets.
     fn name(&self) -> &str;
 
-    /// Whether it is asked for times that the cluster has itself.
-    fn reads_recent(&self) -> bool;
+    /// The last time for which the cluster needs it. A server with history is also asked for some hours that the cluster has.
+    fn last_needed_ms(&self) -> i64;
 
     /// Turns a request into the one that the server gets. `external` are the external labels of the cluster. Returns
     /// those for which it has added matchers, or `None` if the request does not concern the server.

@@ -9,6 +9,7 @@ use koios_chunk::{Aggregate, SeriesChunks};
 use koios_cluster::ClusterView;
 use koios_model::{Labels, ReplicaSlot};
 use koios_store::CatalogueView;
+use koios_store::endpoints::site::Producer;
 use koios_store::endpoints::{Endpoint, EndpointSet};
 use koios_store::storeapi::client::{EndpointClient, EndpointInfo, ResponseLimits};
 use koios_store::storeapi::{SeriesRequest, WithWarnings};
@@ -93,11 +94,27 @@ impl EndpointRequest {
     }
 }
 
-fn missing_range(range: (i64, i64), endpoint: &Endpoint, reason: String) -> MissingRange {
+/// `producers` are those of a site. Another endpoint may lack the series of all its label sets.
+fn missing_range(
+    range: (i64, i64),
+    endpoint: &Endpoint,
+    producers: &[Producer],
+    reason: String,
+) -> MissingRange {
+    let label_sets = match (producers, &endpoint.info) {
+        ([], Some(info)) => info.label_sets.clone(),
+        _ => producers.iter().map(|p| p.labels.clone()).collect(),
+    };
     let ((from, until), holders) = (range, vec![endpoint.display_name()]);
-    let is_history = endpoint.client.remote_source().is_some_and(|source| !source.reads_recent());
-    let remedy = if is_history { Remedy::CheckHistory } else { Remedy::CheckEndpoint };
-    MissingRange { from, until, holders, reason, remedy, is_brief: false }
+    MissingRange {
+        from,
+        until,
+        holders,
+        reason,
+        remedy: Remedy::CheckEndpoint,
+        label_sets,
+        outdated_at: None,
+    }
 }
 
 /// Time ranges that only absent endpoints may have.
@@ -124,7 +141,9 @@ fn missing_ranges(
             Some(info) => copies.uncovered(info, range),
             None => vec![range],
         };
-        ranges.into_iter().map(move |r| missing_range(r, endpoint, format!("does not respond: {why}")))
+        ranges
+            .into_iter()
+            .map(move |r| missing_range(r, endpoint, producers, format!("does not respond: {why}")))
     });
     missing.collect()
 }
@@ -231,18 +250,19 @@ fn collect_result<T>(
     absent: &mut Vec<Absence>,
 ) -> Option<Vec<T>> {
     let range = (request.mint, request.maxt);
-    match response {
-        Ok(response) => {
-            gaps.extend(
-                response.warnings.into_iter().map(|w| missing_range(range, endpoint, format!("warns: {w}"))),
-            );
+    match (response, endpoint.client.remote_source()) {
+        (Ok(response), _) => {
+            let gap = |warning| missing_range(range, endpoint, producers, format!("warns: {warning}"));
+            let remedy = Remedy::FollowWarning;
+            gaps.extend(response.warnings.into_iter().map(|w| MissingRange { remedy, ..gap(w) }));
             Some(response.found)
         }
-        Err(e) if endpoint.client.remote_source().is_some() => {
-            gaps.push(missing_range(range, endpoint, format!("cannot be read: {}", e.message())));
+        (Err(e), Some(source)) => {
+            let gap = missing_range(range, endpoint, &[], format!("cannot be read: {}", e.message()));
+            gaps.extend(gap.within(i64::MIN, source.last_needed_ms()));
             None
         }
-        Err(e) => {
+        (Err(e), None) => {
             absent.push(Absence {
                 endpoint: endpoint.clone(),
                 why: e.message().to_owned(),

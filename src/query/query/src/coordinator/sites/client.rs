@@ -93,10 +93,10 @@ impl Querier {
         let bytes = encoded.len() as u64;
         let rows = self.run_on_pool(move || PartitionRows::decode(&encoded, &name)).await?;
         let mut rows = rows.ok_or_else(|| declined("its rows are malformed"))?;
-        rows.selects
-            .iter_mut()
-            .flat_map(|one| &mut one.gaps)
-            .for_each(|gap| hide_message(select, &mut gap.reason));
+        for gap in rows.selects.iter_mut().flat_map(|one| &mut one.gaps) {
+            hide_message(select, &mut gap.reason);
+            gap.label_sets = vec![share.labels.clone()];
+        }
         let series = rows.parts.iter().map(|part| part.rows.len() as u64).sum();
         select.trace.add(&first.short_name(), "site", SourceCost { series, bytes, ..SourceCost::default() });
         count(&self.coordinator.stats.pushed);

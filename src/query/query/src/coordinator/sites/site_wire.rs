@@ -45,7 +45,8 @@ impl PartitionRows {
             w.0.extend([content.has_other_producers, content.needs_choice].map(u8::from));
             [content.resolution_ms as u64, evaluated.0, evaluated.1].into_iter().for_each(|n| w.number(n));
             w.list(gaps, |w, gap| {
-                [gap.from as u64, gap.until as u64, gap.is_brief.into()].into_iter().for_each(|n| w.word(n));
+                // The third word is not used.
+                [gap.from as u64, gap.until as u64, 0].into_iter().for_each(|n| w.word(n));
                 w.bytes(gap.to_warning().as_bytes());
             });
         });
@@ -62,9 +63,16 @@ impl PartitionRows {
         let bytes = zstd::bulk::decompress(bytes, Self::size(bytes)?.try_into().ok()?).ok()?;
         let r = &mut WireReader::new(&bytes);
         let gap = |r: &mut WireReader<'_>| {
-            let (from, until, is_brief) = (r.word()? as i64, r.word()? as i64, r.word()? == 1);
+            let (from, until, _) = (r.word()? as i64, r.word()? as i64, r.word()?);
             let (holders, reason) = (vec![site.to_owned()], format!("warns: {}", r.text()?));
-            Some(MissingRange { from, until, holders, reason, remedy: Remedy::CheckEndpoint, is_brief })
+            Some(MissingRange {
+                from,
+                until,
+                holders,
+                reason,
+                remedy: Remedy::FollowWarning,
+                ..MissingRange::default()
+            })
         };
         let select = |r: &mut WireReader<'_>| {
             let (has_other_producers, needs_choice) = (r.number::<u8>()? == 1, r.number::<u8>()? == 1);

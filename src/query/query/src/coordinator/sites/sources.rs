@@ -1,4 +1,4 @@
-//! Which sites a query depends on: for the versions of cached results, and for rules while a site is lost.
+//! Which sites a query depends on, for the versions of cached results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,16 +6,12 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use koios_cluster::ClusterView;
-use koios_model::Labels;
 use koios_store::endpoints::Endpoint;
-use koios_store::endpoints::site::Producer;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::client::cluster_of;
 use crate::coordinator::endpoints::EndpointRequests;
 use crate::coordinator::prepared_query::{EvaluationSetup, PreparedQuery};
 use crate::coordinator::querier::Querier;
-use crate::request::missing_range::MissingRange;
 use crate::request::select_params::SelectParams;
 
 /// The sites that a query reads.
@@ -103,36 +99,5 @@ impl Querier {
             (cluster.as_str(), setup.trace.site_versions(cluster).unwrap_or_default())
         };
         Box::pin(join_all(sources.sites.iter().map(versions)))
-    }
-
-    /// Whether a configured endpoint has the data, and no node or sidecar of this cluster.
-    pub fn is_of_other_site(&self, gap: &MissingRange) -> bool {
-        let endpoints = self.coordinator.endpoints.view();
-        endpoints.values().any(|e| e.sidecar.is_none() && gap.holders == [e.display_name()])
-    }
-
-    /// If only the series of a result that have one of some label sets depend on a missing range: these sets. That holds if
-    /// a site has the data, and the query keeps the series of sites apart.
-    pub fn affected_series(&self, query: &PreparedQuery, gap: &MissingRange) -> Option<Vec<Labels>> {
-        let endpoints = self.coordinator.endpoints.view();
-        let site = endpoints.values().find(|e| e.site().is_some() && gap.holders == [e.display_name()])?;
-        let mut selects = self.selects_in(query, (gap.from, gap.until));
-        selects.iter_mut().for_each(|select| select.outside.lost = vec![(cluster_of(site), String::new())]);
-        let (own, replicas) = (
-            self.coordinator.local_querier.block_pool.own_labels(),
-            self.replica_labels(&query.request.options),
-        );
-        let kept = |Producer { labels, .. }: &Producer| {
-            let kept = labels
-                .without(&replicas.names)
-                .filtered(|name| own.get(name) != labels.get(name) && query.plan.keeps_apart(name));
-            (!kept.is_empty()).then_some(kept)
-        };
-        let absent = self.endpoints_of(&self.view(), &selects).absent;
-        let lost = absent
-            .iter()
-            .filter(|one| cluster_of(&one.endpoint) == cluster_of(site))
-            .flat_map(|one| &one.producers);
-        lost.map(kept).collect::<Option<Vec<_>>>().filter(|sets| !sets.is_empty())
     }
 }

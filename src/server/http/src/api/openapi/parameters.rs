@@ -28,7 +28,11 @@ const PARAMETERS: &[(&str, &str, &str)] = &[
     ("stats", "true|all", "Adds statistics; with all, also the sources."),
     ("match[] match_target storeMatch[]", "string", "Selector."),
     ("dedup", "boolean", "Merge replicas."),
-    ("partial_response", "boolean", "Answer with a warning if data may be missing."),
+    (
+        "partial_response",
+        "boolean",
+        "If data may be missing: `true` returns what there is, `false` an error. Default: only what is right.",
+    ),
     ("max_source_resolution", "string", "Coarsest data to read: a duration, or auto."),
     ("label replicaLabels[]", "string", "Label name."),
     ("labels", "string", "Labels as a JSON object."),

@@ -73,7 +73,8 @@ pub async fn handle(
         step_ms: range.step_ms,
         lookback_ms: None,
         timeout_ms: None,
-        partial: params.partial()?,
+        // A step that is left out would look like the end of an alert.
+        partial: params.partial()?.or(state.querier.limits().partial_response).or(Some(false)),
         options,
     };
     let backtest = tenants::compute(move || Backtest::new(rule, range, firings_max)).await??;
