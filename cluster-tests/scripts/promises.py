@@ -3,17 +3,18 @@
 
 Five nodes in three zones run in network namespaces. They get pushed series, an HA pair and scrape targets whose values are
 known, evaluate rules, and send alerts and remote write to this script. Meanwhile nodes are killed, paused, cut off, wiped,
-added and removed. Each answer without a warning is held against a model: it must have everything that was acknowledged
-before the query began, nothing twice, and nothing that was never written. At the end all nodes must give the same answers.
+added and removed; clocks go wrong, disks fill up and the bucket is away. Each value that comes with status 200, with or without a
+warning, is held against a model: it must have everything that was acknowledged before the query began, nothing twice, and nothing that
+was never written. So must each recorded sample. At the end all nodes must give the same answers.
 
     KOIOS=target/release/koios promises.py [--seed 1] [--seconds 150] [--bucket] [--blocks] [--faults kill,cut] [--plant]
 
 `--help` describes the flags and lists the faults. `--nodes 3` runs three nodes in one zone. `--faults sick` draws the faults of
-promise_checks/sickness.py, such as wrong clocks and hanging disks, and also times writes, queries and alerts. They need `cc`.
+promise_checks/sickness.py, such as wrong clocks and hanging disks, and also times writes, queries and alerts.
 
-The seed fixes the order of the faults, not the timing. Needs root, `ip` and `nft`; nothing is in the machine's own network.
-Warnings count as failures only after a fault that began in a cluster with two copies of everything. A disk that is wiped at
-another time may leave a lasting warning. A run takes about 80 s more than --seconds. The last line is `N passed, N failed`.
+The seed fixes the order of the faults, not the timing. Needs root, `cc`, `ip` and `nft`; nothing is in the machine's own network.
+Refusals and warnings are failures after a fault that began in a cluster with two copies of everything. A disk that is wiped at
+another time may leave a lasting gap. A run takes about 80 s more than --seconds. The last line is `N passed, N failed`.
 """
 
 import argparse
@@ -55,7 +56,7 @@ def parse_arguments() -> None:
     parser.add_argument("--blocks", action="store_true", help="blocks of 20 s, so that heads are cut and blocks are compacted")
     parser.add_argument("--plant", action="store_true", help="puts errors into the model, to show that the checks can fail")
     parser.parse_args(namespace=ARGS)
-    needs = {} if ARGS.bucket else {"bucket-hangs": "--bucket"}
+    needs = {} if ARGS.bucket else {"bucket-hangs": "--bucket", "bucket-away": "--bucket"}
     needs |= {fault: "--nodes 5" for fault in FAULTS + HARSH if "zone" in fault and ARGS.nodes < 5}
     usual, sick = (",".join(fault for fault in group if fault not in needs) for group in (FAULTS, SICKNESSES))
     ARGS.faults = (ARGS.faults or usual).replace("sick", sick)
@@ -83,8 +84,7 @@ def start_cluster() -> None:
     os.makedirs(f"{ARGS.out}/bucket")
     Path(ARGS.out, "bucket.yml").write_text(json.dumps({"type": "FILESYSTEM", "config": {"directory": f"{ARGS.out}/bucket"}}))
     configure(False)
-    if ARGS.has_sickness:
-        build_library()
+    build_library()
     for port in (8000, 8001):
         thread(Server((LAB, port), Handler).serve_forever)
     nodes.extend(Node(i + 1, zone) for i, zone in enumerate(ZONES[ARGS.nodes]))

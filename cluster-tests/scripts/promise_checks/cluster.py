@@ -3,14 +3,22 @@
 import json
 import random
 import subprocess
+import threading
 import urllib.parse
 from typing import Any
 
 from probes import Json, call, now, wait_for
 from promise_checks.machine import Machine
 from promise_checks.settings import ARGS, LOOKBACK, NET, PREFIX, T0
-from promise_checks.verdicts import counts, state, verdict
+from promise_checks.verdicts import counts, record, state, verdict
 from servers import KOIOS
+
+last_answer = threading.local()
+
+
+def is_warned() -> bool:
+    """Whether the last answer to this thread had a warning. It may then lack whole steps, or labels."""
+    return last_answer.is_warned
 
 
 def run(command: str, text: str | None = None) -> None:
@@ -41,7 +49,7 @@ class Node:
             "--rules.alert.resend-delay=10s",
         ]
         flags += [f"--objstore.config-file={ARGS.out}/bucket.yml"] * ARGS.bucket
-        launcher = ["ip", "netns", "exec", self.space] + self.machine.launcher() * ARGS.has_sickness
+        launcher = ["ip", "netns", "exec", self.space] + self.machine.launcher()
         with open(self.dir + ".log", "ab") as log:
             self.process = subprocess.Popen([*launcher, KOIOS, *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT)
 
@@ -76,17 +84,20 @@ class Node:
         return json.loads(body)["data"] if status == 200 else {}
 
     def ask(self, path: str, params: Json, headers: dict[str, str] | None = None) -> Any:
-        """The data of an answer that calls itself complete, otherwise None."""
+        """The data of an answer with status 200, otherwise None. A warning excuses no value: see `is_warned`."""
         is_owed = state.strict and self not in state.hit
         status, body = self.call(f"/api/v1/{path}?{urllib.parse.urlencode(params)}", headers=headers)
         answer = json.loads(body) if status == 200 else {}
-        kind = "failed" if status != 200 else "warned" if answer.get("warnings") else "complete"
+        kind = "refused" if status == 503 else "failed" if status != 200 else "warned" if answer.get("warnings") else "complete"
         counts[f"answers {kind}"] += 1
+        if kind == "refused":
+            record("refusals.txt", now() - T0, state.fault, self.name, params, body[:600])
         if is_owed and state.strict and self not in state.hit:
             counts[f"answers {kind} on healthy nodes while at most one zone was affected"] += 1
             said = answer.get("warnings") or body[:200]
             verdict("one zone down is a normal day: reads", kind != "complete" and f"{self.name} {kind} {params}: {said}")
-        return answer["data"] if kind == "complete" else None
+        last_answer.is_warned = kind == "warned"
+        return answer.get("data")
 
 
 everyone: list[Node] = []  # With those that have left.

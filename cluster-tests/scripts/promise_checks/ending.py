@@ -7,7 +7,7 @@ import math
 import random
 
 from probes import Json, now, wait_for
-from promise_checks.cluster import nodes, outages
+from promise_checks.cluster import is_warned, nodes, outages
 from promise_checks.faults import HARSH
 from promise_checks.model import QUERIES, model, series
 from promise_checks.peers import alerts, phases, received, scrapes, served
@@ -20,7 +20,7 @@ from promise_checks.writers import pair_writes
 def check_end(ended: int) -> None:
     rng = random.Random(ARGS.seed)
     everything = {"start": T0 / 1000, "end": ended / 1000, "step": 7}
-    is_whole = wait_for(lambda: all(n.ask("query_range", {"query": "count(pushed_total)", **everything}) for n in nodes), 45)
+    is_whole = wait_for(lambda: all(n.ask("query_range", {"query": "count(pushed_total)", **everything}) and not is_warned() for n in nodes), 45)
     verdict(
         "answers are complete again at the end",
         not is_whole and not state.lost and nodes[0].call("/api/v1/query?query=pushed_weight[1h]")[1][-600:],
@@ -62,7 +62,7 @@ def check_all_nodes(everything: Json, rng: random.Random) -> None:
             "pushed:count",
         ]:
             for kind, headers in (("cached", {}), ("fresh", {"Cache-Control": "no-store"})):
-                if data := node.ask("query_range", {"query": query, **everything}, headers):
+                if (data := node.ask("query_range", {"query": query, **everything}, headers)) and not is_warned():
                     answers[query].setdefault(json.dumps(data["result"]), []).append(f"{node.name} {kind}")
     for query, different in answers.items():
         verdict(
@@ -144,7 +144,7 @@ def check_alerts(ended: int) -> None:
         lapses = [
             f"{ip} sent at {at - T0} the end {ends - T0:.0f}"
             for (at, ends, ip), following in itertools.pairwise([*sent, (ended,)])
-            if ends < following[0] and not {"kill-all", "two-zones", "blind"} & set(ARGS.faults.split(","))
+            if ends < following[0] and not {"kill-all", "blind"} & set(ARGS.faults.split(","))
         ]
         verdict("a firing alert never lapses", (lapses or not sent) and f"{key} resolved or run out: {lapses}")
     verdict(

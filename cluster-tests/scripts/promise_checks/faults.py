@@ -1,5 +1,6 @@
 """Draws the faults and causes them."""
 
+import errno
 import math
 import random
 import shutil
@@ -14,8 +15,8 @@ from promise_checks.sickness import SICKNESSES, sicken
 from promise_checks.verdicts import counts, say, state, verdict
 from promise_checks.writers import silent_senders
 
-FAULTS = "kill kill-zone pause cut cut-zone one-way cut-link wipe join leave restart reload silent-sender".split()
-HARSH = "kill-all two-zones blind".split()  # Only on request. Answers may fail or warn, but they must not be wrong.
+FAULTS = "kill kill-zone pause cut cut-zone one-way cut-link wipe join leave restart reload silent-sender wrong-clock full-disk bucket-away".split()
+HARSH = "kill-all two-zones blind".split()  # Only on request. Answers may be refused, but they must not be wrong.
 
 
 def stop_and_start(fault: str, hit: list[Node], seconds: float) -> None:
@@ -54,6 +55,21 @@ def drop_packets(fault: str, hit: list[Node], rest: list[Node], seconds: float, 
         node.drop()
 
 
+def trouble_machines(fault: str, one: Node, seconds: float, rng: random.Random) -> None:
+    if fault == "bucket-away":
+        for node in nodes:
+            node.machine.set(hanging_dir=f"{ARGS.out}/bucket", reads_hang=True, error=errno.EIO)
+    else:
+        disturbed.append((one.ip, now()))
+        if fault == "full-disk":
+            one.machine.set(hanging_dir=one.dir, error=errno.ENOSPC)
+        else:
+            one.machine.set(clock_offset_s=rng.choice([-600, -30, 30, 600]))
+    time.sleep(seconds)
+    for node in nodes:
+        node.machine.set()
+
+
 def reload(seconds: float, rng: random.Random) -> None:
     has_extra = not extra[-1][1]
     extra.append((math.inf, has_extra))
@@ -75,7 +91,7 @@ def inject(fault: str, rng: random.Random) -> None:
         else [n for n in nodes if n.zone != spared]
         if fault == "two-zones"
         else []
-        if fault in ("join", "reload", "silent-sender")
+        if fault in ("join", "reload", "silent-sender", "bucket-away")
         else [one]
     )
     rest = [n for n in nodes if n not in hit]
@@ -83,10 +99,12 @@ def inject(fault: str, rng: random.Random) -> None:
         rest = [rng.choice(rest)]
     affected = hit + rest * (fault == "cut-link")
     state.hit, state.fault = set(affected), f"{fault} {'+'.join(n.name for n in affected)}".strip()
-    state.strict &= fault not in ("kill-all", "two-zones")
+    state.strict &= fault not in ("kill-all", "two-zones") and not (fault == "bucket-away" and ARGS.blocks)
+    # Of two nodes that cannot hear each other, one cannot know what the other has confirmed.
+    state.strict &= ARGS.nodes > 2 or fault not in ("pause", "cut", "cut-link", "one-way", "wrong-clock")
     if fault == "silent-sender":
         seconds = 14
-    say(f"{state.fault} for {seconds} s" + ("" if state.strict else "; warnings are allowed"))
+    say(f"{state.fault} for {seconds} s" + ("" if state.strict else "; refusals are allowed"))
     counts[f"fault {fault}"] += 1
     if fault in ("kill", "kill-zone", "kill-all", "two-zones", "wipe", "restart"):
         stop_and_start(fault, hit, seconds)
@@ -94,6 +112,8 @@ def inject(fault: str, rng: random.Random) -> None:
         pause(one, seconds)
     elif fault in ("cut", "cut-zone", "cut-link", "one-way", "blind"):
         drop_packets(fault, hit, rest, seconds, rng)
+    elif fault in ("wrong-clock", "full-disk", "bucket-away"):
+        trouble_machines(fault, one, seconds, rng)
     elif fault == "join" and len(nodes) <= ARGS.nodes:
         node = Node(len(everyone) + 1, one.zone)
         node.start()
@@ -113,7 +133,7 @@ def inject(fault: str, rng: random.Random) -> None:
 
 
 def disturb() -> None:
-    """A fault that begins in a settled cluster must not show on other nodes. One that follows at once may cause warnings."""
+    """A fault that begins in a settled cluster must not show on other nodes. One that follows at once may cause refusals."""
     rng, end, deck = random.Random(ARGS.seed), time.time() + ARGS.seconds, []
     while time.time() < end and ARGS.faults != "none":
         deck = deck or rng.sample(ARGS.faults.split(","), ARGS.faults.count(",") + 1)

@@ -1,7 +1,8 @@
-// Preloaded into a node, to give it a machine of its own: a clock, a directory that hangs, and an amount of free memory.
+// Preloaded into a node, to give it a machine of its own: a clock, a directory that hangs or fails, and an amount of free memory.
 // machine.py changes all three while the node runs.
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -15,6 +16,7 @@
 // The layout is `LAYOUT` in machine.py.
 static const struct {
     long long clock_offset_s;
+    int error;  // If it is set, calls fail with it and do not hang.
     bool changes_hang, reads_hang, memory_is_short;
     char hanging_dir[1024];
 } *machine;
@@ -36,32 +38,37 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 
 static bool hangs(bool is_change) { return machine && (is_change ? machine->changes_hang : machine->reads_hang); }
 
-static void wait_at_path(const char *path, bool is_change) {
-    while (hangs(is_change) && path && strstr(path, machine->hanging_dir) == path) usleep(20000);
+// Waits while the path hangs.
+static bool fails_at_path(const char *path, bool is_change) {
+    while (hangs(is_change) && path && strstr(path, machine->hanging_dir) == path) {
+        if (machine->error) return errno = machine->error;
+        usleep(20000);
+    }
+    return false;
 }
 
-static void wait_at_file(int fd, bool is_change) {
-    if (!hangs(is_change)) return;
+static bool fails_at_file(int fd, bool is_change) {
+    if (!hangs(is_change)) return false;
     char link[32], path[sizeof machine->hanging_dir] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    if (readlink(link, path, sizeof path - 1) > 0) wait_at_path(path, is_change);
+    return readlink(link, path, sizeof path - 1) > 0 && fails_at_path(path, is_change);
 }
 
 // Without the headers' declaration, which has a variable number of arguments.
 int open_with_mode(const char *path, int flags, mode_t mode) __asm__("open64");
 int open_with_mode(const char *path, int flags, mode_t mode) {
-    wait_at_path(path, (flags & O_ACCMODE) != O_RDONLY);
+    if (fails_at_path(path, (flags & O_ACCMODE) != O_RDONLY)) return -1;
     if (machine && machine->memory_is_short && !strcmp(path, "/proc/meminfo")) path = getenv("MACHINE_MEMINFO");
     return NEXT(open64)(path, flags, mode);
 }
 
 #define READ false
 #define CHANGE true
-#define AT_PATH(type, name, kind, parameters, ...) type name parameters { wait_at_path(path, kind); return NEXT(name)(__VA_ARGS__); }
-#define AT_FILE(type, name, kind, parameters, ...) type name parameters { wait_at_file(fd, kind); return NEXT(name)(__VA_ARGS__); }
+#define AT_PATH(type, name, kind, parameters, ...) type name parameters { return fails_at_path(path, kind) ? -1 : NEXT(name)(__VA_ARGS__); }
+#define AT_FILE(type, name, kind, parameters, ...) type name parameters { return fails_at_file(fd, kind) ? -1 : NEXT(name)(__VA_ARGS__); }
 
+void *opendir(const char *path) { return fails_at_path(path, READ) ? NULL : NEXT(opendir)(path); }
 AT_PATH(int, statx, READ, (int dir, const char *path, int flags, unsigned mask, struct statx *to), dir, path, flags, mask, to)
-AT_PATH(void *, opendir, READ, (const char *path), path)
 AT_PATH(int, mkdir, CHANGE, (const char *path, mode_t mode), path, mode)
 AT_PATH(int, rename, CHANGE, (const char *path, const char *to), path, to)
 AT_PATH(int, unlink, CHANGE, (const char *path), path)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 from probes import now, wait_for
-from promise_checks.cluster import Node
+from promise_checks.cluster import Node, is_warned
 from promise_checks.encoding import encode
 from promise_checks.model import series
 from promise_checks.peers import alerts, waves
@@ -27,7 +27,7 @@ def write(node: Node) -> bool:
 
 
 def query(node: Node) -> bool:
-    return bool(node.ask("query", {"query": 'scraped_total{pod=~"p1.-0"}', "time": now() / 1000}))
+    return bool(node.ask("query", {"query": 'scraped_total{pod=~"p1.-0"}', "time": now() / 1000})) and not is_warned()
 
 
 def repeat(request: Callable[[Node], bool], node: Node, took: list[float], done: threading.Event) -> None:

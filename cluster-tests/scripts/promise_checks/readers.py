@@ -3,7 +3,7 @@
 import random
 
 from probes import Json, now
-from promise_checks.cluster import Node, any_node, outages
+from promise_checks.cluster import Node, any_node, is_warned, outages
 from promise_checks.encoding import Series
 from promise_checks.model import QUERIES, model, window
 from promise_checks.peers import extra, phases, scrapes
@@ -34,6 +34,8 @@ def evaluate(node: Node, rng: random.Random, query: str, step: int) -> tuple[str
         data = node.ask("query_range", {"query": query, "start": times[0] / 1000, "end": end / 1000, "step": step / 1000}, headers)
     found = rows(data) if data else {}
     answers = {t: {labels: values[t] for labels, values in found.items() if t in values} for t in times} if data else {}
+    if len(times) > 1 and is_warned():
+        answers = {t: values for t, values in answers.items() if values}
     return f"{node.name} {query} over {times[0] - T0}..{end - T0}", answers, began
 
 
@@ -83,7 +85,7 @@ def check_labels(node: Node, rng: random.Random) -> None:
     if data is not None:
         got = [row[label] for row in data] if is_series else data
         with lock:
-            lost = {dict(labels)[label] for labels in window(name, start, began, lambda one: one.acked < began)} - set(got)
+            lost = {dict(labels)[label] for labels in window(name, start, began, lambda one: one.acked < began and not is_warned())} - set(got)
             invented = set(got) - {dict(labels)[label] for labels in model[name]}
         verdict(
             "series and label values",

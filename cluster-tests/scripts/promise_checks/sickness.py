@@ -150,7 +150,7 @@ def sicken(fault: str, rng: random.Random) -> None:
     owners = [node for node in nodes if has_scraped(node, state.began, state.began + SCRAPE) and has_scraped(node, now() - SCRAPE)]
     one = rng.choice(owners or nodes)
     state.hit, state.fault, state.sick = {one}, f"{fault} {one.name}", True
-    say(state.fault + ("" if state.strict else "; warnings are allowed"))
+    say(state.fault + ("" if state.strict else "; refusals are allowed"))
     counts[f"fault {fault}"] += 1
     SICKNESSES[fault](one, rng)
     state.fault, ended = "after " + state.fault, now()
