@@ -97,6 +97,7 @@ async fn hand_over_of_the_head() {
         let uploader = BlockUploader::start(
             &node.runtime,
             BlockUploaderSetup {
+                backlog_pause: Default::default(),
                 early_cuts: Default::default(),
                 storage,
                 router: node.router.clone(),

@@ -15,7 +15,7 @@ pub mod snapshots;
 mod tests;
 
 pub use shard::{
-    Append, AppendExemplars, AppendMetadata, Checkpoint, DeleteSamples, GetWalSyncer, RefuseBefore,
+    Append, AppendExemplars, AppendMetadata, Checkpoint, DeleteSamples, EndCut, GetWalSyncer, RefuseBefore,
     SetHeadLimits, ShardActor, SyncWal, Truncate,
 };
 pub use shard_router::ShardRouter;

@@ -1,6 +1,6 @@
 //! ShardActor: owns one part of the head and its WAL.
 //!
-//! Messages: `Append` (a batch), `AwaitAppends`, `AppendExemplars`, `AppendMetadata`, `DeleteSamples`, `RefuseBefore`,
+//! Messages: `Append` (a batch), `AwaitAppends`, `AppendExemplars`, `AppendMetadata`, `DeleteSamples`, `RefuseBefore`, `EndCut`,
 //! `SetHeadLimits`, `Truncate`, `Checkpoint`, `GetWalSyncer`, `SyncWal`, `CheckWal`, and that of `snapshots`. An append is
 //! acknowledged when it is as durable as the configured sync mode promises. Truncation and large appends
 //! (`large_append`) run in small steps, so that other messages are handled in between.
@@ -354,6 +354,19 @@ impl Handler<BoundedMessage<RefuseBefore>> for ShardActor {
         let (shard, _) = self.open_shard()?;
         shard.refuse_before(m.body.0);
         Ok(())
+    }
+}
+
+/// Takes backlogs again for the times of `RefuseBefore`.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct EndCut;
+
+impl Handler<BoundedMessage<EndCut>> for ShardActor {
+    type Result = ();
+
+    fn handle(&mut self, _: BoundedMessage<EndCut>, _: &mut Context<Self>) {
+        self.shard.iter_mut().for_each(|(shard, _)| shard.end_cut());
     }
 }
 

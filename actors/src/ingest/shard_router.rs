@@ -159,7 +159,8 @@ impl ShardWriter for ShardRouter {
         let mut written = WriteResult { ids: vec![None; if has_labels { len } else { 0 }], rejected };
         let requests = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
             |(shard, (mut batch, positions))| async move {
-                batch.names_scraped_series = has_labels && affinity != ShardAffinity::BySeries;
+                batch.is_pushed = affinity == ShardAffinity::BySeries;
+                batch.names_scraped_series = has_labels && !batch.is_pushed;
                 (shard, positions, self.shards[shard].ask(Append(batch), TIMEOUT).await)
             },
         );

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, Member, Problem};
-use koios_model::format::counted;
 use koios_query::{Coordinator, LocalQuerier, Querier};
 use koios_runtime::Tasks;
 use koios_store::endpoints::sidecars::ClusterPeer;
@@ -12,6 +11,8 @@ use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};
 
 /// Shortest time between two checks of the list of nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time between the checks of an endpoint that is absent.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait at the start for the nodes to report their sidecars.
 const MEET_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,11 +34,13 @@ pub fn start(tasks: &Tasks, querier: &Arc<Querier>, gossip: &Arc<Gossip>) {
                     "check the name, the name servers or the file. Queries go to the known endpoints";
                 let causes = endpoints.lookup_problems();
                 problems.set("endpoint lookup", causes.iter().map(|cause| Problem::degraded(cause, advice)));
-                problems.set("unused endpoints", unused_endpoints(endpoints));
                 problems
                     .set("labels of sites", endpoints.label_problems(&querier.limits().replica_labels.names));
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            let next = tokio::time::sleep(CHECK_INTERVAL).deadline();
+            while tokio::time::timeout_at(next, tokio::time::sleep(RETRY_INTERVAL)).await.is_ok() {
+                endpoints.refresh_absent().await;
+            }
         }
     });
     tasks.supervise("peer-sidecars", (endpoints.clone(), gossip.clone()), |(endpoints, gossip)| async move {
@@ -63,19 +66,6 @@ fn publish_sidecar(endpoints: &EndpointSet, gossip: &Gossip) {
         let label_sets = own.info.as_ref().map(|info| info.label_sets.clone());
         gossip.update_record(|record| record.sidecar = Some(label_sets.unwrap_or_default()));
     }
-}
-
-/// Those of which results do not warn. They may have been shut down for good, so this is only a note.
-fn unused_endpoints(endpoints: &EndpointSet) -> Option<Problem> {
-    let view = endpoints.view();
-    let mut unused = view.values().filter(|e| !e.must_report_missing());
-    let (first, why) = unused.find_map(|e| Some((e.client.address(), e.error.as_ref()?)))?;
-    let all = counted(1 + unused.count(), "endpoint");
-    Some(Problem::note(
-        &format!("queries leave out {all} without a warning. {first} does not respond ({why})"),
-        "/stores lists them. Start them, correct or remove their addresses, or use --endpoint-strict"
-            .to_owned(),
-    ))
 }
 
 /// Waits until all live nodes have reported whether they are a sidecar.

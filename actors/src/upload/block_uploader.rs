@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
 use futures::StreamExt;
+use koios_block_upload::backlog_cut::BacklogPause;
 use koios_block_upload::early_cut::EarlyCuts;
 use koios_block_upload::head_cut::{BLOCKS_AT_ONCE, cut_part, next_range, wait_until_visible};
 use koios_model::BlockId;
@@ -21,11 +22,12 @@ use koios_node_storage::catalogue_handle::wait_for_peers;
 use koios_node_storage::head_parts::HeadPart;
 use koios_node_storage::{NodeStorage, StorageError};
 use koios_objstore::BucketAccess;
+use koios_runtime::AskError;
 use koios_store::{BucketIssue, BucketNotice};
 use koios_tsdb::{CutSeries, EndedSeries, HeadView};
 
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime, respond_later};
-use crate::ingest::{RefuseBefore, ShardRouter, Truncate};
+use crate::ingest::{EndCut, RefuseBefore, ShardRouter, Truncate};
 
 /// Bound of the mailbox.
 const BOUND: usize = 4;
@@ -50,6 +52,8 @@ pub struct BlockUploaderSetup {
     pub writer: String,
     /// When series that have ended leave the head.
     pub early_cuts: EarlyCuts,
+    /// When backlogs leave it.
+    pub backlog_pause: parking_lot::Mutex<BacklogPause>,
     /// Whether all peers on the bucket see the same blocks as this node.
     pub peers_see: Arc<dyn Fn() -> bool + Send + Sync>,
 }
@@ -145,11 +149,31 @@ impl BlockUploaderSetup {
             return Ok(report);
         }
         let _lock = self.storage.cutting.lock().await;
-        while let Some((mint, maxt)) = next_range(&self.storage) {
-            self.cut(mint, maxt, false, &mut report).await?;
+        if self.is_backlog_pause_over() && next_range(&self.storage).is_some() {
+            let done = self.cut_ranges(&mut report).await;
+            for shard in self.router.shards() {
+                // Backlogs for these times would be refused until the next cut.
+                while matches!(shard.ask(EndCut, TIMEOUT).await, Err(AskError::Overloaded { .. })) {
+                    tokio::time::sleep(CHECK_INTERVAL_MIN).await;
+                }
+            }
+            done?;
         }
         self.cut_ended_series(&mut report).await?;
         Ok(report)
+    }
+
+    fn is_backlog_pause_over(&self) -> bool {
+        let batches = self.storage.heads.all().iter().flatten().map(|view| view.backlog_batches()).sum();
+        self.backlog_pause.lock().is_over(batches, self.storage.block_range_ms, self.storage.clock.mono_ns())
+    }
+
+    /// The caller holds `cutting`.
+    async fn cut_ranges(&self, report: &mut CutReport) -> Result<(), StorageError> {
+        while let Some((mint, maxt)) = next_range(&self.storage) {
+            self.cut(mint, maxt, false, report).await?;
+        }
+        Ok(())
     }
 
     /// The caller holds `cutting`.

@@ -93,6 +93,32 @@ async fn restart(node: &mut Node) {
     node.ready().await;
 }
 
+/// Without a pushdown the nodes do not name each other, so the balancer is the only way to them.
+#[tokio::test]
+#[ignore = "needs haproxy"]
+async fn no_query_fails_when_a_machine_behind_a_balancer_is_lost() {
+    let (dir, t) = (scratch(), ms());
+    let file = dir.path().join("site.yml");
+    std::fs::write(&file, "koios: {query: {push_down: false}}").unwrap();
+    let nodes = ["a", "b"].map(|name| NodeSpec::new(name, dir.path()).config(&file).start());
+    for node in &nodes {
+        node.ready().await;
+        assert_eq!(Push::v1(vec![named("m", &[(t, 7.0)])]).to(node.spec.http()).await.unwrap().status, 204);
+    }
+    let balancer = Balancer::haproxy(dir.path(), &nodes);
+    let hub =
+        NodeSpec::new("hub", dir.path()).arg(format!("--endpoint=127.0.0.1:{}", balancer.ports[1])).start();
+    let ask = async || hub.api().uncached().number("sum(m)", t as f64 / 1000.0).await;
+    until_equal(7.0, ask).await;
+    // One of them has the connection, and does not close it.
+    for node in &nodes {
+        node.signal("-STOP");
+        let answer = ask().await;
+        node.signal("-CONT");
+        assert_eq!(answer, Ok(7.0));
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs nginx and haproxy"]
 async fn no_query_fails_through_reloads_and_a_rolling_restart() {

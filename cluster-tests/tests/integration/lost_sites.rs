@@ -73,4 +73,13 @@ async fn a_lost_site_is_remembered_and_silences_no_other() {
     .await;
     let warned = hub.api().number("sum(errors)", now()).await.unwrap_err();
     assert!(warned.contains("site=west"), "{warned}");
+
+    let new = spec("new", "{}").arg(endpoint(&east)).arg(endpoint(&west)).start();
+    let address = format!("endpoint {}:{} does not respond: ", west.spec.ip, west.spec.ports[1]);
+    until("a node that has never heard west misses it too", lab::TIMEOUT, || async {
+        let params = [("query", "sum(errors)"), ("partial_response", "true")];
+        let (_, body) = new.api().get("/api/v1/query", &params).await?;
+        if body.contains("\"9\"") && body.contains(&address) { Ok(()) } else { Err(body) }
+    })
+    .await;
 }

@@ -5,6 +5,7 @@ mod alertmanagers;
 mod api_parameters;
 mod auto_reload;
 mod backfill;
+mod backlogs;
 mod backup;
 mod balance;
 mod balancers;

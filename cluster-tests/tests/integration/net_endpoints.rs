@@ -25,7 +25,7 @@ async fn results_are_complete_while_one_member_of_a_group_answers() {
         assert_eq!(sent.status, 204);
     }
     querier.knows(&Vec::from_iter(members.iter().map(|member| ("stores".to_owned(), member.ip))));
-    let _querier = querier.run("./target/release/koios --endpoint-group=stores:10901 --endpoint=127.0.0.1:1");
+    let _querier = querier.run("./target/release/koios --endpoint-group=stores:10901");
     let api = querier.api();
     let shows = async |words: &str| {
         let page = api.data("/api/v1/cluster", &[]).await?.to_string();
@@ -42,5 +42,4 @@ async fn results_are_complete_while_one_member_of_a_group_answers() {
     is_complete().await;
     running.pop();
     assert!(api.number("sum(m)", now()).await.unwrap_err().contains("does not respond"));
-    until("the one that has never answered", TIMEOUT, || shows("127.0.0.1:1")).await;
 }

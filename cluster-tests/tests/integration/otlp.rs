@@ -125,7 +125,7 @@ async fn responses_say_what_is_stored_and_tenants_stay_apart() {
         assert!(names.as_ref().unwrap().1.contains(want), "{tenant}: {names:?}");
     }
     let (status, body) =
-        post(&node, "/v1/metrics", &[JSON], counter(2, &[t, t - 86_400_000, t + 86_400_000])).await;
+        post(&node, "/v1/metrics", &[JSON], counter(2, &[t, t - 3 * 86_400_000, t + 86_400_000])).await;
     let partial = serde_json::from_str::<Value>(&body).unwrap()["partialSuccess"].take();
     assert_eq!((status, &partial["rejectedDataPoints"]), (200, &json!("2")), "{body}");
     assert!(body.contains("too far in the future") && body.contains("too old sample"), "{body}");

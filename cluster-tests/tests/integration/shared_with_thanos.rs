@@ -9,6 +9,7 @@ use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMetaExtras, BlockWriter};
 use koios_chunk::encode_xor;
 use koios_cluster_tests::test_blocks::{START_MS, samples, served, serving};
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{NodeSpec, peers, scratch, until};
 use koios_model::{BlockId, Labels};
 use koios_testing::require;
@@ -66,6 +67,43 @@ async fn own_blocks_in_a_stream_of_a_thanos_compactor_are_left_to_it() {
     drop(node);
     let _node = start(", include_thanos_blocks: true");
     file_has(&mark(&shared), &shared).await;
+}
+
+#[tokio::test]
+async fn the_default_replica_label_merges_only_where_it_is_an_external_label() {
+    let root = scratch();
+    let bucket = root.path().join("bucket");
+    fs::create_dir_all(&bucket).unwrap();
+    // A pair with the value 100, and another Prometheus whose databases have 1 and 10.
+    let (pair, databases) = ([("", 100.0)], [("0", 1.0), ("1", 10.0)]);
+    for (n, site, replica, all) in [(1, "a", "0", &pair[..]), (2, "a", "1", &pair), (3, "b", "", &databases)]
+    {
+        let mut writer = BlockWriter::create(&bucket, BlockId::from_parts(START_MS as u64, n)).unwrap();
+        for (stored, value) in all {
+            let series = Labels::from_pairs(
+                [("__name__", "m"), ("replica", stored)].into_iter().filter(|l| !l.1.is_empty()),
+            );
+            writer.add_series(&series, &encode_xor(&samples(480, |_| *value), 120)).unwrap();
+        }
+        let labels = [("site", site), ("replica", replica)].into_iter().filter(|l| !l.1.is_empty());
+        let labels = labels.map(|(name, value)| (name.into(), value.into())).collect();
+        let thanos = Some(ThanosMeta { labels, source: "sidecar".into(), ..ThanosMeta::default() });
+        writer
+            .finish(START_MS, START_MS + 7_200_000, BlockMetaExtras { thanos, ..BlockMetaExtras::default() })
+            .unwrap();
+    }
+    let store = serving(root.path(), &bucket, "").start();
+    let peer = NodeSpec::new("peer", root.path()).join(&store.spec).start();
+    let hub = NodeSpec::new("hub", root.path())
+        .arg(format!("--endpoint=127.0.0.1:{}", store.spec.ports[1]))
+        .start();
+    let at = (START_MS / 1000 + 600) as f64;
+    for node in [&store, &peer, &hub] {
+        // A site cannot evaluate `info`, so it sends chunks.
+        for query in ["sum(m)", "sum(info(m))"] {
+            until_equal(111.0, async || node.api().number(query, at).await).await;
+        }
+    }
 }
 
 #[tokio::test]

@@ -122,7 +122,7 @@ sites:
     port: 10901
     annotations: {}
     loadBalancerSourceRanges: []
-  endpoints: []          # the sites to query, e.g. [{address: "eu.example.org:10901"}]; also serverName and strict
+  endpoints: []          # the sites to query, e.g. [{address: "eu.example.org:10901"}]; also serverName
   localRules: false      # rules read only this release; set it if it has rules of its own and gets endpoints
 
 # For another Prometheus that watches Koios.

@@ -108,9 +108,7 @@ volumeMounts:
 {{- range $sites.endpoints }}
 {{- $client := deepCopy $tls }}
 {{- with .serverName }}{{ $_ := set $client "server_name" . }}{{ end }}
-{{- /* An address with a lookup, such as dns+, cannot be strict. */}}
-{{- $strict := dig "strict" (not (contains "+" .address)) . }}
-{{- $endpoints = append $endpoints (dict "address" .address "strict" $strict "client_config" (dict "tls_config" $client)) }}
+{{- $endpoints = append $endpoints (dict "address" .address "client_config" (dict "tls_config" $client)) }}
 {{- end }}
 {{- with $endpoints }}
 - {{ dict "endpoints" . | toJson | print "--endpoint.sd-config=" | quote }}

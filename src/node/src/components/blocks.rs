@@ -193,6 +193,7 @@ impl BlockComponents {
             writer: format!("{}/{wal_id}", self.storage.node),
             peers_see: peers_have_catalogue_now(gossip, &self.storage.catalogue.view),
             failures: self.cuts_failed.clone(),
+            backlog_pause: Default::default(),
             early_cuts: koios_block_upload::early_cut::EarlyCuts::new(ingest.series_limit.clone()),
         };
         BlockUploader::start(&self.runtime, setup)

@@ -315,6 +315,7 @@ pub fn shard_options(settings: &Settings, number: usize) -> ShardOptions {
     ShardOptions {
         block_range_ms: settings.config.koios.storage.block_range_ms,
         out_of_order_window_ms: settings.config.out_of_order_window_ms(),
+        backlog_ms: koios_block_upload::backlog_cut::BACKLOG_MS,
         wal: WalOptions { sync: settings.wal_sync, ..WalOptions::default() },
         exemplars_max: head_limits(&settings.config, shard_count(settings)).exemplars_max,
         encodings: settings.features.encodings.clone(),

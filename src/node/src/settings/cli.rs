@@ -215,13 +215,13 @@ pub struct RunArgs {
     /// gRPC address of a Thanos component or another Koios cluster to query too: HOST:PORT or dns+HOST:PORT. Repeatable.
     #[arg(long = "endpoint", alias = "store", value_name = "ADDRESS")]
     pub endpoint: Vec<String>,
-    /// As --endpoint, but query results carry a warning as long as it is down. Repeatable.
+    /// The same as --endpoint, for command lines of Thanos. Repeatable.
     #[arg(long = "endpoint-strict", alias = "store-strict", value_name = "HOST:PORT")]
     pub endpoint_strict: Vec<String>,
     /// DNS name of a group of endpoints. Repeatable.
     #[arg(long = "endpoint-group", value_name = "HOST:PORT")]
     pub endpoint_group: Vec<String>,
-    /// As --endpoint-group, but query results carry a warning as long as they lack its data. Repeatable.
+    /// The same as --endpoint-group, for command lines of Thanos. Repeatable.
     #[arg(long = "endpoint-group-strict", value_name = "HOST:PORT")]
     pub endpoint_group_strict: Vec<String>,
     #[command(flatten)]

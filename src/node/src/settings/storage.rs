@@ -65,19 +65,15 @@ pub fn retention(args: &RunArgs, config: &Config) -> Result<Retention, String> {
 /// The flag, the error and how to fix it.
 pub fn endpoint_specs(args: &RunArgs) -> Result<Vec<EndpointSpec>, String> {
     let mut all = Vec::new();
-    for (flag, addresses, strict) in
-        [("endpoint", &args.endpoint, false), ("endpoint-strict", &args.endpoint_strict, true)]
-    {
-        for address in addresses {
-            all.push(EndpointSpec::parse(address, strict).map_err(|e| format!("--{flag}: {e}"))?);
-        }
-    }
-    for (flag, addresses, strict) in [
-        ("endpoint-group", &args.endpoint_group, false),
+    for (flag, addresses, is_group) in [
+        ("endpoint", &args.endpoint, false),
+        ("endpoint-strict", &args.endpoint_strict, false),
+        ("endpoint-group", &args.endpoint_group, true),
         ("endpoint-group-strict", &args.endpoint_group_strict, true),
     ] {
+        let parse = if is_group { EndpointSpec::parse_group } else { EndpointSpec::parse };
         for address in addresses {
-            all.push(EndpointSpec::parse_group(address, strict).map_err(|e| format!("--{flag}: {e}"))?);
+            all.push(parse(address).map_err(|e| format!("--{flag}: {e}"))?);
         }
     }
     let tls = &args.endpoint_tls;

@@ -266,6 +266,9 @@ impl Frontend {
         if !missing_ranges(&plan.absent, mint, maxt).is_empty() {
             return Err("the answer may be incomplete".to_owned());
         }
+        if let Some(slow) = view.peers().find(|m| m.serves_own_data() && coordinator.hedger.lags(&m.name)) {
+            return Err(format!("{} is much slower than the other nodes", slow.name));
+        }
         let mut own =
             request.answer(&coordinator.local_querier, 0).map_err(|why| format!("{}: {why}", me.name))?;
         let (call, peers) =

@@ -17,6 +17,9 @@ pub enum IngestError {
     /// Waiting for the running appends took too long.
     #[error(transparent)]
     SlowAppend(#[from] SlowAppend),
+    /// A block is being written for the time of some samples.
+    #[error("{}", TsdbError::Cutting)]
+    Cutting,
     /// The node is shutting down and accepts no writes.
     #[error("this node is shutting down and accepts no writes. Send them to another node")]
     Draining,
@@ -24,6 +27,9 @@ pub enum IngestError {
 
 impl From<TsdbError> for IngestError {
     fn from(e: TsdbError) -> Self {
-        IngestError::Storage(e.to_string())
+        match e {
+            TsdbError::Cutting => Self::Cutting,
+            other => Self::Storage(other.to_string()),
+        }
     }
 }

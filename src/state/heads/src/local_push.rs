@@ -29,7 +29,7 @@ use crate::shard_writer::ShardWriter;
 const PIECE: usize = 1 << 14;
 /// `Retry-After` when a shard is overloaded.
 const BUSY: Duration = Duration::from_secs(1);
-/// `Retry-After` when recovery takes longer: a shard restarts, or the disk is full.
+/// `Retry-After` when recovery takes longer: a shard restarts, the disk is full, or a block is written.
 const DOWN: Duration = Duration::from_secs(5);
 
 /// Writes to the shards of one node.
@@ -212,7 +212,7 @@ pub fn to_push_error(e: IngestError) -> PushError {
         IngestError::Ask(AskError::Overloaded { .. } | AskError::TimedOut { .. })
         | IngestError::SlowAppend(_)
         | IngestError::Draining => BUSY,
-        IngestError::Ask(AskError::Down { .. }) | IngestError::Storage(_) => DOWN,
+        IngestError::Ask(AskError::Down { .. }) | IngestError::Storage(_) | IngestError::Cutting => DOWN,
     };
     PushError::Unavailable { why: e.to_string(), retry_after }
 }

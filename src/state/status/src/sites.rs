@@ -5,7 +5,7 @@ use std::sync::Arc;
 use koios_cluster::NodeRole;
 use koios_model::Clock;
 use koios_query::Querier;
-use koios_store::endpoints::failover::SITE_NODES_MAX;
+use koios_store::endpoints::failover::{SITE_MEMBERS_MAX, SITE_NODES_MAX};
 use koios_store::endpoints::{Endpoint, EndpointSet};
 use koios_store::storeapi::info::DescribeSite;
 use serde::Serialize;
@@ -86,6 +86,8 @@ pub fn describe(querier: Arc<Querier>, clock: Arc<dyn Clock>, url: String) -> De
                     status.view.local_member().is_some_and(|me| me.record.zone == m.record.zone)
                 });
                 site.nodes = ready.iter().take(SITE_NODES_MAX).map(|m| m.record.rpc.to_string()).collect();
+                let members = status.view.members.values().take(SITE_MEMBERS_MAX);
+                site.members = members.map(|m| m.record.rpc.to_string()).collect();
                 (site.url, site.health) =
                     (url.clone(), crate::health::health(status).level.as_str().to_owned());
             });

@@ -41,6 +41,12 @@ pub enum TsdbError {
     /// after.
     #[error("checkpoint skipped because series were deleted meanwhile; the next one replaces it")]
     Overtaken,
+    /// The batch has samples of a time that is being written to a block. Nothing of it was stored.
+    #[error("samples of this age are being written to a block. Send them again in some seconds")]
+    Cutting,
+    /// The shard may have taken samples that the block lacks.
+    #[error("shard {0} was opened again while a block was written from it; the next attempt writes another")]
+    CutInterrupted(u16),
     /// The batch has more entries than a shard accepts.
     #[error("a batch of {0} samples is larger than {max}; split it", max = crate::options::BATCH_ENTRIES_MAX)]
     BatchTooLarge(usize),

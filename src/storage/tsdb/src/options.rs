@@ -61,6 +61,9 @@ pub struct ShardOptions {
     /// How far behind the newest sample of the shard an out-of-order sample may be, milliseconds. 0 accepts
     /// none.
     pub out_of_order_window_ms: i64,
+    /// How far behind the newest sample of the shard a pushed one may be that continues its series, milliseconds. With 0 it
+    /// has the limits of scraped ones.
+    pub backlog_ms: i64,
     /// Limit on the number of series, usually shared with the other shards of a node.
     pub series_limit: Arc<SeriesLimit>,
     /// The memory that a replay may take.
@@ -88,6 +91,7 @@ impl ShardOptions {
             samples_per_chunk: 120,
             future_limit_ms: 600_000,
             out_of_order_window_ms: 1_800_000,
+            backlog_ms: 0,
             series_limit: Arc::default(),
             replay_memory: RequestMemory::unlimited(),
             exemplars_max: 100_000,

@@ -167,6 +167,8 @@ pub struct AppendBatch {
     pub entries: Vec<SampleEntry>,
     /// Whether it is a scrape in which some entries have labels. See `Shard::mark_scraped`.
     pub names_scraped_series: bool,
+    /// Whether it may be the backlog of a sender. See `ShardOptions::backlog_ms`.
+    pub is_pushed: bool,
 }
 
 /// One exemplar of one series.

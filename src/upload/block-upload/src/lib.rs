@@ -4,6 +4,7 @@
 //! `prometheus_import` runs once, before `head_start` opens the shards.
 
 pub mod backfill;
+pub mod backlog_cut;
 pub mod block_importer;
 pub mod early_cut;
 pub mod head_cut;

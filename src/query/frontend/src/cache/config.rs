@@ -126,7 +126,7 @@ impl YamlFields {
             if name.contains('@') {
                 Err(format!("`{list}` has a login. Write HOST:PORT, and use `username` and `password`"))
             } else {
-                EndpointSpec::parse(name.trim(), false).map_err(|e| e.to_string())
+                EndpointSpec::parse(name.trim()).map_err(|e| e.to_string())
             }
         };
         Ok(RemoteConfig {

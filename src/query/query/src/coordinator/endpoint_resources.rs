@@ -49,7 +49,7 @@ impl ResourceQuery<'_> {
                 (Some(_), None) => {
                     requests.extend(self.request_for(endpoint).map(|request| (&**endpoint, request)))
                 }
-                (_, Some(why)) if endpoint.must_report_missing() => absent.push((&**endpoint, why.clone())),
+                (_, Some(why)) => absent.push((&**endpoint, why.clone())),
                 _ => {}
             }
         }

@@ -1,8 +1,7 @@
 //! Endpoints beside the cluster, as part of a query.
 //!
-//! Owns which endpoints a query asks, the requests to them, and what a failure means: an endpoint that was healthy
-//! lately or is strict is reported as missing for times that have no copy elsewhere (`endpoint_copies`), another one is
-//! left out. Their series are merged with the cluster's
+//! Owns which endpoints a query asks, the requests to them, and what a failure means: the endpoint is
+//! missing for times that have no copy elsewhere (`endpoint_copies`). Their series are merged with the cluster's
 //! own, and lose the external labels that they share with the cluster's own data, as the cluster's blocks do.
 //! The servers of `remote_read:` are endpoints too, for series only.
 //! Gossip and fragments do not concern them: an endpoint is asked for all its data,
@@ -10,9 +9,12 @@
 
 mod fetch;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_block::meta::REPLICA_LABEL;
+use koios_chunk::SeriesChunks;
 use koios_cluster::ClusterView;
 use koios_model::{Labels, Matcher};
 use koios_promql::SelectHints;
@@ -30,6 +32,8 @@ use crate::coordinator::select::Coordinator;
 use crate::coordinator::sites::producers::{Asker, Offer, assign};
 use crate::request::query_options::ADDRESS_LABEL;
 use crate::request::select_params::SelectParams;
+use crate::samples::replica_labels::marked;
+use crate::samples::site_share::has_labels;
 
 /// Maximum number of clusters that forward a request.
 const VIA_MAX: usize = 8;
@@ -57,10 +61,28 @@ impl EndpointRequest {
         sets.retain(|set| self.endpoint.sidecar.is_some() || endpoints.selects(set));
         if sets.len() < all {
             // An earlier Koios does not match the label of its slots.
-            let slot = self.info.slot_label.map(|_| koios_block::meta::REPLICA_LABEL);
+            let slot = self.info.slot_label.map(|_| REPLICA_LABEL);
             self.only = sets.iter().map(|set| set.without(slot.as_slice())).collect();
         }
         (all == 0 || !sets.is_empty()) && self.info.may_match(&self.request)
+    }
+
+    /// Marks the series with a label `replica` that belong to no producer with such an external label.
+    fn mark_stored_replica_labels(&self, series: &mut [SeriesChunks]) {
+        let sets: Vec<&Labels> = match &self.info.site {
+            // A site does not know the external labels in the buckets of its other nodes.
+            Some(site) if site.producers.iter().any(|p| p.hops > 0 && p.labels.is_empty()) => return,
+            Some(site) => site.producers.iter().map(|p| &p.labels).chain([&site.labels]).collect(),
+            None => self.info.label_sets.iter().collect(),
+        };
+        // Without the value, so that a replica counts before its endpoint has announced it.
+        let pairs = sets.into_iter().filter(|set| set.get(REPLICA_LABEL).is_some());
+        let pairs = BTreeSet::from_iter(pairs.map(|set| set.without(&[REPLICA_LABEL, BLOCK_LABEL])));
+        for one in series.iter_mut().filter(|one| one.labels.get(REPLICA_LABEL).is_some()) {
+            if !pairs.iter().any(|pair| has_labels(&one.labels, pair)) {
+                one.slot = marked(one.slot);
+            }
+        }
     }
 }
 
@@ -204,9 +226,6 @@ impl Coordinator {
             let lost = select.outside.lost.iter().find(|(cluster, _)| is_its(cluster));
             let error = endpoint.error.clone().or(lost.map(|(_, why)| why.clone()));
             let endpoint = endpoint.clone();
-            if error.is_some() && !endpoint.must_report_missing() {
-                continue;
-            }
             let Some(info) = endpoint.info.clone() else {
                 found.absent.extend(error.map(|why| Absence { endpoint, why, producers: Vec::new() }));
                 continue;
@@ -292,11 +311,10 @@ pub fn absent_endpoints(
     now_ms: i64,
 ) -> Vec<AbsentEndpoint> {
     let view = endpoints.view();
-    let is_absent = |e: &&Arc<Endpoint>| e.error.is_some() && e.must_report_missing();
     let answering: Vec<EndpointInfo> =
         view.values().filter(|e| e.error.is_none()).filter_map(|e| e.info.clone()).collect();
     let copies = EndpointCopies { answering: &answering, replica_labels, catalogue };
-    let absent = view.values().filter(is_absent).map(|e| AbsentEndpoint {
+    let absent = view.values().filter(|e| e.error.is_some()).map(|e| AbsentEndpoint {
         name: e.display_name(),
         error: e.error.clone().unwrap_or_default(),
         last_seen_ms: e.well_ms,

@@ -9,6 +9,7 @@
 //! Limits: a round lasts at most as long as the timeout of its requests; a request is sent at most twice in it; at
 //! most `REQUESTS_IN_FLIGHT_MAX` requests run at a time. If other nodes have the same data, a node alone is waited
 //! for at most `FRAGMENT_TIMEOUT`, whatever the query's timeout: a disk may hang on a node that is otherwise healthy.
+//! One that `hedge` leaves out is not waited for at all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +17,13 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, join_all, select};
 use futures::stream::{self, StreamExt};
-use koios_cluster::Member;
+use koios_cluster::{ClusterView, Member};
 use koios_model::BlockId;
 use tracing::Instrument;
 
+use crate::coordinator::fragment_plan::reads_for_others;
 use crate::coordinator::fragment_scheduler::{FragmentRequests, FragmentScheduler};
-use crate::coordinator::hedge::{Hedger, RequestClass};
+use crate::coordinator::hedge::{Hedger, RequestClass, grace};
 use crate::coordinator::select::FRAGMENT_TIMEOUT;
 use crate::request::fragment::{FragmentRequest, MissingPart};
 use crate::stats::count;
@@ -57,10 +59,7 @@ pub(crate) type FragmentReply<T> = (Arc<Member>, FragmentRequest, FragmentResult
 pub(crate) struct FanOut<'a, 'b, T> {
     pub send_fragment: &'a SendFragment<'b, T>,
     pub hedger: &'a Hedger,
-    /// Name of this node.
-    pub me: &'a str,
-    /// Number of nodes in the cluster.
-    pub nodes: usize,
+    pub view: &'a ClusterView,
     /// Whether label values are requested, not series.
     pub is_for_labels: bool,
     /// For all rounds together.
@@ -88,8 +87,15 @@ impl<T: Send> FanOut<'_, '_, T> {
         let mut enough = std::pin::pin!(tokio::time::sleep(timeout));
         let mut long = std::pin::pin!(tokio::time::sleep(FRAGMENT_TIMEOUT.max(timeout)));
         let (mut over, mut long_over) = (false, false);
+        // `behind` runs from the last response.
+        let (begun_us, mut behind) =
+            (self.hedger.now_us(), std::pin::pin!(tokio::time::sleep(FRAGMENT_TIMEOUT)));
+        let (mut is_judged, mut is_behind) = (false, false);
         loop {
-            if over && self.can_skip_heads(rounds, &waiting, &replies, long_over) {
+            let are_left_out = waiting.values().all(|(node, _)| self.hedger.is_left_out(&node.name));
+            if (over || are_left_out)
+                && self.can_skip_heads(rounds, &waiting, &replies, long_over || are_left_out)
+            {
                 break;
             }
             tokio::select! {
@@ -98,11 +104,22 @@ impl<T: Send> FanOut<'_, '_, T> {
                     // The select fails, and must free its memory: overloaded nodes may be waiting for that.
                     Some((_, more)) if more.iter().any(|reply| matches!(reply.2, Err(CallError::NoMemory(_)))) => return more,
                     Some((i, more)) => {
-                        waiting.remove(&i);
+                        let answered = waiting.remove(&i).filter(|(_, scope)| scope.own && !is_behind);
+                        if let Some((node, _)) = answered.filter(|_| more.iter().all(is_whole)) {
+                            self.hedger.record_in_time(&node.name);
+                        }
                         replies.extend(more);
+                        let so_far = Duration::from_micros(self.hedger.now_us().saturating_sub(begun_us));
+                        behind.set(tokio::time::sleep(grace(so_far)));
+                        is_judged = is_behind;
                     }
                     None => break,
                 },
+                () = &mut behind, if !is_judged => {
+                    (is_judged, is_behind) = (true, self.can_skip_heads(rounds, &waiting, &replies, true));
+                    let late = waiting.values().filter(|(node, scope)| is_behind && !reads_for_others(self.view, node, scope));
+                    late.for_each(|(node, _)| self.hedger.record_behind(&node.name, begun_us));
+                }
                 () = &mut enough, if !over => over = true,
                 () = &mut long, if over && !long_over => long_over = true,
             }
@@ -111,11 +128,8 @@ impl<T: Send> FanOut<'_, '_, T> {
         for (node, scope) in waiting.into_values() {
             count(&self.hedger.heads_left);
             self.hedger.record_late(&node.name);
-            let why = format!(
-                "{}: no response {} ms after other nodes with the same data responded",
-                node.name,
-                timeout.as_millis()
-            );
+            let why =
+                format!("{}: no response long after other nodes with the same data responded", node.name);
             replies.push((node, scope, Err(CallError::Late(why))));
         }
         replies
@@ -132,7 +146,7 @@ impl<T: Send> FanOut<'_, '_, T> {
         long: bool,
     ) -> bool {
         let only_head = |(node, s): &(Arc<Member>, FragmentRequest)| {
-            s.own && s.blocks.is_empty() && (long || !s.whole_bucket) && node.name != self.me
+            s.own && s.blocks.is_empty() && (long || !s.whole_bucket) && node.name != self.view.me
         };
         if waiting.is_empty() || !waiting.values().all(only_head) {
             return false;
@@ -152,11 +166,11 @@ impl<T: Send> FanOut<'_, '_, T> {
         scope: FragmentRequest,
         others: &(dyn Fn(&Member, &FragmentRequest) -> FragmentRequests + Sync),
     ) -> Vec<FragmentReply<T>> {
-        if node.name == self.me {
+        if node.name == self.view.me {
             let answer = self.send_patiently(&node, &scope).await;
             return vec![(node, scope, answer)];
         }
-        self.hedger.record_sent(self.nodes);
+        self.hedger.record_sent(self.view.members.len());
         let class = self.class(&scope);
         let first = self.send_timed(class, node.clone(), scope.clone());
         let mut first = std::pin::pin!(first);
@@ -168,7 +182,7 @@ impl<T: Send> FanOut<'_, '_, T> {
             }
             self.hedger.record_late(&node.name);
             let others = others(&node, &scope);
-            if !self.hedger.try_hedge(self.nodes, !others.is_empty())
+            if !self.hedger.try_hedge(self.view.members.len(), !others.is_empty())
                 && let Ok(answer) = tokio::time::timeout(FRAGMENT_TIMEOUT, &mut first).await
             {
                 return vec![(node, scope, answer)];
@@ -190,7 +204,7 @@ impl<T: Send> FanOut<'_, '_, T> {
         others: FragmentRequests,
     ) -> Vec<FragmentReply<T>> {
         let second = join_all(others.into_iter().map(|(n, s)| async move {
-            let answer = if n.name == self.me {
+            let answer = if n.name == self.view.me {
                 (self.send_fragment)(n.clone(), s.clone()).await
             } else {
                 self.send_timed(self.class(&s), n.clone(), s.clone()).await

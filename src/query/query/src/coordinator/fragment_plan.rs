@@ -16,6 +16,7 @@ use koios_store::CatalogueView;
 use xxhash_rust::xxh64::xxh64;
 
 use crate::coordinator::completeness::AbsentNode;
+use crate::request::fragment::FragmentRequest;
 
 /// A request to one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,6 +99,12 @@ pub fn bucket_representatives(
         (m.record.has_unread_bucket(), is_own.then(|| newest(m)), !m.can_answer(), ejected(m), newest(m))
     });
     representatives
+}
+
+/// Whether a node was asked to read a whole bucket that it shares. It then has more to do than the others.
+pub(crate) fn reads_for_others(view: &ClusterView, node: &Member, scope: &FragmentRequest) -> bool {
+    scope.whole_bucket
+        && view.members.values().any(|m| m.name != node.name && m.record.bucket == node.record.bucket)
 }
 
 /// Number of nodes that keep a block loaded, in distinct zones if possible.

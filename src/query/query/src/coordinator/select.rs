@@ -340,8 +340,8 @@ impl Coordinator {
         let hedger = &*self.hedger;
         let avoid = |m: &Member| self.should_avoid(m);
         let catalogue = || self.local_querier.catalogue.load_full();
-        let (nodes, deadline) = (view.members.len(), rounds_deadline(select));
-        let fan_out = FanOut { send_fragment, hedger, me: &view.me, nodes, is_for_labels, deadline };
+        let deadline = rounds_deadline(select);
+        let fan_out = FanOut { send_fragment, hedger, view, is_for_labels, deadline };
         let (mut rounds, mut questions) = FragmentScheduler::new(view, select, catalogue(), &avoid);
         let mut payloads = Vec::new();
         while !questions.is_empty() {
@@ -369,7 +369,13 @@ impl Coordinator {
                     ),
                     Err(CallError::Late(why)) => {
                         count(&self.stats.unanswered);
-                        tracing::warn!(node = node.name, err = why, "a node did not answer a query in time");
+                        if !hedger.lags(&node.name) {
+                            tracing::warn!(
+                                node = node.name,
+                                err = why,
+                                "a node did not answer a query in time"
+                            );
+                        }
                         rounds.record_late(&node, &scope, &why);
                     }
                     Err(e) => {

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use hashbrown::HashMap;
+use koios_block::meta::REPLICA_LABEL;
 use koios_block::{Block, BlockError, ChunkRef};
 use koios_chunk::{CopyContent, SeriesCopy, key_of, target_of};
-use koios_model::Labels;
 use koios_model::labels::hash_labels;
 use koios_model::labels::table::{LabelTable, PairId, PairList};
+use koios_model::{Labels, ReplicaSlot};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::request::fragment::FragmentShard;
+use crate::samples::replica_labels::marked;
 
 /// Series of a block, in its order.
 #[derive(Default)]
@@ -32,6 +34,8 @@ pub(crate) struct BlockTable {
 /// A series of a block, with the external labels.
 pub(crate) struct BlockRow {
     pub number: u32,
+    /// That of the block, or what `replica_slot` makes of it.
+    pub slot: ReplicaSlot,
     pub labels: PairList,
     /// `Labels::hash64`, `key_of` and `target_of` its labels.
     hash: u64,
@@ -71,6 +75,11 @@ impl BlockRow {
     }
 }
 
+/// The slot for those series of a block that have a label `replica`, with these `external` labels.
+pub(crate) fn replica_slot(block: &Block, external: &Labels) -> ReplicaSlot {
+    if external.get(REPLICA_LABEL).is_some() { block.slot() } else { marked(block.slot()) }
+}
+
 /// The symbols of a name and a value.
 type Symbols = (u64, u64);
 
@@ -78,6 +87,8 @@ type Symbols = (u64, u64);
 pub(crate) struct TableBuilder<'a> {
     block: &'a Block,
     replica_labels: &'a [String],
+    /// For series without and with a label `replica`.
+    slots: [ReplicaSlot; 2],
     labels: LabelTable,
     rows: Vec<BlockRow>,
     /// Labels that all series get. They replace stored ones of the same name.
@@ -93,8 +104,9 @@ pub(crate) struct TableBuilder<'a> {
 impl<'a> TableBuilder<'a> {
     pub fn new(block: &'a Block, external: &Labels, replica_labels: &'a [String]) -> Self {
         let (mut labels, rows, known, previous, pairs): (LabelTable, _, _, _, _) = Default::default();
+        let slots = [block.slot(), replica_slot(block, external)];
         let external = external.iter().map(|pair| labels.copy_pair(pair)).collect();
-        Self { block, replica_labels, labels, rows, external, known, previous, pairs, replacing: None }
+        Self { block, replica_labels, slots, labels, rows, external, known, previous, pairs, replacing: None }
     }
 
     /// Adds a series if it is in the shard, and returns whether it is.
@@ -134,9 +146,15 @@ impl<'a> TableBuilder<'a> {
         } else {
             key_of(texts.iter().copied(), self.replica_labels)
         };
+        let [usual, special] = self.slots;
+        let slot = if usual != special && texts.iter().any(|pair| pair.0 == REPLICA_LABEL) {
+            special
+        } else {
+            usual
+        };
         let target = target_of(texts.into_iter());
         let labels = labels.add_list(pairs);
-        self.rows.push(BlockRow { number, labels, hash, key, target, samples: KnownDigest::default() });
+        self.rows.push(BlockRow { number, slot, labels, hash, key, target, samples: KnownDigest::default() });
         Ok(true)
     }
 

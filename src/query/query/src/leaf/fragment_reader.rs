@@ -12,7 +12,7 @@ use koios_model::prefetch::prefetch;
 use koios_model::{Labels, Matcher, MemoryUse, cooperative};
 use koios_store::served_block::{SharedBlock, match_external_labels};
 
-use crate::leaf::block_table::{BlockRow, BlockTable, TableBuilder};
+use crate::leaf::block_table::{BlockRow, BlockTable, TableBuilder, replica_slot};
 use crate::leaf::external_labels::show_external_labels;
 use crate::request::error::QueryError;
 use crate::request::fragment::{
@@ -231,8 +231,11 @@ impl FragmentReader {
         let start = |t: i64| t.saturating_sub(t.rem_euclid(TABLE_RANGE_MS));
         let last = start(read.range.1).saturating_add(TABLE_RANGE_MS - 1).min(block.meta().max_time);
         let days = (start(read.range.0).max(block.meta().min_time), last);
-        let (names, shard, limit) =
-            (&self.names_beside_key(block.slot()), self.scope.shard, self.scope.series_limit);
+        let (names, shard, limit) = (
+            &self.names_beside_key(replica_slot(block, &external)),
+            self.scope.shard,
+            self.scope.series_limit,
+        );
         read.block.index_cache().decoded(
             &format!("series {matchers:?} {external} {names:?} {days:?} {shard:?} {limit}"),
             || {
@@ -287,7 +290,7 @@ impl FragmentReader {
                 };
                 done += 1;
                 if has_samples {
-                    list.push(&table.labels, row.labels, row.key, block.slot(), first);
+                    list.push(&table.labels, row.labels, row.key, row.slot, first);
                     size.add(&list.chunks[first..]);
                     self.check_bytes(&size, f64::from(done) / count as f64)?;
                     // The data of the chunks stays in its mapped file.

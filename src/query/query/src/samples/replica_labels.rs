@@ -9,13 +9,38 @@ use koios_model::{Labels, ReplicaSlot};
 pub const USUAL_NAMES: [&str; 5] =
     ["replica", "prometheus_replica", "rule_replica", "thanos_ruler_replica", "__replica__"];
 
+/// Marks, in place of `ReplicaSlot::FOREIGN`, a series whose label `replica` is no external label of its producer. Only its source
+/// knows that. The mark ends where a select gives the series the labels that it shows.
+const STORED_FOREIGN: ReplicaSlot = ReplicaSlot(u8::MAX - 2);
+/// The same in place of `ReplicaSlot::LIVE`.
+const STORED_LIVE: ReplicaSlot = ReplicaSlot(u8::MAX - 3);
+
+/// The slot of a series of `slot` whose label `replica` is no external label.
+pub(crate) fn marked(slot: ReplicaSlot) -> ReplicaSlot {
+    match slot {
+        ReplicaSlot::FOREIGN => STORED_FOREIGN,
+        ReplicaSlot::LIVE => STORED_LIVE,
+        own => own,
+    }
+}
+
+/// The reverse of `marked`.
+#[inline]
+pub(crate) fn unmarked(slot: ReplicaSlot) -> ReplicaSlot {
+    match slot {
+        STORED_FOREIGN => ReplicaSlot::FOREIGN,
+        STORED_LIVE => ReplicaSlot::LIVE,
+        other => other,
+    }
+}
+
 /// Series that differ only in these labels are replicas of one series.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaLabels {
     /// Names of the labels.
     pub names: Arc<[String]>,
-    /// Whether the operator or the request has named them. Otherwise they apply only to series of other producers: in
-    /// Koios' own data the default may be a label of an application.
+    /// Whether the operator or the request has named them. Otherwise they begin with the default, which applies only
+    /// where it is an external label of another producer: elsewhere it may be a label of an application.
     pub is_named: bool,
     /// Name of the label that shows the slot where replicas are not merged.
     pub slot_label: Arc<str>,
@@ -35,7 +60,11 @@ impl ReplicaLabels {
 
     /// The names that apply to series of this slot.
     pub(crate) fn of_slot(&self, slot: ReplicaSlot) -> &[String] {
-        if slot.is_foreign() { &self.names } else { self.of_own_series() }
+        match (slot, &self.names[..]) {
+            (STORED_FOREIGN | STORED_LIVE, [_default, others @ ..]) if !self.is_named => others,
+            (_, names) if unmarked(slot).is_foreign() => names,
+            _ => self.of_own_series(),
+        }
     }
 
     /// Adds the slot label to one of Koios' own series. A label of the series with that name stays as it is.

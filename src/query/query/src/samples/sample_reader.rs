@@ -13,7 +13,7 @@ use koios_promql::{QueryPlan, Select};
 use koios_store::{PREFER_RAW, SeriesShard};
 use koios_tenant::TenantScope;
 
-use crate::samples::replica_labels::{ReplicaLabels, remove_labels};
+use crate::samples::replica_labels::{ReplicaLabels, remove_labels, unmarked};
 use crate::samples::site_share::SiteShare;
 
 /// Functions that read the increase of a counter.
@@ -79,13 +79,13 @@ impl SampleReader {
     /// The labels that the result shows for a stored series, and its `Replica::labels_hash`. `None` if it is another tenant's.
     pub fn shown_labels(&self, mut labels: Labels, slot: ReplicaSlot) -> Option<(Labels, u32)> {
         if let Some(scope) = &self.tenants {
-            labels = scope.visible_labels(&labels, slot.is_foreign())?;
+            labels = scope.visible_labels(&labels, unmarked(slot).is_foreign())?;
         }
         if let Some(share) = &self.share {
             labels = share.shown(&labels)?;
         }
         if self.keep_replicas {
-            return Some((self.replica_labels.with_slot(labels, slot), 0));
+            return Some((self.replica_labels.with_slot(labels, unmarked(slot)), 0));
         }
         let replica =
             if self.plain { 0 } else { remove_labels(&mut labels, self.replica_labels.of_slot(slot)) };
@@ -96,7 +96,8 @@ impl SampleReader {
     pub(crate) fn is_ambiguous(&self, stored: &Labels, slot: ReplicaSlot) -> bool {
         let is_removed = |name: &str| self.replica_labels.of_slot(slot).iter().any(|other| other == name);
         let by_tenant = |scope: &TenantScope| {
-            scope.is_unusual(stored, slot.is_foreign()) || scope.shown_label().is_some_and(is_removed)
+            scope.is_unusual(stored, unmarked(slot).is_foreign())
+                || scope.shown_label().is_some_and(is_removed)
         };
         self.tenants.as_deref().is_some_and(by_tenant)
             || self.share.iter().flat_map(|share| &share.tenants).any(by_tenant)

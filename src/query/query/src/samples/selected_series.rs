@@ -16,6 +16,7 @@ use koios_promql::{EvalError, SeriesReader, SeriesSet};
 
 use crate::samples::interned_labels::{LabelMaker, edit_labels};
 use crate::samples::merge::{MergedList, MergedSeries, merge_equal};
+use crate::samples::replica_labels::unmarked;
 use crate::samples::sample_reader::SampleReader;
 
 /// Series in the order of the labels that a result shows, each with all its copies and replicas.
@@ -76,8 +77,8 @@ impl SelectedSeries {
     /// Gives stored series the labels that `reader` shows, and sorts them as far as it needs that. `has_keys`: their hashes
     /// leave out the replica labels.
     pub fn new(mut list: InternedList, reader: &SampleReader, has_keys: bool) -> Self {
-        let names =
-            reader.label_names(list.series.iter().map(|series| series.slot).max().unwrap_or_default());
+        let last_slot = list.series.iter().map(|series| unmarked(series.slot)).max().unwrap_or_default();
+        let names = reader.label_names(last_slot);
         let (mut replicas, mut is_ambiguous) = (Vec::new(), false);
         if !names.is_empty() {
             replicas = edit_labels(&mut list, &names, &mut |stored, slot| {
@@ -86,6 +87,9 @@ impl SelectedSeries {
                     .shown_labels(stored, slot)
                     .inspect(|(_, replica)| is_ambiguous |= *replica != 0 && !has_keys)
             });
+        }
+        if last_slot.is_foreign() {
+            list.series.iter_mut().for_each(|series| series.slot = unmarked(series.slot));
         }
         if let Some(shard) = &reader.shard {
             let (mut maker, mut all) =
@@ -291,7 +295,7 @@ mod tests {
     use koios_model::ReplicaSlot;
 
     use super::*;
-    use crate::samples::replica_labels::ReplicaLabels;
+    use crate::samples::replica_labels::{ReplicaLabels, marked};
 
     #[test]
     fn own_series_lose_only_labels_that_were_named_and_never_get_one_overwritten() {
@@ -308,6 +312,8 @@ mod tests {
             series("scraped", "", other),
             series("thanos", "a", foreign),
             series("thanos", "b", foreign),
+            series("wide", "a", marked(foreign)),
+            series("wide", "b", marked(ReplicaSlot::LIVE)),
         ]);
         let shown = |is_named, keep_replicas| {
             let replica_labels =
@@ -316,10 +322,13 @@ mod tests {
             let list = SelectedSeries::new(stored.clone(), &reader, false);
             Vec::from_iter(list.iter().map(|s| s.labels.to_string().replace('"', ""))).join(" ")
         };
-        assert_eq!(shown(false, false), "pushed{replica=a} pushed{replica=b} scraped thanos");
-        assert_eq!(shown(true, false), "pushed scraped thanos");
-        let apart =
-            "pushed{replica=a} pushed{replica=b} scraped{replica=1} thanos{replica=a} thanos{replica=b}";
+        assert_eq!(
+            shown(false, false),
+            "pushed{replica=a} pushed{replica=b} scraped thanos wide{replica=a} wide{replica=b}"
+        );
+        assert_eq!(shown(true, false), "pushed scraped thanos wide");
+        let apart = "pushed{replica=a} pushed{replica=b} scraped{replica=1} thanos{replica=a} thanos{replica=b} \
+            wide{replica=a} wide{replica=b}";
         assert_eq!(shown(true, true), apart);
     }
 }

@@ -230,7 +230,7 @@ impl ClusterSource for StoreApiSource {
                 Some(i) if i.label_sets.is_empty() && i.mint <= i.maxt => {
                     add(Labels::empty(), (i.mint, i.maxt))
                 }
-                None if endpoint.strict => add(Labels::empty(), (i64::MIN, i64::MAX)),
+                None => add(Labels::empty(), (i64::MIN, i64::MAX)),
                 _ => {}
             }
             let info = endpoint.info.iter().filter(|i| i.has_store);

@@ -38,6 +38,9 @@ pub struct HeadView {
     samples_per_chunk: u16,
     pub(crate) encodings: HeadEncodings,
     pub(crate) late_window_ms: AtomicI64,
+    /// No sample is older that the WAL has after its next checkpoint.
+    pub(crate) wal_oldest: AtomicI64,
+    pub(crate) backlog_batches: AtomicU64,
     pub(crate) exemplars: RwLock<ExemplarRing>,
     pub(crate) metadata: RwLock<BTreeMap<String, MetricMetadata>>,
     /// Number of deletions so far. A checkpoint during which one happened is not valid.
@@ -101,6 +104,8 @@ impl HeadView {
             samples_per_chunk: opts.samples_per_chunk,
             encodings: opts.encodings.clone(),
             late_window_ms: opts.out_of_order_window_ms.into(),
+            wal_oldest: i64::MIN.into(),
+            backlog_batches: 0.into(),
             exemplars: RwLock::new(ExemplarRing::new(opts.exemplars_max as usize)),
             metadata: RwLock::default(),
             deletions: AtomicU64::new(0),
@@ -262,6 +267,11 @@ impl HeadView {
     pub fn stats(&self) -> HeadStats {
         let pairs = self.index.read().pair_count() as u64;
         self.counters.snapshot(pairs, self.late_window_ms.load(Relaxed))
+    }
+
+    /// Number of batches so far that had samples of a backlog.
+    pub fn backlog_batches(&self) -> u64 {
+        self.backlog_batches.load(Relaxed)
     }
 
     /// The values of a label with the most series, largest first, at most `limit` of them.

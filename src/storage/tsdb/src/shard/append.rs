@@ -77,6 +77,8 @@ pub(super) struct AppendBounds {
     ceiling: i64,
     /// Oldest time for samples that are older than the newest one of their series.
     pub(super) late: i64,
+    /// Whether the out-of-order window counts from the newest sample of each series, if that is older.
+    pub(super) is_backlog: bool,
 }
 
 impl Shard {
@@ -85,9 +87,10 @@ impl Shard {
     ///
     /// # Errors
     /// `TsdbError::Unavailable` when the WAL cannot be written now: nothing of the batch was stored. `Poisoned`
-    /// after a failed sync. `BatchTooLarge`.
+    /// after a failed sync. `BatchTooLarge`, `Cutting`.
     pub fn append(&mut self, batch: &AppendBatch) -> Result<AppendResult, TsdbError> {
-        self.append_entries(&batch.entries, None).inspect(|appended| self.mark_scraped(batch, appended))
+        self.append_entries(&batch.entries, batch.is_pushed, None)
+            .inspect(|appended| self.mark_scraped(batch, appended))
     }
 
     /// Begins a batch that is appended in parts, so that others can be appended in between. It must end with
@@ -104,8 +107,9 @@ impl Shard {
         &mut self,
         batch: &OpenBatch,
         entries: &[SampleEntry],
+        is_pushed: bool,
     ) -> Result<AppendResult, TsdbError> {
-        self.append_entries(entries, Some(batch))
+        self.append_entries(entries, is_pushed, Some(batch))
     }
 
     /// Makes all parts of a batch readable together.
@@ -138,6 +142,7 @@ impl Shard {
     fn append_entries(
         &mut self,
         entries: &[SampleEntry],
+        is_pushed: bool,
         open: Option<&OpenBatch>,
     ) -> Result<AppendResult, TsdbError> {
         if entries.len() > BATCH_ENTRIES_MAX {
@@ -145,7 +150,13 @@ impl Shard {
         }
         self.ensure_writable()?;
         let mut result = AppendResult { refs: Vec::with_capacity(entries.len()), ..AppendResult::default() };
-        self.stage(entries, &mut result);
+        let bounds = AppendBounds {
+            floor: if is_pushed { self.pushed_floor(entries)? } else { self.append_floor() },
+            ceiling: self.clock.now_ms().saturating_add(self.opts.future_limit_ms),
+            late: self.out_of_order_floor(),
+            is_backlog: is_pushed && self.opts.backlog_ms > 0,
+        };
+        self.stage(entries, &bounds, &mut result);
         result.lsn = match self.write_staged() {
             Ok(lsn) => lsn,
             Err(e) => {
@@ -162,7 +173,7 @@ impl Shard {
         Ok(result)
     }
 
-    fn stage(&mut self, entries: &[SampleEntry], result: &mut AppendResult) {
+    fn stage(&mut self, entries: &[SampleEntry], bounds: &AppendBounds, result: &mut AppendResult) {
         self.columns.clear();
         self.staged.samples.clear();
         self.staged.histograms.clear();
@@ -174,15 +185,13 @@ impl Shard {
         self.staged.late.clear();
         self.body.clear();
         self.body.shrink_to(KEEP_FRAMES);
-        let ceiling = self.clock.now_ms().saturating_add(self.opts.future_limit_ms);
-        let bounds = AppendBounds { floor: self.append_floor(), ceiling, late: self.out_of_order_floor() };
         for (i, entry) in entries.iter().enumerate() {
             if let HeadValue::WithStart(both) = &entry.v
                 && self.opts.encodings.start_zeros
             {
-                result.zeros.extend(self.stage_zero(entry, &both.0, both.1, &bounds));
+                result.zeros.extend(self.stage_zero(entry, &both.0, both.1, bounds));
             }
-            let staged = self.stage_one(entry, &bounds);
+            let staged = self.stage_one(entry, bounds);
             result.refs.push(SeriesRef(staged.unwrap_or_else(|(id, why)| {
                 result.rejected.push((i, why));
                 id

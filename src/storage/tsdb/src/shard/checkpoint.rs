@@ -82,7 +82,7 @@ impl CheckpointJob {
                 return Err(TsdbError::Overtaken);
             }
             // WAL records of samples that are in the checkpoint must be durable before it is.
-            self.syncer.set_oldest(self.min_valid);
+            self.syncer.set_oldest(self.view.wal_oldest.load(SeqCst));
             self.syncer.sync().map(|_| report)
         })?;
         remove_snapshots(&self.dir, |newest| is_snapshot || newest > self.segment)?;

@@ -49,9 +49,9 @@ impl LabelPairSet {
 
 /// State of a GC run between two steps.
 pub(super) struct HeadGc {
-    before: i64,
+    pub(super) before: i64,
     /// Series without samples stay if their newest one was not older.
-    keep_from: i64,
+    pub(super) keep_from: i64,
     /// Whether there are such series.
     keeps: bool,
     cell: usize,

@@ -6,6 +6,7 @@
 mod append;
 mod append_states;
 mod arrivals;
+mod backlog;
 mod checkpoint;
 mod checkpoint_restore;
 mod delete;
@@ -68,10 +69,12 @@ pub struct Shard {
     table: SeriesTable,
     /// Reference for the next new series.
     next_id: u64,
-    /// Samples before this time are refused, because truncated ones are in a block. Restored after a restart.
+    /// Samples before this time are refused, also those of a backlog, and a replay removes them. Restored after a restart.
     min_valid: i64,
     /// Samples before this time are refused because a block is being cut. Not restored after a restart.
     refused_before: i64,
+    /// The same for backlogs, until `end_cut`.
+    cutting_before: i64,
     /// Time of the newest sample, `i64::MIN` when there never was one. Restored after a restart.
     max_time: i64,
     /// Some series may have a newest sample that only a block has (`newest_samples`).
@@ -162,6 +165,7 @@ impl Shard {
     /// ends at `t` is cut, so that no sample is added after its series was copied. Not restored after a restart.
     pub fn refuse_before(&mut self, t: i64) {
         self.refused_before = self.refused_before.max(t);
+        self.cutting_before = self.cutting_before.max(t);
     }
 
     /// Changes the out-of-order window and the number of exemplars. Stored samples stay.
@@ -192,6 +196,7 @@ impl Shard {
     }
 
     fn note_samples(&mut self, min: i64, max: i64, samples: u64, chunks: u64) {
+        self.note_oldest(min);
         let c = &self.view.counters;
         self.max_time = self.max_time.max(max);
         if let Some(sweep) = &mut self.sweep {

@@ -2,7 +2,7 @@
 //! the WAL.
 //!
 //! The rules are Prometheus' (`memSeries.appendable`). Nothing older than the window before the head's newest
-//! sample is accepted; samples of the future do not move the window. At a time that already has a sample the
+//! sample is accepted, except in a `backlog`; samples of the future do not move the window. At a time that already has a sample the
 //! first one stays, and the new one is ignored without an error. Invariant: the in-order samples of a batch
 //! are applied and written to the WAL first, so a replay makes the same decisions.
 
@@ -50,7 +50,8 @@ impl Shard {
         if self.opts.out_of_order_window_ms == 0 {
             return Err((id, RejectReason::OutOfOrder));
         }
-        if t < bounds.late {
+        let of_series = self.table.hot[cell].last_t.saturating_sub(self.opts.out_of_order_window_ms);
+        if t < bounds.late && !(bounds.is_backlog && t >= of_series) {
             return Err((id, RejectReason::TooOld));
         }
         self.staged.late.push(StagedOutOfOrder { cell, t, v: v.clone(), start });

@@ -142,6 +142,7 @@ fn empty_shard(opts: ShardOptions, clock: Arc<dyn Clock>, wal: Wal, replayed_dir
         table: SeriesTable::new(opts.series_limit.clone()),
         next_id: 1,
         min_valid: i64::MIN,
+        cutting_before: i64::MIN,
         refused_before: i64::MIN,
         max_time: i64::MIN,
         knows_newest: false,
@@ -484,7 +485,9 @@ impl WalReplay {
             );
             shard.min_valid = shard.window_floor();
         }
-        shard.syncer().set_oldest(shard.min_valid);
+        let oldest = shard.min_valid.max(self.synced.map_or(i64::MIN, |s| s.oldest).min(bounds.0));
+        shard.view.wal_oldest.store(oldest, std::sync::atomic::Ordering::Relaxed);
+        shard.syncer().set_oldest(oldest);
         report.series = shard.table.len() as u64;
         shard.view.counters.set_series(report.series);
         if (!aliases.is_empty() || report.lost_data() || is_bound_ahead)

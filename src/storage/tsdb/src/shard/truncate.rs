@@ -68,7 +68,11 @@ impl Shard {
         self.begin_truncation(Truncation { before, accept_from: before.min(self.window_floor()) })
     }
 
-    fn begin_truncation(&mut self, truncation: Truncation) -> Result<(), TsdbError> {
+    fn begin_truncation(&mut self, Truncation { before, accept_from }: Truncation) -> Result<(), TsdbError> {
+        if self.opts.backlog_ms > 0 && self.cutting_before < before {
+            return Err(TsdbError::CutInterrupted(self.opts.shard));
+        }
+        let truncation = Truncation { before, accept_from: accept_from.min(self.backlog_floor()) };
         self.finish_gc()?;
         self.ensure_writable()?;
         self.wal.rotate()?;
@@ -76,6 +80,9 @@ impl Shard {
         put_frame(&mut self.frames, |out| encode_truncate(out, truncation));
         self.wal.write(&self.frames)?;
         self.begin_gc(truncation);
+        // Series that have ended do not stay for as long as a backlog may come.
+        self.sweep.iter_mut().for_each(|sweep| sweep.keep_from = accept_from);
+        self.view.wal_oldest.fetch_max(accept_from, SeqCst);
         Ok(())
     }
 

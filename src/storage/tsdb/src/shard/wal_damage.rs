@@ -28,6 +28,8 @@ pub(super) struct LostSamples {
     /// How much older than the newest sample an accepted one may be, milliseconds.
     reach: i64,
     newest: i64,
+    /// Oldest time of the records that are beyond `reach`: those of a backlog, of which more may be lost.
+    backlog: i64,
     /// Start of a range whose end is not found yet.
     open: Option<i64>,
     lost: Option<Times>,
@@ -35,7 +37,7 @@ pub(super) struct LostSamples {
 
 impl LostSamples {
     pub(super) fn new(oldest: i64, reach: i64) -> Self {
-        Self { oldest, reach, newest: i64::MIN, open: None, lost: None }
+        Self { oldest, reach, newest: i64::MIN, backlog: i64::MAX, open: None, lost: None }
     }
 
     /// Records a damaged or missing part at this place of the WAL.
@@ -51,6 +53,9 @@ impl LostSamples {
 
     /// Records the times of a record that was read.
     pub(super) fn read(&mut self, times: Times) {
+        if times.0 < self.newest.saturating_sub(self.reach) {
+            self.backlog = self.backlog.min(times.0);
+        }
         self.newest = self.newest.max(times.1);
         if let Some(from) = self.open.take() {
             self.add((from, self.newest));
@@ -73,7 +78,7 @@ impl LostSamples {
         if let Some(from) = self.open.take() {
             self.add((from, now.max(self.newest)));
         }
-        self.lost
+        self.lost.map(|(from, until)| (from.min(self.backlog), until))
     }
 }
 
@@ -97,6 +102,12 @@ mod tests {
         assert_eq!(at_both_ends.lost, Some((500, 710)));
         at_both_ends.damage();
         assert_eq!(at_both_ends.finish(9000), Some((500, 9000)));
+
+        let mut backlog = LostSamples::new(i64::MIN, 100);
+        backlog.read((1000, 1010));
+        backlog.damage();
+        backlog.read((300, 310));
+        assert_eq!(backlog.finish(9000), Some((300, 1010)));
 
         let mut sound = LostSamples::new(i64::MIN, 100);
         sound.read((1, 2));

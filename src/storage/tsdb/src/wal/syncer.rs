@@ -127,6 +127,11 @@ impl WalSyncer {
         self.0.set_oldest(t);
     }
 
+    /// The same, unless it is known to have older ones.
+    pub(crate) fn lower_oldest(&self, t: i64) {
+        self.0.set_oldest(t.min(self.0.oldest()));
+    }
+
     /// The disk with the WAL.
     pub(crate) fn disk(&self) -> &dyn Disk {
         &*self.0.disk

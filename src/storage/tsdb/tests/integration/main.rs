@@ -1,5 +1,6 @@
 //! Integration tests of `koios-tsdb`. They are one program, so that it is linked once; each subject is a module.
 
+mod backlog;
 mod common;
 mod crash;
 mod cycle;

@@ -11,6 +11,7 @@ use koios_tls::{Certificate, ClientTls};
 
 use super::sidecars::ClusterPeer;
 use super::spec::{EndpointSpec, EndpointTls};
+use super::unknown::describe_unknown;
 use super::{CHECK_INTERVAL, Endpoint, EndpointError, EndpointMap, EndpointSet};
 use crate::storeapi::client::{EndpointClient, EndpointInfo, TlsSettings};
 
@@ -28,23 +29,36 @@ enum EndpointOrigin {
 impl EndpointSet {
     /// Resolves names if that is due, asks every endpoint for its description, and publishes the new view.
     pub async fn refresh(&self) {
+        self.check_endpoints(false).await;
+    }
+
+    /// The same for the endpoints that have failed their last check. Queries may fail until these pass one.
+    pub async fn refresh_absent(&self) {
+        if self.view().values().any(|endpoint| endpoint.error.is_some()) {
+            self.check_endpoints(true).await;
+        }
+    }
+
+    async fn check_endpoints(&self, only_absent: bool) {
         let _guard = self.change_lock.lock().await;
         self.resolve_names().await;
         let last = self.view();
-        let checks = self.origins().into_iter().map(|(address, origin)| {
+        let (origins, mut next) = self.origins();
+        let checks = origins.into_iter().map(|(address, origin)| {
             let last = last.get(&address).cloned();
             async move {
-                let checked = self.check(&address, &origin, last).await?;
-                Some((address, Arc::new(checked)))
+                match last {
+                    Some(last) if only_absent && last.error.is_none() => (address, last),
+                    last => self.check(address, &origin, last).await,
+                }
             }
         });
-        let checked = stream::iter(checks).buffer_unordered(CHECKS_IN_FLIGHT).filter_map(std::future::ready);
-        let mut next = self.strict_groups_without_members();
-        next.extend(checked.collect::<EndpointMap>().await);
+        next.extend(stream::iter(checks).buffer_unordered(CHECKS_IN_FLIGHT).collect::<EndpointMap>().await);
+        describe_unknown(&mut next, &self.names.lock().behind);
         self.view.send_modify(|view| {
             // Calls that have gone on at another node meanwhile must not be ended again.
             let has_moved = |(address, now): &(&String, &Arc<Endpoint>)| {
-                last.get(*address).is_some_and(|last| last.client.node() != now.client.node())
+                last.get(*address).is_some_and(|last| last.client.route() != now.client.route())
             };
             next.extend(view.iter().filter(has_moved).map(|(address, now)| (address.clone(), now.clone())));
             *view = Arc::new(next);
@@ -52,70 +66,54 @@ impl EndpointSet {
         self.remembered.save(&self.view(), self.clock.mono_ns());
     }
 
-    /// By address. One that several entries have is strict if any of them is.
-    fn origins(&self) -> BTreeMap<String, EndpointOrigin> {
-        let mut specs = BTreeMap::<String, EndpointSpec>::new();
-        for (spec, addresses) in &self.names.lock().behind {
-            for address in addresses {
-                let strict = spec.strict || specs.get(address).is_some_and(|other| other.strict);
-                specs.insert(address.clone(), EndpointSpec { strict, ..spec.clone() });
+    /// What is to be checked, by address, and the entries for which there is nothing to check.
+    fn origins(&self) -> (BTreeMap<String, EndpointOrigin>, EndpointMap) {
+        let (names, mut origins, mut absent) = (self.names.lock(), BTreeMap::new(), EndpointMap::new());
+        for (spec, addresses) in &names.behind {
+            origins.extend(addresses.iter().map(|a| (a.clone(), EndpointOrigin::Configured(spec.clone()))));
+            if addresses.is_empty() {
+                absent.extend([self.absent(&spec.address, "no address is known for its name")]);
             }
         }
-        koios_telemetry::log_state!(
-            advice: "configure fewer. Until then, results lack the data of the others",
-            (specs.len() > ENDPOINTS_MAX).then(|| format!("{} instead of at most {ENDPOINTS_MAX}", specs.len())),
-            "too many endpoints; those with the highest addresses are not asked"
-        );
-        let configured = specs.into_iter().map(|(address, spec)| (address, EndpointOrigin::Configured(spec)));
-        let sidecars =
-            self.sidecars.all().into_iter().map(|n| (n.address.clone(), EndpointOrigin::Sidecar(n)));
-        configured.take(ENDPOINTS_MAX).chain(sidecars).collect()
+        absent.extend(names.unread.iter().map(|(file, why)| self.absent(&file.display().to_string(), why)));
+        if let Some(first) = origins.keys().nth(ENDPOINTS_MAX).cloned() {
+            let left = origins.split_off(&first).len();
+            let why =
+                format!("{left} endpoints from here on are not asked. Configure at most {ENDPOINTS_MAX}");
+            absent.extend([self.absent(&first, &why)]);
+        }
+        origins
+            .extend(self.sidecars.all().into_iter().map(|n| (n.address.clone(), EndpointOrigin::Sidecar(n))));
+        (origins, absent)
     }
 
-    fn strict_groups_without_members(&self) -> EndpointMap {
-        let names = self.names.lock();
-        let empty = names.behind.iter().filter(|(spec, addresses)| spec.strict && addresses.is_empty());
-        self.absent(empty.map(|(spec, _)| spec), "no address is known for its name")
-    }
-
-    /// For each entry an endpoint that gets no request, and that results report as missing.
-    pub(super) fn absent<'a>(
-        &self,
-        specs: impl IntoIterator<Item = &'a EndpointSpec>,
-        why: &str,
-    ) -> EndpointMap {
-        let one = |spec: &EndpointSpec| {
-            let endpoint =
-                self.remembered.recall(Endpoint::new(EndpointClient::new(&spec.address, None).ok()?));
-            let (error, checked_ms) = (Some(why.to_owned()), self.clock.now_ms());
-            Some((spec.address.clone(), Arc::new(Endpoint { error, checked_ms, ..endpoint })))
-        };
-        specs.into_iter().take(ENDPOINTS_MAX).filter_map(one).collect()
+    /// An endpoint that gets no request, and that results report as missing.
+    pub(super) fn absent(&self, name: &str, why: &str) -> (String, Arc<Endpoint>) {
+        let endpoint = self.remembered.recall(Endpoint::new(EndpointClient::without_address(name)));
+        let (error, checked_ms) = (Some(why.to_owned()), self.clock.now_ms());
+        (name.to_owned(), Arc::new(Endpoint { error, checked_ms, ..endpoint }))
     }
 
     async fn check(
         &self,
-        address: &str,
+        address: String,
         origin: &EndpointOrigin,
         last: Option<Arc<Endpoint>>,
-    ) -> Option<Endpoint> {
+    ) -> (String, Arc<Endpoint>) {
         let (spec, sidecar) = match origin {
             EndpointOrigin::Configured(spec) => (Some(spec), None),
             EndpointOrigin::Sidecar(node) => (None, Some(node)),
         };
-        let mut endpoint = match last.filter(|last| last.sidecar.is_some() == sidecar.is_some()) {
+        let is_usable =
+            |last: &Arc<Endpoint>| last.sidecar.is_some() == sidecar.is_some() && last.client.has_address();
+        let mut endpoint = match last.filter(is_usable) {
             Some(last) => Arc::unwrap_or_clone(last),
-            None => {
-                let client = sidecar
-                    .map_or_else(|| EndpointClient::new(address, None), |node| self.sidecars.client(node));
-                koios_telemetry::log_state!(
-                    advice: "correct its address. Until then, results lack its data",
-                    client.as_ref().err(),
-                    "invalid endpoint, skipped",
-                    endpoint = address
-                );
-                self.remembered.recall(Endpoint::new(client.ok()?))
-            }
+            None => match sidecar
+                .map_or_else(|| EndpointClient::new(&address, None), |node| self.sidecars.client(node))
+            {
+                Ok(client) => self.remembered.recall(Endpoint::new(client)),
+                Err(invalid) => return self.absent(&address, &invalid.to_string()),
+            },
         };
         let tls = spec.and_then(|spec| spec.tls.as_ref().or(self.default_tls.as_ref()));
         let unusable = endpoint.set_tls(tls.filter(|tls| tls.enabled != Some(false))).err();
@@ -136,17 +134,16 @@ impl EndpointSet {
                 (Some(EndpointInfo { group, ..info }), Some(endpoint.checked_ms));
         }
         endpoint.info = endpoint.info.or_else(|| sidecar?.published_info());
-        let (sidecar, strict) = (sidecar.map(|node| node.name.clone()), spec.is_none_or(|spec| spec.strict));
-        Some(Endpoint { sidecar, strict, ..endpoint })
+        (address, Arc::new(Endpoint { sidecar: sidecar.map(|node| node.name.clone()), ..endpoint }))
     }
 
-    /// If the node of a site does not answer, the endpoint moves to another one.
+    /// If there is no answer, the endpoint moves to a new connection that gives one.
     async fn describe(&self, endpoint: &mut Endpoint) -> Result<EndpointInfo, tonic::Status> {
         let begun_ns = self.clock.mono_ns();
         let response = self.repeated(|| endpoint.client.info(CHECK_INTERVAL)).await;
         if response.is_ok() {
             endpoint.round_trip = Duration::from_nanos(self.clock.mono_ns().saturating_sub(begun_ns));
-        } else if let Some((client, info)) = endpoint.other_node().await {
+        } else if let Some((client, info)) = endpoint.other_route(true).await {
             endpoint.client = client;
             return Ok(info);
         }

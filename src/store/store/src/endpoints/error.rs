@@ -6,11 +6,6 @@ pub enum EndpointError {
     /// The text is no address.
     #[error("{0:?} is no endpoint. To fix it: write host:port, dns+host:port, dnssrv+name or dnssrvnoa+name")]
     Syntax(String),
-    /// A strict endpoint asks for a DNS lookup.
-    #[error(
-        "{0:?}: a strict endpoint has one fixed address. To fix it: write host:port, or leave strict out"
-    )]
-    StrictLookup(String),
     /// The configuration of endpoints is invalid.
     #[error("endpoints: {}. To fix it: write `endpoints:` with a list of `address:`", .0.without_snippet())]
     Config(#[source] Box<serde_saphyr::Error>),

@@ -1,6 +1,7 @@
-//! Calls to an endpoint that end when it stops responding, and go on at another node if it is a site.
+//! Calls to an endpoint that end when it stops responding, and go on at another node.
 //!
-//! A site names its nodes in its description. One of them is taken only if it describes the same cluster.
+//! A site names its nodes in its description. One of them is taken only if it describes the same cluster. A load
+//! balancer gives another node only to a new connection, and a machine that is lost does not close the old one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,10 @@ use crate::storeapi::client::{EndpointClient, EndpointInfo};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most nodes that a site names, and that are tried.
 pub const SITE_NODES_MAX: usize = 8;
+/// Most nodes that a site names as its own.
+pub const SITE_MEMBERS_MAX: usize = 256;
+/// New connections to the configured address at a time. A balancer may not have noticed yet that a node is lost.
+const NEW_CONNECTIONS: usize = 3;
 
 const REPEATS_MAX: usize = 2;
 
@@ -25,20 +30,26 @@ fn is_of_connection(error: &Status) -> bool {
 }
 
 impl Endpoint {
-    /// The node of the same site that answers first.
-    pub(super) async fn other_node(&self) -> Option<(EndpointClient, EndpointInfo)> {
-        let site = self.site()?;
-        let nodes = site.nodes.iter().take(SITE_NODES_MAX).map(String::as_str).chain([self.client.address()]);
+    /// The new connection that answers first: to another node of the same site, or to the configured address. If that
+    /// is in use, it is tried only when its connection `has_failed_check`.
+    pub(super) async fn other_route(&self, has_failed_check: bool) -> Option<(EndpointClient, EndpointInfo)> {
+        let (site, address, used) = (self.site(), self.client.address(), self.client.node());
+        let nodes = site.iter().flat_map(|site| &site.nodes).take(SITE_NODES_MAX).map(String::as_str);
+        let connections = if has_failed_check || used != address { NEW_CONNECTIONS } else { 0 };
+        let nodes = nodes.filter(|node| ![used, address].contains(node));
         let mut probes = FuturesUnordered::new();
         for client in Vec::from_iter(
-            nodes.filter(|node| *node != self.client.node()).filter_map(|node| self.client.to_node(node)),
+            nodes
+                .chain(std::iter::repeat_n(address, connections))
+                .filter_map(|node| self.client.to_node(node)),
         ) {
             probes.push(async move { (client.info(PROBE_TIMEOUT).await, client) });
         }
+        let is_same = |info: &EndpointInfo| {
+            site.is_none_or(|site| info.site.as_ref().is_some_and(|other| other.cluster == site.cluster))
+        };
         while let Some((info, client)) = probes.next().await {
-            if let Some(info) =
-                info.ok().filter(|info| info.site.as_ref().is_some_and(|s| s.cluster == site.cluster))
-            {
+            if let Some(info) = info.ok().filter(is_same) {
                 return Some((client, info));
             }
         }
@@ -47,7 +58,7 @@ impl Endpoint {
 }
 
 impl EndpointSet {
-    /// Makes a call that only reads. If the node of a site fails, it is made once more at another one.
+    /// Makes a call that only reads. If the node that it went to fails, it is made once more at another one.
     ///
     /// # Errors
     /// That of the call, or of a check that the endpoint has failed meanwhile.
@@ -85,14 +96,15 @@ impl EndpointSet {
 
     async fn replace_client(&self, failed: &EndpointClient) -> Option<EndpointClient> {
         let now = self.view().get(failed.address()).filter(|now| now.error.is_none())?.clone();
-        if now.client.node() != failed.node() {
+        if now.client.route() != failed.route() {
             return Some(now.client.clone());
         }
-        let (client, _) = now.other_node().await?;
+        let (client, _) = now.other_route(false).await?;
         self.view.send_modify(|view| {
             // Another call may have been quicker.
-            if let Some(now) =
-                Arc::make_mut(view).get_mut(failed.address()).filter(|now| now.client.node() == failed.node())
+            if let Some(now) = Arc::make_mut(view)
+                .get_mut(failed.address())
+                .filter(|now| now.client.route() == failed.route())
             {
                 Arc::make_mut(now).client = client;
             }
@@ -109,7 +121,7 @@ impl EndpointSet {
         let error = |view: &EndpointMap| {
             let now = view.get(client.address())?;
             now.error.clone().or_else(|| {
-                (now.client.node() != client.node()).then(|| format!("{} is away", client.node()))
+                (now.client.route() != client.route()).then(|| format!("{} is away", client.node()))
             })
         };
         let mut views = self.view.subscribe();

@@ -2,8 +2,8 @@
 //!
 //! Owns the list of endpoints (`spec`), their addresses, their last descriptions, and the decision which of them
 //! are asked. Every `CHECK_INTERVAL` each endpoint is asked for its description. One that did not answer the last check
-//! gets no queries. It is reported as missing if it is strict or has ever answered (`saved_descriptions`). The
-//! sidecars of this cluster's nodes (`sidecars`) are endpoints too, and always strict. Does no gossip: the data of this
+//! gets no queries. What it has described last is missing (`saved_descriptions`), or anything if it has never answered. The
+//! sidecars of this cluster's nodes (`sidecars`) are endpoints too. Does no gossip: the data of this
 //! cluster is not reached this way, and the list of nodes comes from outside.
 //! Invariants: published views are immutable; a request that already came through this cluster is not sent on in a
 //! loop.
@@ -17,6 +17,7 @@ mod saved_descriptions;
 pub mod sidecars;
 pub mod site;
 pub mod spec;
+mod unknown;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -52,8 +53,6 @@ pub struct Endpoint {
     pub client: EndpointClient,
     /// Name of the node whose sidecar it is, if it is one.
     pub sidecar: Option<String>,
-    /// Whether results must report its absence.
-    pub strict: bool,
     /// Its last description.
     pub info: Option<EndpointInfo>,
     /// Error of the last check; `None` when it answered.
@@ -71,27 +70,11 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// A strict endpoint of which nothing is known.
+    /// An endpoint of which nothing is known.
     fn new(client: EndpointClient) -> Self {
         let (sidecar, info, error, checked_ms, well_ms, round_trip, tls_digest, certificate) =
             Default::default();
-        Self {
-            client,
-            sidecar,
-            strict: true,
-            info,
-            error,
-            checked_ms,
-            well_ms,
-            round_trip,
-            tls_digest,
-            certificate,
-        }
-    }
-
-    /// Whether results must report its absence: it is strict, or has answered once.
-    pub fn must_report_missing(&self) -> bool {
-        self.strict || self.well_ms.is_some()
+        Self { client, sidecar, info, error, checked_ms, well_ms, round_trip, tls_digest, certificate }
     }
 
     /// Its last description as a site, if it is one.

@@ -24,8 +24,10 @@ pub struct SiteInfo {
     pub bucket: String,
     /// All that it can answer for.
     pub producers: Vec<Producer>,
-    /// The gRPC addresses of some of its ready nodes. This and the next two are empty for a client that is no operator.
+    /// The gRPC addresses of some of its ready nodes. This and the next three are empty for a client that is no operator.
     pub nodes: Vec<String>,
+    /// Those of all its nodes, ready or not, up to `SITE_MEMBERS_MAX`.
+    pub members: Vec<String>,
     /// Where users reach its pages.
     pub url: String,
     /// `healthy`, `degraded` or `broken`.

@@ -16,8 +16,6 @@ pub struct EndpointSpec {
     pub address: String,
     /// How the address is resolved.
     pub lookup: DnsLookup,
-    /// Whether its absence is always reported.
-    pub strict: bool,
     /// Whether its addresses serve the same data.
     pub is_group: bool,
     /// TLS settings; `None` for plain text.
@@ -49,7 +47,7 @@ impl EndpointSpec {
     ///
     /// # Errors
     /// What is wrong, and the correct form.
-    pub fn parse(text: &str, strict: bool) -> Result<Self, EndpointError> {
+    pub fn parse(text: &str) -> Result<Self, EndpointError> {
         let Address { lookup, name: address } = Address::parse(text);
         let needs_port = matches!(lookup, DnsLookup::NoLookup | DnsLookup::Dns);
         let port = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
@@ -59,20 +57,17 @@ impl EndpointSpec {
         {
             return Err(EndpointError::Syntax(text.to_owned()));
         }
-        if strict && lookup != DnsLookup::NoLookup {
-            return Err(EndpointError::StrictLookup(text.to_owned()));
-        }
-        Ok(Self { address, lookup, strict, is_group: false, tls: None })
+        Ok(Self { address, lookup, is_group: false, tls: None })
     }
 
     /// Parses the name of a group, which is looked up even without a prefix.
     ///
     /// # Errors
     /// What is wrong, and the correct form.
-    pub fn parse_group(text: &str, strict: bool) -> Result<Self, EndpointError> {
-        let spec = Self::parse(text, false)?;
+    pub fn parse_group(text: &str) -> Result<Self, EndpointError> {
+        let spec = Self::parse(text)?;
         let lookup = if spec.lookup == DnsLookup::NoLookup { DnsLookup::Dns } else { spec.lookup };
-        Ok(Self { lookup, strict, is_group: true, ..spec })
+        Ok(Self { lookup, is_group: true, ..spec })
     }
 
     /// What the resolver takes.
@@ -93,8 +88,9 @@ struct RawFile {
 #[serde(deny_unknown_fields)]
 struct RawEndpoint {
     address: String,
-    #[serde(default)]
-    strict: bool,
+    /// Without effect: the absence of each endpoint is reported.
+    #[serde(default, rename = "strict")]
+    _strict: bool,
     #[serde(default)]
     group: bool,
     /// How Thanos chooses a member of a group. Koios asks all.
@@ -122,7 +118,7 @@ pub fn read_yaml(yaml: &str, base: &Path) -> Result<Vec<EndpointSpec>, EndpointE
     let default = raw.default_client_config.unwrap_or_default();
     let one = |e: RawEndpoint| {
         let parse = if e.group { EndpointSpec::parse_group } else { EndpointSpec::parse };
-        let mut spec = parse(&e.address, e.strict)?;
+        let mut spec = parse(&e.address)?;
         let own = e.client_config.unwrap_or_default();
         spec.tls = own.tls_config.or_else(|| default.tls_config.clone()).map(|mut tls| {
             for file in [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file] {
@@ -148,7 +144,7 @@ struct RawTargets {
 pub fn read_targets(text: &str) -> Result<Vec<EndpointSpec>, EndpointError> {
     let groups: Vec<RawTargets> =
         serde_saphyr::from_str(text).map_err(|e| EndpointError::Targets(Box::new(e)))?;
-    groups.iter().flat_map(|g| &g.targets).map(|t| EndpointSpec::parse(t, false)).collect()
+    groups.iter().flat_map(|g| &g.targets).map(|t| EndpointSpec::parse(t)).collect()
 }
 
 #[cfg(test)]
@@ -157,9 +153,8 @@ mod tests {
 
     #[test]
     fn addresses_say_how_they_are_found() {
-        let lookup = |text: &str| {
-            EndpointSpec::parse(text, false).map(|s| (s.address, s.lookup)).map_err(|e| e.to_string())
-        };
+        let lookup =
+            |text: &str| EndpointSpec::parse(text).map(|s| (s.address, s.lookup)).map_err(|e| e.to_string());
         assert_eq!(lookup("h:1"), Ok(("h:1".into(), DnsLookup::NoLookup)));
         assert_eq!(lookup("dns+h:1"), Ok(("h:1".into(), DnsLookup::Dns)));
         assert_eq!(lookup("dnssrv+_grpc._tcp.x"), Ok(("_grpc._tcp.x".into(), DnsLookup::DnsSrv)));
@@ -167,15 +162,13 @@ mod tests {
         for bad in ["", "h", "http://h:1", "dns+h", ":1", "h:99999"] {
             assert!(lookup(bad).unwrap_err().to_string().contains("To fix it:"), "{bad}");
         }
-        assert!(EndpointSpec::parse("dns+h:1", true).unwrap_err().to_string().contains("strict"));
-        assert!(EndpointSpec::parse("h:1", true).unwrap().strict);
     }
 
     #[test]
     fn files_are_read_strictly() {
         let yaml = "endpoints:\n- address: a:1\n  strict: true\n- {address: b:2, group: true, service_config: '{}', client_config: {tls_config: {ca_file: ca.pem}}}\n";
         let specs = read_yaml(yaml, Path::new("/x")).unwrap();
-        assert!(specs[0].strict && specs[1].lookup == DnsLookup::Dns);
+        assert!(!specs[0].is_group && specs[1].lookup == DnsLookup::Dns);
         assert_eq!(specs[1].tls.as_ref().unwrap().ca_file, Some("/x/ca.pem".into()));
         assert!(
             read_yaml("endpoints: [{addres: x}]", Path::new("/")).unwrap_err().to_string().contains("addres")

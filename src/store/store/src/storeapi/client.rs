@@ -184,6 +184,8 @@ pub struct EndpointClient {
     signer: Option<RequestSigner>,
     /// The address that is connected to: `address`, or another node of that site.
     node: String,
+    /// How often the endpoint has moved to a new connection.
+    moves: u64,
     tls: Option<TlsSettings>,
     received_bytes: Arc<AtomicU64>,
 }
@@ -217,14 +219,39 @@ impl EndpointClient {
     }
 
     fn over(address: &str, transport: EndpointTransport) -> Self {
-        let (signer, tls, received_bytes) = Default::default();
-        Self { address: address.to_owned(), node: address.to_owned(), transport, signer, tls, received_bytes }
+        let (signer, moves, tls, received_bytes) = Default::default();
+        Self {
+            address: address.to_owned(),
+            node: address.to_owned(),
+            moves,
+            transport,
+            signer,
+            tls,
+            received_bytes,
+        }
     }
 
-    /// A client for the same endpoint that connects to another of its nodes. `None` if that is no address.
+    /// A client for an entry of the configuration that has no usable address. Nothing can listen where it would connect.
+    pub(crate) fn without_address(name: &str) -> Self {
+        let channel = Channel::from_static("http://127.0.0.1:0").connect_lazy();
+        Self { node: String::new(), ..Self::over(name, EndpointTransport::Grpc(channel)) }
+    }
+
+    pub(crate) fn has_address(&self) -> bool {
+        !self.node.is_empty()
+    }
+
+    /// A client for the same endpoint with a new connection to one of its nodes. `None` if that is no address, or if the
+    /// endpoint is not reached by one.
     pub(crate) fn to_node(&self, node: &str) -> Option<Self> {
+        let EndpointTransport::Grpc(_) = self.transport else { return None };
         let Self { node, transport, .. } = Self::new(node, self.tls.clone()).ok()?;
-        Some(Self { node, transport, ..self.clone() })
+        Some(Self { node, moves: self.moves + 1, transport, ..self.clone() })
+    }
+
+    /// Differs between the clients of an endpoint before and after `to_node`.
+    pub(crate) fn route(&self) -> (&str, u64) {
+        (&self.node, self.moves)
     }
 
     /// A client for the same endpoint and node with other TLS settings.

@@ -187,6 +187,7 @@ impl Coordinator {
             if a.endpoint.sidecar.is_some() || is_thanos {
                 series.iter_mut().for_each(|s| s.slot = ReplicaSlot::LIVE);
             }
+            a.mark_stored_replica_labels(&mut series);
             if !a.home.is_empty() {
                 series
                     .iter_mut()

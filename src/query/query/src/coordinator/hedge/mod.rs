@@ -4,6 +4,9 @@
 //! requests. `HedgePolicy` is pure: it gets times and returns decisions. `Hedger` adds the clock and counters. Which
 //! other node has the data is up to `fragment_scheduler`.
 //!
+//! A node is **behind** if a query has long had all its data from others and still waits for it. After several times, queries
+//! do not wait for it for a while, as if it were dead, unless they need it.
+//!
 //! Invariants: at most 5 % of all requests are sent twice (and a burst of ten); none when many nodes are late,
 //! because then the load itself is too high; never to a node that was overloaded lately. (The scheme is that of Dean
 //! and Barroso, "The tail at scale", CACM 2013.)
@@ -49,6 +52,17 @@ const SLOW_AFTER: u32 = 3;
 const MARK_MS: u64 = 10_000;
 /// If more than this percentage of nodes are slow, and more than one, no hedged requests are sent.
 const SLOW_PERCENT: usize = 20;
+/// A node is behind when it takes this many times as long again as the others ...
+const BEHIND_FACTOR: u32 = 2;
+/// ... and at least this much longer.
+const BEHIND_FLOOR: Duration = Duration::from_millis(250);
+/// `PeerLatency::behind` from which a node is left out, and its maximum.
+const BEHIND_LIMIT: u8 = 3;
+const BEHIND_MAX: u8 = 5;
+/// Answers in time lower it by one in this time, milliseconds.
+const BEHIND_DECAY_MS: u64 = 2_000;
+/// How long a node lags without new observations, milliseconds.
+const LAG_MS: u64 = 60_000;
 /// Maximum number of nodes with recorded state.
 const PEERS_MAX: usize = 4096;
 
@@ -86,6 +100,15 @@ struct PeerLatency {
     full_until: u64,
     /// Until then it counts as answering, if late.
     answers_until: u64,
+    /// How often it was behind, less the answers in time, and when that last changed.
+    behind: u8,
+    behind_changed: u64,
+    left_out_until: u64,
+}
+
+/// How much longer than the others, which have taken `so_far`, a node may take before it is behind.
+pub(crate) fn grace(so_far: Duration) -> Duration {
+    (so_far * BEHIND_FACTOR).max(BEHIND_FLOOR)
 }
 
 /// The decisions, without clock and network. All times are milliseconds, except response times.
@@ -142,6 +165,35 @@ impl HedgePolicy {
         }
     }
 
+    /// Records that a node is behind with a request of `asked_ms`. One pause of the node counts once.
+    pub fn record_behind(&mut self, peer: &str, asked_ms: u64, now_ms: u64) {
+        let p = self.peer(peer);
+        if p.behind == 0 || asked_ms >= p.behind_changed {
+            (p.behind, p.behind_changed) = ((p.behind + 1).min(BEHIND_MAX), now_ms);
+        }
+        if p.behind >= BEHIND_LIMIT {
+            p.left_out_until = now_ms + MARK_MS;
+        }
+    }
+
+    /// Records that a node has answered without being behind.
+    pub fn record_in_time(&mut self, peer: &str, now_ms: u64) {
+        let is_due = |p: &&mut PeerLatency| p.behind > 0 && now_ms >= p.behind_changed + BEHIND_DECAY_MS;
+        if let Some(p) = self.peers.get_mut(peer).filter(is_due) {
+            (p.behind, p.behind_changed) = (p.behind - 1, now_ms);
+        }
+    }
+
+    /// Whether queries wait for a node only if they need it.
+    pub fn is_left_out(&self, peer: &str, now_ms: u64) -> bool {
+        self.peers.get(peer).is_some_and(|p| p.behind >= BEHIND_LIMIT && p.left_out_until > now_ms)
+    }
+
+    /// Whether a node is left out, or will be the next time that it is behind.
+    pub fn lags(&self, peer: &str, now_ms: u64) -> bool {
+        self.peers.get(peer).is_some_and(|p| p.behind >= BEHIND_LIMIT && p.behind_changed + LAG_MS > now_ms)
+    }
+
     /// Records that a node was overloaded.
     pub fn record_overloaded(&mut self, peer: &str, now_ms: u64) {
         self.peer(peer).full_until = now_ms + MARK_MS;
@@ -174,9 +226,10 @@ impl HedgePolicy {
         let answers_late = |p: &&PeerLatency| p.slow_until.min(p.answers_until) > now_ms;
         let is_usual =
             || self.peers.values().filter(answers_late).count() > 1.max(self.nodes.saturating_sub(1) / 2);
-        self.peers.get(peer).is_some_and(|p| {
-            p.full_until > now_ms || (p.slow_until > now_ms && !(answers_late(&p) && is_usual()))
-        })
+        self.lags(peer, now_ms)
+            || self.peers.get(peer).is_some_and(|p| {
+                p.full_until > now_ms || (p.slow_until > now_ms && !(answers_late(&p) && is_usual()))
+            })
     }
 
     /// Takes a hedged request from the budget; `nodes` is the number of nodes.
@@ -256,6 +309,34 @@ impl Hedger {
     pub(crate) fn record_late(&self, peer: &str) {
         let now = self.now_ms();
         self.judge.lock().record_late(peer, now);
+    }
+
+    pub(crate) fn record_behind(&self, peer: &str, asked_us: u64) {
+        let (now, mut judge) = (self.now_ms(), self.judge.lock());
+        let did_lag = judge.lags(peer, now);
+        judge.record_behind(peer, asked_us / 1000, now);
+        if !did_lag && judge.lags(peer, now) {
+            tracing::warn!(
+                node = peer,
+                "a node is much slower than the others; queries wait for it only if they need it"
+            );
+        }
+    }
+
+    pub(crate) fn record_in_time(&self, peer: &str) {
+        let now = self.now_ms();
+        self.judge.lock().record_in_time(peer, now);
+    }
+
+    pub(crate) fn is_left_out(&self, peer: &str) -> bool {
+        let now = self.now_ms();
+        self.judge.lock().is_left_out(peer, now)
+    }
+
+    /// Whether a node has been much slower than the others lately.
+    pub fn lags(&self, peer: &str) -> bool {
+        let now = self.now_ms();
+        self.judge.lock().lags(peer, now)
     }
 
     /// Records an overloaded node; returns whether another one may be asked, if there is one (`others`).

@@ -108,3 +108,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_node_that_is_behind_again_and_again_is_left_out_until_it_answers_in_time() {
+    let mut policy = HedgePolicy::default();
+    (0..9).for_each(|_| policy.record_behind("b", 0, 300));
+    policy.record_behind("b", 1_000, 1_300);
+    policy.record_in_time("b", 1_400);
+    assert!(!policy.is_left_out("b", 1_400), "one pause counts once");
+    policy.record_behind("b", 2_000, 2_300);
+    assert!(policy.is_left_out("b", 2_300) && policy.should_avoid("b", 2_300) && !policy.lags("c", 2_300));
+    assert!(!policy.is_left_out("b", 20_000) && policy.lags("b", 20_000), "it is tried again");
+    policy.record_behind("b", 20_000, 20_300);
+    assert!(policy.is_left_out("b", 20_300), "once is enough now");
+    [40_000, 43_000].into_iter().for_each(|now| policy.record_in_time("b", now));
+    assert!(!policy.lags("b", 43_000));
+}

@@ -102,7 +102,8 @@ fn are_rows_cheaper(part: &PushdownParts, range: (i64, i64)) -> bool {
 }
 
 impl Coordinator {
-    /// The nodes for an attempt; `None` if this node would read all. Adds those that are known to be unreachable to `silent`.
+    /// The nodes for an attempt; `None` if this node would read all. Adds to `silent` those that are known to be unreachable,
+    /// and those that are left out for being slow if the others have all data.
     pub(super) fn holders(
         &self,
         view: &ClusterView,
@@ -113,13 +114,26 @@ impl Coordinator {
         let is_ejected =
             |m: &&Arc<Member>| m.can_answer() && self.peers.reachability().is_ejected(&m.name, m.generation);
         silent.extend(view.members.values().filter(is_ejected).cloned());
-        let input = HolderInput { view, select, request, silent, avoid: &|m| self.should_avoid(m) };
+        let plan = |silent: &[Arc<Member>]| {
+            let input = HolderInput { view, select, request, silent, avoid: &|m| self.should_avoid(m) };
+            Holders::plan(&input, self.local_querier.catalogue.load_full())
+        };
         if select.exclude_local || !self.has_distinct_keys(select) || !select.site_labels().is_empty() {
             Err(Fallback::Request)
         } else if self.needs_endpoints(view, select) {
             Err(Fallback::Endpoints)
         } else {
-            Holders::plan(&input, self.local_querier.catalogue.load_full())
+            let needed = silent.len();
+            silent.extend(
+                view.peers().filter(|m| m.serves_own_data() && self.hedger.is_left_out(&m.name)).cloned(),
+            );
+            match plan(silent) {
+                Err(_) if silent.len() > needed => {
+                    silent.truncate(needed);
+                    plan(silent)
+                }
+                planned => planned,
+            }
         }
     }
 

@@ -17,6 +17,8 @@ use koios_store::CatalogueView;
 use super::head_client::PeerCall;
 use super::holders::Holders;
 use crate::coordinator::completeness::{AbsentNode, missing_ranges};
+use crate::coordinator::fragment_plan::reads_for_others;
+use crate::coordinator::hedge::grace;
 use crate::coordinator::query_client::FetchBudget;
 use crate::coordinator::select::{Coordinator, FRAGMENT_TIMEOUT};
 use crate::leaf::head_copies::HeldCopies;
@@ -77,7 +79,9 @@ impl Attempt<'_> {
     ) -> Result<Vec<Option<CopyAnswer>>, Setback> {
         let mut is_waiting: Vec<bool> = steps.iter().map(Option::is_some).collect();
         let mut answers: Vec<Option<CopyAnswer>> = steps.iter().map(|_| None).collect();
-        let patience = self.patience(&steps);
+        // Only in this step all holders do the same, so that their times can be compared.
+        let is_finding = steps.iter().all(|step| matches!(step, Some(CopyStep::Find { .. })));
+        let (patience, mut is_judged, mut is_behind) = (self.patience(is_finding), !is_finding, false);
         let mut running = FuturesUnordered::new();
         for (at, (link, step)) in links.iter_mut().zip(steps).enumerate() {
             running.push(async move {
@@ -94,34 +98,58 @@ impl Attempt<'_> {
         loop {
             // A holder of a large query is late only when it has taken much longer than the others.
             let so_far = Duration::from_micros(self.coordinator.micros_since(self.begun_us));
-            match tokio::time::timeout(patience.max(so_far), running.next()).await {
+            let wait = if is_judged { patience.max(so_far) } else { grace(so_far) };
+            match tokio::time::timeout(wait, running.next()).await {
                 Ok(None) => return Ok(answers),
                 Ok(Some(done)) => {
                     let (at, answer) = done?;
                     (is_waiting[at], answers[at]) = (false, answer);
+                    if is_finding && !is_behind {
+                        self.coordinator.hedger.record_in_time(&self.holders.nodes[at].0.name);
+                        is_judged = false;
+                    }
                 }
+                Err(_) if !is_judged => (is_judged, is_behind) = (true, self.check_behind(&is_waiting)?),
                 Err(_) => self.check_late(&is_waiting)?,
             }
         }
     }
 
     /// How long holders are waited for at least, as in a select. Only finding series in a head is quick.
-    fn patience(&self, steps: &[Option<CopyStep>]) -> Duration {
-        let is_finding = steps.iter().all(|step| matches!(step, Some(CopyStep::Find { .. })));
+    fn patience(&self, is_finding: bool) -> Duration {
         let has_blocks =
             self.holders.nodes.iter().any(|(_, r)| r.scope.whole_bucket || !r.scope.blocks.is_empty());
         let quick = self.coordinator.hedger.head_timeout();
         if is_finding && !has_blocks { quick } else { quick.max(FRAGMENT_TIMEOUT) }
     }
 
-    /// Fails if the result would be complete without the holders that are still waited for.
-    fn check_late(&self, is_waiting: &[bool]) -> Result<(), Setback> {
+    /// The holders that are still waited for, if the result would be complete without them.
+    fn dispensable(&self, is_waiting: &[bool]) -> Option<Vec<Arc<Member>>> {
         let nodes = self.holders.nodes.iter().zip(is_waiting);
         let late: Vec<Arc<Member>> =
             nodes.filter(|(_, waits)| **waits).map(|((node, _), _)| node.clone()).collect();
-        if late.is_empty() || self.needs(&late) {
-            return Ok(());
+        (!late.is_empty() && !self.needs(&late)).then_some(late)
+    }
+
+    /// Whether there are such holders. Fails if they have been behind too often.
+    fn check_behind(&self, is_waiting: &[bool]) -> Result<bool, Setback> {
+        let (Some(late), hedger) = (self.dispensable(is_waiting), &self.coordinator.hedger) else {
+            return Ok(false);
+        };
+        for ((node, request), _) in self.holders.nodes.iter().zip(is_waiting).filter(|(_, waits)| **waits) {
+            if !reads_for_others(self.view, node, &request.scope) {
+                hedger.record_behind(&node.name, self.begun_us);
+            }
         }
+        if late.iter().all(|m| hedger.is_left_out(&m.name)) {
+            self.check_late(is_waiting)?;
+        }
+        Ok(true)
+    }
+
+    /// Fails if there are such holders.
+    fn check_late(&self, is_waiting: &[bool]) -> Result<(), Setback> {
+        let Some(late) = self.dispensable(is_waiting) else { return Ok(()) };
         late.iter().for_each(|m| self.coordinator.hedger.record_late(&m.name));
         Err(Setback::Silent(late, "did not respond in time".to_owned()))
     }

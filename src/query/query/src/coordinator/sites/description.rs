@@ -114,7 +114,7 @@ fn add_endpoints(
     is_visible: impl Fn(Option<&str>) -> bool,
     mut add: impl FnMut(Producer),
 ) {
-    for (address, endpoint) in endpoints.view().iter().filter(|(_, e)| e.must_report_missing()) {
+    for (address, endpoint) in endpoints.view().iter() {
         let place = &format!("{cluster} {address}");
         match (&endpoint.info, endpoint.site()) {
             (_, Some(site)) if is_visible(None) => {

@@ -117,7 +117,10 @@ impl ClusterApiResources {
     }
 
     async fn pick(&self, own: Groups, outside: Groups, request: &RulesRequest) -> Result<Groups, ApiError> {
-        let (names, request) = (self.querier.limits().replica_labels.names.clone(), request.clone());
+        // Unless the answer is for another program, the external replica labels of endpoints are removed already.
+        let labels = &self.querier.limits().replica_labels;
+        let names = if self.is_external { &labels.names[..] } else { labels.of_own_series() }.to_vec();
+        let request = request.clone();
         let all = own.found.into_iter().chain(outside.found);
         let found = compute(move || pick_groups(merged_groups(all, &names), &request)).await?;
         let found = found.map_err(|e| ApiError::bad_data(e.to_string()))?;
