@@ -82,7 +82,7 @@ impl CatalogueSetup {
         let catalogue = Catalogue::new(storage.bucket.clone(), storage.clock.clone(), self.visibility)
             .with_refresh_flag(storage.catalogue.refresh_flag.clone());
         match self.cache_file.clone() {
-            Some(file) => catalogue.with_cache_file(file),
+            Some(file) => catalogue.with_cache_file(file).restoring(),
             None => catalogue,
         }
     }
@@ -235,7 +235,8 @@ impl CatalogueActor {
         if let Some(view) = remembered.filter(|_| !last.was_read()) {
             let view = view.without_blocks(&self.hidden(&view), BTreeMap::new());
             let archives = if is_empty { Arc::default() } else { last.archives().clone() };
-            self.publish(view.with_archives(archives).with_status(last.status().clone()));
+            let view = view.with_archives(archives).with_status(last.status().clone());
+            self.publish(view.after_failed_read(self.storage.clock.now_ms()));
         }
     }
 
@@ -256,6 +257,9 @@ impl CatalogueActor {
         loads.listings_failed.fetch_add(u64::from(result.is_err()), Ordering::Relaxed);
         let status = self.storage.view().status().clone();
         status.set(BucketIssue::Read, result.as_ref().err().map(|why| self.unreadable(why)));
+        if result.is_err() {
+            self.publish(self.storage.view().after_failed_read(self.storage.clock.now_ms()));
+        }
         let read = result?;
         self.withdrawn.retain(|id| read.blocks().contains_key(id));
         let (hidden, mut damaged) = (self.hidden(&read), self.storage.block_pool.damaged());

@@ -62,6 +62,7 @@ impl Lab {
             peers_see: Arc::new(move || seen.load(Ordering::Relaxed)),
             keep: Duration::from_secs(60),
             rank: Arc::new(|_, _| None),
+            is_only_here: Arc::new(|_, _| false),
         };
         FormerBuckets::new(self.storage.clone(), setup, vec![source])
     }

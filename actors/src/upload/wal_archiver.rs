@@ -1,6 +1,7 @@
 //! WalArchiver: keeps a copy of this node's WAL in the bucket (`koios_wal_archive::archiver`).
 //!
-//! Message: `FinishArchive` (at shutdown). Every second the actor checks whether an upload is due. Bound: 4 messages.
+//! Message: `FinishArchive` (at shutdown). Every second, and when a push waits, the actor checks whether an upload is due.
+//! Bound: 4 messages.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,6 +32,7 @@ pub struct WalArchiver {
 impl WalArchiver {
     /// Starts the actor.
     pub fn start(runtime: &NodeRuntime, setup: WalArchiverSetup) -> Mailbox<Self> {
+        setup.begin();
         let setup = Arc::new(setup);
         let state = Arc::new(Mutex::default());
         let mailbox = Mailbox::new("wal-archiver", BOUND);
@@ -53,7 +55,9 @@ impl Actor for WalArchiver {
 
 fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
     let every = Duration::from_millis((me.setup.interval_ms / 4).max(1) as u64).min(CHECK_INTERVAL);
-    ctx.run_later(until_tick(every), |me, ctx| {
+    let pushes = me.setup.storage.heads.pushes.clone();
+    let pause = async move { tokio::time::timeout(until_tick(every), pushes.awaited()).await };
+    ctx.spawn(pause.into_actor(me).map(|_, me, ctx| {
         let (setup, state) = (me.setup.clone(), me.state.clone());
         let work =
             me.setup.storage.net.spawn(async move { setup.archive_if_due(&mut *state.lock().await).await });
@@ -66,7 +70,7 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
             }
             schedule_archive(me, ctx);
         }));
-    });
+    }));
 }
 
 /// Sent at the end of a shutdown. Deletes the archive if the head is in the bucket, otherwise uploads the

@@ -52,6 +52,7 @@ mod journey;
 mod known_targets;
 mod kubernetes;
 mod late_buckets;
+mod losses;
 mod lost_sites;
 mod manual;
 mod many_blocks;

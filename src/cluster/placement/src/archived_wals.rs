@@ -5,7 +5,7 @@
 //! recovered, its samples count as missing. A WAL that a running node of an unrelated cluster writes does not.
 //! Bound: one entry for each archived WAL.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::wal_recovery::WalId;
 use koios_cluster::gossip::gossip_keys::SKEW_MS;
@@ -25,11 +25,32 @@ pub struct ArchiveCoverage {
     pub unknown: BTreeMap<WalId, i64>,
     /// WALs of unknown nodes of which a part cannot be read, each with the first and last time of that part.
     pub unreadable: BTreeMap<WalId, (i64, i64)>,
+    /// For WALs in `unknown`, the time before which their samples are in blocks.
+    pub oldest: BTreeMap<WalId, i64>,
+    /// Those in `unknown` or `unreadable` that this node wrote itself, before its disk was restored from an earlier copy.
+    pub left_behind: BTreeSet<WalId>,
     /// The start of this process, while it has not listed the archived WALs yet.
     pub unlisted_until: Option<i64>,
+    /// Meanwhile: whether the last listing of an earlier process found no samples that answers lack.
+    pub was_complete: bool,
 }
 
 impl ArchiveCoverage {
+    /// Whether the archived WALs were listed, and have no samples that answers lack.
+    pub fn is_complete(&self) -> bool {
+        self.unlisted_until.is_none() && self.unknown.is_empty() && self.unreadable.is_empty()
+    }
+
+    /// The WALs whose samples answers lack although no member is absent for them, each with the times of these.
+    pub fn missing(&self, view: &ClusterView) -> impl Iterator<Item = (&WalId, (i64, i64))> {
+        let oldest = |log| self.oldest.get(log).copied().unwrap_or(i64::MIN);
+        let unknown = self.unknown.iter().map(move |(log, until)| (log, (oldest(log), *until)));
+        let unreadable = self.unreadable.iter().map(|(log, range)| (log, *range));
+        unknown.chain(unreadable).filter(move |(log, _)| {
+            if self.left_behind.contains(log) { !has_lost_disk(view, log) } else { !is_known(view, log) }
+        })
+    }
+
     /// The WAL of an unknown node that may still run and is older than all members. Then the members may be new nodes
     /// that were cut off before they met their cluster. They must not acknowledge writes: the others do not know them,
     /// and would take their own answers for complete.
@@ -79,12 +100,16 @@ pub fn writer<'a>(view: &'a ClusterView, log: &WalId) -> Option<&'a Member> {
     view.members.get(&log.node).map(|m| &**m).filter(|m| m.record.born <= log.log)
 }
 
+/// Whether the node of a WAL has lost data, and has peers that could tell it which.
+fn has_lost_disk(view: &ClusterView, log: &WalId) -> bool {
+    view.members.len() > 1 && view.members.get(&log.node).is_some_and(|m| !m.record.head.lost.is_empty())
+}
+
 /// Whether the cluster knows what the node of a WAL held: it is a member, or its loss is recorded.
 pub fn is_known(view: &ClusterView, log: &WalId) -> bool {
-    let has_lost_disk = || view.members.get(&log.node).is_some_and(|m| !m.record.head.lost.is_empty());
     let mut removed = view.members.values().flat_map(|m| &m.record.copies).flat_map(|c| &c.removed);
     writer(view, log).is_some()
-        || has_lost_disk()
+        || has_lost_disk(view, log)
         || removed.any(|r| r.is_process(&log.node, log.log.saturating_sub(RECOVERIES_MAX)))
 }
 

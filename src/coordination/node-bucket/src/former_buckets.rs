@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::{BlockMeta, remove_block};
-use koios_model::{BlockId, Clock};
+use koios_model::{BlockId, Clock, TimeRange};
 use koios_node_storage::catalogue_handle::wait_for_peers;
 use koios_node_storage::{BlockStorage, StorageError};
 use koios_objstore::{BucketAccess, ConnectOptions};
@@ -156,6 +156,25 @@ impl FormerSource {
         self.read_ns.is_some() && self.leaving.is_empty() && !is_listed
     }
 
+    /// Notes the blocks that only this node can read and that nobody copies. Returns the problem for `/cluster`.
+    fn note_unreplicated(&self, is_only_here: &IsOnlyHere) -> Option<BucketNotice> {
+        let (left, bucket) = (self.former.left(), &self.former.bucket);
+        let blocks =
+            Vec::from_iter(left.active_blocks().filter(|m| !self.private && is_only_here(bucket.id(), m)));
+        let times = blocks.iter().map(|m| m.min_time).min().zip(blocks.iter().map(|m| m.max_time - 1).max());
+        self.former.unreplicated.set(times.map(|(from, until)| TimeRange { from, until }));
+        times.map(|_| BucketNotice {
+            cause: format!(
+                "only this node can read {} in its former bucket {}. They are older than the retention, and are not copied",
+                koios_model::format::counted(blocks.len(), "block"),
+                bucket.location()
+            ),
+            advice: "raise the retention to keep them. To give them up, run `koios bucket accept --forget-former` on this \
+                     node and restart it"
+                .to_owned(),
+        })
+    }
+
     /// What is wrong with the first block whose `meta.json` cannot be read.
     fn unlisted(&self) -> Option<String> {
         let view = self.catalogue.view();
@@ -166,6 +185,9 @@ impl FormerSource {
 /// Returns the rank of this node among those that would copy a block of the bucket with this identity.
 pub type CopierRank = Arc<dyn Fn(&str, &BlockMeta) -> Option<usize> + Send + Sync>;
 
+/// Returns whether a block of the bucket with this identity stays there, and would leave the cluster with this node.
+pub type IsOnlyHere = Arc<dyn Fn(&str, &BlockMeta) -> bool + Send + Sync>;
+
 /// Dependencies.
 pub struct FormerBucketsSetup {
     /// Whether all peers on the bucket see the same blocks as this node.
@@ -174,6 +196,8 @@ pub struct FormerBucketsSetup {
     pub keep: Duration,
     /// The rank of this node among those that would copy a block of this bucket; `None` if it should not.
     pub rank: CopierRank,
+    /// Which blocks only this node can read.
+    pub is_only_here: IsOnlyHere,
 }
 
 /// Copies the blocks of all former buckets, one at a time.
@@ -251,6 +275,7 @@ impl FormerBuckets {
         for source in &mut self.sources {
             let read = source.refresh(&*storage.clock).await;
             let cleaned = source.remove_files(storage.clock.mono_ns(), setup.keep);
+            problem = problem.or(source.note_unreplicated(&setup.is_only_here));
             let left = source.former.left();
             let damaged = left.active_blocks().find_map(|m| left.damaged_blocks().get(&m.ulid));
             let why = read.and(cleaned).err().map(String::from).or_else(|| damaged.cloned());

@@ -21,7 +21,7 @@ use koios_store::{
 use serde::{Deserialize, Serialize};
 
 use crate::bucket_files::{KNOWN_BLOCKS, notes, own_directory, own_directory_id};
-use crate::former_buckets::{CopierRank, FormerBuckets, FormerBucketsSetup, FormerSource};
+use crate::former_buckets::{CopierRank, FormerBuckets, FormerBucketsSetup, FormerSource, IsOnlyHere};
 use crate::known_buckets::KnownBucket;
 
 /// How long the start waits for the lists of blocks.
@@ -153,5 +153,26 @@ pub fn copier_rank(
         let order = owners(&stores, block_key(meta.ulid), stores.len());
         let rank = order.iter().position(|m| m.name == view.me)?;
         (!own_bucket || rank < BLOCK_OWNERS).then_some(rank)
+    })
+}
+
+/// Which blocks only this node can read, after the object store was removed: those past the retention, if it has peers and
+/// none that stays has had that store.
+pub fn is_only_here(
+    gossip: Arc<Gossip>,
+    reports: NodeReports,
+    own_bucket: bool,
+    has_expired: BlockFilter,
+) -> IsOnlyHere {
+    Arc::new(move |former, meta| {
+        let view = gossip.view();
+        let has_had = |m: &Member| {
+            reports.get::<FormerBucketsReport>(m).is_some_and(|known| known.0.iter().any(|id| id == former))
+        };
+        let ready = || view.peers().filter(|m| m.is_ready());
+        own_bucket
+            && has_expired(meta)
+            && ready().next().is_some()
+            && !ready().any(|m| m.record.bucket == former || has_had(m))
     })
 }

@@ -95,7 +95,7 @@ fn remembered(storage: &Path, configured: &KnownBucket) -> KnownBuckets {
 /// Removes notes about the contents of the last bucket.
 fn forget_state_of_last(storage: &Path) {
     // The blocks of recent cuts, and what the WAL archive has.
-    for file in ["cluster/moved", "head/shipped.json"] {
+    for file in ["cluster/moved", "cluster/archives-complete", "head/shipped.json"] {
         let _ = std::fs::remove_file(storage.join(file));
     }
 }

@@ -24,9 +24,8 @@ use koios_node_storage::shared_listing::{self, SharedListing};
 use koios_node_storage::{BlockStorage, CatalogueHandle, NodeStorage, WarmupState};
 use koios_objstore::Bucket;
 use koios_peer_calls::{PeerCalls, PeerClients};
-use koios_placement::archived_wals::ArchiveCoverage;
 use koios_store::{BlockPool, OwnBlocks};
-use koios_wal_archive::WalArchivingStats;
+use koios_wal_archive::{WalArchivingStats, coverage_file};
 
 use super::runtime::NodeRuntime;
 use super::{ClusterComponents, IngestComponents};
@@ -89,6 +88,7 @@ impl BlockComponents {
                     .with_slot_naming(slot_naming(&settings.config, settings.own_bucket)),
             )
             .with_cache_bytes(cache_bytes(settings))
+            .with_tombstone_copies(dir.join("known-tombstones"))
             .with_memory_bytes(settings.args.index_cache_size.unwrap_or(store.index_cache_size));
         if bucket.local_root().is_none() {
             runtime.tasks.supervise("block-cache", block_pool.clone(), BlockPool::give_way);
@@ -98,8 +98,7 @@ impl BlockComponents {
         let view = &catalogue.view;
         if !settings.own_bucket {
             view.load().status().set_shared();
-            let unlisted =
-                ArchiveCoverage { unlisted_until: Some(runtime.clock.now_ms()), ..Default::default() };
+            let unlisted = coverage_file::at_start(dir, runtime.clock.now_ms());
             view.store(Arc::new(view.load().with_archives(Arc::new(unlisted))));
         }
         let blocks = Arc::new(BlockStorage {

@@ -172,6 +172,8 @@ impl IngestComponents {
             let unreplicated = cluster.ledger.lock().declared().node;
             let event = koios_ledger::Event::Lost { all: &lost, unreplicated: &unreplicated };
             cluster.ledger.record(event).map_err(|e| e.to_string())?;
+            // The archive may still have that part.
+            koios_wal_archive::archive_state::ArchiveState::discard(&storage.head_dir());
         }
         Ok(())
     }

@@ -47,7 +47,8 @@ impl WritePath {
         let publisher = gossip.clone();
         let publish_ledger = Arc::new(move || ledger.publish(&publisher));
         let cache = Arc::new(SeriesCache::new(runtime.clock.clone()));
-        let shards = LocalPush::new(ingest.router.clone(), cache.clone(), ingest.series_limit.clone());
+        let shards = LocalPush::new(ingest.router.clone(), cache.clone(), ingest.series_limit.clone())
+            .with_activity(ingest.heads.pushes.clone());
         let local = with_series_limits(wiring, shards.clone());
         let distributor = Arc::new(
             Distributor::new(DistributorSetup {

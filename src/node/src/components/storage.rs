@@ -8,7 +8,7 @@ use koios_block_upload::{BlockImporter, HistoryImport, SeriesImporter, prometheu
 use koios_cluster::Gossip;
 use koios_model::Clock;
 use koios_node_bucket::former_buckets::FormerBucketsSetup;
-use koios_node_bucket::former_readers::{FormerReaders, copier_rank};
+use koios_node_bucket::former_readers::{FormerReaders, copier_rank, is_only_here};
 use koios_node_bucket::known_buckets::KnownBucket;
 use koios_node_bucket::{Installation, InstallationSetup, NodeBucket, NodeBucketSetup};
 use koios_node_storage::catalogue_handle::peers_have_catalogue_now;
@@ -57,16 +57,17 @@ impl BlockComponents {
             visibility: settings.visibility,
         };
         let retention = self.series_retention.clone();
+        let has_expired: koios_store::BlockFilter = Arc::new(move |meta| retention.has_ended_for(meta));
         let setup = FormerBucketsSetup {
-            peers_see: peers_have_catalogue_now(gossip, &self.storage.catalogue.view),
-            keep: Duration::from_millis(settings.query_timeout_ms) + Duration::from_secs(30),
-            rank: copier_rank(
+            is_only_here: is_only_here(
                 gossip.clone(),
                 reports.clone(),
-                known,
                 settings.own_bucket,
-                Arc::new(move |meta| retention.has_ended_for(meta)),
+                has_expired.clone(),
             ),
+            peers_see: peers_have_catalogue_now(gossip, &self.storage.catalogue.view),
+            keep: Duration::from_millis(settings.query_timeout_ms) + Duration::from_secs(30),
+            rank: copier_rank(gossip.clone(), reports.clone(), known, settings.own_bucket, has_expired),
         };
         readers.start(&self.runtime.tasks, known, self.storage.blocks.clone(), setup).await;
     }

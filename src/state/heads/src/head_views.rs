@@ -17,6 +17,7 @@ use koios_telemetry::MetricWriter;
 use koios_tsdb::{self as tsdb, HeadState, HeadStats, HeadView, SeriesExemplars};
 
 use crate::head_metrics::WalMetrics;
+use crate::push_activity::PushActivity;
 
 /// Values per shard among which `largest_value` looks for the largest sum.
 const LARGEST: usize = 100;
@@ -38,6 +39,8 @@ pub struct HeadViews {
     pub wal_metrics: WalMetrics,
     /// Gets what the shards accept, for remote write. It is set before they open.
     pub arrivals: OnceLock<Arc<ArrivalLog>>,
+    /// Whether samples are being pushed.
+    pub pushes: Arc<PushActivity>,
     views: Vec<ArcSwapOption<HeadView>>,
 }
 
@@ -47,6 +50,7 @@ impl HeadViews {
         Self {
             wal_metrics: WalMetrics::default(),
             arrivals: OnceLock::new(),
+            pushes: Arc::default(),
             views: (0..shards).map(|_| ArcSwapOption::empty()).collect(),
         }
     }

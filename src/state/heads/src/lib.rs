@@ -9,6 +9,7 @@ pub mod large_append;
 pub mod limits;
 pub mod local_push;
 pub mod pending_copies;
+pub mod push_activity;
 pub mod refused_sources;
 pub mod shard_routing;
 pub mod shard_writer;

@@ -22,6 +22,7 @@ use koios_runtime::AskError;
 use koios_tsdb::{HeadValue, RejectReason, SeriesLimit};
 
 use crate::IngestError;
+use crate::push_activity::PushActivity;
 use crate::shard_routing::{ExemplarWrite, RoutedWrites, SampleWrite, SeriesId, ShardAffinity, WriteKey};
 use crate::shard_writer::ShardWriter;
 
@@ -41,6 +42,7 @@ pub struct LocalPush {
     /// The series that this node has seen.
     pub cache: Arc<SeriesCache>,
     head_series: Arc<SeriesLimit>,
+    activity: Arc<PushActivity>,
 }
 
 /// A batch that is being written.
@@ -65,7 +67,14 @@ impl LocalPush {
             router: Arc::new(router),
             cache,
             head_series,
+            activity: Arc::default(),
         }
+    }
+
+    /// The same writer, which records its pushes in `activity`.
+    #[must_use]
+    pub fn with_activity(self, activity: Arc<PushActivity>) -> Self {
+        Self { activity, ..self }
     }
 
     /// Writes the samples with these ascending numbers. Returns those whose series' id is no longer valid.
@@ -137,6 +146,7 @@ impl LocalPush {
                 }
             }
         }
+        self.activity.record_push().await;
         outcome.unknown.sort_unstable();
         Ok(outcome)
     }
@@ -175,6 +185,9 @@ impl WriteBackend for LocalPush {
                 // These go with their labels, so none is left.
                 self.write_part(&mut write, &again).await?;
             }
+        }
+        if !numbers.is_empty() {
+            self.activity.record_push().await;
         }
         write.rejected.sort_unstable();
         let mut outcome = PushOutcome { rejected: write.rejected, ..PushOutcome::default() };

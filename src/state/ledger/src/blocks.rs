@@ -111,8 +111,8 @@ pub struct BlockEntries {
     blocks: Vec<Arc<BlockMeta>>,
     /// Its damaged blocks whose samples no other one has, with their times.
     damaged: Vec<(BlockId, TimeRange)>,
-    /// The same in former buckets, from which they cannot be copied.
-    former_damaged: Vec<(BlockId, TimeRange)>,
+    /// The times of the blocks in former buckets that are not copied from there, and that no other node can read.
+    former: Vec<TimeRange>,
 }
 
 fn sources_of(meta: &BlockMeta) -> &[BlockId] {
@@ -138,7 +138,7 @@ impl BlockEntries {
             followed: None,
             blocks: Vec::new(),
             damaged: Vec::new(),
-            former_damaged: Vec::new(),
+            former: Vec::new(),
         }
     }
 
@@ -161,8 +161,11 @@ impl BlockEntries {
     /// Takes the current list of blocks.
     pub(crate) fn update(&mut self, catalogue: &Arc<CatalogueView>, now_ms: i64) {
         let status = catalogue.status();
-        self.former_damaged =
-            status.former().iter().flat_map(|former| damaged_times(&former.left())).collect();
+        self.former.clear();
+        for former in status.former().iter() {
+            let damaged = damaged_times(&former.left()).into_iter().map(|(_, times)| times);
+            self.former.extend(damaged.chain(former.unreplicated.get()));
+        }
         // Until the former own bucket is moved to the shared one, its blocks are what they were.
         let is_moving = status.is_shared() && !status.former().is_empty();
         let is_same = self.followed.as_ref().is_some_and(|last| Arc::ptr_eq(last, catalogue));
@@ -264,7 +267,7 @@ impl BlockEntries {
     pub fn unreplicated_ranges(&self) -> impl Iterator<Item = TimeRange> + '_ {
         let sound = self.content.entries.values().filter(|e| e.copies == BlockCopies::Unreplicated);
         let damaged = self.damaged.iter().filter(|(id, _)| self.times_of_copy(*id).is_none());
-        sound.map(|e| e.times).chain(damaged.chain(&self.former_damaged).map(|(_, times)| *times))
+        sound.map(|e| e.times).chain(damaged.map(|(_, times)| *times)).chain(self.former.iter().copied())
     }
 
     /// The blocks that this node has lost.

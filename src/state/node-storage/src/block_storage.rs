@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 
 use koios_block::BlockMeta;
 use koios_ledger::{Event, SharedLedger};
-use koios_model::{BlockId, Clock, Labels, Reloadable};
+use koios_model::{BlockId, Clock, Labels, Reloadable, TimeRange};
 use koios_objstore::Bucket;
 use koios_scheduler::ComputePool;
 use koios_store::block_import::{BlockSource, ImportError, ImportTarget, Labelling, import_block};
@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
 use crate::catalogue_handle::CatalogueHandle;
+use crate::error::StorageError;
 use crate::recently_cut::RecentlyCutBlocks;
 use crate::removed_blocks::RemovedBlocks;
 
@@ -63,6 +64,15 @@ impl BlockStorage {
     /// Tells the ledger of the current list of blocks. That is read under its lock, so that it never goes back to an older one.
     pub fn follow_blocks(&self) {
         self.ledger.lock().apply(Event::Listed { catalogue: &self.view(), now_ms: self.clock.now_ms() });
+    }
+
+    /// Records that samples of this time are lost. Blocks.
+    ///
+    /// # Errors
+    /// When the ledger cannot be saved. This process still knows the loss.
+    pub fn record_loss(&self, range: TimeRange, has_copies: bool) -> Result<(), StorageError> {
+        let unreplicated = if has_copies { &[][..] } else { &[range] };
+        self.ledger.record(Event::Lost { all: &[range], unreplicated }).map_err(StorageError::other)
     }
 
     /// See `Event::BlockExpected`.

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use koios_model::{Reloadable, TimeRange};
 use koios_objstore::Bucket;
 use parking_lot::RwLock;
 
@@ -55,13 +56,15 @@ pub struct FormerBucket {
     pub bucket: Bucket,
     /// Opens its blocks.
     pub block_pool: Arc<BlockPool>,
+    /// The times of the blocks that stay there, while no other node can read them.
+    pub unreplicated: Reloadable<Option<TimeRange>>,
     left: RwLock<Arc<CatalogueView>>,
 }
 
 impl FormerBucket {
     /// A former bucket whose list of blocks is `left`.
     pub fn new(bucket: Bucket, block_pool: Arc<BlockPool>, left: CatalogueView) -> Self {
-        Self { bucket, block_pool, left: RwLock::new(Arc::new(left)) }
+        Self { bucket, block_pool, unreplicated: Reloadable::default(), left: RwLock::new(Arc::new(left)) }
     }
 
     /// Blocks that are not in the current bucket yet.
@@ -85,7 +88,7 @@ pub struct BucketStatus {
     /// Which external labels the block pool shows.
     pub own_blocks: std::sync::OnceLock<crate::OwnBlocks>,
     /// What the block pool hides.
-    pub expired: koios_model::Reloadable<Option<Arc<crate::ExpiredSamples>>>,
+    pub expired: Reloadable<Option<Arc<crate::ExpiredSamples>>>,
 }
 
 impl std::fmt::Debug for BucketStatus {

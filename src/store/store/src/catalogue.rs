@@ -7,6 +7,7 @@
 
 mod active_blocks;
 mod listing;
+mod outage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -53,6 +54,8 @@ pub struct CatalogueView {
     /// Whether this is the list of an earlier process, because this one has not read the bucket yet.
     remembered: bool,
     read_ms: i64,
+    /// See `overdue_times`.
+    overdue: Option<(i64, i64)>,
     status: Arc<BucketStatus>,
 }
 
@@ -168,11 +171,6 @@ impl CatalogueView {
     /// Whether the bucket was ever read. Without that, an empty view says nothing about the bucket.
     pub fn was_read(&self) -> bool {
         self.read
-    }
-
-    /// Whether this is the list of an earlier process.
-    pub fn is_remembered(&self) -> bool {
-        self.remembered
     }
 
     /// The same view without the blocks in `gone`, and with additional damaged ones.
@@ -297,6 +295,13 @@ impl Catalogue {
         self
     }
 
+    /// The same catalogue, which writes a `meta.json` again that a block has lost.
+    #[must_use]
+    pub fn restoring(mut self) -> Self {
+        self.known.restores = true;
+        self
+    }
+
     /// The latest view.
     pub fn view(&self) -> Arc<CatalogueView> {
         self.view.clone()
@@ -304,7 +309,8 @@ impl Catalogue {
 
     /// The blocks that an earlier process saw, from the file of `with_cache_file`; `None` without one.
     pub fn remembered_view(&self) -> Option<CatalogueView> {
-        self.known.is_from_file().then(|| CatalogueView::remembered(self.known.blocks()))
+        let read_ms = self.known.written_ms().filter(|_| self.known.is_from_file())?;
+        Some(CatalogueView { read_ms, ..CatalogueView::remembered(self.known.blocks()) })
     }
 
     /// Reads the bucket and returns the new view.
@@ -368,10 +374,14 @@ impl Catalogue {
             return Ok(());
         }
         let found = self.bucket.blocks_with_files(&MARKS).await?;
-        // A clean-up by age leaves the younger files of a block, and some stores list its empty folder. The next refresh reads
-        // these blocks again. The listing of a directory lacks the folders that may not be read.
+        // A clean-up by age leaves the younger files of a block, and some stores list its empty folder.
+        // The listing of a directory lacks the folders that may not be read.
         let is_store = self.bucket.local_root().is_none();
-        self.known.forget(|id| found.get(&id).map_or(is_store, |files| files.iter().all(|f| f.0 != META)));
+        let lacks_meta =
+            |id: &BlockId| found.get(id).map_or(is_store, |files| files.iter().all(|f| f.0 != META));
+        self.known
+            .restore_or_forget(&self.bucket, known.keys().copied().filter(lacks_meta).collect())
+            .await?;
         let marked = found
             .into_iter()
             .filter(|(id, files)| known.contains_key(id) && files.iter().any(|f| f.0 != META));

@@ -4,7 +4,8 @@
 //! read as many objects before it is ready. A block's `meta.json` normally never changes. In a local bucket its time
 //! and size are compared nevertheless, because users edit files. A single listing is not trusted: a block that is
 //! missing in it counts as gone only when its `meta.json` is missing too and a second listing agrees. Results that were
-//! read stay cached when other reads fail. A damaged cache file is ignored. Bounds: `BLOCKS_MAX` blocks; 1 GiB for the file.
+//! read stay cached when other reads fail. A block that has lost only its `meta.json` is not being deleted, because that begins with a
+//! mark. It gets the file back from here, or counts as damaged. A damaged cache file is ignored. Bounds: `BLOCKS_MAX` blocks; 1 GiB for the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 use koios_runtime::disk::blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::block_import::publish::list_block_objects;
 use crate::cache_file::{self, put_bytes, take_bytes, take_u64};
 use crate::catalogue::{BLOCKS_MAX, is_bucket_there};
 use crate::error::StoreError;
@@ -31,7 +33,7 @@ const FAILURES_MAX: usize = 32;
 /// The file is written when more than this fraction (1/n) of the entries is new, or after `UNSAVED_MAX`.
 const UNSAVED_SHARE: usize = 50;
 /// With at most this many entries the file is small, and written after each change.
-const SMALL: usize = 5_000;
+pub(crate) const SMALL: usize = 5_000;
 /// A new block is in the file after this time. For an hour, the node that cut it names it too.
 const UNSAVED_MAX: Duration = Duration::from_secs(600);
 /// For this long after a block was read, peers may not know it yet. Nanoseconds.
@@ -60,6 +62,10 @@ pub(crate) struct MetaCache {
     /// Monotonic nanoseconds.
     saved_ns: u64,
     from_file: bool,
+    /// Whether a lost `meta.json` is written again.
+    pub(crate) restores: bool,
+    /// The blocks that have lost it, with the reason why it stays lost.
+    without_meta: BTreeMap<BlockId, String>,
 }
 
 enum MetaReadResult {
@@ -82,6 +88,12 @@ impl MetaCache {
         self.from_file
     }
 
+    /// When the file was written, Unix milliseconds.
+    pub(crate) fn written_ms(&self) -> Option<i64> {
+        let written = std::fs::metadata(self.file.as_ref()?).ok()?.modified().ok()?;
+        Some(written.duration_since(UNIX_EPOCH).ok()?.as_millis() as i64)
+    }
+
     /// The cached blocks.
     pub(crate) fn blocks(&self) -> BTreeMap<BlockId, Arc<BlockMeta>> {
         self.entries.iter().map(|(id, e)| (*id, e.meta.clone())).collect()
@@ -97,10 +109,13 @@ impl MetaCache {
         now_ns: u64,
     ) -> Result<BucketListing, StoreError> {
         let mut ids = bucket.list_blocks().await?;
+        let mut emptied = BTreeSet::from_iter(self.without_meta.keys().copied());
         if self.entries.len() <= SMALL && bucket.local_root().is_some() {
             // Deleting the files of a block leaves its directory in the listing.
-            blocking(|| self.forget(|id| bucket.local_block_dir(id).is_some_and(|dir| is_emptied(&dir))));
+            let lacks_meta = |id: &BlockId| bucket.local_block_dir(*id).is_some_and(|dir| is_emptied(&dir));
+            blocking(|| emptied.extend(self.entries.keys().copied().filter(lacks_meta)));
         }
+        self.restore_or_forget(bucket, emptied).await?;
         let listed: BTreeSet<BlockId> = ids.iter().copied().collect();
         koios_telemetry::log_state!(
             advice: "move some of them to another bucket. Until then, results lack their samples",
@@ -113,6 +128,7 @@ impl MetaCache {
         let unread =
             ids.iter().copied().filter(|id| !self.entries.contains_key(id)).chain(unlisted).collect();
         let (mut damaged, gone) = self.read(bucket, unread, now_ns).await?;
+        damaged.extend(self.without_meta.clone());
         // Results then warn for all times up to that block.
         let why = "the bucket has too many blocks, so this one and all older ones are left out. Move some to another bucket";
         damaged.extend(newest_unread.map(|id| (id, why.to_owned())));
@@ -139,7 +155,7 @@ impl MetaCache {
         damaged: Vec<BlockId>,
         now_ns: u64,
     ) -> Option<BucketListing> {
-        if told.len().max(self.entries.len()) >= BLOCKS_MAX {
+        if told.len().max(self.entries.len()) >= BLOCKS_MAX || !self.without_meta.is_empty() {
             return None;
         }
         let known: BTreeSet<BlockId> = self.entries.keys().copied().collect();
@@ -168,8 +184,38 @@ impl MetaCache {
         }
     }
 
-    /// Drops the blocks whose `meta.json` is gone although other objects keep them in the listing.
-    pub(crate) fn forget(&mut self, is_gone: impl Fn(BlockId) -> bool) {
+    /// Takes blocks in which no `meta.json` was found, and drops those that are being deleted.
+    ///
+    /// # Errors
+    /// When the files of one cannot be listed.
+    pub(crate) async fn restore_or_forget(
+        &mut self,
+        bucket: &Bucket,
+        ids: BTreeSet<BlockId>,
+    ) -> Result<(), StoreError> {
+        for id in ids {
+            self.without_meta.remove(&id);
+            let Some(meta) = self.entries.get(&id).map(|entry| entry.meta.clone()) else { continue };
+            let files = list_block_objects(bucket, id).await?.check_files(Some(&meta));
+            if files.meta {
+                continue;
+            }
+            if !files.can_write_meta() {
+                self.entries.remove(&id);
+                self.unsaved += 1;
+            } else if !self.restores {
+                self.without_meta.insert(id, format!("{META} is missing"));
+            } else if let Err(e) = bucket.try_create(&format!("{id}/{META}"), meta.to_json()).await {
+                self.without_meta.insert(id, format!("{META} is missing, and cannot be written again: {e}"));
+            } else {
+                tracing::warn!(block = %id, "the block had lost its meta.json, which was written again");
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the blocks that are gone.
+    fn forget(&mut self, is_gone: impl Fn(BlockId) -> bool) {
         let before = self.entries.len();
         self.entries.retain(|id, _| !is_gone(*id));
         self.unsaved += before - self.entries.len();
@@ -299,8 +345,8 @@ fn load(file: &Path, bucket: &Bucket) -> Option<BTreeMap<BlockId, CachedMeta>> {
     let mut entries = BTreeMap::new();
     while let Some(stamp_then) = take_u64(&mut rest) {
         let meta = BlockMeta::parse(take_bytes(&mut rest)?).ok()?;
-        // While the directory is not mounted nothing can be compared.
-        let is_same = |dir: std::path::PathBuf| !dir.exists() || stamp(&dir) == stamp_then;
+        // Nothing can be compared while the directory is not mounted, or the file is lost.
+        let is_same = |dir: PathBuf| [0, stamp_then].contains(&stamp(&dir));
         if bucket.local_block_dir(meta.ulid).is_none_or(is_same) {
             entries.insert(meta.ulid, CachedMeta { meta: Arc::new(meta), stamp: stamp_then, read_ns: 0 });
         }

@@ -56,6 +56,9 @@ pub struct ArchiveObjectIndex {
     /// Older samples of the node are in blocks, milliseconds. Not from versions up to 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest: Option<i64>,
+    /// Set with `settled` if the archive has all pushed samples, and the next push waits for another object.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub idle: bool,
 }
 
 /// Joins an index and the bytes that it describes into one object.
@@ -119,7 +122,7 @@ mod tests {
         let file = WalFileKey { shard: 1, checkpoint: false, number: 7 };
         let part = ArchivePart { file, offset: 24, bytes: 9, last: false, crc: crc32c(&stretch) };
         let external = BTreeMap::from([("dc".into(), "a".into())]);
-        let index = ArchiveObjectIndex { external, parts: vec![part], settled: None, oldest: None };
+        let index = ArchiveObjectIndex { external, parts: vec![part], ..Default::default() };
         let object = encode(&index, std::slice::from_ref(&stretch));
         let json = r#"{"external":{"dc":"a"},"parts":[{"file":{"shard":1,"checkpoint":false,"number":7},"offset":24,"bytes":9,"last":false,"crc":3808858755}]}"#;
         let mut want = b"KOIOSSHP\x01\0\0\0".to_vec();

@@ -44,6 +44,12 @@ pub struct ArchiveState {
     pub log: u64,
     /// Number of the next object.
     pub next: u64,
+    /// `ArchiveObjectIndex::idle` of the last object.
+    #[serde(default)]
+    pub idle: bool,
+    /// Numbers of the WALs whose archives have samples that this disk lacks, because it is an earlier copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_behind: Vec<u64>,
     files: Vec<ArchivedFile>,
     objects: Vec<ArchivedObject>,
 }
@@ -69,6 +75,11 @@ impl ArchiveState {
     pub fn save(&self, dir: &Path) -> Result<(), StorageError> {
         let json = serde_json::to_vec(self).expect("BUG: the state cannot be serialized as JSON");
         Ok(koios_runtime::disk::blocking(|| atomic_file::write_unsynced(&dir.join(FILE), &json))?)
+    }
+
+    /// Removes the state from `dir`. The archive is then recovered into blocks, instead of being replaced by that of the WAL.
+    pub fn discard(dir: &Path) {
+        let _ = std::fs::remove_file(dir.join(FILE));
     }
 
     /// Whether the bucket has no objects of this WAL.
@@ -130,11 +141,12 @@ impl ArchiveState {
         self.next += 1;
     }
 
-    /// Numbers of the objects that are no longer needed.
+    /// Numbers of the objects that are no longer needed. The last one may have no parts, but its index counts.
     pub fn obsolete_objects(&self) -> Vec<u64> {
         let newest = self.checkpoints();
         let gone = |f: &WalFileKey| newest.get(&f.shard).is_some_and(|n| f.replaced_by(*n));
-        self.objects.iter().filter(|o| o.files.iter().all(gone)).map(|o| o.number).collect()
+        let earlier = self.objects.iter().filter(|o| o.number + 1 < self.next);
+        earlier.filter(|o| o.files.iter().all(gone)).map(|o| o.number).collect()
     }
 
     /// Numbers of all objects.

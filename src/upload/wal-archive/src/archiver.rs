@@ -1,6 +1,6 @@
 //! Keeps a copy of this node's WAL in the bucket.
 //!
-//! An upload is due after the configured interval, or when 8 MiB are waiting.
+//! An upload is due after the configured interval, when 8 MiB are waiting, or when pushes begin after a pause.
 //! The archiver uploads only data that has been synced, in numbered
 //! objects created with create-if-absent. It does so only while the last decision about the WAL is this
 //! process' own `resumed`. If a peer has recovered the WAL, the archiver leaves the old objects to that peer
@@ -8,7 +8,7 @@
 //! checkpoint replaces. The state file next to the WAL says where the next process continues.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
 
 use koios_block::crc32c;
@@ -61,6 +61,8 @@ pub struct ArchiverState {
     checked_ns: Option<u64>,
     shipped_ns: Option<u64>,
     written: Vec<u64>,
+    /// Whether nothing was pushed since the round before the present one.
+    is_idle: bool,
 }
 
 impl WalArchiverSetup {
@@ -89,10 +91,34 @@ impl WalArchiverSetup {
         }
     }
 
+    /// Call it before the node takes samples: the last process may have left an archive that says that none are pushed.
+    pub fn begin(&self) {
+        if self.mode != WalArchiveMode::Never {
+            self.storage.heads.pushes.pause_if_idle();
+        }
+    }
+
     /// Uploads if that is due, or deletes an archive that is not needed. Returns `false` if nothing was due.
     pub async fn archive_if_due(&self, state: &mut ArchiverState) -> Result<bool, StorageError> {
+        let pushes = &self.storage.heads.pushes;
+        let is_awaited = pushes.take_awaited();
+        let outcome = self.run_round(state, is_awaited).await;
+        if is_awaited {
+            pushes.resume();
+        }
+        outcome
+    }
+
+    async fn run_round(&self, state: &mut ArchiverState, is_awaited: bool) -> Result<bool, StorageError> {
         if !(self.ready)() {
             return Ok(false);
+        }
+        if !self.stats.is_compared.load(Acquire) {
+            if !self.is_enabled() {
+                return Ok(false);
+            }
+            self.stats.current_ns.lock().get_or_insert(self.storage.clock.mono_ns());
+            return Err("the archive in the bucket has not been read yet".into());
         }
         self.ledger(state);
         if !self.is_enabled() {
@@ -102,7 +128,8 @@ impl WalArchiverSetup {
         let now = self.storage.clock.mono_ns();
         self.stats.current_ns.lock().get_or_insert(now);
         let syncers = self.storage.shards.wal_syncers(TIMEOUT).await?;
-        if self.is_due(state, &syncers, now) {
+        if is_awaited || self.is_due(state, &syncers, now) {
+            state.is_idle = self.storage.heads.pushes.pause_if_idle() && !is_awaited;
             self.archive(state, &syncers).await.map(|()| true)
         } else {
             Ok(false)
@@ -121,8 +148,12 @@ impl WalArchiverSetup {
         self.storage.view().status().set_unless_away(BucketIssue::Archive, notice);
     }
 
-    /// Deletes the archive if the head is in the bucket, otherwise uploads the rest of the WAL.
+    /// Deletes the archive if the head is in the bucket, otherwise uploads the rest of the WAL. The node must take no more samples.
     pub async fn finish(&self, state: &mut ArchiverState) -> Result<(), StorageError> {
+        if !self.stats.is_compared.load(Acquire) {
+            return Ok(());
+        }
+        state.is_idle = true;
         self.ledger(state);
         if !self.is_enabled() {
             return self.remove_archive(state).await;
@@ -159,20 +190,21 @@ impl WalArchiverSetup {
         state.shipped_ns = Some(begun);
         state.written = syncers.iter().map(|s| s.written().0).collect();
         let files = self.files(syncers).await?;
-        if self.ledger(state).pending(&files) > 0 {
+        let is_idle = state.is_idle;
+        if self.ledger(state).pending(&files) > 0 || self.ledger(state).idle != is_idle {
             self.confirm_ownership(state, CHAIN_NS).await?;
         }
         loop {
             let todo = self.ledger(state).next_object(&files);
-            if todo.is_empty() {
+            if todo.is_empty() && self.ledger(state).idle == is_idle {
                 break;
             }
             let Some(parts) = self.read(syncers, todo).await? else { return Ok(()) };
             let ledger = self.ledger(state);
             let is_last =
                 parts.iter().map(|(_, own)| own.len() as u64).sum::<u64>() == ledger.pending(&files);
-            let times =
-                ArchiveObjectIndex { settled: is_last.then_some(settled), oldest, ..Default::default() };
+            let (settled, idle) = (is_last.then_some(settled), is_last && is_idle);
+            let times = ArchiveObjectIndex { settled, oldest, idle, ..Default::default() };
             self.upload(ledger, parts, times).await?;
         }
         *self.stats.current_ns.lock() = Some(begun);
@@ -228,15 +260,17 @@ impl WalArchiverSetup {
         match self.storage.bucket.create_if_absent(&key, object).await {
             Ok(()) => {
                 ledger.record_archived(&index.parts);
+                ledger.idle = index.idle;
                 self.stats.bytes.fetch_add(bytes, Relaxed);
                 self.stats.objects.fetch_add(1, Relaxed);
             }
             // The response to an earlier upload, or its entry in the state file, was lost. The object belongs
-            // to this WAL.
+            // to this WAL: `restored_disk` has compared them.
             Err(ObjstoreError::Exists(_)) => {
                 let there = self.storage.bucket.get(&key).await?;
                 let index = archive_object::decode(&there).map(|(index, _)| index).unwrap_or_default();
                 ledger.record_archived(&index.parts);
+                ledger.idle = index.idle;
             }
             Err(e) => return Err(e.into()),
         }

@@ -13,6 +13,8 @@ use koios_placement::wal_recovery::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::archive_object::{self, ArchiveObjectIndex};
+
 /// Folder of all archived WALs.
 pub const WAL_FOLDER: &str = "_koios/wal";
 /// Folder of the decisions about them.
@@ -218,6 +220,18 @@ pub async fn list_archived_objects(
 /// When the object store does not respond.
 pub async fn list_wal_objects(bucket: &Bucket, log: &WalId) -> Result<ArchivedObjects, StorageError> {
     Ok(list_objects(bucket, &log.folder()).await?.remove(log).unwrap_or_default())
+}
+
+/// The index of an archived object.
+///
+/// # Errors
+/// When the object store does not respond, or the object is invalid.
+pub async fn read_index(
+    bucket: &Bucket,
+    log: &WalId,
+    number: u64,
+) -> Result<ArchiveObjectIndex, StorageError> {
+    Ok(archive_object::decode(&bucket.get(&log.segment_key(number)).await?)?.0)
 }
 
 /// Decisions about a WAL, as far as a listing of the bucket shows them.

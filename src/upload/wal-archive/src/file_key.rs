@@ -1,5 +1,7 @@
 //! How the archive names a file of a WAL.
 
+use std::path::{Path, PathBuf};
+
 /// Identifies a file of a WAL by shard, kind and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct WalFileKey {
@@ -21,6 +23,11 @@ impl WalFileKey {
     /// The kind as defined by the storage engine.
     pub fn kind(self) -> koios_tsdb::WalFileKind {
         if self.checkpoint { koios_tsdb::WalFileKind::Checkpoint } else { koios_tsdb::WalFileKind::Segment }
+    }
+
+    /// The directory of a shard below that of a head.
+    pub fn shard_dir(head_dir: &Path, shard: u16) -> PathBuf {
+        head_dir.join(format!("shard-{shard}"))
     }
 
     /// Whether the checkpoint `number` of the same shard replaces this file.

@@ -6,6 +6,7 @@
 pub mod archive_object;
 pub mod archive_state;
 pub mod archiver;
+pub mod coverage_file;
 pub mod decisions;
 pub mod file_key;
 pub mod make_blocks;
@@ -13,6 +14,7 @@ pub mod metrics;
 pub mod recovery;
 pub mod recovery_scan;
 pub mod restore;
+mod restored_disk;
 pub mod scan_schedule;
 
 pub use archiver::WalArchiverSetup;

@@ -50,6 +50,8 @@ pub enum RecoveryOutcome {
     Whole {
         /// See `RecoveredBlocks::settled`.
         settled: Option<i64>,
+        /// Whether samples may have been pushed after the last object.
+        may_lack_pushes: bool,
         /// Numbers of the objects.
         numbers: Vec<u64>,
         /// How many blocks were written.
@@ -144,7 +146,12 @@ impl WalRecovery {
             return Ok(RecoveryOutcome::ByAnother);
         }
         self.publish(&mine).await?;
-        Ok(RecoveryOutcome::Whole { settled: wal.settled, numbers: objects.numbers, blocks: made.len() })
+        Ok(RecoveryOutcome::Whole {
+            settled: wal.settled,
+            may_lack_pushes: !wal.is_idle,
+            numbers: objects.numbers,
+            blocks: made.len(),
+        })
     }
 
     /// Restores the files. The second value names the first object that cannot be used.

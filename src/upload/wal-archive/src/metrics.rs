@@ -1,7 +1,7 @@
 //! Metrics of the WAL archive and of the recovery from it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use koios_telemetry::MetricWriter;
@@ -11,6 +11,8 @@ use koios_telemetry::MetricWriter;
 pub struct WalArchiveStats {
     /// Number of this node's current WAL; 0 before it is known.
     pub log: AtomicU64,
+    /// Whether the archive was compared with the disk (`restored_disk`). It must not change before that.
+    pub(crate) is_compared: AtomicBool,
     /// Bytes uploaded.
     pub bytes: AtomicU64,
     /// Objects uploaded.

@@ -9,11 +9,12 @@
 //! After a panic, unfinished work is in the bucket, and this node or another one finds it at the next checks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, NodeRole, ranked};
+use koios_cluster::{ClusterView, NodeRole, TimeRange, ranked};
 use koios_model::Labels;
+use koios_node_storage::catalogue_handle::wait_for_peers;
 use koios_node_storage::{StorageError, objects};
 use koios_placement::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
 use koios_placement::wal_recovery::{
@@ -34,6 +35,8 @@ const NOBODY: &str = "";
 /// After a failure a recovery pauses for so many times as long as it has run.
 const PAUSE_FACTOR: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait until the record of this node has a loss. That is published twice a second.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State between checks.
 #[derive(Default)]
@@ -53,6 +56,10 @@ pub struct RecoveryState {
     archived: BTreeSet<WalId>,
     /// Those of nodes that the cluster does not know, with the last time of their samples.
     unknown: BTreeMap<WalId, i64>,
+    /// The numbers of those that this node has left behind (`restored_disk`).
+    left_behind: Vec<u64>,
+    /// For both kinds, the first time of their samples that no block has.
+    oldest: BTreeMap<WalId, i64>,
     /// Those of which only a part can be read.
     incomplete: BTreeMap<WalId, IncompleteRecovery>,
     /// Those that this node has failed to recover: why, and the time of the next attempt in monotonic nanoseconds.
@@ -102,7 +109,12 @@ impl WalRecovery {
         };
         let is_urgent = || {
             let view = (self.view)();
-            state.origins.urgent(&view).any(|log| !state.incomplete.get(log).is_some_and(is_old))
+            let left_behind = state.unknown.keys().filter(|log| self.is_left_behind(state, log));
+            state
+                .origins
+                .urgent(&view)
+                .chain(left_behind)
+                .any(|log| !state.incomplete.get(log).is_some_and(is_old))
         };
         state.schedule.due(now_ns, self.silence_ns, self.trigger(), is_lister, is_urgent)
     }
@@ -148,6 +160,11 @@ impl WalRecovery {
         let decided = decisions::list_decisions(&self.storage.bucket).await?;
         state.schedule.record_decisions(&decided);
         let shipped = decisions::list_archived_objects(&self.storage.bucket).await?;
+        let is_guest = is_only_reading(&(self.view)());
+        if !self.archiver.is_compared.load(Relaxed) {
+            state.left_behind = if is_guest { Vec::new() } else { self.compare_with_disk(&shipped).await? };
+            self.archiver.is_compared.store(true, Release);
+        }
         let known = |log: &WalId| shipped.contains_key(log) || decided.contains_key(log);
         state.has_recoveries = decided.values().any(|d| d.committed);
         state.watch.retain(known);
@@ -178,8 +195,7 @@ impl WalRecovery {
                 Err(e) => outcome = outcome.and(Err(failed(log, e))),
             }
         }
-        state.unknown =
-            state.origins.update(&(self.view)(), (self.cluster)(), &listed, self.storage.clock.now_ms());
+        self.note_missing_wals(state, &listed).await;
         state.schedule.is_watching = self.note_open_wals(&states) || !state.unknown.is_empty();
         // Before the recoveries, which take long.
         self.publish_coverage(state).await?;
@@ -191,7 +207,6 @@ impl WalRecovery {
         if self.storage.bucket.check_writable().is_err() {
             return outcome;
         }
-        let is_guest = is_only_reading(&(self.view)());
         for (log, objects, seen) in states {
             if log.node != self.storage.node || log.log != current && !is_guest {
                 let done = self.check_wal(state, log, &objects, seen).await;
@@ -201,6 +216,52 @@ impl WalRecovery {
         outcome.and(self.publish_coverage(state).await)
     }
 
+    /// Finds the WALs whose samples queries lack, and the times of these.
+    async fn note_missing_wals(&self, state: &mut RecoveryState, listed: &[ListedWal]) {
+        state.unknown =
+            state.origins.update(&(self.view)(), (self.cluster)(), listed, self.storage.clock.now_ms());
+        let started_ms = (self.generation / 1_000_000) as i64;
+        for wal in listed {
+            if self.is_left_behind(state, &wal.log) {
+                state.unknown.insert(wal.log.clone(), started_ms);
+            }
+            if state.unknown.contains_key(&wal.log) && !state.oldest.contains_key(&wal.log) {
+                let index = decisions::read_index(&self.storage.bucket, &wal.log, wal.last_segment).await;
+                let oldest = index.ok().and_then(|index| index.oldest);
+                state.oldest.insert(wal.log.clone(), oldest.unwrap_or(i64::MIN));
+            }
+        }
+        state.oldest.retain(|log, _| state.unknown.contains_key(log));
+    }
+
+    fn is_left_behind(&self, state: &RecoveryState, log: &WalId) -> bool {
+        log.node == self.storage.node && state.left_behind.contains(&log.log)
+    }
+
+    /// Records that the samples from `from` on may be lost which were pushed after the last object of a WAL, unless the cluster
+    /// knows what that node held.
+    async fn record_lost_pushes(
+        &self,
+        state: &RecoveryState,
+        log: &WalId,
+        from: i64,
+    ) -> Result<(), StorageError> {
+        let Some(until) = state.unknown.get(log) else { return Ok(()) };
+        let range = TimeRange { from, until: self.storage.clock.now_ms().min(*until).max(from) };
+        // The peers of a restored node have copies, and know for which times they have none.
+        let has_copies = self.is_left_behind(state, log)
+            && (self.view)().peers().any(|m| m.record.may_hold_from().is_some());
+        let storage = self.storage.clone();
+        tokio::task::spawn_blocking(move || storage.record_loss(range, has_copies)).await??;
+        let is_published = || {
+            let has_range = |lost: &TimeRange| lost.from <= range.from && range.until <= lost.until;
+            has_copies
+                || (self.view)().local_member().is_none_or(|me| me.record.head.lost.iter().any(has_range))
+        };
+        wait_for_peers(&is_published, PUBLISH_TIMEOUT).await;
+        Ok(())
+    }
+
     /// Publishes the result after a refresh of the list of blocks, so that whoever reads it sees the blocks
     /// too.
     async fn publish_coverage(&self, state: &RecoveryState) -> Result<(), StorageError> {
@@ -208,6 +269,8 @@ impl WalRecovery {
         let mut coverage = ArchiveCoverage::default();
         let open = state.unknown.iter().filter(|(log, _)| !state.done.contains_key(*log));
         for (log, until) in open {
+            coverage.oldest.extend(state.oldest.get(log).map(|oldest| (log.clone(), *oldest)));
+            coverage.left_behind.extend(self.is_left_behind(state, log).then(|| log.clone()));
             if let Some(incomplete) = state.incomplete.get(log) {
                 coverage.unreadable.insert(log.clone(), incomplete.missing);
             } else {
@@ -231,6 +294,7 @@ impl WalRecovery {
             if state.has_recoveries || !state.incomplete.is_empty() || !published.unknown.is_empty() {
                 catalogue.refresh().await?;
             }
+            crate::coverage_file::save(&self.storage.dir, &coverage);
             catalogue.actor.set_coverage(coverage, TIMEOUT).await?;
         }
         Ok(())
@@ -328,7 +392,10 @@ impl WalRecovery {
         match outcome {
             RecoveryOutcome::ByAnother => {}
             RecoveryOutcome::Incomplete(record) => drop(state.incomplete.insert(log.clone(), record)),
-            RecoveryOutcome::Whole { settled, numbers, blocks } => {
+            RecoveryOutcome::Whole { settled, may_lack_pushes, numbers, blocks } => {
+                if may_lack_pushes {
+                    self.record_lost_pushes(state, log, settled.unwrap_or(0).max(0)).await?;
+                }
                 state.done.insert(log.clone(), settled);
                 state.incomplete.remove(log);
                 self.publish_coverage(state).await?;

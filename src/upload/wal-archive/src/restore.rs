@@ -36,6 +36,8 @@ pub struct RestoredWal {
     pub settled: Option<i64>,
     /// Older samples were in blocks when the last object was written, milliseconds.
     pub oldest: Option<i64>,
+    /// Whether the last object says that no samples were pushed after it.
+    pub is_idle: bool,
     /// Whether parts of a file that is needed could not be restored, because an earlier part is missing.
     pub has_gap: bool,
 }
@@ -69,7 +71,7 @@ impl ArchiveRestorer {
         for (part, bytes) in index.parts.iter().zip(stretches) {
             self.put(part, bytes)?;
         }
-        (self.wal.external, self.wal.oldest) = (index.external, index.oldest);
+        (self.wal.external, self.wal.oldest, self.wal.is_idle) = (index.external, index.oldest, index.idle);
         self.wal.settled = self.wal.settled.max(index.settled);
         Ok(())
     }
@@ -95,7 +97,7 @@ impl ArchiveRestorer {
     }
 
     fn shard_dir(&self, shard: u16) -> PathBuf {
-        self.dir.join(format!("shard-{shard}"))
+        WalFileKey::shard_dir(&self.dir, shard)
     }
 
     /// Ends the restoration.

@@ -202,7 +202,7 @@ pub(crate) fn lists(holder: &NodeRecord, removed: &RemovedNode) -> bool {
 }
 
 /// Whether `holder` has taken over all that the node with this name and record has lost.
-pub(crate) fn has_taken_over(holder: &NodeRecord, name: &str, record: &NodeRecord) -> bool {
+pub fn has_taken_over(holder: &NodeRecord, name: &str, record: &NodeRecord) -> bool {
     record.head.lost.is_empty()
         || holder.copies.iter().flat_map(|c| &c.removed).any(|r| r.covers_losses(name, record))
 }

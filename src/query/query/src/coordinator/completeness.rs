@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 
 use koios_cluster::ownership::replica_placement::{RING_GRACE_MS, ZONES_SAFE};
 use koios_cluster::{ClusterView, Liveness, Member, NodeRole, NodeState, TimeRange};
-use koios_placement::archived_wals::is_known;
 use koios_store::CatalogueView;
 
 use crate::request::missing_range::{MissingRange, REASON_SEPARATOR, Remedy};
@@ -64,9 +63,7 @@ impl AbsentNode {
     /// The archived WALs of nodes that this cluster does not know, as one absent node that held everything alone.
     pub fn from_archives(view: &ClusterView, catalogue: &CatalogueView) -> Option<Self> {
         let archives = catalogue.archives();
-        let unknown = archives.unknown.iter().map(|(log, until)| (log, (i64::MIN, *until)));
-        let unreadable = archives.unreadable.iter().map(|(log, range)| (log, *range));
-        let open = Vec::from_iter(unknown.chain(unreadable).filter(|(log, _)| !is_known(view, log)));
+        let open = Vec::from_iter(archives.missing(view));
         let mut ranges =
             Vec::from_iter(open.iter().map(|(_, (from, until))| TimeRange { from: *from, until: *until }));
         let (name, reason, remedy) = if let Some((first, _)) = open.first() {
@@ -83,7 +80,7 @@ impl AbsentNode {
             // A bucket that was not read at all has a warning of its own.
             ranges.push(TimeRange {
                 from: i64::MIN,
-                until: archives.unlisted_until.filter(|_| catalogue.was_read())?,
+                until: archives.unlisted_until.filter(|_| catalogue.was_read() && !archives.was_complete)?,
             });
             ("the WAL archive".to_owned(), "is not read yet", Remedy::RecoverWal)
         };

@@ -1,9 +1,9 @@
 //! Which data may be only in a bucket that this node has not read since it started, or can no longer read. Pure.
 //!
 //! What was stored while this node runs is in a head, or in a block that the node names which cut it. So mostly
-//! older data may be missing. A node that remembers the list of blocks, and shares the bucket with nobody,
-//! misses none: blocks that cannot be read are reported one by one. Blocks that no head names show in the times that peers
-//! publish for the bucket.
+//! older data may be missing. A node that remembers the same list of blocks as its peers misses none of the cluster: blocks
+//! that cannot be read are reported one by one. Blocks that no head names show in the times that peers publish for the bucket,
+//! or are expected from the other producers that have written to it lately.
 
 use koios_cluster::gossip::gossip_keys::SKEW_MS;
 use koios_cluster::{ClusterView, Liveness, Member, NodeState};
@@ -22,11 +22,16 @@ pub fn unread_bucket(
     (mint, maxt): (i64, i64),
     is_silent: &dyn Fn(&Member) -> bool,
 ) -> Option<MissingRange> {
-    let (from, until) = if catalogue.was_read() {
-        known_only_to_absent(view, catalogue, is_silent)?
+    let unknown = if catalogue.was_read() {
+        known_only_to_absent(view, catalogue, is_silent)
     } else {
-        (mint, last_unknown(view, catalogue)?)
+        last_unknown(view, catalogue).map(|until| (mint, until))
     };
+    // A peer that lists newer blocks reads them for this node.
+    let overdue = catalogue.overdue_times().filter(|_| !is_outdated(view, catalogue, i64::MIN));
+    let in_query =
+        [unknown, overdue].into_iter().flatten().filter(|(from, until)| *from <= maxt && mint <= *until);
+    let (from, until) = in_query.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))?;
     let (from, until) = (from.max(mint), until.min(maxt));
     let (reason, remedy) = if is_failing(catalogue) {
         ("cannot be read", Remedy::CheckBucket)
@@ -92,22 +97,30 @@ fn known_only_to_absent(
 fn last_unknown(view: &ClusterView, catalogue: &CatalogueView) -> Option<i64> {
     let Some(me) = view.local_member() else { return Some(i64::MAX) };
     let own = match me.record.state {
-        _ if catalogue.is_remembered() && !catalogue.status().is_shared() => None,
+        _ if catalogue.is_remembered_completely() => None,
         NodeState::Ready => Some(me.record.since),
         _ => Some(i64::MAX),
     };
     let bucket = &me.record.bucket;
     let others = view.members.values().filter(|m| m.name != me.name);
     let others = others.filter(|m| bucket.is_empty() || m.record.bucket == *bucket);
+    let is_listed =
+        others.clone().any(|m| m.is_ready()) && !others.clone().any(|m| m.record.has_unread_bucket());
+    let listed =
+        others.clone().filter_map(|m| Some(m.record.stored_blocks?.until)).max().filter(|_| is_listed);
+    let others = others.filter(|m| own.is_some() || m.record.catalogue != catalogue.digest());
     let cut = others.filter_map(|m| match m.liveness {
         Liveness::Alive => Some(m.record.head.min_time?.saturating_add(ROUNDED_MS)),
         Liveness::Dead { since } => Some(since),
     });
-    cut.chain(own).max()
+    // No block is newer than the newest one that the peers have listed.
+    cut.chain(own).max().map(|until| until.min(listed.unwrap_or(i64::MAX)))
 }
 
 #[cfg(test)]
 mod tests {
+    use koios_placement::archived_wals::ArchiveCoverage;
+
     use super::*;
     use crate::testing::{member, view};
 
@@ -150,7 +163,11 @@ mod tests {
         assert_eq!(until(vec![me.clone(), member("b", "F")], &remembered), None, "another bucket");
         let mut other = member("b", "B");
         other.record.head.min_time = Some(700_000);
+        assert_eq!(until(vec![me.clone(), other.clone()], &remembered), None, "it knows the same blocks");
+        other.record.catalogue = 7;
         assert_eq!(until(vec![me.clone(), other.clone()], &remembered), Some(1_600_000));
+        other.record.stored_blocks = Some(koios_cluster::TimeRange { from: 0, until: 500 });
+        assert_eq!(until(vec![me.clone(), other.clone()], &unread), Some(500));
         other.liveness = Liveness::Dead { since: 2_000_000 };
         assert_eq!(until(vec![me.clone(), other], &unread), Some(2_000_000));
         let shared = CatalogueView::remembered(Default::default());
@@ -158,8 +175,10 @@ mod tests {
         assert_eq!(
             until(vec![me.clone()], &shared),
             Some(1_000),
-            "others may have written while it was down"
+            "an archived WAL may wait for its recovery"
         );
+        let archives = ArchiveCoverage { was_complete: true, ..ArchiveCoverage::default() };
+        assert_eq!(until(vec![me.clone()], &shared.with_archives(archives.into())), None);
         me.record.state = NodeState::Joining;
         assert_eq!(until(vec![me.clone()], &unread), Some(5_000_000));
         let read = CatalogueView::new(Default::default(), Default::default());

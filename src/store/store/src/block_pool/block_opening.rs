@@ -124,10 +124,11 @@ impl BlockPool {
 
     async fn load(&self, id: BlockId) -> Result<SharedBlock, StoreError> {
         let (block, sparse) = match self.fetcher.bucket.local_block_dir(id) {
-            Some(dir) => (
-                blocking(id, move || Block::open(&dir)).await.map_err(|e| self.record_failure(id, e, 0))?,
-                None,
-            ),
+            Some(dir) => {
+                self.restore_tombstones(id).await?;
+                let opened = blocking(id, move || Block::open(&dir)).await;
+                (opened.map_err(|e| self.record_failure(id, e, 0))?, None)
+            }
             None => self.open_cached(id).await.map(|(block, sparse)| (block, Some(sparse)))?,
         };
         self.damaged.lock().retain(|block, damage| *block != id || damage.is_from_scrub);
@@ -181,6 +182,7 @@ impl BlockPool {
     /// Fetches the parts that are needed to open a block, and opens it: on disk or, if that does not take them, in
     /// memory. Data that fails verification is removed.
     async fn open_sparse(&self, id: BlockId) -> Result<(Block, SparseBlock), StoreError> {
+        self.restore_tombstones(id).await?;
         let listing = BlockListing::fetch(&self.fetcher, id).await?;
         let on_disk = || SparseBlock::create(self.fetcher.clone(), self.cache.dir(), &listing);
         let mut created = on_disk().await;

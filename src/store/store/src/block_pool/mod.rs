@@ -12,6 +12,7 @@ mod block_fetching;
 mod block_opening;
 mod block_scrub;
 pub mod expired_samples;
+mod tombstone_copies;
 mod tombstone_tokens;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -22,10 +23,11 @@ use std::sync::{Arc, Weak};
 use futures::{StreamExt, stream};
 use koios_block::BlockError;
 use koios_model::{BlockId, Clock, Labels, SystemClock};
-use koios_objstore::{Bucket, ObjstoreError};
+use koios_objstore::Bucket;
 use parking_lot::Mutex;
 
 use self::block_opening::OpeningBlocks;
+use self::tombstone_copies::TombstoneCopies;
 use self::tombstone_tokens::TombstoneTokens;
 use crate::block_visibility::TOMBSTONES;
 use crate::catalogue::CatalogueView;
@@ -79,6 +81,7 @@ pub struct BlockPool {
     /// When series were last deleted in a block, as far as this pool has applied it, wall-clock milliseconds.
     deletions: Arc<Mutex<BTreeMap<BlockId, i64>>>,
     tombstone_tokens: Arc<Mutex<TombstoneTokens>>,
+    tombstone_copies: Option<Arc<TombstoneCopies>>,
     /// Locked before `open`.
     expired: Arc<Mutex<Option<Arc<expired_samples::ExpiredSamples>>>>,
     /// Locks for blocks that are being opened or changed.
@@ -102,6 +105,7 @@ impl BlockPool {
             silent: Arc::default(),
             deletions: Arc::default(),
             tombstone_tokens: Arc::default(),
+            tombstone_copies: None,
             expired: Arc::default(),
             change_locks: Arc::default(),
             tick: Arc::default(),
@@ -128,6 +132,12 @@ impl BlockPool {
     pub fn with_memory_bytes(mut self, bytes_max: u64) -> Self {
         self.index_cache = IndexCache::new(bytes_max);
         self
+    }
+
+    /// The same pool, which keeps copies of tombstones in `dir` and puts back those that a block loses.
+    #[must_use]
+    pub fn with_tombstone_copies(self, dir: PathBuf) -> Self {
+        Self { tombstone_copies: Some(Arc::new(TombstoneCopies::open(dir))), ..self }
     }
 
     /// The same pool with another clock.
@@ -238,21 +248,42 @@ impl BlockPool {
     pub async fn reload_tombstones(&self, id: BlockId) -> Result<(), StoreError> {
         let change_lock = self.opening_lock(id);
         let _guard = change_lock.lock().await;
-        if self.fetcher.bucket.local_root().is_none()
-            && let Some(dir) = self.cache.get(id, self.next_tick())
-        {
-            match self.fetcher.bucket.get(&format!("{id}/{TOMBSTONES}")).await {
-                Ok(bytes) => sparse_block::put_tombstones(&dir, &bytes)?,
-                Err(ObjstoreError::NotFound(_)) => {}
-                Err(e) => return Err(e.into()),
-            }
+        let bucket = &self.fetcher.bucket;
+        let cached = bucket.local_root().is_none().then(|| self.cache.get(id, self.next_tick())).flatten();
+        let key = format!("{id}/{TOMBSTONES}");
+        let bytes = match (&cached, &self.tombstone_copies) {
+            (Some(_), _) => bucket.find(&key).await?,
+            // The block is opened again anyway, which reports a failure.
+            (None, Some(_)) => bucket.find(&key).await.unwrap_or_default(),
+            (None, None) => None,
+        };
+        if let Some(bytes) = bytes {
+            cached.map(|dir| sparse_block::put_tombstones(&dir, &bytes)).transpose()?;
+            self.tombstone_copies.iter().for_each(|copies| copies.save(id, &bytes));
         }
         self.close_for_reload(id);
         Ok(())
     }
 
+    /// Puts the tombstones of a block back if it has lost them.
+    async fn restore_tombstones(&self, id: BlockId) -> Result<(), StoreError> {
+        let Some(copies) = &self.tombstone_copies else { return Ok(()) };
+        copies.restore(&self.fetcher.bucket, id).await
+    }
+
     /// Reads the tombstones again of all blocks in which, according to `view`, series were deleted since the last call.
+    /// Puts back those that are lost.
     pub async fn sync_tombstones(&self, view: &CatalogueView) {
+        // Looking into a directory costs nothing.
+        let is_local = self.fetcher.bucket.local_root().is_some();
+        let is_unlisted = |id: &BlockId| is_local || view.marks(*id).is_none_or(|m| m.deletions_ms.is_none());
+        let copied = self.tombstone_copies.as_ref().map(|copies| copies.blocks()).unwrap_or_default();
+        for id in copied.into_iter().filter(|id| view.blocks().contains_key(id) && is_unlisted(id)) {
+            let restored = self.restore_tombstones(id).await;
+            if restored.is_err() {
+                self.silent.record(id, &restored);
+            }
+        }
         let fresh = |(id, ms): &(BlockId, i64)| self.deletions.lock().get(id) != Some(ms);
         let mut reads = stream::iter(Vec::from_iter(view.tombstone_times().filter(fresh)))
             .map(|(id, changed_ms)| async move { (id, changed_ms, self.reload_tombstones(id).await) })
@@ -325,6 +356,7 @@ impl BlockPool {
         self.damaged.lock().retain(|id, _| keep(*id));
         self.silent.retain(&keep);
         self.deletions.lock().retain(|id, _| keep(*id));
+        self.tombstone_copies.iter().for_each(|copies| copies.retain(&keep));
         if self.fetcher.bucket.local_root().is_none() {
             self.cache.retain(|id| keep(id) || !self.close_if_unused(id));
         }
