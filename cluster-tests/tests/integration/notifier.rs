@@ -18,6 +18,7 @@ fn config(alerting: &Value) -> NotifierConfig {
         dropped_labels: vec!["noise".to_owned()],
         relabel: alerting.alert_relabel_configs,
         sets: alerting.alertmanagers.into_iter().map(Arc::new).collect(),
+        followed_sets: 0,
     }
 }
 

@@ -123,7 +123,7 @@ sites:
     annotations: {}
     loadBalancerSourceRanges: []
   endpoints: []          # the sites to query, e.g. [{address: "eu.example.org:10901"}]; also serverName
-  localRules: false      # rules read only this release; set it if it has rules of its own and gets endpoints
+  localRules: null       # true: rules read only this release. false: all sites. null: only this release if it has data of its own
 
 # For another Prometheus that watches Koios.
 serviceMonitor:

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use koios_bucket_compaction::LocalBucket;
 use koios_cluster::{Gossip, Member, NodeProblems, Problem};
-use koios_config::Config;
+use koios_config::{Config, RemoteWriteConfig, is_loopback_address};
 use koios_heads::HeadViews;
 use koios_model::Clock;
 use koios_peer_calls::{PeerCalls, PeerClients, Report};
+use koios_placement::loopback_claims::file_holder;
 use koios_placement::queue_sender::takes_over;
 use koios_query::Querier;
 use koios_remote_api::SampleAccounts;
@@ -95,6 +96,8 @@ pub struct RemoteWriteQueues {
     clock: Arc<dyn Clock>,
     /// By id.
     running: Mutex<BTreeMap<u64, (Arc<Queue>, TaskHandle)>>,
+    /// The configuration, if it came from another node and has a queue to a loopback address.
+    with_loopback: Mutex<Option<Config>>,
     /// Ends the pauses between steps.
     hurry: Notify,
 }
@@ -136,6 +139,7 @@ impl RemoteWriteQueues {
             tasks: runtime.tasks.clone(),
             clock: runtime.clock.clone(),
             running: Mutex::default(),
+            with_loopback: Mutex::default(),
             hurry: Notify::new(),
         });
         queues.apply(config);
@@ -150,12 +154,27 @@ impl RemoteWriteQueues {
 
     /// Applies `remote_write` and the external labels. A queue that has changed goes on from its progress.
     pub fn apply(self: &Arc<Self>, config: &Config) {
+        let mut with_loopback = self.with_loopback.lock();
+        let has_loopback = config.remote_write.iter().any(|entry| is_loopback_address(entry.url.reveal()));
+        *with_loopback = (has_loopback && config.file.is_none()).then(|| config.clone());
+        self.set_queues(config);
+    }
+
+    /// The entries that this node may send. A loopback address means the machine whose file names it.
+    fn own_entries(&self, config: &Config) -> Vec<RemoteWriteConfig> {
+        let is_remote = config.file.is_none() && file_holder(&self.cluster.gossip.view()).is_some();
+        let is_own = |entry: &&RemoteWriteConfig| !(is_remote && is_loopback_address(entry.url.reveal()));
+        config.remote_write.iter().filter(is_own).cloned().collect()
+    }
+
+    fn set_queues(self: &Arc<Self>, config: &Config) {
+        let entries = self.own_entries(config);
         let default_tenant = self.cluster.querier.tenancy().map(|tenancy| tenancy.default_tenant.as_str());
         let default_tenant = default_tenant.unwrap_or(koios_tenant::DEFAULT_TENANT);
-        let (all, mut running) = (QueueIdentity::of_entries(&config.remote_write), self.running.lock());
+        let (all, mut running) = (QueueIdentity::of_entries(&entries), self.running.lock());
         let ids = self.announce(&all);
         let mut before = std::mem::take(&mut *running);
-        for ((id, identity), entry) in ids.into_iter().zip(&all).zip(&config.remote_write) {
+        for ((id, identity), entry) in ids.into_iter().zip(&all).zip(&entries) {
             let identities = identity.with_siblings(&all);
             let status = match before.remove(&id) {
                 Some(same)
@@ -202,6 +221,7 @@ impl RemoteWriteQueues {
             }
         };
         let _ = tokio::time::timeout(self.flush_deadline, flush).await;
+        self.with_loopback.lock().take();
         self.announce(&[]);
         std::mem::take(&mut *self.running.lock()).values().for_each(|(_, task)| task.stop());
         let log = self.log.clone();
@@ -263,6 +283,11 @@ impl RemoteWriteQueues {
 
     async fn maintain(self: Arc<Self>) {
         loop {
+            if let Some(config) = &*self.with_loopback.lock()
+                && self.own_entries(config).len() != self.queues().len()
+            {
+                self.set_queues(config);
+            }
             self.head.remember_targets(self.log.is_on(), self.clock.mono_ns());
             if self.log.is_on() {
                 let (view, log, head) = (self.cluster.gossip.view(), self.log.clone(), self.head.clone());

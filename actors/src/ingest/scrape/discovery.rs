@@ -187,7 +187,7 @@ impl Discovery {
             changed |= job.post(changes);
         }
         self.loopback.publish(reports, self.jobs.values().map(|job| &job.loopback));
-        self.report_peers(&members, &jobs);
+        self.report_peers(&members);
         self.report(warnings);
         if changed {
             let keys: TargetKeys = self.jobs.values().flat_map(|job| job.keys.iter().copied()).collect();
@@ -197,13 +197,11 @@ impl Discovery {
     }
 
     /// Shows on `/cluster` where the nodes do not reach the same servers.
-    fn report_peers(&mut self, view: &ClusterView, jobs: &ScrapeJobs) {
+    fn report_peers(&mut self, view: &ClusterView) {
         let DiscoverySetup { pool, problems, .. } = &self.setup;
         let mut uses = self.jobs.values().flat_map(|job| &job.loopback);
         let leaves_targets = uses.any(|(_, decision)| *decision == Some(LoopbackUse::Never));
-        let [of_targets, of_servers] = loopback_targets::problems(view, jobs, leaves_targets);
-        problems.set("loopback targets", of_targets);
-        problems.set("loopback servers", of_servers);
+        problems.set("loopback targets", leaves_targets.then(loopback_targets::note));
         let (reports, now_ms) = (pool.peers.peers.reports(), pool.clock.now_ms());
         problems.set("scrapes of peers", self.failing.check(view, &pool.target_registry, reports, now_ms));
     }

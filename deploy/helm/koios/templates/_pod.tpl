@@ -112,8 +112,8 @@ volumeMounts:
 {{- end }}
 {{- with $endpoints }}
 - {{ dict "endpoints" . | toJson | print "--endpoint.sd-config=" | quote }}
-{{- if $sites.localRules }}
-- --rules.own-cluster
+{{- if kindIs "bool" $sites.localRules }}
+- {{ ternary "--rules.own-cluster" "--rules.all-sites" $sites.localRules }}
 {{- end }}
 {{- end }}
 {{- end }}

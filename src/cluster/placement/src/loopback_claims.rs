@@ -67,10 +67,20 @@ fn files(view: &ClusterView) -> impl Iterator<Item = (&Member, u64)> {
 }
 
 /// Whether the configuration that this node follows is the file of a peer on its machine.
-pub fn has_file_on_machine(view: &ClusterView) -> bool {
+fn has_file_on_machine(view: &ClusterView) -> bool {
     let Some(me) = view.local_member() else { return false };
     let followed = me.record.configuration.map(|c| c.digest);
     files(view).any(|(m, digest)| share_machine(me, m) && Some(digest) == followed)
+}
+
+/// For a node that follows the configuration of the cluster: a node of the machine that its loopback addresses mean. `None` if that
+/// is its own, or if no node has a file.
+pub fn file_holder(view: &ClusterView) -> Option<&Member> {
+    let me = view.local_member()?;
+    let followed = me.record.configuration.map(|c| c.digest);
+    let rank =
+        |(m, digest): &(&Member, u64)| (Some(*digest) != followed, !share_machine(me, m), !m.is_alive());
+    files(view).min_by_key(rank).map(|(m, _)| m).filter(|m| !share_machine(me, m))
 }
 
 impl<'a> Machines<'a> {

@@ -271,7 +271,7 @@ fn queue(s: &mut Section<'_>) -> QueueConfig {
         batch_send_deadline_ms: s.duration("batch_send_deadline").unwrap_or(5000),
         min_backoff_ms: s.duration("min_backoff").unwrap_or(30),
         max_backoff_ms: s.duration("max_backoff").unwrap_or(5000),
-        retry_on_http_429: s.flag("retry_on_http_429"),
+        retry_on_http_429: s.boolean_or("retry_on_http_429", true),
         sample_age_limit_ms: s.duration("sample_age_limit").unwrap_or(0),
     };
     for (low, high, wrong) in [

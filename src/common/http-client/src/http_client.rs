@@ -23,6 +23,7 @@ use reqwest::{Client, ClientBuilder, NoProxy, Proxy, RequestBuilder, Response, U
 
 use crate::credentials::CredentialCache;
 use crate::host_lookup::HostLookup;
+use crate::loopback_relay::LoopbackRelay;
 pub use crate::transport_error::reason;
 use crate::transport_error::{is_closed_connection, is_not_begun};
 use crate::{oauth2, server_name};
@@ -105,6 +106,8 @@ pub struct HttpClient {
     token: CredentialCache<String>,
     /// All connections go to this socket, whatever the host of the URL.
     unix_socket: Option<PathBuf>,
+    /// Takes the requests to loopback addresses.
+    relay: Option<Arc<LoopbackRelay>>,
     /// HTTP/2 is used without asking the server, also without TLS.
     is_only_http2: bool,
     /// Settings beyond those of the configuration.
@@ -122,6 +125,7 @@ impl HttpClient {
             lookup: Arc::default(),
             token,
             unix_socket: None,
+            relay: None,
             is_only_http2: false,
             settings: Box::new(|b| b),
         }
@@ -140,6 +144,12 @@ impl HttpClient {
         change: impl Fn(ClientBuilder) -> ClientBuilder + Send + Sync + 'static,
     ) -> Self {
         Self { settings: Box::new(change), ..self }
+    }
+
+    /// With a relay, the client is for a configuration that came from another node.
+    #[must_use]
+    pub fn with_relay(self, relay: Option<Arc<LoopbackRelay>>) -> Self {
+        Self { relay, ..self }
     }
 
     /// A client with the same configuration that connects to a Unix socket.
@@ -188,7 +198,7 @@ impl HttpClient {
     /// # Errors
     /// There is no response.
     pub async fn send(&self, request: RequestBuilder) -> reqwest::Result<Response> {
-        self.execute(request, false).await
+        self.send_here(request, false).await
     }
 
     /// Like `send`, for a request with any method that does no harm if it arrives twice.
@@ -196,10 +206,28 @@ impl HttpClient {
     /// # Errors
     /// There is no response.
     pub async fn send_repeatable(&self, request: RequestBuilder) -> reqwest::Result<Response> {
-        self.execute(request, true).await
+        let (client, request) = request.build_split();
+        let request = request?;
+        if let Some(relay) = &self.relay
+            && let Some(response) = relay.send(&request, self.real_host(&request)).await
+        {
+            return Ok(response);
+        }
+        self.send_here(RequestBuilder::from_parts(client, request), true).await
     }
 
-    async fn execute(&self, request: RequestBuilder, is_repeatable: bool) -> reqwest::Result<Response> {
+    /// The host of a request whose URL has `server_name` in its place.
+    fn real_host<'a>(&self, request: &'a reqwest::Request) -> Option<&'a str> {
+        // Only the header that `request` has made. Configured ones are marked as sensitive.
+        let host = request.headers().get(HOST).filter(|host| !host.is_sensitive());
+        self.config.tls.server_name.as_ref().and(host)?.to_str().ok()
+    }
+
+    pub(crate) async fn send_here(
+        &self,
+        request: RequestBuilder,
+        is_repeatable: bool,
+    ) -> reqwest::Result<Response> {
         let (client, request) = request.build_split();
         let request = request?;
         let copy = if is_repeatable || request.method().is_safe() { request.try_clone() } else { None };
@@ -207,10 +235,7 @@ impl HttpClient {
             (Err(error), Some(copy)) if is_closed_connection(&error) => (error, copy),
             (result, _) => return result,
         };
-        // Only the header that `request` has made. Configured ones are marked as sensitive.
-        let real_host = copy.headers().get(HOST).filter(|host| !host.is_sensitive());
-        let real_host =
-            self.config.tls.server_name.as_ref().and(real_host).and_then(|host| host.to_str().ok());
+        let real_host = self.real_host(&copy);
         // If a certificate file has become unusable, the next request reports that.
         let client = self.client(copy.method(), copy.url(), real_host, false).map_err(|_| error)?;
         client.execute(copy).await

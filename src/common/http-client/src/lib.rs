@@ -16,6 +16,7 @@ pub mod google;
 mod google_login;
 mod host_lookup;
 pub mod http_client;
+pub mod loopback_relay;
 pub mod oauth2;
 mod server_name;
 pub mod tokens;

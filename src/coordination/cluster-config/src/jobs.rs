@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use koios_config::{Config, is_loopback_address};
-use koios_scrape::static_groups;
+use koios_config::Config;
 use koios_targets::scrape_jobs::ScrapeJobs;
 
 use crate::state::NodeConfiguration;
@@ -27,22 +26,7 @@ pub fn configured(config: &Config) -> ScrapeJobs {
         own: None,
         global: config.global.clone(),
         is_followed: config.file.is_none(),
-        loopback_sections: loopback_sections(config),
     }
-}
-
-/// The sections beside the jobs that name a server at a loopback address.
-fn loopback_sections(config: &Config) -> Vec<&'static str> {
-    let groups = config.alerting.alertmanagers.iter().flat_map(|set| static_groups(&set.targets));
-    let sections = [
-        (
-            "`alerting`",
-            groups.flat_map(|group| group.targets).any(|t| is_loopback_address(t.value("__address__"))),
-        ),
-        ("`remote_write`", config.remote_write.iter().any(|queue| is_loopback_address(queue.url.reveal()))),
-        ("`remote_read`", config.remote_read.iter().any(|remote| is_loopback_address(remote.url.reveal()))),
-    ];
-    sections.into_iter().filter(|(_, has_one)| *has_one).map(|(name, _)| name).collect()
 }
 
 /// The built-in job that scrapes the nodes of the cluster every 15 s.

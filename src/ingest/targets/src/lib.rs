@@ -12,6 +12,7 @@ pub mod head_reports;
 pub mod job_reports;
 pub mod job_targets;
 pub mod job_versions;
+pub mod loopback_servers;
 pub mod loopback_targets;
 pub mod missed_scrapes;
 pub mod peer_messages;

@@ -10,13 +10,9 @@ use koios_cluster::view::known_targets::machine_bound_key;
 use koios_cluster::{ClusterView, Problem, state_file};
 use koios_config::ScrapeConfig;
 use koios_peer_calls::{NodeReports, PeerStates, Report};
-use koios_placement::loopback_claims::{
-    LoopbackClaims, LoopbackUse, Machines, has_file_on_machine, share_machine,
-};
+use koios_placement::loopback_claims::{LoopbackClaims, LoopbackUse, Machines, share_machine};
 use koios_scrape::TargetSet;
 use serde::{Deserialize, Serialize};
-
-use crate::scrape_jobs::ScrapeJobs;
 
 /// How long a claim waits for those of peers. Nodes of earlier versions report none. Milliseconds.
 const REPORTS_TIMEOUT_MS: i64 = 10_000;
@@ -125,24 +121,9 @@ impl LoopbackTargets {
     }
 }
 
-/// What `/cluster` says of loopback addresses: of targets that are left to another machine, and of other servers, which
-/// each node calls on its own machine.
-pub fn problems(view: &ClusterView, jobs: &ScrapeJobs, leaves_targets: bool) -> [Option<Problem>; 2] {
+/// What `/cluster` says if targets are left to another machine.
+pub fn note() -> Problem {
     let cause = "targets at loopback addresses are scraped only on the machine whose file names them";
     let advice = "give them an address that all nodes reach, if two machines are to scrape them";
-    let of_targets = leaves_targets.then(|| Problem::note(cause, advice.to_owned()));
-    let is_spread = view.local_member().is_some_and(|me| view.living_peers().any(|m| !share_machine(me, m)));
-    let of_servers = (is_spread && !jobs.loopback_sections.is_empty()).then(|| {
-        let sections = jobs.loopback_sections.join(" and ");
-        let cause =
-            format!("a loopback address in {sections} means another server on each machine of the cluster");
-        let advice = "write an address that all nodes reach instead of localhost".to_owned();
-        // Who has put the file on this machine may have put the server there too.
-        if jobs.is_followed && !has_file_on_machine(view) {
-            Problem { is_failing: false, cause, advice }
-        } else {
-            Problem::note(&cause, advice)
-        }
-    });
-    [of_targets, of_servers]
+    Problem::note(cause, advice.to_owned())
 }

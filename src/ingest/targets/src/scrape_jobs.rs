@@ -18,8 +18,6 @@ pub struct ScrapeJobs {
     pub global: GlobalConfig,
     /// Whether the configuration came from another node.
     pub is_followed: bool,
-    /// Its other sections that name a server at a loopback address.
-    pub loopback_sections: Vec<&'static str>,
 }
 
 /// All nodes that were not shut down in order, so that a dead node has `up` = 0.

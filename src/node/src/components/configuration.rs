@@ -65,7 +65,7 @@ pub fn start_loader(
             series_retention: components.blocks.series_retention.clone(),
             subquery_step_ms: components.queries.subquery_step_ms.clone(),
             otlp: components.otlp.clone(),
-            remote_reads: components.queries.open_remote_reads(settings, &components.blocks, gossip),
+            remote_reads: components.queries.open_remote_reads(settings, components, gossip),
             discovery: discovery.clone(),
             queues: queues.clone(),
             events: events.clone(),
@@ -133,7 +133,7 @@ impl ConfiguredComponents {
         self.subquery_step_ms.set(step_ms);
         self.otlp.set(self.args.otlp.apply(&config.otlp));
         self.args.tracing.apply(config);
-        self.remote_reads.apply(&config.remote_read);
+        self.remote_reads.apply(config);
         Ok(())
     }
 

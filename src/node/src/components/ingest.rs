@@ -213,6 +213,7 @@ impl IngestComponents {
         self.scrape_load.register(calls, peer_notifier.clone());
         let (registry, notifier) = (&self.target_registry, components.notifier.clone());
         job_reports::register(calls, registry, self.scrape_load.clone());
+        koios_targets::loopback_servers::connect(&notifier.relay, calls, gossip.clone(), peers.clone());
         koios_ruler::alertmanager_discovery::register_calls(calls, notifier);
         head_reports::register(calls, &self.heads, self.target_registry.clone());
         let writer = Arc::new(self.writer_setup());

@@ -119,10 +119,10 @@ impl QueryComponents {
     pub fn open_remote_reads(
         &self,
         settings: &Settings,
-        blocks: &BlockComponents,
+        components: &super::NodeComponents,
         gossip: &Arc<Gossip>,
     ) -> RemoteReads {
-        let (gossip, catalogue) = (gossip.clone(), blocks.storage.catalogue.view.clone());
+        let (gossip, catalogue) = (gossip.clone(), components.blocks.storage.catalogue.view.clone());
         let reads = RemoteReads {
             endpoints: self.endpoints.clone(),
             oldest: Arc::new(move || oldest_own_sample(&gossip.view(), &catalogue.load())),
@@ -130,9 +130,10 @@ impl QueryComponents {
             accounts: self.runtime.accounts.clone(),
             bytes_max: settings.config.koios.query.max_bytes,
             clock: self.runtime.clock.clone(),
+            relay: components.notifier.relay.clone(),
             applied: Default::default(),
         };
-        reads.apply(&settings.config.remote_read);
+        reads.apply(&settings.config);
         reads
     }
 

@@ -7,7 +7,7 @@ use koios_actors::rules::start_rules;
 use koios_http::codec::response::ApiError;
 use koios_http::rule_api::{BackfillRequest, ClusterRules, GroupDetail, GroupReport, RuleApi, RuleSelection};
 use koios_remote_api::WriteBackend;
-use koios_ruler::{NodeRules, RuleApiError, RuleBackfill, RuleFileOptions, RuleSetup};
+use koios_ruler::{NodeRules, RuleApiError, RuleBackfill, RuleFileOptions, RuleScope, RuleSetup};
 use serde_json::Value;
 
 use super::Wiring;
@@ -29,7 +29,7 @@ impl RuleComponents {
             calls: components.cluster.calls.clone(),
             frontend: frontend.clone(),
             query_apis: settings.query_apis.clone(),
-            skips_sites: args.own_cluster,
+            scope: open_scope(wiring).into(),
             writer,
             notifier: components.notifier.clone(),
             tenancy: settings.tenancy.clone(),
@@ -48,6 +48,19 @@ impl RuleComponents {
         let backfill = RuleBackfill { rules: rules.clone(), importer };
         Arc::new(Self { rules, backfill })
     }
+}
+
+fn open_scope(Wiring { settings, components, .. }: Wiring<'_>) -> RuleScope {
+    let [scraped, written, exported] =
+        ["scrape", "remote_write", "otlp"].map(|path| components.runtime.accounts.open(path, ""));
+    let (jobs, endpoints) = (components.ingest.applied.clone(), components.queries.endpoints.clone());
+    RuleScope::open(&settings.args.storage_path, settings.args.rules.all_sites(), move || {
+        let jobs = jobs.lock();
+        // The built-in job does not count, but those of the Prometheus operator do.
+        let scrapes = !jobs.configured.is_empty() || jobs.own.is_none() && scraped.totals().stored > 0;
+        let has_prometheus = endpoints.view().values().any(|endpoint| endpoint.sidecar.is_some());
+        scrapes || has_prometheus || written.totals().stored + exported.totals().stored > 0
+    })
 }
 
 #[async_trait]

@@ -111,6 +111,7 @@ pub fn notifier_config(args: &RunArgs, config: &Config) -> Result<NotifierConfig
         dropped_labels: flags.alert_label_drop.clone(),
         relabel: [config.alerting.alert_relabel_configs.clone(), relabel].concat(),
         sets: sets.into_iter().map(Arc::new).collect(),
+        followed_sets: if config.file.is_none() { config.alerting.alertmanagers.len() } else { 0 },
     })
 }
 

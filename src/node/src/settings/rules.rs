@@ -13,9 +13,12 @@ pub struct RuleArgs {
     /// Rule files in addition to rule_files. May be a pattern, and may be repeated.
     #[arg(long = "rule-file", value_name = "FILE")]
     pub rule_files: Vec<PathBuf>,
-    /// Rules read only the data of this cluster, and no endpoints.
+    /// Rules read only the data of this cluster, and no endpoints. The default if the cluster has data of its own.
     #[arg(long = "rules.own-cluster")]
-    pub own_cluster: bool,
+    own_cluster: bool,
+    /// Rules read all endpoints too, although the cluster has data of its own.
+    #[arg(long = "rules.all-sites", conflicts_with = "own_cluster")]
+    all_sites: bool,
     /// Interval of rule groups that state none. Default: global.evaluation_interval.
     #[arg(long = "eval-interval", value_name = "DURATION", value_parser = parse_duration)]
     pub eval_interval_ms: Option<i64>,
@@ -55,6 +58,11 @@ fn link_template(text: &str) -> Result<String, String> {
 }
 
 impl RuleArgs {
+    /// Whether rules read all sites, if a flag says so.
+    pub fn all_sites(&self) -> Option<bool> {
+        (self.all_sites || self.own_cluster).then_some(self.all_sites)
+    }
+
     /// The settings for a node that users reach at `url`.
     pub fn options(&self, url: &str, is_concurrent: bool) -> RuleOptions {
         RuleOptions {

@@ -171,6 +171,7 @@ mod tests {
         wanted.extend([
             "agent",
             "kubernetes.operator-objects.prometheus-spec",
+            "rules.all-sites",
             "rules.own-cluster",
             "storage.remote.flush-deadline",
             "tracing.config",

@@ -11,8 +11,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use koios_chunk::SeriesChunks;
 use koios_cluster::{ClusterView, NodeProblems, Problem};
-use koios_config::RemoteReadConfig;
+use koios_config::{Config, RemoteReadConfig};
 use koios_http_client::HttpClient;
+use koios_http_client::loopback_relay::LoopbackRelay;
 use koios_model::format::counted;
 use koios_model::{Clock, Labels, METRIC_NAME, MatchType, Matcher, ReplicaSlot};
 use koios_remote_api::read::ReadQuery;
@@ -64,25 +65,32 @@ pub struct RemoteReads {
     pub bytes_max: u64,
     /// For the lifetime of tokens.
     pub clock: Arc<dyn Clock>,
-    /// The entries in force. Empty at first.
-    pub applied: Arc<Mutex<Vec<RemoteReadConfig>>>,
+    /// Reaches servers at loopback addresses of another machine.
+    pub relay: Arc<LoopbackRelay>,
+    /// The entries in force, and whether they came from another node. Empty at first.
+    pub applied: Arc<Mutex<(Vec<RemoteReadConfig>, bool)>>,
 }
 
 impl RemoteReads {
     /// Replaces the servers. Sends no request; queries that are running keep the old ones.
-    pub fn apply(&self, configs: &[RemoteReadConfig]) {
+    pub fn apply(&self, config: &Config) {
+        let (configs, is_followed) = (&config.remote_read, config.file.is_none());
+        let entries = (configs.clone(), is_followed);
         // A reload for another reason must not forget which servers fail or hang.
-        if std::mem::replace(&mut *self.applied.lock(), configs.to_vec()) == configs {
+        if std::mem::replace(&mut *self.applied.lock(), entries.clone()) == entries {
             return;
         }
         self.problems.set(PROBLEM, None);
         let failures = Arc::new(Failures { by_name: Mutex::default(), problems: self.problems.clone() });
         let server = |config: &RemoteReadConfig| -> Arc<dyn RemoteSource> {
             let name = config.name.clone().unwrap_or_else(|| crate::shown_url(config.url.reveal()));
+            let client = HttpClient::new(config.http.clone(), self.clock.clone());
+            let client = Arc::new(client.with_relay(is_followed.then(|| self.relay.clone())));
+            self.relay.allow(config.url.reveal(), &client);
             Arc::new(RemoteServer {
                 account: self.accounts.open("remote_read", &name),
                 name,
-                client: HttpClient::new(config.http.clone(), self.clock.clone()).into(),
+                client,
                 hang_detector: HangDetector::new(timeout_of(config), self.clock.clone()),
                 config: config.clone().into(),
                 oldest: self.oldest.clone(),

@@ -17,6 +17,14 @@ pub enum Undeliverable {
         /// The error of its last request.
         error: String,
     },
+    /// Requests succeed, but some firing alerts have reached none of them.
+    #[error("firing alerts have reached no Alertmanager ({url}: {error})")]
+    Dropped {
+        /// The URL of one.
+        url: String,
+        /// Why they were dropped.
+        error: String,
+    },
 }
 
 impl Undeliverable {
@@ -26,6 +34,7 @@ impl Undeliverable {
             Self::NotConfigured => "name one in `alerting` or with --alertmanagers.url",
             Self::NotDiscovered => "start one, or check the service discovery in `alerting`",
             Self::Failing { .. } => "start it, or check its address, its credentials and the network",
+            Self::Dropped { .. } => "correct the labels of those alerts, or raise the limit that they exceed",
         }
     }
 }

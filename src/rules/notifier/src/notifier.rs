@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use koios_config::{AlertmanagerConfig, RelabelRule};
+use koios_http_client::loopback_relay::LoopbackRelay;
 use koios_model::{Clock, Labels};
 use koios_runtime::{TaskHandle, Tasks};
 use koios_scrape::TargetGroup;
@@ -41,6 +42,8 @@ pub struct NotifierConfig {
     pub relabel: Vec<RelabelRule>,
     /// Each has a name of its own in `targets.job_name`.
     pub sets: Vec<Arc<AlertmanagerConfig>>,
+    /// So many of the first sets came from another node.
+    pub followed_sets: usize,
 }
 
 impl NotifierConfig {
@@ -58,6 +61,7 @@ struct AlertmanagerSet {
     /// When it was configured, monotonic nanoseconds.
     since_ns: u64,
     config: Arc<AlertmanagerConfig>,
+    is_followed: bool,
     client: Arc<AlertClient>,
     urls: AlertmanagerUrls,
     /// By URL. The guard closes the sender.
@@ -90,6 +94,8 @@ impl Drop for SenderTask {
 
 /// Queues alerts for each Alertmanager and sends them.
 pub struct Notifier {
+    /// Reaches servers at loopback addresses of another machine.
+    pub relay: Arc<LoopbackRelay>,
     options: QueueOptions,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
@@ -104,7 +110,8 @@ impl Notifier {
         clock: Arc<dyn Clock>,
         tasks: Tasks,
     ) -> Arc<Self> {
-        let notifier = Arc::new(Self { options, clock, tasks, state: Mutex::default() });
+        let notifier =
+            Arc::new(Self { relay: Arc::default(), options, clock, tasks, state: Mutex::default() });
         notifier.apply(config);
         notifier
     }
@@ -113,12 +120,18 @@ impl Notifier {
     pub fn apply(&self, config: NotifierConfig) {
         let mut state = self.state.lock();
         let mut old = std::mem::take(&mut state.sets);
-        for config in &config.sets {
-            let unchanged = old.iter().position(|set| set.config == *config).map(|i| old.swap_remove(i));
+        for (config, is_followed) in config.sets.iter().zip((0..).map(|at| at < config.followed_sets)) {
+            let is_same = |set: &AlertmanagerSet| set.config == *config && set.is_followed == is_followed;
+            let unchanged = old.iter().position(is_same).map(|i| old.swap_remove(i));
             state.sets.push(unchanged.unwrap_or_else(|| AlertmanagerSet {
                 since_ns: self.clock.mono_ns(),
                 config: config.clone(),
-                client: Arc::new(AlertClient::new(config, &self.clock)),
+                is_followed,
+                client: Arc::new(AlertClient::new(
+                    config,
+                    &self.clock,
+                    is_followed.then(|| self.relay.clone()),
+                )),
                 urls: AlertmanagerUrls::default(),
                 senders: BTreeMap::new(),
                 backlog: AlertQueue::new(self.options.capacity),
@@ -148,6 +161,7 @@ impl Notifier {
         let Some(set) = sets.iter_mut().find(|set| Arc::ptr_eq(&set.config, config)) else { return };
         set.senders.retain(|url, _| urls.active.contains(url));
         for url in urls.active.difference(&set.urls.active) {
+            self.relay.allow(url, &set.client.http);
             let sender = Arc::new(AlertSender {
                 url: url.clone(),
                 queue: Mutex::new(AlertQueue::new(self.options.capacity)),
@@ -190,7 +204,7 @@ impl Notifier {
                 let labels =
                     koios_config::relabel::process(&alert.labels, &set.config.alert_relabel_configs)?;
                 let json = alert.encode(&labels).into();
-                Some(QueuedAlert { json, queued_ms, ends_at_ms: alert.ends_at_ms })
+                Some(QueuedAlert { json, key: labels.hash64(), queued_ms, ends_at_ms: alert.ends_at_ms })
             };
             let encoded: Vec<_> = alerts.iter().filter_map(encode).collect();
             set.push(&encoded);
@@ -217,7 +231,7 @@ impl Notifier {
     pub fn check_delivery(&self) -> Result<(), Undeliverable> {
         let (state, now_ns) = (self.state.lock(), self.clock.mono_ns());
         let of_set = |set: &AlertmanagerSet| {
-            let states = Vec::from_iter(set.senders.values().map(|(sender, _)| sender.check(now_ns)));
+            let states = Vec::from_iter(set.senders.values().map(|(sender, _)| sender.check(&*self.clock)));
             let is_new = now_ns.saturating_sub(set.since_ns) < DISCOVERY_TIMEOUT_NS;
             let without_any = if is_new { Ok(()) } else { Err(Undeliverable::NotDiscovered) };
             let state = states.into_iter().reduce(|first, next| first.or_else(|why| next.map_err(|_| why)));

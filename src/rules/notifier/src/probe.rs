@@ -15,7 +15,8 @@ pub async fn probe(
     groups: &[TargetGroup],
     clock: &Arc<dyn Clock>,
 ) -> Vec<(String, Option<String>)> {
-    let (client, mut requests) = (Arc::new(AlertClient::new(config, clock)), tokio::task::JoinSet::new());
+    let (client, mut requests) =
+        (Arc::new(AlertClient::new(config, clock, None)), tokio::task::JoinSet::new());
     for url in AlertmanagerUrls::of(config, groups.iter()).active {
         let client = client.clone();
         requests.spawn(async move {

@@ -2,17 +2,20 @@
 //!
 //! Bounds: the configured number of alerts and `BYTES_MAX`. The oldest alerts are dropped first.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 /// Maximum size of the waiting alerts. The queues of one set share the texts.
 const BYTES_MAX: usize = 128 << 20;
 /// How long a delivery is retried. By then a rule has sent a newer state, with the default resend delay.
 const RETRY_MS: i64 = 60_000;
+pub(crate) const QUEUE_FULL: &str = "the queue is full; see --alertmanager.notification-queue-capacity";
 
 #[derive(Clone)]
 pub(crate) struct QueuedAlert {
     pub json: Arc<str>,
+    /// Hash of its labels.
+    pub key: u64,
     pub queued_ms: i64,
     pub ends_at_ms: i64,
 }
@@ -21,11 +24,20 @@ pub(crate) struct AlertQueue {
     alerts: VecDeque<QueuedAlert>,
     capacity: usize,
     bytes: usize,
+    /// The end of each firing alert that was refused or had no room, and has not arrived since; at most `capacity` of them.
+    dropped: HashMap<u64, i64>,
+    drop_reason: String,
 }
 
 impl AlertQueue {
     pub fn new(capacity: usize) -> Self {
-        Self { alerts: VecDeque::new(), capacity, bytes: 0 }
+        Self {
+            alerts: VecDeque::new(),
+            capacity,
+            bytes: 0,
+            dropped: HashMap::new(),
+            drop_reason: String::new(),
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -38,10 +50,30 @@ impl AlertQueue {
             self.bytes += alert.json.len();
             self.alerts.push_back(alert.clone());
             while self.len() > self.capacity || self.bytes > BYTES_MAX {
-                self.pop();
+                if let Some(oldest) = self.pop() {
+                    self.record_dropped(&oldest, QUEUE_FULL);
+                }
             }
         }
         all - self.len()
+    }
+
+    pub fn record_dropped(&mut self, alert: &QueuedAlert, why: &str) {
+        if self.dropped.remove(&alert.key).is_some() || self.dropped.len() < self.capacity {
+            self.dropped
+                .extend((alert.ends_at_ms > alert.queued_ms).then_some((alert.key, alert.ends_at_ms)));
+        }
+        why.clone_into(&mut self.drop_reason);
+    }
+
+    pub fn record_delivered(&mut self, batch: &[QueuedAlert]) {
+        batch.iter().for_each(|alert| _ = self.dropped.remove(&alert.key));
+    }
+
+    /// Why alerts were dropped, if one of them still fires.
+    pub fn undelivered(&mut self, now_ms: i64) -> Option<String> {
+        self.dropped.retain(|_, ends_at_ms| *ends_at_ms > now_ms);
+        (!self.dropped.is_empty()).then(|| self.drop_reason.clone())
     }
 
     fn pop(&mut self) -> Option<QueuedAlert> {
@@ -73,7 +105,7 @@ mod tests {
     use super::*;
 
     fn alert(json: &str, queued_ms: i64, ends_at_ms: i64) -> QueuedAlert {
-        QueuedAlert { json: json.into(), queued_ms, ends_at_ms }
+        QueuedAlert { json: json.into(), key: json.len() as u64, queued_ms, ends_at_ms }
     }
 
     fn rest(queue: &mut AlertQueue, now_ms: i64) -> String {
@@ -88,6 +120,18 @@ mod tests {
         queue.push(&[alert("e", 0, 0)]);
         assert_eq!(queue.put_back(batch, 1), 1);
         assert_eq!((rest(&mut queue, 1).as_str(), queue.bytes), ("cde", 0));
+    }
+
+    #[test]
+    fn a_dropped_alert_is_reported_until_it_arrives_or_ends() {
+        let (mut queue, [first, second]) = (AlertQueue::new(1), ["a", "bb"].map(|name| alert(name, 0, 50)));
+        queue.push(&[first.clone(), second.clone()]);
+        queue.record_delivered(std::slice::from_ref(&second));
+        assert_eq!(queue.undelivered(1).as_deref(), Some(QUEUE_FULL));
+        queue.record_delivered(&[first]);
+        assert_eq!(queue.undelivered(1), None);
+        queue.record_dropped(&second, "refused");
+        assert_eq!([49, 50].map(|now_ms| queue.undelivered(now_ms).is_some()), [true, false]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The task that empties the queue of one Alertmanager, one request at a time.
 //!
-//! A request without an answer, or with status 408, 429 or 5xx, is repeated after a growing pause. A closed sender
+//! A request without an answer, or with status 408, 429 or 5xx, is repeated after a growing pause. One with status 400 or 413
+//! is repeated in halves, so that an alert is dropped only for its own content. A closed sender
 //! goes on until its queue is empty or a request fails. An idle one sends an empty list when `check` asks for it.
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use koios_http_client::HttpClient;
 use koios_http_client::aws::Signer;
 use koios_http_client::body::read_body;
 use koios_http_client::http_client::reason;
+use koios_http_client::loopback_relay::LoopbackRelay;
 use koios_model::Clock;
 use koios_runtime::Backoff;
 use parking_lot::Mutex;
@@ -22,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::delivery::Undeliverable;
 use crate::metrics::DeliveryMetrics;
-use crate::queue::{AlertQueue, QueuedAlert};
+use crate::queue::{AlertQueue, QUEUE_FULL, QueuedAlert};
 
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -33,7 +35,7 @@ const RESPONSE_MAX: u64 = 2048;
 
 /// The HTTP client of a set of Alertmanagers.
 pub(crate) struct AlertClient {
-    http: HttpClient,
+    pub http: Arc<HttpClient>,
     signer: Option<Signer>,
     timeout: Duration,
 }
@@ -44,12 +46,19 @@ pub(crate) enum SendError {
     Temporary(String),
     #[error("{0}")]
     Rejected(String),
+    /// The cause may be the size of the request, or one of its alerts.
+    #[error("{0}")]
+    Content(String),
 }
 
 impl AlertClient {
-    pub fn new(config: &AlertmanagerConfig, clock: &Arc<dyn Clock>) -> Self {
+    pub fn new(
+        config: &AlertmanagerConfig,
+        clock: &Arc<dyn Clock>,
+        relay: Option<Arc<LoopbackRelay>>,
+    ) -> Self {
         Self {
-            http: HttpClient::new(config.targets.http.clone(), clock.clone()),
+            http: HttpClient::new(config.targets.http.clone(), clock.clone()).with_relay(relay).into(),
             signer: config.sigv4.as_ref().map(|sigv4| Signer::new(sigv4, clock.clone())),
             timeout: Duration::from_millis(config.timeout_ms as u64),
         }
@@ -82,6 +91,7 @@ impl AlertClient {
         match status.as_u16() {
             200..300 => Ok(String::from_utf8_lossy(&text).into_owned()),
             408 | 429 | 500.. => Err(SendError::Temporary(why())),
+            400 | 413 | 422 => Err(SendError::Content(why())),
             _ => Err(SendError::Rejected(why())),
         }
     }
@@ -108,14 +118,17 @@ pub(crate) struct AlertSender {
 impl AlertSender {
     pub fn push(&self, alerts: &[QueuedAlert]) {
         let dropped = self.queue.lock().push(alerts);
-        self.count_dropped(dropped, "the queue is full; see --alertmanager.notification-queue-capacity");
+        self.count_dropped(dropped, QUEUE_FULL);
         self.pushed.notify_one();
     }
 
-    /// The result of the last request, and success before the first.
-    pub fn check(&self, now_ns: u64) -> Result<(), Undeliverable> {
-        let error = self.last_error(now_ns).flatten();
-        error.map_or(Ok(()), |error| Err(Undeliverable::Failing { url: self.url.clone(), error }))
+    /// Fails if the last request has failed, or while firing alerts that were dropped have not been sent again.
+    pub fn check(&self, clock: &dyn Clock) -> Result<(), Undeliverable> {
+        if let Some(error) = self.last_error(clock.mono_ns()).flatten() {
+            return Err(Undeliverable::Failing { url: self.url.clone(), error });
+        }
+        let error = self.queue.lock().undelivered(clock.now_ms());
+        error.map_or(Ok(()), |error| Err(Undeliverable::Dropped { url: self.url.clone(), error }))
     }
 
     /// The error of the last request; `None` before the first. Has an empty one sent if the last was long ago.
@@ -154,11 +167,11 @@ impl AlertSender {
     }
 
     pub async fn run(self: Arc<Self>, client: Arc<AlertClient>, batch_size: usize, clock: Arc<dyn Clock>) {
-        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let (mut backoff, mut size) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), batch_size);
         loop {
             // Read before the queue, so that no alert from before the close is missed.
             let was_closed = self.closed.is_cancelled();
-            let (batch, expired) = self.queue.lock().take_batch(batch_size, clock.now_ms());
+            let (batch, expired) = self.queue.lock().take_batch(size, clock.now_ms());
             self.count_dropped(expired, "they expired in the queue");
             if batch.is_empty() {
                 if was_closed {
@@ -179,12 +192,23 @@ impl AlertSender {
                 self.metrics.record_latency((clock.mono_ns() - start_ns) as f64 / 1e9);
                 self.metrics.sent.inc_by(count as u64);
                 backoff.reset();
-                self.log_drops(None);
+                size = size.saturating_mul(2).min(batch_size);
+                let mut queue = self.queue.lock();
+                queue.record_delivered(&batch);
+                self.log_drops(queue.undelivered(clock.now_ms()).as_deref());
                 continue;
             };
             self.metrics.errors.inc_by(count as u64);
             match error {
-                SendError::Rejected(err) => self.count_dropped(count, &err),
+                SendError::Content(err) if count > 1 => {
+                    size = count / 2;
+                    let dropped = self.queue.lock().put_back(batch, clock.now_ms());
+                    self.count_dropped(dropped, &err);
+                }
+                SendError::Rejected(err) | SendError::Content(err) => {
+                    batch.iter().for_each(|alert| self.queue.lock().record_dropped(alert, &err));
+                    self.count_dropped(count, &err);
+                }
                 SendError::Temporary(err) if self.closed.is_cancelled() => {
                     return self.count_dropped(count + self.queue.lock().len(), &err);
                 }

@@ -70,6 +70,8 @@ impl NodeRules {
         let assigned =
             cluster.assign(&self.sources.known().groups, &view, self.clock.now_ms(), self.clock.mono_ns());
         self.assigned.store(Arc::new(assigned.into_iter().map(|a| (a.loaded.key, a)).collect()));
+        self.scope.exchange(&view, self.peers.reports());
+        self.options.groups.set(self.sources.known().groups.clone().into());
         self.actors.run_groups(self.assigned.load_full()).await;
         self.exchange_unrecorded();
         self.publish_problems(view.local_member().is_some_and(|me| me.is_ready()));

@@ -88,11 +88,12 @@ impl RuleBackfill {
 
     async fn range_query(&self, expr: &str, range: BackfillRange) -> Result<Vec<MatrixSeries>, RuleApiError> {
         let BackfillRange { first_ms, last_ms, step_ms } = range;
-        let request = QueryRequest {
+        let mut request = QueryRequest {
             start_ms: first_ms - step_ms,
             step_ms,
             ..to_request(RuleQuery::whole(expr, last_ms))
         };
+        request.options.skips_sites = self.rules.scope.skips_sites();
         match self.rules.querier.query(request).await?.output.value {
             QueryValue::Matrix(series) => Ok(series),
             _ => Err(RuleApiError::NoMatrix),

@@ -21,6 +21,7 @@ mod query;
 pub mod query_apis;
 pub mod running;
 mod saved_files;
+mod scope;
 mod sources;
 mod stored;
 
@@ -28,5 +29,6 @@ pub use api::RuleApiError;
 pub use backfill::RuleBackfill;
 pub use host::EXPRESSION;
 pub use node_rules::{NodeRules, RuleActors, RuleRuntime, RuleSetup};
+pub use scope::RuleScope;
 pub use sources::{InvalidRuleFiles, RuleFileOptions};
 pub use stored::{STORED_FILE, StoreRulesError};

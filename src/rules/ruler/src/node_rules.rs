@@ -29,6 +29,7 @@ use crate::joined_writes::{GroupWriter, JoinedWrites};
 use crate::metrics::RuleMetrics;
 use crate::query::RuleStorage;
 use crate::running::RunningGroups;
+use crate::scope::RuleScope;
 use crate::sources::{InvalidRuleFiles, RuleFileOptions, RuleSources};
 use crate::stored::RuleStore;
 
@@ -69,7 +70,7 @@ pub struct RuleSetup {
     /// Other servers that run them instead.
     pub query_apis: Option<Arc<crate::query_apis::QueryApis>>,
     /// Whether they leave out the endpoints.
-    pub skips_sites: bool,
+    pub scope: Arc<RuleScope>,
     /// Stores the results of rules.
     pub writer: Arc<dyn WriteBackend>,
     /// Sends alerts.
@@ -111,7 +112,7 @@ pub struct NodeRules {
     /// The stored rules in a shared bucket.
     pub(crate) mirror: Option<Arc<BucketMirror>>,
     pub(crate) accepts_changes: bool,
-    pub(crate) skips_sites: bool,
+    pub(crate) scope: Arc<RuleScope>,
     /// The groups that this node evaluates.
     pub running: RunningGroups,
     pub(crate) unrecorded: UnrecordedMetrics,
@@ -133,7 +134,7 @@ impl NodeRules {
             storage: RuleStorage {
                 frontend: setup.frontend,
                 query_apis: setup.query_apis,
-                skips_sites: setup.skips_sites,
+                scope: setup.scope.clone(),
                 file: String::new(),
                 group: String::new(),
                 selects: Arc::default(),
@@ -171,7 +172,7 @@ impl NodeRules {
             mirror: setup.shared_bucket.map(|storage| stored.start_mirror(&runtime.tasks, &storage)),
             stored,
             accepts_changes: setup.accepts_changes,
-            skips_sites: setup.skips_sites,
+            scope: setup.scope,
             running,
             unrecorded,
             assigned: ArcSwap::default(),

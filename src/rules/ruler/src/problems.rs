@@ -62,10 +62,8 @@ impl NodeRules {
         set("rule evaluation", self.failing_groups(), "the rules page has the errors");
         let advice = "the rules page has the time of each rule; raise the interval, or split the group";
         set("slow rules", self.slow_groups(), advice);
-        let reads_sites = !self.skips_sites && !known.groups.is_empty() && self.querier.has_other_sites();
-        let advice = "if they are meant for this cluster alone, start its nodes with --rules.own-cluster";
-        let note = reads_sites.then(|| Problem::note("rules read other sites too", advice.to_owned()));
-        self.problems.set("rules over sites", note);
+        let has_sites = !known.groups.is_empty() && self.querier.has_other_sites();
+        self.problems.set("rules over sites", has_sites.then(|| self.scope.note()).flatten());
 
         // Every node that may get an alerting rule checks, also while another one evaluates it.
         let may_own = is_ready

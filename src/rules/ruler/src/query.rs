@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use crate::incomplete::{UnrecordedMetrics, to_answer, to_failure};
 use crate::joined_writes::{GroupWriter, JoinedWrites};
 use crate::query_apis::QueryApis;
+use crate::scope::RuleScope;
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;
@@ -56,7 +57,7 @@ pub struct RuleStorage {
     /// The limits of remote write, which hold for the rules of tenants too.
     pub limits: WriteLimits,
     /// Whether queries leave out the endpoints.
-    pub skips_sites: bool,
+    pub scope: Arc<RuleScope>,
 }
 
 impl RuleStorage {
@@ -120,7 +121,7 @@ impl RuleStorage {
     async fn evaluate(&self, query: RuleQuery<'_>) -> Result<(RuleAnswer, Option<String>), RuleFailure> {
         let mut request = to_request(query);
         request.options.tenants = self.tenant();
-        request.options.skips_sites = self.skips_sites;
+        request.options.skips_sites = self.scope.skips_sites();
         let (frontend, file, group) = (self.frontend.clone(), self.file.clone(), self.group.clone());
         let tenant = request.options.tenants.as_ref().and_then(|scope| scope.names()?.first());
         let work = tenant.map(|tenant| TenantWork::new(self.pool.clone(), tenant));

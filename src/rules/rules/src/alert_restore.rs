@@ -1,9 +1,11 @@
 //! Reads the alerts of a rule back from `ALERTS_FOR_STATE`, after a restart or when another node has evaluated it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use koios_model::Labels;
 use koios_model::format::go_quote;
+use koios_tenant::names::split_name;
 
 use crate::alert_state::Alert;
 use crate::backend::{RuleFailure, RuleQuery, float_value};
@@ -41,9 +43,22 @@ pub(crate) async fn read(
         // Only the second is stored. The schedule gives the millisecond.
         let second = millis(float_value(sample));
         let active_at = Some(e.schedule.after(second - 1)).filter(|t| t - second < 1000).unwrap_or(second);
-        Some((labels, StoredAlert { active_at, seen_at }))
+        // It is later if the clock was set back.
+        Some((labels, StoredAlert { active_at: active_at.min(seen_at), seen_at }))
     });
     Ok(stored.collect())
+}
+
+/// Tells whether a stored alert that no result of `rule` has shown can only be of that rule. Many rules may have one name.
+pub(crate) fn ownership(e: Evaluation<'_>, rule: &Arc<Rule>) -> impl Fn(&Labels) -> bool + use<> {
+    let (own, all) = (&e.loaded.group, e.options.groups.get());
+    let others = all.iter().filter(|g| g.key != e.loaded.key).map(|g| &g.group);
+    let groups = others.filter(|g| split_name(&g.file).0 == split_name(&own.file).0).chain([own]);
+    let same_name = groups.flat_map(|g| &g.rules).filter(|r| r.name == rule.name && !Arc::ptr_eq(r, rule));
+    let (rule, same_name) = (rule.clone(), Vec::from_iter(same_name.cloned()));
+    move |labels| {
+        rule.may_select(labels) && !same_name.iter().any(|r| r.may_produce(labels) && r.may_select(labels))
+    }
 }
 
 impl StoredAlert {

@@ -51,6 +51,12 @@ impl Alert {
         if self.fired_at.is_some() { "firing" } else { "pending" }
     }
 
+    pub(crate) fn times(&mut self) -> impl Iterator<Item = &mut i64> {
+        let others =
+            [&mut self.fired_at, &mut self.keep_firing_since, &mut self.resolved_at, &mut self.sent_at];
+        others.into_iter().flatten().chain([&mut self.active_at])
+    }
+
     /// `None` while it is pending.
     pub(crate) fn notification(&self, labels: &Labels, valid_until: i64) -> Option<Notification> {
         Some(Notification {

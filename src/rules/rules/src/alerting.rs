@@ -74,6 +74,7 @@ impl AlertingState {
         series: &mut HashSet<Labels>,
     ) -> Result<Vec<VectorSample>, RuleFailure> {
         let mut result = to_alerts(e, rule, answer.samples).await?;
+        self.follow_clock(e);
         let is_complete = answer.unknown.is_empty();
         if is_complete && !self.is_stored {
             // This node may have been cut off, while another one evaluated the rule.
@@ -116,6 +117,15 @@ impl AlertingState {
         Ok(self.alerts.samples(e.sample_ms()))
     }
 
+    /// If the clock was set back, moves all times with it. No alert would be due otherwise, until they are reached again.
+    fn follow_clock(&mut self, e: Evaluation<'_>) {
+        let Some(last_ms) = self.evaluated_at.filter(|last_ms| *last_ms > e.t_ms) else { return };
+        let times = self.alerts.0.values_mut().flat_map(Alert::times);
+        let own = self.evaluated_at.iter_mut().chain(&mut self.complete_at).chain([&mut self.missing.1]);
+        times.chain(own).for_each(|t_ms| *t_ms -= last_ms - e.previous().t_ms);
+        self.interrupted.clear();
+    }
+
     /// Adds to a result the alerts that missing data may hide, and returns the pending ones.
     async fn keep_unknown(
         &self,
@@ -142,11 +152,16 @@ impl AlertingState {
             self.interrupted.iter().filter(|(labels, stored)| is_hidden(labels) && was_firing(stored));
         let stored = BTreeSet::from_iter(stored.map(|(labels, _)| labels.clone()));
         if !stored.is_empty() {
-            pending.retain(|labels| !stored.contains(labels));
             let mut earlier =
                 earlier_alerts(Evaluation { t_ms: last_ms, ..e }, rule).await.unwrap_or_default();
+            let is_own = alert_restore::ownership(e, rule);
+            pending.retain(|labels| !stored.contains(labels));
             for labels in stored {
-                kept.insert(labels.clone(), earlier.remove(&labels).unwrap_or_default());
+                if let Some(content) = earlier.remove(&labels) {
+                    kept.insert(labels, content);
+                } else if is_own(&labels) {
+                    kept.entry(labels).or_default();
+                }
             }
         }
         // Annotations are not stored. Without the earlier result they are made from the labels.
@@ -213,8 +228,8 @@ impl AlertingState {
             later = later.previous();
         }
         // The rule was changed, unless these are the alerts of another rule with the same name.
-        let others = || e.loaded.group.rules.iter().filter(|other| !Arc::ptr_eq(other, rule));
-        absent.retain(|labels, _| !others().any(|r| r.may_produce(labels)));
+        let is_own = alert_restore::ownership(e, rule);
+        absent.retain(|labels, _| is_own(labels));
         self.alerts.0.extend(absent);
     }
 }

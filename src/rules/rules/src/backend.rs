@@ -3,12 +3,14 @@
 pub mod query_response;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use koios_model::{Labels, Reloadable, stale_nan};
 use koios_promql::{QueryValue, SampleValue, VectorSample};
 
 use crate::partial_response::PartialStrategy;
+use crate::rule_set::LoadedGroup;
 
 /// Why a rule was not evaluated or not stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -145,6 +147,8 @@ pub(crate) fn float_value(sample: &VectorSample) -> f64 {
 pub struct RuleOptions {
     /// `$externalLabels` of templates.
     pub external_labels: Reloadable<Labels>,
+    /// All groups that the node knows.
+    pub groups: Reloadable<Arc<[Arc<LoadedGroup>]>>,
     /// `$externalURL` of templates.
     pub external_url: String,
     /// Least time between two notifications of one alert, milliseconds.
@@ -166,6 +170,7 @@ impl Default for RuleOptions {
     fn default() -> Self {
         Self {
             external_labels: Labels::empty().into(),
+            groups: Reloadable::default(),
             external_url: String::new(),
             resend_ms: 60_000,
             outage_tolerance_ms: 3_600_000,

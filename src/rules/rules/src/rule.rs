@@ -61,6 +61,8 @@ pub struct Rule {
     pub(crate) templates: Vec<Template>,
     /// For each selector, its matchers of the metric name.
     pub(crate) name_matchers: Vec<Vec<Matcher>>,
+    /// Of an alerting rule that keeps the values of labels: for each selector, its other matchers.
+    pub(crate) label_matchers: Vec<Vec<Matcher>>,
 }
 
 impl Rule {
@@ -89,6 +91,14 @@ impl Rule {
             name == ALERT_NAME || value.contains("{{") || alert.value(name) == value
         };
         self.alert && alert.value(ALERT_NAME) == self.name && self.labels.iter().all(fits)
+    }
+
+    /// Whether one of its selectors may have given an alert these labels.
+    pub(crate) fn may_select(&self, alert: &Labels) -> bool {
+        let fits = |m: &Matcher| {
+            self.labels.contains_key(&m.name) || alert.get(&m.name).is_none_or(|value| m.matches(value))
+        };
+        self.label_matchers.is_empty() || self.label_matchers.iter().any(|set| set.iter().all(fits))
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use serde_saphyr::Spanned;
 
 use crate::partial_response::PartialStrategy;
-use crate::rule::{Rule, RuleGroup};
+use crate::rule::{ALERT_NAME, Rule, RuleGroup};
 use crate::rule_set::RuleText;
 use crate::yaml::{YamlDuration, first_document, from_yaml, from_yaml_within, or_default, texts};
 
@@ -269,6 +269,13 @@ fn rule(r: RawRule, of_group: &BTreeMap<String, String>) -> Result<Rule, String>
         }
     }
     let query = parsed.to_string();
+    let sets_labels =
+        ["label_replace(", "label_join(", "count_values"].iter().any(|name| query.contains(name));
+    let is_kept = |m: &&Matcher| {
+        ![METRIC_NAME, ALERT_NAME].contains(&m.name.as_str()) && m.memory_bytes() <= NAME_MATCHER_BYTES_MAX
+    };
+    let selectors = parsed.selectors().into_iter().filter(|_| alert && !sets_labels);
+    let label_matchers = selectors.map(|set| set.iter().filter(is_kept).cloned().collect()).collect();
     Ok(Rule {
         name,
         alert,
@@ -280,6 +287,7 @@ fn rule(r: RawRule, of_group: &BTreeMap<String, String>) -> Result<Rule, String>
         keep_firing_ms,
         templates,
         name_matchers,
+        label_matchers,
     })
 }
 

@@ -88,6 +88,7 @@ impl EvaluationQueue {
         if self.next_ms > newest + 2 * interval {
             // The clock was set back.
             self.next_ms = newest + interval;
+            self.missed.retain(|t| *t <= newest);
         }
         if self.next_ms > newest {
             (self.late_since, self.is_overloaded) = (None, false);

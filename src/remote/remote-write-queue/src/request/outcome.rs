@@ -1,7 +1,7 @@
 //! What a response means for the samples of its request, and what a user can do about it.
 //!
-//! As the specification demands, a request is repeated without a response and after status 5xx, after 429 only if that is
-//! configured, and never after another status. Status 2xx is no success if it comes with a web page, or if a receiver of
+//! A request is repeated unless the receiver objects to its content. The specification allows that only for 5xx and 429, to
+//! protect a buffer; here the storage has the samples anyway. Status 2xx is no success if it comes with a web page, or if a receiver of
 //! version 2.0 counts less than was sent.
 
 use std::time::Duration;
@@ -88,24 +88,29 @@ pub(super) fn of(result: Result<Response, PostError>, sent: [u64; 3], queue: &Qu
         return of_counts(sent, written);
     }
     let is_of_order = OF_ORDER.iter().any(|text| response.text.contains(text));
+    let fix = match response.status {
+        200..300 if is_web_page(&response) => Some(NOT_THE_RECEIVER),
+        300..=399 => Some(NOT_THE_RECEIVER),
+        401 | 403 | 407 => Some("correct the login of the entry in remote_write"),
+        404 | 405 => Some("correct the url in remote_write, or enable remote write in the receiver"),
+        429 if !queue.config.queue.retry_on_http_429 => None,
+        408 | 429 | 500.. => Some("see the log and the limits of the receiver"),
+        _ => None,
+    };
+    if let Some(fix) = fix {
+        let advice = format!("{fix}. The samples are sent when it takes them, as far back as the retention");
+        return Outcome::Retry(
+            trouble(format!("gets {}", describe(&response)), &advice),
+            response.retry_after,
+        );
+    }
     let advice = match response.status {
-        200..300 if is_web_page(&response) => NOT_THE_RECEIVER,
         200..300 if !queue.is_v2() => return Outcome::Stored,
-        status if status >= 500 || status == 429 && queue.config.queue.retry_on_http_429 => {
-            let advice = "see the log and the limits of the receiver. The samples are sent when it takes them, as far back as the retention";
-            return Outcome::Retry(
-                trouble(format!("gets {}", describe(&response)), advice),
-                response.retry_after,
-            );
-        }
         200..300 | 415 => {
             "the receiver does not seem to know this version of remote write: change protobuf_message"
         }
-        300..=399 => NOT_THE_RECEIVER,
-        404 | 405 => "correct the url in remote_write, or enable remote write in the receiver",
-        401 | 403 | 407 => "correct the login of the entry in remote_write",
         413 => "lower queue_config.max_samples_per_send",
-        429 => "set queue_config.retry_on_http_429, or raise the limits of the receiver",
+        429 => "remove `retry_on_http_429: false`, or raise the limits of the receiver",
         _ if is_of_order => {
             "allow out-of-order samples in the receiver, and give each sender of the same series other external_labels"
         }

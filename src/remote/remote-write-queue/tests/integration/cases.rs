@@ -112,15 +112,15 @@ fn version_2_has_the_data_of_one_tenant() {
 
 #[test]
 fn what_is_repeated_and_what_is_shown() {
-    let (v2, retry) =
-        ("protobuf_message: io.prometheus.write.v2.Request", "queue_config: {retry_on_http_429: true}");
+    let (v2, no_retry) =
+        ("protobuf_message: io.prometheus.write.v2.Request", "queue_config: {retry_on_http_429: false}");
     for (keys, status, requests, arrives, shown) in [
         ("", 503, 2, true, "gets HTTP status 503"),
-        (retry, 429, 2, true, "gets HTTP status 429: text"),
-        ("", 429, 1, false, "loses samples, because it gets HTTP status 429: text"),
+        ("", 429, 2, true, "gets HTTP status 429: text"),
+        (no_retry, 429, 1, false, "loses samples, because it gets HTTP status 429: text"),
         ("", 400, 1, false, "loses samples, because it gets HTTP status 400: text"),
-        ("", 401, 1, false, "loses samples, because it gets HTTP status 401"),
-        ("", 302, 1, false, "loses samples, because it gets HTTP status 302, a redirect"),
+        ("", 401, 2, true, "gets HTTP status 401"),
+        ("", 302, 2, true, "gets HTTP status 302, a redirect"),
         (v2, 204, 1, false, "without a count of written samples"),
         ("queue_config: {sample_age_limit: 15s}", 500, 1, false, "gets HTTP status 500"),
     ] {
