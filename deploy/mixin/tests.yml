@@ -54,6 +54,18 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{alertname="KoiosNodeInTrouble",job="koios"}', value: 1}]
 
+  - name: KoiosDiskFillingUp
+    interval: 1m
+    input_series:
+      - {series: 'koios_storage_disk_available_bytes{job="koios",instance="a"}', values: 50x29 4x59 50x240}
+      - {series: 'koios_storage_disk_used_bytes{job="koios",instance="a"}', values: 50x29 96x59 50x240}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosDiskFillingUp",job="koios"}', value: 1}]
+
   - name: KoiosNodeRestarting
     interval: 1m
     input_series:

@@ -10,14 +10,17 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures::future::join_all;
+use koios_cluster::ownership::metric_origins::MetricOrigins;
 use koios_heads::append_epochs::AppendEpochs;
 use koios_heads::shard_routing::{RoutedWrites, ShardCount};
+use koios_heads::write_failures::WriteFailures;
 use koios_heads::{ExemplarWrite, ExemplarWriteResult, IngestError, ShardAffinity, ShardWriter, WriteResult};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, METRIC_NAME, ReplicaSlot};
 use koios_node_storage::HeadShards;
 use koios_query::OldSamples;
-use koios_tsdb::{ExemplarEntry, ExemplarRejectReason, HeadDeletion, WalSyncer};
+use koios_runtime::AskError;
+use koios_tsdb::{ExemplarEntry, ExemplarRejectReason, HeadDeletion, SeriesKey, WalSyncer};
 
 use super::GetWalSyncer;
 use super::shard::{Append, AppendExemplars, AppendMetadata, AwaitAppends, DeleteSamples, ShardActor};
@@ -29,6 +32,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Routes writes to the shards of this node.
 #[derive(Clone)]
 pub struct ShardRouter {
+    /// Which metrics are scraped and pushed.
+    pub origins: Arc<MetricOrigins>,
+    /// Whether the shards store what they get.
+    pub failures: Arc<WriteFailures>,
     shards: Vec<Mailbox<ShardActor>>,
     closed: Arc<AtomicBool>,
     epochs: Arc<AppendEpochs>,
@@ -41,8 +48,19 @@ pub struct ShardRouter {
 impl ShardRouter {
     /// A router over the shards of this node, in the order of their numbers.
     pub fn new(shards: Vec<Mailbox<ShardActor>>) -> Self {
-        let (closed, epochs, series_notice, storage_error, old_samples) = Default::default();
-        Self { shards, closed, epochs, series_notice, storage_error, old_samples, start_timestamps: false }
+        let (origins, failures, closed, epochs, series_notice, storage_error, old_samples) =
+            Default::default();
+        Self {
+            origins,
+            failures,
+            shards,
+            closed,
+            epochs,
+            series_notice,
+            storage_error,
+            old_samples,
+            start_timestamps: false,
+        }
     }
 
     /// Has pushed samples that are older than gossip says announced to peers. Call it once.
@@ -161,6 +179,11 @@ impl ShardWriter for ShardRouter {
             |(shard, (mut batch, positions))| async move {
                 batch.is_pushed = affinity == ShardAffinity::BySeries;
                 batch.names_scraped_series = has_labels && !batch.is_pushed;
+                for entry in batch.entries.iter().take_while(|_| has_labels) {
+                    if let SeriesKey::New(_, labels) = &entry.series {
+                        self.origins.record_series(labels, batch.is_pushed);
+                    }
+                }
                 (shard, positions, self.shards[shard].ask(Append(batch), TIMEOUT).await)
             },
         );
@@ -173,6 +196,10 @@ impl ShardWriter for ShardRouter {
             if let Ok(Err(IngestError::Storage(why))) = &response {
                 self.storage_error.store(Some(Arc::new(why.clone())));
             }
+            self.failures.record(matches!(
+                response,
+                Ok(Err(IngestError::Storage(_))) | Err(AskError::TimedOut { .. })
+            ));
             written.merge(shard, &positions, response??);
         }
         // The last cut may have overtaken the batch. Its samples were then refused as too old, which makes senders drop

@@ -105,6 +105,10 @@ struct Link(LocalReplicaWriter, Mutex<Vec<(usize, usize)>>);
 
 #[async_trait::async_trait]
 impl ReplicaClient for Link {
+    async fn answers(&self, _: &Member) -> bool {
+        true
+    }
+
     async fn write(&self, _: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, PushError> {
         let copy = ReceivedCopy::read(&batch, &replica_limits(), &self.0.shards.cache).unwrap();
         self.1.lock().push((copy.labelled.samples.len(), copy.samples.len()));

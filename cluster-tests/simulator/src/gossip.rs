@@ -12,7 +12,7 @@ use koios_cluster::gossip::gossip_keys::HeadSummary;
 use koios_cluster::ownership::replica_placement;
 use koios_cluster::view::trouble::{Trouble, kept_roles};
 use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeRole, NodeRoles, NodeState, TimeRange};
-use koios_ledger::{Event, Scope, TAKEOVER_MS};
+use koios_ledger::{Event, FIRST_COPY_MS, Scope};
 
 use super::ingest::WINDOW_MS;
 use super::node::{Process, ns};
@@ -181,7 +181,7 @@ impl Process {
             let now_ms = self.wall;
             for (scope, has_peers) in [(Scope::Node, near), (Scope::Zone, far)] {
                 self.disk.ledger.apply(if has_peers {
-                    Event::PeersPresent { scope, now_ms, linger_ms: TAKEOVER_MS }
+                    Event::PeersPresent { scope, now_ms, linger_ms: FIRST_COPY_MS }
                 } else {
                     Event::PeersAbsent { scope, now_ms }
                 });

@@ -193,7 +193,7 @@ async fn two_disks_that_are_lost_together_stay_missing_until_that_is_acknowledge
     // The first of the two had a second copy when it was lost. That may be either.
     let acknowledged = ["n2 --lost-data", "n3 --lost-data"].map(|what| forget(what, &c.nodes[0]));
     assert!(
-        acknowledged.iter().any(|(is_done, text)| *is_done && text.contains("no longer warn")),
+        acknowledged.iter().any(|(is_done, text)| *is_done && text.contains("now answer without")),
         "{acknowledged:?}"
     );
     for api in c.nodes.iter().map(Node::api) {

@@ -98,6 +98,46 @@ async fn a_full_disk_stops_writes_and_nothing_else_until_there_is_room() {
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn a_full_disk_ends_no_alert_and_the_present_is_refused() {
+    let (dir, target) = (scratch(), Exporter::start("t", Behaviour::Series(2000)).await);
+    let config = dir.path().join("prometheus.yml");
+    let job = format!(
+        "{{job_name: probe, scrape_interval: 200ms, static_configs: [{{targets: ['{}']}}]}}",
+        target.addr
+    );
+    std::fs::write(&config, format!("rule_files: [rules.yml]\nscrape_configs: [{job}]")).unwrap();
+    let rules = "groups: [{name: g, interval: 500ms, rules: [{alert: Up, expr: up == 1}, {alert: Gone, expr: absent(up)}]}]";
+    std::fs::write(dir.path().join("rules.yml"), rules).unwrap();
+    let spec = NodeSpec::new("n", dir.path()).config(&config).arg("--query.lookback-delta=5s");
+    let node = spec.on_disk_of(24 << 20).start();
+    let api = node.api();
+    let alerts = async || {
+        let data = api.data("/api/v1/alerts", &[]).await?;
+        let all = data["alerts"].as_array().into_iter().flatten();
+        Ok(Vec::from_iter(all.map(|alert| format!("{} {}", alert["labels"]["alertname"], alert["activeAt"]))))
+    };
+    let firing = until("only Up fires", Duration::from_secs(30), async || {
+        alerts().await.and_then(|all: Vec<String>| {
+            if all.len() == 1 && all[0].contains("Up") { Ok(all) } else { Err(format!("{all:?}")) }
+        })
+    })
+    .await;
+    let filler = node.fill_disk();
+    until("no sample is left in the lookback", Duration::from_secs(60), async || {
+        let params = [("query", "last_over_time(up[8s])"), ("partial_response", "true")];
+        let (_, body) = api.get("/api/v1/query", &params).await?;
+        if body.contains(r#""result":[]"#) { Ok(()) } else { Err(body) }
+    })
+    .await;
+    assert!(api.number("sum(up)", now()).await.is_err_and(|why| why.contains("n cannot store samples")));
+    assert_eq!(alerts().await.as_ref(), Ok(&firing));
+    std::fs::remove_file(filler).unwrap();
+    until("an answer", Duration::from_secs(30), || api.number("sum(up)", now())).await;
+    assert_eq!(alerts().await, Ok(firing));
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn a_node_starts_on_a_full_disk_answers_alerts_and_frees_it_by_retention() {
     let (dir, alertmanager) = (scratch(), HttpRecorder::start(200, "{}").await);
     let (config, rules) = (dir.path().join("prometheus.yml"), dir.path().join("rules.yml"));

@@ -165,3 +165,31 @@ async fn old_blocks_of_a_removed_store_are_missed_after_their_last_reader_has_le
     a.wait(2 * TIMEOUT).expect("the node stops");
     assert!(count(&b, 48, then).await.is_err_and(|why| why.contains("missing")));
 }
+
+#[tokio::test]
+async fn the_history_of_a_single_node_waits_for_no_copy() {
+    let dir = scratch();
+    let spec = NodeSpec::new("a", dir.path()).without_block_checks();
+    write_history(&spec, &[5]);
+    let node = started(&spec).await;
+    assert_eq!(count(&node, 6, now()).await, Ok(1));
+    page_says(&node, "the only node is ready").await;
+}
+
+#[tokio::test]
+async fn a_node_that_was_away_misses_what_its_only_peer_may_have_confirmed() {
+    let dir = scratch();
+    let mut a = started(&NodeSpec::new("a", dir.path())).await;
+    let mut b = started(&NodeSpec::new("b", dir.path()).join(&a.spec)).await;
+    for api in [a.api(), b.api()] {
+        until("everything has two copies", TIMEOUT, || api.has_two_copies()).await;
+    }
+    a.kill();
+    push(&b, "orders").await;
+    b.kill();
+    let a = started(&a.spec).await;
+    assert!(count(&a, 1, now()).await.is_err_and(|why| why.contains("koios cluster forget b")));
+    assert_eq!(Push::v1(vec![named("m", &[(ms(), 1.0)])]).to(a.spec.http()).await.unwrap().status, 503);
+    let _b = started(&b.spec).await;
+    assert_eq!(first_answer(&a).await, 1);
+}

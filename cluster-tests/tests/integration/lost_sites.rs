@@ -83,3 +83,35 @@ async fn a_lost_site_is_remembered_and_silences_no_other() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn the_rules_of_a_site_with_data_read_other_sites_only_if_told_to() {
+    let root = scratch();
+    let rules = "groups: [{name: g, interval: 500ms, rules: [{record: total, expr: sum(errors)}]}]";
+    std::fs::write(root.path().join("rules.yml"), rules).unwrap();
+    let spec = |name: &str, more: &str| {
+        let file = root.path().join(format!("{name}.yml"));
+        std::fs::write(&file, format!("global: {{external_labels: {{site: {name}}}}}\n{more}")).unwrap();
+        NodeSpec::new(name, root.path()).config(&file)
+    };
+    let west = spec("west", "").start();
+    let east = spec("east", "rule_files: [rules.yml]")
+        .arg(format!("--endpoint={}:{}", west.spec.ip, west.spec.ports[1]));
+    let mut node = east.start();
+    let api = node.api();
+    let total = async |over: &str| api.number(&format!("sum({over})"), now()).await;
+    west.ready().await;
+    push(&west, 1.0).await;
+    until_equal(1.0, async || total("total").await).await;
+    push(&node, 10.0).await;
+    until_equal(10.0, async || total("total").await).await;
+    until_equal(true, async || Ok(east.dir.join("cluster/own-data.json").exists())).await;
+
+    node.kill();
+    let (mut node, restarted) = (east.start(), now());
+    until_equal(true, async || Ok(total("timestamp(total)").await? > restarted + 1.0)).await;
+    assert_eq!(total("total").await, Ok(10.0));
+    node.kill();
+    let _node = east.arg("--rules.all-sites").start();
+    until_equal(11.0, async || total("total").await).await;
+}

@@ -134,6 +134,27 @@ async fn failed_requests_are_repeated_in_order_across_a_reload_and_a_stop() {
 }
 
 #[tokio::test]
+async fn refused_alerts_are_sent_in_halves_and_reported_until_they_arrive() {
+    let server = HttpRecorder::start(413, "").await;
+    let notifier =
+        start(config(&json!({ "alertmanagers": [{ "static_configs": [{ "targets": [server.addr] }] }] })));
+    discover(&notifier);
+    let count =
+        async |name, value| until_equal(value, async || metric(&notifier, name, server.addr.port())).await;
+    notifier.send(alerts("ab"));
+    count("dropped_total", 2.0).await;
+    assert_eq!(server.requests.lock().len(), 3, "both, and then each");
+    server.response.lock().0 = 200;
+    notifier.send(alerts("a"));
+    count("sent_total", 1.0).await;
+    assert!(
+        notifier.check_delivery().is_err_and(|why| why.to_string().contains("firing alerts have reached no"))
+    );
+    notifier.send(alerts("b"));
+    until_equal(true, async || Ok(notifier.check_delivery().is_ok())).await;
+}
+
+#[tokio::test]
 async fn credentials_of_prometheus_and_thanos_are_sent() {
     let server = HttpRecorder::start(200, r#"{"access_token":"granted","token_type":"Bearer"}"#).await;
     let at = server.addr;

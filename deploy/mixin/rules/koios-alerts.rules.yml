@@ -27,6 +27,17 @@ groups:
           summary: A Koios node leaves its work to the others.
           description: 'Check the {{ $labels.reason }} of {{ $labels.instance }}.'
           runbook: docs/operate/runbooks/KoiosNodeInTrouble.md
+      - alert: KoiosDiskFillingUp
+        expr: |-
+          koios_storage_disk_available_bytes / (koios_storage_disk_available_bytes + koios_storage_disk_used_bytes) < 0.05
+          or koios_storage_disk_available_bytes / (koios_storage_disk_available_bytes + koios_storage_disk_used_bytes) < 0.2
+          and predict_linear(koios_storage_disk_available_bytes[6h], 86400) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of a Koios node will soon be full.
+          description: '{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left.'
+          runbook: docs/operate/runbooks/KoiosDiskFillingUp.md
       - alert: KoiosNodeRestarting
         expr: |-
           changes(process_start_time_seconds[30m]) > 3

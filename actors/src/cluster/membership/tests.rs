@@ -60,7 +60,7 @@ fn setup(dir: &std::path::Path, gossip: &Arc<Gossip>) -> MembershipSetup {
         ownership_view: watch::channel(gossip.view()).0,
         warmup_state: Arc::default(),
         settled_ns: 0,
-        linger_ms: Arc::new(|| 12_000),
+        failures: Arc::default(),
         load: Arc::new(|| None),
         clock: ManualClock::at(NOW_MS),
     }

@@ -81,6 +81,8 @@ pub struct GossipOptions {
 pub struct GossipHealth {
     /// What the comparison of clocks has shown.
     pub clock: crate::join::clocks::ClockVerdict,
+    /// Whether this node confirms writes. Each view has it too.
+    pub side: Arc<crate::ownership::write_side::WriteSide>,
     restarts: AtomicU64,
     blocked: AtomicU64,
     identity_count: AtomicU64,

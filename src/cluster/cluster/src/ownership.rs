@@ -4,9 +4,11 @@
 //! only the keys that it gains or loses (Thaler and Ravishankar, 1998; the weighted form is -w / ln u). Pure: nodes
 //! with the same view compute the same owners.
 
+pub mod metric_origins;
 pub mod ownership_freeze;
 pub mod replica_placement;
 pub mod state_ring;
+pub mod write_side;
 
 use std::sync::Arc;
 

@@ -54,12 +54,6 @@ pub struct Machines<'a> {
     now_ms: i64,
 }
 
-/// Whether two nodes have the same loopback interface.
-pub fn share_machine(a: &Member, b: &Member) -> bool {
-    let (a, b) = (a.record.rpc.ip(), b.record.rpc.ip());
-    a == b || (a.is_loopback() && b.is_loopback())
-}
-
 /// The peers that have a file, each with its digest.
 fn files(view: &ClusterView) -> impl Iterator<Item = (&Member, u64)> {
     let all = view.peers().filter_map(|m| Some((&**m, m.record.configuration?)));
@@ -70,7 +64,7 @@ fn files(view: &ClusterView) -> impl Iterator<Item = (&Member, u64)> {
 fn has_file_on_machine(view: &ClusterView) -> bool {
     let Some(me) = view.local_member() else { return false };
     let followed = me.record.configuration.map(|c| c.digest);
-    files(view).any(|(m, digest)| share_machine(me, m) && Some(digest) == followed)
+    files(view).any(|(m, digest)| me.shares_machine_with(m) && Some(digest) == followed)
 }
 
 /// For a node that follows the configuration of the cluster: a node of the machine that its loopback addresses mean. `None` if that
@@ -79,8 +73,8 @@ pub fn file_holder(view: &ClusterView) -> Option<&Member> {
     let me = view.local_member()?;
     let followed = me.record.configuration.map(|c| c.digest);
     let rank =
-        |(m, digest): &(&Member, u64)| (Some(*digest) != followed, !share_machine(me, m), !m.is_alive());
-    files(view).min_by_key(rank).map(|(m, _)| m).filter(|m| !share_machine(me, m))
+        |(m, digest): &(&Member, u64)| (Some(*digest) != followed, !me.shares_machine_with(m), !m.is_alive());
+    files(view).min_by_key(rank).map(|(m, _)| m).filter(|m| !me.shares_machine_with(m))
 }
 
 impl<'a> Machines<'a> {
@@ -88,7 +82,7 @@ impl<'a> Machines<'a> {
     pub fn new(view: &'a ClusterView, is_followed: bool, knows_claims: bool, now_ms: i64) -> Option<Self> {
         let me = view.local_member()?;
         let has_file = !is_followed || has_file_on_machine(view);
-        let is_contested = files(view).any(|(m, _)| m.is_alive() && !share_machine(me, m));
+        let is_contested = files(view).any(|(m, _)| m.is_alive() && !me.shares_machine_with(m));
         let may_claim = !is_followed && knows_claims && me.is_ready();
         Some(Self { view, me, has_file, is_contested, may_claim, now_ms })
     }
@@ -105,8 +99,9 @@ impl LoopbackClaims {
         }
         let claim = self.0.get(&labels);
         // A node takes its claims along when its address changes.
-        let is_here =
-            |claim: &Claim| view.members.get(&claim.node).map_or(claim.ip == ip, |m| share_machine(me, m));
+        let is_here = |claim: &Claim| {
+            view.members.get(&claim.node).map_or(claim.ip == ip, |m| me.shares_machine_with(m))
+        };
         match claim {
             Some(claim) if is_here(claim) && claim.since_ms <= now_ms => LoopbackUse::AsWritten,
             Some(claim) if is_here(claim) => LoopbackUse::Undecided,

@@ -62,10 +62,10 @@ impl LostData {
         }
     }
 
-    /// Ends the warnings about what the running node `name` has lost. Returns a sentence that says for which time.
+    /// Lets queries answer without what the running node `name` has lost. Returns a sentence that says for which time.
     ///
     /// # Errors
-    /// Why they do not end.
+    /// Why they still fail.
     pub async fn acknowledge(&self, name: &str) -> Result<String, AcknowledgeError> {
         let view = self.gossip.view();
         let lost = view.members.get(name).filter(|m| m.is_alive()).map(|m| &m.record.head.lost_unreplicated);
@@ -85,6 +85,6 @@ impl LostData {
         let from = rfc3339(first.from);
         let until = rfc3339(last.until);
         tracing::info!(member = name, from, until, "a loss of data is acknowledged");
-        Ok(format!("Queries no longer warn of what {name} has lost between {from} and {until}"))
+        Ok(format!("Queries now answer without what {name} has lost between {from} and {until}"))
     }
 }

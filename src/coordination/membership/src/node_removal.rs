@@ -12,11 +12,16 @@ use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::view::minority_time::MinorityTime;
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
-use koios_cluster::{ClusterError, ClusterView, Gossip};
-use koios_ledger::{SharedLedger, removal};
+use koios_cluster::{ClusterError, ClusterView, Gossip, TimeRange};
+use koios_ledger::{Event, SharedLedger, removal};
 use koios_model::Clock;
 use koios_model::timestamp::rfc3339;
+use koios_node_storage::CatalogueHandle;
+use koios_query::coordinator::completeness::missing_ranges;
+use koios_query::coordinator::fragment_plan::plan_fragments;
+use koios_query::request::missing_range::Remedy;
 use koios_runtime::{Tasks, next_tick};
+use koios_store::CatalogueView;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -56,6 +61,8 @@ pub struct NodeRemoval {
     pub gossip: Arc<Gossip>,
     /// Gets the times of the removed nodes.
     pub ledger: SharedLedger,
+    /// Knows what the bucket has of them.
+    pub catalogue: CatalogueHandle,
     /// Directory of the file with the removed nodes.
     pub state_dir: PathBuf,
     /// How long a node must be dead before it is removed by itself, milliseconds.
@@ -111,6 +118,8 @@ impl NodeRemoval {
             && let Some(new) =
                 removal::due(&view, &self.listed(), self.clock.now_ms(), self.after_ms, dead_ms_max)
         {
+            let lost = unaccepted_losses(&view, &self.catalogue.view.load(), &new);
+            self.ledger.apply(Event::Lost { all: &lost, unreplicated: &lost });
             koios_telemetry::log_state!(
                 advice: "remove that cause. Until then, the data of that node gets no new copy",
                 self.take_over(&view, new).err(),
@@ -141,5 +150,52 @@ impl NodeRemoval {
             r.copies.get_or_insert_default().removed = listed;
         });
         Ok(())
+    }
+}
+
+/// The times that are missing for dead nodes which this node is the first to remove, so without a person's command. They stay missing.
+fn unaccepted_losses(view: &ClusterView, catalogue: &CatalogueView, new: &[RemovedNode]) -> Vec<TimeRange> {
+    let listed = || view.living_peers().flat_map(|m| &m.record.copies).flat_map(|copies| &copies.removed);
+    let mut absent = plan_fragments(view, catalogue, &[], &|_| false, (i64::MIN, i64::MAX)).absent;
+    absent.retain(|node| ![Remedy::ReachReceivers, Remedy::FreeDisk].contains(&node.remedy));
+    let mut lost = Vec::new();
+    for removed in
+        new.iter().filter(|new| !listed().any(|old| (old.key, old.generation) == (new.key, new.generation)))
+    {
+        let is_removed =
+            |name: &String| view.members.get(name).is_some_and(|m| !m.is_alive() && removed.is(m));
+        let gaps = missing_ranges(&absent, removed.from, removed.until).into_iter();
+        lost.extend(
+            gaps.filter(|gap| gap.holders.iter().any(is_removed))
+                .map(|gap| TimeRange { from: gap.from, until: gap.until }),
+        );
+    }
+    TimeRange::merged(lost)
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_cluster::Liveness;
+    use koios_test_members::{member, view_of};
+
+    use super::*;
+
+    #[test]
+    fn what_only_a_forgotten_node_had_stays_missing_unless_a_person_has_removed_it() {
+        let [me, mut peer, mut dead] = ["a", "b", "c"].map(|name| member(name, name, 1));
+        let alone = TimeRange { from: 5_000, until: 9_000 };
+        (dead.liveness, dead.record.head.min_time) = (Liveness::Dead { since: 10_000 }, Some(0));
+        dead.record.head.unreplicated = vec![alone];
+        let new = [RemovedNode::from_dead(&dead, 20_000)];
+        let lost = |peer| {
+            unaccepted_losses(
+                &view_of("a", [me.clone(), peer, dead.clone()]),
+                &CatalogueView::default(),
+                &new,
+            )
+        };
+        assert_eq!(lost(peer.clone()), [alone]);
+        peer.record.copies.get_or_insert_default().removed = new.to_vec();
+        assert_eq!(lost(peer), []);
     }
 }

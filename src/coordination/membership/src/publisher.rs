@@ -15,7 +15,8 @@ use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
 use koios_cluster::ownership::replica_placement::{survives_zone_loss, write_ring};
 use koios_cluster::{ClusterView, Gossip, NodeRole, NodeState, OwnershipFreeze};
 use koios_heads::HeadViews;
-use koios_ledger::{Event, Scope, SharedLedger};
+use koios_heads::write_failures::WriteFailures;
+use koios_ledger::{Event, FIRST_COPY_MS, Scope, SharedLedger};
 use koios_model::Clock;
 use koios_node_storage::{CatalogueHandle, WarmupState};
 use koios_store::CatalogueView;
@@ -31,6 +32,8 @@ pub struct MembershipSetup {
     pub gossip: Arc<Gossip>,
     /// The head of this node.
     pub heads: Arc<HeadViews>,
+    /// Whether it stores what it gets.
+    pub failures: Arc<WriteFailures>,
     /// The blocks that this node sees.
     pub catalogue: CatalogueHandle,
     /// Which data of this node is unreplicated or lost.
@@ -45,8 +48,6 @@ pub struct MembershipSetup {
     pub warmup_state: Arc<WarmupState>,
     /// How long the set of nodes must be unchanged before targets or blocks are given up, nanoseconds.
     pub settled_ns: u64,
-    /// How long a new owner needs to take over, milliseconds.
-    pub linger_ms: Arc<dyn Fn() -> i64 + Send + Sync>,
     /// Samples per second that this node scrapes.
     pub load: Arc<dyn Fn() -> Option<u32> + Send + Sync>,
     /// Source of the current time.
@@ -139,7 +140,8 @@ impl StatePublisher {
         };
         let series = stats.map_or(0, |s| s.series);
         let series_log2 = (u64::BITS - series.leading_zeros()) as u8;
-        HeadSummary { min_time, series_log2, ..HeadSummary::default() }
+        let unstored = self.setup.failures.unstored(self.setup.clock.now_ms());
+        HeadSummary { min_time, series_log2, unstored, ..HeadSummary::default() }
     }
 
     /// Whether all new samples get a copy on another node, and in another zone. That takes a second holder for each target.
@@ -173,7 +175,7 @@ impl StatePublisher {
         if is_ready {
             // While ownership is frozen, no other node takes over targets.
             let frozen = if self.freeze.is_frozen() { (FREEZE_NS / 1_000_000) as i64 } else { 0 };
-            let linger_ms = (self.setup.linger_ms)() + frozen;
+            let linger_ms = FIRST_COPY_MS + frozen;
             let (near, far) = self.has_peers(view);
             for (scope, has_peers) in [(Scope::Node, near), (Scope::Zone, far)] {
                 ledger.apply(if has_peers {
@@ -189,7 +191,7 @@ impl StatePublisher {
         {
             ledger.apply(Event::OldestSample(oldest));
         }
-        // A clock that is far ahead must not end a warning.
+        // A clock that is far ahead must not end a loss.
         let is_clock_right = is_ready && self.setup.gossip.health().clock.is_usable(&*self.setup.clock);
         if is_clock_right && let Some(me) = view.local_member() {
             let retained_from = now_ms.saturating_sub((self.setup.longest_retention_ms)());

@@ -9,7 +9,7 @@
 //!
 //! Some samples have only one copy, because there is only one receiver or the other one of two is down. They
 //! are acknowledged when this node has stored them, has recorded on disk that there is no other copy, and has
-//! published that by gossip.
+//! published that by gossip. Of nodes that cannot hear each other, only one side acknowledges (`write_side`).
 
 mod write_plan;
 
@@ -213,17 +213,51 @@ impl Distributor {
     }
 }
 
+/// Stores the results of rules. Each side of a partition computes its own, so both store them.
+pub struct RuleWriter(pub Arc<Distributor>);
+
+#[async_trait]
+impl WriteBackend for RuleWriter {
+    async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        Ok(self.0.write(batch).await?.0)
+    }
+}
+
 #[async_trait]
 impl WriteBackend for Distributor {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        self.check_side(None)?;
+        let (outcome, left_out) = self.write(batch).await?;
+        if let Some(peer) = left_out
+            && let Err(why) = self.check_side(Some(&peer))
+            && !self.setup.peers.answers(&peer).await
+        {
+            return Err(why);
+        }
+        Ok(outcome)
+    }
+}
+
+impl Distributor {
+    /// Fails unless the side of this node confirms writes, also without the peer `silent`.
+    fn check_side(&self, silent: Option<&Member>) -> Result<(), PushError> {
+        let view = self.setup.views.borrow().clone();
+        let is_silent =
+            |m: &Member| silent.is_some_and(|s| s.name == m.name) || self.setup.peers.is_ejected(m);
+        view.side.other_side(&view, &is_silent).map_or(Ok(()), |other| Err(unavailable(other.to_string())))
+    }
+
+    /// Also returns the other node of a pair, if that has no copy.
+    async fn write(&self, batch: Arc<PushBatch>) -> Result<(PushOutcome, Option<Arc<Member>>), PushError> {
         let view = self.setup.views.borrow().clone();
         let me = view.me.as_str();
         let usable = |m: &Member| m.is_ready() && (m.name == me || !self.setup.peers.is_ejected(m));
         let ring = write_ring(&view, self.setup.clock.now_ms());
         let ring = nodes_of_tenant(self.tenancy.as_deref(), &batch, ring, &usable);
+        let peer = ring.iter().find(|m| m.name != me).cloned();
         let Some(ring) = WriteRing::new(ring, me, usable, self.replica_labels.clone()) else {
             self.check_one_copy(&batch)?;
-            return self.write_locally(batch).await;
+            return Ok((self.write_locally(batch).await?, None));
         };
         let (pair, one_zone) = (ring.is_pair(), ring.may_be_one_zone());
         let zone = one_zone.then_some(Scope::Zone);
@@ -263,7 +297,8 @@ impl WriteBackend for Distributor {
         let Some(verdict) = quorum.outcome().filter(|v| !v.is_retryable()) else {
             return Err(unavailable(format!("no quorum: {}", why())));
         };
-        if pair && copies < 2 && !batch.samples.is_empty() {
+        let left_out = peer.filter(|_| pair && copies < 2 && !batch.samples.is_empty());
+        if left_out.is_some() {
             if !here {
                 return Err(unavailable(format!(
                     "the samples would have only one copy, on another node: {}",
@@ -275,10 +310,8 @@ impl WriteBackend for Distributor {
         }
         declaration.record().await?;
         self.keep_metadata(&batch, went_along).await;
-        self.retry_when_full(
-            &batch,
-            PushOutcome { rejected: verdict.refused, exemplars_rejected, ..PushOutcome::default() },
-        )
+        let outcome = PushOutcome { rejected: verdict.refused, exemplars_rejected, ..PushOutcome::default() };
+        Ok((self.retry_when_full(&batch, outcome)?, left_out))
     }
 }
 

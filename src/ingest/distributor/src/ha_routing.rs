@@ -65,6 +65,10 @@ impl ReplicaClient for SenderClient<'_> {
     fn is_ejected(&self, node: &Member) -> bool {
         self.0.is_ejected(node)
     }
+
+    async fn answers(&self, node: &Member) -> bool {
+        self.0.answers(node).await
+    }
 }
 
 impl HaRouter {

@@ -18,6 +18,6 @@ pub mod tenant_series;
 pub mod tenant_usage;
 pub mod write_relabel;
 
-pub use distributor::{Distributor, DistributorSetup};
+pub use distributor::{Distributor, DistributorSetup, RuleWriter};
 pub use replica_client::ReplicaClient;
 pub use replica_writer::LocalReplicaWriter;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use koios_cluster::Member;
-use koios_peer_calls::PeerClients;
+use koios_peer_calls::{CallError, PeerClients};
 use koios_remote_api::replication::{CopySource, PeerProcess};
 use koios_remote_api::{PushBatch, PushError, PushOutcome, WriteBackend};
 
@@ -16,6 +16,13 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY: Duration = Duration::from_secs(5);
 /// Largest request to a peer, bytes. Larger ones are split.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+koios_peer_calls::peer_call! {
+    /// No node knows this call, so each one answers it at once.
+    Probe = Action("probe", ()) -> ();
+}
 
 /// Sends writes to other nodes.
 #[async_trait]
@@ -29,6 +36,9 @@ pub trait ReplicaClient: Send + Sync {
 
     /// Whether a recent request to the node failed, so that other nodes are preferred.
     fn is_ejected(&self, node: &Member) -> bool;
+
+    /// Whether the node can be reached now, even if it stores nothing.
+    async fn answers(&self, node: &Member) -> bool;
 }
 
 #[async_trait]
@@ -43,6 +53,10 @@ impl ReplicaClient for PeerClients {
 
     fn is_ejected(&self, node: &Member) -> bool {
         self.reachability().is_ejected(&node.name, node.generation)
+    }
+
+    async fn answers(&self, node: &Member) -> bool {
+        matches!(self.call::<Probe>(node, &(), PROBE_TIMEOUT).await, Ok(()) | Err(CallError::Unknown(_)))
     }
 }
 

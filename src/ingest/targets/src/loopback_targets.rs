@@ -10,7 +10,7 @@ use koios_cluster::view::known_targets::machine_bound_key;
 use koios_cluster::{ClusterView, Problem, state_file};
 use koios_config::ScrapeConfig;
 use koios_peer_calls::{NodeReports, PeerStates, Report};
-use koios_placement::loopback_claims::{LoopbackClaims, LoopbackUse, Machines, share_machine};
+use koios_placement::loopback_claims::{LoopbackClaims, LoopbackUse, Machines};
 use koios_scrape::TargetSet;
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +67,7 @@ impl LoopbackTargets {
         for (peer, report) in self.merged.changed(view, reports, usize::MAX) {
             match report {
                 Some(ClaimsReport(claims)) => self.claims.merge(claims),
-                None => is_waiting |= !share_machine(me, &peer),
+                None => is_waiting |= !me.shares_machine_with(&peer),
             }
         }
         self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::membership::Membership;
 use koios_cluster::{ClusterView, Gossip};
-use koios_ledger::{SharedLedger, TAKEOVER_MS};
+use koios_ledger::SharedLedger;
 use koios_membership::MembershipSetup;
 use koios_peer_calls::PeerCalls;
-use koios_placement::scrape_handover::overlap_ms;
 use koios_security::NodeSecurity;
 use tokio::sync::watch;
 
@@ -54,11 +53,11 @@ impl ClusterComponents {
         components: &NodeComponents,
     ) -> Mailbox<Membership> {
         let NodeComponents { ingest, blocks, .. } = components;
-        let applied = ingest.applied.clone();
         let retention = blocks.series_retention.clone();
         let setup = MembershipSetup {
             gossip: gossip.clone(),
             heads: ingest.heads.clone(),
+            failures: ingest.router.failures.clone(),
             catalogue: blocks.storage.catalogue.clone(),
             ledger: self.ledger.clone(),
             ownership_view: self.ownership_view.clone(),
@@ -66,11 +65,6 @@ impl ClusterComponents {
             replicas: settings.config.koios.scrape.replicas,
             warmup_state: blocks.warmup_state.clone(),
             settled_ns: settings.config.koios.store.rebalance_delay_ms.max(0) as u64 * 1_000_000,
-            linger_ms: Arc::new(move || {
-                let jobs = applied.lock();
-                let longest = jobs.configured.iter().chain(&jobs.own).map(|j| j.scrape_interval_ms).max();
-                longest.map_or(TAKEOVER_MS, overlap_ms).min(TAKEOVER_MS)
-            }),
             load: {
                 let scrape_load = ingest.scrape_load.clone();
                 Arc::new(move || scrape_load.gossiped_load())

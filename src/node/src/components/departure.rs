@@ -59,6 +59,7 @@ impl DepartureComponents {
         let removal = Arc::new(NodeRemoval {
             gossip: gossip.clone(),
             ledger: cluster.ledger.clone(),
+            catalogue: blocks.storage.catalogue.clone(),
             state_dir: settings.args.storage_path.join("cluster"),
             after_ms: settings.config.koios.cluster.dead_node_retention_ms,
             clock: runtime.clock.clone(),

@@ -14,7 +14,7 @@ use koios_distributor::partition_guard::PartitionGuard;
 use koios_distributor::stored_series::ClusterSeries;
 use koios_distributor::tenant_series::SeriesLimitedPush;
 use koios_distributor::write_relabel::Relabelling;
-use koios_distributor::{Distributor, DistributorSetup, LocalReplicaWriter};
+use koios_distributor::{Distributor, DistributorSetup, LocalReplicaWriter, RuleWriter};
 use koios_heads::{LocalPush, write_limits};
 use koios_http::Readiness;
 use koios_otlp::{DeltaTotals, OtlpReceiver, OtlpSetup, Translation};
@@ -26,7 +26,7 @@ use crate::settings::Settings;
 
 /// The entries to the path of pushed samples.
 pub struct WritePath {
-    /// Stores pushed samples and results of rules on this node and its peers.
+    /// Stores the results of rules on this node and its peers.
     pub distributor: Arc<dyn WriteBackend>,
     /// Takes remote write requests, if flag and role enable that.
     pub receiver: Option<Arc<Receiver>>,
@@ -43,6 +43,7 @@ impl WritePath {
         let Wiring { settings, components, gossip, peers, .. } = wiring;
         let NodeComponents { runtime, ingest, cluster, blocks, .. } = components;
         let receive = &settings.config.koios.receive;
+        start_write_side(wiring);
         let ledger = cluster.ledger.clone();
         let publisher = gossip.clone();
         let publish_ledger = Arc::new(move || ledger.publish(&publisher));
@@ -94,8 +95,19 @@ impl WritePath {
                 memory: runtime.memory.clone(),
             })
         });
-        Self { distributor, receiver, otlp, memory, replica_writer }
+        Self { distributor: Arc::new(RuleWriter(distributor)), receiver, otlp, memory, replica_writer }
     }
+}
+
+fn start_write_side(Wiring { settings, components, gossip, peers, .. }: Wiring<'_>) {
+    let keeper = koios_membership::write_side::WriteSideKeeper {
+        gossip: gossip.clone(),
+        peers: peers.clone(),
+        bucket: components.blocks.storage.bucket.clone(),
+        state_dir: settings.args.storage_path.join("cluster"),
+        clock: components.runtime.clock.clone(),
+    };
+    keeper.start(&components.runtime.tasks, components.ingest.router.origins.clone());
 }
 
 fn start_elections(wiring: Wiring<'_>, backend: Arc<dyn WriteBackend>) -> Arc<HaElections> {

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::Member;
+use koios_cluster::{ClusterView, Member};
 use koios_peer_calls::Report;
 use koios_rules::assignment::{ClusterGroups, GroupProgress, GroupsReport};
+use koios_rules::rule::{ALERTS, ALERTS_FOR_STATE};
 use serde::{Deserialize, Serialize};
 
 use crate::node_rules::NodeRules;
@@ -70,11 +71,21 @@ impl NodeRules {
         let assigned =
             cluster.assign(&self.sources.known().groups, &view, self.clock.now_ms(), self.clock.mono_ns());
         self.assigned.store(Arc::new(assigned.into_iter().map(|a| (a.loaded.key, a)).collect()));
+        self.name_own_metrics(&view);
         self.scope.exchange(&view, self.peers.reports());
         self.options.groups.set(self.sources.known().groups.clone().into());
         self.actors.run_groups(self.assigned.load_full()).await;
         self.exchange_unrecorded();
         self.publish_problems(view.local_member().is_some_and(|me| me.is_ready()));
+    }
+
+    /// Tells queries which metrics the rules write: each side of a partition has these.
+    fn name_own_metrics(&self, view: &ClusterView) {
+        let Some(origins) = view.side.origins.get() else { return };
+        let known = self.sources.known();
+        let recorded = known.groups.iter().flat_map(|g| &g.group.rules).filter(|rule| !rule.alert);
+        let names = recorded.map(|rule| rule.name.as_str()).chain([ALERTS, ALERTS_FOR_STATE]);
+        names.for_each(|name| origins.record_rule(name));
     }
 
     /// Takes the progress in the report of a peer. False if the peer must be called instead.

@@ -13,6 +13,7 @@ pub mod push_activity;
 pub mod refused_sources;
 pub mod shard_routing;
 pub mod shard_writer;
+pub mod write_failures;
 
 pub use refused_sources::export_series_limits;
 pub use shard_routing::{

@@ -15,9 +15,8 @@ use crate::ranges::RangeSet;
 
 /// How long it may take to detect that a peer is lost, milliseconds.
 pub const FAILURE_DETECTION_MS: i64 = 20_000;
-/// Longest time until a new owner scrapes the targets of a lost peer, milliseconds. It does not grow with their
-/// interval: the owner makes every scrape that is due after it has detected the loss.
-pub const TAKEOVER_MS: i64 = FAILURE_DETECTION_MS + 5_000;
+/// A peer that has become ready stores scrapes after this time, milliseconds. The comparison of scrapes finds later ones that it lacks.
+pub const FIRST_COPY_MS: i64 = 2_000;
 
 /// Where all copies of some data may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,5 +18,5 @@ pub mod repair;
 mod shared;
 
 pub use blocks::{BlockCopies, BlockEntries, LostBlock};
-pub use ledger::{Event, FAILURE_DETECTION_MS, Ledger, Scope, TAKEOVER_MS, UnreplicatedRanges};
+pub use ledger::{Event, FAILURE_DETECTION_MS, FIRST_COPY_MS, Ledger, Scope, UnreplicatedRanges};
 pub use shared::SharedLedger;

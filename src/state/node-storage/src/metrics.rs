@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use koios_compact::disk_usage::{dir_bytes, file_system_bytes};
+use koios_compact::disk_usage::{dir_bytes, file_system_bytes, used_and_available_bytes};
 use koios_compact::retention::Retention;
 use koios_telemetry::MetricWriter;
 
@@ -16,6 +16,12 @@ pub fn export(e: &mut MetricWriter, storage: &NodeStorage, retention: Option<Ret
     e.counter("prometheus_tsdb_reloads_total", help, &[], loads.listings.load(Relaxed) as f64);
     let (help, failed) = ("Failures to read the list of blocks.", loads.listings_failed.load(Relaxed));
     e.counter("prometheus_tsdb_reloads_failures_total", help, &[], failed as f64);
+    if let Ok((used, available)) = used_and_available_bytes(dir) {
+        let help = "Used bytes of the file system of the storage directory.";
+        e.gauge("koios_storage_disk_used_bytes", help, &[], used as f64);
+        let help = "Bytes that the node can still write to the file system of the storage directory.";
+        e.gauge("koios_storage_disk_available_bytes", help, &[], available as f64);
+    }
 
     let mut gauge =
         |name: &str, help: &str, v: f64| e.gauge(&format!("prometheus_tsdb_{name}"), help, &[], v);

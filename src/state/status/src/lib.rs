@@ -87,6 +87,8 @@ impl StatusInput<'_> {
             (i64::MIN, self.now_ms),
         )
         .absent;
+        // A disk that fails has its own problem, and nothing can be done about the time after its repair.
+        absent.retain(|node| node.remedy != koios_query::request::missing_range::Remedy::FreeDisk);
         let unreached = self.view.members.values().filter(|m| self.is_unreached(m));
         absent.extend(
             unreached.map(|m| AbsentNode::from_member(self.view, m, "cannot be reached", self.catalogue)),

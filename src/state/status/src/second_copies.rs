@@ -40,8 +40,9 @@ pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
 }
 
 /// The issue while ready nodes have data that is still to be copied. A range without an end does not count: it lasts for as
-/// long as the configuration asks for one copy.
+/// long as the configuration asks for one copy. Nor does a node without peers wait.
 pub(crate) fn waiting(input: &StatusInput<'_>) -> Option<HealthIssue> {
+    input.view.peers().find(|m| !m.has_left())?;
     let ready = input.view.members.values().filter(|m| m.is_ready());
     let longest = |m: &Member| {
         let ended = m.record.head.unreplicated.iter().filter(|r| r.until < i64::MAX);

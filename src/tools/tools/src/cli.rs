@@ -210,7 +210,7 @@ pub enum ClusterCommand {
     Forget {
         /// Name of the node.
         name: String,
-        /// The node runs, but has lost data that had no second copy. Queries stop warning of that.
+        /// The node runs, but has lost data that had no second copy. Queries then answer without it.
         #[arg(long)]
         lost_data: bool,
         /// HTTP address of a running node.

@@ -102,7 +102,7 @@ impl fmt::Display for NodeState {
 }
 
 /// The default out-of-order window (30 minutes), and 10 minutes for gossip to spread.
-const HEAD_SLACK_MS: i64 = 40 * 60_000;
+pub const HEAD_SLACK_MS: i64 = 40 * 60_000;
 
 /// Largest accepted difference between the clocks of senders and nodes, milliseconds.
 pub const SKEW_MS: i64 = 600_000;
@@ -125,6 +125,8 @@ pub struct HeadSummary {
     pub lost: Vec<TimeRange>,
     /// The part of `lost` that had no second replica when it was lost.
     pub lost_unreplicated: Vec<TimeRange>,
+    /// The recent time in which its disk took no samples.
+    pub unstored: Option<TimeRange>,
 }
 
 impl HeadSummary {
@@ -289,6 +291,7 @@ impl NodeRecord {
             (if self.warming { "w" } else { "" }, ranges_text(self.stored_blocks.as_slice()));
         let sidecar =
             self.sidecar.as_ref().map(|sets| format!("|{}", label_sets_text(sets))).unwrap_or_default();
+        let unstored = self.head.unstored.map(|r| format!("|{}", ranges_text(&[r]))).unwrap_or_default();
         let resumed = self.resumed_ms.map(|ms| format!("|{ms}")).unwrap_or_default();
         let trouble = self.trouble.map(|trouble| format!("|{}", trouble.as_str())).unwrap_or_default();
         vec![
@@ -303,7 +306,7 @@ impl NodeRecord {
             (ZONE, format!("1|{}", self.zone)),
             (ADDRESSES, format!("1|{}|{}|plain|{}", self.rpc, self.http, self.protection.to_field())),
             // Before the holes: a peer that receives these must already know which part of them is lost for good.
-            (LOST_ALONE, format!("1|{}", ranges_text(&self.head.lost_unreplicated))),
+            (LOST_ALONE, format!("1|{}{unstored}", ranges_text(&self.head.lost_unreplicated))),
             (HEAD, format!("1|{min}|{unreplicated}|{}|{holes}", self.head.series_log2)),
             (ZONE_SOLE, format!("1|{}", ranges_text(&self.head.zone_unreplicated))),
             // After the head: who takes over a removed node's data first publishes that it may hold it alone.
@@ -395,6 +398,7 @@ fn parse_head<'a>(fields: &impl Fn(&str) -> Option<Vec<&'a str>>) -> HeadSummary
         // Versions without this key: all replicas may be in one zone.
         zone_unreplicated: list(ZONE_SOLE).unwrap_or_else(|| vec![TimeRange::EVER]),
         lost_unreplicated: lost_unreplicated.unwrap_or_default(),
+        unstored: fields(LOST_ALONE).and_then(|f| parse_ranges(f.get(1)?)?.pop()),
         ..own.unwrap_or_else(unknown)
     }
 }

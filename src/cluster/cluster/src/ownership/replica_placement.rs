@@ -64,13 +64,11 @@ pub fn is_expected(view: &ClusterView, m: &Member, now_ms: i64) -> bool {
     }
 }
 
-/// The expected nodes with role `receive`.
+/// The expected nodes with role `receive`. Only a majority leaves out the dead ones: a minority would begin to confirm writes.
 pub fn write_ring(view: &ClusterView, now_ms: i64) -> Vec<Arc<Member>> {
-    view.members
-        .values()
-        .filter(|m| m.record.roles.has(NodeRole::Receive) && is_expected(view, m, now_ms))
-        .cloned()
-        .collect()
+    let receivers = view.members.values().filter(|m| m.record.roles.has(NodeRole::Receive) && !m.has_left());
+    let is_majority = 2 * receivers.clone().filter(|m| m.is_alive()).count() > receivers.clone().count();
+    receivers.filter(|m| !is_majority || is_expected(view, m, now_ms)).cloned().collect()
 }
 
 /// Whether a node that is new to `ring` (which includes it) may become ready: more than half of the ring must know it.
@@ -270,6 +268,9 @@ mod tests {
         let view = ClusterView { members, ..ClusterView::default() };
         assert_eq!(names(&write_ring(&view, 2_000)), ["n0", "n2", "n3"]);
         assert_eq!(names(&write_ring(&view, 1_000 + RING_GRACE_MS)), ["n2", "n3"]);
+        let mut minority = view.clone();
+        Arc::make_mut(minority.members.get_mut("n3").unwrap()).liveness = Liveness::Dead { since: 1_000 };
+        assert_eq!(names(&write_ring(&minority, 1_000 + RING_GRACE_MS)), ["n0", "n2", "n3"]);
         let mut view = ClusterView { me: "n2".into(), ..view };
         Arc::make_mut(view.members.get_mut("n2").unwrap()).record.trouble =
             Some(crate::view::trouble::Trouble::Clock);

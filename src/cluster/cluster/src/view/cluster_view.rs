@@ -54,6 +54,12 @@ impl Member {
         other.name != self.name && !self.record.bucket.is_empty() && other.record.bucket == self.record.bucket
     }
 
+    /// Whether another node has the same loopback interface.
+    pub fn shares_machine_with(&self, other: &Self) -> bool {
+        let (a, b) = (self.record.rpc.ip(), other.record.rpc.ip());
+        a == b || (a.is_loopback() && b.is_loopback())
+    }
+
     /// Whether the node is alive.
     pub fn is_alive(&self) -> bool {
         self.liveness == Liveness::Alive
@@ -106,6 +112,8 @@ pub struct ClusterView {
     pub notices: Vec<Notice>,
     /// When this node last heard other unreplicated ranges of each member, wall-clock milliseconds.
     pub declared_ms: BTreeMap<String, i64>,
+    /// Whether this node confirms writes. It changes between views.
+    pub side: Arc<crate::ownership::write_side::WriteSide>,
     /// The result of `ring_hash`.
     pub known_ring_hash: KnownRingHash,
 }

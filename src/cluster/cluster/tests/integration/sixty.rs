@@ -43,6 +43,7 @@ fn full_record(i: usize) -> NodeRecord {
             series_log2: 23,
             lost: (8..16).map(stretch).collect(),
             lost_unreplicated: (10..18).map(stretch).collect(),
+            unstored: None,
         },
         bucket: "01ARZ3NDEKTSV4RRFFQ69G5FAV".into(),
         catalogue: u64::MAX,

@@ -55,6 +55,10 @@ impl ReplicaClient for Cast {
         Ok(write_outcome(&self.play(&node.name, batch.samples.len()).await?))
     }
 
+    async fn answers(&self, _: &Member) -> bool {
+        true
+    }
+
     fn is_ejected(&self, _: &Member) -> bool {
         false
     }

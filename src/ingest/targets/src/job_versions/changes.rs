@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use koios_cluster::view::known_targets::is_machine_bound;
 use koios_cluster::{ClusterView, Member, NodeState};
-use koios_placement::loopback_claims::share_machine;
 
 use super::LEAD_MS;
 use super::history::{JobDigest, JobHistory};
@@ -168,7 +167,7 @@ impl OwnJobs {
         // A renamed job is one that was removed, and one that only this node has.
         let is_renamed = |job: &str| is_stopping(me) && !self.history.is_related(peer.history, job);
         let mut own = listed(&self.marks, |job| gives_way(job) || is_renamed(job));
-        own.retain(|(_, mark)| !is_machine_bound(mark.key) || share_machine(me, peer.member));
+        own.retain(|(_, mark)| !is_machine_bound(mark.key) || me.shares_machine_with(peer.member));
         let mut theirs = listed(marks, |job| gives_way(job) || !self.history.replaces(peer.history, job));
         let others = listed(&self.marks, |job| !gives_way(job) && !is_renamed(job));
         let others = std::collections::HashSet::<u64>::from_iter(others.iter().map(|(_, mark)| mark.key));

@@ -8,13 +8,18 @@
 
 use std::collections::BTreeSet;
 
+use koios_cluster::gossip::gossip_keys::HEAD_SLACK_MS;
 use koios_cluster::ownership::replica_placement::{RING_GRACE_MS, ZONES_SAFE};
 use koios_cluster::{ClusterView, Liveness, Member, NodeRole, NodeState, TimeRange};
 use koios_store::CatalogueView;
 
 use crate::request::missing_range::{MissingRange, REASON_SEPARATOR, Remedy};
+use crate::request::select_params::SelectParams;
 
 const EVER: (i64, i64) = (i64::MIN, i64::MAX);
+/// A time in which nothing could be stored counts for a select from this fraction (1/n) of its range on. A shorter one is a gap as
+/// after any failed scrape.
+const UNSTORED_SHARE: i64 = 10;
 
 /// A node that could not be asked in this query.
 #[derive(Clone, Debug)]
@@ -112,10 +117,12 @@ impl AbsentNode {
             (Liveness::Alive, NodeState::Ready) => Remedy::CheckNode,
             (Liveness::Alive, _) => Remedy::Wait,
         };
+        let unheard = view.side.unheard_times(view, m);
+        let until = unheard.iter().map(|range| range.until).fold(until, i64::max);
         let mut unreplicated = m.record.head.unreplicated.clone();
-        if let Some(unseen) = unseen_copies(view, m, catalogue) {
-            unreplicated.push(unseen);
-            unreplicated = TimeRange::merged(unreplicated);
+        let undeclared = Vec::from_iter(unseen_copies(view, m, catalogue).into_iter().chain(unheard));
+        if !undeclared.is_empty() {
+            unreplicated = TimeRange::merged([unreplicated, undeclared].concat());
         }
         Self {
             name: m.name.clone(),
@@ -128,6 +135,38 @@ impl AbsentNode {
             remedy,
         }
         .without_recovered(catalogue)
+    }
+
+    /// The receivers that may confirm samples which this node lacks, as one node that holds them alone.
+    pub fn from_other_side(view: &ClusterView, is_silent: &dyn Fn(&Member) -> bool) -> Option<Self> {
+        let other = view.side.other_side(view, is_silent)?;
+        Some(Self {
+            name: other.names.join(", "),
+            from: Some(other.since_ms.saturating_sub(HEAD_SLACK_MS)),
+            until: i64::MAX,
+            unreplicated: vec![EVER],
+            zone: None,
+            zone_unreplicated: Vec::new(),
+            reason: "may run elsewhere and confirm pushed samples, which this node refuses".to_owned(),
+            remedy: Remedy::ReachReceivers,
+        })
+    }
+
+    /// The node as absent for the time in which its disk took no samples. One other node that stores them is enough.
+    pub fn from_unstored(view: &ClusterView, m: &Member) -> Option<Self> {
+        let range = m.record.head.unstored.filter(|_| m.is_alive())?;
+        let stores = |other: &&std::sync::Arc<Member>| other.is_alive() && other.record.takes_samples();
+        let is_alone = view.members.values().filter(stores).all(|other| other.name == m.name);
+        Some(Self {
+            name: m.name.clone(),
+            from: Some(range.from),
+            until: range.until,
+            unreplicated: Vec::from_iter(is_alone.then_some(EVER)),
+            zone: None,
+            zone_unreplicated: Vec::new(),
+            reason: "cannot store samples".to_owned(),
+            remedy: Remedy::FreeDisk,
+        })
     }
 
     /// The object stores for which no node answers if the silent ones do not, each as a node that holds its blocks alone.
@@ -194,6 +233,15 @@ impl AbsentNode {
             remedy: Remedy::RestoreDisk,
         }
         .without_recovered(catalogue)
+    }
+}
+
+/// Whether a range that `missing_ranges` has found for the times of a select can change its result.
+pub(super) fn concerns(gap: &MissingRange, view: &ClusterView, select: &SelectParams) -> bool {
+    match gap.remedy {
+        Remedy::ReachReceivers => view.side.origins.get().is_none_or(|o| o.may_be_pushed(&select.matchers)),
+        Remedy::FreeDisk => gap.until - gap.from >= select.maxt.saturating_sub(select.mint) / UNSTORED_SHARE,
+        _ => true,
     }
 }
 

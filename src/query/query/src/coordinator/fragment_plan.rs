@@ -52,9 +52,11 @@ pub fn plan_fragments(
     let mut by_node: BTreeMap<String, NodeFragment> = BTreeMap::new();
     let mut absent = Vec::from_iter(AbsentNode::from_archives(view, catalogue));
     absent.extend(AbsentNode::from_buckets(view, &|_| false));
+    absent.extend(AbsentNode::from_other_side(view, &|_| false));
     let my_bucket = view.local_member().map(|m| m.record.bucket.clone()).unwrap_or_default();
     for m in view.members.values() {
         absent.extend(m.record.head.lost.iter().map(|lost| AbsentNode::from_lost_range(m, *lost, catalogue)));
+        absent.extend(AbsentNode::from_unstored(view, m));
         if m.serves_own_data() || m.name == view.me {
             if m.name == view.me || may_have_head_data(m, range.1) {
                 part(&mut by_node, m).own = true;

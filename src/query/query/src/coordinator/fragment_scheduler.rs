@@ -14,7 +14,7 @@ use koios_cluster::{ClusterView, Member};
 use koios_model::BlockId;
 use koios_store::{BlockRanges, BucketIssue, CatalogueView};
 
-use crate::coordinator::completeness::{AbsentNode, missing_ranges};
+use crate::coordinator::completeness::{AbsentNode, concerns, missing_ranges};
 use crate::coordinator::fragment_plan;
 use crate::coordinator::unread_bucket::{blocks_without_meta, unread_bucket};
 use crate::request::fragment::{
@@ -106,6 +106,9 @@ impl SelectParams {
         scopes.into_iter().map(|s| (f.node.clone(), FragmentRequest { may_split, ..s })).collect()
     }
 }
+
+/// The reason of a node whose call has failed.
+const UNREACHED: &str = "does not respond";
 
 /// State between two rounds.
 #[derive(Debug)]
@@ -345,7 +348,7 @@ impl FragmentScheduler {
     /// Records a node that did not answer.
     pub fn record_failure(&mut self, node: &Member, scope: &FragmentRequest, why: &str) {
         if scope.own {
-            self.mark_absent(node, "does not respond", None);
+            self.mark_absent(node, UNREACHED, None);
         }
         for id in &scope.blocks {
             self.tried.entry(*id).or_default().insert(node.name.clone());
@@ -470,7 +473,12 @@ impl FragmentScheduler {
         self.gaps.extend(blocks_without_meta(&self.catalogue, range));
         self.gaps = join_ranges(self.gaps);
         self.gaps.extend(unread_bucket(&self.view, &self.catalogue, range, &|m| self.has_failed(m)));
-        self.gaps.extend(missing_ranges(&self.absent, self.select.mint, self.select.maxt));
+        let is_unreached = |m: &Member| self.absent.iter().any(|a| a.name == m.name && a.reason == UNREACHED);
+        let other_side = AbsentNode::from_other_side(&self.view, &is_unreached);
+        self.absent.retain(|absent| absent.remedy != Remedy::ReachReceivers);
+        self.absent.extend(other_side);
+        let found = missing_ranges(&self.absent, range.0, range.1).into_iter();
+        self.gaps.extend(found.filter(|gap| concerns(gap, &self.view, &self.select)));
         self.gaps
     }
 }

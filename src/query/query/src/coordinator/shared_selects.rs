@@ -198,7 +198,8 @@ impl Querier {
         params.trace.add(&run.view.me, "shared", SourceCost { series, bytes, ..SourceCost::default() });
         let merged = self.coordinator.merge(vec![own], params, false).await?;
         params.check_size(merged.series.len() as u64, bytes)?;
-        let gaps = gaps.iter().filter_map(|gap| gap.within(params.mint, params.maxt)).collect();
+        let gaps = gaps.iter().filter_map(|gap| gap.within(params.mint, params.maxt));
+        let gaps = gaps.filter(|gap| super::completeness::concerns(gap, &run.view, params)).collect();
         Ok(Some(SelectResult { gaps, ..merged }))
     }
 

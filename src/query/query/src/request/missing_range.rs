@@ -16,6 +16,8 @@ pub const RESTORE_BLOCK: &str =
 /// What a user can do about missing data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Remedy {
+    /// The disks of nodes take no samples.
+    FreeDisk,
     /// It ends by itself.
     #[default]
     Wait,
@@ -33,6 +35,8 @@ pub enum Remedy {
     CheckNode,
     /// A node has to be started again, or forgotten.
     StartNode,
+    /// Nodes that this one does not hear may confirm pushed samples.
+    ReachReceivers,
     /// The object store does not send a block.
     CheckStore,
     /// The bucket of a node cannot be read.
@@ -133,6 +137,10 @@ impl MissingRange {
                 format!("start {any} again, or check the network to it and the settings for TLS")
             }
             Remedy::CheckNode => format!("check whether {any} is overloaded, and the network to it"),
+            Remedy::FreeDisk => "make room on the disk, or repair it; /cluster has the error".to_owned(),
+            Remedy::ReachReceivers => {
+                format!("start {any} again, or restore the network to it. If that is impossible: koios cluster forget {name}")
+            }
             Remedy::StartNode => {
                 format!(
                     "start {any} again with its old data directory. If that is impossible: koios cluster forget {name}"
@@ -155,8 +163,8 @@ impl MissingRange {
             Remedy::RestoreArchive => "restore or delete the objects that /cluster names".to_owned(),
             Remedy::RestoreDisk => {
                 format!(
-                    "restore the data directory of that node from a backup; without one this data is lost. To end this \
-                     warning: koios cluster forget {name} --lost-data"
+                    "restore the data directory of that node from a backup; without one this data is lost. To accept \
+                     the loss: koios cluster forget {name} --lost-data"
                 )
             }
         }

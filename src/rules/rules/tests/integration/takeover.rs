@@ -154,6 +154,36 @@ fn firing_alerts_are_sent_without_data_also_by_the_next_owner() {
 }
 
 #[test]
+fn a_rule_does_not_take_the_stored_alert_of_another_group_with_its_name() {
+    let rule = |selector: &str| format!("rules: [{{alert: A, expr: '{selector} > 0'}}]");
+    for (first, second) in [(r#"x{i="0"}"#, r#"x{i="1"}"#), ("x", "y")] {
+        let store = store(&["1x9".into()]);
+        let mut firing = runner(&rule(first));
+        let options = RuleOptions::default();
+        options.groups.set([Arc::new(LoadedGroup { key: 1, ..LoadedGroup::clone(firing.loaded()) })].into());
+        block_on(firing.evaluate(&store, START));
+        for backend in [&store as &dyn RuleBackend, &WithoutPresent(&store)] {
+            let loaded = runner(&rule(second)).loaded().clone();
+            let mut other = GroupRunner::new(loaded, options.clone().into(), ManualClock::at(0));
+            block_on(other.evaluate(backend, START + MINUTE));
+            other.notify(START + MINUTE, |_, alerts| panic!("{second}: {alerts:?}"));
+        }
+    }
+}
+
+#[test]
+fn alerts_go_on_when_the_clock_is_set_back() {
+    let store = store(&["1x200".into()]);
+    let mut group = runner("rules: [{alert: Now, expr: x}, {alert: Later, expr: x, for: 4m}]");
+    let mut sent = Vec::new();
+    for minute in [120, 121, 122, 0, 1, 2] {
+        block_on(group.evaluate(&store, START + minute * MINUTE));
+        group.notify(START + minute * MINUTE, |rule, _| sent.push(format!("{} {minute}", rule.name)));
+    }
+    assert_eq!(sent, ["Now 120", "Now 122", "Now 1", "Later 1"]);
+}
+
+#[test]
 fn the_second_value_for_one_series_is_an_error_of_its_rule() {
     let rules = "rules: [{record: r, expr: vector(1)}, {record: r, expr: vector(1)}, {record: s, expr: r},
         {record: r, expr: vector(2), labels: {i: other}}, {record: r, expr: s + 1}]";

@@ -27,6 +27,7 @@ pub(crate) fn record() -> NodeRecord {
             series_log2: 12,
             lost: vec![TimeRange { from: i64::MIN, until: 30 }],
             lost_unreplicated: vec![TimeRange { from: 3, until: 4 }],
+            unstored: Some(TimeRange { from: 40, until: i64::MAX }),
         },
         bucket: "01ARZ3NDEKTSV4RRFFQ69G5FAV".into(),
         catalogue: 7,
@@ -76,6 +77,7 @@ fn the_longest_summary_still_fits_into_its_value() {
         zone_unreplicated: wide.clone(),
         series_log2: 255,
         lost: wide.clone(),
+        unstored: Some(wide[0]),
         lost_unreplicated: wide,
     };
     let pairs = NodeRecord { head, ..record() }.encode();

@@ -145,6 +145,7 @@ impl GossipTask {
                 members,
                 known,
                 notices,
+                side: self.health.side.clone(),
                 ..ClusterView::default()
             });
             true

@@ -65,6 +65,8 @@ impl Holders {
             let is_unread = |m: &Member| gone.whole_bucket && m.record.bucket == gone.node.record.bucket;
             plan.absent.extend(AbsentNode::from_buckets(view, &is_unread));
         }
+        plan.absent
+            .extend(AbsentNode::from_other_side(view, &is_silent).filter(|_| !input.silent.is_empty()));
         if !missing_ranges(&plan.absent, range.0, range.1).is_empty()
             || is_outdated(view, &catalogue, range.0)
             || unread_bucket(view, &catalogue, range, &is_silent).is_some()
