@@ -12,7 +12,7 @@ permissions:
 jobs:
   quick:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
@@ -23,14 +23,14 @@ jobs:
     runs-on: ubuntu-24.04
     # The tests compare with Debian's Prometheus, and make namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - name: Install the tools
         run: |
           git config --global --add safe.directory "$PWD"

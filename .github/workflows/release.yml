@@ -25,10 +25,10 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install -y buildah
-          rustup toolchain install 1.95 --profile minimal
+          rustup toolchain install 1.100 --profile minimal
       - name: Compile
         run: |
-          cargo +1.95 build --profile=dist --locked
+          cargo +1.100 build --profile=dist --locked
           target/dist/koios --version | grep -F "koios ${GITHUB_REF_NAME#v} "
       - name: Make the packages
         run: sudo env PATH="$PATH" KOIOS_BIN=target/dist/koios deploy/build ${{ matrix.kinds }}

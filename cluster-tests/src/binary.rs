@@ -1,12 +1,14 @@
 //! The Koios binary under test.
 //!
-//! Cargo builds it when a test needs it for the first time, in the profile of the tests, so that a test never uses an
+//! Cargo builds it when a test needs it for the first time, in the development profile, so that a test never uses an
 //! outdated binary. With `--workspace` it shares all crates with the tests. `KOIOS_BIN` selects another binary, for
 //! example a release build.
 
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+
+use serde_json::Value;
 
 /// Environment variable of a debug build: milliseconds until a peer recovers the archived WAL of a silent node.
 pub const RECOVER_AFTER_VARIABLE: &str = "KOIOS_ADOPT_AFTER_MS";
@@ -21,13 +23,15 @@ pub fn koios() -> PathBuf {
             }
             let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
             let workspace = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..");
-            let build = ["build", "-q", "--workspace", "--bin", "koios"];
-            let built = Command::new(cargo).args(build).current_dir(workspace).status();
-            assert!(built.expect("cargo runs").success(), "koios does not build");
-            // target/debug/deps/<test> -> target/debug/koios
-            let test = std::env::current_exe().expect("the test's own path");
-            let dir = test.parent().and_then(|d| d.parent()).expect("target directory");
-            dir.join("koios")
+            let build =
+                ["build", "-q", "--workspace", "--bin=koios", "--message-format=json-render-diagnostics"];
+            let built =
+                Command::new(cargo).args(build).current_dir(workspace).stderr(Stdio::inherit()).output();
+            let messages = built.expect("cargo runs").stdout;
+            let mut messages = serde_json::Deserializer::from_slice(&messages).into_iter::<Value>().flatten();
+            messages
+                .find_map(|message| message["executable"].as_str().map(PathBuf::from))
+                .expect("koios builds")
         })
         .clone()
 }

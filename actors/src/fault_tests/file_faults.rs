@@ -136,8 +136,8 @@ replace! {
     unlinkat(at: c_int, path: Text, flags: c_int) -> c_int: of_fd(at), false, -1;
     read(fd: c_int, out: Buffer, bytes: usize) -> isize: of_fd(fd), false, -1;
     pread64(fd: c_int, out: Buffer, bytes: usize, offset: i64) -> isize: of_fd(fd), false, -1;
-    write(fd: c_int, data: Buffer, bytes: usize) -> isize: of_fd(fd), true, -1;
-    pwrite64(fd: c_int, data: Buffer, bytes: usize, offset: i64) -> isize: of_fd(fd), true, -1;
+    write(fd: c_int, data: *const c_void, bytes: usize) -> isize: of_fd(fd), true, -1;
+    pwrite64(fd: c_int, data: *const c_void, bytes: usize, offset: i64) -> isize: of_fd(fd), true, -1;
     ftruncate64(fd: c_int, bytes: i64) -> c_int: of_fd(fd), false, -1;
     fsync(fd: c_int) -> c_int: of_fd(fd), false, -1;
     fdatasync(fd: c_int) -> c_int: of_fd(fd), false, -1;

@@ -87,7 +87,7 @@ fn block_ranges(bucket: &Path) -> Vec<(i64, i64)> {
     let read = |e: std::fs::DirEntry| {
         let meta: Value = serde_json::from_slice(&std::fs::read(e.path().join("meta.json")).ok()?).ok()?;
         let is_copy = meta["thanos"]["extensions"]["koios_head_copy"].is_string();
-        Some((meta["minTime"].as_i64()?, meta["maxTime"].as_i64()?)).filter(|_| !is_copy)
+        (!is_copy).then_some((meta["minTime"].as_i64()?, meta["maxTime"].as_i64()?))
     };
     entries.filter_map(read).collect()
 }

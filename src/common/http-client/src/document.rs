@@ -107,9 +107,9 @@ pub fn parse_xml(bytes: &[u8]) -> Result<Value, Box<dyn Error>> {
                 parents.push(std::mem::replace(&mut fields, attributes(&start)?));
                 text.clear();
             }
-            Event::Text(part) => text.push_str(&part.decode()?),
-            Event::CData(part) => text.push_str(&part.decode()?),
-            Event::GeneralRef(name) => text.push_str(&unescape(&format!("&{};", name.decode()?))?),
+            Event::Text(part) => text.push_str(&part),
+            Event::CData(part) => text.push_str(&part),
+            Event::GeneralRef(name) => text.push_str(&unescape(&format!("&{};", &*name))?),
             Event::End(end) => {
                 let mut own = std::mem::replace(&mut fields, parents.pop().ok_or("an end without a start")?);
                 let mut value = Value::from(std::mem::take(&mut text));
@@ -117,8 +117,7 @@ pub fn parse_xml(bytes: &[u8]) -> Result<Value, Box<dyn Error>> {
                     own.insert("#text".into(), value);
                     value = own.into();
                 }
-                match fields.entry(String::from_utf8_lossy(end.local_name().as_ref())).or_insert(Value::Null)
-                {
+                match fields.entry(end.local_name().as_ref()).or_insert(Value::Null) {
                     first @ Value::Null => *first = value,
                     Value::Array(list) => list.push(value),
                     second => *second = vec![second.take(), value].into(),
@@ -135,8 +134,8 @@ fn attributes(start: &BytesStart<'_>) -> Result<Map<String, Value>, Box<dyn Erro
     let mut fields = Map::new();
     for attribute in start.attributes() {
         let attribute = attribute?;
-        let name = format!("@{}", str::from_utf8(attribute.key.as_ref())?);
-        fields.insert(name, unescape(str::from_utf8(&attribute.value)?)?.into());
+        let name = format!("@{}", attribute.key.as_ref());
+        fields.insert(name, unescape(&attribute.value)?.into());
     }
     Ok(fields)
 }

@@ -72,7 +72,7 @@ pub(crate) fn connect_to(
 fn proxy_for(config: &ProxyConfig, target: &Uri) -> Option<Intercept> {
     let matcher = match &config.url {
         Some(url) => {
-            Matcher::builder().all(url.reveal()).no(config.no_proxy.as_deref().unwrap_or("")).build()
+            Matcher::builder().all(url.reveal()).no(config.no_proxy.as_deref().unwrap_or("")).build_lossy()
         }
         None => config.from_environment.then(Matcher::from_env)?,
     };

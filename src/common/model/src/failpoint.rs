@@ -64,7 +64,7 @@ fn due(point: &str) -> bool {
         return false;
     }
     let count = |left: u64| left.checked_sub(1);
-    LEFT.fetch_update(Ordering::SeqCst, Ordering::SeqCst, count) == Ok(1)
+    LEFT.try_update(Ordering::SeqCst, Ordering::SeqCst, count) == Ok(1)
 }
 
 /// Ends the process, or stops it until it is continued.
@@ -86,7 +86,7 @@ pub fn panic_point(point: &str) {
         return;
     }
     let count = |left: u64| left.checked_sub(1);
-    if PANIC_LEFT.fetch_update(Ordering::SeqCst, Ordering::SeqCst, count) == Ok(1) {
+    if PANIC_LEFT.try_update(Ordering::SeqCst, Ordering::SeqCst, count) == Ok(1) {
         panic!("failpoint {point}: this task panics here");
     }
 }

@@ -111,7 +111,7 @@ impl ComputePool {
         let limit =
             if self.work == Work::Scrape { usize::MAX } else { scheduler.processors + scheduler.bound };
         let count = |begun: usize| (begun < limit).then_some(begun + 1);
-        if scheduler.begun.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
+        if scheduler.begun.try_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
             return Err(ComputeError::Full(scheduler.bound));
         }
         let begun = QueueSlot(scheduler.clone());

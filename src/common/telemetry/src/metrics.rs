@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 fn add_float(cell: &AtomicU64, by: f64) {
     let add = |bits| Some((f64::from_bits(bits) + by).to_bits());
-    let _ = cell.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+    let _ = cell.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
 }
 
 /// A value that only goes up.

@@ -35,7 +35,7 @@ pub(crate) fn register(calls: &PeerCalls, gossip: Arc<Gossip>) {
 pub(crate) async fn start(tasks: &Tasks, gossip: Arc<Gossip>, peers: Arc<PeerClients>) {
     let pause = run_round(&gossip, &peers, 0).await;
     tasks.supervise("peer-books", (gossip, peers, pause), |(gossip, peers, mut pause)| async move {
-        for round in 1.. {
+        for round in 1..usize::MAX {
             tokio::time::sleep(gossip.view().paced(pause)).await;
             gossip.first_peer().await;
             pause = run_round(&gossip, &peers, round).await;

@@ -93,7 +93,7 @@ fn public_value(name: &str, arg: &Arg, matches: &ArgMatches) -> Option<String> {
         .or_else(|| text().filter(|_| is_public))
         // The value of this flag is the content of its file.
         .or_else(|| {
-            Some(matches.get_raw(values.id)?.next()?.display().to_string()).filter(|_| value_name == "FILE")
+            (value_name == "FILE").then_some(matches.get_raw(values.id)?.next()?.display().to_string())
         })
 }
 

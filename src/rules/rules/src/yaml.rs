@@ -110,6 +110,9 @@ pub(crate) fn from_yaml_within<T: serde::de::DeserializeOwned>(
         max_merge_keys: 500_000,
         enforce_alias_anchor_ratio: false,
     };
-    serde_saphyr::from_str_with_options(text, serde_saphyr::options! { budget: budget })
-        .map_err(|e| koios_config::hide_secrets(text, &e.without_snippet().to_string()))
+    serde_saphyr::from_str_with_options(
+        text,
+        serde_saphyr::options! { budget: budget, coerce_quoted_scalars: true },
+    )
+    .map_err(|e| koios_config::hide_secrets(text, &e.without_snippet().to_string()))
 }

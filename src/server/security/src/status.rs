@@ -69,7 +69,7 @@ impl NodeSecurity {
     /// Checks open connections against the policy and the revocations, and reports faults.
     async fn review(self: Arc<Self>, gossip: Arc<Gossip>, problems: Arc<NodeProblems>) {
         let mut logged = Vec::new();
-        for round in 0u64.. {
+        for round in 0..u64::MAX {
             self.peers.review(round.is_multiple_of(VERIFY_ROUNDS));
             self.access.load().iter().for_each(|policy| policy.refresh_keys());
             let revoked = self.exclude_nodes(&gossip);

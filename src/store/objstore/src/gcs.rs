@@ -32,6 +32,8 @@ pub(crate) fn open(c: &GcsConfig) -> Result<StorePair, ObjstoreError> {
     let mut builder = with_credentials(c)?
         .with_bucket_name(&c.bucket)
         .with_skip_signature(c.no_auth)
+        // Objects are deleted one by one, and proxies and emulators lack the batch API.
+        .with_disable_bulk_delete(true)
         .with_http_connector(StoreConnector::new(&c.http))
         .with_retry(retry(&c.http));
     // The configuration has no key for another address.

@@ -108,11 +108,16 @@ mod tests {
         let key = PrivateKeyDer::from_pem_file(dir.join("own.key")).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::from_pem_file(dir.join("own-ca.pem")));
-        let clients = WebPkiClientVerifier::builder(roots.into())
+        let provider = std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
             .build()
             .unwrap_or_else(|_| WebPkiClientVerifier::no_client_auth());
-        let config =
-            ServerConfig::builder().with_client_cert_verifier(clients).with_single_cert(chain, key).unwrap();
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_client_cert_verifier(clients)
+            .with_single_cert(chain, key)
+            .unwrap();
         let (config, listener) = (std::sync::Arc::new(config), TcpListener::bind("127.0.0.1:0").unwrap());
         let url = format!("https://{}/", listener.local_addr().unwrap());
         std::thread::spawn(move || {

@@ -147,7 +147,7 @@ impl AddressWatcher {
         let mut ticker = Ticker::new(INTERVAL);
         let mut found = Vec::new();
         let mut better = None;
-        for round in 0u32.. {
+        for round in 0..u32::MAX {
             ticker.tick().await;
             let view = gossip.view();
             let peers: Vec<SocketAddr> = view.living_peers().map(|m| m.gossip).take(PEERS_MAX).collect();

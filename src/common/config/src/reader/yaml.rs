@@ -211,36 +211,36 @@ struct Builder {
 
 impl Builder {
     fn event(&mut self, event: Event<'_>, span: YamlSpan) -> Result<(), Box<YamlError>> {
-        if let Event::Scalar(.., Some(tag))
-        | Event::SequenceStart(.., Some(tag))
-        | Event::MappingStart(.., Some(tag)) = &event
+        if let Event::Scalar { tag: Some(tag), .. }
+        | Event::SequenceStart { tag: Some(tag), .. }
+        | Event::MappingStart { tag: Some(tag), .. } = &event
         {
             check_tag(tag, span)?;
         }
         match event {
-            Event::DocumentStart(..) => self.document = span,
-            Event::Alias(id) => {
+            Event::DocumentStart { .. } => self.document = span,
+            Event::Alias { anchor_id: id, .. } => {
                 let cause = "this alias refers to a value that contains it";
                 let cycle = || YamlError::new(1003, span, cause, "write the value out");
                 let node = self.anchors.get(&id).cloned().ok_or_else(cycle)?;
                 self.put(YamlNode { span, ..node }, 0)?;
             }
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let forced = tag.is_some_and(|t| t.suffix() == "str");
-                let plain = style == ScalarStyle::Plain && !forced;
+                let plain = matches!(style, ScalarStyle::Plain { .. }) && !forced;
                 let null = plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let kind =
                     if null { YamlKind::Null } else { YamlKind::Scalar { text: text.into_owned(), plain } };
                 self.put(YamlNode { span, kind, weight: 1 }, anchor)?;
             }
-            Event::SequenceStart(_, anchor, _) => {
+            Event::SequenceStart { anchor_id: anchor, .. } => {
                 self.stack.push(Open { span, anchor, items: Items::Seq(Vec::new()) })
             }
-            Event::MappingStart(_, anchor, _) => {
+            Event::MappingStart { anchor_id: anchor, .. } => {
                 let items = Items::Map { entries: Vec::new(), key: None, merges: Vec::new() };
                 self.stack.push(Open { span, anchor, items });
             }
-            Event::SequenceEnd | Event::MappingEnd => self.close()?,
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close()?,
             _ => {}
         }
         Ok(())

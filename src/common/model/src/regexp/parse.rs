@@ -225,7 +225,7 @@ impl<'a> Parser<'a> {
                 return Ok(after);
             }
             '\\' => return self.escaped(rest),
-            c => match Some(rest).filter(|_| !self.flags.fold).and_then(literal_start) {
+            c => match (!self.flags.fold).then_some(rest).and_then(literal_start) {
                 Some(text) => {
                     self.push(Hir::literal(text.as_bytes()));
                     return Ok(&rest[text.len()..]);

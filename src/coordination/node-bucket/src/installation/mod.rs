@@ -76,7 +76,7 @@ impl Installation {
     async fn run(self: Arc<Self>) {
         let (setup, mut records) = (&self.setup, self.records.lock().await);
         setup.storage.bucket.wait_for_access(BucketAccess::Readable).await;
-        for round in 1_u64.. {
+        for round in 1..u64::MAX {
             let interval = if setup.renews() { READ_ROUNDS } else { FOLLOWER_READ_ROUNDS };
             let reads = round.is_multiple_of(interval);
             let outcome = match &mut *records {

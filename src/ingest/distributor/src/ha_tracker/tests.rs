@@ -33,7 +33,8 @@ impl PairHolders for Seat {
     ) -> Result<Vec<PairMessage>, PushError> {
         let (nodes, cuts, mut replies) = (self.0.nodes.lock().clone(), self.0.cuts.lock(), Vec::new());
         for to in (0..nodes.len()).filter(|to| *to != self.1 && !cuts.contains(&(self.1, *to))) {
-            replies.extend(Some(nodes[to].merge(message())?).filter(|_| !cuts.contains(&(to, self.1))));
+            let reply = nodes[to].merge(message())?;
+            replies.extend((!cuts.contains(&(to, self.1))).then_some(reply));
         }
         if replies.len() >= nodes.len() / 2 { Ok(replies) } else { Err(unavailable("no quorum".to_owned())) }
     }

@@ -49,7 +49,7 @@ fn as_written<'a>(
         _ => {
             // Here the operator sets the name after the rules of the class.
             let set_name = json!({ "targetLabel": "job", "replacement": spec["jobName"] });
-            let set_name = Some(&set_name).filter(|_| !text(&spec["jobName"]).is_empty());
+            let set_name = (!text(&spec["jobName"]).is_empty()).then_some(&set_name);
             let rules = Vec::from_iter(set_name.into_iter().chain(items(&spec["relabelings"])));
             return Ok(vec![
                 builder(fields.job(&[spec, &json!({ "relabelings": rules })], class)?).finish(name),

@@ -52,7 +52,12 @@ fn issue(dir: &Path, name: &str, issuer: Option<&Issued>, kind: Kind) -> Issued 
 fn server_config(dir: &Path, chain: &[&str]) -> ServerConfig {
     let key = PrivateKeyDer::from_pem_file(dir.join(format!("{}.key", chain[0]))).unwrap();
     let chain = chain.iter().map(|n| CertificateDer::from_pem_file(dir.join(format!("{n}.pem"))).unwrap());
-    ServerConfig::builder().with_no_client_auth().with_single_cert(chain.collect(), key).unwrap()
+    ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain.collect(), key)
+        .unwrap()
 }
 
 /// Answers one connection with this chain of certificates. Returns the address.

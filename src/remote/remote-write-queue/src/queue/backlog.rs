@@ -88,7 +88,7 @@ impl Session {
                 err = why,
                 "remote write has sent a part of its backlog without all data"
             );
-            self.progress.incomplete.extend(Some(window.range).filter(|_| !is_retry));
+            self.progress.incomplete.extend((!is_retry).then_some(window.range));
         }
         if !is_whole || is_retry && stored.missing.is_some() {
             self.queue.report_gap(GapReason::Unreadable, window.range);

@@ -147,7 +147,7 @@ impl OpenChunk {
 
     /// Like `resume`, from the bytes of `put_state` instead of decoding the chunk. `None` when there are none for it.
     pub(crate) fn from_state(chunk: &Chunk, next_at: i64, state: &[u8]) -> Option<Self> {
-        let state = Some(state).filter(|_| chunk.encoding == Encoding::Xor)?;
+        let state = (chunk.encoding == Encoding::Xor).then_some(state)?;
         let samples = OpenSamples::Xor(XorAppender::from_state(&chunk.data, chunk.max_time, state)?);
         Some(Self::new(samples, chunk.min_time, next_at))
     }

@@ -61,6 +61,6 @@ impl SeriesRoom {
 
     /// Counts a series for which there is no room, if it is among the first `max` of them.
     pub fn overdraw(&self, max: u64) -> bool {
-        self.overdraft.fetch_update(Relaxed, Relaxed, |n| (n < max).then_some(n + 1)).is_ok()
+        self.overdraft.try_update(Relaxed, Relaxed, |n| (n < max).then_some(n + 1)).is_ok()
     }
 }

@@ -141,7 +141,7 @@ impl WalReplay {
         if state.chunk_count() > 0 {
             return Err(BadRecord("chunks of a series stand twice"));
         }
-        let file = Some(file).filter(|_| self.shard.spill.is_on());
+        let file = self.shard.spill.is_on().then_some(file);
         let restored = state.restore(record.chunks, record.next_at, open_state, rule, file);
         restored.map_err(|_| BadRecord("chunk does not decode"))?;
         self.chunks += state.chunk_count() as u64;

@@ -163,7 +163,8 @@ impl BucketConfig {
     }
 
     fn read(yaml: &str, base: &Path, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, ObjstoreError> {
-        let mut raw: Raw = serde_saphyr::from_str(yaml).map_err(|e| {
+        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+        let mut raw: Raw = serde_saphyr::from_str_with_options(yaml, options).map_err(|e| {
             let place =
                 e.location().map(|l| format!(" line {} column {}", l.line(), l.column())).unwrap_or_default();
             let fix = "write `type: FILESYSTEM` and `config: {directory: /path}`";

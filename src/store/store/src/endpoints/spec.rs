@@ -114,7 +114,9 @@ struct RawClient {
 /// # Errors
 /// The location, the cause and the fix.
 pub fn read_yaml(yaml: &str, base: &Path) -> Result<Vec<EndpointSpec>, EndpointError> {
-    let raw: RawFile = serde_saphyr::from_str(yaml).map_err(|e| EndpointError::Config(Box::new(e)))?;
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    let raw: RawFile =
+        serde_saphyr::from_str_with_options(yaml, options).map_err(|e| EndpointError::Config(Box::new(e)))?;
     let default = raw.default_client_config.unwrap_or_default();
     let one = |e: RawEndpoint| {
         let parse = if e.group { EndpointSpec::parse_group } else { EndpointSpec::parse };
@@ -166,7 +168,7 @@ mod tests {
 
     #[test]
     fn files_are_read_strictly() {
-        let yaml = "endpoints:\n- address: a:1\n  strict: true\n- {address: b:2, group: true, service_config: '{}', client_config: {tls_config: {ca_file: ca.pem}}}\n";
+        let yaml = "endpoints:\n- address: a:1\n  strict: true\n- {address: b:2, group: 'true', service_config: '{}', client_config: {tls_config: {ca_file: ca.pem}}}\n";
         let specs = read_yaml(yaml, Path::new("/x")).unwrap();
         assert!(!specs[0].is_group && specs[1].lookup == DnsLookup::Dns);
         assert_eq!(specs[1].tls.as_ref().unwrap().ca_file, Some("/x/ca.pem".into()));

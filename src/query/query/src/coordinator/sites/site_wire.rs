@@ -25,8 +25,9 @@ pub fn encode_versions(versions: &[u64]) -> Vec<u8> {
 pub(super) fn decode_versions(bytes: &[u8]) -> Vec<u64> {
     let size = PartitionRows::size(bytes).unwrap_or(0).min((VERSIONS_MAX * VERSION_BYTES) as u64);
     let bytes = zstd::bulk::decompress(bytes, size as usize).unwrap_or_default();
-    let version = |bytes: &[u8]| bytes.iter().rfold(0, |version, byte| version << 8 | u64::from(*byte));
-    bytes.chunks_exact(VERSION_BYTES).map(version).collect()
+    let version =
+        |bytes: &[u8; VERSION_BYTES]| bytes.iter().rfold(0, |version, byte| version << 8 | u64::from(*byte));
+    bytes.as_chunks().0.iter().map(version).collect()
 }
 
 /// What the parts of a query give for some of its series.
