@@ -103,6 +103,7 @@ impl WalBlocks {
                 blocks.extend(cut.map(|meta| (out.join(id.to_string()), meta)));
             }
             for shard in &mut shards {
+                shard.refuse_before(end);
                 shard.truncate_memory(end)?;
             }
             if end == i64::MAX {

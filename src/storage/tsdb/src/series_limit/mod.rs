@@ -149,7 +149,7 @@ impl SeriesLimit {
             self.growth.add(labels);
         }
         let max = self.max.saturating_add(extra);
-        if self.taken.fetch_update(Relaxed, Relaxed, |n| (n < max).then_some(n + 1)).is_err() {
+        if self.taken.try_update(Relaxed, Relaxed, |n| (n < max).then_some(n + 1)).is_err() {
             return Err((RejectReason::SeriesLimit, SourceKind::MetricOfJob));
         }
         self.room.charge(SERIES_BYTES + labels.heap_bytes() as u64);

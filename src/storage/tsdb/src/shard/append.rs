@@ -4,6 +4,8 @@
 //! the writer's own table and records how to undo that. Then the batch is written with one write. Only after it
 //! succeeded are new series added to the index and samples appended to chunks, which cannot fail.
 
+mod backlog;
+
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -6,7 +6,6 @@
 mod append;
 mod append_states;
 mod arrivals;
-mod backlog;
 mod checkpoint;
 mod checkpoint_restore;
 mod delete;

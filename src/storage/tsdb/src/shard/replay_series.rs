@@ -41,6 +41,10 @@ impl WalReplay {
                 let series = &index.series[hot.ordinal as usize];
                 series.slot == slot && index.pairs_of(series) == pairs
             });
+            // Its new samples may then be older than the removed ones.
+            if let Some(cell) = earlier.filter(|cell| shard.table.series(*cell).last_time().is_none()) {
+                shard.table.hot[cell].last_t = i64::MIN;
+            }
             let cell = earlier.unwrap_or_else(|| {
                 // A record out of order gets a new reference.
                 let id = if index.series.last().is_none_or(|last| last.id < recorded) {

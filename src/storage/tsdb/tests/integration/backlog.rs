@@ -14,7 +14,7 @@ fn push(shard: &mut Shard, n: usize, t: i64) -> Result<Option<RejectReason>, Tsd
 
 #[test]
 fn a_backlog_is_taken_in_order_and_waits_for_a_cut() {
-    for with_checkpoint in [false, true] {
+    for checkpoint_is in ["lost", "early", "late"] {
         let dir = tempfile::tempdir().unwrap();
         let options = ShardOptions { backlog_ms: 9_000_000, ..late_options(dir.path(), 10_000) };
         let (mut shard, _) = Shard::open(options.clone(), far_clock()).unwrap();
@@ -36,19 +36,26 @@ fn a_backlog_is_taken_in_order_and_waits_for_a_cut() {
         shard.refuse_before(3_000_000);
         assert!(matches!(push(&mut shard, 1, 2_100_000), Err(TsdbError::Cutting)));
         assert_eq!(push(&mut shard, 2, 3_000_000).unwrap(), None);
-        let (_, checkpoint) = shard.truncate_memory(3_000_000).unwrap();
+        let mut checkpoint = Some(shard.truncate_memory(3_000_000).unwrap().1);
+        if let Some(job) = checkpoint.take_if(|_| checkpoint_is == "early") {
+            job.run().unwrap();
+        }
         shard.end_cut();
-        assert_eq!(push(&mut shard, 1, 2_100_000).unwrap(), None);
-        if with_checkpoint {
-            checkpoint.run().unwrap();
-        } else {
-            drop(checkpoint);
+        for t in [1_500_000, 2_100_000] {
+            assert_eq!(push(&mut shard, 1, t).unwrap(), None);
+        }
+        if let Some(job) = checkpoint.filter(|_| checkpoint_is == "late") {
+            assert!(matches!(job.run(), Err(TsdbError::Overtaken)));
         }
 
         drop(shard);
         let (mut shard, _) = Shard::open(options, far_clock()).unwrap();
         assert_eq!(push(&mut shard, 1, 2_200_000).unwrap(), None);
         let times = [0, 1, 2].map(|n| read(&shard.view(), n).times);
-        assert_eq!(times, [vec![NOW], vec![2_100_000, 2_200_000], vec![3_000_000]]);
+        assert_eq!(
+            times,
+            [vec![NOW], vec![1_500_000, 2_100_000, 2_200_000], vec![3_000_000]],
+            "{checkpoint_is}"
+        );
     }
 }
