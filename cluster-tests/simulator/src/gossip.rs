@@ -132,6 +132,9 @@ impl Process {
         self.publish();
         self.describe();
         self.publish();
+        let unreached = self.view.living_peers().filter(|m| self.reach.is_ejected(&m.name, m.generation));
+        let unreached = unreached.map(|m| m.name.clone()).collect();
+        self.view.side.state.write().update(&self.view, unreached, true, self.wall);
         if self.ticks % 2 == 1 {
             self.spread();
         }
@@ -174,8 +177,7 @@ impl Process {
             let ready = self.view.ready_members(NodeRole::Scrape);
             let others = ready.iter().filter(|m| m.name != self.name()).count();
             let lone = self.view.known.lone();
-            // In a ring of two, a node may acknowledge a write alone just before a partition. That is a known limit.
-            let near = ring.len() > 2 && !lone.node && others > 0;
+            let near = !lone.node && others > 0;
             let far = ready.iter().filter(|m| m.record.zone != self.common.zones[self.me]).count();
             let far = replica_placement::survives_zone_loss(&ring) && !lone.zone && far > 0;
             let now_ms = self.wall;
@@ -263,6 +265,8 @@ impl Process {
         self.book.complete(&mut members, own);
         let seq = self.view.seq + 1;
         let (me, cluster, known) = (self.name().to_owned(), "sim".into(), self.learner.known());
-        self.view = Arc::new(ClusterView { seq, me, cluster, members, known, ..ClusterView::default() });
+        let side = self.view.side.clone();
+        self.view =
+            Arc::new(ClusterView { seq, me, cluster, members, known, side, ..ClusterView::default() });
     }
 }

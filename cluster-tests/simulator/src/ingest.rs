@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use koios_cluster::TimeRange;
 use koios_cluster::ownership::replica_placement;
+use koios_cluster::{Member, TimeRange};
 use koios_ledger::{Event, Scope};
 use koios_placement::quorum_write::{QuorumWrite, ReplicaResult, ReplicaWrite, WriteOutcome};
 
@@ -35,6 +35,8 @@ pub struct Batch {
     client: u64,
     asked: BTreeMap<usize, Ms>,
     one_zone: bool,
+    /// The other node of a pair, until it has stored its copy.
+    left_out: Option<String>,
     /// Number of requests that succeeded in part, for a planted bug.
     successes: usize,
 }
@@ -49,13 +51,13 @@ impl Process {
 
     /// Handles a write of a client.
     pub fn client_write(&mut self, client: u64, items: Vec<SimSample>) {
-        if !self.is_ready() || self.catalogue.archives().older_stranger(&self.view).is_some() {
+        let has_stranger = self.catalogue.archives().older_stranger(&self.view).is_some();
+        if !self.is_ready() || has_stranger || !self.confirms(None) {
             self.out.push(Effect::Wrote(client, None));
             return;
         }
         let ring = replica_placement::write_ring(&self.view, self.wall);
-        let usable =
-            |m: &koios_cluster::Member| m.is_ready() && !self.reach.is_ejected(&m.name, m.generation);
+        let usable = |m: &Member| m.is_ready() && !self.reach.is_ejected(&m.name, m.generation);
         let placed = items.iter().map(|s| {
             let key = replica_placement::series_key_of_hash("", self.common.labels[&s.key.0].hash64());
             replica_placement::place_series(&ring, key, &usable)
@@ -63,7 +65,8 @@ impl Process {
         let (quorum, sends) = QuorumWrite::new(placed.collect());
         let batch = self.fresh_id();
         let (asked, one_zone) = (BTreeMap::new(), !replica_placement::survives_zone_loss(&ring));
-        self.batches.insert(batch, Batch { quorum, items, client, asked, one_zone, successes: 0 });
+        let left_out = ring.iter().find(|m| ring.len() == 2 && m.name != self.name()).map(|m| m.name.clone());
+        self.batches.insert(batch, Batch { quorum, items, client, asked, one_zone, left_out, successes: 0 });
         self.out.push(Effect::Timer(REPLICA_MS, Timer::Batch(batch)));
         self.request(batch, sends);
         self.conclude(batch);
@@ -89,6 +92,9 @@ impl Process {
         let Some(batch) = self.batches.get_mut(&id) else { return };
         batch.asked.remove(&from);
         batch.successes += usize::from(results.iter().any(|(_, r)| *r == ReplicaResult::Stored));
+        batch
+            .left_out
+            .take_if(|peer| *peer == name && results.iter().all(|(_, r)| *r != ReplicaResult::Failed));
         let sends = batch.quorum.record_response(&name, results);
         self.request(id, sends);
         self.conclude(id);
@@ -122,6 +128,9 @@ impl Process {
 
     fn conclude(&mut self, id: u64) {
         let Some(batch) = self.batches.get(&id) else { return };
+        if batch.left_out.is_some() && !batch.asked.is_empty() {
+            return;
+        }
         let mut verdict = batch.quorum.outcome();
         let good = |s: &SimSample| s.v == value(s.key.0, s.t) && s.t <= self.wall + FUTURE_MS;
         if self.common.bug == Bug::QuorumPerRequest && batch.successes >= 2 && batch.items.iter().all(good) {
@@ -129,9 +138,16 @@ impl Process {
             verdict = Some(WriteOutcome { stored, refused: Vec::new(), unavailable: Vec::new() });
         }
         if let Some(v) = verdict {
-            self.out.push(Effect::Wrote(batch.client, Some(v)));
+            let is_confirmed = batch.left_out.as_ref().is_none_or(|peer| self.confirms(Some(peer)));
+            self.out.push(Effect::Wrote(batch.client, is_confirmed.then_some(v)));
             self.batches.remove(&id);
         }
+    }
+
+    /// Whether the side of this node confirms writes, also without the peer `silent`.
+    fn confirms(&self, silent: Option<&String>) -> bool {
+        let is_silent = |m: &Member| silent == Some(&m.name) || self.reach.is_ejected(&m.name, m.generation);
+        self.view.side.other_side(&self.view, &is_silent).is_none()
     }
 
     /// Stores samples that a peer, or this node itself, has sent.

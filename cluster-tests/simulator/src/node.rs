@@ -272,6 +272,7 @@ impl Process {
         } else {
             self.list_own_blocks();
         }
+        self.view.side.origins.get_or_init(Arc::default);
         self.replay();
         self.learn_peers();
         self.out.push(Effect::Timer(1, Timer::Tick));
@@ -517,7 +518,8 @@ fn has(data: &BlockData, series: u16, t: Ms) -> bool {
 }
 
 fn first_record(common: &Common, me: usize, wall: Ms, disk: &SimDisk) -> NodeRecord {
-    let port = me as u16;
+    // Each node has a machine of its own, so none can prove that another is down.
+    let address = ([192, 0, 2, me as u8], 1).into();
     NodeRecord {
         born: disk.born,
         departure: koios_cluster::view::departure::Departure::Stays,
@@ -525,6 +527,6 @@ fn first_record(common: &Common, me: usize, wall: Ms, disk: &SimDisk) -> NodeRec
         copies: Some(CopyRecord { removed: disk.removed.clone(), ..CopyRecord::default() }),
         since: wall,
         bucket: if common.has_bucket { "B".into() } else { common.names[me].clone() },
-        ..NodeRecord::new(&common.zones[me], ([127, 0, 0, 1], port).into(), ([127, 0, 0, 1], port).into())
+        ..NodeRecord::new(&common.zones[me], address, address)
     }
 }

@@ -60,8 +60,7 @@ pub struct Oracle {
     loss_seen: Ms,
     /// Whether a scrape that only one node has must be in results too, if that node has run on for `NOTICED_MS`.
     pub expects_single_scrapes: bool,
-    /// Whether data may be lost for good, because several nodes lose some. Results must still say so. A refused value
-    /// may then be the only one that is left, because comparisons look at timestamps.
+    /// Whether data may be lost for good, because several nodes lose some. Results must still say so.
     pub allows_losses: bool,
     /// Series and time of the samples that only a removed node had.
     pub given_up: BTreeSet<(u16, Ms)>,
@@ -267,9 +266,7 @@ impl Oracle {
                 } else {
                     match self.sent.get(s).and_then(|c| c.get(t)) {
                         None => true,
-                        Some(sent) if *v == CONFLICT => {
-                            !sent.conflict || !(sent.both || flagged(*t) || self.allows_losses)
-                        }
+                        Some(sent) if *v == CONFLICT => !sent.conflict || !(sent.both || flagged(*t)),
                         Some(_) => *v != value(*s, *t),
                     }
                 };

@@ -1,13 +1,14 @@
 //! Of nodes that cannot hear each other, which side confirms pushed samples. At most one does, and both sides know which.
 //!
-//! It is the side with more than half of the receivers; those that have announced their stop do not count. Of two halves it is
-//! the one with the lease in their bucket, or without a common bucket the one with the first name. Any side confirms if it has
-//! proof that the others are down. A node that was away does not know what the others did meanwhile, so it gains no such right
-//! until it has heard them.
+//! It is the side with more than half of the receivers; those that have announced their stop do not count. A single zone loses
+//! against two others. Of two halves it is the one with the lease in their bucket, or without a common bucket the one with the
+//! first name. Any side confirms if it has proof that the others are down. A node that was away does not know what the others did
+//! meanwhile, so it gains no such right until it has heard them.
 //!
 //! `koios_membership::write_side` keeps the state current. Bounds: one entry for each peer, with `AWAY_MAX` ranges.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
 use std::sync::{Arc, OnceLock};
 
@@ -100,7 +101,19 @@ impl Split<'_> {
     }
 
     fn is_majority(&self) -> bool {
-        self.is_whole() || self.present.len() > self.silent.len()
+        self.is_whole() || self.compare().is_gt()
+    }
+
+    /// Whether this side is larger than the rest. Two zones count for more than a third, however many nodes that has.
+    fn compare(&self) -> Ordering {
+        fn zones<'a>(side: &[&'a Member]) -> BTreeSet<&'a String> {
+            side.iter().map(|m| &m.record.zone).collect()
+        }
+        let (present, silent) = (zones(&self.present), zones(&self.silent));
+        let outweighs =
+            |side: &BTreeSet<_>, rest: &BTreeSet<_>| rest.len() == 1 && side.difference(rest).count() >= 2;
+        let by_zones = outweighs(&present, &silent).cmp(&outweighs(&silent, &present));
+        by_zones.then(self.present.len().cmp(&self.silent.len()))
     }
 
     fn all(&self) -> impl Iterator<Item = &Member> {
@@ -108,7 +121,7 @@ impl Split<'_> {
     }
 
     fn is_tie(&self) -> bool {
-        self.present.len() == self.silent.len()
+        self.compare().is_eq()
     }
 
     fn shares_bucket(&self, view: &ClusterView) -> bool {
@@ -119,7 +132,7 @@ impl Split<'_> {
     /// The path of the lease, if one decides this split. Both sides find the same, and no other cluster in the bucket does.
     pub fn lease_path(&self, view: &ClusterView, state: &SideState) -> Option<String> {
         let hash = |m: &Member| xxhash_rust::xxh64::xxh64(m.name.as_bytes(), m.record.born);
-        (state.has_leases && !self.is_majority() && self.is_tie() && self.shares_bucket(view))
+        (state.has_leases && !self.is_whole() && self.is_tie() && self.shares_bucket(view))
             .then(|| format!("_koios/write-side/{:016x}", self.all().map(hash).fold(0, u64::wrapping_add)))
     }
 }
@@ -299,6 +312,26 @@ mod tests {
                 });
                 assert!(left.iter().all(|one| right.iter().all(|other| one != other)), "{set:b} {holder:?}");
             }
+        }
+    }
+
+    #[test]
+    fn two_zones_win_against_a_third_of_any_size() {
+        let confirms = |zones: &str, heard: &str| {
+            let mut view = view(heard.chars().next().unwrap(), zones.len(), heard, "");
+            for (m, zone) in view.members.values_mut().zip(zones.chars()) {
+                Arc::make_mut(m).record.zone = zone.into();
+            }
+            confirms(&SideState::default(), &view)
+        };
+        for (zones, winner, loser) in [
+            ("xxyz", "cd", "ab"),
+            ("xxxyz", "de", "abc"),
+            ("xxxyz", "cde", "ab"),
+            ("xxxy", "abc", "d"),
+            ("xxxxy", "abc", "de"),
+        ] {
+            assert!(confirms(zones, winner) && !confirms(zones, loser), "{zones} {winner}");
         }
     }
 
