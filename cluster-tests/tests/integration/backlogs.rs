@@ -52,6 +52,10 @@ async fn a_backlog_is_stored_also_for_times_that_are_in_blocks_and_in_the_cache(
     send(&node, "present", ms()).await;
     send(&node, "second", begun + 3 * MINUTE).await;
     counts(&node, 10).await;
+    // Each shard of the head counts from its own newest sample.
+    for number in 0..64 {
+        send(&node, &format!("present_{number}"), ms()).await;
+    }
     let older =
         Push::v1(vec![named("third", &[(begun - 120 * MINUTE, 1.0)])]).to(node.spec.http()).await.unwrap();
     assert!(older.body.contains("too old"), "{older:?}");

@@ -66,9 +66,9 @@ async fn nodes_that_only_join_keep_what_the_first_one_kept() {
     b.kill();
     let b = started(&joins).await;
     assert_eq!(retention(&b).await.unwrap(), "1y");
-    // With two nodes away the answer has a warning, but this one has both samples itself.
-    let (_, answer) =
-        b.api().get("/api/v1/query", &[("query", "count_over_time(orders[50d])")]).await.unwrap();
+    // With two nodes away only a partial response is possible, but this one has both samples itself.
+    let params = [("query", "count_over_time(orders[50d])"), ("partial_response", "true")];
+    let (_, answer) = b.api().get("/api/v1/query", &params).await.unwrap();
     assert!(answer.contains(",\"2\"]"), "{answer}");
     let blocks = koios_block::list_blocks(&short.dir.join("bucket")).unwrap();
     assert!(blocks.iter().all(|block| block.id.timestamp_ms() as i64 > ms() - 48 * HOUR_MS), "{blocks:?}");

@@ -54,10 +54,10 @@ async fn has(node: &Node, names: &[&str]) {
     }
 }
 
-/// Recent data is answered without a warning, whatever is missing before it.
+/// Recent data is answered, whatever is missing before it, once series with a long interval have had their turn.
 async fn has_now(node: &Node, name: &str) {
     let api = node.api();
-    until("recent data is complete", TIMEOUT, || api.number(name, now() + 1.0)).await;
+    until("recent data is complete", TIMEOUT, || api.number(name, now() + 150.0)).await;
 }
 
 async fn status(node: &Node) -> String {

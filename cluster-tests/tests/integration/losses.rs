@@ -73,9 +73,9 @@ async fn a_disk_from_an_earlier_copy_gets_the_rest_from_the_wal_archive() {
     let (spec, snapshot) = (with_store(dir.path(), "200ms"), dir.path().join("snapshot"));
     let node = started(&spec).await;
     push_and_pause(&node, "orders").await;
-    node.signal("STOP");
+    node.signal("-STOP");
     copy(&spec.dir, &snapshot);
-    node.signal("CONT");
+    node.signal("-CONT");
     push_and_pause(&node, "orders").await;
     lose_disk(node);
 

@@ -184,7 +184,7 @@ async fn a_peer_recovers_the_log_of_a_lost_node() {
     });
     assert_eq!(whole.await, SERIES as f64);
     let (status, text) = pair.b.api().get("/api/v1/query", &[("query", "kept")]).await.expect("an answer");
-    assert!(status == 200 && text.contains("a is dead"), "its last moments may be lost: {status} {text}");
+    assert!(status == 503 && text.contains("a is dead"), "its last moments may be lost: {status} {text}");
 }
 
 #[tokio::test]
@@ -284,7 +284,7 @@ async fn a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
         let (status, text) =
             node.api().get("/api/v1/query", &[("query", "kept"), ("time", &at)]).await.expect("an answer");
         assert!(
-            status == 200 && text.contains("a lost a part of its data"),
+            status == 503 && text.contains("a lost a part of its data"),
             "{}: {status} {text}",
             node.spec.name
         );

@@ -202,7 +202,13 @@ async fn a_deletion_holds_for_a_block_that_only_the_last_node_found() {
     let dir = scratch();
     write_block(dir.path(), 0);
     let store = std::fs::read_dir(dir.path().join("store")).unwrap();
-    let meta = store.map(|entry| entry.unwrap().path().join("meta.json")).find(|path| path.exists()).unwrap();
+    let block =
+        store.map(|entry| entry.unwrap().path()).find(|path| path.join("meta.json").exists()).unwrap();
+    let rename = |from: &Path, to: &Path| {
+        ["index", "meta.json"]
+            .iter()
+            .for_each(|name| std::fs::rename(from.join(name), to.join(name)).unwrap());
+    };
     let a = started(&over_blocks("a", dir.path())).await;
     let b = started(&over_blocks("b", dir.path()).arg("--roles=receive").join(&a.spec)).await;
     // On a busy machine the second node may count as away, and is left out.
@@ -211,11 +217,11 @@ async fn a_deletion_holds_for_a_block_that_only_the_last_node_found() {
         OVER_BLOCKS.until_cached(&a).await;
         let (selector, logged) = (format!("m{{host='0{host}'}}"), [&a, &b].map(|node| node.log().len()));
         // While the first node deletes, the block looks like one that the second is still uploading.
-        std::fs::rename(&meta, dir.path().join("meta")).unwrap();
+        rename(&block, dir.path());
         b.signal("-STOP");
         let upload = async {
             until_equal(true, async || Ok(a.log()[logged[0]..].contains("series deleted"))).await;
-            std::fs::rename(dir.path().join("meta"), &meta).unwrap();
+            rename(dir.path(), &block);
             b.signal("-CONT");
         };
         let has_taken_part = async {

@@ -85,7 +85,8 @@ async fn second_copies_and_recovered_wals_keep_tenants_apart() {
         let dir = scratch();
         let (flag, bucket) =
             (shared_bucket(dir.path()), dir.path().join(if is_shared { "shared" } else { "peer/bucket" }));
-        let config = "koios: {storage: {wal_archive: always, wal_archive_interval: 200ms}}";
+        // The first node is killed before it has said that its data has a copy.
+        let config = "koios: {storage: {wal_archive: always, wal_archive_interval: 200ms}, query: {partial_response: true}}";
         let mut first =
             cluster(dir.path(), 1, config, &Vec::from_iter(is_shared.then_some(&*flag))).await.remove(0);
         for (tenant, value) in TENANTS {

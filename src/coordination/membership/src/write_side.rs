@@ -30,7 +30,7 @@ const READ_ROUNDS: u32 = 8;
 
 /// What the decision is kept current with.
 #[derive(Clone)]
-pub struct WriteSideKeeper {
+pub struct WriteSideWatcher {
     /// The gossip service.
     pub gossip: Arc<Gossip>,
     /// Knows which peers answer.
@@ -43,7 +43,7 @@ pub struct WriteSideKeeper {
     pub clock: Arc<dyn Clock>,
 }
 
-impl WriteSideKeeper {
+impl WriteSideWatcher {
     /// Loads the state, records the time for which this node was down, and starts the loops.
     pub fn start(self, tasks: &Tasks, origins: Arc<MetricOrigins>) {
         let mut state: SideState = state_file::read(&self.file()).unwrap_or_default();
@@ -55,8 +55,8 @@ impl WriteSideKeeper {
         }
         *self.side().state.write() = state;
         self.side().origins.get_or_init(|| origins);
-        tasks.supervise("write-side", self, |keeper| async move {
-            futures::join!(keeper.follow_peers(), keeper.follow_lease());
+        tasks.supervise("write-side", self, |watcher| async move {
+            futures::join!(watcher.follow_peers(), watcher.follow_lease());
         });
     }
 

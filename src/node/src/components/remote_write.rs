@@ -100,14 +100,14 @@ impl WritePath {
 }
 
 fn start_write_side(Wiring { settings, components, gossip, peers, .. }: Wiring<'_>) {
-    let keeper = koios_membership::write_side::WriteSideKeeper {
+    let watcher = koios_membership::write_side::WriteSideWatcher {
         gossip: gossip.clone(),
         peers: peers.clone(),
         bucket: components.blocks.storage.bucket.clone(),
         state_dir: settings.args.storage_path.join("cluster"),
         clock: components.runtime.clock.clone(),
     };
-    keeper.start(&components.runtime.tasks, components.ingest.router.origins.clone());
+    watcher.start(&components.runtime.tasks, components.ingest.router.origins.clone());
 }
 
 fn start_elections(wiring: Wiring<'_>, backend: Arc<dyn WriteBackend>) -> Arc<HaElections> {

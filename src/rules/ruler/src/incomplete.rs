@@ -102,7 +102,7 @@ impl UnrecordedMetrics {
                         reason: "lacks data".to_owned(),
                         remedy: Remedy::CheckRule,
                         label_sets: metric.unknown.clone(),
-                        outdated_at: None,
+                        ..MissingRange::default()
                     };
                     query.known_gaps.push((select.id, gap));
                 }

@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use koios_model::TimeRange;
 use parking_lot::Mutex;
 
-/// Without another write for this long, the failure counts as over. Milliseconds.
+/// Failed writes that are at most this far apart are one failure: the longest usual scrape interval, milliseconds. Writes that
+/// succeed in between prove nothing, because a full disk still takes what fits into the last page of a file.
 const SILENCE_MS: i64 = 120_000;
 /// How long an ended failure is published: until usual windows of queries have left it. Milliseconds.
 const KEPT_MS: i64 = 600_000;
-/// A failure continues an earlier one that lasted this long and has ended at most this long ago. Milliseconds.
-const JOINED_MS: i64 = 10_000;
 
 /// Shared by the writers and the publisher.
 #[derive(Default)]
@@ -35,10 +34,9 @@ impl WriteFailures {
     /// The time without samples. It has no end while the failure lasts. Call it about every second.
     pub fn unstored(&self, now_ms: i64) -> Option<TimeRange> {
         let (mut last, is_failing) = (self.last.lock(), self.is_failing.load(Relaxed));
-        if self.has_new_failure.swap(false, Relaxed) && is_failing {
-            let goes_on =
-                |r: &TimeRange| r.until >= now_ms - JOINED_MS && r.until.saturating_sub(r.from) >= JOINED_MS;
-            let from = last.map(|(range, _)| range).filter(goes_on).map_or(now_ms, |range| range.from);
+        if self.has_new_failure.swap(false, Relaxed) {
+            let earlier = last.filter(|(_, failed_ms)| now_ms - failed_ms <= SILENCE_MS);
+            let from = earlier.map_or(now_ms, |(range, _)| range.from);
             *last = Some((TimeRange { from, until: i64::MAX }, now_ms));
         }
         let (range, failed_ms) = last.as_mut()?;
@@ -64,5 +62,11 @@ mod tests {
         assert_eq!([after(Some(true), 1), after(None, 20)], [Some((1, 999)); 2]);
         assert_eq!([after(Some(false), 30), after(Some(true), 35)], [Some((1, 30)), Some((1, 999))]);
         assert_eq!([after(None, 200), after(None, 800)], [Some((1, 200)), None]);
+        for second in [1000, 1060] {
+            failures.record(true);
+            failures.record(false);
+            let range = TimeRange { from: 1_000_000, until: second * 1000 };
+            assert_eq!(failures.unstored(second * 1000), Some(range), "small writes succeed in between");
+        }
     }
 }

@@ -112,8 +112,8 @@ impl MetaCache {
         let mut emptied = BTreeSet::from_iter(self.without_meta.keys().copied());
         if self.entries.len() <= SMALL && bucket.local_root().is_some() {
             // Deleting the files of a block leaves its directory in the listing.
-            let lacks_meta = |id: &BlockId| bucket.local_block_dir(*id).is_some_and(|dir| is_emptied(&dir));
-            blocking(|| emptied.extend(self.entries.keys().copied().filter(lacks_meta)));
+            let dirs = self.entries.keys().filter_map(|id| Some((*id, bucket.local_block_dir(*id)?)));
+            blocking(|| emptied.extend(dirs.filter(|(_, dir)| is_emptied(dir)).map(|(id, _)| id)));
         }
         self.restore_or_forget(bucket, emptied).await?;
         let listed: BTreeSet<BlockId> = ids.iter().copied().collect();

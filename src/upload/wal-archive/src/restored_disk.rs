@@ -58,9 +58,10 @@ impl WalRecovery {
             };
             if !parts.is_empty() {
                 let dir = self.storage.head_dir();
-                let compare =
-                    move || parts.iter().try_fold(true, |all, part| Ok(all && has_part(&dir, part)?));
-                return tokio::task::spawn_blocking(compare).await?;
+                return tokio::task::spawn_blocking(move || {
+                    parts.iter().try_fold(true, |all, part| Ok(all && has_part(&dir, part)?))
+                })
+                .await?;
             }
         }
         Ok(true)

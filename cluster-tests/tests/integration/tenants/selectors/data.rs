@@ -165,6 +165,7 @@ impl Teams {
             "--compact.disable",
             "--enable-feature=exemplar-storage",
             "--label=site=here",
+            "--rules.all-sites",
             &bucket,
             &endpoint,
         ];

@@ -9,7 +9,7 @@ use koios_model::{SampleColumns, cooperative, is_stale};
 use crate::coordinator::querier::Querier;
 use crate::coordinator::select::SelectResult;
 use crate::request::error::QueryError;
-use crate::request::missing_range::{MissingRange, Remedy};
+use crate::request::missing_range::MissingRange;
 use crate::samples::selected_series::SelectedSeries;
 
 /// Most ranges of a select that are looked at, the latest first. Each takes a pass over the series.
@@ -54,8 +54,7 @@ fn outdated_at(gap: &MissingRange, times: (i64, i64), lookback_ms: i64, all: &Se
     }
     // Prometheus' advice: an interval of at most two minutes for a lookback delta of five.
     let interval_max_ms = lookback_ms / 5 * 2;
-    // The range of an endpoint ends where a replica began, whose view is as good as that of any Prometheus after its start.
-    let is_long = gap.until.saturating_sub(gap.from) > interval_max_ms && gap.remedy != Remedy::CheckEndpoint;
+    let is_long = gap.until.saturating_sub(gap.from) > interval_max_ms && !gap.ends_at_start;
     let wait_ms = if is_long { interval_max_ms } else { 0 };
     Some(newest?.max(gap.until + wait_ms)).filter(|t| *t <= last)
 }

@@ -325,6 +325,17 @@ impl Coordinator {
         self.peers.reachability().is_ejected(&m.name, m.generation) || self.hedger.should_avoid(&m.name)
     }
 
+    /// Peers that cannot be reached have their own event; it is not logged again for each query.
+    fn log_failure(&self, node: &Member, e: &CallError) {
+        if !self.peers.reachability().is_ejected(&node.name, node.generation) {
+            tracing::warn!(
+                node = node.name,
+                err = e.message(),
+                "a node did not respond to a fragment request"
+            );
+        }
+    }
+
     async fn run_rounds<T: Send>(
         &self,
         view: &Arc<ClusterView>,
@@ -332,11 +343,9 @@ impl Coordinator {
         send_fragment: &SendFragment<'_, T>,
         is_for_labels: bool,
     ) -> Result<(Vec<T>, Vec<MissingRange>), QueryError> {
-        if view.local_member().is_none() {
-            // Without a view no node, not even this one, would be asked.
-            let why = "this node has not joined the cluster yet. Try again when it is ready";
-            return Err(QueryError::Overloaded(why.into()));
-        }
+        // Without a view no node, not even this one, would be asked.
+        let why = "this node has not joined the cluster yet. Try again when it is ready";
+        view.local_member().ok_or_else(|| QueryError::Overloaded(why.into()))?;
         let hedger = &*self.hedger;
         let avoid = |m: &Member| self.should_avoid(m);
         let catalogue = || self.local_querier.catalogue.load_full();
@@ -380,14 +389,7 @@ impl Coordinator {
                     }
                     Err(e) => {
                         count(&self.stats.unanswered);
-                        // Peers that cannot be reached have their own event; it is not logged again for each query.
-                        if !self.peers.reachability().is_ejected(&node.name, node.generation) {
-                            tracing::warn!(
-                                node = node.name,
-                                err = e.message(),
-                                "a node did not respond to a fragment request"
-                            );
-                        }
+                        self.log_failure(&node, &e);
                         rounds.record_failure(&node, &scope, e.message());
                     }
                 }

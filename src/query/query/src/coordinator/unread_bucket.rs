@@ -44,6 +44,7 @@ pub fn unread_bucket(
         holders: vec![format!("the bucket of {}", view.me)],
         reason: reason.to_owned(),
         remedy,
+        ends_at_start: is_failing(catalogue) && !catalogue.was_read(),
         ..MissingRange::default()
     })
 }

@@ -68,6 +68,8 @@ pub struct MissingRange {
     pub label_sets: Vec<Labels>,
     /// From this time on, each series of an instant selector has a newer sample.
     pub outdated_at: Option<i64>,
+    /// The range ends where this node or a replica began, whose view is as good as that of any Prometheus after its start.
+    pub ends_at_start: bool,
 }
 
 impl MissingRange {

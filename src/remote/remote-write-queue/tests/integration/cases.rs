@@ -226,7 +226,8 @@ fn success_needs_the_counts_of_the_receiver_and_no_web_page() {
         (V2, Some([2, 0, 1]), "", 2, "confirms only 0 of 1 native histograms"),
         (V2, Some([2, 1, 0]), "", 3, "confirms only 0 of 1 exemplars"),
         ("", Some([0; 3]), "", 2, ""),
-        ("", None, "\n<!DOCTYPE html>Log in", 0, "with a web page"),
+        // The request is repeated.
+        ("", None, "\n<!DOCTYPE html>Log in", 2, ""),
     ] {
         let mut world = World::new(1, 1, keys);
         let (t, response) =

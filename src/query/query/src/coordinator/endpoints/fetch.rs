@@ -114,6 +114,7 @@ fn missing_range(
         remedy: Remedy::CheckEndpoint,
         label_sets,
         outdated_at: None,
+        ends_at_start: true,
     }
 }
 
