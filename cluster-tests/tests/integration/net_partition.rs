@@ -295,7 +295,7 @@ async fn zones_are_lost() {
     until("writes are refused", lab::TIMEOUT, || async {
         let series = push::named("late", &[(push::ms(), 1.0)]);
         let reply = Push::v1(vec![series]).to(nodes[4].spec.http()).await?;
-        if reply.status == 503 && reply.body.contains("quorum") { Ok(()) } else { Err(format!("{reply:?}")) }
+        if reply.status == 503 && reply.body.contains("confirm") { Ok(()) } else { Err(format!("{reply:?}")) }
     })
     .await;
     for at in [2, 3, 4].into_iter().cycle().take(12) {

@@ -1,6 +1,6 @@
 //! Three sites and a global node. A seed draws who names whom, the rules, breaks of links, restarts, and where errors are.
 //!
-//! Every answer has all sites once, or warns. An alert about a site that can be reached is sent, and none about a lost one ends.
+//! Every answer has all sites once, or is refused. An alert about a site that can be reached is sent, and none about a lost one ends.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl World {
             let labels = if id == HUB { json!({}) } else { json!({ "site": id.to_string() }) };
             let config =
                 file("config", json!({ "global": { "external_labels": labels }, "rule_files": [rules] }));
-            let mut spec = lab.lone(id);
+            let mut spec = lab.lone(id).arg("--rules.all-sites");
             spec.args.retain(|arg| !arg.starts_with("--config.file"));
             let named =
                 Vec::from_iter((0..SITES).filter(|site| id == HUB || (*site != id && rng.chance(40))));
@@ -169,7 +169,7 @@ impl World {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn answers_are_whole_or_warn_and_alerts_go_on() {
+async fn answers_are_whole_or_refused_and_alerts_go_on() {
     for seed in 1..=if all_cases() { 6 } else { 1 } {
         let rng = &mut Rng::new(seed);
         let mut world = World::start(seed, rng).await;
