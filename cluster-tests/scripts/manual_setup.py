@@ -93,6 +93,11 @@ def thanos_installation(terminal: Terminal) -> None:
         *THANOS_BUCKET,
         "prometheus --config.file=scrape.yml --storage.tsdb.path=prometheus-data "
         "--storage.tsdb.min-block-duration=2h --storage.tsdb.max-block-duration=2h",
+        # Queries fail while an endpoint has never answered, so empty nodes stand in for Sidecar, Receive and Ruler.
+        *(
+            f"koios --storage.path=c{n} --grpc.listen-address=:109{n}1 --web.listen-address=:109{n}2 --cluster.listen-address=:109{n}3"
+            for n in (0, 2, 3)
+        ),
     )(terminal)
 
 

@@ -20,7 +20,9 @@ from promise_checks.writers import pair_writes
 def check_end(ended: int) -> None:
     rng = random.Random(ARGS.seed)
     everything = {"start": T0 / 1000, "end": ended / 1000, "step": 7}
-    is_whole = wait_for(lambda: all(n.ask("query_range", {"query": "count(pushed_total)", **everything}) and not is_warned() for n in nodes), 45)
+    is_whole = wait_for(
+        lambda: all(n.ask("query_range", {"query": "count(pushed_total)", **everything}) and not is_warned() for n in nodes), 45
+    )
     verdict(
         "answers are complete again at the end",
         not is_whole and not state.lost and nodes[0].call("/api/v1/query?query=pushed_weight[1h]")[1][-600:],

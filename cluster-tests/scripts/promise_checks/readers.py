@@ -85,7 +85,9 @@ def check_labels(node: Node, rng: random.Random) -> None:
     if data is not None:
         got = [row[label] for row in data] if is_series else data
         with lock:
-            lost = {dict(labels)[label] for labels in window(name, start, began, lambda one: one.acked < began and not is_warned())} - set(got)
+            lost = {dict(labels)[label] for labels in window(name, start, began, lambda one: one.acked < began and not is_warned())} - set(
+                got
+            )
             invented = set(got) - {dict(labels)[label] for labels in model[name]}
         verdict(
             "series and label values",

@@ -55,7 +55,7 @@ async fn the_first_node_confirms_also_behind_a_firewall_that_rejects() {
     }
     assert_sides(&nodes[0], &nodes[1]).await;
     (0..2).for_each(|id| nft(id, "delete table ip wall"));
-    until_equal(orders(&nodes[0]).await.unwrap(), async || orders(&nodes[1]).await).await;
+    until_equal(0.0, async || Ok(orders(&nodes[0]).await? - orders(&nodes[1]).await?)).await;
     until_equal(204, async || push(&nodes[1]).await).await;
 }
 

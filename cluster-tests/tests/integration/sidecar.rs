@@ -287,10 +287,10 @@ async fn queries_equal_and_blocks_are_whole_and_killing_loses_nothing() {
     assert_eq!(found["result"][0]["value"][1], "4", "{found}");
     let recent = [("query", "hits_total")];
     let (status, body) = api.get("/api/v1/query", &recent).await.expect("an answer");
-    assert!(status == 200 && body.contains("the Prometheus of sidecar n0"), "{status} {body}");
-    let whole = [recent[0], ("partial_response", "false")];
-    let (status, body) = api.get("/api/v1/query", &whole).await.expect("an answer");
     assert!(status == 503 && body.contains("the Prometheus of sidecar n0"), "{status} {body}");
+    let partial = [recent[0], ("partial_response", "true")];
+    let (status, body) = api.get("/api/v1/query", &partial).await.expect("an answer");
+    assert!(status == 200 && body.contains("the Prometheus of sidecar n0"), "{status} {body}");
     let (status, body) =
         api.get("/api/v1/query", &[("query", "made_level{cluster=\"us\"}")]).await.expect("an answer");
     assert!(status == 200 && !body.contains("sidecar"), "what it cannot have does not lack it: {body}");

@@ -1,18 +1,21 @@
 //! What the queries of rules learn about missing data.
 //!
 //! A recording rule without data leaves a gap. For the rules that read its metric, that gap is missing data too: otherwise an
-//! alert would end five minutes later. So nodes tell each other which of their recording rules have no result.
+//! alert would end five minutes later. So nodes tell each other which recording rules have no result. Each passes on all that
+//! it knows, because a group may move, or its node restart, before the rule has a result again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use koios_cluster::gossip::gossip_keys::SKEW_MS;
 use koios_model::{ErrorCode, HasErrorCode, Labels, METRIC_NAME, MatchType};
 use koios_peer_calls::Report;
 use koios_promql::{Evidence, Select, Shortfall};
 use koios_query::request::missing_range::{MissingRange, Remedy};
 use koios_query::{PreparedQuery, Querier, QueryError, QueryResponse};
 use koios_rules::backend::to_vector;
+use koios_rules::status::GroupStatus;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleFailure, RuleQuery};
 use koios_tenant::names::split_name;
 use serde::{Deserialize, Serialize};
@@ -24,9 +27,15 @@ const HOPS_MAX: u8 = 8;
 /// Time for another node to continue a group, besides two intervals. Milliseconds.
 const TAKEOVER_MS: i64 = 30_000;
 
-/// A metric whose recording rule lacked data at its last evaluation.
+/// A metric whose recording rule has lacked data lately.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct UnrecordedMetric {
+    /// The key of the group, and the position in it.
+    rule: (u64, usize),
+    /// When the last evaluation began, Unix milliseconds.
+    evaluated_ms: i64,
+    /// Whether that one had a result again.
+    is_recorded: bool,
     tenant: Option<String>,
     name: String,
     /// As `RuleAnswer::unknown`.
@@ -37,7 +46,7 @@ pub(crate) struct UnrecordedMetric {
     expires_ms: i64,
 }
 
-/// Those of the groups that a node evaluates.
+/// Those that a node knows of.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct UnrecordedReport(Vec<UnrecordedMetric>);
 
@@ -50,35 +59,57 @@ impl Report for UnrecordedReport {
 pub struct UnrecordedMetrics(Arc<ArcSwap<BTreeMap<String, Vec<UnrecordedMetric>>>>);
 
 impl NodeRules {
-    /// Publishes the unrecorded metrics of this node, and takes those of its peers.
+    /// Merges what this node and its peers know of unrecorded metrics, and publishes it.
     pub(crate) fn exchange_unrecorded(&self) {
-        let mut own = Vec::new();
-        for group in self.running.load().values() {
-            let status = group.status.borrow();
-            let (group, lasts_ms) = (&status.loaded.group, 2 * status.loaded.interval_ms + TAKEOVER_MS);
-            for (rule, state) in group.rules.iter().zip(&status.rules).filter(|(rule, _)| !rule.alert) {
-                let Some(outcome) = state.outcome.as_ref().filter(|o| !o.unknown.is_empty()) else {
-                    continue;
-                };
-                let kept = |set: &Labels| set.filtered(|name| !rule.labels.contains_key(name));
-                own.push(UnrecordedMetric {
-                    tenant: split_name(&group.file).0.map(str::to_owned),
-                    name: rule.name.clone(),
-                    unknown: outcome.unknown.iter().map(kept).collect(),
-                    hops: outcome.hops,
-                    expires_ms: outcome.started_ms + (status.seconds * 1e3) as i64 + lasts_ms,
-                });
-            }
-        }
         let (reports, view, now_ms) = (self.peers.reports(), self.gossip.view(), self.clock.now_ms());
-        reports.publish((!own.is_empty()).then(|| UnrecordedReport(own.clone())).as_ref());
         let of_peers =
             view.peers().filter_map(|peer| reports.get::<UnrecordedReport>(peer)).flat_map(|r| r.0);
-        let mut all = BTreeMap::<_, Vec<_>>::new();
-        for metric in own.into_iter().chain(of_peers).filter(|m| m.hops < HOPS_MAX && now_ms < m.expires_ms) {
-            all.entry(metric.name.clone()).or_default().push(metric);
+        let mut known = Vec::from_iter(self.unrecorded.0.load().values().flatten().cloned().chain(of_peers));
+        // What was noted before a clock was set back would outlast all later results.
+        known.retain(|metric| metric.evaluated_ms <= now_ms + SKEW_MS);
+        known.sort_by_key(|metric| (metric.evaluated_ms, !metric.is_recorded));
+        let mut by_rule = BTreeMap::from_iter(known.into_iter().map(|metric| (metric.rule, metric)));
+        for group in self.running.load().values() {
+            add_outcomes(&group.status.borrow(), &mut by_rule);
         }
+        by_rule.retain(|_, metric| now_ms < metric.expires_ms);
+        let report = UnrecordedReport(by_rule.into_values().collect());
+        reports.publish((!report.0.is_empty()).then_some(&report));
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        report.0.into_iter().for_each(|metric| all.entry(metric.name.clone()).or_default().push(metric));
         self.unrecorded.0.store(Arc::new(all));
+    }
+}
+
+/// Brings the entries of the rules of a group up to date.
+fn add_outcomes(status: &GroupStatus, by_rule: &mut BTreeMap<(u64, usize), UnrecordedMetric>) {
+    let (group, lasts_ms) = (&status.loaded.group, 2 * status.loaded.interval_ms + TAKEOVER_MS);
+    for (at, (rule, state)) in group.rules.iter().zip(&status.rules).enumerate() {
+        let Some(outcome) = state.outcome.as_ref().filter(|_| !rule.alert) else { continue };
+        let (key, evaluated_ms) = ((status.loaded.key, at), outcome.started_ms);
+        let expires_ms = evaluated_ms + (status.seconds * 1e3) as i64 + lasts_ms;
+        if outcome.unknown.is_empty() {
+            if let Some(known) =
+                by_rule.get_mut(&key).filter(|m| !m.is_recorded && m.evaluated_ms < evaluated_ms)
+            {
+                // It outlasts the entries that it replaces.
+                (known.is_recorded, known.evaluated_ms) = (true, evaluated_ms);
+                known.expires_ms = known.expires_ms.max(expires_ms);
+            }
+        } else if by_rule.get(&key).is_none_or(|known| known.evaluated_ms <= evaluated_ms) {
+            let kept = |set: &Labels| set.filtered(|name| !rule.labels.contains_key(name));
+            let metric = UnrecordedMetric {
+                rule: key,
+                evaluated_ms,
+                is_recorded: false,
+                tenant: split_name(&group.file).0.map(str::to_owned),
+                name: rule.name.clone(),
+                unknown: outcome.unknown.iter().map(kept).collect(),
+                hops: outcome.hops,
+                expires_ms,
+            };
+            by_rule.insert(key, metric);
+        }
     }
 }
 
@@ -92,7 +123,10 @@ impl UnrecordedMetrics {
                 Some(m) => Vec::from_iter(all.get(&m.value)),
                 None => all.values().collect(),
             };
-            for metric in candidates.into_iter().flatten() {
+            let is_lacking = |m: &&UnrecordedMetric| {
+                m.hops < HOPS_MAX && (!m.is_recorded || *max_time_ms < m.evaluated_ms)
+            };
+            for metric in candidates.into_iter().flatten().filter(is_lacking) {
                 if metric.tenant.as_deref() == tenant && names().all(|m| m.matches(&metric.name)) {
                     hops = hops.min(metric.hops + 1);
                     let gap = MissingRange {

@@ -174,6 +174,15 @@ fn reads_time(node: &PlanNode) -> bool {
     node.find(&|node| matches!(&node.kind, PlanNodeKind::Call(c) if c.func.name == "time")).is_some()
 }
 
+/// Whether a node is this aggregation or this function.
+fn takes(node: &PlanNode, op: AggOp, function: &str) -> bool {
+    match &node.unwrap_parens().kind {
+        PlanNodeKind::Aggregate(a) => a.op == op,
+        PlanNodeKind::Call(c) => c.func.name == function,
+        _ => false,
+    }
+}
+
 fn of_binary(b: &BinaryNode, mut lhs: Rows, mut rhs: Rows) -> Rows {
     // Beside the clock, an old value is a wrong one: the time of a heartbeat falls behind.
     for (side, other) in [(&mut lhs, &b.rhs), (&mut rhs, &b.lhs)] {
@@ -212,6 +221,13 @@ fn of_binary(b: &BinaryNode, mut lhs: Rows, mut rhs: Rows) -> Rows {
                 BinaryOp::Gt | BinaryOp::Ge => ratio,
                 BinaryOp::Lt | BinaryOp::Le => ratio.flipped(),
                 BinaryOp::Ne if number(&b.rhs) == Some(0.0) => difference,
+                // The values are taken to be 0 or 1.
+                BinaryOp::Eq if number(&b.rhs) == Some(1.0) && takes(&b.lhs, AggOp::Max, "max_over_time") => {
+                    difference
+                }
+                BinaryOp::Eq if number(&b.rhs) == Some(0.0) && takes(&b.lhs, AggOp::Min, "min_over_time") => {
+                    difference.flipped()
+                }
                 _ => difference.scrambled(),
             };
             may_be_false |= !b.return_bool && !matches!(of_truth, Bias::None | Bias::Low);
@@ -274,6 +290,8 @@ mod tests {
             ("sum(increase(a[1d])) * 100 > 500", Long),
             ("(sum(a) or vector(0)) > 5", Long),
             ("min(a) < 1", Long),
+            ("max by (job) (a) == 1", Long),
+            ("min_over_time(up[5m]) == 0", Long),
             ("changes(a[1h]) != 0", Long),
             ("a > 1 unless whole", Long),
             ("absent(whole) and a", Long),
@@ -296,6 +314,8 @@ mod tests {
             ("count(a) != 3", Nothing),
             ("5 - sum(a) > 1", Nothing),
             ("max(up) == 0", Nothing),
+            ("min(up) == 1", Nothing),
+            ("count(up) == 1", Nothing),
             ("sum(a) * -1 > -3", Nothing),
             ("whole / sum(a) > 1", Nothing),
             ("(a or vector(0)) == 0", Nothing),
