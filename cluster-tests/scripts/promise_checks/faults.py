@@ -101,7 +101,7 @@ def inject(fault: str, rng: random.Random) -> None:
     state.hit, state.fault = set(affected), f"{fault} {'+'.join(n.name for n in affected)}".strip()
     state.strict &= fault not in ("kill-all", "two-zones") and not (fault == "bucket-away" and ARGS.blocks)
     # Of two nodes that cannot hear each other, one cannot know what the other has confirmed.
-    state.strict &= ARGS.nodes > 2 or fault not in ("pause", "cut", "cut-link", "one-way", "wrong-clock")
+    state.strict &= ARGS.nodes > 2 or fault not in ("kill", "wipe", "pause", "cut", "cut-link", "one-way", "wrong-clock")
     if fault == "silent-sender":
         seconds = 14
     say(f"{state.fault} for {seconds} s" + ("" if state.strict else "; refusals are allowed"))

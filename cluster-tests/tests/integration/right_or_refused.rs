@@ -40,7 +40,8 @@ fn configure(dir: &Path, target: &Exporter, alertmanager: u16) -> std::path::Pat
         json!({ "record": "old:count", "expr": old() }),
         json!({ "alert": "AllUp", "expr": format!(r#"count(up{{job="shop"}}) == {TARGETS}"#) }),
         json!({ "alert": "OfHistory", "expr": format!("{} == 5", old()), "annotations": { "a": "b" } }),
-        json!({ "alert": "OfRecorded", "expr": "max_over_time(old:count[15s]) == 5" }),
+        // The window is longer than the time for which a recording rule waits for its data.
+        json!({ "alert": "OfRecorded", "expr": "max_over_time(old:count[35s]) == 5" }),
         json!({ "alert": "Shown", "expr": format!("absent({}) or {SCRAPES} < 0 or max(broken) > 0", old()) }),
     ];
     write(dir, "rules.yml", &groups(&rules));
@@ -137,7 +138,7 @@ async fn nothing_wrong_is_stored_and_no_alert_ends() {
     }
     until("three nodes", TIMEOUT, || koios.all_ready(3)).await;
     restart(&mut nodes[0]).await;
-    watch(&alertmanager, &koios, "absent_over_time(old:count[25s])").await;
+    watch(&alertmanager, &koios, "absent_over_time(old:count[45s])").await;
     assert_eq!(koios.get("/api/v1/query", &[("query", &old())]).await.unwrap().0, 503);
     let broken = named("broken", &[(ms(), 1.0)]);
     assert_eq!(Push::v1(vec![broken]).to(first.http()).await.unwrap().status, 204);
