@@ -54,9 +54,14 @@ impl ClockVerdict {
     }
 }
 
-/// By the name of a peer: how far the clock of this node is at least ahead of its clock, milliseconds.
+/// How far the clock of this node is ahead, milliseconds.
 #[derive(Debug, Default)]
-pub(super) struct ClockLeads(BTreeMap<String, i64>);
+pub(super) struct ClockLeads {
+    /// At least, by the name of a peer.
+    over_peers: BTreeMap<String, i64>,
+    /// By its own steps since all clocks have last agreed.
+    stepped_ms: i64,
+}
 
 /// How far a clock is at least ahead of another one, which was read as `theirs` between its times `before` and `after`.
 pub fn clock_lead(before: i64, theirs: i64, after: i64) -> i64 {
@@ -70,12 +75,16 @@ fn distance(lead_ms: i64) -> String {
 }
 
 impl ClockLeads {
-    /// The lead over most nodes, if more than half of all agree with each other and not with this one.
+    /// The lead over most nodes, if more than half of all agree with each other and not with this one. Of two halves, that is
+    /// wrong which has stepped away from the other.
     fn own_error_ms(&self) -> Option<i64> {
-        let agreeing =
-            |lead: &i64| self.0.values().filter(|other| other.abs_diff(*lead) <= TOLERANCE_MS).count();
-        let usual = self.0.values().copied().max_by_key(agreeing)?;
-        (usual.unsigned_abs() > TOLERANCE_MS && 2 * agreeing(&usual) > self.0.len() + 1).then_some(usual)
+        let agreeing = |lead: &i64| {
+            self.over_peers.values().filter(|other| other.abs_diff(*lead) <= TOLERANCE_MS).count()
+        };
+        let usual = self.over_peers.values().copied().max_by_key(agreeing)?;
+        let has_stepped = usual.abs_diff(self.stepped_ms) <= TOLERANCE_MS;
+        let is_outvoted = 2 * agreeing(&usual) + usize::from(has_stepped) > self.over_peers.len() + 1;
+        (usual.unsigned_abs() > TOLERANCE_MS && is_outvoted).then_some(usual)
     }
 
     /// Whether this node must leave its work to the others.
@@ -96,7 +105,8 @@ impl ClockLeads {
             let cause = format!("the clock of this node is {} those of its peers{effect}", distance(lead_ms));
             return Some(Notice { is_waiting, cause, advice });
         }
-        let (name, lead_ms) = self.0.iter().find(|(_, lead_ms)| lead_ms.unsigned_abs() > TOLERANCE_MS)?;
+        let (name, lead_ms) =
+            self.over_peers.iter().find(|(_, lead_ms)| lead_ms.unsigned_abs() > TOLERANCE_MS)?;
         let cause =
             format!("the clock of {name} is {} that of this node", distance(lead_ms.saturating_neg()));
         Some(Notice { is_waiting: false, cause, advice })
@@ -110,9 +120,11 @@ impl Joiner {
         let view = self.gossip.view();
         let step_ms = verdict.step_ms(&*self.clock);
         let offset_ms = offset_ms(&*self.clock);
-        leads.0.retain(|name, _| view.members.get(name).is_some_and(|member| member.is_alive()));
-        leads.0.values_mut().for_each(|lead_ms| *lead_ms += step_ms);
-        leads.0.extend(self.compare_clocks(std::iter::empty()).await.0);
+        leads.over_peers.retain(|name, _| view.members.get(name).is_some_and(|member| member.is_alive()));
+        leads.over_peers.values_mut().for_each(|lead_ms| *lead_ms += step_ms);
+        leads.over_peers.extend(self.compare_clocks(std::iter::empty()).await.over_peers);
+        let agree = leads.over_peers.values().all(|lead_ms| lead_ms.unsigned_abs() <= TOLERANCE_MS);
+        leads.stepped_ms = if agree { 0 } else { leads.stepped_ms + step_ms };
         *verdict.0.lock() = Some(Compared { is_far_off: leads.is_far_off(), offset_ms });
     }
 
@@ -134,13 +146,8 @@ impl Joiner {
                 response.node != self.caller.node && clusters.is_none_or(|(theirs, own)| theirs == own);
             is_peer.then_some((response.node, lead_ms))
         };
-        ClockLeads(
-            futures::future::join_all(addresses.into_iter().map(compare))
-                .await
-                .into_iter()
-                .flatten()
-                .collect(),
-        )
+        let leads = futures::future::join_all(addresses.into_iter().map(compare)).await;
+        ClockLeads { over_peers: leads.into_iter().flatten().collect(), stepped_ms: 0 }
     }
 }
 
@@ -151,7 +158,8 @@ mod tests {
     #[test]
     fn only_a_majority_calls_a_clock_wrong() {
         let said = |leads: &[i64]| {
-            let leads = ClockLeads(leads.iter().enumerate().map(|(n, ms)| (format!("n{n}"), *ms)).collect());
+            let over_peers = leads.iter().enumerate().map(|(n, ms)| (format!("n{n}"), *ms)).collect();
+            let leads = ClockLeads { over_peers, stepped_ms: 0 };
             leads.notice(true).map(|notice| (notice.is_waiting, notice.cause))
         };
         let is = |is_waiting, cause: &str| Some((is_waiting, cause.to_owned()));
@@ -168,6 +176,14 @@ mod tests {
         for undecided in [&[60_000][..], &[60_000, -60_000], &[60_000, 60_000, 0]] {
             assert!(said(undecided).is_some_and(|(is_waiting, _)| !is_waiting), "{undecided:?}");
         }
+    }
+
+    #[test]
+    fn of_two_clocks_the_one_that_has_stepped_is_wrong() {
+        let is_far_off = |stepped_ms| {
+            ClockLeads { over_peers: [("n".to_owned(), 30_000)].into(), stepped_ms }.is_far_off()
+        };
+        assert_eq!([30_100, 0, -30_000, 600_000].map(is_far_off), [true, false, false, false]);
     }
 
     #[test]
