@@ -109,6 +109,7 @@ impl SelectParams {
 
 /// The reason of a node whose call has failed.
 const UNREACHED: &str = "does not respond";
+const LATE: &str = "did not respond in time";
 
 /// State between two rounds.
 #[derive(Debug)]
@@ -196,17 +197,14 @@ impl FragmentScheduler {
         let mut absent = self.absent.clone();
         for m in silent {
             if !self.silent.contains(&m.name) {
-                absent.push(AbsentNode::from_member(
-                    &self.view,
-                    m,
-                    "did not respond in time",
-                    &self.catalogue,
-                ));
+                absent.push(AbsentNode::from_member(&self.view, m, LATE, &self.catalogue));
             }
         }
         let is_silent = |m: &Member| self.has_failed(m) || silent.iter().any(|s| s.name == m.name);
         absent.extend(AbsentNode::from_buckets(&self.view, &is_silent));
-        missing_ranges(&absent, self.select.mint, self.select.maxt).is_empty()
+        absent.extend(AbsentNode::from_other_side(&self.view, &is_silent));
+        let gaps = missing_ranges(&absent, self.select.mint, self.select.maxt);
+        !gaps.iter().any(|gap| concerns(gap, &self.view, &self.select))
     }
 
     /// Whether a node was asked for its whole bucket and did not answer.
@@ -340,7 +338,7 @@ impl FragmentScheduler {
     /// Records a node that can be reached and did not answer in time.
     pub fn record_late(&mut self, node: &Member, scope: &FragmentRequest, why: &str) {
         if scope.own {
-            self.mark_absent(node, "did not respond in time", None);
+            self.mark_absent(node, LATE, None);
         }
         self.record_failure(node, scope, why);
     }
@@ -473,7 +471,10 @@ impl FragmentScheduler {
         self.gaps.extend(blocks_without_meta(&self.catalogue, range));
         self.gaps = join_ranges(self.gaps);
         self.gaps.extend(unread_bucket(&self.view, &self.catalogue, range, &|m| self.has_failed(m)));
-        let is_unreached = |m: &Member| self.absent.iter().any(|a| a.name == m.name && a.reason == UNREACHED);
+        // A late node may be cut off, and have noticed that first.
+        let is_unreached = |m: &Member| {
+            self.absent.iter().any(|a| a.name == m.name && [UNREACHED, LATE].contains(&&*a.reason))
+        };
         let other_side = AbsentNode::from_other_side(&self.view, &is_unreached);
         self.absent.retain(|absent| absent.remedy != Remedy::ReachReceivers);
         self.absent.extend(other_side);
