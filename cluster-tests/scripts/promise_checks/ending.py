@@ -80,7 +80,7 @@ def check_schedules(ended: int, is_whole: bool, rng: random.Random) -> None:
         for a, b in itertools.pairwise(times)
         if b - a != 2000 and b < ended and is_fed(a + 2000) and not any(a + 2000 in outage for outage in outages)
     ]
-    verdict("a recorded series has no gap", is_whole and (gaps or not times) and f"gaps: {gaps}")
+    verdict("a recorded series has no gap", is_whole and (gaps or not (times or state.lost)) and f"gaps: {gaps}")
     if not {"kill-all", "blind"} & set(ARGS.faults.split(",")):
         gaps = [
             (target, k)

@@ -102,6 +102,7 @@ def inject(fault: str, rng: random.Random) -> None:
     state.strict &= fault not in ("kill-all", "two-zones") and not (fault == "bucket-away" and ARGS.blocks)
     # Of two nodes that cannot hear each other, one cannot know what the other has confirmed.
     state.strict &= ARGS.nodes > 2 or fault not in ("kill", "wipe", "pause", "cut", "cut-link", "one-way", "wrong-clock")
+    state.lost |= fault == "wipe" and not state.strict
     if fault == "silent-sender":
         seconds = 14
     say(f"{state.fault} for {seconds} s" + ("" if state.strict else "; refusals are allowed"))
@@ -140,6 +141,5 @@ def disturb() -> None:
         time.sleep(rng.uniform(2, 6))
         is_patient = rng.random() < 0.4 or deck[-1] in SICKNESSES
         state.strict = wait_for(is_settled, 60 if is_patient else 0)
-        state.lost |= deck[-1] == "wipe" and not state.strict
         (sicken if deck[-1] in SICKNESSES else inject)(deck.pop(), random.Random(rng.random()))
     time.sleep(max(0, end - time.time()))
