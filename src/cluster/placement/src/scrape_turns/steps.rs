@@ -42,6 +42,16 @@ impl<S: Clone> ScrapeTurns<S> {
             if is_late && round.needs_target() && matches!(round.stage, Stage::Chosen) {
                 continue;
             }
+            // After a pause of this node, another one has scraped in its place.
+            let is_overtaken = now_ms > due + self.timing.delay_ms + self.timing.interval_ms / 2;
+            if is_overtaken
+                && matches!(
+                    (&round.stage, &round.scrape, &self.last),
+                    (Stage::Waiting, None, LastScrape::Own)
+                )
+            {
+                self.last = LastScrape::None;
+            }
             let action = self.step(now_ms, &mut round, is_away);
             self.rounds.insert(due, round);
             if let Some(action) = action {

@@ -350,3 +350,12 @@ fn no_scrape_begins_during_a_pause() {
     turns.pause(false);
     assert_eq!(turns.poll(10_500, &|_| false), Some((10_000, TurnAction::Fetch)));
 }
+
+#[test]
+fn a_leader_asks_the_others_after_a_pause() {
+    let mut world = World::new([0, 1, 2], vec![7]).run();
+    let due = world.now / 10_000 * 10_000 + 50_000;
+    let action =
+        std::iter::from_fn(|| world.nodes[0].poll(due + 9_000, &|_| false)).find(|(at, _)| *at == due);
+    assert!(matches!(action, Some((_, TurnAction::Inquire(..)))), "{action:?}");
+}
