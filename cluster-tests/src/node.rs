@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_model::failpoint;
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, WaitId, WaitIdOptions, getrlimit, kill_process, prlimit, waitid,
+};
 
 use crate::api::Api;
 use crate::binary::{RECOVER_AFTER_VARIABLE, koios, require_debug_build};
@@ -38,6 +40,11 @@ pub(crate) fn send_signal(child: &Child, name: &str) {
         _ => panic!("unknown signal {name}"),
     };
     kill_process(Pid::from_child(child), signal).unwrap_or_else(|e| panic!("{name} to {}: {e}", child.id()));
+    if signal == Signal::STOP {
+        // On a busy machine, other threads go on answering until one has taken the signal.
+        let states = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(child)), states).expect("the process stops");
+    }
 }
 
 /// How to start a node; also used to restart it.
