@@ -131,6 +131,7 @@ async fn nothing_wrong_is_stored_and_no_alert_ends() {
     let (status, body) = koios.get("/api/v1/query", &[("query", SCRAPES)]).await.unwrap();
     assert!(status == 503 && body.contains("b and c are") && body.contains("To fix it: start"), "{body}");
     assert!(koios.number(SCRAPES, before).await.is_err(), "the past is missing too");
+    watch(&alertmanager, &koios, "absent_over_time(old:count[27s])").await;
 
     std::fs::rename(&bucket, dir.join("away")).unwrap();
     for node in &mut nodes[1..] {
@@ -138,7 +139,7 @@ async fn nothing_wrong_is_stored_and_no_alert_ends() {
     }
     until("three nodes", TIMEOUT, || koios.all_ready(3)).await;
     restart(&mut nodes[0]).await;
-    watch(&alertmanager, &koios, "absent_over_time(old:count[45s])").await;
+    watch(&alertmanager, &koios, "absent_over_time(old:count[65s])").await;
     assert_eq!(koios.get("/api/v1/query", &[("query", &old())]).await.unwrap().0, 503);
     let broken = named("broken", &[(ms(), 1.0)]);
     assert_eq!(Push::v1(vec![broken]).to(first.http()).await.unwrap().status, 204);

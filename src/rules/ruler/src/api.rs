@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use crate::assignment::RuleGroups;
 use crate::group_report::group_report;
+use crate::incomplete::FetchUnrecorded;
 use crate::node_rules::NodeRules;
 use crate::stored::{FetchRules, StoreRules, StoreRulesError};
 
@@ -238,6 +239,8 @@ impl NodeRules {
         calls.register_blocking::<RuleGroups>(move |request| Ok(rules.groups_report(request)));
         let rules = self.clone();
         calls.reports().publish_from(move || Some(rules.progress_report()));
+        let unrecorded = self.unrecorded.clone();
+        calls.register_blocking::<FetchUnrecorded>(move |()| Ok(unrecorded.report()));
         let rules = self.clone();
         calls.register_blocking::<RuleStatus>(move |request| Ok(rules.status_page(&request)));
         let rules = self.clone();

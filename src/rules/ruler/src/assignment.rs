@@ -14,6 +14,7 @@ use koios_rules::assignment::{ClusterGroups, GroupProgress, GroupsReport};
 use koios_rules::rule::{ALERTS, ALERTS_FOR_STATE};
 use serde::{Deserialize, Serialize};
 
+use crate::incomplete::FetchUnrecorded;
 use crate::node_rules::NodeRules;
 use crate::stored::StoredDigest;
 
@@ -58,9 +59,14 @@ impl NodeRules {
         let calls = called.into_iter().map(|peer| {
             let without_stored = self.peers.reports().version::<StoredDigest>(peer).is_some();
             let request = GroupsRequest { have: cluster.revision_of(peer), without_stored };
-            async move { (peer, self.peers.call::<RuleGroups>(peer, &request, CALL_TIMEOUT).await) }
+            async move {
+                let groups = self.peers.call::<RuleGroups>(peer, &request, CALL_TIMEOUT);
+                (peer, futures::join!(groups, self.peers.call::<FetchUnrecorded>(peer, &(), CALL_TIMEOUT)))
+            }
         });
-        for (peer, response) in futures::future::join_all(Vec::from_iter(calls)).await {
+        let mut fetched = Vec::new();
+        for (peer, (response, unrecorded)) in futures::future::join_all(Vec::from_iter(calls)).await {
+            fetched.extend(unrecorded);
             let Ok(mut report) = response else { continue };
             if let Some(stored) = report.stored.take().filter(|_| self.accepts_changes) {
                 self.take_stored(peer, stored).await;
@@ -74,8 +80,8 @@ impl NodeRules {
         self.name_own_metrics(&view);
         self.scope.exchange(&view, self.peers.reports());
         self.options.groups.set(self.sources.known().groups.clone().into());
+        self.exchange_unrecorded(fetched);
         self.actors.run_groups(self.assigned.load_full()).await;
-        self.exchange_unrecorded();
         self.publish_problems(view.local_member().is_some_and(|me| me.is_ready()));
     }
 

@@ -50,6 +50,11 @@ pub(crate) struct UnrecordedMetric {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct UnrecordedReport(Vec<UnrecordedMetric>);
 
+koios_peer_calls::peer_call! {
+    /// The report of a node, for one that has just started and must not evaluate without it.
+    pub(crate) FetchUnrecorded = Read("unrecorded_metrics", ()) -> UnrecordedReport;
+}
+
 impl Report for UnrecordedReport {
     const NAME: &'static str = "unrecorded_metrics";
 }
@@ -60,11 +65,11 @@ pub struct UnrecordedMetrics(Arc<ArcSwap<BTreeMap<String, Vec<UnrecordedMetric>>
 
 impl NodeRules {
     /// Merges what this node and its peers know of unrecorded metrics, and publishes it.
-    pub(crate) fn exchange_unrecorded(&self) {
+    pub(crate) fn exchange_unrecorded(&self, fetched: Vec<UnrecordedReport>) {
         let (reports, view, now_ms) = (self.peers.reports(), self.gossip.view(), self.clock.now_ms());
-        let of_peers =
-            view.peers().filter_map(|peer| reports.get::<UnrecordedReport>(peer)).flat_map(|r| r.0);
-        let mut known = Vec::from_iter(self.unrecorded.0.load().values().flatten().cloned().chain(of_peers));
+        let of_peers = view.peers().filter_map(|peer| reports.get::<UnrecordedReport>(peer));
+        let all = [self.unrecorded.report()].into_iter().chain(of_peers).chain(fetched);
+        let mut known = Vec::from_iter(all.flat_map(|report| report.0));
         // What was noted before a clock was set back would outlast all later results.
         known.retain(|metric| metric.evaluated_ms <= now_ms + SKEW_MS);
         known.sort_by_key(|metric| (metric.evaluated_ms, !metric.is_recorded));
@@ -114,6 +119,10 @@ fn add_outcomes(status: &GroupStatus, by_rule: &mut BTreeMap<(u64, usize), Unrec
 }
 
 impl UnrecordedMetrics {
+    pub(crate) fn report(&self) -> UnrecordedReport {
+        UnrecordedReport(self.0.load().values().flatten().cloned().collect())
+    }
+
     /// Adds to the query of a rule the gaps of the metrics that it reads. Returns the least number of hops to their cause.
     pub(crate) fn add_gaps(&self, query: &mut PreparedQuery, tenant: Option<&str>) -> u8 {
         let (all, mut hops) = (self.0.load(), HOPS_MAX);
