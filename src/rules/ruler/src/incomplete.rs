@@ -32,7 +32,7 @@ const TAKEOVER_MS: i64 = 30_000;
 pub(crate) struct UnrecordedMetric {
     /// The key of the group, and the position in it.
     rule: (u64, usize),
-    /// When the last evaluation began, Unix milliseconds.
+    /// The latest time that was evaluated, Unix milliseconds.
     evaluated_ms: i64,
     /// Whether that one had a result again.
     is_recorded: bool,
@@ -72,7 +72,7 @@ impl NodeRules {
         let mut known = Vec::from_iter(all.flat_map(|report| report.0));
         // What was noted before a clock was set back would outlast all later results.
         known.retain(|metric| metric.evaluated_ms <= now_ms + SKEW_MS);
-        known.sort_by_key(|metric| (metric.evaluated_ms, !metric.is_recorded));
+        known.sort_by_key(|metric| (metric.evaluated_ms, metric.is_recorded, metric.expires_ms));
         let mut by_rule = BTreeMap::from_iter(known.into_iter().map(|metric| (metric.rule, metric)));
         for group in self.running.load().values() {
             add_outcomes(&group.status.borrow(), &mut by_rule);
@@ -91,17 +91,18 @@ fn add_outcomes(status: &GroupStatus, by_rule: &mut BTreeMap<(u64, usize), Unrec
     let (group, lasts_ms) = (&status.loaded.group, 2 * status.loaded.interval_ms + TAKEOVER_MS);
     for (at, (rule, state)) in group.rules.iter().zip(&status.rules).enumerate() {
         let Some(outcome) = state.outcome.as_ref().filter(|_| !rule.alert) else { continue };
-        let (key, evaluated_ms) = ((status.loaded.key, at), outcome.started_ms);
-        let expires_ms = evaluated_ms + (status.seconds * 1e3) as i64 + lasts_ms;
-        if outcome.unknown.is_empty() {
-            if let Some(known) =
-                by_rule.get_mut(&key).filter(|m| !m.is_recorded && m.evaluated_ms < evaluated_ms)
-            {
-                // It outlasts the entries that it replaces.
+        let (key, evaluated_ms) = ((status.loaded.key, at), outcome.sample_ms);
+        let mut expires_ms = outcome.started_ms + (status.seconds * 1e3) as i64 + lasts_ms;
+        if let Some(known) = by_rule.get_mut(&key).filter(|known| !known.is_recorded) {
+            // It lasts while the group catches up, and so does the entry that replaces it.
+            expires_ms = expires_ms.max(known.expires_ms);
+            known.expires_ms = expires_ms;
+            if outcome.unknown.is_empty() && known.evaluated_ms <= evaluated_ms {
                 (known.is_recorded, known.evaluated_ms) = (true, evaluated_ms);
-                known.expires_ms = known.expires_ms.max(expires_ms);
             }
-        } else if by_rule.get(&key).is_none_or(|known| known.evaluated_ms <= evaluated_ms) {
+        }
+        let is_newer = |known: &UnrecordedMetric| known.evaluated_ms < evaluated_ms;
+        if !outcome.unknown.is_empty() && by_rule.get(&key).is_none_or(is_newer) {
             let kept = |set: &Labels| set.filtered(|name| !rule.labels.contains_key(name));
             let metric = UnrecordedMetric {
                 rule: key,

@@ -93,6 +93,7 @@ impl RuleRunner {
         };
         self.outcome = Some(RuleOutcome {
             started_ms,
+            sample_ms: e.sample_ms(),
             seconds: (e.clock.mono_ns() - start_ns) as f64 / 1e9,
             samples: result.as_ref().map_or(0, Vec::len),
             has_result: result.is_ok(),

@@ -16,6 +16,8 @@ use crate::rule_set::LoadedGroup;
 pub struct RuleOutcome {
     /// When it began, Unix milliseconds.
     pub started_ms: i64,
+    /// The time of its samples. It is long before while the group catches up.
+    pub sample_ms: i64,
     /// Its duration.
     pub seconds: f64,
     /// Number of samples in its result.
