@@ -70,5 +70,5 @@ scenario(
     await click("Execute");
     await sees("Check that the node runs");
   },
-  { node: second, provokes: /net::ERR_/ },
+  { node: second, provokes: /net::ERR_|status of 503/ },
 );
