@@ -68,6 +68,8 @@ def trouble_machines(fault: str, one: Node, seconds: float, rng: random.Random) 
     time.sleep(seconds)
     for node in nodes:
         node.machine.set()
+    if fault == "full-disk":  # The node counts as away until its peers have compared their scrapes.
+        time.sleep(25)
 
 
 def reload(seconds: float, rng: random.Random) -> None:

@@ -140,7 +140,13 @@ impl StatePublisher {
         };
         let series = stats.map_or(0, |s| s.series);
         let series_log2 = (u64::BITS - series.leading_zeros()) as u8;
-        let unstored = self.setup.failures.unstored(self.setup.clock.now_ms());
+        let unstored = self.setup.failures.unstored(self.setup.clock.now_ms(), |range| {
+            let has_failed = |m: &koios_cluster::Member| {
+                m.record.head.unstored.is_some_and(|r| r.from <= range.until && range.from <= r.until)
+            };
+            let mut peers = view.peers().filter(|m| !m.has_left() && m.record.takes_samples()).peekable();
+            peers.peek().is_some() && peers.all(|m| m.is_alive() && !has_failed(m))
+        });
         HeadSummary { min_time, series_log2, unstored, ..HeadSummary::default() }
     }
 

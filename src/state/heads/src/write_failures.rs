@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 const SILENCE_MS: i64 = 120_000;
 /// How long an ended failure is published: until usual windows of queries have left it. Milliseconds.
 const KEPT_MS: i64 = 600_000;
+/// After this long, peers have compared their scrapes and declared what they hold alone. Milliseconds.
+const COMPARED_MS: i64 = 20_000;
 
 /// Shared by the writers and the publisher.
 #[derive(Default)]
@@ -31,14 +33,16 @@ impl WriteFailures {
         }
     }
 
-    /// The time without samples. It has no end while the failure lasts. Call it about every second.
-    pub fn unstored(&self, now_ms: i64) -> Option<TimeRange> {
+    /// The time without samples. It has no end while the failure lasts. Call it about every second. `peers_have` tells
+    /// whether other nodes have stored the samples of a time.
+    pub fn unstored(&self, now_ms: i64, peers_have: impl Fn(TimeRange) -> bool) -> Option<TimeRange> {
         let (mut last, is_failing) = (self.last.lock(), self.is_failing.load(Relaxed));
         if self.has_new_failure.swap(false, Relaxed) {
             let earlier = last.filter(|(_, failed_ms)| now_ms - failed_ms <= SILENCE_MS);
             let from = earlier.map_or(now_ms, |(range, _)| range.from);
             *last = Some((TimeRange { from, until: i64::MAX }, now_ms));
         }
+        last.take_if(|(range, _)| range.until <= now_ms - COMPARED_MS && peers_have(*range));
         let (range, failed_ms) = last.as_mut()?;
         if !is_failing || now_ms - *failed_ms > SILENCE_MS {
             range.until = range.until.min(now_ms);
@@ -56,7 +60,7 @@ mod tests {
         let failures = WriteFailures::default();
         let after = |has_failed: Option<bool>, second: i64| {
             has_failed.into_iter().for_each(|has_failed| failures.record(has_failed));
-            failures.unstored(second * 1000).map(|r| (r.from / 1000, r.until.min(999_000) / 1000))
+            failures.unstored(second * 1000, |_| false).map(|r| (r.from / 1000, r.until.min(999_000) / 1000))
         };
         assert_eq!(after(Some(false), 0), None);
         assert_eq!([after(Some(true), 1), after(None, 20)], [Some((1, 999)); 2]);
@@ -66,7 +70,13 @@ mod tests {
             failures.record(true);
             failures.record(false);
             let range = TimeRange { from: 1_000_000, until: second * 1000 };
-            assert_eq!(failures.unstored(second * 1000), Some(range), "small writes succeed in between");
+            assert_eq!(
+                failures.unstored(second * 1000, |_| false),
+                Some(range),
+                "small writes succeed in between"
+            );
         }
+        let is_published = |second: i64| failures.unstored(second * 1000, |_| true).is_some();
+        assert_eq!([1070, 1080].map(is_published), [true, false], "peers have the samples");
     }
 }

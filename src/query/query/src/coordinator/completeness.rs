@@ -157,11 +157,7 @@ impl AbsentNode {
         let range = m.record.head.unstored.filter(|_| m.is_alive())?;
         let stores = |other: &&std::sync::Arc<Member>| other.is_alive() && other.record.takes_samples();
         let is_alone = view.members.values().filter(stores).all(|other| other.name == m.name);
-        // Afterwards, a peer that has stored them declares what it holds alone.
-        let mut of_others =
-            view.members.values().filter(|o| o.name != m.name).filter_map(|o| o.record.head.unstored);
-        let is_shared = of_others.any(|other| other.from <= range.until && range.from <= other.until);
-        (range.until == i64::MAX || is_alone || is_shared).then(|| Self {
+        Some(Self {
             name: m.name.clone(),
             from: Some(range.from),
             until: range.until,
