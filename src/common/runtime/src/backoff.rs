@@ -19,10 +19,16 @@ impl Backoff {
 
     /// Returns the next pause and doubles the one after it.
     pub fn next_pause(&mut self) -> Duration {
-        let pause = self.next.min(self.max);
-        self.next = pause.saturating_mul(2);
+        let pause = self.next_whole_pause();
         let random = RandomState::new().hash_one(()) % 1024;
         pause - pause.mul_f64(random as f64 / 4096.0)
+    }
+
+    /// The same without the random part, for decisions that the simulator must be able to repeat.
+    pub fn next_whole_pause(&mut self) -> Duration {
+        let pause = self.next.min(self.max);
+        self.next = pause.saturating_mul(2);
+        pause
     }
 
     /// Sleeps for the next pause.

@@ -326,7 +326,7 @@ impl Repair {
             self.start_pass();
         }
         let Some(range) = range.intersection(TimeRange { from: i64::MIN, until: safe }) else {
-            self.paused_until = s.now + self.late_pauses.next_pause();
+            self.paused_until = s.now + self.late_pauses.next_whole_pause();
             return None;
         };
         self.late_pauses.reset();

@@ -118,7 +118,7 @@ impl BlockQueue {
             });
         }
         let (next, pauses) = self.failed.entry(id).or_insert((now, RETRY));
-        *next = now + pauses.next_pause();
+        *next = now + pauses.next_whole_pause();
         if outcome == BlockOutcome::Undecided {
             // The other blocks would meet the same node.
             self.rest_until = self.rest_until.max(*next);
