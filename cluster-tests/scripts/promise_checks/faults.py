@@ -69,7 +69,7 @@ def trouble_machines(fault: str, one: Node, seconds: float, rng: random.Random) 
     for node in nodes:
         node.machine.set()
     if fault == "full-disk":  # The node counts as away until its peers have compared their scrapes.
-        time.sleep(25)
+        state.unsettled_until = now() + 25_000
 
 
 def reload(seconds: float, rng: random.Random) -> None:
@@ -103,7 +103,9 @@ def inject(fault: str, rng: random.Random) -> None:
     state.hit, state.fault = set(affected), f"{fault} {'+'.join(n.name for n in affected)}".strip()
     state.strict &= fault not in ("kill-all", "two-zones") and not (fault == "bucket-away" and ARGS.blocks)
     # Of two nodes that cannot hear each other, one cannot know what the other has confirmed.
-    state.strict &= ARGS.nodes > 2 or fault not in ("kill", "wipe", "pause", "cut", "cut-link", "one-way", "wrong-clock")
+    state.strict &= ARGS.nodes > 2 or fault not in ("pause", "cut", "cut-link", "one-way", "wrong-clock")
+    # Nor can it tell that from a crash, until it has the lease. Without a bucket, only the first node needs none.
+    state.strict &= len(nodes) > 2 or fault not in ("kill", "wipe") or not (ARGS.bucket or one is nodes[0])
     state.lost |= fault == "wipe" and not state.strict
     if fault == "silent-sender":
         seconds = 14
@@ -142,6 +144,6 @@ def disturb() -> None:
         deck = deck or rng.sample(ARGS.faults.split(","), ARGS.faults.count(",") + 1)
         time.sleep(rng.uniform(2, 6))
         is_patient = rng.random() < 0.4 or deck[-1] in SICKNESSES
-        state.strict = wait_for(is_settled, 60 if is_patient else 0)
+        state.strict = wait_for(lambda: now() >= state.unsettled_until and is_settled(), 60 if is_patient else 0)
         (sicken if deck[-1] in SICKNESSES else inject)(deck.pop(), random.Random(rng.random()))
     time.sleep(max(0, end - time.time()))

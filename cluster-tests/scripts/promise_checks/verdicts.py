@@ -17,6 +17,7 @@ class State:
         self.strict = False  # Whether all other nodes owe complete answers.
         self.sick = False  # Whether the fault is one of sickness.py.
         self.began: float = 0  # From when on all series and targets are there.
+        self.unsettled_until = 0  # Until then an earlier fault still counts.
         self.lost = False  # Whether a wiped disk may have had the only copy of something.
 
 
