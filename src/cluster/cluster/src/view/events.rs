@@ -32,6 +32,8 @@ pub enum EventKind {
     Data,
     /// Something that this node itself did or failed to do.
     Node,
+    /// A node was not admitted. Only the audit trail shows it.
+    Refusal,
 }
 
 impl EventKind {
@@ -43,6 +45,7 @@ impl EventKind {
             EventKind::Ownership => "ownership",
             EventKind::Data => "data",
             EventKind::Node => "node",
+            EventKind::Refusal => "refusal",
         }
     }
 }
