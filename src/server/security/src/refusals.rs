@@ -42,6 +42,11 @@ impl RefusalLog {
         }
     }
 
+    /// Records a gRPC call that was not admitted.
+    pub(super) fn call(&self, path: &str, client: Option<SocketAddr>, status: &tonic::Status) {
+        tracing::debug!(path, client = client.map(|a| a.to_string()), err = status.message(), "call refused");
+    }
+
     /// Records a failed handshake.
     pub fn handshake(&self, port: &'static str, client: Option<SocketAddr>, why: &std::io::Error) {
         self.count(port, "handshake");

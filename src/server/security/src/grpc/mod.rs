@@ -218,7 +218,10 @@ where
             });
             let (access, principal) = match admitted {
                 Ok(admitted) => admitted,
-                Err(status) => return Ok(status.into_http()),
+                Err(status) => {
+                    security.refusals.call(path, connection.addresses.remote_addr, &status);
+                    return Ok(status.into_http());
+                }
             };
             let served = request_ids::begin(path, &metadata, principal.is_node);
             let is_write = Rule::of_grpc(path) == Rule::AnyOf(&[koios_auth::Role::Write]);
