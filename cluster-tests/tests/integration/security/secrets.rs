@@ -1,6 +1,8 @@
 //! No route and no log line shows a secret, whatever ordinary typo the files have at a reload.
 
 use koios_auth::routes::HTTP_ROUTES;
+use koios_cluster_tests::http_recorder::HttpRecorder;
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{NodeSpec, all_cases, scratch};
 use koios_simulator::rng::Rng;
 
@@ -20,6 +22,8 @@ alerting:
         credentials: aQz7xa-alerts
 remote_write:
   - url: http://ann:bQz7xb@127.0.0.1:1/write
+    headers:
+      X-Login: mQz7xm
     azuread:
       cloud: AzurePublic
       oauth:
@@ -35,6 +39,9 @@ scrape_configs:
     http_headers:
       X-Key:
         secrets: [fQz7xf]
+        values: [nQz7xn]
+    params:
+      sig: [oQz7xo]
   - job_name: two
     oauth2: {client_id: id, client_secret: gQz7xg, token_url: 'http://127.0.0.1:1'}
     consul_sd_configs:
@@ -60,6 +67,14 @@ config:
   secret_key: kQz7xk
   insecure: true
 ";
+
+/// The routes that answer a GET at once, and have no parameter in their path.
+fn plain_routes() -> Vec<&'static str> {
+    let is_plain = |path: &str| {
+        !path.contains('{') && !["/live", "/stream", "/safe-to-stop"].iter().any(|end| path.ends_with(end))
+    };
+    HTTP_ROUTES.iter().filter(|row| row.1.contains("GET") && is_plain(row.0)).map(|row| row.0).collect()
+}
 
 /// Makes one mistake in a line with a secret, or in one beside it.
 fn with_typo(text: &str, rng: &mut Rng) -> String {
@@ -116,12 +131,7 @@ async fn no_typo_brings_a_secret_into_a_route_or_the_log() {
     let node =
         flags.into_iter().fold(NodeSpec::new("n", dir).config(&dir.join("koios.yml")), NodeSpec::arg).start();
     node.ready().await;
-    let is_plain = |path: &str| {
-        !path.contains('{') && !["/live", "/stream", "/safe-to-stop"].iter().any(|end| path.ends_with(end))
-    };
-    let routes = Vec::from_iter(
-        HTTP_ROUTES.iter().filter(|row| row.1.contains("GET") && is_plain(row.0)).map(|row| row.0),
-    );
+    let routes = plain_routes();
     let (api, mut refused) = (node.api(), 0);
     for round in 0..if all_cases() { 400 } else { 60 } {
         let (file, text) = match round % 6 {
@@ -151,4 +161,60 @@ async fn no_typo_brings_a_secret_into_a_route_or_the_log() {
         write(dir, "rules/other", "");
     }
     assert!(refused >= 20, "only {refused} reloads failed");
+}
+
+/// `TARGET` answers, and `LIST` has a target for discovery.
+const SENT_VALUES: &str = "\
+global: {scrape_interval: 1s}
+remote_write: [{url: 'http://127.0.0.1:1/write', headers: {X-Login: aQz7x, X-Scope-OrgID: shop}}]
+remote_read: [{url: 'http://127.0.0.1:1/read', headers: {X-Login: bQz7x}}]
+scrape_configs:
+  - job_name: probe
+    params: {module: [icmp], sig: [cQz7x]}
+    http_headers: {X-Login: {values: [dQz7x]}}
+    static_configs:
+      - {targets: ['TARGET', '127.0.0.1:1', dropped], labels: {__param_code: eQz7x}}
+      - {targets: ['127.0.0.1:1'], labels: {__param_code: fQz7x}}
+    http_sd_configs: [{url: 'http://LIST/?key=gQz7x'}]
+    relabel_configs:
+      - {target_label: __tmp_key, replacement: hQz7x}
+      - {source_labels: [__tmp_key], target_label: __param_key}
+      - {source_labels: [__address__], regex: dropped, action: drop}
+";
+
+#[tokio::test]
+async fn parameters_and_headers_are_sent_and_not_shown() {
+    let (dir, target) = (scratch(), HttpRecorder::start(200, "").await);
+    let list =
+        HttpRecorder::start(200, r#"[{"targets": ["127.0.0.1:1"], "labels": {"from": "list"}}]"#).await;
+    let config =
+        SENT_VALUES.replace("TARGET", &target.addr.to_string()).replace("LIST", &list.addr.to_string());
+    write(dir.path(), "koios.yml", &config);
+    let node = NodeSpec::new("n", dir.path()).config(&dir.path().join("koios.yml")).start();
+    let api = node.api();
+    // Two of them differ only in a masked value.
+    until_equal(4, async || {
+        let targets = api.data("/api/v1/targets", &[("scrapePool", "probe")]).await?;
+        Ok(targets["activeTargets"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|t| t["health"] != "unknown")
+            .count())
+    })
+    .await;
+    let head = target.requests.lock()[0].1.head.clone();
+    assert!(head.contains("?code=eQz7x&key=hQz7x&module=icmp&sig=cQz7x") && head.contains("dQz7x"), "{head}");
+
+    let mut shown = node.log();
+    for route in plain_routes() {
+        let params = [("scrapePool", "probe"), ("labels", r#"{"__address__": "a"}"#)];
+        let body = api.get(route, &params).await.expect("an answer").1;
+        assert!(!body.contains(MARK), "{route}: {body}");
+        shown += &body;
+    }
+    assert!(!shown.contains(MARK), "{}", node.log());
+    for kept in ["&module=icmp&sig=<secret>", "X-Scope-OrgID: shop", r#""__param_key":"<secret>""#] {
+        assert!(shown.contains(kept), "{kept}");
+    }
 }

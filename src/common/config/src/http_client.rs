@@ -7,7 +7,8 @@ use crate::error::ConfigErrors;
 use crate::oauth2::{OAuth2, oauth2};
 use crate::reader::section_reader::{Ctx, Section, secret_list};
 use crate::reader::yaml::{YamlEntry, YamlSpan};
-use crate::secrets::secret::{MaskedUrl, Secret, mask_query, mask_url};
+use crate::secrets::secret::{MaskedUrl, Secret, mask_url};
+use crate::secrets::sent_values::mask_query;
 
 /// A secret that is given inline or as the path of a file. The file is read at each use.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -74,6 +74,7 @@ pub use remote::{
 pub use scrape::{Scheme, ScrapeConfig};
 pub use secrets::secret::{MaskedUrl, Secret, mask_address};
 pub use secrets::secret_text::hide_secrets;
+pub use secrets::sent_values::{mask_label, mask_labels, mask_sent_values, mask_urls};
 pub use security::{
     AccessConfig, Credential, Grant, OidcConfig, PrincipalConfig, Role, SecuritySection, Transport,
     ZonePolicy,

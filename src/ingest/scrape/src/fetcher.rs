@@ -105,7 +105,7 @@ impl Fetcher {
         let deadline = Duration::from_millis(timeout_ms.max(1) as u64);
         let body = match tokio::time::timeout(deadline, self.get(target, memory, contact)).await {
             Ok(body) => body,
-            Err(_) => Err(format!("Get {:?}: context deadline exceeded", target.url.with_query()).into()),
+            Err(_) => Err(format!("Get \"{}\": context deadline exceeded", target.url).into()),
         };
         let seconds = self.clock.mono_ns().saturating_sub(start) as f64 / 1e9;
         FetchResult { body, seconds }
@@ -157,7 +157,7 @@ impl Fetcher {
             return Ok(Page { bytes, format: ExpositionFormat::Text });
         }
         let response = self.send(target, contact).await;
-        let response = response.map_err(|why| format!("Get {:?}: {why}", target.url.with_query()))?;
+        let response = response.map_err(|why| format!("Get \"{}\": {why}", target.url))?;
         if response.status() != reqwest::StatusCode::OK {
             return Err(format!("server returned HTTP status {}", response.status()).into());
         }

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use koios_config::{MaskedUrl, ScrapeConfig, is_loopback_address, mask_address};
+use koios_config::{MaskedUrl, ScrapeConfig, is_loopback_address, mask_address, mask_labels};
 use koios_model::duration::{format_duration, parse_duration};
 use koios_model::{Labels, LabelsBuilder};
 use xxhash_rust::xxh3::xxh3_64;
@@ -140,12 +140,9 @@ pub(crate) fn discovered(target: &Labels, group: &Labels, job: &Labels) -> Label
     LabelsBuilder::from_first([target, group, job])
 }
 
-/// Discovered labels for display, without the password of an address.
-pub(crate) fn shown(mut discovered: LabelsBuilder) -> Labels {
-    if let Some(masked) = mask_address(discovered.get(ADDRESS)) {
-        discovered.set(ADDRESS, &masked);
-    }
-    discovered.build()
+/// Discovered labels for display, without the password of an address and the values of parameters.
+pub(crate) fn shown(discovered: LabelsBuilder) -> Labels {
+    mask_labels(discovered.build())
 }
 
 /// Converts one discovered label set to a target; `None` when relabelling drops it.

@@ -31,7 +31,7 @@ pub struct TargetStatus {
     pub labels: Labels,
     /// Name of the job.
     pub scrape_pool: String,
-    /// URL that is scraped.
+    /// URL that is scraped, without the values that may be keys.
     pub scrape_url: String,
     /// The same URL with a host name that is valid on other machines.
     pub global_url: String,
@@ -59,8 +59,8 @@ impl TargetStatus {
             discovered_labels: target.discovered_labels.clone(),
             labels: target.labels.clone(),
             scrape_pool: target.job.clone(),
-            scrape_url: target.url.with_query(),
-            global_url: global_url(&target.url.with_query(), external_host),
+            scrape_url: target.url.to_string(),
+            global_url: global_url(&target.url.to_string(), external_host),
             last_error: String::new(),
             last_scrape: NEVER.to_owned(),
             last_scrape_duration: 0.0,

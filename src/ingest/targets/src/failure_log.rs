@@ -33,7 +33,7 @@ impl FailureLog {
         let line = json!({
             "time": rfc3339(now_ms),
             "level": "ERROR",
-            "msg": error.replace(&target.url.with_query(), &target.url.to_string()),
+            "msg": error,
             "job_name": target.job,
             "target": target.url.to_string(),
         });

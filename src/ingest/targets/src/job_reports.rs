@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use koios_cluster::view::known_targets::TargetKeys;
-use koios_config::{RelabelRule, ScrapeConfig};
+use koios_config::{RelabelRule, ScrapeConfig, mask_labels};
 use koios_model::Labels;
 use koios_model::duration::format_duration;
 use koios_peer_calls::api_calls::{
@@ -67,12 +67,15 @@ fn target_metadata(targets: &TargetRegistry, request: &TargetMetadataRequest) ->
 
 /// The labels after each rule. From the rule on that drops the target, they are empty.
 fn relabel_steps(job: &ScrapeConfig, labels: Labels) -> Vec<RelabelStep> {
+    // Otherwise all values come from the caller or from rules that it sees.
+    let has_secret = job.relabel_configs.iter().any(|rule| rule.masked_replacement().is_some());
     let mut labels = Some(labels);
     let steps = job.relabel_configs.iter().map(|rule| {
         labels = labels
             .take()
             .and_then(|before| koios_config::relabel::process(&before, std::slice::from_ref(rule)));
-        let output: Value = labels.iter().flatten().collect();
+        let shown = labels.clone().map(|labels| if has_secret { mask_labels(labels) } else { labels });
+        let output: Value = shown.iter().flatten().collect();
         RelabelStep { rule: rule_json(rule), output, keep: labels.is_some() }
     });
     steps.collect()
@@ -105,7 +108,7 @@ fn rule_json(rule: &RelabelRule) -> Value {
         ("regex", Some(json!(rule.regex.as_str()))),
         ("modulus", (rule.modulus > 0).then(|| json!(rule.modulus))),
         ("target_label", (!rule.target_label.is_empty()).then(|| json!(rule.target_label))),
-        ("replacement", Some(json!(rule.replacement))),
+        ("replacement", Some(json!(rule.masked_replacement().as_ref().unwrap_or(&rule.replacement)))),
         ("action", Some(json!(rule.action.as_str()))),
     ];
     fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()

@@ -38,7 +38,8 @@ impl AlertmanagerUrls {
             if !koios_config::relabel::process_builder(&mut labels, &config.targets.relabel_configs) {
                 urls.dropped.extend((urls.dropped.len() < DROPPED_MAX).then_some(discovered));
             } else if labels.get(ADDRESS).is_empty() || labels.get(ADDRESS).contains(['/', '@']) {
-                problem = Some(format!("an address from {} is not of the form host:port", group.source));
+                let source = MaskedUrl::new(&group.source);
+                problem = Some(format!("an address from {source} is not of the form host:port"));
             } else if urls.active.len() < ACTIVE_MAX {
                 urls.active.insert(url(&labels));
             } else {

@@ -1,16 +1,15 @@
 //! `koios debug bundle`: the state of a cluster, and log, metrics and a CPU profile of each node, in one archive.
 //!
 //! All requests go to one node, which passes them on. What cannot be had is listed in `missing.txt`, because a bundle
-//! matters most when nodes are down. The nodes mask secrets as on their pages. A bundle is passed on to others, so it
-//! also lacks the values of headers and of URL parameters, and the labels of service discovery: these can hold anything.
-
-mod masking;
+//! matters most when nodes are down. The nodes mask secrets as on their pages. A bundle is passed on to others, so the
+//! same masks are applied to all its text, and it lacks the labels of service discovery: these can hold anything.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use koios_config::{mask_sent_values, mask_urls};
 use koios_model::timestamp::rfc3339;
 use serde_json::Value;
 
@@ -118,9 +117,9 @@ pub(crate) async fn run(
         match content {
             Ok(bytes) if name.ends_with(".gz") => files.push((name, bytes)),
             Ok(bytes) => {
-                let text = masking::mask_urls(&String::from_utf8_lossy(&bytes));
-                let text = if name.ends_with(".yml") { masking::mask_config(&text) } else { text };
-                files.push((name, text.into_bytes()));
+                let text = String::from_utf8_lossy(&bytes);
+                let text = if name.ends_with(".yml") { mask_sent_values(&text).into() } else { text };
+                files.push((name, mask_urls(&text).into_bytes()));
             }
             Err(why) => missing.push(format!("{name}: {why}\n")),
         }
@@ -132,7 +131,7 @@ pub(crate) async fn run(
             missing.len(),
             first.trim_end()
         );
-        files.push(("missing.txt".to_owned(), masking::mask_urls(&missing.concat()).into_bytes()));
+        files.push(("missing.txt".to_owned(), mask_urls(&missing.concat()).into_bytes()));
     }
     write_archive(&path, &files).map_err(cannot_write)?;
     println!("wrote {}", path.display());

@@ -208,7 +208,7 @@ impl PrometheusSource {
                 let mut targets =
                     json!({ "active": data["activeTargets"], "dropped": data["droppedTargets"] });
                 put_external_labels(ApiResource::Targets, &mut targets, external);
-                (targets, warnings)
+                (koios_store::storeapi::mask_targets(targets), warnings)
             }
             ApiResourceRequest::Metadata(r) => {
                 let limit = if r.limit < 0 { String::new() } else { r.limit.to_string() };

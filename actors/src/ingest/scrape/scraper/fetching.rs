@@ -68,7 +68,7 @@ impl Scraper {
         request.abort.abort();
         // Only the owner has tried for longer than the other node.
         if turns.position() == Some(0) && !self.shared.contact.lock().is_connected() {
-            let url = self.target.url.with_query();
+            let url = self.target.url.to_string();
             self.unreached = Some((request.due, format!("Get {url:?}: no connection in time")));
             self.is_heavy = true;
         }

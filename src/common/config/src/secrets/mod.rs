@@ -4,3 +4,4 @@ pub mod redacted_yaml;
 pub mod secret;
 pub mod secret_marks;
 pub mod secret_text;
+pub mod sent_values;

@@ -1,21 +1,22 @@
 //! The configuration as `/api/v1/status/config` shows it: the text of the file with the defaults of `global`
 //! and of each job, with expanded external labels and with masked secrets.
 //!
-//! Invariant: the output contains neither a value that was read as a secret nor the password or the query values of
-//! a URL that Koios asks. The layout is that of Prometheus, because Thanos' sidecar reads the external labels from it.
+//! Invariant: the output contains neither a value that was read as a secret nor the password of a URL, nor what
+//! `sent_values` masks. The layout is that of Prometheus, because Thanos' sidecar reads the external labels from it.
 
 use koios_model::duration::format_duration;
 
 use crate::config_file::Config;
 use crate::reader::yaml::{YamlEntry, YamlKind, YamlNode, YamlSpan};
-use crate::secrets::secret::{Secret, mask_query, mask_url};
+use crate::secrets::secret::{Secret, mask_url};
+use crate::secrets::sent_values::mask_entries;
 use crate::yaml_writer::{entry, is_word, map_text, scalar};
 
 /// Renders the YAML tree of the file from which `config` was read.
 pub(crate) fn render(root: &YamlNode, config: &Config, secrets: &[YamlSpan]) -> String {
     let mut tree = root.entries().to_vec();
     mask(&mut tree, secrets);
-    mask_queries(&mut tree);
+    mask_entries(&mut tree, false);
     if !tree.iter().any(|e| e.key == "global") {
         tree.insert(0, entry("global", YamlKind::Map(Vec::new())));
     }
@@ -78,23 +79,6 @@ fn mask(entries: &mut [YamlEntry], secrets: &[YamlSpan]) {
             Secret::MASK.clone_into(&mut e.key);
         }
         mask_node(&mut e.value, secrets);
-    }
-}
-
-/// Ends of the keys below which a URL becomes a label or is compared with one. Labels are shown as they are.
-const LABEL_KEY_ENDS: [&str; 5] = ["labels", "relabel_configs", "static_configs", "params", "matchers"];
-
-fn mask_queries(entries: &mut [YamlEntry]) {
-    fn in_node(node: &mut YamlNode) {
-        match &mut node.kind {
-            YamlKind::Scalar { text, .. } if text.contains("://") => *text = mask_query(text),
-            YamlKind::Seq(nodes) => nodes.iter_mut().for_each(in_node),
-            YamlKind::Map(entries) => mask_queries(entries),
-            YamlKind::Scalar { .. } | YamlKind::Null => {}
-        }
-    }
-    for e in entries.iter_mut().filter(|e| !LABEL_KEY_ENDS.iter().any(|end| e.key.ends_with(end))) {
-        in_node(&mut e.value);
     }
 }
 

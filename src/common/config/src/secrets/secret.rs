@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use crate::secrets::sent_values::mask_query;
+
 /// A password, token or key.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
@@ -51,8 +53,8 @@ impl MaskedUrl {
         &self.0
     }
 
-    /// The URL with its query and without its password: for what is told apart by its URL, and for the labels
-    /// and fields in which Prometheus has the query.
+    /// The URL with its query and without its password: for what is told apart by its URL, and for labels
+    /// that relabelling reads. It is not for display.
     pub fn with_query(&self) -> String {
         mask_url(&self.0).unwrap_or_else(|| self.0.clone())
     }
@@ -90,26 +92,6 @@ pub(crate) fn url_password(text: &str) -> Option<std::ops::Range<usize>> {
 pub(crate) fn mask_url(text: &str) -> Option<String> {
     let password = url_password(text)?;
     Some([&text[..password.start], Secret::MASK, &text[password.end..]].concat())
-}
-
-/// Parameters that say which target of an exporter, or which database, a URL is for.
-const SHOWN_PARAMETERS: [&str; 3] = ["db", "module", "target"];
-
-/// Masks the values in the query of a URL. Services call their keys `token`, `sig`, `code` or `p`, so every
-/// value counts as one unless it is known not to be. Digests and `has_secret` go by `mask_url` alone, as those of
-/// released nodes do.
-pub(crate) fn mask_query(url: &str) -> String {
-    let Some((before, query)) = url.split_once('?') else { return url.to_owned() };
-    let mask = |pair: &str| match pair.split_once('=') {
-        Some((name, _)) if SHOWN_PARAMETERS.contains(&name) => pair.to_owned(),
-        // A value that is empty or begins with `=` is the padding of a key without a name.
-        Some((name, value)) if !value.is_empty() && !value.starts_with('=') => {
-            format!("{name}={}", Secret::MASK)
-        }
-        _ if pair.is_empty() => String::new(),
-        _ => Secret::MASK.to_owned(),
-    };
-    format!("{before}?{}", Vec::from_iter(query.split('&').map(mask)).join("&"))
 }
 
 /// Masks the password of a target's address, `user:password@host` or a URL. `None` if it has none.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::secrets::secret::url_password;
+use crate::secrets::sent_values::{PARAMETER_LABEL, SENT_KEYS};
 
 /// Keys of secrets, of which a misspelt one is recognized too.
 const KEYS: [&str; 6] = ["password", "token", "secret", "credentials", "bearer_token", "client_secret"];
@@ -24,6 +25,8 @@ fn is_name_char(c: char) -> bool {
 pub(crate) fn is_secret_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     let is_secret = key == "key"
+        || SENT_KEYS.contains(&key.as_str())
+        || key.starts_with(PARAMETER_LABEL)
         || KEY_PARTS.iter().any(|part| key.contains(part))
         || crate::reader::suggest::nearest(&key, KEYS.iter().copied()).is_some();
     is_secret && !HARMLESS_ENDS.iter().any(|end| key.ends_with(end))
@@ -38,7 +41,9 @@ fn after_secret_key(part: &str) -> Option<&str> {
 
 /// Whether a part of a line begins with `key: `.
 fn has_key(part: &str) -> bool {
-    let rest = part.trim_start_matches([' ', '-', '"', '\'']).trim_start_matches(is_name_char);
+    let name = part.trim_start_matches([' ', '-', '"', '\'']);
+    // The name of a header has dashes.
+    let rest = name.trim_start_matches(|c| is_name_char(c) || c == '-');
     let rest = rest.trim_start_matches(['"', '\'']);
     rest == ":" || rest.starts_with(": ")
 }
@@ -58,7 +63,8 @@ pub(crate) fn secret_words(text: &str) -> Vec<String> {
         open = open.filter(|at| indent > *at || (indent == *at && line.trim_start().starts_with('-')));
         let mut is_secret = false;
         for part in line.split([',', '{']) {
-            keys.extend(words(part).next().filter(|_| has_key(part)));
+            // A key may be too short to be a word, and then the first word is its value.
+            keys.extend(part.split(':').take(1).flat_map(words).next().filter(|_| has_key(part)));
             let value = after_secret_key(part);
             is_secret = value.is_some() || (is_secret && !has_key(part));
             found.extend(

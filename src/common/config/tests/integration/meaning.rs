@@ -68,7 +68,7 @@ fn secrets_are_never_shown() {
     assert_eq!(fs::read_to_string(c.file.as_ref().unwrap()).unwrap().matches("hunter2").count(), 12);
     let shown = c.redacted_yaml();
     assert!(!shown.contains("hunter2"), "{shown}");
-    assert_eq!(shown.matches("<secret>").count(), 12, "{shown}");
+    assert_eq!(shown.matches("<secret>").count(), 15, "{shown}");
     let debug = format!("{c:?}");
     assert!(!debug.contains("hunter2"), "{debug}");
     let proxy = c.scrape_configs[0].http.proxy.url.as_ref().unwrap();
@@ -198,4 +198,29 @@ scrape_configs:
     let c = parse(text, "x.yml").unwrap();
     let shown = format!("{} {:?} {:?}", c.redacted_yaml(), c.remote_write, c.remote_read);
     assert!(!shown.contains("hunter2") && c.redacted_yaml().contains("?k=kept"), "{shown}");
+}
+
+#[test]
+fn sent_values_are_masked_for_display_and_still_count_for_digests() {
+    let text = "remote_read: [{url: 'http://a', headers: {X-Key: hunter2, X-Scope-OrgID: kept}}]
+alerting: {alertmanagers: [{http_headers: {X-Key: {values: [hunter2], files: [kept]}}}]}
+scrape_configs:
+- job_name: a
+  params: {sig: [hunter2, hunter2], module: [kept], 'match[]': [kept], target: [kept, 'http://b/?k=hunter2']}
+  oauth2: {client_id: a, token_url: 'http://a', endpoint_params: {code: hunter2, audience: kept}}
+  static_configs: [{targets: [a], labels: {__param_sig: hunter2, __param_module: kept, team: kept}}]
+  relabel_configs:
+  - {replacement: 'Bearer hunter2', target_label: __param_key}
+  - {replacement: hunter2, target_label: __tmp_key}
+  - {replacement: '${1}:$2', target_label: __param_key}
+  - {replacement: kept, target_label: team}
+  metric_relabel_configs: [{replacement: kept, target_label: __tmp_keep}]
+";
+    let config = parse(text, "x.yml").unwrap();
+    let shown = config.redacted_yaml();
+    assert!(!shown.contains("hunter2") && shown.contains("${1}:$2"), "{shown}");
+    assert_eq!(shown.matches("kept").count(), text.matches("kept").count(), "{shown}");
+    assert_eq!(koios_config::mask_sent_values(&shown), shown);
+    let part = config.cluster_part();
+    assert!(!part.jobs[0].has_secret && part.shown().any(|(_, text)| text.matches("hunter2").count() == 7));
 }

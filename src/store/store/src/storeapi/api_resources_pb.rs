@@ -3,6 +3,7 @@
 //! Pure. Fields without a counterpart in protobuf are left out; fields missing in JSON become empty. Nothing here
 //! fails: a value of unknown structure becomes an empty one.
 
+use koios_config::{mask_label, mask_urls};
 use koios_model::timestamp::{parse_rfc3339, rfc3339};
 use koios_proto::thanos as pb;
 use prost_types::Timestamp;
@@ -192,6 +193,25 @@ pub fn targets_json(d: &pb::TargetDiscovery) -> Value {
             "dropped": d.dropped_targets.iter().map(dropped).collect::<Vec<_>>() })
 }
 
+/// Masks the targets of Prometheus or Thanos, which show their parameters, as those of a node are.
+pub fn mask_targets(mut targets: Value) -> Value {
+    let lists = targets.as_object_mut().into_iter().flat_map(Map::values_mut).filter_map(Value::as_array_mut);
+    for (field, value) in lists.flatten().filter_map(Value::as_object_mut).flatten() {
+        match (field.as_str(), value) {
+            ("scrapeUrl" | "globalUrl" | "lastError", Value::String(text)) => *text = mask_urls(text),
+            ("discoveredLabels", Value::Object(labels)) => {
+                for (name, value) in labels {
+                    if let Some(masked) = value.as_str().and_then(|text| mask_label(name, text)) {
+                        *value = masked.into();
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    targets
+}
+
 /// Converts metadata to protobuf.
 pub fn metadata(v: &Value) -> pb::MetricMetadata {
     let meta =
@@ -300,6 +320,12 @@ mod tests {
             "lastScrape": "2026-11-23T20:00:00.123Z", "lastScrapeDuration": 0.5, "health": "up"});
         let all = json!({"active": [target], "dropped": [{"discoveredLabels": labels}]});
         assert_eq!(targets_json(&targets(&all)), all);
+        let with = |key: &str| {
+            let (url, labels) = (format!("http://x/probe?key={key}&module=m"), json!({ "__param_key": key }));
+            json!({ "active": [{ "scrapeUrl": url, "globalUrl": url, "lastError": format!("Get {url:?}: EOF") }],
+                "dropped": [{ "discoveredLabels": labels }] })
+        };
+        assert_eq!(mask_targets(with("hunter2")), with("<secret>"));
         let families = json!({"up": [{"type": "gauge", "help": "h", "unit": ""}]});
         assert_eq!(metadata_json(&metadata(&families)), families);
         let one = json!({"seriesLabels": labels, "exemplars": [

@@ -33,6 +33,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::storeapi::api_resources::ApiResourceSource;
 use crate::storeapi::client::EndpointInfo;
+pub use api_resources_pb::mask_targets;
 
 /// Metadata key that names the Koios clusters through which a request came, to prevent loops between clusters.
 pub const VIA_HEADER: &str = "x-koios-via";

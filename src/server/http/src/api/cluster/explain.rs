@@ -128,7 +128,8 @@ fn select(plan: &SelectPlan, e: &PlanExplanation, matchers: &[String], from: &st
 
 async fn explain_target(state: &ApiState, wanted: &str) -> Result<HttpResponse, ApiError> {
     let (held, notes) = slots(state).await?;
-    let is_it = |e: &ScrapedSlot| e.url == wanted || e.labels["instance"] == wanted || e.key == wanted;
+    let url = koios_config::MaskedUrl::new(wanted).to_string();
+    let is_it = |e: &ScrapedSlot| e.url == url || e.labels["instance"] == wanted || e.key == wanted;
     let mut found: Vec<(u64, ScrapedSlot, SlotScrapers)> = Vec::new();
     for (node, entry) in held.into_iter().filter(|(_, e)| is_it(e)) {
         let (Some(key), slot) = (key(&entry), entry.slot) else { continue };

@@ -92,7 +92,9 @@ fn merge_active(reports: &mut [TargetReport], wanted: &TargetSelection) -> Vec<V
     let mut active: BTreeMap<String, Vec<(String, Value)>> = BTreeMap::new();
     for report in reports.iter_mut().filter(|_| wanted.active) {
         for t in take(report.list.get_mut("active"), wanted) {
-            let key = format!("{} {} {}", t["scrapePool"], t["labels"], t["scrapeUrl"]);
+            // Targets may differ only in a masked parameter. Those of endpoints have no key.
+            let key =
+                format!("{} {} {}", t["scrapePool"], t["labels"], t.get("key").unwrap_or(&t["scrapeUrl"]));
             active.entry(key).or_default().push((report.node.clone(), t));
         }
     }

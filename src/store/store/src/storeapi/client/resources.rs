@@ -64,7 +64,9 @@ impl EndpointClient {
                     .max_decoding_message_size(super::MESSAGE_BYTES_MAX);
                 let stream = client.targets(self.sign(r, via, timeout)).await?.into_inner();
                 collect_stream(stream, |m| match m.result? {
-                    Targets::Targets(t) => Some(Ok(api_resources_pb::targets_json(&t))),
+                    Targets::Targets(t) => {
+                        Some(Ok(api_resources_pb::mask_targets(api_resources_pb::targets_json(&t))))
+                    }
                     Targets::Warning(w) => Some(Err(w)),
                 })
                 .await

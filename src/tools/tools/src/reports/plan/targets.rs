@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use koios_config::{Config, ScrapeConfig};
+use koios_config::{Config, ScrapeConfig, mask_sent_values};
 use koios_model::Labels;
 use koios_scrape::file_sd::FILE_PATH;
 use koios_scrape::target::job_labels;
@@ -24,7 +24,7 @@ fn labels_of(object: &Value) -> Labels {
 
 /// The entries of service discovery that ask a server, without secrets and paths.
 fn servers(job: &ScrapeConfig) -> Vec<String> {
-    let providers = job.providers.iter().map(|provider| provider.identity().to_owned());
+    let providers = job.providers.iter().map(|provider| mask_sent_values(provider.identity()));
     let kubernetes =
         job.kubernetes_sd_configs.iter().map(|sd| format!("{:?}", (sd.role, &sd.namespaces, &sd.selectors)));
     providers.chain(kubernetes).chain(job.http_sd_configs.iter().map(|sd| sd.url.to_string())).collect()
