@@ -172,7 +172,8 @@ class Teams(unittest.TestCase):
         threading.Thread(target=target.serve_forever, daemon=True).start()
         self.addCleanup(target.shutdown)
         values = {"operatorObjects": {"enabled": True}, "prometheusSpec": {
-            "enforcedNamespaceLabel": "namespace", "enforcedSampleLimit": 1000000, "arbitraryFSAccessThroughSMs": {"deny": True},
+            "enforcedNamespaceLabel": "namespace", "enforcedSampleLimit": 1000000,
+            "arbitraryFSAccessThroughSMs": {"allowedNamespaces": ["kube-system"]},
             "serviceMonitorNamespaceSelector": {"matchLabels": {"monitored": "yes"}},
         }}
         text = run("helm", "template", "trial", CHART, "-f-", input=json.dumps(values))
@@ -191,7 +192,7 @@ class Teams(unittest.TestCase):
 
         with Process(KOIOS, "--config.file=koios.yml", f"--web.listen-address={node}", flag, f"{flag}.prometheus-spec=spec",
                      f"--kubernetes.kubeconfig={os.environ['KUBECONFIG']}", cwd=home) as process:
-            until("the refusal", lambda: "arbitraryFSAccessThroughSMs denies" in process.log.read_text())
+            until("the refusal", lambda: "`bearerTokenFile` uses a file of the node" in process.log.read_text())
             self.assertEqual((until("a scrape", lambda: namespaces("orders")), namespaces("up")), (["shop"], ["shop"]))
             plane.call("PATCH", "/api/v1/namespaces/lab", {"metadata": {"labels": {"monitored": "yes"}}})
             until("the other team", lambda: namespaces("orders") == ["lab", "shop"])

@@ -146,6 +146,34 @@ async fn monitors_probes_and_scrape_configs_become_jobs() {
 }
 
 #[tokio::test]
+async fn only_an_object_of_an_allowed_namespace_sends_a_file_of_the_node() {
+    let (dir, server) = (scratch(), ApiServer::start().await);
+    let (token, settings) = (dir.path().join("token"), dir.path().join("spec.yml"));
+    std::fs::write(&token, "hunter2").unwrap();
+    std::fs::write(&settings, "arbitraryFSAccessThroughSMs: {allowedNamespaces: [system]}").unwrap();
+    let (of_team, of_system) = (HttpRecorder::start(200, "").await, HttpRecorder::start(200, "").await);
+    for (namespace, target) in [("shop", &of_team), ("system", &of_system)] {
+        let spec = json!({ "scrapeInterval": "1s", "authorization": { "credentialsFile": token },
+            "staticConfigs": [{ "targets": [target.addr] }] });
+        server.put("scrapeconfigs", object(namespace, "a", json!({ "spec": spec })));
+    }
+    let docker = json!([{ "host": format!("unix://{}", dir.path().join("docker.sock").display()) }]);
+    put(&server, "scrapeconfigs", "b", json!({ "dockerSDConfigs": docker }));
+    let flag = format!("--kubernetes.operator-objects.prometheus-spec={}", settings.display());
+    let node = node("n0", dir.path(), &server).arg(flag).start();
+    for warning in [
+        "scrapeConfig/shop/a is not used: `credentialsFile` uses a file of the node",
+        "scrapeConfig/shop/b is not used: discovery by docker uses the credentials of the node",
+        "allowedNamespaces: [shop]",
+    ] {
+        until_equal(true, async || targets_mention(&node.api(), warning).await).await;
+    }
+    let has_token = || of_system.requests.lock().iter().any(|(_, r)| r.head.contains("Bearer hunter2"));
+    until_equal(true, async || Ok(has_token())).await;
+    assert!(of_team.requests.lock().is_empty());
+}
+
+#[tokio::test]
 async fn a_prometheus_rule_fires_with_the_same_labels_from_either_node() {
     let (dir, server, alertmanager) =
         (scratch(), ApiServer::start().await, HttpRecorder::start(200, "").await);

@@ -1,4 +1,4 @@
-//! What a Prometheus object enforces on the objects of teams: the label of their namespace, limits, and no files.
+//! What a Prometheus object enforces on the objects of teams: the label of their namespace, and limits.
 
 use koios_config::{ScrapeConfig, ScrapeLimits};
 use koios_model::Matcher;
@@ -6,12 +6,11 @@ use koios_model::size::parse_size;
 use koios_promql::syntax::ast::ExprKind;
 use serde_json::{Value, json};
 
-use super::fields::{USERS_KEYS, snake_case};
 use crate::labels::{entries, items, text};
 use crate::scope::Resource;
 
 /// The fields of the Prometheus object that are read here.
-pub(super) const FIELDS: [&str; 14] = [
+pub(super) const FIELDS: [&str; 13] = [
     "enforcedNamespaceLabel",
     "excludedFromEnforcement",
     "prometheusRulesExcludedFromEnforce",
@@ -25,7 +24,6 @@ pub(super) const FIELDS: [&str; 14] = [
     "overrideHonorLabels",
     "overrideHonorTimestamps",
     "ignoreNamespaceSelectors",
-    "arbitraryFSAccessThroughSMs",
 ];
 
 /// By default nothing is enforced.
@@ -40,16 +38,14 @@ pub(super) struct Enforcement {
     overrides_honor_labels: bool,
     overrides_honor_timestamps: bool,
     pub ignores_namespace_selectors: bool,
-    denies_files: bool,
 }
 
 impl Enforcement {
     pub fn read(spec: &Value) -> Result<Self, String> {
-        let flag = |field: &str, value: &Value| match value {
+        let switch = |field: &str| match &spec[field] {
             Value::Null => Ok(false),
-            _ => value.as_bool().ok_or_else(|| format!("`{field}` must be true or false")),
+            value => value.as_bool().ok_or_else(|| format!("`{field}` must be true or false")),
         };
-        let switch = |field| flag(field, &spec[field]);
         // kube-prometheus-stack writes `false` for a setting that is off.
         let given = |field: &str| Some(text(&spec[field])).filter(|text| !text.is_empty() && text != "false");
         let count = |field| {
@@ -58,13 +54,9 @@ impl Enforcement {
             })
         };
         let body_size = given("enforcedBodySizeLimit").map_or(Ok(0), |text| parse_size(&text));
-        let files = &spec["arbitraryFSAccessThroughSMs"];
         let rules = items(&spec["prometheusRulesExcludedFromEnforce"]).map(|rule| {
             json!({ "resource": "prometheusrules", "namespace": rule["ruleNamespace"], "name": rule["ruleName"] })
         });
-        if !entries(files).any(|(key, _)| key == "deny") && given_at_all(files) {
-            return Err("write `arbitraryFSAccessThroughSMs: {deny: true}`".to_owned());
-        }
         Ok(Self {
             namespace_label: given("enforcedNamespaceLabel").unwrap_or_default().into_owned(),
             excluded: items(&spec["excludedFromEnforcement"]).cloned().chain(rules).collect(),
@@ -80,7 +72,6 @@ impl Enforcement {
             overrides_honor_labels: switch("overrideHonorLabels")?,
             overrides_honor_timestamps: switch("overrideHonorTimestamps")?,
             ignores_namespace_selectors: switch("ignoreNamespaceSelectors")?,
-            denies_files: flag("arbitraryFSAccessThroughSMs.deny", &files["deny"])?,
         })
     }
 
@@ -94,16 +85,6 @@ impl Enforcement {
         });
         (!is_excluded && !self.namespace_label.is_empty())
             .then_some((self.namespace_label.as_str(), namespace))
-    }
-
-    /// Refuses an object that names a file of the node, if that is denied. The files of a scrape class are allowed.
-    pub fn check_files(&self, spec: &Value) -> Result<(), String> {
-        match file_field(spec) {
-            Some(field) if self.denies_files => Err(format!(
-                "`{field}` reads a file of the node, which arbitraryFSAccessThroughSMs denies. Refer to a Secret instead"
-            )),
-            _ => Ok(()),
-        }
     }
 
     /// Adds the last relabel rules of a generated job.
@@ -169,24 +150,4 @@ fn whole_number(text: &str) -> Option<u64> {
         .ok()
         .filter(|number| *number >= 0.0 && number.fract() == 0.0)
         .map(|number| number as u64)
-}
-
-fn given_at_all(value: &Value) -> bool {
-    !value.is_null() && *value != false && *value != json!({})
-}
-
-/// The first field below `value` that names a file. `http_headers`, which the operator lacks, can name some.
-fn file_field(value: &Value) -> Option<&String> {
-    let in_fields = entries(value).find_map(|(field, inner)| {
-        let key = snake_case(field);
-        let is_file = key.ends_with("_file") || (key.ends_with("_path") && key != "metrics_path");
-        if USERS_KEYS.contains(&key.as_str()) || key == "selector" || inner.is_null() || inner == "" {
-            None
-        } else if is_file || key == "http_headers" {
-            Some(field)
-        } else {
-            file_field(inner)
-        }
-    });
-    in_fields.or_else(|| items(value).find_map(file_field))
 }

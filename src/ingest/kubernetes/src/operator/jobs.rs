@@ -17,7 +17,7 @@ pub(super) fn generate<'a>(
     prometheus: &'a PrometheusSpec,
     read_secret: &'a mut ReadSecret<'a>,
 ) -> Result<Vec<Value>, String> {
-    prometheus.enforcement.check_files(spec)?;
+    prometheus.node_access.check_files(key, spec)?;
     let mut jobs = as_written(resource, key, spec, prometheus, read_secret)?;
     jobs.iter_mut().for_each(|job| prometheus.enforcement.label_job(resource, key, job));
     Ok(jobs)

@@ -6,6 +6,7 @@
 mod enforcement;
 mod fields;
 mod jobs;
+mod node_access;
 mod prometheus_spec;
 mod relabel_rules;
 mod scrape_class;
@@ -20,7 +21,7 @@ use koios_config::{GlobalConfig, KubernetesConnection, ScrapeConfig};
 use koios_runtime::Tasks;
 use serde_json::Value;
 
-use crate::client::ApiClient;
+use crate::client::{ACCOUNT, ApiClient};
 use crate::object::Object;
 use crate::scope::{Resource, Scope};
 use crate::watch::Collection;
@@ -103,13 +104,19 @@ impl OperatorObjects {
             Resource::OF_OPERATOR.into_iter().filter(|kind| !options.prometheus.unread.contains(kind));
         let scopes = namespaces.flat_map(|n| kinds.clone().map(move |r| Scope::new(r, n, selector(r), "")));
         let by_label = options.prometheus.namespace_selectors.iter();
+        let mut prometheus = options.prometheus.clone();
+        // With a kubeconfig file, the objects may be those of another cluster than that of the pod.
+        if options.connection.kubeconfig.is_none() {
+            let own = std::fs::read_to_string(format!("{ACCOUNT}/namespace")).unwrap_or_default();
+            prometheus.node_access.add_own_namespace(own.trim());
+        }
         Self {
             collections: scopes.map(&mut open).collect(),
             namespaces: by_label
                 .map(|(kind, labels)| (*kind, open(Scope::new(Resource::Namespace, "", labels, ""))))
                 .collect(),
             connection: options.connection.clone(),
-            prometheus: options.prometheus.clone(),
+            prometheus,
             secrets: SecretCache::new(client, tasks),
             revisions: Vec::new(),
             global: GlobalConfig::default(),
@@ -178,13 +185,14 @@ impl OperatorObjects {
         });
         entry.secrets = used;
         if !is_waiting {
-            let jobs = generated.and_then(|jobs| jobs.iter().map(|job| self.read_job(job)).collect());
+            let jobs = generated.and_then(|jobs| jobs.iter().map(|job| self.read_job(key, job)).collect());
             entry.error = jobs.map(|jobs| entry.jobs = jobs).err();
         }
     }
 
-    fn read_job(&self, generated: &Value) -> Result<Arc<ScrapeConfig>, String> {
+    fn read_job(&self, key: &str, generated: &Value) -> Result<Arc<ScrapeConfig>, String> {
         let mut job = ScrapeConfig::parse(&generated.to_string(), &self.global).map_err(|e| e.to_string())?;
+        self.prometheus.node_access.check_discovery(key, &job)?;
         for sd in job.kubernetes_sd_configs.iter_mut().filter(|sd| sd.connection.api_server.is_none()) {
             sd.connection = self.connection.clone();
         }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::enforcement::{self, Enforcement};
 use super::jobs;
+use super::node_access::{self, NodeAccess};
 use super::relabel_rules::Requirement;
 use crate::labels::{entries, items, text};
 use crate::scope::Resource;
@@ -38,7 +39,7 @@ const CLASS_FIELDS: [&str; 8] = [
 #[error("{0}")]
 pub struct PrometheusSpecError(String);
 
-/// What applies to all objects. The default is that of the operator.
+/// What applies to all objects. The default is that of the operator, except for `node_access`.
 #[derive(Clone, Debug, Default)]
 pub struct PrometheusSpec {
     /// `serviceDiscoveryRole` is `EndpointSlice`.
@@ -50,6 +51,7 @@ pub struct PrometheusSpec {
     pub(super) namespace_selectors: BTreeMap<Resource, String>,
     pub(super) unread: Vec<Resource>,
     pub(super) enforcement: Enforcement,
+    pub(super) node_access: NodeAccess,
     classes: Vec<Value>,
 }
 
@@ -65,7 +67,7 @@ impl PrometheusSpec {
 
     pub(super) fn parse(yaml: &str) -> Result<Self, String> {
         let file: Value = serde_saphyr::from_str(yaml).map_err(|e| e.without_snippet().to_string())?;
-        let known = ["serviceDiscoveryRole", "scrapeClasses", "podTargetLabels"];
+        let known = ["serviceDiscoveryRole", "scrapeClasses", "podTargetLabels", node_access::FIELD];
         let is_whole_object = !file["kind"].is_null();
         if !is_whole_object {
             let selectors = SELECTORS.map(|(fields, _)| fields).concat();
@@ -85,9 +87,11 @@ impl PrometheusSpec {
             uses_slices: uses_slices(fields)?.unwrap_or(false),
             pod_target_labels: fields["podTargetLabels"].clone(),
             enforcement: Enforcement::read(fields)?,
+            node_access: NodeAccess::read(&fields[node_access::FIELD])?,
             classes: items(&fields["scrapeClasses"]).cloned().collect(),
             ..Self::default()
         };
+        spec.node_access.add_own_namespace(&text(&file["metadata"]["namespace"]));
         // In the object, a missing selector means no objects, and one for namespaces means its own namespace.
         let own_namespace = format!("kubernetes.io/metadata.name={}", text(&file["metadata"]["namespace"]));
         for ([of_objects, of_namespaces], resource) in SELECTORS {
@@ -162,7 +166,7 @@ pub(super) fn uses_slices(spec: &Value) -> Result<Option<bool>, String> {
     }
 }
 
-fn check_fields(mapping: &Value, known: &[&str]) -> Result<(), String> {
+pub(super) fn check_fields(mapping: &Value, known: &[&str]) -> Result<(), String> {
     let fix = format!("The fields are {}", known.join(", "));
     match entries(mapping).find(|(field, _)| !known.contains(&field.as_str())) {
         Some((field, _)) => Err(format!("unknown field {field:?}. {fix}")),

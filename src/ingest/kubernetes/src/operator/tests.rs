@@ -6,8 +6,10 @@ use super::*;
 
 /// The first job of an object in the namespace `ns`. The content of a key is its own path.
 fn job(resource: Resource, spec: &Value) -> Result<ScrapeConfig, String> {
-    job_under(&PrometheusSpec::default(), resource, spec)
+    job_under(&PrometheusSpec::parse(WITH_FILES).unwrap(), resource, spec)
 }
+
+const WITH_FILES: &str = "arbitraryFSAccessThroughSMs: {deny: false}";
 
 fn job_under(prometheus: &PrometheusSpec, resource: Resource, spec: &Value) -> Result<ScrapeConfig, String> {
     let jobs = jobs::generate(resource, "ns/a", spec, prometheus, &mut |r| {
@@ -95,7 +97,8 @@ scrapeClasses:
 
 #[test]
 fn an_object_with_a_scrape_class_is_one_with_the_settings_of_the_class() {
-    let (prometheus, none) = (PrometheusSpec::parse(CLASSES).unwrap(), PrometheusSpec::default());
+    let [prometheus, none] =
+        [CLASSES, ""].map(|classes| PrometheusSpec::parse(&format!("{WITH_FILES}{classes}")).unwrap());
     let yaml = |text: String| serde_saphyr::from_str::<Value>(&text).unwrap();
     let mesh = "fallbackScrapeProtocol: PrometheusText0.0.4, attachMetadata: {node: true}";
     let (tls, drop) = ("caFile: /ca, certFile: /cert, keyFile: /key", "{action: LabelDrop, regex: a}");
@@ -143,6 +146,9 @@ fn mistakes_in_the_prometheus_spec_are_named() {
     for (yaml, cause) in [
         ("scrapeClass: []", "unknown field \"scrapeClass\""),
         ("- a", "expected a mapping"),
+        ("arbitraryFSAccessThroughSMs: true", "expected a mapping"),
+        ("arbitraryFSAccessThroughSMs: {deny: 'no'}", "true or false"),
+        ("arbitraryFSAccessThroughSMs: {allowedNamespaces: a}", "a list"),
         ("scrapeClasses: {name: a}", "must be a list"),
         ("serviceDiscoveryRole: Pod", "EndpointSlice"),
         ("ruleSelector: {release: a}", "`ruleSelector`: unknown field"),
@@ -199,15 +205,65 @@ fn a_monitor_stays_in_its_namespace_and_below_the_limits() {
         let last = rules.last().unwrap();
         assert_eq!((&*last.target_label, &*last.replacement), ("namespace", "ns"));
     }
-    for endpoint in [
-        json!({ "bearerTokenFile": "/a" }),
-        json!({ "tlsConfig": { "keyFile": "/a" } }),
-        json!({ "basic_auth": { "password_file": "/a" } }),
-        json!({ "httpHeaders": { "labels": { "files": ["/a"] } } }),
+}
+
+#[test]
+fn only_objects_in_allowed_namespaces_name_files() {
+    let of_object = |namespace: &str, field: &str| {
+        format!("{{kind: Prometheus, metadata: {{namespace: {namespace}}}, spec: {{{field}}}}}")
+    };
+    for (yaml, is_allowed) in [
+        (String::new(), false),
+        ("arbitraryFSAccessThroughSMs: false".to_owned(), false),
+        ("arbitraryFSAccessThroughSMs: {allowedNamespaces: [other]}".to_owned(), false),
+        ("arbitraryFSAccessThroughSMs: {allowedNamespaces: [other, ns]}".to_owned(), true),
+        (WITH_FILES.to_owned(), true),
+        (of_object("other", "arbitraryFSAccessThroughSMs: {}"), false),
+        (of_object("ns", "arbitraryFSAccessThroughSMs: {}"), true),
+        (of_object("ns", "arbitraryFSAccessThroughSMs: {deny: true}"), false),
     ] {
-        let why = job_under(&prometheus, Resource::ServiceMonitor, &json!({ "endpoints": [endpoint] }))
-            .unwrap_err();
-        assert!(why.contains("reads a file of the node"), "{why}");
+        let prometheus = PrometheusSpec::parse(&yaml).unwrap();
+        for fields in [
+            json!({ "bearerTokenFile": "/a" }),
+            json!({ "tlsConfig": { "certFile": "/a", "keyFile": "/a" } }),
+            json!({ "basic_auth": { "password_file": "/a" } }),
+            json!({ "httpHeaders": { "labels": { "files": ["/a"] } } }),
+            json!({ "fileSDConfigs": [{ "files": ["/a.json"] }] }),
+            json!({ "httpSDConfigs": [{ "url": "http://a", "authorization": { "credentialsFile": "/a" } }] }),
+            json!({ "scrapeFailureLogFile": "/a" }),
+        ] {
+            let monitor = (Resource::ServiceMonitor, json!({ "endpoints": [fields] }));
+            for (resource, spec) in [monitor, (Resource::ScrapeConfig, fields)] {
+                let why = job_under(&prometheus, resource, &spec).err();
+                assert_eq!(why.is_none(), is_allowed, "{yaml} {spec} {why:?}");
+                assert!(why.is_none_or(|why| why.contains("a file of the node")));
+            }
+        }
+    }
+}
+
+#[test]
+fn discovery_of_a_team_needs_a_login_of_its_own() {
+    let secret = json!({ "name": "s", "key": "k" });
+    let azure = |method: &str, secret: &Value| {
+        json!({ "azureSDConfigs": [{ "subscriptionID": "a", "tenantID": "a", "clientID": "a",
+            "authenticationMethod": method, "clientSecret": secret }] })
+    };
+    for (spec, is_allowed) in [
+        (json!({ "ec2SDConfigs": [{ "region": "r" }] }), false),
+        (json!({ "ec2SDConfigs": [{ "region": "r", "accessKey": secret, "secretKey": secret }] }), true),
+        (json!({ "gceSDConfigs": [{ "project": "p", "zone": "z" }] }), false),
+        (azure("ManagedIdentity", &secret), false),
+        (azure("OAuth", &json!(" ")), false),
+        (azure("OAuth", &secret), true),
+        (json!({ "openstackSDConfigs": [{ "role": "instance", "region": "r" }] }), false),
+        (json!({ "dockerSDConfigs": [{ "host": "unix:///run/docker.sock" }] }), false),
+        (json!({ "dnsSDConfigs": [{ "names": ["a"] }] }), true),
+    ] {
+        let job = job(Resource::ScrapeConfig, &spec).unwrap();
+        assert_eq!(job.providers.len(), 1, "{spec}");
+        let check = |yaml| PrometheusSpec::parse(yaml).unwrap().node_access.check_discovery("ns/a", &job);
+        assert_eq!((check("").is_ok(), check(WITH_FILES)), (is_allowed, Ok(())), "{spec}");
     }
 }
 
