@@ -89,6 +89,16 @@ fn gauge(t_ms: i64) -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn without_tenants_grpc_refuses_a_second_tenant() {
+    let dir = scratch();
+    let node = spec("n", dir.path(), "").start();
+    node.ready().await;
+    assert_eq!(call(&node, &[("x-scope-orgid", "a")], &gauge(ms())).await, "0");
+    let refusal = call(&node, &[("x-scope-orgid", "b")], &gauge(ms())).await;
+    assert!(refusal.starts_with("14 ") && refusal.contains("--tenants.enabled"), "{refusal}");
+}
+
+#[tokio::test]
 async fn responses_say_what_is_stored_and_tenants_stay_apart() {
     let (dir, t) = (scratch(), ms() - 1000);
     std::fs::write(

@@ -7,6 +7,7 @@ mod limits;
 mod random_requests;
 mod routing;
 mod selectors;
+mod single_tenant;
 mod split;
 mod storage;
 

@@ -86,6 +86,24 @@ async fn a_router_passes_requests_to_a_cluster_that_loses_a_node() {
 }
 
 #[tokio::test]
+async fn a_node_without_tenants_refuses_the_second_tenant_of_a_router() {
+    let root = scratch();
+    let node = NodeSpec::new("a", root.path()).start();
+    node.ready().await;
+    let (_router, writes) =
+        router(root.path(), std::slice::from_ref(&node.spec), "--receive.replication-factor=1");
+    let of = |tenant| {
+        let mut push = Push::v1(vec![named("routed", &[(ms(), 1.0)])]);
+        push.headers.push(("thanos-tenant", tenant));
+        push
+    };
+    until_status(204, &of("shop"), writes).await;
+    let reply = of("bank").to(writes).await.unwrap();
+    assert!(reply.status == 503 && reply.body.contains("--tenants.enabled"), "{reply:?}");
+    assert_eq!(of("shop").to(writes).await.unwrap().status, 204);
+}
+
+#[tokio::test]
 async fn separate_nodes_get_their_copies_from_the_router() {
     let root = scratch();
     let specs = ["a", "b", "c"].map(|name| receive(NodeSpec::new(name, root.path())).0);

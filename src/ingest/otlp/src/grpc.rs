@@ -60,10 +60,8 @@ impl tower::Service<Request<Body>> for MetricsService {
 
 async fn export(receiver: Arc<OtlpReceiver>, request: Request<Body>) -> Outcome {
     let (head, body) = request.into_parts();
-    let text = |name: &str| head.headers.get(name).map_or("", |value| value.to_str().unwrap_or("?"));
-    let (encoding, tenant) = (text("grpc-encoding"), text("thanos-tenant"));
-    let headers =
-        ExportHeaders { format: Some(Format::Protobuf), encoding, length: None, is_grpc: true, tenant };
+    let encoding = head.headers.get("grpc-encoding").map_or("", |value| value.to_str().unwrap_or("?"));
+    let headers = ExportHeaders { format: Some(Format::Protobuf), encoding, length: None, is_grpc: true };
     let scope = head.extensions.get::<TenantAccess>().map(|access| access.scope.clone());
     let request = receiver.collect(headers, scope, body.into_data_stream()).await;
     receiver.export(request).await

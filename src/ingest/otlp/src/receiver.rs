@@ -66,8 +66,6 @@ pub struct ExportHeaders<'a> {
     pub length: Option<usize>,
     /// Whether the message is in a gRPC frame.
     pub is_grpc: bool,
-    /// Thanos' header for the tenant; empty without it.
-    pub tenant: &'a str,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -163,7 +161,6 @@ impl OtlpReceiver {
         if (self.setup.is_starting)() {
             return Err(OtlpError::retry("the node is starting"));
         }
-        self.setup.writes.check_tenant(headers.tenant).map_err(|refusal| OtlpError::retry(refusal.body))?;
         let tenant =
             self.setup.tenancy.clone().zip(scope).map(|(tenancy, scope)| TenantWrite { tenancy, scope });
         let limits = self.setup.writes.limits();

@@ -136,7 +136,7 @@ fn open_receiver(
     let receiver =
         Receiver::new(writer, limits, settings.push_messages.clone(), components.runtime.memory.clone())
             .with_account(components.runtime.accounts.open("remote_write", ""));
-    Arc::new(receiver.with_cache(cache).with_only_tenant(settings.args.tenants.only_tenant(settings)))
+    Arc::new(receiver.with_cache(cache))
 }
 
 /// Starts the queues of `remote_write:`, before the shards open.

@@ -13,7 +13,7 @@ use crate::batch::PushBatch;
 use crate::batch_builder::{DecodeError, DecodedWrite, InvalidSeriesPolicy};
 use crate::inflight_memory::{InflightBytes, InflightReservation};
 use crate::limits::WriteLimits;
-use crate::negotiate::{ContentEncoding, WriteFormat, WriteHeaders, WriteProtocol};
+use crate::negotiate::{WriteFormat, WriteHeaders, WriteProtocol};
 use crate::receiver_counters::{ReceiverCounters, RequestOutcome, add};
 use crate::rejections::{PushRejectReason, Rejections, display_labels};
 use crate::request_body::{RequestBody, SpareBuffers};
@@ -41,7 +41,6 @@ pub struct Receiver {
     account: SampleAccount,
     cache: Option<Arc<SeriesCache>>,
     spare: Arc<SpareBuffers>,
-    only_tenant: Option<String>,
 }
 
 /// A request whose body is still arriving.
@@ -89,7 +88,6 @@ impl Receiver {
             account: SampleAccount::default(),
             cache: None,
             spare: Arc::default(),
-            only_tenant: None,
         }
     }
 
@@ -103,12 +101,6 @@ impl Receiver {
     #[must_use]
     pub fn with_account(self, account: SampleAccount) -> Self {
         Self { account, ..self }
-    }
-
-    /// On a node without tenants: the one tenant whose name its external labels give to all samples.
-    #[must_use]
-    pub fn with_only_tenant(self, only_tenant: Option<String>) -> Self {
-        Self { only_tenant, ..self }
     }
 
     /// Counters of the receiver.
@@ -226,23 +218,6 @@ impl Receiver {
         }
         self.reserve(&mut request, body.len())?;
         Ok(IncomingWrite { body, is_compressed: false, ..request })
-    }
-
-    /// Checks the tenant that a request names against `with_only_tenant`.
-    ///
-    /// # Errors
-    /// The response to send at once. The sender keeps its samples and tries again.
-    pub fn check_tenant(&self, named: &str) -> Result<(), WriteResponse> {
-        let Some(only) = self.only_tenant.as_ref().filter(|only| !named.is_empty() && *only != named) else {
-            return Ok(());
-        };
-        let why = format!(
-            "this node stores only the tenant {only}, and the request names {named:.200}. To keep several tenants \
-             apart, start it with --tenants.enabled"
-        );
-        let head =
-            WriteFormat { message: WriteProtocol::V1, encoding: ContentEncoding::Snappy, vmagent: false };
-        Err(self.count(&head, WriteResponse { status: 503, body: why, ..WriteResponse::default() }))
     }
 
     /// Checks the length of the body, so far or as announced.

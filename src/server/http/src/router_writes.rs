@@ -5,8 +5,8 @@
 //! Bound: `READS_MAX` messages are read at a time; after that the receiver accounts for their memory.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Once};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -32,9 +32,9 @@ use tonic::codegen::{Service, http};
 use tonic::server::{ClientStreamingService, Grpc, NamedService};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::remote_write::TENANT_HEADER;
 use crate::api_state::{ApiState, Readiness};
 use crate::router::message::{ROUTED, RoutedReply, RoutedWrite};
+use crate::tenants::single_tenant::{SingleTenant, THANOS_HEADER};
 
 pub(crate) const PATH: &str = "/thanos.WriteableStore/RemoteWrite";
 const READS_MAX: usize = 16;
@@ -50,7 +50,7 @@ pub struct RouterWrites {
     querier: Arc<Querier>,
     readiness: Arc<AtomicU8>,
     reads: Arc<Semaphore>,
-    tenant_warning: Arc<Once>,
+    single_tenant: Arc<SingleTenant>,
 }
 
 impl RouterWrites {
@@ -63,7 +63,7 @@ impl RouterWrites {
             querier: state.querier.clone(),
             readiness: state.readiness.clone(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
-            tenant_warning: Arc::new(Once::new()),
+            single_tenant: state.single_tenant.clone(),
         }
     }
 
@@ -111,7 +111,6 @@ impl RouterWrites {
         // A router sends its default tenant when the sender has named none.
         let named = if tenant == DEFAULT_TENANT { "" } else { &tenant };
         let tenant = self.tenant(request, named).map_err(tenant_status)?;
-        receiver.check_tenant(named).map_err(to_status)?;
         receiver.plain_request(body, tenant).and_then(|request| receiver.decode(request)).map_err(to_status)
     }
 
@@ -124,15 +123,18 @@ impl RouterWrites {
         permit: OwnedSemaphorePermit,
     ) -> Result<RoutedReply, Status> {
         let write = RoutedWrite::decode(message).map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let tenant = self.tenant(request, &write.tenant).map_err(tenant_status)?;
+        let tenant = match self.tenant(request, &write.tenant) {
+            // After a failed call, the router would avoid this node for all senders.
+            Err(TenantError::Unavailable(why)) => return Ok(RoutedReply::refusal(503, &why)),
+            tenant => tenant.map_err(tenant_status)?,
+        };
         if write.is_otlp {
             let format = Format::of(write.content_type.as_deref().unwrap_or_default());
             let Some(otlp) = self.otlp.clone() else {
                 return Ok(HttpReply::new(&Err(OtlpError::Off), format).into());
             };
             let encoding = write.content_encoding.as_deref().unwrap_or_default();
-            let headers =
-                ExportHeaders { format, encoding, tenant: &write.tenant, ..ExportHeaders::default() };
+            let headers = ExportHeaders { format, encoding, ..ExportHeaders::default() };
             let body = futures::stream::iter([Ok::<_, Infallible>(write.body)]);
             let export = otlp.collect(headers, tenant.map(|tenant| tenant.scope), body).await;
             drop(permit);
@@ -141,7 +143,6 @@ impl RouterWrites {
         let decoder = receiver.clone();
         let decode = move || {
             let _permit = permit;
-            decoder.check_tenant(&write.tenant)?;
             let headers = WriteHeaders {
                 content_type: write.content_type.as_deref(),
                 content_encoding: write.content_encoding.as_deref(),
@@ -166,7 +167,7 @@ impl RouterWrites {
         let headers = |name: &str| {
             let sent =
                 request.metadata().get_all(name).into_iter().map(|value| value.to_str().unwrap_or("?"));
-            sent.chain((name == TENANT_HEADER && !named.is_empty()).then_some(named))
+            sent.chain((name == THANOS_HEADER && !named.is_empty()).then_some(named))
                 .map(str::to_owned)
                 .collect()
         };
@@ -179,9 +180,8 @@ impl RouterWrites {
         grant.check_without_tenants()?;
         if self.querier.view().has_tenants() {
             grant.default_access(&headers)?;
-        } else if !named.is_empty() {
-            let warn = || tracing::warn!("a router names tenants, which only --tenants.enabled keeps apart");
-            self.tenant_warning.call_once(warn);
+        } else {
+            self.single_tenant.check_write(&headers)?;
         }
         Ok(None)
     }

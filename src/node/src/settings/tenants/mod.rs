@@ -5,14 +5,20 @@ use std::sync::Arc;
 
 use koios_cluster_config::LimitFiles;
 use koios_config::Config;
+use koios_http::tenants::single_tenant::{SingleTenant, SingleTenantFlags};
 use koios_model::{METRIC_NAME, SystemClock};
 use koios_tenant::{BLOCK_LABEL, DEFAULT_TENANT, Tenancy, UsageTable, names};
+
+use crate::components::Wiring;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct TenantArgs {
     /// Keep the data, rules and limits of tenants apart. Give it to every node.
     #[arg(long = "tenants.enabled", alias = "query.enforce-tenancy")]
     tenants_enabled: bool,
+    /// Without tenants: the names that requests may have, or * for any. Their data is stored together. Default: the first that a sender names.
+    #[arg(long = "tenants.accept", value_name = "TENANT", value_delimiter = ',')]
+    accepted: Vec<String>,
     /// Header that names tenants, beside THANOS-TENANT and X-Scope-OrgID. Repeatable.
     #[arg(long = "tenants.header", aliases = ["query.tenant-header", "receive.tenant-header"], value_name = "HEADER")]
     tenant_headers: Vec<String>,
@@ -94,10 +100,20 @@ impl TenantArgs {
         }
     }
 
-    /// In place of Thanos Receive and without tenants: the tenant that an external label names.
-    pub fn only_tenant(&self, settings: &super::Settings) -> Option<String> {
-        let tenant = settings.config.external_labels().get(&self.tenant_label);
-        tenant.filter(|_| settings.args.replaces_thanos && !self.tenants_enabled).map(str::to_owned)
+    pub fn single_tenant(
+        &self,
+        Wiring { settings, components, querier, .. }: Wiring<'_>,
+    ) -> Arc<SingleTenant> {
+        let label = settings.config.external_labels().get(&self.tenant_label);
+        let of_thanos = label.filter(|_| settings.args.replaces_thanos).map(str::to_owned);
+        let flags = SingleTenantFlags {
+            accepted: self.accepted.clone(),
+            headers: self.tenant_headers.clone(),
+            of_thanos,
+        };
+        let (storage, reports) = (&settings.args.storage_path, components.cluster.calls.reports());
+        let (clock, net) = (components.runtime.clock.clone(), components.runtime.net.clone());
+        SingleTenant::open(flags, storage, querier.clone(), reports, clock, net)
     }
 
     pub fn limit_files(&self) -> LimitFiles {

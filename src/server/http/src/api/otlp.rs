@@ -4,7 +4,6 @@ use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_otlp::{ExportHeaders, Format, HttpReply, OtlpError};
 
-use super::remote_write::TENANT_HEADER;
 use crate::api_state::ApiState;
 
 /// Paths below `/api/v1`.
@@ -20,7 +19,6 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest, body: web:
         encoding: text(header::CONTENT_ENCODING.as_str()),
         length: text(header::CONTENT_LENGTH.as_str()).parse().ok(),
         is_grpc: false,
-        tenant: text(TENANT_HEADER),
     };
     let outcome = match state.otlp.clone() {
         None => Err(OtlpError::Off),

@@ -25,9 +25,6 @@ use crate::codec::response::{ApiError, plain_text};
 /// Paths of Prometheus, Mimir and Thanos below `/api/v1`.
 pub const PATHS: [&str; 3] = ["/write", "/push", "/receive"];
 
-/// The header in which senders name their tenant to Thanos Receive.
-pub(crate) const TENANT_HEADER: &str = "thanos-tenant";
-
 /// Maximum compressed size of a body that is decoded on the network runtime itself, bytes. That is a few
 /// thousand samples and takes 1 to 2 ms.
 const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -92,7 +89,6 @@ async fn collect(
 ) -> Result<IncomingWrite, WriteResponse> {
     // A header that is not ASCII becomes `?`, which is rejected as an unknown type.
     let text = |name: &str| request.headers().get(name).map(|v| v.to_str().unwrap_or("?"));
-    receiver.check_tenant(text(TENANT_HEADER).unwrap_or_default())?;
     let mut intake = receiver.start_request(
         WriteHeaders {
             content_type: content_type_at(request.path(), text(header::CONTENT_TYPE.as_str())),

@@ -28,9 +28,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::forward::Outgoing;
 use self::message::{RoutedReply, RoutedWrite};
-use crate::api::remote_write::TENANT_HEADER;
 use crate::api::{otlp, remote_write};
 use crate::codec::response::plain_text;
+use crate::tenants::single_tenant::{MIMIR_HEADER, THANOS_HEADER};
 
 /// Leaves room for the headers in the message.
 const BODY_BYTES_MAX: usize = WRITE_MESSAGE_MAX - (256 << 10);
@@ -39,7 +39,6 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const RING_INTERVAL: Duration = Duration::from_secs(1);
 /// Time to connect to a node, between pings, and for the answer to one.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(4);
-const MIMIR_HEADER: &str = "x-scope-orgid";
 
 /// The state of a router.
 pub struct Router {
@@ -174,7 +173,7 @@ impl Router {
     async fn pass_on(&self, request: &HttpRequest, body: Vec<u8>, is_otlp: bool) -> RoutedReply {
         let values = |name: &str| request.headers().get_all(name).map(|value| value.to_str().unwrap_or("?"));
         let text = |name: &str| values(name).next().map(str::to_owned);
-        let names = self.flags.tenant_header.as_deref().into_iter().chain([TENANT_HEADER, MIMIR_HEADER]);
+        let names = self.flags.tenant_header.as_deref().into_iter().chain([THANOS_HEADER, MIMIR_HEADER]);
         let mut named = names.flat_map(values).filter(|tenant| !tenant.is_empty());
         let tenant = named.next().or(self.flags.default_tenant.as_deref());
         if named.any(|other| Some(other) != tenant) {

@@ -3,6 +3,7 @@
 use koios_auth::Principal;
 use koios_auth::routes::Rule;
 use koios_cluster::ClusterView;
+use koios_http::tenants::single_tenant::SingleTenant;
 use koios_http::tenants::{ONLY_OPERATORS, ONLY_UNRESTRICTED, grant};
 use koios_tenant::{Tenancy, TenantAccess, TenantError};
 use tonic::Status;
@@ -30,6 +31,7 @@ const FOR_TENANTS: [&str; 5] =
 /// Why it is refused.
 pub fn access(
     tenancy: Option<&Tenancy>,
+    single: &SingleTenant,
     view: &ClusterView,
     principal: &Principal,
     path: &str,
@@ -46,7 +48,12 @@ pub fn access(
         Some(tenancy) => tenancy.of_grpc(&grant, &headers).map(Some),
         None => grant
             .check_without_tenants()
-            .and_then(|()| view.has_tenants().then(|| grant.default_access(&headers)).transpose())
+            .and_then(|()| match path {
+                _ if view.has_tenants() => grant.default_access(&headers).map(Some),
+                koios_otlp::GRPC_METHOD => single.check_write(&headers).map(|()| None),
+                _ if is_in(&FOR_TENANTS) => single.check_read(&headers).map(|()| None),
+                _ => Ok(None),
+            })
             .map(|access| access.or_else(|| grant.access_without_tenants())),
     };
     match found {
