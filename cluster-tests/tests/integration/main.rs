@@ -3,6 +3,7 @@
 mod admin;
 mod alertmanagers;
 mod api_parameters;
+mod audit;
 mod auto_reload;
 mod backfill;
 mod backlogs;

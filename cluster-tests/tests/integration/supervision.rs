@@ -20,7 +20,8 @@ use serde_json::json;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What runs in every cluster that scrapes and alerts.
-const ALWAYS: &str = "active-queries active-query-tracker alert-sender backfill bucket-identity catalogue config-follower config-loader \
+const ALWAYS: &str = "active-queries active-query-tracker alert-sender audit-follower audit-recorder audit-saver \
+    backfill bucket-identity catalogue config-follower config-loader \
     departure discovery disk-watcher endpoints event-recorder event-watcher gossip grpc-health ha-tracker health-calls limit-watcher \
     load-recorder membership memory missed-deletions node-removal operator-rules peer-books peer-checks peer-sidecars query-cache-expiry query-log \
     remote-write-log rule-assigner rules scrape-pool scraper scrub second-copies security-review self-check shard shared-listing \

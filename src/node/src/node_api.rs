@@ -117,7 +117,7 @@ impl NodeApi for NodeApiHandler {
         self.drain_requested.notify_one();
     }
 
-    async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError> {
+    async fn delete_series(&self, request: DeletionRequest) -> Result<String, ApiError> {
         let deleted =
             self.departure.admin.deletions.request(request.selectors, request.mint, request.maxt).await;
         deleted.map_err(|e| ApiError { code: koios_model::HasErrorCode::code(&e), message: e.to_string() })

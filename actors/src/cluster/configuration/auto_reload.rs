@@ -4,8 +4,10 @@
 //! They are compared by content. A reload that fails is repeated at each check, because its cause may be in another file.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use koios_cluster::EventLog;
 use koios_config::{Config, digest_files, expand_globs, parse_files};
 use koios_runtime::Tasks;
 
@@ -41,9 +43,11 @@ impl AutoReload {
     }
 
     /// Starts the checks.
-    pub fn start(self, tasks: &Tasks, loader: ConfigLoaderHandle) {
+    pub fn start(self, tasks: &Tasks, loader: ConfigLoaderHandle, events: Arc<EventLog>) {
         let started =
-            tasks.supervise_on_thread("auto-reload", (self, loader), |(files, loader)| files.follow(loader));
+            tasks.supervise_on_thread("auto-reload", (self, loader, events), |(files, loader, events)| {
+                files.follow(loader, events)
+            });
         if let Err(why) = started {
             tracing::error!(err = %why, "the configuration is not reloaded automatically");
         }
@@ -59,7 +63,7 @@ impl AutoReload {
         own ^ digest_files(&expand_globs(&[&self.of_file.1[..], &self.of_flags[..]].concat()))
     }
 
-    async fn follow(mut self, loader: ConfigLoaderHandle) {
+    async fn follow(mut self, loader: ConfigLoaderHandle, events: Arc<EventLog>) {
         let mut has_failed = false;
         loop {
             tokio::time::sleep(self.interval).await;
@@ -72,7 +76,9 @@ impl AutoReload {
             if self.digest() == digest {
                 tracing::info!("a file of the configuration has changed; reloading");
                 // The loader logs the result.
-                has_failed = loader.reload().await.is_err();
+                let error = loader.reload().await.err().map(|why| why.to_string());
+                has_failed = error.is_some();
+                events.audit("reload", "auto-reload", "", error);
                 self.loaded = digest;
             }
         }

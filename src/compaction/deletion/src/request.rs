@@ -64,6 +64,7 @@ fn tenant_matcher(deletion: &KnownDeletion) -> Option<&str> {
 
 impl Deletions {
     /// Deletes the samples from `mint` to `maxt` of the series that match one of the `selectors`, on all nodes.
+    /// Returns the id of the deletion.
     ///
     /// # Errors
     /// `unavailable` if it is refused, `internal` if it has begun and a node has not finished it yet.
@@ -72,10 +73,13 @@ impl Deletions {
         selectors: Vec<String>,
         mint: i64,
         maxt: i64,
-    ) -> Result<(), AdminError> {
+    ) -> Result<String, AdminError> {
         let this = self.clone();
-        let work =
-            async move { this.carry_out(this.admit(this.name(selectors, mint, maxt).await).await?).await };
+        let work = async move {
+            let known = this.name(selectors, mint, maxt).await;
+            let id = known.id.clone();
+            this.carry_out(this.admit(known).await?).await.map(|()| id)
+        };
         koios_scheduler::spawn(&self.storage.net, work).await?
     }
 

@@ -12,7 +12,7 @@ use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::view::minority_time::MinorityTime;
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
-use koios_cluster::{ClusterError, ClusterView, Gossip, TimeRange};
+use koios_cluster::{ClusterError, ClusterView, EventLog, Gossip, TimeRange};
 use koios_ledger::{Event, SharedLedger, removal};
 use koios_model::Clock;
 use koios_model::timestamp::rfc3339;
@@ -67,6 +67,8 @@ pub struct NodeRemoval {
     pub state_dir: PathBuf,
     /// How long a node must be dead before it is removed by itself, milliseconds.
     pub after_ms: i64,
+    /// Passes what this node decides by itself on to the audit trail.
+    pub events: Arc<EventLog>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
 }
@@ -120,9 +122,17 @@ impl NodeRemoval {
         {
             let lost = unaccepted_losses(&view, &self.catalogue.view.load(), &new);
             self.ledger.apply(Event::Lost { all: &lost, unreplicated: &lost });
+            let is_decided_here =
+                removed_nodes::listed_by_others(&view, &self.listed(), self.clock.now_ms()).is_empty();
+            let error = self.take_over(&view, new.clone()).err().map(|why| why.to_string());
+            for name in
+                view.members.keys().filter(|name| is_decided_here && new.iter().any(|r| r.is_named(name)))
+            {
+                self.events.audit("forget", &view.me, &format!("name={name}"), error.clone());
+            }
             koios_telemetry::log_state!(
                 advice: "remove that cause. Until then, the data of that node gets no new copy",
-                self.take_over(&view, new).err(),
+                error,
                 "could not record that a node is gone for good, will retry"
             );
         }

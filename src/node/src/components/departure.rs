@@ -62,6 +62,7 @@ impl DepartureComponents {
             catalogue: blocks.storage.catalogue.clone(),
             state_dir: settings.args.storage_path.join("cluster"),
             after_ms: settings.config.koios.cluster.dead_node_retention_ms,
+            events: components.events.clone(),
             clock: runtime.clock.clone(),
         });
         removal.start(&runtime.tasks);

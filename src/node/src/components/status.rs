@@ -5,6 +5,7 @@ use std::sync::Arc;
 use koios_actors::cluster::status::{
     DiskWatcher, EventWatcher, LimitWatcher, NodeReporter, ReportSources, TroubleWatcher,
 };
+use koios_status::audit::AuditTrail;
 use koios_status::overview::collector::ReportCollector;
 
 use super::{NodeComponents, Wiring};
@@ -15,6 +16,15 @@ impl NodeComponents {
     pub fn register_doctor(&self, settings: &crate::settings::Settings) {
         let (bucket, notifier) = (self.blocks.storage.bucket.clone(), self.notifier.clone());
         koios_tools::doctor::register(&self.cluster.calls, settings.doctor_setup(), bucket, notifier);
+    }
+
+    /// Starts the audit trail.
+    pub fn start_audit(&self, Wiring { me, querier, .. }: Wiring<'_>) -> Arc<AuditTrail> {
+        let (dir, generation) = (self.blocks.storage.dir.join("cluster"), me.generation.value);
+        let trail = AuditTrail::open(&dir, generation, querier.clone(), self.runtime.clock.clone());
+        trail.start(&self.runtime.tasks, &self.cluster.calls, self.events.clone());
+        self.cluster.security.record_refusals_in(trail.clone());
+        trail
     }
 
     /// Starts the watchers and the reporter. Returns what asks all nodes for their reports.

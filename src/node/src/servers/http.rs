@@ -67,10 +67,13 @@ pub fn start(
         let app = App::new()
             .app_data(AllowedOrigins(origins.clone()))
             .app_data(web::Data::from(security.clone()))
+            .app_data(prefix.clone())
+            .wrap(from_fn(koios_http::audit::record_changes))
             .wrap(from_fn(koios_http::tenants::separate_tenants))
             .wrap(from_fn(authorize))
             .wrap(from_fn(move |request, next| strip_prefix(prefix.clone(), request, next)))
             .wrap(from_fn(authenticate))
+            .wrap(from_fn(koios_http::audit::record_refusals))
             .wrap(from_fn(move |request, next| only_writes(is_write_port, request, next)))
             .wrap(from_fn(restore_query))
             .wrap(from_fn(koios_http::compression::compress))
@@ -184,12 +187,12 @@ impl Signals {
     pub async fn serve(&mut self, api: &Arc<NodeApiHandler>) {
         loop {
             tokio::select! {
-                _ = self.term.recv() => return,
-                _ = self.int.recv() => return,
+                _ = self.term.recv() => return api.events.audit("drain", "signal", "SIGTERM", None),
+                _ = self.int.recv() => return api.events.audit("drain", "signal", "SIGINT", None),
                 () = api.drain_requested.notified() => return,
                 _ = self.hup.recv() => {
                     // The result is logged and shown on /api/v1/status/runtimeinfo.
-                    let _ = api.reload().await;
+                    api.events.audit("reload", "signal", "SIGHUP", api.reload().await.err().map(|e| e.message));
                 }
             }
         }

@@ -93,6 +93,7 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/blocks", "GET", READ),
     ("/stores", "GET", READ),
     ("/queries", "GET", READ),
+    ("/audit", "GET", READ),
     ("/status", "GET", READ),
     ("/config", "GET", READ),
     ("/flags", "GET", READ),
@@ -137,6 +138,7 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/debug/pprof/{name:.*}", "GET", ADMIN),
     ("/debug/node/{name}", "GET", ADMIN),
     // Administration.
+    ("/api/v1/cluster/audit", "GET", ADMIN),
     ("/-/reload", "POST PUT", ADMIN),
     ("/-/log-level", "GET POST PUT", ADMIN),
     ("/api/v1/admin/tsdb/delete_series", "POST PUT", ADMIN),
@@ -185,6 +187,12 @@ pub const GRPC_METHODS: &[(&str, Rule)] = &[
     ("/koios.peer.v1.Peer/CallStream", Rule::Nodes),
     ("/koios.peer.v1.Peer/CallBatches", Rule::Nodes),
 ];
+
+/// Whether an HTTP request may change data or settings, other than by adding samples. The audit trail records these.
+pub fn changes(pattern: &str, method: &str) -> bool {
+    let rule = Rule::of_http(pattern, method);
+    !matches!(method, "GET" | "HEAD") && rule != NOBODY && !rule.only_reads() && !rule.only_writes()
+}
 
 impl Rule {
     /// The rule of an HTTP route.

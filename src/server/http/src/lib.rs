@@ -10,6 +10,7 @@
 pub mod api;
 pub mod api_resources;
 pub mod api_state;
+pub mod audit;
 pub mod codec;
 pub mod compression;
 pub mod debug;

@@ -61,6 +61,12 @@ impl RoutePrefix {
         Self { probes_at_root, ..self }
     }
 
+    /// The path of the route for which a path with the prefix stands.
+    pub(crate) fn route_path(&self, path: &str) -> Option<String> {
+        let Route::Path(path) = self.route(path) else { return None };
+        Some(ruler_path(&path, false).or_else(|| query_path(&path)).unwrap_or(path))
+    }
+
     fn route(&self, path: &str) -> Route {
         let mut clean = String::with_capacity(path.len());
         for c in path.chars() {

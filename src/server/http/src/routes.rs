@@ -148,6 +148,7 @@ fn query_routes(config: &mut web::ServiceConfig) {
         .service(web::resource("/cluster/queries").get(api::cluster::queries::list))
         .service(web::resource("/cluster/queries/{id}").delete(api::cluster::queries::stop))
         .service(web::resource("/cluster/overview").get(api::cluster::overview::handle))
+        .service(web::resource("/cluster/audit").get(api::cluster::audit::handle))
         .service(web::resource("/cluster/unused-metrics").get(api::status::unused_metrics::handle))
         .service(web::resource("/cluster/retention-preview").get(api::status::retention_preview::handle))
         .service(web::resource("/cluster/query_stats").get(api::cluster::queries::statistics));
@@ -207,8 +208,10 @@ async fn around_api(
         lifecycle::wait_for_start(state).await;
     }
     let starting = state.as_ref().is_some_and(|s| s.readiness() == Readiness::Starting);
-    // The page `/cluster` is about this node, also if another server answers the API.
-    let downstream = state.as_ref().filter(|_| request.path() != "/api/v1/cluster/overview");
+    // The page `/cluster` and the audit trail are about this node, also if another server answers the API.
+    let downstream = state
+        .as_ref()
+        .filter(|_| !["/api/v1/cluster/overview", crate::audit::PATH].contains(&request.path()));
     let mut response = if request.method() == Method::OPTIONS {
         request.into_response(HttpResponse::NoContent().finish())
     } else if starting && !always_answers(request.path()) {

@@ -4,10 +4,11 @@
 //! node may stop (`safe_to_stop`), when data with one copy gets a second one (`second_copies`), and which nodes a query would ask (`explain`). It uses the rules of queries
 //! (`completeness`, `fragment_plan`), so what is shown as missing here is what a query would lack.
 //!
-//! Only `self_check` and `overview`, which has the load, the data and the work of each node, send requests. Everything else is
+//! Only `self_check`, the `audit` trail and `overview`, which has the load, the data and the work of each node, send requests. Everything else is
 //! computed from one pinned view, the catalogue and the peers that could not be reached lately. Like any view it may be wrong about other nodes, so `ViewAgreement`
 //! says which nodes see it differently.
 
+pub mod audit;
 pub mod coverage;
 pub mod explain;
 pub mod health;

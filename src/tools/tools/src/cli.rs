@@ -236,6 +236,10 @@ pub enum ClusterCommand {
     ///
     /// That is possible for a day. Put the earlier retention back first. The nodes need --web.enable-admin-api.
     Undo(crate::reports::undo::UndoArgs),
+    /// Show who has changed data or settings, and who was refused.
+    ///
+    /// It needs the role admin of an access policy, or else a node with --web.enable-admin-api.
+    Audit(crate::reports::audit::AuditArgs),
 }
 
 #[derive(Debug, Subcommand)]

@@ -129,6 +129,7 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> 
         ClusterCommand::RetentionPreview(args) => return args.run(client).await.map(|()| true),
         ClusterCommand::Rewrite(args) => return args.run(client).await,
         ClusterCommand::Undo(args) => return args.run(client).await,
+        ClusterCommand::Audit(args) => return args.run(client).await.map(|()| true),
         ClusterCommand::SafeToStop(args) => return safe_to_stop::run(&args, client).await,
         ClusterCommand::Status { url, watch, node, time } => {
             let params = Vec::from_iter(

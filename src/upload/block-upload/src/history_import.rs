@@ -96,6 +96,7 @@ impl HistoryImport {
         let (series, digest) = storage.pool.run(decode).await.map_err(StorageError::from)??;
         let (range, tenant) = (time_range(&series).or(range), scope.as_ref().and_then(TenantScope::mark));
         let samples = series.iter().map(|(_, chunks)| count_samples(chunks)).sum();
+        let series_count = series.len();
         self.importer.import(&format!("{job} {digest}"), tenant.map(str::to_owned), series).await?;
         self.count(digest ^ xxh3_128(job.as_bytes()), samples, unsent);
         let mut warnings = Vec::new();
@@ -107,6 +108,7 @@ impl HistoryImport {
             // A block that crosses no multiple of this time is compacted like those that are cut from the head.
             "blockMilliseconds": self.policy.ranges_ms.last(),
             "labelLimits": [limits.labels, limits.name_bytes, limits.value_bytes],
+            "series": series_count,
             "tenant": scope.as_ref().and_then(TenantScope::single),
             "storage": self.storage_identity(),
             "isReplicated": range.is_none_or(|range| self.is_replicated(range)),

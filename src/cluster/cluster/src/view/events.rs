@@ -4,13 +4,15 @@
 //! events from two views (`diff`, pure). Readers take a copy, or wait for newer events. At most `READERS_MAX` wait at a
 //! time, so that open browser pages cannot exhaust a node. Nothing is kept over a restart; the log files of the process
 //! serve that purpose.
+//!
+//! What belongs in the audit trail waits apart, at most `EVENTS_MAX` of it, because all readers may see the events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use koios_model::Clock;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::view::cluster_view::{ClusterView, Member};
 
@@ -74,12 +76,29 @@ pub struct ClusterEvent {
     pub details: EventDetails,
 }
 
+/// Something for the audit trail that no request of a client has caused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnAction {
+    /// The name of the action in the trail.
+    pub action: &'static str,
+    /// `signal`, `auto-reload`, or the name or address of a node.
+    pub who: String,
+    /// What it was applied to; may be empty.
+    pub what: String,
+    /// Why it has failed or was refused.
+    pub error: Option<String>,
+    /// Whether it was not admitted.
+    pub is_refused: bool,
+}
+
 /// The recent events of the cluster, as this node has seen them.
 pub struct EventLog {
     clock: Arc<dyn Clock>,
     kept: Mutex<VecDeque<ClusterEvent>>,
     newest: watch::Sender<u64>,
     readers: Arc<Semaphore>,
+    actions: Mutex<Vec<OwnAction>>,
+    has_actions: Notify,
 }
 
 /// Waits for new events. Dropping it frees one of the `READERS_MAX` permits.
@@ -98,7 +117,8 @@ impl EventLog {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         let (newest, _) = watch::channel(0);
         let readers = Arc::new(Semaphore::new(READERS_MAX));
-        Arc::new(Self { clock, kept: Mutex::default(), newest, readers })
+        let (actions, has_actions) = (Mutex::default(), Notify::new());
+        Arc::new(Self { clock, kept: Mutex::default(), newest, readers, actions, has_actions })
     }
 
     /// Adds an event.
@@ -110,6 +130,10 @@ impl EventLog {
             "{}",
             details.what
         );
+        if details.kind == EventKind::Refusal {
+            let EventDetails { node: who, what, why, .. } = details;
+            return self.queue(OwnAction { action: "join", who, what, error: Some(why), is_refused: true });
+        }
         let mut kept = self.kept.lock();
         let seq = kept.back().map_or(1, |e| e.seq + 1);
         kept.push_back(ClusterEvent { seq, at_ms: self.clock.now_ms(), details });
@@ -118,6 +142,33 @@ impl EventLog {
         }
         drop(kept);
         self.newest.send_if_modified(|n| *n != CLOSED && std::mem::replace(n, seq) != seq);
+    }
+
+    /// Passes an action on to the audit trail. Of an error it takes the first line, because the others may show a file.
+    pub fn audit(&self, action: &'static str, who: &str, what: &str, error: Option<String>) {
+        let error = error.map(|error| error.lines().next().unwrap_or_default().to_owned());
+        self.queue(OwnAction {
+            action,
+            who: who.to_owned(),
+            what: what.to_owned(),
+            error,
+            is_refused: false,
+        });
+    }
+
+    fn queue(&self, action: OwnAction) {
+        let mut actions = self.actions.lock();
+        // Refusals leave room for the others.
+        if actions.len() < if action.is_refused { EVENTS_MAX / 2 } else { EVENTS_MAX } {
+            actions.push(action);
+            self.has_actions.notify_one();
+        }
+    }
+
+    /// Waits for actions and takes them, oldest first. Only the audit trail calls it.
+    pub async fn own_actions(&self) -> Vec<OwnAction> {
+        self.has_actions.notified().await;
+        std::mem::take(&mut self.actions.lock())
     }
 
     /// Events with a number above `seq`, oldest first.
@@ -296,6 +347,16 @@ mod tests {
         assert_eq!((all.len(), all[0].seq, log.last_seq()), (EVENTS_MAX, 4, EVENTS_MAX as u64 + 3));
         assert_eq!(log.events_since(log.last_seq() - 1).len(), 1);
         assert_eq!(all[0].at_ms, 5);
+    }
+
+    #[tokio::test]
+    async fn a_refusal_is_for_the_audit_trail_and_not_for_readers() {
+        let log = EventLog::new(ManualClock::at(0));
+        (0..EVENTS_MAX).for_each(|_| log.push(EventDetails { kind: EventKind::Refusal, ..news("stranger") }));
+        log.audit("reload", "signal", "", Some("invalid\npassword: x".to_owned()));
+        let actions = log.own_actions().await;
+        assert!(log.events_since(0).is_empty() && actions[0].is_refused);
+        assert_eq!(actions.last().unwrap().error.as_deref(), Some("invalid"));
     }
 
     #[tokio::test]

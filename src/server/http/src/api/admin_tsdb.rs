@@ -20,10 +20,13 @@ use koios_tenant::TenantScope;
 use serde_json::json;
 
 use crate::api_state::{ApiState, DeletionRequest};
+use crate::audit::AuditNote;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(120);
+/// Longest time for which a deletion waits for the number of its series, which only the audit trail needs.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Selectors for the stored series of these tenants as PromQL text, for requests to other nodes.
 pub(super) fn selector_texts(sets: &[&[Matcher]], tenants: Option<&TenantScope>) -> Vec<String> {
@@ -66,7 +69,11 @@ async fn clean_peers(peers: &PeerClients, view: &ClusterView) -> Result<(), Stri
 ///
 /// # Errors
 /// `bad_data` as in Prometheus; otherwise as `NodeApi::delete_series`.
-pub async fn delete_series(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn delete_series(
+    state: web::Data<ApiState>,
+    params: Params,
+    note: AuditNote,
+) -> Result<HttpResponse, ApiError> {
     if !state.admin {
         return Ok(disabled());
     }
@@ -77,10 +84,13 @@ pub async fn delete_series(state: web::Data<ApiState>, params: Params) -> Result
     let sets = params.selectors().map_err(|why| invalid("match[]", &why))?;
     let mint = params.metadata_time("start", super::MIN_TIME_MS)?;
     let maxt = params.metadata_time("end", super::MAX_TIME_MS)?;
-    let sets: Vec<&[Matcher]> = sets.iter().map(Vec::as_slice).collect();
-    let selectors = selector_texts(&sets, params.tenants());
+    let selectors = selector_texts(&Vec::from_iter(sets.iter().map(Vec::as_slice)), params.tenants());
     if !selectors.is_empty() {
-        state.node.delete_series(DeletionRequest { selectors, mint, maxt }).await?;
+        let series = rewrite::stored_series(&state, &params, sets, (mint, maxt));
+        let series = tokio::time::timeout(COUNT_TIMEOUT, series).await.ok().and_then(Result::ok);
+        note.set_series(series.map(|series| series.len() as u64));
+        note.begin().await;
+        note.set_change(&state.node.delete_series(DeletionRequest { selectors, mint, maxt }).await?);
     }
     Ok(HttpResponse::NoContent().finish())
 }

@@ -1,5 +1,6 @@
 //! `/api/v1/cluster`: the state of the cluster as this node sees it. Each endpoint below it has its own file.
 
+pub mod audit;
 pub mod configuration;
 pub mod coverage;
 pub mod events;

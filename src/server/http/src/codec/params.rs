@@ -19,6 +19,7 @@ use koios_promql::is_quick_to_parse;
 use koios_tenant::{TenantAccess, TenantScope};
 
 use super::response::ApiError;
+use crate::audit::AuditNote;
 use crate::raw_urls::query_string;
 use crate::tenants::{self, RequestShare};
 
@@ -290,6 +291,7 @@ impl FromRequest for Params {
         let (mut payload, share) = (payload.take(), tenants::share(request));
         let length =
             request.headers().get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok());
+        let note = AuditNote::of(request);
         Box::pin(async move {
             let (mut pairs, is_multipart) = (Vec::new(), matches!(body_kind, BodyKind::Multipart(_)));
             if body_kind != BodyKind::Ignored {
@@ -299,7 +301,9 @@ impl FromRequest for Params {
             let of_body = pairs.len();
             decode_pairs(query.as_bytes(), &mut pairs)?;
             pairs.rotate_left(if is_multipart { of_body } else { 0 });
-            Params { access, share, ..Params::new(pairs) }.parse_slow_selectors().await
+            let params = Params { access, share, ..Params::new(pairs) };
+            note.add_parameters(&params);
+            params.parse_slow_selectors().await
         })
     }
 }

@@ -9,7 +9,7 @@ use crate::api_state::ApiState;
 const DOCUMENT: &str = include_str!("../../../../../ui/index.html");
 
 /// The pages of `ui/src/shell/pages.ts`, except those that also exist as text.
-pub(super) const PATHS: [&str; 16] = [
+pub(super) const PATHS: [&str; 17] = [
     "/query",
     "/cardinality",
     "/series",
@@ -23,6 +23,7 @@ pub(super) const PATHS: [&str; 16] = [
     "/blocks",
     "/stores",
     "/queries",
+    "/audit",
     "/status",
     "/config",
     "/flags",

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event_file::EventFile;
 
+const FILE: &str = "events.jsonl";
 /// How long events are kept, milliseconds.
 const KEPT_MS: i64 = 30 * 86_400_000;
 const KIND_MAX: usize = 4000;
@@ -202,13 +203,13 @@ struct KeptEvents {
 /// See the module documentation.
 pub struct EventHistory {
     kept: Mutex<KeptEvents>,
-    file: Mutex<EventFile>,
+    file: Mutex<EventFile<Event>>,
 }
 
 impl EventHistory {
     /// Reads the events of earlier processes from the state directory of the node.
     pub fn open(directory: &Path, now_ms: i64) -> Self {
-        let (file, mut events) = EventFile::open(directory);
+        let (file, mut events) = EventFile::<Event>::open(directory.join(FILE));
         events.sort_by_key(|event| event.at);
         events.dedup();
         trim(&mut events, now_ms);

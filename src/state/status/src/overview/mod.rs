@@ -6,7 +6,7 @@
 
 pub mod collector;
 pub mod compaction;
-mod event_file;
+pub(crate) mod event_file;
 pub mod events;
 pub mod load;
 mod released;

@@ -21,6 +21,8 @@ koios cluster forget koios-3 --url=koios-1
 koios cluster safe-to-stop --url=koios-2 --wait=5m
 koios cluster unused-metrics --url=koios-1
 koios cluster retention-preview planned.yml
+koios cluster audit --start=7d
+koios cluster audit --action=delete alice
 koios cluster undo
 koios cluster undo retention
 koios cluster rewrite --match=old_name --relabel-config-file=rename.yml

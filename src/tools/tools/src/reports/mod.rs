@@ -1,5 +1,6 @@
 //! The subcommands that ask a node for one report and print it as tables.
 
+pub mod audit;
 pub mod backtest;
 pub mod plan;
 pub mod retention_preview;

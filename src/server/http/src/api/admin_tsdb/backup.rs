@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::disabled;
 use super::import::collect;
 use crate::api_state::ApiState;
+use crate::audit::AuditNote;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 
@@ -87,6 +88,7 @@ pub async fn restore(
     state: web::Data<ApiState>,
     request: HttpRequest,
     body: web::Payload,
+    note: AuditNote,
 ) -> Result<HttpResponse, ApiError> {
     if !state.admin {
         return Ok(disabled());
@@ -121,7 +123,10 @@ pub async fn restore(
         }
         "end" => {
             let end: CopyEnd = serde_json::from_slice(&body).map_err(unreadable)?;
-            json!(state.on_network(async move { copies.end_restored(end).await }).await?.map_err(refused)?)
+            let (block, storage) = (end.block, copies.receiver.storage.clone());
+            state.on_network(async move { copies.end_restored(end).await }).await?.map_err(refused)?;
+            note.set_series(storage.view().blocks().get(&block).map(|meta| meta.stats.num_series));
+            Value::Null
         }
         "rules" => json!(restore_rules(&state, serde_json::from_slice(&body).map_err(unreadable)?).await?),
         _ => return Err(invalid("step", "this version does not know it")),

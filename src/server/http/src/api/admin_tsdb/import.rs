@@ -10,6 +10,7 @@ use koios_model::MemoryUse;
 use koios_remote_api::import::{BODY_BYTES_MAX, ImportError, ImportRequest};
 
 use crate::api_state::{ApiState, Readiness};
+use crate::audit::AuditNote;
 use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::tenants;
@@ -25,6 +26,7 @@ pub async fn handle(
     state: web::Data<ApiState>,
     request: HttpRequest,
     body: web::Payload,
+    note: AuditNote,
 ) -> Result<HttpResponse, ApiError> {
     if !state.admin {
         let why = "admin APIs disabled. Start the node with --web.enable-admin-api";
@@ -48,10 +50,14 @@ pub async fn handle(
     let unsent =
         unsent.map_err(|e| crate::codec::params::invalid("unsent", &e.to_string()))?.unwrap_or_default();
     let body = collect(&request, body, &state.querier.coordinator().local_querier.memory.request()).await?;
+    if body.is_empty() {
+        note.discard();
+    }
     let import =
         ImportRequest { job: params.first("job").unwrap_or_default().to_owned(), scope, body, range, unsent };
     let node = state.node.clone();
     let (data, warnings) = state.run_on_network(async move { node.import(import).await }).await?;
+    note.set_series(data["series"].as_u64());
     Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
 }
 

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use super::{disabled, selector_texts};
 use crate::api::MIN_TIME_MS;
 use crate::api_state::ApiState;
+use crate::audit::AuditNote;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::tenants;
@@ -56,7 +57,7 @@ fn time_range(
     Ok(((start, end), (start < asked.0 || end > asked.1).then(|| warning.to_owned())))
 }
 
-async fn stored_series(
+pub(super) async fn stored_series(
     state: &ApiState,
     params: &Params,
     selectors: Vec<Vec<Matcher>>,
@@ -181,13 +182,20 @@ fn named(series: &[Labels]) -> String {
 ///
 /// # Errors
 /// `bad_data` also for series that would be dropped, or merged without `merge`. Those of queries and of deletions.
-pub async fn start(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn start(
+    state: web::Data<ApiState>,
+    params: Params,
+    note: AuditNote,
+) -> Result<HttpResponse, ApiError> {
     if !state.admin {
         return Ok(disabled());
     }
     params.required("match[]")?;
     let flag = |name| params.boolean(name).map(|set| set == Some(true)).map_err(|why| invalid(name, &why));
     let (merges, applies) = (flag("merge")?, flag("apply")?);
+    if !applies {
+        note.discard();
+    }
     let sets = params.selectors().map_err(|why| invalid("match[]", &why))?;
     let external = state.node_info.external.get();
     let sets = Vec::from_iter(sets.iter().flat_map(|set| with_external_labels(set, &external)));
@@ -213,13 +221,15 @@ pub async fn start(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
         )));
     }
     let mut id = None;
+    note.set_series(Some(effect.changed.len() as u64));
     if applies && !effect.changed.is_empty() {
         let rules = params.required("relabel_configs")?.to_owned();
         let external_labels =
             external.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let rewrite = KnownRewrite { selectors, rules, external_labels, undoes: None };
+        note.begin().await;
         let begun = state.on_network(state.node.deletions().request_rewrite(rewrite, range)).await?;
-        id = Some(begun.map_err(|e| ApiError { code: e.code(), message: e.to_string() })?);
+        note.set_change(id.insert(begun.map_err(|e| ApiError { code: e.code(), message: e.to_string() })?));
     }
     let pair = |from: String, to: &Labels| json!({ "from": from, "to": to.to_string() });
     let data = json!({

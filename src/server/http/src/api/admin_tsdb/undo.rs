@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::disabled;
 use crate::api_state::ApiState;
+use crate::audit::AuditNote;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 
@@ -51,7 +52,11 @@ pub async fn list(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> 
 ///
 /// # Errors
 /// `bad_data` if nothing is kept of the change. Those of deletions.
-pub async fn start(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn start(
+    state: web::Data<ApiState>,
+    params: Params,
+    note: AuditNote,
+) -> Result<HttpResponse, ApiError> {
     if !state.admin {
         return Ok(disabled());
     }
@@ -67,6 +72,8 @@ pub async fn start(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
             "no node that answers has kept samples of it. `koios cluster undo` lists what can be taken back";
         return Err(invalid("change", why));
     }
+    note.set_series(state.audit.series_of(&change));
+    note.begin().await;
     let begun = state.on_network(deletions.request_undo(change)).await?;
     begun.map_err(|e| ApiError { code: e.code(), message: e.to_string() })?;
     Ok(success(&json!({ "isRewrite": is_rewrite }).to_string(), ResponseNotes::default()))

@@ -99,6 +99,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     route("get", "/cluster/events/stream", &["after"], EVENTS, "New events"),
     route("get", "/cluster/compactions", &[], "Object", "Compactions of the shared bucket"),
     route("get", "/cluster/explain", &["query time start end target"], "Object", "Which nodes work, and why"),
+    route("get", "/cluster/audit", &["action result words start end limit"], "AuditTrail", "Who has changed data or settings, and who was refused"),
     route("get", "/cluster/rules", &[], "Object", "Which node evaluates which rule group"),
     route("get", "/cluster/queries", &[], "Object", "Running queries"),
     route("delete", "/cluster/queries/{id}", &["id!"], "Object", "Stop a query"),

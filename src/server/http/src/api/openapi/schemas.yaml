@@ -165,3 +165,28 @@ components:
         date: {type: string, format: date-time}
         active: {type: boolean}
     Notifications: {type: array, items: {$ref: '#/components/schemas/Notification'}}
+    AuditTrail:
+      type: object
+      properties:
+        total: {type: integer, description: Number of all entries that match.}
+        entries:
+          type: array
+          description: Newest first.
+          items:
+            type: object
+            properties:
+              id: {type: string}
+              revision: {type: integer}
+              at: {type: integer, description: Unix milliseconds.}
+              until: {type: integer, description: Time of the last change in Unix milliseconds.}
+              count: {type: integer, description: Number of the requests or attempts.}
+              node: {type: string}
+              who: {type: string}
+              address: {type: string}
+              tenant: {type: string}
+              action: {type: string}
+              what: {type: string}
+              change: {type: string, description: The id of a deletion or a rewrite.}
+              series: {type: [integer, 'null']}
+              result: {type: string, enum: [done, failed, refused, unfinished]}
+              why: {type: string}

@@ -3,6 +3,7 @@
 use actix_web::{HttpResponse, web};
 
 use crate::api_state::ApiState;
+use crate::audit::AuditNote;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::rule_api::BackfillRequest;
@@ -11,7 +12,11 @@ use crate::rule_api::BackfillRequest;
 ///
 /// # Errors
 /// `bad_data` for an unknown rule or an invalid range, and the errors of queries.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn handle(
+    state: web::Data<ApiState>,
+    params: Params,
+    note: AuditNote,
+) -> Result<HttpResponse, ApiError> {
     if !state.admin {
         return Err(ApiError::unavailable(
             "admin APIs disabled. Start the node with --web.enable-admin-api".to_owned(),
@@ -23,7 +28,11 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         end_ms: params.time("end", None)?,
         dry_run: params.boolean("dry_run").map_err(|why| invalid("dry_run", &why))? == Some(true),
     };
+    if request.dry_run {
+        note.discard();
+    }
     let rules = state.node.rules();
     let written = state.run_on_network(async move { rules.backfill(request).await }).await?;
+    note.set_series(written["series"].as_u64());
     Ok(success(&written.to_string(), ResponseNotes::default()))
 }

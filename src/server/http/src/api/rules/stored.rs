@@ -13,6 +13,7 @@ use koios_tenant::names::stored_name;
 use serde_json::{Map, Number, Value, json};
 
 use crate::api_state::ApiState;
+use crate::audit::AuditNote;
 use crate::codec::params::Params;
 use crate::codec::response::ApiError;
 use crate::tenants::{self, visible};
@@ -144,12 +145,20 @@ async fn post(
     let (rules, yaml) =
         (state.node.rules(), decode_text(body.to_vec()).map_err(|e| ApiError::bad_data(e.to_string()))?);
     // An edited copy of a group of a file would be evaluated beside it.
-    if rules.stored().get(&namespace).is_none()
-        && !read_only_groups(&state, &request, names(&request)).await?.is_empty()
-    {
+    let before = rules.stored().get_mut(&namespace).map(Value::take);
+    if before.is_none() && !read_only_groups(&state, &request, names(&request)).await?.is_empty() {
         return Err(read_only(&shown));
     }
-    state.run_on_network(async move { rules.put(&namespace, &yaml).await }).await.map(|()| accepted())
+    let put = async move { rules.put(&namespace, &yaml).await.map(|()| rules.stored()[&namespace].clone()) };
+    let after = state.run_on_network(put).await?;
+    let is_new =
+        |group: &&Value| before.as_ref().and_then(Value::as_array).is_none_or(|old| !old.contains(group));
+    for name in
+        after.as_array().into_iter().flatten().filter(is_new).filter_map(|group| group["name"].as_str())
+    {
+        AuditNote::of(&request).add(&format!("group={name}"));
+    }
+    Ok(accepted())
 }
 
 async fn delete(state: web::Data<ApiState>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
