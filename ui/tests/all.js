@@ -6,6 +6,7 @@ import "./graph.js";
 import "./pages.js";
 import "./large.js";
 import "./reports.js";
+import "./audit.js";
 import "./layout.js";
 import "./tenants.js";
 import "./sites.js";

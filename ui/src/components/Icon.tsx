@@ -23,6 +23,7 @@ const PATHS = {
   flag: "M6 21V4h13l-3 5 3 5H6",
   rewind: "M4 12a8 8 0 1 0 2.5-5.8L4 8.5M4 4v4.5h4.5M12 8v4l3 2",
   trash: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13",
+  shield: "M12 3 5 6v6c0 4 3 7 7 9 4-2 7-5 7-9V6zM9 12l2 2 4-4",
   sliders: "M4 7h16M4 17h16M9 4v6M15 14v6",
   menu: "M4 6h16M4 12h16M4 18h16",
   more: "M11.5 5h1v1h-1zM11.5 11.5h1v1h-1zM11.5 18h1v1h-1z",

@@ -7,6 +7,7 @@ import { AlertmanagersPage } from "../pages/alerting/AlertmanagersPage";
 import { AlertsPage } from "../pages/alerting/AlertsPage";
 import { BacktestPage } from "../pages/alerting/BacktestPage";
 import { RulesPage } from "../pages/alerting/RulesPage";
+import { AuditPage } from "../pages/cluster/AuditPage";
 import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { QueriesPage } from "../pages/cluster/QueriesPage";
 import { ConfigPage, FlagsPage, RuntimePage } from "../pages/cluster/nodePages";
@@ -62,6 +63,7 @@ export const SECTIONS: Record<string, Page[]> = {
   ],
   System: [
     { path: "queries", title: "Running queries", icon: "clock", View: QueriesPage, api: "cluster/queries" },
+    { path: "audit", title: "Audit trail", icon: "shield", View: AuditPage, api: "cluster/audit" },
     { path: "status", title: "Runtime", icon: "info", View: RuntimePage, api: "status/runtimeinfo" },
     { path: "config", title: "Configuration", icon: "file", View: ConfigPage, api: "status/config" },
     { path: "flags", title: "Flags", icon: "flag", View: FlagsPage, api: "status/flags" },
