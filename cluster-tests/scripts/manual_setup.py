@@ -123,6 +123,7 @@ SETUP: dict[str, dict[str, Setup]] = {
     "docs/use/unused-metrics.md": {"": run(ONE_NODE, has_samples("up"))},
     "docs/use/federation.md": {"": run(ONE_NODE)},
     "docs/use/querying.md": {"": run(ONE_NODE)},
+    "docs/operate/audit.md": {"": run(f"{ONE_NODE} --web.enable-admin-api", has_samples("up"))},
     "docs/operate/backup-and-restore.md": {
         "": run(BUCKET_FILE, "koios --web.enable-admin-api", has_samples("up")),
         "Replace all nodes": lose_disk,
