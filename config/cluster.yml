@@ -47,7 +47,7 @@ koios:
     # Instead of join, if the network blocks UDP: the gRPC addresses of all nodes, the same list on every node. The nodes
     # then exchange their state over TCP, once per gossip interval.
     # static_peers: ['koios-1:10901', 'koios-2:10901', 'koios-3:10901']
-    secret_file: secrets/cluster   # encrypts gossip and authenticates requests between nodes
+    secret_file: secrets/cluster   # admits the nodes, and encrypts their traffic
     gossip_interval: 1s
     dead_node_retention: 10m   # when a dead node is forgotten. One that may have the last copy of some data stays for 13 days
     # zone: a                  # availability zone; copies go to different zones. Usually set per node with --zone

@@ -3,7 +3,8 @@ name: koios
 
 x-node: &node
   image: koios:0.5.0
-  command: ["--join=koios-1,koios-2,koios-3"]
+  # Only this machine reaches the network of the containers. Elsewhere, use --cluster.secret-file.
+  command: ["--cluster.insecure", "--join=koios-1,koios-2,koios-3"]
   read_only: true
   restart: unless-stopped
   # A node that stops hands its data over first.

@@ -2,7 +2,7 @@
 """Upgrades three nodes one at a time under load, with rules, tenants and a bucket, as docs/operate/upgrades.md says.
 
 Fails on a failed or wrong answer, a lost sample, an alert that is resolved although its cause lasts, and if
-/cluster does not report the mixed versions meanwhile. No scrape may be missing. Everything listens on loopback.
+/cluster does not report the mixed versions meanwhile, or encryption afterwards. No scrape may be missing. Everything listens on loopback.
 """
 
 import argparse
@@ -10,6 +10,7 @@ import http.client
 import itertools
 import json
 import random
+import secrets
 import shutil
 import socket
 import subprocess
@@ -35,6 +36,7 @@ SERIES = 100
 TARGETS = 12
 INTERVAL_SECONDS = 2
 MIXED = "different versions"
+ENCRYPTED = "connections between nodes: encrypted with the cluster secret\n"
 
 CONFIG = """
 global: {{scrape_interval: {interval}s, evaluation_interval: {interval}s, external_labels: {{cluster: upgrade}}}}
@@ -133,9 +135,10 @@ class Node:
         if seed_port != ports[2]:
             self.flags.append(f"--join=127.0.0.1:{seed_port}")
 
-    def start(self, binary: Path) -> None:
+    def start(self, binary: Path, has_secret: bool) -> None:
+        flags = self.flags + ["--cluster.secret-file=secret"] * has_secret
         with open(self.root / f"{self.name}.log", "ab") as log:
-            self.process = subprocess.Popen([str(binary), *self.flags], cwd=self.root, stdout=log, stderr=log)
+            self.process = subprocess.Popen([str(binary), *flags], cwd=self.root, stdout=log, stderr=log)
         wait_until(f"{self.name} is ready", self.is_ready)
 
     def is_ready(self) -> bool:
@@ -344,9 +347,14 @@ def check_versions(nodes: list[Node], are_mixed: bool, report: Report) -> None:
         report.fail("versions", f"/cluster of {differing()} {'lacks' if are_mixed else 'says'} '{MIXED}'")
 
 
+def check_encryption(nodes: list[Node], report: Report) -> None:
+    if not holds_within(30, lambda: all(ENCRYPTED in node.request("/cluster") for node in nodes)):
+        report.fail("encryption", "a node has plain connections after the upgrade")
+
+
 def upgrade(nodes: list[Node], alertmanager: Alertmanager, options: argparse.Namespace, report: Report) -> None:
     for node in nodes:
-        node.start(options.earlier)
+        node.start(options.earlier, options.secret != "first")
     wait_until("the cluster has formed", lambda: all(ready_nodes(node) == len(nodes) for node in nodes))
     nodes[0].request("/config/v1/rules/sales", json.dumps(GROUP).encode(), {"X-Scope-OrgID": "shop"})
     balancer = LoadBalancer(nodes)
@@ -362,10 +370,12 @@ def upgrade(nodes: list[Node], alertmanager: Alertmanager, options: argparse.Nam
             report.say(f"{node.name} stops")
             with balancer.without(node):
                 node.stop()
-                node.start(binary)
+                node.start(binary, has_secret=True)
             report.say(f"{node.name} is ready with {binary}")
             check_versions(nodes, node is not nodes[-1], report)
             time.sleep(options.pause)
+            if node is nodes[-1] and binary is options.later:
+                check_encryption(nodes, report)
     span = (begun, time.time() - 2 * INTERVAL_SECONDS)
     for node in nodes:
         for tenant in tenants:
@@ -392,12 +402,20 @@ def main() -> int:
     parser.add_argument("later", type=binary, help="the binary that they are upgraded to")
     parser.add_argument("--back", action="store_true", help="then returns to the earlier binary in the same way")
     parser.add_argument("--pause", type=float, default=30, help="seconds of load after each node (default: 30)")
+    parser.add_argument(
+        "--secret",
+        choices=["same", "first", "marked"],
+        default="same",
+        help="the nodes keep their secret, get their first with the upgrade, or have a file with a byte order mark",
+    )
     options = parser.parse_args()
 
     report, root = Report(), Path(tempfile.mkdtemp(prefix="koios-upgrade-"))
     alertmanager = Alertmanager(report)
     threading.Thread(target=alertmanager.serve_forever, daemon=True).start()
     (root / "bucket").mkdir()
+    mark = "\ufeff" * (options.secret == "marked")
+    (root / "secret").write_text(f"{mark}# The secret of the cluster\n{secrets.token_hex(32)}\n", encoding="utf-8")
     port = alertmanager.server_port
     targets = json.dumps([{"targets": [f"127.0.0.1:{port}"], "labels": {"instance": str(n)}} for n in range(TARGETS)])
     (root / "koios.yml").write_text(CONFIG.format(interval=INTERVAL_SECONDS, port=port, targets=targets))

@@ -54,10 +54,16 @@ pub struct NodeSpec {
     pub name: String,
     /// IP address of all three ports.
     pub ip: IpAddr,
+    /// Another address at which HTTP listens.
+    pub web_ip: Option<IpAddr>,
+    /// Whether flags name the gRPC and cluster ports too.
+    pub names_all_ports: bool,
     /// HTTP, gRPC and cluster ports.
     pub ports: [u16; 3],
     /// Network namespace of the node; `None` for that of this machine.
     pub space: Option<Arc<NetNamespace>>,
+    /// Whether it gets the secret that all nodes in other namespaces share, unless a flag names another.
+    pub has_secret: bool,
     /// Storage directory.
     pub dir: PathBuf,
     /// The words of the component of Thanos that it replaces, which come before all flags.
@@ -86,8 +92,11 @@ impl NodeSpec {
         Self {
             name,
             ip,
+            web_ip: None,
+            names_all_ports: true,
             ports,
             space: None,
+            has_secret: false,
             dir,
             component: "",
             program: None,
@@ -98,9 +107,14 @@ impl NodeSpec {
         }
     }
 
-    /// Runs the node in another network namespace.
+    /// Runs the node in another network namespace, with the secret that nodes of different machines need.
     pub fn inside(self, space: &Arc<NetNamespace>) -> Self {
-        Self { space: Some(space.clone()), ..self }
+        Self { space: Some(space.clone()), ..self }.with_secret(true)
+    }
+
+    /// Gives the node the common secret, or takes it away.
+    pub fn with_secret(self, has_secret: bool) -> Self {
+        Self { has_secret, ..self }
     }
 
     /// Starts the node in place of a component of Thanos, such as `receive`.
@@ -155,10 +169,16 @@ impl NodeSpec {
             c.args(["--mount", "--propagation", "private", "sh", "-c", &script]).arg(&self.dir).arg(koios());
         }
         let listen = |at: usize| SocketAddr::new(self.ip, self.ports[at]);
+        let others = [
+            format!("--grpc.listen-address={}", listen(1)),
+            format!("--cluster.listen-address={}", listen(2)),
+        ];
         c.args(self.component.split_whitespace())
-            .arg(format!("--web.listen-address={}", listen(0)))
-            .arg(format!("--grpc.listen-address={}", listen(1)))
-            .arg(format!("--cluster.listen-address={}", listen(2)))
+            .arg(format!(
+                "--web.listen-address={}",
+                SocketAddr::new(self.web_ip.unwrap_or(self.ip), self.ports[0])
+            ))
+            .args(others.iter().filter(|_| self.names_all_ports))
             .arg(format!("--storage.path={}", self.dir.display()))
             .arg(format!("--node.name={}", self.name))
             .args(&self.args)
@@ -167,6 +187,11 @@ impl NodeSpec {
             .env_remove("KUBERNETES_SERVICE_HOST")
             .current_dir(self.dir.parent().unwrap_or(Path::new("/")))
             .stdin(Stdio::null());
+        if self.has_secret {
+            let path = self.dir.with_extension("secret");
+            std::fs::write(&path, "the secret of the nodes of this test").expect("the secret");
+            c.env("KOIOS_CLUSTER_SECRET_FILE", path);
+        }
         c
     }
 

@@ -44,11 +44,14 @@ class Node:
             f"--zone={self.zone}",
             f"--cluster.advertise-address={self.ip}:7946",
             "--join=" + ",".join(n.ip for n in everyone[: ARGS.nodes]),
+            f"--cluster.secret-file={self.dir}.secret",
             "--web.enable-lifecycle",
             f"--query.lookback-delta={LOOKBACK}ms",
             "--rules.alert.resend-delay=10s",
         ]
         flags += [f"--objstore.config-file={ARGS.out}/bucket.yml"] * ARGS.bucket
+        with open(self.dir + ".secret", "w") as secret:
+            secret.write("the secret of the nodes of this test")
         launcher = ["ip", "netns", "exec", self.space] + self.machine.launcher()
         with open(self.dir + ".log", "ab") as log:
             self.process = subprocess.Popen([*launcher, KOIOS, *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT)

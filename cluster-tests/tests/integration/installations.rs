@@ -11,6 +11,7 @@ use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const DAY_MS: i64 = 86_400_000;
+const TAKE_OVER: &str = "--objstore.take-over";
 const RETENTION: &str = ", retention_raw: 2d, partial_upload_delete_delay: 1s";
 
 /// The node `koios-0` of a site, in the directory `dir`. All sites have the same cluster name.
@@ -165,8 +166,48 @@ async fn the_same_labels_are_refused_while_their_cluster_lives() {
 
     // After a change of the labels and the loss of the disk, the history is still that of the installation.
     lose(start(&site(root, "a", "renamed", "")).await);
-    let renamed = start(&site(root, "a", "renamed", RETENTION)).await;
+    let renamed = start(&site(root, "a", "renamed", RETENTION).arg(TAKE_OVER)).await;
     until_equal("1", async || values(&renamed, "recent").await).await;
+    until_equal(["production"], async || Ok(expired(root))).await;
+}
+
+#[tokio::test]
+async fn the_data_of_a_stopped_cluster_needs_its_secret() {
+    let dir = scratch();
+    let root = dir.path();
+    drop(with_samples(&site(root, "a", "production", "").with_secret(true), 1.0).await);
+    std::fs::write(root.join("other"), "the secret of a trial").unwrap();
+    for trial in [
+        site(root, "b", "production", RETENTION),
+        site(root, "c", "production", RETENTION).arg("--cluster.secret-file=other"),
+    ] {
+        let (ended, log) = trial.run_to_end(TIMEOUT);
+        assert!(ended.is_some_and(|status| !status.success()) && log.contains(TAKE_OVER), "{log}");
+    }
+    assert_eq!(expired(root), [""; 0]);
+    let _successor = start(&site(root, "d", "production", RETENTION).with_secret(true)).await;
+    until_equal(["production"], async || Ok(expired(root))).await;
+}
+
+#[tokio::test]
+async fn the_data_of_a_stopped_cluster_without_a_secret_is_kept_until_it_is_taken_over() {
+    let dir = scratch();
+    let root = dir.path();
+    drop(with_samples(&site(root, "a", "production", ""), 1.0).await);
+    let spec = site(root, "b", "production", RETENTION);
+    // The second start finds its own record.
+    for _ in 0..2 {
+        let trial = start(&spec).await;
+        crate::cluster_settings::page_says(&trial, TAKE_OVER).await;
+        // The compactor runs.
+        let upload = root.join("bucket/01M81QKKHYQ2KWT8B13PVMK2BS/index");
+        std::fs::create_dir_all(upload.parent().unwrap()).unwrap();
+        std::fs::write(&upload, "an abandoned upload").unwrap();
+        until_equal(false, async || Ok(upload.exists())).await;
+        until_equal("1", async || values(&trial, "old").await).await;
+        assert_eq!(expired(root), [""; 0]);
+    }
+    let _successor = start(&spec.arg(TAKE_OVER)).await;
     until_equal(["production"], async || Ok(expired(root))).await;
 }
 

@@ -15,7 +15,7 @@ const CONFIG: &str = "global: {scrape_interval: 1s}\n\
 
 fn start(machine: &Machine, flags: &str) -> Running {
     std::fs::write(machine.dir.join("prometheus.yml"), CONFIG).expect("configuration");
-    machine.run(&format!("./target/release/koios --node.name=$(basename $PWD) {flags}"))
+    machine.run(&format!("./target/release/koios --cluster.insecure --node.name=$(basename $PWD) {flags}"))
 }
 
 /// Checks that every machine sees all nodes as ready at their addresses and can query all of them.

@@ -10,7 +10,7 @@ use koios_cluster_tests::netns::{Machines, Network};
 use koios_cluster_tests::until;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
-const KOIOS: &str = "./target/release/koios --node.name=$(basename $PWD)";
+const KOIOS: &str = "./target/release/koios --cluster.insecure --node.name=$(basename $PWD)";
 
 fn start(machine: &Machine, flags: &str) -> Running {
     machine.run(&format!("{KOIOS} {flags}"))

@@ -1,7 +1,6 @@
 //! The startup message: where to query, write, see the status, and join.
 
 use std::io::IsTerminal;
-use std::net::SocketAddr;
 
 use koios_model::format::counted;
 
@@ -14,7 +13,8 @@ pub struct Banner {
     pub zone: String,
     /// URL of the HTTP server, without a slash at the end.
     pub http: String,
-    pub gossip: SocketAddr,
+    /// How further nodes join.
+    pub join: String,
     pub ready_nodes: usize,
     /// Whether remote write is accepted.
     pub receives: bool,
@@ -31,7 +31,7 @@ impl Banner {
         let Self { version, cluster, node, zone, http, data, .. } = self;
         let config = self.config.as_deref().unwrap_or("none; only the nodes of the cluster are scraped");
         let (nodes, seconds) = (counted(self.ready_nodes, "node"), format!("{:.2}", self.seconds));
-        let members = format!("({nodes}; start others with: koios --join {})", self.gossip);
+        let members = format!("({nodes}; {})", self.join);
         let write = self.receives.then(|| format!("{http}/api/v1/write"));
         let otlp = self.receives_otlp.then(|| format!("{http}/v1/metrics"));
         if !std::io::stderr().is_terminal() {

@@ -14,10 +14,10 @@ use actix_web::dev::ServerHandle;
 use actix_web::web;
 use koios_actors::cluster::SetState;
 use koios_actors::store::endpoints;
-use koios_cluster::NodeState;
 use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
+use koios_cluster::{NodeState, Protections};
 use koios_http::resource_source::ClusterResourceSource;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_membership::StaticPeers;
@@ -81,7 +81,7 @@ pub fn run(args: &RunArgs) -> ExitCode {
 async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     // First, because process 1 of a container never gets a signal for which it has no handler yet.
     let signals = Signals::listen()?;
-    if let Some(flags) = settings.args.router.take() {
+    if let Some(flags) = settings.args.router.clone() {
         return crate::router::run(settings, flags, signals, net).await;
     }
     let clock = SystemClock::shared();
@@ -101,8 +101,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     let opened = Arc::new(crate::components::open_bucket(&settings, &*clock, &net).await?);
     let components =
         Arc::new(NodeComponents::new(&settings, &me, clock.clone(), net, opened.bucket.clone(), security));
-    let gossiping =
-        gossip::start(&settings, &me, &components.cluster, &opened.bucket, listeners.handshake).await?;
+    let gossiping = gossip::start(&settings, &me, &components, &opened.bucket, listeners.handshake).await?;
     components.queries.open_sidecar(
         &settings,
         &components.blocks,
@@ -186,7 +185,7 @@ impl RunningNode {
             &components.runtime.tasks,
             gossip,
             &registry,
-            &components.cluster.calls,
+            (&components.cluster.calls, &peers),
             &components.queries.problems,
         );
         let (me, peers, querier, frontend) = (&self.me, &peers, &querier, &frontend);
@@ -257,6 +256,7 @@ impl RunningNode {
         Ok(ApiState {
             querier: frontend.querier().clone(),
             node_reports: components.start_status(wiring, api, &request_metrics, write_capacities),
+            audit: components.start_audit(wiring),
             frontend: frontend.clone(),
             downstream: crate::settings::query_frontend::downstream(settings)?,
             node: api.clone(),
@@ -277,6 +277,7 @@ impl RunningNode {
             receiver: writes.receiver.clone(),
             otlp: writes.otlp.clone(),
             shares: shares.into(),
+            single_tenant: settings.args.tenants.single_tenant(wiring),
         })
     }
 
@@ -327,6 +328,7 @@ impl RunningNode {
             ),
             writes: koios_http::router_writes::RouterWrites::new(state),
             shares: state.shares.clone(),
+            single_tenant: state.single_tenant.clone(),
             otlp: koios_otlp::MetricsService(state.otlp.clone()),
             metrics: koios_store::storeapi::call_metrics::CallMetrics::new(registry),
         };
@@ -413,16 +415,13 @@ impl RunningNode {
         let (endpoints, configuration) =
             (self.components.queries.endpoints.clone(), self.settings.configuration.clone());
         let (security, loader) = (self.components.cluster.security.clone(), api.loader.clone());
-        let installation = self.components.blocks.installation(
-            &self.settings,
-            self.me.generation.born,
-            &gossip,
-            &self.opened,
-        );
+        let installation =
+            self.components.installation(&self.settings, self.me.generation.born, &gossip, &self.opened);
         let work = async move {
             let joined = tokio::join!(join.meet_peers(), installation.recall()).0.map_err(cannot_join)?;
             security.peers.wait_for_admission(&gossip).await.map_err(cannot_join)?;
             join.start_peer_checks(&tasks);
+            security.follow_users(&join.peers).await;
             if joined == JoinResult::Alone && !had_peers {
                 deletions.is_alone.notify_one();
             }
@@ -444,6 +443,8 @@ impl RunningNode {
                 let joined = joined.map_err(|e| e.to_string())??;
                 // After the deletions that the node has missed, which are not meant for these blocks.
                 self.components.blocks.start_backfill(&self.settings).await;
+                let has_tenants = self.components.blocks.storage.has_data_of_tenants();
+                self.components.cluster.security.required.add(Protections::TENANTS.when(has_tenants));
                 set(NodeState::Ready).await.map_err(|e| e.to_string())?;
                 self.components.runtime.readiness.store(Readiness::Ready as u8, Ordering::Release);
                 Ok(Some(joined))
@@ -498,7 +499,7 @@ impl RunningNode {
             node: self.me.name.clone(),
             zone: self.settings.zone.clone(),
             http: self.settings.url(self.gossiping.gossip.record().http),
-            gossip: self.gossiping.gossip.advertised(),
+            join: koios_cluster::join::command(&self.settings.ring, self.gossiping.gossip.advertised()),
             ready_nodes: view.members.values().filter(|m| m.is_ready()).count().max(1),
             receives: remote_write::is_receiver(&self.settings),
             receives_otlp: remote_write::is_otlp_receiver(&self.settings),

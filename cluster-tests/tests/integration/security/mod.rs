@@ -1,10 +1,13 @@
 //! Protected nodes: the web configuration, roles, and certificates between nodes.
 
+mod first_secret;
 mod http2_client;
 mod node_certificates;
 mod prometheus_client;
+mod protections;
 mod roles;
 mod secrets;
+mod strangers;
 mod web_config;
 mod zones;
 

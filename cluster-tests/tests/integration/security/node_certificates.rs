@@ -22,12 +22,12 @@ async fn a_running_cluster_takes_certificates_of_another_ca_and_the_stricter_nod
     }
     write(dir, "secret", "fedcba9876543210");
     let set = |zones: &str| write(dir, "k.yml", &format!("koios: {{security: {{zones: {{{zones}}}}}}}"));
-    set("permissive: true");
-    write(dir, "empty.yml", "");
+    set("permissive: true, same: plain");
+    write(dir, "plain.yml", "koios: {security: {zones: {same: plain}}}");
     let spec =
         |name, file| NodeSpec::new(name, dir).arg("--cluster.secret-file=secret").config(&dir.join(file));
     let first = spec("n0", "k.yml").arg("--cluster.tls-dir=manager");
-    let mut nodes = [first.start(), spec("n1", "empty.yml").join(&first).start()];
+    let mut nodes = [first.start(), spec("n1", "plain.yml").join(&first).start()];
     all_ready(&nodes).await;
     shows(&nodes[0], "n1 in zone default: plain without certificates").await;
     shows(&nodes[1], "n0 reports: the node certificate expires at").await;

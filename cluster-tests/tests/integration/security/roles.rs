@@ -36,23 +36,32 @@ fn expected(rule: Rule, client: Known) -> u16 {
     }
 }
 
-fn grpc_outcome(response: &reqwest::Response) -> u16 {
-    match response.headers().get("grpc-status").map(|status| status.to_str().unwrap()) {
-        Some("16") => 401,
-        Some("7") => 403,
-        Some("12") => 404,
+fn code_of(response: &reqwest::Response) -> Option<u8> {
+    response.headers().get("grpc-status").map(|status| status.to_str().unwrap().parse().unwrap())
+}
+
+fn grpc_outcome(code: Option<u8>) -> u16 {
+    match code {
+        Some(16) => 401,
+        Some(7) => 403,
+        Some(12) => 404,
         _ => 200,
     }
 }
 
-/// Sends an empty message without TLS.
+/// As `grpc_code`, in the terms of `expected`.
 pub(super) async fn grpc_status(node: &Node, method: &str, header: Option<(&str, &str)>) -> u16 {
+    grpc_outcome(grpc_code(node, method, header).await)
+}
+
+/// Sends an empty message without TLS. Returns the code of a response that has no message.
+pub(super) async fn grpc_code(node: &Node, method: &str, header: Option<(&str, &str)>) -> Option<u8> {
     let client =
         reqwest::Client::builder().no_proxy().http2_prior_knowledge().tls_certs_only([]).build().unwrap();
     let request = client.post(format!("http://{}:{}{method}", node.spec.ip, node.spec.ports[1]));
     let headers =
         header.into_iter().chain([("content-type", "application/grpc"), ("x-koios-cluster", "default")]);
-    grpc_outcome(
+    code_of(
         &headers
             .fold(request, |r, (name, value)| r.header(name, value))
             .body(vec![0; 5])
@@ -148,7 +157,8 @@ async fn every_route_and_method_admits_its_roles_and_no_others() {
             let request = client.request(reqwest::Method::POST, &format!("{grpc}{method}")).await.unwrap();
             let request =
                 request.header("content-type", "application/grpc").header("x-koios-cluster", "default");
-            let got = request.body(vec![0; 5]).send().await.map_or(0, |answer| grpc_outcome(&answer));
+            let got =
+                request.body(vec![0; 5]).send().await.map_or(0, |answer| grpc_outcome(code_of(&answer)));
             assert_eq!(got, expected(*rule, known), "{method} with {text}");
         }
     }

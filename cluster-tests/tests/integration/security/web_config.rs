@@ -113,10 +113,10 @@ async fn changes_of_users_headers_and_limits_apply_at_once() {
     assert!(curl(&node, "/metrics", "-u bob:secret").unwrap().starts_with("HTTP/1.1 200"));
     set("basic_auth_users: [");
     assert_eq!(status(&node, "/metrics", ""), 500);
-    set("rate_limit: {interval: 1h, burst: 2}");
-    assert_eq!([(); 3].map(|()| status(&node, "/version", "")), [200, 200, 429]);
+    set(&format!("basic_auth_users: {{bob: {HASH}}}\nrate_limit: {{interval: 1h, burst: 2}}"));
+    assert_eq!([(); 3].map(|()| status(&node, "/version", "-u bob:secret")), [200, 200, 429]);
     write(dir, "web.yml", "{}");
-    assert_eq!(status(&node, "/version", ""), 200, "TLS stays on");
+    assert_eq!(status(&node, "/-/healthy", ""), 200, "TLS stays on");
 }
 
 #[tokio::test]
@@ -134,6 +134,7 @@ async fn each_connection_gets_the_tls_settings_of_the_moment() {
     let set = |fields: &str| write(dir, "web.yml", &format!("tls_server_config: {{{SERVER}, {fields}}}"));
     set("");
     let spec = NodeSpec::new("n0", dir).arg("--grpc-server-tls-min-version=1.3");
+    let spec = spec.arg("--cluster.end-protection=logins,client-certificates,grpc-logins");
     let node =
         start_https(spec.arg("--grpc-server-tls-cert=ours.pem").arg("--grpc-server-tls-key=ours.key"), "")
             .await;

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::*;
 
-const METRIC: &str = "readable_on_the_wire";
+pub(super) const METRIC: &str = "readable_on_the_wire";
 
 fn spec(lab: &Lab, id: usize, zone: &str) -> NodeSpec {
     lab.spec(id).arg(format!("--zone={zone}")).arg("--cluster.secret-file=koios-ca/cluster-secret")
@@ -21,7 +21,7 @@ async fn report(node: &Node) -> Result<Value, String> {
 }
 
 /// The pairs of hosts between which the name of the metric can be read. All pairs must have traffic.
-fn readable(lab: &Lab) -> BTreeSet<(usize, usize)> {
+pub(super) fn readable(lab: &Lab, nodes: usize) -> BTreeSet<(usize, usize)> {
     let host = |ip| lab.hosts.iter().position(|host| host.v4() == ip);
     let (mut all, mut found) = (BTreeSet::new(), BTreeSet::new());
     for bytes in lab.net.router.tapped() {
@@ -29,7 +29,7 @@ fn readable(lab: &Lab) -> BTreeSet<(usize, usize)> {
         all.insert(pair);
         found.extend(bytes.windows(METRIC.len()).any(|part| part == METRIC.as_bytes()).then_some(pair));
     }
-    assert_eq!(all.len(), 12, "{all:?}");
+    assert_eq!(all.len(), nodes * (nodes - 1), "{all:?}");
     found
 }
 
@@ -59,7 +59,7 @@ fn others_cannot_join(lab: &Lab) {
     let certs = |line: &str| run(dir, &format!("koios certs {line}")).unwrap();
     // In a zone whose own traffic is plain, and with the secret of the cluster.
     let node = spec(lab, 4, "a");
-    assert_refused(&node, "asks for mtls");
+    assert_refused(&node, "accepts only nodes with a certificate");
     write(dir, "lab.yml", "");
     assert_refused(&node, "accepts only nodes with a certificate");
     certs("init --dir=other");
@@ -103,7 +103,7 @@ async fn three_zones_are_plain_inside_and_encrypted_between() {
     rotate(dir, &nodes, &writer).await;
     writer.stop().await;
     assert_eq!(writer.acked(), writer.batches().len(), "no write fails");
-    assert_eq!(readable(&lab), [(0, 1), (1, 0)].into());
+    assert_eq!(readable(&lab, 4), [(0, 1), (1, 0)].into());
     for line in ["n1 in zone a: plain,", "n2 in zone b: mtls,", "n3 in zone c: mtls,"] {
         shows(&nodes[0], line).await;
     }
@@ -134,4 +134,37 @@ async fn three_zones_are_plain_inside_and_encrypted_between() {
         "node n4 is revoked",
     );
     assert_eq!(nodes[0].api().nodes().await.unwrap().len(), 4, "a refused node is no member");
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_secret_encrypts_everything_until_the_operator_saves_that_inside_a_zone() {
+    let lab = Lab::start(3, 28);
+    let zoned = |(id, zone): (usize, &str)| lab.spec(id).arg(format!("--zone={zone}"));
+    let nodes = lab.cluster(&[(0, "a"), (1, "a"), (2, "b")].map(zoned)).await;
+    shows(&nodes[0], "connections between nodes: encrypted with the cluster secret\n").await;
+    (0..3).for_each(|to| lab.net.router.tap(to, (TCP, lab::PORTS[1]), 50_000));
+    let mut writer = Writer::start(METRIC, 12, &nodes);
+    for (at, node) in nodes.iter().enumerate() {
+        writer.goes_on(at, 2, TIMEOUT).await;
+        until_equal((), async || writer.whole(&node.api()).await).await;
+    }
+    assert_eq!(readable(&lab, 3), [].into());
+
+    let config = std::fs::read_to_string(lab.config()).unwrap();
+    write(lab.dir.path(), "lab.yml", &(config + "koios: {security: {zones: {same: plain}}}"));
+    nodes.iter().for_each(|node| node.signal("-HUP"));
+    until_equal(BTreeSet::from([(0, 1), (1, 0)]), async || {
+        for node in &nodes {
+            writer.whole(&node.api()).await?;
+        }
+        Ok(readable(&lab, 3))
+    })
+    .await;
+    writer.stop().await;
+    let token =
+        KeyRing::from_file("default", &nodes[0].spec.dir.with_extension("secret")).unwrap().rpc_token(ms());
+    let status =
+        roles::grpc_status(&nodes[0], "/koios.peer.v1.Peer/Call", Some(("x-koios-token", &token))).await;
+    assert_eq!(status, 401, "a token that was read in the zone opens no connection");
 }

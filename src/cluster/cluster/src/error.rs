@@ -2,6 +2,20 @@
 
 use std::net::SocketAddr;
 
+/// How nodes get a cluster secret. `seed` is the address of one of them.
+pub(crate) fn set_secret(seed: SocketAddr) -> String {
+    format!(
+        "Write one with `openssl rand -hex 32 > secret`, copy the file to each machine, and start every node with it: \
+         `koios --cluster.secret-file=secret --join={seed}`"
+    )
+}
+
+/// Why a node of another machine is refused, in the words that both nodes log.
+pub(crate) fn machines_need_secret(seed: SocketAddr) -> String {
+    let insecure = "If you trust all who reach the nodes, give each --cluster.insecure instead";
+    format!("nodes of different machines need a cluster secret. {}. {insecure}", set_secret(seed))
+}
+
 /// Why this node could not join through a seed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinProblem {
@@ -50,10 +64,27 @@ pub enum JoinProblem {
         /// The seed's cluster name.
         theirs: String,
     },
+    /// The two nodes are on different machines, and one of them has neither a secret nor `--cluster.insecure`.
+    #[error(
+        "{addr} is another machine, and {}", machines_need_secret(*addr)
+    )]
+    OtherMachine {
+        /// Address tried.
+        addr: SocketAddr,
+    },
+    /// A port that no flag names is on loopback, where other machines cannot reach it.
+    #[error(
+        "{addr} is another machine, but this node listens only on loopback, because --web.listen-address does. Set \
+         --grpc.listen-address=:10901 and --cluster.listen-address=:7946"
+    )]
+    OnlyLoopback {
+        /// Address of the peer.
+        addr: SocketAddr,
+    },
     /// The seed requires a secret and this node has none.
     #[error(
-        "cluster {cluster:?} at {addr} needs a secret and this node has none. Set --cluster.secret-file \
-         to the same file on every node"
+        "cluster {cluster:?} at {addr} needs a secret and this node has none. Copy the file from one of its nodes, \
+         and start this one with it: koios --cluster.secret-file=secret --join={addr}"
     )]
     SecretMissing {
         /// Address tried.
@@ -63,8 +94,8 @@ pub enum JoinProblem {
     },
     /// This node has a secret and the seed has none.
     #[error(
-        "this node has a cluster secret, but cluster {cluster:?} at {addr} has none. Use the same \
-         --cluster.secret-file on every node"
+        "this node has a cluster secret, but cluster {cluster:?} at {addr} has none. Restart its nodes, one at a \
+         time, with the same --cluster.secret-file"
     )]
     SecretUnexpected {
         /// Address tried.
@@ -109,6 +140,9 @@ pub enum ParseError {
     /// A role that does not exist.
     #[error("unknown role {0:?}")]
     Role(String),
+    /// A protection that does not exist, and those that do.
+    #[error("unknown protection {0:?}. Name some of {1}")]
+    Protection(String, crate::Protections),
     /// Not a `ClusterId`.
     #[error("{0:?} is no identity of a cluster")]
     ClusterId(String),
@@ -145,8 +179,8 @@ pub enum ClusterError {
     },
     /// Without a secret, gossip is allowed only on loopback and private addresses.
     #[error(
-        "cluster address {addr} is public and there is no cluster secret. Set --cluster.secret-file, or \
-         listen on a loopback or private address"
+        "cluster address {addr} is public and there is no cluster secret. Write one with `openssl rand -hex 32 > secret` \
+         and start every node with --cluster.secret-file=secret, or listen on a loopback or private address"
     )]
     PublicWithoutSecret {
         /// The public address.

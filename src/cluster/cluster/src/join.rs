@@ -138,6 +138,48 @@ pub fn with_port(seed: &str) -> String {
     format!("{seed}:{DEFAULT_PORT}")
 }
 
+/// Says how further nodes join the one that has these keys and this cluster address.
+pub fn command(keys: &KeyRing, address: SocketAddr) -> String {
+    if keys.is_random() {
+        "others can join once it has --cluster.secret-file".to_owned()
+    } else if keys.knows_secret() {
+        format!("start others with: koios --cluster.secret-file=FILE --join {address}")
+    } else if keys.is_open() {
+        format!("start others with: koios --cluster.insecure --join {address}")
+    } else {
+        format!("start others on this machine with: koios --join {address}")
+    }
+}
+
+/// Checks before gossip starts that this node can work with its peers on other machines, so that it does not run beside
+/// its cluster. `saved` are the cluster addresses in its peer book, which may be
+/// outdated. `is_on_loopback`: a port that no flag names listens on loopback.
+///
+/// # Errors
+/// The first peer that it cannot work with.
+pub async fn check_machines(
+    caller: &Caller,
+    keys: &KeyRing,
+    [seeds, static_peers, saved]: [&[SocketAddr]; 3],
+    is_on_loopback: bool,
+) -> Result<(), JoinProblem> {
+    let is_elsewhere = |at: &&SocketAddr| !keys.is_this_machine(at.ip());
+    if let Some(&addr) = seeds.iter().chain(static_peers).find(is_elsewhere).filter(|_| is_on_loopback) {
+        return Err(JoinProblem::OnlyLoopback { addr });
+    }
+    // A seed is called even so, because it is to log the refusal too.
+    if let Some(&addr) = static_peers.iter().find(|at| !keys.admits(at.ip())) {
+        return Err(JoinProblem::OtherMachine { addr });
+    }
+    let doubted = saved.iter().filter(is_elsewhere).filter(|at| is_on_loopback || !keys.admits(at.ip()));
+    let calls = doubted.map(async |&addr| match handshake::handshake(addr, "", caller, keys).await {
+        Ok(_) => Err(JoinProblem::OnlyLoopback { addr }),
+        Err(problem @ (JoinProblem::OtherMachine { .. } | JoinProblem::SecretMissing { .. })) => Err(problem),
+        Err(_) => Ok(()),
+    });
+    join_all(calls).await.into_iter().collect()
+}
+
 /// Checks that gossip without a secret uses only loopback and private addresses.
 ///
 /// # Errors

@@ -2,6 +2,7 @@
 //!
 //! * `gossip`: the chitchat wrapper with its encrypted transport, and every gossip key.
 //! * `join`: the identity of node and cluster, joining, and the handshake that tells a node exactly why it cannot join.
+//! * `protections`: the logins, policy and tenants that a node must have because its cluster has had them.
 //! * `view`: the members as this node sees them, with their changes and problems.
 //! * `ownership`: weighted rendezvous hashing, and which nodes hold the copies of pushed series.
 //!
@@ -14,6 +15,7 @@ pub mod error;
 pub mod gossip;
 pub mod join;
 pub mod ownership;
+mod protections;
 pub mod state_file;
 pub mod state_writer;
 #[cfg(test)]
@@ -30,6 +32,7 @@ pub use join::cluster_id::{ClusterId, Membership, MembershipFile};
 pub use ownership::ownership_freeze::OwnershipFreeze;
 pub use ownership::replica_placement::ReplicaPlacement;
 pub use ownership::{owners, ranked};
+pub use protections::{Protections, RequiredProtections};
 pub use view::cluster_view::{ClusterView, Liveness, Member, pause_factor};
 pub use view::configuration::{ConfigurationRecord, ConfigurationSource};
 pub use view::events::EventLog;

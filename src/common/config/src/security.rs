@@ -13,7 +13,7 @@ use crate::reader::section_reader::{Section, one_of};
 pub struct SecuritySection {
     /// Without it, every client that the web configuration admits has all roles.
     pub access: Option<AccessConfig>,
-    /// Without it, nodes with a certificate use the default policy.
+    /// Without it, nodes with a cluster secret encrypt all their traffic.
     pub zones: Option<ZonePolicy>,
 }
 
@@ -126,13 +126,13 @@ pub struct ZonePolicy {
     pub other: Transport,
     /// Exceptions for two zones, in both directions.
     pub pairs: Vec<([String; 2], Transport)>,
-    /// Whether nodes without a certificate still take part, unencrypted.
+    /// Whether nodes without a certificate still take part.
     pub permissive: bool,
 }
 
 impl Default for ZonePolicy {
     fn default() -> Self {
-        Self { same: Transport::Plain, other: Transport::Mtls, pairs: Vec::new(), permissive: false }
+        Self { same: Transport::Mtls, other: Transport::Mtls, pairs: Vec::new(), permissive: false }
     }
 }
 
@@ -143,10 +143,10 @@ impl ZonePolicy {
         named.map(|(_, transport)| *transport).max().unwrap_or(if a == b { self.same } else { self.other })
     }
 
-    /// Whether a node cannot keep it without a certificate.
-    pub fn needs_certificate(&self) -> bool {
+    /// Whether it lets any traffic go unencrypted.
+    pub fn allows_plain(&self) -> bool {
         let mut all = self.pairs.iter().map(|(_, transport)| transport).chain([&self.same, &self.other]);
-        !self.permissive && all.any(|transport| *transport == Transport::Mtls)
+        all.any(|transport| *transport == Transport::Plain)
     }
 }
 

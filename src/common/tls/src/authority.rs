@@ -1,8 +1,9 @@
-//! The certificate authority of a cluster. Keys are ECDSA P-256, texts are PEM, times are seconds since the epoch.
+//! The certificate authority of a cluster. Random keys are ECDSA P-256, texts are PEM, times are seconds since the epoch.
 
 use std::ops::Range;
 use std::time::Duration;
 
+use aws_lc_rs::signature::Ed25519KeyPair;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType, SignatureAlgorithm,
@@ -15,6 +16,8 @@ use crate::certificate::{Certificate, NODE_SCHEME, NodeName};
 const CLOCK_SKEW_S: i64 = 600;
 /// Length of an uncompressed point of P-256, bytes.
 const PUBLIC_KEY_BYTES: usize = 65;
+/// From 1970 to the end of 9999, which stands for no expiry (RFC 5280, 4.1.2.5).
+pub(crate) const ALWAYS: Range<i64> = 0..253_402_300_799;
 
 /// A new private key and its public key.
 ///
@@ -54,10 +57,14 @@ impl Authority {
     pub fn create(cluster: &str, validity: Range<i64>) -> Result<(String, String), TlsError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         // The random part tells the CAs of one cluster apart during a rotation.
-        let mut params = parameters(&format!("Koios CA {} {cluster}", &random_token()?[..8]), validity);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
+        Ok((self_signed(&key, &random_token()?[..8], cluster, validity)?, key.serialize_pem()))
+    }
+
+    /// The CA whose Ed25519 key is made from `seed`, and so is the same on all nodes that have that.
+    pub(crate) fn from_seed(cluster: &str, seed: &[u8; 32]) -> Result<Self, TlsError> {
+        let key = Ed25519KeyPair::from_seed_unchecked(seed).ok().and_then(|key| key.to_pkcs8v1().ok());
+        let key = KeyPair::try_from(key.ok_or("no key can be made from the cluster secret")?.as_ref())?;
+        Self::open(&self_signed(&key, "secret", cluster, ALWAYS)?, &key.serialize_pem())
     }
 
     /// The CA of `bundle` that has this key.
@@ -111,6 +118,13 @@ impl Authority {
         };
         Ok(sign()?.pem())
     }
+}
+
+fn self_signed(key: &KeyPair, id: &str, cluster: &str, validity: Range<i64>) -> Result<String, TlsError> {
+    let mut params = parameters(&format!("Koios CA {id} {cluster}"), validity);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params.self_signed(key)?.pem())
 }
 
 fn parameters(common_name: &str, validity: Range<i64>) -> CertificateParams {

@@ -24,7 +24,7 @@ use rustls::{ClientConfig, crypto};
 pub use authority::{Authority, generate_key, random_token};
 pub use certificate::{Certificate, NodeName};
 pub use error::{ClientTlsError, TlsError};
-pub use node::{NODE_PROTOCOL, NodeTls, Revocations};
+pub use node::{NODE_PROTOCOL, NodeTls, Revocations, SECRET_PROTOCOL};
 pub use server::{KeyedChain, ServerTls};
 use verifier::CaFileVerifier;
 

@@ -18,12 +18,15 @@ use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
 
 use crate::TlsError;
-use crate::certificate::Certificate;
+use crate::authority::{ALWAYS, Authority, generate_key};
+use crate::certificate::{Certificate, NodeName};
 use crate::client_verifier::{ClientVerifier, parse};
 use crate::server::{KeyedChain, forbid_resumption};
 
 /// The name in ALPN by which the gRPC port tells nodes from other clients.
 pub const NODE_PROTOCOL: &[u8] = b"koios-node/1";
+/// The same for nodes whose certificate is made from the cluster secret.
+pub const SECRET_PROTOCOL: &[u8] = b"koios-secret/1";
 
 /// Revoked certificates, as lines `node NAME` and `serial HEX`. Unlike a CRL the list holds for every CA, and for all
 /// certificates that a node has ever had.
@@ -93,6 +96,31 @@ impl NodeTls {
     /// # Errors
     /// The part that cannot be used.
     pub fn new(own: KeyedChain, cas: &str, crls: &str, revoked: Revocations) -> Result<Self, TlsError> {
+        Self::for_protocol(NODE_PROTOCOL, own, cas, crls, revoked)
+    }
+
+    /// Trusts the CAs that are made from `seeds`, and has a new certificate from the first. Nothing expires, so a wrong
+    /// clock does no harm.
+    ///
+    /// # Errors
+    /// If there is no seed, or the system has no random numbers.
+    pub fn from_seeds(name: &NodeName, seeds: &[[u8; 32]]) -> Result<Self, TlsError> {
+        let cas = seeds.iter().map(|seed| Authority::from_seed(&name.cluster, seed));
+        let cas: Vec<Authority> = cas.collect::<Result<_, _>>()?;
+        let (key, public_key) = generate_key()?;
+        let issuer = cas.first().ok_or("there is no cluster secret")?;
+        let own = KeyedChain::parse(&issuer.issue(name, &[], &public_key, ALWAYS)?, &key)?;
+        let trusted = String::from_iter(cas.iter().map(|ca| ca.pem.as_str()));
+        Self::for_protocol(SECRET_PROTOCOL, own, &trusted, "", Revocations::default())
+    }
+
+    fn for_protocol(
+        protocol: &[u8],
+        own: KeyedChain,
+        cas: &str,
+        crls: &str,
+        revoked: Revocations,
+    ) -> Result<Self, TlsError> {
         let cas = crate::certificates(cas.as_bytes()).unwrap_or_default();
         let mut verifier = ClientVerifier::new(cas, ClientAuth { is_required: true, is_verified: true });
         if verifier.trusted.is_empty() {
@@ -116,8 +144,8 @@ impl NodeTls {
             .with_custom_certificate_verifier(Arc::new(CalleeVerifier(verifier.clone())))
             .with_client_cert_resolver(resolver);
         forbid_resumption(&mut server);
-        server.alpn_protocols.push(NODE_PROTOCOL.to_vec());
-        client.alpn_protocols.push(NODE_PROTOCOL.to_vec());
+        server.alpn_protocols.push(protocol.to_vec());
+        client.alpn_protocols.push(protocol.to_vec());
         let (server, client) = (Arc::new(server), Arc::new(client));
         Ok(Self { server, client, certificate: own.leaf, chain, verifier, revoked })
     }
@@ -184,5 +212,24 @@ impl ServerCertVerifier for CalleeVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_trusts_those_whose_first_seed_it_has() {
+        let name = NodeName { cluster: "c".into(), zone: "z".into(), node: "n".into() };
+        let of = |seeds: &[u8]| NodeTls::from_seeds(&name, &Vec::from_iter(seeds.iter().map(|b| [*b; 32])));
+        let trusts = |own, theirs, now_s| of(own).unwrap().verify(&of(theirs).unwrap().chain, now_s).is_ok();
+        for now_s in [0, 1_800_000_000, 100_000_000_000] {
+            assert!(
+                trusts(&[1], &[1], now_s) && trusts(&[1, 2], &[2, 1], now_s) && trusts(&[1], &[1, 2], now_s)
+            );
+            assert!(!trusts(&[1], &[2], now_s) && !trusts(&[1], &[2, 1], now_s));
+        }
+        assert!(of(&[]).is_err());
     }
 }

@@ -65,6 +65,8 @@ pub struct ConfigLoaderSetup {
     pub own_bucket: bool,
     /// Gets what the retention must not delete.
     pub hold: Reloadable<RetentionHold>,
+    /// Whether the data of a shared bucket is this cluster's to delete; `None` until that is known.
+    pub is_bucket_confirmed: Reloadable<Option<bool>>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
 }
@@ -224,6 +226,7 @@ impl ConfigLoaderSetup {
 
     fn record_event(&self, what: &str, why: String) {
         let node = self.gossip.view().me.clone();
+        self.events.audit("reload", &node, what, Some(why.clone()).filter(|why| !why.is_empty()));
         self.events.push(EventDetails { kind: EventKind::Node, what: format!("{node} {what}"), node, why });
     }
 }

@@ -49,6 +49,8 @@ pub struct NodeSettings {
     on_disk: Option<SavedSettings>,
     /// The values that the process has started with.
     at_start: SettingStates,
+    /// The values at the last call of `take_changes`, or else those of the last process.
+    audited: SettingStates,
 }
 
 impl NodeSettings {
@@ -59,9 +61,13 @@ impl NodeSettings {
         let first =
             || SavedSettings { is_upgraded: storage.join("head").exists(), ..SavedSettings::default() };
         let state = on_disk.clone().unwrap_or_else(first);
-        let mut settings = Self { file, configured, state, on_disk, at_start: SettingStates::default() };
+        let (at_start, audited) = (SettingStates::default(), state.settings.clone());
+        let mut settings = Self { file, configured, state, on_disk, at_start, audited };
         settings.read_configured(now_ms);
         settings.at_start = settings.states().clone();
+        if settings.on_disk.is_none() {
+            settings.audited = settings.at_start.clone();
+        }
         settings
     }
 
@@ -135,12 +141,51 @@ impl NodeSettings {
         Ok(())
     }
 
+    /// The action and the text for the audit trail of each value that has changed.
+    pub(crate) fn take_changes(&mut self) -> Vec<(&'static str, String)> {
+        if self.audited == self.state.settings {
+            return Vec::new();
+        }
+        let before = std::mem::replace(&mut self.audited, self.state.settings.clone());
+        let change = |(setting, state): (&ClusterSetting, &SettingState)| {
+            let old = &before.0.get(setting.name).filter(|old| old.value != state.value)?.value;
+            let is_retention =
+                [RETENTION, RETENTION_BY_RESOLUTION, RETENTION_BY_SERIES].contains(&setting.name);
+            let source = match state.source {
+                ValueSource::Own => "set by its file or flags",
+                ValueSource::Cluster => "taken from the cluster",
+                ValueSource::Default => "the default",
+            };
+            let both = [old, &state.value];
+            // The limits of tenants are whole files, and have no keys.
+            let values = match both.map(|value| differing_keys(value, &both)) {
+                [old, new] if old.is_empty() && new.is_empty() => String::new(),
+                [old, new] => format!(": {new}, before {old}"),
+            };
+            Some((
+                if is_retention { "retention" } else { "setting" },
+                format!("{}, {source}{values}", setting.name),
+            ))
+        };
+        self.each().filter_map(change).collect()
+    }
+
     /// The settings whose values take effect only at the next start.
     pub(crate) fn pending(&self) -> Vec<&'static str> {
         let waits = |(setting, state): &(&ClusterSetting, &SettingState)| {
             !setting.is_live && self.at_start.0.get(setting.name).is_some_and(|old| old.value != state.value)
         };
         self.each().filter(waits).map(|(setting, _)| setting.name).collect()
+    }
+
+    /// Whether any retention applies to a shared bucket.
+    pub(crate) fn deletes_in_bucket(&self) -> bool {
+        let mut config = self.configured().clone();
+        self.apply_followed(&mut config);
+        let compact = &config.koios.compact;
+        compact.retention_ms != [0; 3]
+            || !(compact.retention_overrides.is_empty() && compact.retention_by_series.is_empty())
+            || config.tenant_limits.iter().any(|limits| limits.contains("retention"))
     }
 
     /// What this node must not delete. `is_known`: `peers` has all nodes whose values count.
@@ -224,14 +269,19 @@ fn deletes_blocks(setting: &ClusterSetting) -> bool {
     [RETENTION_BY_RESOLUTION, RETENTION_BY_SERIES, TENANT_LIMITS].contains(&setting.name)
 }
 
+/// The keys of a value in which it differs from one of `all`.
+fn differing_keys(value: &Value, all: &[&Value]) -> String {
+    let fields = value.as_object().into_iter().flatten();
+    let differing = fields.filter(|(key, own)| all.iter().any(|other| other.get(key) != Some(own)));
+    let shown = |own: &Value| own.as_str().map_or_else(|| own.to_string(), str::to_owned);
+    Vec::from_iter(differing.map(|(key, own)| format!("{key}={}", shown(own)))).join(" ")
+}
+
 /// Each group of nodes, with the keys in which the groups differ.
 fn describe(groups: &[(&Value, Vec<&str>)]) -> String {
+    let all = Vec::from_iter(groups.iter().map(|(value, _)| *value));
     let text = |(value, nodes): &(&Value, Vec<&str>)| {
-        let fields = value.as_object().into_iter().flatten();
-        let differing =
-            fields.filter(|(key, own)| groups.iter().any(|(other, _)| other.get(key) != Some(own)));
-        let shown = |own: &Value| own.as_str().map_or_else(|| own.to_string(), str::to_owned);
-        let keys = Vec::from_iter(differing.map(|(key, own)| format!("{key}={}", shown(own)))).join(" ");
+        let keys = differing_keys(value, &all);
         let nodes = shorten_list(nodes.clone()).unwrap_or_default();
         if keys.is_empty() { nodes } else { format!("{keys} on {nodes}") }
     };

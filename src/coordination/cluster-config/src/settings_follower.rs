@@ -128,7 +128,12 @@ impl SettingsFollower {
         }
         let agreed_ms = own_time.agreed_ms(members().map(|peer| reports.get(peer)));
         if let Some(hold) = progress.hold {
-            self.setup.hold.set(RetentionHold { latest_ms: agreed_ms.or(Some(i64::MIN)), ..hold });
+            let keeps_resolutions = self.keeps_unconfirmed_data() || hold.keeps_resolutions;
+            self.setup.hold.set(RetentionHold {
+                latest_ms: agreed_ms.or(Some(i64::MIN)),
+                keeps_resolutions,
+                ..hold
+            });
         }
         progress.unchanged_rounds = progress.unchanged_rounds.saturating_add(1);
         if progress.difference.is_none() || progress.unchanged_rounds > DIFFERENCE_ROUNDS {
@@ -143,6 +148,9 @@ impl SettingsFollower {
         );
 
         let mut settings = configuration.settings.lock();
+        for (action, what) in settings.take_changes() {
+            self.setup.events.audit(action, &view.me, &what, None);
+        }
         koios_telemetry::log_state!(
             advice: "make the storage directory writable. Until then, a restart loses this state",
             settings.save().err(),
@@ -152,6 +160,19 @@ impl SettingsFollower {
             progress.published = settings.states().clone();
             reports.publish(Some(&progress.published));
         }
+    }
+
+    /// Whether the retention waits, because the data of the bucket may be that of another cluster. Reports that.
+    fn keeps_unconfirmed_data(&self) -> bool {
+        let is_confirmed =
+            if self.setup.own_bucket { Some(true) } else { self.setup.is_bucket_confirmed.get() };
+        let is_held =
+            is_confirmed == Some(false) && self.setup.configuration.settings.lock().deletes_in_bucket();
+        let cause =
+            "nothing is deleted by age, because this cluster has replaced one without a secret in the bucket";
+        let advice = "if the data is this cluster's to delete, restart the nodes with --objstore.take-over";
+        self.setup.problems.set("bucket owner", is_held.then(|| Problem::note(cause, advice.to_owned())));
+        is_confirmed != Some(true)
     }
 
     /// Returns the latest time from which ages are counted.

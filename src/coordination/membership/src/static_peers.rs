@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use koios_cluster::gossip::peer_record;
 use koios_cluster::{Gossip, Liveness, Member, NodeRecord, join};
-use koios_peer_calls::PeerClients;
+use koios_peer_calls::{CallError, PeerClients};
 use koios_runtime::Tasks;
 
 use crate::join::Record;
@@ -75,18 +75,22 @@ impl StaticPeers {
         for address in addresses {
             match request_record(peer, address, &self.peers).await {
                 Ok(record) => return Ok((address, record)),
-                Err(why) => failure = failure.or(Some(why)),
+                Err(why) => failure = failure.or(Some(why.to_string())),
             }
         }
         Err(failure.unwrap_or_default())
     }
 }
 
-async fn request_record(
+/// The record of the node at a gRPC address. `peer` is its name in messages.
+///
+/// # Errors
+/// Why there is none.
+pub async fn request_record(
     peer: &str,
     address: SocketAddr,
     peers: &PeerClients,
-) -> Result<peer_record::PeerRecord, String> {
+) -> Result<peer_record::PeerRecord, CallError> {
     // Only its address is known.
     let unknown = Member {
         name: peer.to_owned(),
@@ -95,7 +99,6 @@ async fn request_record(
         liveness: Liveness::Alive,
         record: NodeRecord::new("", address, address),
     };
-    let response =
-        peers.call::<Record>(&unknown, &(), RESPONSE_TIMEOUT).await.map_err(|e| e.message().to_owned())?;
-    peer_record::decode(response).map_err(|e| e.to_string())
+    let response = peers.call::<Record>(&unknown, &(), RESPONSE_TIMEOUT).await?;
+    peer_record::decode(response).map_err(|e| CallError::Malformed(e.to_string()))
 }

@@ -44,6 +44,7 @@ pub struct BlockComponents {
     pub retention: Reloadable<Retention>,
     /// What no retention deletes, because the cluster does not agree on it.
     pub hold: Reloadable<RetentionHold>,
+    pub is_bucket_confirmed: Reloadable<Option<bool>>,
     pub series_retention: Arc<SeriesRetention>,
     pub compaction: BucketCompaction,
     /// Statistics of compaction in the shared bucket.
@@ -65,6 +66,14 @@ fn cache_bytes(settings: &Settings) -> u64 {
     }
 }
 
+/// All blocks of Koios in a node's own bucket are those of its cluster, also from before it joined.
+fn cluster_identity(settings: &Settings) -> koios_store::own_blocks::ClusterIdentity {
+    let ring = (!settings.own_bucket).then(|| settings.ring.clone());
+    Arc::new(move || {
+        ring.as_ref().and_then(|r| r.membership().cluster()).map(|id| id.to_string()).unwrap_or_default()
+    })
+}
+
 impl BlockComponents {
     /// Creates the components. The bucket is not read yet.
     pub fn open(
@@ -78,13 +87,9 @@ impl BlockComponents {
         let (dir, store) = (&settings.args.storage_path, &settings.config.koios.store);
         let ledger = cluster.ledger.clone();
         let external = Reloadable::from(settings.config.external_labels().clone());
-        // All blocks of Koios in a node's own bucket are those of its cluster, also from before it joined.
-        let ring = (!settings.own_bucket).then(|| settings.ring.clone());
-        let cluster = move || ring.as_ref().and_then(|r| r.membership().cluster());
-        let identity = Arc::new(move || cluster().map(|id| id.to_string()).unwrap_or_default());
         let block_pool = BlockPool::new(bucket.clone(), dir.join("cache"), external.get())
             .with_own_blocks(
-                OwnBlocks::of_cluster(external.clone(), identity)
+                OwnBlocks::of_cluster(external.clone(), cluster_identity(settings))
                     .with_slot_naming(slot_naming(&settings.config, settings.own_bucket)),
             )
             .with_cache_bytes(cache_bytes(settings))
@@ -130,6 +135,7 @@ impl BlockComponents {
             local_compactor: LocalCompactor::mailbox(),
             retention,
             hold,
+            is_bucket_confirmed: Reloadable::default(),
             warmup_state: Arc::default(),
             shared_compaction: Arc::default(),
             cuts_failed: Arc::default(),

@@ -79,11 +79,12 @@ pub fn start_loader(
         catalogue: components.blocks.storage.catalogue.view.clone(),
         own_bucket: settings.own_bucket,
         hold: components.blocks.hold.clone(),
+        is_bucket_confirmed: components.blocks.is_bucket_confirmed.clone(),
         clock: components.runtime.clock.clone(),
     };
     let loader = ConfigLoaderHandle::start(&components.runtime, setup, &settings.config);
     if let Some(files) = settings.auto_reload.clone() {
-        files.start(&components.runtime.tasks, loader.clone());
+        files.start(&components.runtime.tasks, loader.clone(), events.clone());
     }
     loader
 }

@@ -16,7 +16,7 @@ use koios_cluster::join::{Contacts, Joiner, LocalMembership, duplicate_name};
 use koios_cluster::{Gossip, GossipOptions, Membership, NodeRecord, join};
 use koios_objstore::Bucket;
 
-use super::ClusterComponents;
+use super::{ClusterComponents, NodeComponents};
 use crate::identity::Identity;
 use crate::settings::Settings;
 
@@ -46,22 +46,23 @@ pub fn interval(settings: &Settings) -> Duration {
 pub async fn start(
     settings: &Settings,
     me: &Identity,
-    cluster: &ClusterComponents,
+    components: &NodeComponents,
     bucket: &Bucket,
     handshakes: TcpListener,
 ) -> Result<GossipStart, String> {
-    let (clock, ring) = (&cluster.runtime.clock, &settings.ring);
+    let (cluster, clock, ring) = (&components.cluster, &components.runtime.clock, &settings.ring);
     let state_dir = settings.args.storage_path.join("cluster");
     let contacts = Contacts { seeds: settings.join.clone(), static_peers: settings.peers.clone() };
     let membership = LocalMembership::open(&state_dir, ring.clone(), &contacts, me.generation, &**clock)
         .map_err(|e| e.to_string())?;
     let callers = Arc::new(Callers::new(clock.clone()));
+    let book = PeerBook::open(&state_dir);
+    let (saved, peers) = (book.seeds(), lookup(settings.peers.iter().cloned()).await);
+    cluster.security.peers.find_former_key(&book, &peers).await;
     // The handshake server starts before this node calls others. Otherwise nodes that start together would
     // wait for each other.
-    let gossip_for_handshakes = start_handshake_server(handshakes, settings, me, cluster, &callers);
-    let saved = PeerBook::open(&state_dir).seeds();
+    let gossip_for_handshakes = start_handshake_server(handshakes, settings, me, components, &callers);
     let seeds = lookup(settings.join.iter().map(|seed| join::with_port(seed))).await;
-    let peers = lookup(settings.peers.iter().cloned()).await;
     let listening = listen_addresses(settings);
     let advertise = listening.fixed().unwrap_or_else(|| {
         let towards = [&seeds, &saved, &peers].into_iter().find(|list| !list.is_empty()).unwrap_or(&peers);
@@ -70,8 +71,7 @@ pub async fn start(
     });
     let Exposure { listen, advertise, warning } =
         limit_exposure(listening.cluster, advertise, ring, &contacts).map_err(|e| e.to_string())?;
-    let known: Vec<SocketAddr> = seeds.iter().chain(&saved).copied().collect();
-    let responses = check_with_peers(settings, me, cluster, advertise, &known)
+    let responses = check_with_peers(settings, me, cluster, advertise, [&seeds, &peers, &saved])
         .await
         .map_err(|why| format!("cannot join: {why}"))?;
     if let Some(id) =
@@ -117,9 +117,9 @@ pub async fn start(
 fn listen_addresses(settings: &Settings) -> ListenAddresses {
     let args = &settings.args;
     ListenAddresses {
-        cluster: args.cluster_listen,
+        cluster: args.cluster_listen(),
         web: args.web_listen[0],
-        grpc: args.grpc_listen,
+        grpc: args.grpc_listen(),
         advertise: args.cluster_advertise,
     }
 }
@@ -152,13 +152,14 @@ fn start_handshake_server(
     listener: TcpListener,
     settings: &Settings,
     me: &Identity,
-    cluster: &ClusterComponents,
+    NodeComponents { cluster, events, .. }: &NodeComponents,
     callers: &Arc<Callers>,
 ) -> Arc<OnceLock<Arc<Gossip>>> {
     let cell = Arc::new(OnceLock::<Arc<Gossip>>::new());
     let gossip = cell.clone();
     let known = move |name: &str| gossip.get()?.view().members.get(name).map(|m| m.gossip);
-    let (peers, grpc_port) = (cluster.security.peers.clone(), settings.args.grpc_listen.port());
+    let (peers, grpc_port) = (cluster.security.peers.clone(), settings.args.grpc_listen().port());
+    let (security, events) = (cluster.security.clone(), events.clone());
     let host = Host {
         node: me.name.clone(),
         generation: me.generation.value,
@@ -166,6 +167,10 @@ fn start_handshake_server(
         known: Arc::new(known),
         callers: callers.clone(),
         tls_port: Arc::new(move || peers.requires_certificates().then_some(grpc_port)),
+        refused: Arc::new(move |event| {
+            security.count_refused_join();
+            event.into_iter().for_each(|event| events.push(event));
+        }),
     };
     let server = async move {
         handshake::serve(tokio::net::TcpListener::from_std(listener)?, host).await;
@@ -179,14 +184,18 @@ fn start_handshake_server(
     cell
 }
 
-/// Checks the name and the certificate of this node before gossip starts, so that a refused node never becomes a member.
+/// Checks the addresses, the name and the certificate of this node before gossip starts, so that a refused node never becomes a member.
 async fn check_with_peers(
     settings: &Settings,
     me: &Identity,
     cluster: &ClusterComponents,
     advertise: SocketAddr,
-    peers: &[SocketAddr],
+    known @ [seeds, _, saved]: [&[SocketAddr]; 3],
 ) -> Result<Vec<(SocketAddr, HandshakeResponse)>, String> {
+    let (caller, peers) = (Caller::new(&me.name, me.generation.value), &[seeds, saved].concat());
+    let checked =
+        join::check_machines(&caller, &settings.ring, known, settings.args.has_unnamed_loopback_port());
+    checked.await.map_err(|problem| problem.to_string())?;
     let responses =
         duplicate_name::check_name_is_free(&me.name, me.generation.value, advertise, peers, &settings.ring);
     let responses = responses.await.map_err(|problem| problem.to_string())?;

@@ -14,7 +14,7 @@ pub fn open(
     node: &str,
     clock: Arc<dyn Clock>,
 ) -> Result<Arc<NodeSecurity>, SecurityError> {
-    let configuration = settings.configuration.clone();
+    let args = &settings.args;
     NodeSecurity::open(SecuritySetup {
         args: &settings.args.security,
         config: &settings.config,
@@ -28,7 +28,12 @@ pub fn open(
         ring: settings.ring.clone(),
         replaces_thanos: settings.args.replaces_thanos,
         tenancy: settings.tenancy.clone(),
-        configuration_source: Box::new(move || configuration.record().source),
+        has_storage: args.router.is_none(),
+        is_http_local: args
+            .web_listen
+            .iter()
+            .chain(&args.receive.write_listen)
+            .all(|at| at.ip().is_loopback()),
         clock,
     })
 }

@@ -11,6 +11,9 @@ use koios_status::overview::collector::ReportCollector;
 use super::{NodeComponents, Wiring};
 use crate::node_api::NodeApiHandler;
 
+/// Flags that give up a protection.
+const AUDITED_FLAGS: [&str; 3] = ["cluster.end-protection", "cluster.insecure", "objstore.take-over"];
+
 impl NodeComponents {
     /// Answers `koios doctor --url`.
     pub fn register_doctor(&self, settings: &crate::settings::Settings) {
@@ -19,11 +22,16 @@ impl NodeComponents {
     }
 
     /// Starts the audit trail.
-    pub fn start_audit(&self, Wiring { me, querier, .. }: Wiring<'_>) -> Arc<AuditTrail> {
+    pub fn start_audit(&self, Wiring { settings, me, querier, .. }: Wiring<'_>) -> Arc<AuditTrail> {
         let (dir, generation) = (self.blocks.storage.dir.join("cluster"), me.generation.value);
         let trail = AuditTrail::open(&dir, generation, querier.clone(), self.runtime.clock.clone());
         trail.start(&self.runtime.tasks, &self.cluster.calls, self.events.clone());
         self.cluster.security.record_refusals_in(trail.clone());
+        for (name, value) in
+            settings.args.changed_flags.iter().filter(|(name, _)| AUDITED_FLAGS.contains(&&**name))
+        {
+            self.events.audit("setting", &me.name, &format!("--{name}={value}"), None);
+        }
         trail
     }
 

@@ -72,27 +72,6 @@ impl BlockComponents {
         readers.start(&self.runtime.tasks, known, self.storage.blocks.clone(), setup).await;
     }
 
-    /// The installation of this node in its bucket, which is not known yet.
-    pub fn installation(
-        &self,
-        settings: &Settings,
-        born: u64,
-        gossip: &Arc<Gossip>,
-        bucket: &NodeBucket,
-    ) -> Arc<Installation> {
-        let ring = settings.ring.clone();
-        Installation::new(InstallationSetup {
-            storage: self.storage.blocks.clone(),
-            gossip: gossip.clone(),
-            cluster: Arc::new(move || ring.membership().cluster()),
-            born,
-            is_guest: !settings.stores_samples(),
-            replaces_thanos: settings.args.replaces_thanos,
-            compacts_all_blocks: settings.args.overrides.compacts_all_blocks,
-            was_here_before: bucket.was_used_without_installations(),
-        })
-    }
-
     /// An importer that uses the directory `staging` below the storage path.
     pub fn importer(&self, staging: &str) -> BlockImporter {
         BlockImporter { storage: self.storage.blocks.clone(), staging: self.storage.dir.join(staging) }
@@ -111,6 +90,29 @@ impl BlockComponents {
 }
 
 impl NodeComponents {
+    /// The installation of this node in its bucket, which is not known yet.
+    pub fn installation(
+        &self,
+        settings: &Settings,
+        born: u64,
+        gossip: &Arc<Gossip>,
+        bucket: &NodeBucket,
+    ) -> Arc<Installation> {
+        Installation::new(InstallationSetup {
+            storage: self.blocks.storage.blocks.clone(),
+            gossip: gossip.clone(),
+            ring: settings.ring.clone(),
+            required: self.cluster.security.required.clone(),
+            takes_over: settings.args.objstore_take_over,
+            is_confirmed: self.blocks.is_bucket_confirmed.clone(),
+            born,
+            is_guest: !settings.stores_samples(),
+            replaces_thanos: settings.args.replaces_thanos,
+            compacts_all_blocks: settings.args.overrides.compacts_all_blocks,
+            was_here_before: bucket.was_used_without_installations(),
+        })
+    }
+
     /// An importer that uses the directory `staging` below the storage path.
     pub fn series_importer(&self, staging: &str, gossip: &Arc<Gossip>) -> SeriesImporter {
         SeriesImporter::new(self.blocks.importer(staging), gossip.clone())

@@ -78,6 +78,8 @@ pub struct GrpcServices {
     pub writes: koios_http::router_writes::RouterWrites,
     /// The shares of tenants, which hold for HTTP and gRPC together.
     pub shares: Arc<koios_http::tenants::RequestShares>,
+    /// The tenant that calls may name while the cluster has no tenants.
+    pub single_tenant: Arc<koios_http::tenants::single_tenant::SingleTenant>,
     /// Takes OpenTelemetry metrics.
     pub otlp: koios_otlp::MetricsService,
     /// Counts the calls to the APIs of Thanos.
@@ -123,6 +125,7 @@ pub fn start(
         .layer(tower::layer::layer_fn(move |inner| AuthorizedService {
             security: security.clone(),
             shares: shares.clone(),
+            single_tenant: services.single_tenant.clone(),
             inner,
         }))
         .add_service(services.peer)

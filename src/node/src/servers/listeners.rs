@@ -22,8 +22,8 @@ impl Listeners {
     pub fn open(args: &RunArgs) -> Result<Self, String> {
         Ok(Self {
             web: open_web(args)?,
-            grpc: bind("grpc.listen-address", args.grpc_listen)?,
-            handshake: bind("cluster.listen-address", args.cluster_listen)?,
+            grpc: bind("grpc.listen-address", args.grpc_listen())?,
+            handshake: bind("cluster.listen-address", args.cluster_listen())?,
         })
     }
 }

@@ -110,14 +110,14 @@ pub struct RunArgs {
     pub web_cors_origin: Regexp,
     #[command(flatten)]
     pub pages: crate::settings::pages::PageArgs,
-    /// Address to listen on for gRPC: Thanos StoreAPI and requests between nodes.
-    #[arg(long = "grpc.listen-address", default_value = "0.0.0.0:10901", value_name = "ADDR", value_parser = listen_address)]
-    pub grpc_listen: SocketAddr,
+    /// Address to listen on for gRPC: Thanos StoreAPI and requests between nodes. Default: port 10901 of the web address.
+    #[arg(long = "grpc.listen-address", value_name = "ADDR", value_parser = listen_address)]
+    grpc_listen: Option<SocketAddr>,
     #[command(flatten)]
     pub security: koios_security::args::SecurityArgs,
-    /// Address to listen on for cluster traffic: gossip over UDP, joining over TCP.
-    #[arg(long = "cluster.listen-address", default_value = "0.0.0.0:7946", value_name = "ADDR", value_parser = listen_address)]
-    pub cluster_listen: SocketAddr,
+    /// Address to listen on for cluster traffic: gossip over UDP, joining over TCP. Default: port 7946 of the web address.
+    #[arg(long = "cluster.listen-address", value_name = "ADDR", value_parser = listen_address)]
+    cluster_listen: Option<SocketAddr>,
     /// Address that other nodes use for the cluster port, if it is not an address of this machine (NAT, containers). HTTP
     /// and gRPC must be reachable at the same IP.
     #[arg(long = "cluster.advertise-address", env = "KOIOS_CLUSTER_ADVERTISE_ADDRESS", value_name = "ADDR", value_parser = advertise_address)]
@@ -125,7 +125,7 @@ pub struct RunArgs {
     /// Cluster name. Nodes with another cluster name cannot join.
     #[arg(long = "cluster.name", env = "KOIOS_CLUSTER_NAME", value_name = "NAME")]
     pub cluster_name: Option<String>,
-    /// File with the shared secret of the cluster. It must be the same on every node.
+    /// File with the secret of the cluster, the same on every node. Other machines need it to join, and it encrypts their traffic.
     #[arg(long = "cluster.secret-file", env = "KOIOS_CLUSTER_SECRET_FILE", value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
     /// Data directory of this node. With --agent, the default is ./data-agent.
@@ -146,6 +146,9 @@ pub struct RunArgs {
     /// Object storage configuration in Thanos' format. Default: the local directory <storage.path>/bucket.
     #[arg(long = "objstore.config-file", env = "KOIOS_OBJSTORE_CONFIG_FILE", value_name = "FILE")]
     pub objstore_config_file: Option<PathBuf>,
+    /// Replace a stopped cluster that has the same external labels in the bucket, without its secret.
+    #[arg(long = "objstore.take-over")]
+    pub objstore_take_over: bool,
     /// How long blocks are still read after they were marked for deletion. Must be shorter than the delete delay (48h in
     /// Thanos).
     #[arg(long = "ignore-deletion-marks-delay", value_name = "DURATION")]
@@ -301,6 +304,30 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
+    /// The address of gRPC. A component of Thanos has the default of Thanos.
+    pub fn grpc_listen(&self) -> SocketAddr {
+        self.grpc_listen.unwrap_or(SocketAddr::new(self.web_ip().unwrap_or([0; 4].into()), 10901))
+    }
+
+    /// The address of the cluster port.
+    pub fn cluster_listen(&self) -> SocketAddr {
+        self.cluster_listen.unwrap_or(SocketAddr::new(self.web_ip().unwrap_or(self.grpc_listen().ip()), 7946))
+    }
+
+    fn web_ip(&self) -> Option<std::net::IpAddr> {
+        self.web_listen
+            .iter()
+            .map(SocketAddr::ip)
+            .min_by_key(|ip| ip.is_loopback())
+            .filter(|_| !self.replaces_thanos)
+    }
+
+    /// Whether a port that peers need is on loopback only because no flag names it.
+    pub fn has_unnamed_loopback_port(&self) -> bool {
+        let ports = [(self.grpc_listen, self.grpc_listen()), (self.cluster_listen, self.cluster_listen())];
+        ports.iter().any(|(named, used)| named.is_none() && used.ip().is_loopback())
+    }
+
     /// Step of subqueries without one, milliseconds: that of the flag, else the evaluation interval.
     pub fn subquery_step_or(&self, evaluation_interval_ms: i64) -> i64 {
         self.subquery_step_ms.filter(|ms| *ms > 0).unwrap_or(evaluation_interval_ms)

@@ -92,8 +92,8 @@ fn components_of_thanos_have_their_defaults() {
         None
     );
     let store = parsed("koios store --data-dir d --min-time=-2w --join=a");
+    assert_eq!((store.roles.as_deref(), store.cluster_listen().port()), (Some("store,query"), 7946));
     assert_eq!((store.storage_path, store.blocks.min_time), ("d".into(), Some("-2w".into())));
-    assert_eq!((store.roles, store.cluster_listen.port()), (Some("store,query".into()), 7946));
     assert_eq!(parsed("koios query --query.max-concurrent=3").query_max_concurrency, Some(3));
     assert_eq!(read("koios query instant up"), Ok(("koios query instant up".to_owned(), 0)));
 }

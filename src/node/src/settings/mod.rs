@@ -214,8 +214,8 @@ impl Settings {
         koios_tools::doctor::NodeSetup {
             web: args.web_listen.clone(),
             remote_write: args.receive.write_listen,
-            grpc: args.grpc_listen,
-            cluster: args.cluster_listen,
+            grpc: args.grpc_listen(),
+            cluster: args.cluster_listen(),
             url: self.url(koios_tools::doctor::local_address(args.web_listen[0])),
             storage: args.storage_path.clone(),
             bucket: (!self.own_bucket).then(|| self.bucket.clone()),
@@ -319,11 +319,9 @@ fn key_ring(args: &RunArgs, config: &Config, joins: bool) -> Result<(KeyRing, Op
     let secret = args.cluster_secret_file.clone().or_else(|| k.secret_file.clone());
     let ring = match &secret {
         Some(path) => KeyRing::from_file(&cluster, path).map_err(|e| e.to_string())?,
-        None => {
-            koios_security::ring_without_secret_file(&args.security, args.replaces_thanos, &cluster, joins)?
-        }
+        None => koios_security::ring_without_secret_file(&args.security, &cluster, joins)?,
     };
-    Ok((ring, secret))
+    Ok((ring.with_insecure(args.security.is_insecure), secret))
 }
 
 fn static_peers(args: &RunArgs, config: &Config) -> Result<Vec<String>, String> {

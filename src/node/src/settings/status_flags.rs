@@ -87,6 +87,7 @@ fn public_value(name: &str, arg: &Arg, matches: &ArgMatches) -> Option<String> {
         .or_else(|| values.join(u32::to_string))
         .or_else(|| values.join(u64::to_string))
         .or_else(|| values.join(SocketAddr::to_string))
+        .or_else(|| values.join(koios_cluster::Protections::to_string))
         .or_else(|| values.join(|path: &PathBuf| path.display().to_string()))
         .or_else(|| values.join(|regexp: &Regexp| regexp.as_str().to_owned()))
         .or_else(|| values.join(|ms: &i64| format_duration(*ms)).filter(|_| value_name == "DURATION"))
@@ -120,10 +121,12 @@ impl Settings {
         let in_effect = [
             ("alertmanager.drain-notification-queue-on-shutdown", queue.drain.to_string()),
             ("alertmanager.notification-batch-size", queue.batch_size.to_string()),
+            ("cluster.listen-address", self.args.cluster_listen().to_string()),
             ("cluster.name", self.ring.cluster().to_owned()),
             ("cluster.static-peer", self.peers.join(",")),
             ("config.file", config_file.unwrap_or_default()),
             ("consistency-delay", format_duration(self.visibility.consistency_delay_ms)),
+            ("grpc.listen-address", self.args.grpc_listen().to_string()),
             ("ignore-deletion-marks-delay", format_duration(self.visibility.ignore_deletion_marks_ms)),
             ("join", self.join.join(",")),
             ("log.level", self.log_level().to_owned()),
@@ -170,10 +173,14 @@ mod tests {
             Vec::from_iter(surface.lines().filter_map(|l| l.strip_prefix("field status/flags.")));
         wanted.extend([
             "agent",
+            "cluster.end-protection",
+            "cluster.insecure",
             "kubernetes.operator-objects.prometheus-spec",
+            "objstore.take-over",
             "rules.all-sites",
             "rules.own-cluster",
             "storage.remote.flush-deadline",
+            "tenants.accept",
             "tracing.config",
             "tracing.config-file",
             "web.enable-otlp-receiver",

@@ -75,11 +75,11 @@ pub trait NodeApi: Send + Sync + 'static {
     fn metrics(&self) -> String;
     /// Reloads the configuration.
     async fn reload(&self) -> Result<(), ApiError>;
-    /// Deletes series on all nodes. A deletion that has begun is finished, also if this call is dropped.
+    /// Deletes series on all nodes, and returns the id of the deletion. One that has begun is finished, also if this call is dropped.
     ///
     /// # Errors
     /// `unavailable` if it is refused and nothing is deleted, `internal` if a node has not finished it yet.
-    async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError>;
+    async fn delete_series(&self, request: DeletionRequest) -> Result<String, ApiError>;
     /// The log of deletions and rewrites, with the retention by series.
     fn deletions(&self) -> Arc<koios_deletion::Deletions>;
     /// Sends and receives blocks.
@@ -168,6 +168,8 @@ pub struct ApiState {
     pub request_metrics: RequestMetrics,
     /// The events that this process has seen.
     pub events: Arc<EventLog>,
+    /// Who has changed what.
+    pub audit: Arc<crate::audit::AuditTrail>,
     /// Asks all nodes for their load, data and events.
     pub node_reports: Arc<koios_status::overview::collector::ReportCollector>,
     /// Number of replica slots per target.
@@ -181,6 +183,8 @@ pub struct ApiState {
     pub otlp: Option<Arc<koios_otlp::OtlpReceiver>>,
     /// What the requests of each tenant may take.
     pub shares: Arc<crate::tenants::RequestShares>,
+    /// The tenant that requests may name while the cluster has no tenants.
+    pub single_tenant: Arc<crate::tenants::single_tenant::SingleTenant>,
 }
 
 /// The samples that a user wants deleted.

@@ -79,7 +79,12 @@ fn read(state: &ApiState, name: &str) -> Result<Vec<u8>, CallRefusal> {
         _ if REFUSED_PROFILES.contains(&name) => {
             return koios_profile::refusal(&refusal(name), &*state.clock).map_err(CallRefusal::failed);
         }
-        "logs" => return Ok(koios_telemetry::recent_logs()),
+        // Reading the log needs no flag, and the audit trail is for admins.
+        "logs" => {
+            let is_audit = |line: &&str| line.contains(" msg=audit ") || line.contains(r#""msg":"audit""#);
+            let logs = koios_telemetry::recent_logs();
+            String::from_utf8_lossy(&logs).split_inclusive('\n').filter(|line| !is_audit(line)).collect()
+        }
         "clock" => format!("{}\n", state.clock.now_ms()),
         "config" => state.node.config_yaml(),
         "flags" => state.node_info.flags.iter().map(|(name, value)| format!("--{name}={value}\n")).collect(),

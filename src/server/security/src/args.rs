@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::certificates::Source;
+use koios_cluster::Protections;
 use koios_config::{ClientAuth, MinTlsVersion, SecretSource, ServerTlsConfig};
 
 /// The flags that protect a node.
@@ -54,6 +55,13 @@ pub struct SecurityArgs {
         group = "node_certificate"
     )]
     pub cluster_join_token_file: Option<PathBuf>,
+    /// Without a cluster secret, let nodes of other machines join. All who reach the node can then read and delete its data.
+    #[arg(long = "cluster.insecure", env = "KOIOS_CLUSTER_INSECURE", value_parser = clap::builder::BoolishValueParser::new())]
+    pub is_insecure: bool,
+    /// Run without these protections, although the disk, cluster or bucket has had them: logins, client-certificates,
+    /// grpc-logins, policy, tenants, node-certificates.
+    #[arg(long = "cluster.end-protection", env = "KOIOS_CLUSTER_END_PROTECTION", value_name = "NAME,...")]
+    pub(crate) ended: Vec<Protections>,
 }
 
 impl SecurityArgs {

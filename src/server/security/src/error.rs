@@ -57,11 +57,14 @@ pub enum SecurityError {
     )]
     PolicyWithoutSecret,
     /// A node with logins is to join a cluster that has no secret.
-    #[error("--web.config.file has logins, but {}. {}", LOGINS_BYPASSED, SET_SECRET)]
+    #[error("this node has logins, but {}. {}", LOGINS_BYPASSED, SET_SECRET)]
     LoginsWithoutSecret,
-    /// The zone policy needs a certificate, and the node has none.
-    #[error("koios.security.zones asks for mtls, but {}", NO_CERTIFICATE)]
-    ZonesWithoutCertificate,
+    /// A reload would remove the access policy.
+    #[error(
+        "the file lacks koios.security.access, and that would open the cluster. Put the policy back, or restart the nodes \
+         with --cluster.end-protection=policy"
+    )]
+    PolicyRemoved,
     /// This peer requires a certificate, and the node has none.
     #[error("{} accepts only nodes with a certificate, and {}", .0, NO_CERTIFICATE)]
     CertificateRequired(SocketAddr),

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use koios_cluster::Gossip;
 use koios_cluster::gossip::transport::AddressFilter;
+use koios_cluster::{Gossip, Protections};
 
 use super::NodeSecurity;
 
@@ -23,15 +23,15 @@ pub(super) struct ExcludedNodes {
 impl NodeSecurity {
     /// Whether the node has got logins that anybody could avoid by acting as a node.
     pub(super) fn has_late_logins(&self) -> bool {
-        let is_open = !self.peers.ring.has_secret() && !self.peers.ring.is_random() && !self.replaces_thanos;
-        is_open && self.web.config.last_good().is_some_and(|web| web.requires_login())
+        let has_logins = || self.web.config.last_good().is_some_and(|web| web.requires_login());
+        !self.peers.ring.knows_secret() && (self.required.get().has(Protections::LOGINS) || has_logins())
     }
 
     /// Whether calls of nodes are taken from this address.
     pub(super) fn admits_node_at(&self, ip: Option<IpAddr>) -> bool {
         // Logins hold from the next request on, so this cannot wait for the next regular review.
         let is_open = self.excluded.lock().earlier_peers.is_none();
-        if let Some(gossip) = self.gossip.get().filter(|_| is_open && self.has_late_logins()) {
+        if let Some(gossip) = self.peers.gossip.get().filter(|_| is_open && self.has_late_logins()) {
             self.exclude_nodes(gossip);
         }
         let is_at = |address: &SocketAddr| ip.is_some_and(|ip| ip.to_canonical() == address.ip());

@@ -1,7 +1,8 @@
 //! The protection of a node: TLS and logins for clients (`http`, `grpc`), and the zone policy for peers (`peers`).
 //!
-//! `NodeSecurity` has the settings in force, and `status` reports on them. The certificate of the node comes from
-//! `certificates`. Starts no server: the node passes in its connections and requests.
+//! `NodeSecurity` has the settings in force, and `status` reports on them. `required` keeps clients out of a node that lacks
+//! a protection of its cluster. The certificate of the node comes from `certificates`. Starts no server: the node passes in
+//! its connections and requests.
 
 pub mod args;
 pub mod certificates;
@@ -12,8 +13,10 @@ pub mod grpc;
 pub mod http;
 pub mod open_connections;
 pub mod own_scrape;
+mod passwords;
 mod peers;
 mod refusals;
+mod required;
 mod status;
 
 use std::path::Path;
@@ -22,9 +25,9 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwapOption;
 use koios_auth::file_value::FileValue;
 use koios_auth::web_file::{WebFile, server_tls};
-use koios_auth::{AccessPolicy, Authenticator, RateLimiter, Refusal};
-use koios_cluster::{ClusterView, ConfigurationSource, Gossip, KeyRing, Protection};
-use koios_config::{Config, SecuritySection};
+use koios_auth::{AccessPolicy, Authenticator, RateLimiter};
+use koios_cluster::{ClusterView, KeyRing, Protections, RequiredProtections};
+use koios_config::{Config, Secret, SecuritySection};
 use koios_model::Clock;
 use koios_tls::{Certificate, NodeName, ServerTls};
 use parking_lot::Mutex;
@@ -37,7 +40,8 @@ pub use koios_peer_calls::tagged_stream;
 pub use peers::PeerSecurity;
 use refusals::RefusalLog;
 
-const LOGINS_BYPASSED: &str = "without a cluster secret, all who reach the gRPC or cluster port can act as a node and need no login or certificate";
+const LOGINS_BYPASSED: &str =
+    "without a cluster secret, whoever may join as a node needs no login or certificate";
 const SET_SECRET: &str =
     "Write one with `openssl rand -hex 32 > secret`, and start every node with --cluster.secret-file=secret";
 
@@ -51,6 +55,10 @@ pub struct SecuritySetup<'a> {
     pub name: NodeName,
     /// The storage directory, in which a node keeps a certificate that it gets by itself.
     pub storage: &'a Path,
+    /// Whether the process uses that directory. A router does not.
+    pub has_storage: bool,
+    /// Whether HTTP listens only on loopback.
+    pub is_http_local: bool,
     /// Host and gRPC port of each static peer.
     pub static_peers: &'a [String],
     /// The keys of the cluster.
@@ -59,8 +67,6 @@ pub struct SecuritySetup<'a> {
     pub replaces_thanos: bool,
     /// `None` without tenants.
     pub tenancy: Option<Arc<koios_tenant::Tenancy>>,
-    /// Returns where the configuration in force comes from.
-    pub configuration_source: Box<dyn Fn() -> ConfigurationSource + Send + Sync>,
     /// The clock of the node.
     pub clock: Arc<dyn Clock>,
 }
@@ -69,19 +75,22 @@ pub struct SecuritySetup<'a> {
 pub struct NodeSecurity {
     /// The protection of connections with other nodes.
     pub peers: Arc<PeerSecurity>,
+    /// The protections that it must have.
+    pub required: Arc<RequiredProtections>,
     web: WebFile,
+    /// The users of a peer, for a node without any of its own.
+    followed_users: ArcSwapOption<Vec<(String, Secret)>>,
     refusals: RefusalLog,
     grpc_tls: Option<FileValue<ServerTls, SecurityError>>,
     access: ArcSwapOption<AccessPolicy>,
     authenticator: Authenticator,
     rate_limiter: RateLimiter,
-    /// In Thanos, the web configuration says nothing about gRPC.
+    /// In Thanos, the web configuration says nothing about reads over gRPC.
     replaces_thanos: bool,
+    is_http_local: bool,
+    verifies_grpc_clients: bool,
     tenancy: Option<Arc<koios_tenant::Tenancy>>,
-    configuration_source: Box<dyn Fn() -> ConfigurationSource + Send + Sync>,
     excluded: Mutex<ExcludedNodes>,
-    /// Set before the servers start. Gossip cannot come first, because a starting node must be admitted by its seeds.
-    gossip: OnceLock<Arc<Gossip>>,
     client_certificate: OnceLock<Box<dyn Fn() -> Option<koios_tls::Certificate> + Send + Sync>>,
     clock: Arc<dyn Clock>,
 }
@@ -98,29 +107,38 @@ impl NodeSecurity {
             FileValue::new(move |files| server_tls(&tls, &["h2"], files).map_err(in_flags))
         });
         grpc_tls.as_ref().map(FileValue::current).transpose().map_err(SecurityError::unusable)?;
-        let peers = setup.static_peers.to_vec();
-        let open =
-            |(dir, source)| NodeCertificates::open(name, dir, source, peers, ring.clone(), clock.clone());
+        let (storage, ended) = (setup.has_storage.then_some(setup.storage), args.ended.iter().copied());
+        let required =
+            RequiredProtections::open(storage, ended.collect()).map_err(SecurityError::unusable)?;
+        let required = Arc::new(required);
+        let open = |(dir, source)| {
+            let peers = setup.static_peers.to_vec();
+            NodeCertificates::open(name.clone(), dir, source, peers, ring.clone(), clock.clone())
+        };
         let certificates = args.certificate_directory(setup.storage).map(open).transpose()?;
         let security = Self {
             web: WebFile::open(args.web_config_file())
                 .map_err(|e| SecurityError::in_setting("--web.config.file", e))?,
-            peers: Arc::new(PeerSecurity::new(certificates, ring, clock.clone())),
+            peers: Arc::new(PeerSecurity::new(name, certificates, ring, required.clone(), clock.clone())),
+            required,
+            followed_users: ArcSwapOption::empty(),
             refusals: RefusalLog::new(clock.clone()),
             grpc_tls,
             access: ArcSwapOption::empty(),
             authenticator: Authenticator::new(clock.clone()),
             rate_limiter: RateLimiter::new(clock.clone()),
             replaces_thanos: setup.replaces_thanos,
-            configuration_source: setup.configuration_source,
+            is_http_local: setup.is_http_local,
+            verifies_grpc_clients: args.grpc_tls().is_some_and(|tls| tls.verifies_all_clients()),
             excluded: Mutex::default(),
-            gossip: OnceLock::new(),
             client_certificate: OnceLock::new(),
             tenancy: setup.tenancy,
             clock,
         };
         security.check(config)?;
         security.apply(config);
+        security.lacking();
+        security.required.save();
         Ok(Arc::new(security))
     }
 
@@ -128,15 +146,16 @@ impl NodeSecurity {
     pub fn check(&self, config: &Config) -> Result<(), SecurityError> {
         let section = &config.koios.security;
         let has_certificate = self.peers.certificates.is_some();
-        if (has_certificate || *section != SecuritySection::default()) && !self.peers.ring.has_secret() {
+        if (has_certificate || *section != SecuritySection::default()) && !self.peers.ring.knows_secret() {
             return Err(SecurityError::PolicyWithoutSecret);
         }
         // A follower starts with what it has saved, because the cluster may have something better by now.
         if config.file.is_none() {
             return Ok(());
         }
-        if !has_certificate && section.zones.as_ref().is_some_and(|zones| zones.needs_certificate()) {
-            return Err(SecurityError::ZonesWithoutCertificate);
+        let is_removed = section.access.is_none() && self.access.load().is_some();
+        if is_removed && !self.required.ended.has(Protections::POLICY) {
+            return Err(SecurityError::PolicyRemoved);
         }
         let policy = section
             .access
@@ -166,44 +185,8 @@ impl NodeSecurity {
         self.peers.set_policy(section.zones.clone());
     }
 
-    /// The access policy. A node that follows the cluster serves nobody while its peers have one and it has not.
-    fn policy(&self) -> Result<Option<Arc<AccessPolicy>>, Refusal> {
-        let policy = self.access.load_full();
-        if policy.is_none()
-            && self.peers.ring.has_secret()
-            && !self.peers_with(|p| p.has_roles).is_empty()
-            && (self.configuration_source)() != ConfigurationSource::File
-        {
-            return Err(Refusal::Unavailable(
-                "this node waits for the access policy of the cluster. Try again",
-            ));
-        }
-        Ok(policy)
-    }
-
     fn view(&self) -> Arc<ClusterView> {
-        self.gossip.get().map(|gossip| gossip.view()).unwrap_or_default()
-    }
-
-    /// Names of live peers.
-    fn peers_with(&self, has: impl Fn(Protection) -> bool) -> Vec<String> {
-        let view = self.view();
-        let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
-        peers.filter(|m| has(m.record.protection)).map(|m| m.name.clone()).collect()
-    }
-
-    /// What this node gossips about its protection.
-    pub fn protection(&self) -> Protection {
-        let web = self.web.config.last_good();
-        let has_roles = self.access.load().is_some();
-        Protection {
-            has_https: self.web.server_tls().is_some(),
-            has_logins: has_roles || web.is_some_and(|web| web.requires_login()),
-            has_roles,
-            has_tenants: self.tenancy.is_some(),
-            requires_certificates: self.peers.requires_certificates(),
-            issues_certificates: self.peers.certificates.as_ref().is_some_and(|c| c.has_authority()),
-        }
+        self.peers.view()
     }
 }
 
@@ -213,16 +196,16 @@ impl NodeSecurity {
 /// If it has logins and `joins` a cluster.
 pub fn ring_without_secret_file(
     args: &SecurityArgs,
-    replaces_thanos: bool,
     cluster: &str,
     joins: bool,
 ) -> Result<KeyRing, SecurityError> {
     // `NodeSecurity::open` reports a file with mistakes.
     let web = WebFile::open(args.web_config_file()).ok().and_then(|web| web.config.last_good());
-    if replaces_thanos || !web.is_some_and(|web| web.requires_login()) {
-        return Ok(KeyRing::new(cluster, &[]));
+    match (web.is_some_and(|web| web.requires_login()), joins) {
+        (false, _) => Ok(KeyRing::new(cluster, &[])),
+        (true, false) => Ok(KeyRing::random(cluster)),
+        (true, true) => Err(SecurityError::LoginsWithoutSecret),
     }
-    if joins { Err(SecurityError::LoginsWithoutSecret) } else { Ok(KeyRing::random(cluster)) }
 }
 
 /// The certificate of a client, if it proves who the client is.

@@ -2,7 +2,7 @@
 //!
 //! One loop reviews the files, the peers and the open connections every second.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use std::time::Duration;
 use koios_cluster::{ClusterView, Gossip, NodeProblems, Problem};
 use koios_config::{Credential, Transport};
 use koios_model::timestamp::rfc3339;
-use koios_peer_calls::{Binary, Json, PeerCalls, api_calls};
+use koios_peer_calls::{Binary, Json, PeerCalls, PeerClients, api_calls};
 use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::{MetricWriter, Registry};
 use koios_tls::Certificate;
 use serde_json::{Value, json};
 
 use super::excluded_nodes::REVOKED;
-use super::{LOGINS_BYPASSED, NodeSecurity, SET_SECRET, peers};
+use super::{LOGINS_BYPASSED, NodeSecurity, SET_SECRET};
 use crate::args::SecurityArgs;
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,6 +27,10 @@ const REPEAT_ROUNDS: u64 = 86_400;
 /// Rounds after which a revoked node is asked for its certificate again.
 const CALL_REVOKED_ROUNDS: u64 = 3;
 
+fn line(problem: Problem) -> String {
+    format!("{}: {}", problem.cause, problem.advice)
+}
+
 impl NodeSecurity {
     /// Registers the metrics and the calls of peers, and starts the loops. Must come before the servers start.
     pub fn start(
@@ -34,10 +38,11 @@ impl NodeSecurity {
         tasks: &Tasks,
         gossip: &Arc<Gossip>,
         registry: &Arc<Registry>,
-        calls: &PeerCalls,
+        (calls, clients): (&PeerCalls, &Arc<PeerClients>),
         problems: &Arc<NodeProblems>,
     ) {
-        let _ = self.gossip.set(gossip.clone());
+        let _ = self.peers.gossip.set(gossip.clone());
+        self.share_users(tasks, calls, clients);
         let security = self.clone();
         registry.collector(move |e| security.export(e));
         let security = self.clone();
@@ -68,7 +73,7 @@ impl NodeSecurity {
 
     /// Checks open connections against the policy and the revocations, and reports faults.
     async fn review(self: Arc<Self>, gossip: Arc<Gossip>, problems: Arc<NodeProblems>) {
-        let mut logged = Vec::new();
+        let (mut logged, mut former_key_rounds) = (Vec::new(), 0);
         for round in 0..u64::MAX {
             self.peers.review(round.is_multiple_of(VERIFY_ROUNDS));
             self.access.load().iter().for_each(|policy| policy.refresh_keys());
@@ -76,7 +81,9 @@ impl NodeSecurity {
             if !revoked.is_empty() && round.is_multiple_of(CALL_REVOKED_ROUNDS) {
                 tokio::spawn(self.peers.clone().call_again(revoked));
             }
-            let protection = self.protection();
+            problems.set("secret", self.peers.advance_former_key(&gossip.view(), &mut former_key_rounds));
+            let (lacking, protection) = (self.lacking_problem(), self.protection());
+            self.required.save();
             gossip.update_record(|record| record.protection = protection);
             let faults = self.faults();
             let problem = |fault: &String| Problem {
@@ -84,18 +91,23 @@ impl NodeSecurity {
                 cause: fault.clone(),
                 advice: format!("see security on /cluster of {}", gossip.view().me),
             };
-            problems.set("security", faults.iter().map(problem));
+            problems.set("security", lacking.iter().cloned().chain(faults.iter().map(problem)));
             problems.set(
                 "open ports",
                 self.bypasses_logins().then(|| Problem::note(LOGINS_BYPASSED, SET_SECRET.to_owned())),
             );
-            let all = [faults, self.warnings()].concat();
+            let all = [Vec::from_iter(lacking.map(line)), faults, self.warnings()].concat();
             let new =
                 all.iter().filter(|line| round.is_multiple_of(REPEAT_ROUNDS) || !logged.contains(*line));
             new.for_each(|line| tracing::warn!("{line}"));
             logged = all;
             next_tick(REVIEW_INTERVAL).await;
         }
+    }
+
+    /// Counts a node that was refused on the cluster port.
+    pub fn count_refused_join(&self) {
+        self.refusals.count("cluster", "unauthenticated");
     }
 
     /// The warnings of the banner, for a node whose HTTP server listens on `web_listen`.
@@ -121,11 +133,7 @@ impl NodeSecurity {
     }
 
     fn bypasses_logins(&self) -> bool {
-        let verifies_clients =
-            self.grpc_tls.as_ref().and_then(|tls| tls.last_good()).is_some_and(|tls| tls.verifies_clients);
-        (self.protection().has_logins || verifies_clients)
-            && !self.peers.ring.has_secret()
-            && !self.peers.ring.is_random()
+        (self.protection().has_logins || self.verifies_grpc_clients) && !self.peers.ring.knows_secret()
     }
 
     /// Names the source of the certificate that this node shows to endpoints. Of several, it gives the one that ends first.
@@ -165,26 +173,17 @@ impl NodeSecurity {
             Vec::from_iter(self.web.tls.current().err().map(|why| format!("--web.config.file: {why}")));
         all.extend(self.grpc_tls.as_ref().and_then(|tls| Some(tls.current().err()?.to_string())));
         all.extend(self.access.load().iter().flat_map(|policy| policy.check_files()));
-        match &self.peers.certificates {
-            Some(certificates) => all.extend(certificates.problem()),
-            None => all.extend(self.peers.requires_certificates().then(|| peers::NO_CERTIFICATE.to_owned())),
-        }
+        all.extend(self.peers.certificates.as_ref().and_then(|certificates| certificates.problem()));
         all.extend(self.expiring(&["http", "grpc", "client"], true, "Replace its files"));
         for has_expired in [true, false] {
             all.extend(self.expiring(&["node", "ca"], has_expired, "Replace it with `koios certs rotate`"));
         }
         all.extend(self.refused_certificate());
-        let own = self.protection();
         if self.has_late_logins() {
             all.push(format!(
                 "logins were added since the start, and there is no cluster secret. So no further node can join, and \
                  the machines of the present ones need no login. {SET_SECRET}"
             ));
-        }
-        let stricter =
-            self.peers_with(|p| (p.has_logins && !own.has_logins) || (p.has_roles && !own.has_roles));
-        if let Some(peer) = stricter.first().filter(|_| self.policy().is_ok()) {
-            all.insert(0, format!("clients get the cluster's data without the logins or roles that {peer} asks for. Give every node the same --web.config.file and koios.security"));
         }
         all
     }
@@ -208,15 +207,15 @@ impl NodeSecurity {
         all.extend(
             self.grpc_tls.iter().filter_map(|tls| tls.last_good()).flat_map(|tls| tls.warnings.clone()),
         );
-        let web = self.web.config.last_good().unwrap_or_default();
+        let web = self.last_web_config();
         let is_unknown = |user: &String| web.users.iter().all(|(known, _)| known != user);
         for p in self.access.load().iter().flat_map(|policy| &policy.config.principals) {
             if matches!(&p.credential, Credential::User(user) if is_unknown(user)) {
                 all.push(format!("principal {:?} cannot log in: add its user to --web.config.file", p.name));
             }
         }
-        if self.peers.policy.load().as_ref().is_some_and(|policy| policy.permissive) {
-            all.push("nodes without a certificate are accepted unencrypted. Remove `permissive` from koios.security.zones when all have one".to_owned());
+        if self.peers.policy.load().permissive {
+            all.push("nodes without a certificate are accepted. Remove `permissive` from koios.security.zones when all have one".to_owned());
         }
         all
     }
@@ -235,7 +234,8 @@ impl NodeSecurity {
         let trusted = self.peers.certificates.as_ref().and_then(|c| Some(c.files.last_good()?.trusted()));
         lines.extend(trusted.iter().map(|names| format!("trusted CAs: {}", names.join(", "))));
         let connections = self.connections(&self.view(), &mut lines);
-        let warnings = [self.faults(), self.warnings()].concat();
+        let warnings =
+            [Vec::from_iter(self.lacking_problem().map(line)), self.faults(), self.warnings()].concat();
         lines.extend(warnings.iter().cloned());
         api_calls::SecurityReport {
             https: own.has_https,
@@ -249,7 +249,7 @@ impl NodeSecurity {
         }
     }
 
-    /// Open connections by peer, transport and direction. Incoming ones without a certificate have no known peer.
+    /// Open connections by peer, transport and direction. Incoming ones without a handshake have no known peer.
     fn connections(&self, view: &ClusterView, lines: &mut Vec<String>) -> Value {
         let links = self.peers.links.open();
         let mut counts = BTreeMap::<_, [u32; 2]>::new();
@@ -257,7 +257,7 @@ impl NodeSecurity {
             BTreeMap::from_iter(view.members.values().filter(|m| m.is_alive()).map(|m| (m.record.rpc, m)));
         for link in &links {
             let key = match (&link.peer, link.called.and_then(|address| members.get(&address))) {
-                (Some(peer), _) => (&peer.node, &peer.zone, peer.transport, true),
+                (Some(peer), _) => (&peer.node, &peer.zone, peer.transport, peer.is_certified),
                 (None, Some(member)) => (&member.name, &member.record.zone, Transport::Plain, false),
                 (None, None) => continue,
             };
@@ -268,14 +268,26 @@ impl NodeSecurity {
             let why = why.filter(|why| m.is_alive() || why == REVOKED);
             lines.extend(why.map(|why| format!("handshake with {} failed: {why}", m.name)));
         }
-        let has_policy = self.peers.policy.load().is_some();
-        if !has_policy {
-            lines.push("connections between nodes: plain, without certificates".to_owned());
+        let (has_policy, ring) =
+            (self.peers.certificates.is_some() || self.peers.policy.load().allows_plain(), &self.peers.ring);
+        if !ring.knows_secret() {
+            let who = if ring.is_open() { "open to all who reach them" } else { "only on this machine" };
+            lines.push(format!("connections between nodes: plain, {who}"));
+        } else if !has_policy {
+            let plain = BTreeSet::from_iter(
+                counts.keys().filter(|key| key.2 == Transport::Plain).map(|key| key.0.as_str()),
+            );
+            let except = if plain.is_empty() {
+                String::new()
+            } else {
+                format!(", except with {}", Vec::from_iter(plain).join(", "))
+            };
+            lines.push(format!("connections between nodes: encrypted with the cluster secret{except}"));
         }
         counts.retain(|key, _| *key.0 != view.me);
         Value::from_iter(counts.into_iter().map(|((node, zone, transport, is_certified), [incoming, outgoing])| {
             let transport = if transport == Transport::Mtls { "mtls" } else { "plain" };
-            let note = if is_certified { "" } else { " without certificates" };
+            let note = if is_certified || self.peers.certificates.is_none() { "" } else { " without certificates" };
             if has_policy {
                 lines.push(format!("connections with {node} in zone {zone}: {transport}{note}, {outgoing} out, {incoming} in"));
             }

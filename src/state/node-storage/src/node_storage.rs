@@ -43,6 +43,16 @@ pub struct NodeStorage {
 }
 
 impl NodeStorage {
+    /// Whether the head or the blocks of this cluster have series of tenants.
+    pub fn has_data_of_tenants(&self) -> bool {
+        let (own, view) = (self.own_blocks(), self.view());
+        // Without tenants, that label may be an external one.
+        let is_external = own.labels().get(koios_tenant::BLOCK_LABEL).is_some();
+        let mut blocks = view.active_blocks().filter(|meta| own.contains(meta) && !is_external);
+        self.heads.largest_value(koios_tenant::names::STORED_LABEL).is_some()
+            || blocks.any(|meta| koios_store::own_blocks::tenant_of(meta).is_some())
+    }
+
     /// Writes the samples of the head as blocks below `dir`. The head does not change.
     ///
     /// # Errors

@@ -59,6 +59,15 @@ pub fn web(files: &[PathBuf]) -> ExitCode {
         match koios_auth::web_file::WebFile::open(file) {
             Ok(web) => {
                 eprintln!("{} SUCCESS", file.display());
+                if web
+                    .config
+                    .last_good()
+                    .is_some_and(|config| config.tls.is_none() && !config.requires_login())
+                {
+                    eprintln!(
+                        "  warning: it has neither TLS nor users. A node that has had logins serves nobody with it"
+                    );
+                }
                 web.warnings().iter().for_each(|warning| eprintln!("  warning: {warning}"));
             }
             Err(why) => {

@@ -26,8 +26,8 @@ pub fn seal(ring: &KeyRing, purpose: &str, content: &[u8]) -> Option<Vec<u8>> {
 
 /// Decrypts the output of `seal` for the same purpose, with any secret of the ring.
 pub fn open(ring: &KeyRing, purpose: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-    let (head, content) = sealed.split_at_checked(HEAD).filter(|_| ring.has_secret())?;
-    let key = ring.key_by_id(u32::from_be_bytes(head[..4].try_into().ok()?))?;
+    let (head, content) = sealed.split_at_checked(HEAD)?;
+    let key = ring.key_by_id(u32::from_be_bytes(head[..4].try_into().ok()?)).filter(|key| key.is_secret)?;
     let nonce: [u8; 12] = head[4..].try_into().ok()?;
     let mut content = content.to_vec();
     let aad = Aad::from(bound(ring, purpose));

@@ -25,7 +25,6 @@ use tokio::net::UdpSocket;
 use crate::gossip::gossip_frame::{FRAME_BYTES_MAX, FrameReassembler, FrameRejected, seal};
 use crate::gossip::gossip_socket::GossipSocket;
 use crate::gossip::key_ring::KeyRing;
-use crate::join::own_addresses::is_private;
 
 /// Time limit of the codec for one message.
 const CODEC_TIMEOUT: Duration = Duration::from_millis(250);
@@ -168,6 +167,10 @@ struct CodecMessage {
 }
 
 impl SealedSocket {
+    fn admits(&self, peer: SocketAddr) -> bool {
+        self.ring.admits(peer.ip()) && self.stats.admits(peer)
+    }
+
     /// Replaces the codec. With the old one, every later message could be attributed to the wrong peer.
     async fn renew_codec(&mut self) -> anyhow::Result<()> {
         self.pending = None;
@@ -191,8 +194,7 @@ impl SealedSocket {
                 Err(e) => return Err(e.into()),
             };
             let (now_ms, mono_ns) = (self.clock.now_ms(), self.clock.mono_ns());
-            // Without a secret gossip is for private networks only.
-            let accepted = if (self.ring.has_secret() || is_private(from.ip())) && self.stats.admits(from) {
+            let accepted = if self.admits(from) {
                 self.reassembler.accept(&self.ring, from, &buf[..len], now_ms, mono_ns)
             } else {
                 Err(FrameRejected::NotAFrame)
@@ -250,7 +252,7 @@ impl Socket for SealedSocket {
         for frame in
             seal(&self.ring, &self.encoded[..len], self.next_id, self.clock.now_ms()).unwrap_or_default()
         {
-            if !self.stats.admits(to) || self.packet_drop.as_ref().is_some_and(|loses| loses(to)) {
+            if !self.admits(to) || self.packet_drop.as_ref().is_some_and(|loses| loses(to)) {
                 continue;
             }
             // A peer that is gone answers with ICMP errors; gossip tolerates lost datagrams.

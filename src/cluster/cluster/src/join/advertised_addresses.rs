@@ -103,8 +103,8 @@ pub fn limit_exposure(
 ) -> Result<Exposure, ClusterError> {
     match join::check_exposure(advertise, ring) {
         Ok(()) => {
-            let is_open = !ring.has_secret() && !advertise.ip().is_loopback();
-            let open = "node traffic is neither authenticated nor encrypted: set --cluster.secret-file on every node";
+            let is_open = ring.is_open() && !advertise.ip().is_loopback();
+            let open = "--cluster.insecure: all who reach this node can join, read and delete. Set --cluster.secret-file on every node";
             Ok(Exposure { listen, advertise, warning: is_open.then(|| open.to_owned()) })
         }
         Err(_) if contacts.is_empty() => {

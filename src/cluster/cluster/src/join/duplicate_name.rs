@@ -105,6 +105,7 @@ mod tests {
             known,
             callers,
             tls_port: Arc::new(|| None),
+            refused: Arc::new(drop),
         };
         tokio::spawn(handshake::serve(listener, host));
         addr

@@ -5,8 +5,8 @@
 //! node this is, which cluster, whether a secret is needed, and whether it is the same one. Each side proves the secret
 //! over the other's nonce; the secret itself is never sent. The response also says where another node with the caller's
 //! name was seen (`duplicate_name`) and the responder's cluster membership (`cluster_id`). If the caller names the
-//! addresses that it advertises, the response says whether they can be reached from here. Bounds: one line of 512 bytes
-//! each way, 3 s, 32 callers at a time.
+//! addresses that it advertises, the response says whether they can be reached from here. A caller that is not admitted
+//! learns only the names of node and cluster, and why. Bounds: one line of 512 bytes each way, 3 s, 32 callers at a time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,12 +18,13 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use crate::error::JoinProblem;
+use crate::error::{JoinProblem, machines_need_secret, set_secret};
 use crate::gossip::dual_stack::canonical;
 use crate::gossip::key_ring::KeyRing;
 use crate::join::cluster_id::Membership;
-use crate::join::own_addresses::is_private;
+use crate::join::identity::check_name;
 use crate::join::received_calls::{Callers, ReceivedCall};
+use crate::view::events::{EventDetails, EventKind};
 
 /// Maximum length of a line in either direction, in bytes.
 pub const LINE_BYTES_MAX: u64 = 512;
@@ -103,7 +104,7 @@ impl HandshakeRequest {
 }
 
 /// What the other node replies.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct HandshakeResponse {
     koios: u32,
     /// Node name.
@@ -112,6 +113,9 @@ pub struct HandshakeResponse {
     pub cluster: String,
     /// Whether the cluster requires a secret.
     pub secret: bool,
+    /// Whether the caller is refused only because it is on another machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    other_machine: bool,
     /// Generation of the node's process; 0 when it does not send it.
     #[serde(default)]
     pub generation: u64,
@@ -154,6 +158,8 @@ pub struct Host {
     pub callers: Arc<Callers>,
     /// Gives `HandshakeResponse::tls_port`.
     pub tls_port: Arc<dyn Fn() -> Option<u16> + Send + Sync>,
+    /// Called for each caller that is refused, with an event unless there are too many.
+    pub refused: Arc<dyn Fn(Option<EventDetails>) + Send + Sync>,
 }
 
 /// Answers handshakes until the task of the listener is dropped.
@@ -164,52 +170,93 @@ pub async fn serve(listener: TcpListener, host: Host) {
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
-        // Without a secret the cluster port is for private networks only.
-        if !host.ring.has_secret() && !is_private(from.ip()) {
-            continue;
-        }
         let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
         let host = host.clone();
         tokio::spawn(async move {
             let _permit = permit;
-            let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, respond(stream, &host)).await;
+            let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, respond(stream, canonical(from), &host)).await;
         });
     }
 }
 
-async fn respond(stream: TcpStream, host: &Host) -> Option<()> {
-    let here = canonical(stream.local_addr().ok()?).ip();
+async fn respond(stream: TcpStream, from: SocketAddr, host: &Host) -> Option<()> {
+    let here = canonical(stream.local_addr().ok()?);
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
     BufReader::new(read.take(LINE_BYTES_MAX)).read_line(&mut line).await.ok()?;
     let request: HandshakeRequest = serde_json::from_str(&line).ok()?;
     let ring = &host.ring;
-    let is_peer = request.node != host.node && request.is_proven(ring);
-    let mut unreached = None;
-    if is_peer {
-        let (generation, membership, by_seed) = (request.generation, request.membership, request.by_seed);
-        host.callers.note(&request.node, ReceivedCall { here, generation, membership, by_seed });
-        if let Some((gossip, rpc)) = request.addresses {
-            unreached = try_back(host, &request, gossip, rpc).await;
-        }
+    let is_admitted = ring.admits(from.ip());
+    // In a few seconds the secret alone decides, and the caller tries again.
+    if !is_admitted && ring.has_secret() {
+        return None;
     }
-    let answer = HandshakeResponse {
+    let names = HandshakeResponse {
         koios: 1,
         node: host.node.clone(),
         cluster: ring.cluster().to_owned(),
-        secret: ring.has_secret(),
-        generation: host.generation,
-        name_holder: (host.known)(&request.node),
-        membership: ring.membership(),
-        tried: is_peer && request.addresses.is_some(),
-        unreached,
-        tls_port: (host.tls_port)().filter(|_| request.addresses.is_none()),
-        now: request.addresses.is_none().then(|| host.callers.clock.now_ms()),
-        proof: ring.proof(&[b"doorbell", request.nonce.as_bytes(), host.node.as_bytes()]),
+        secret: ring.has_secret() || !is_admitted,
+        other_machine: !is_admitted,
+        ..HandshakeResponse::default()
+    };
+    let answer = if is_admitted && request.is_proven(ring) {
+        let proof = ring.proof(&[b"doorbell", request.nonce.as_bytes(), host.node.as_bytes()]);
+        HandshakeResponse { proof, ..admit(host, &request, here, names).await }
+    } else {
+        (host.refused)(host.callers.note_refusal(from.ip()).then(|| refusal(ring, &request, from, here)));
+        names
     };
     let mut text = serde_json::to_string(&answer).ok()?;
     text.push('\n');
     write.write_all(text.as_bytes()).await.ok()
+}
+
+/// The response to a caller that has proved the key.
+async fn admit(
+    host: &Host,
+    request: &HandshakeRequest,
+    here: SocketAddr,
+    names: HandshakeResponse,
+) -> HandshakeResponse {
+    let is_peer = request.node != host.node;
+    let mut unreached = None;
+    if is_peer {
+        let (generation, membership, by_seed) = (request.generation, request.membership, request.by_seed);
+        host.callers.note(&request.node, ReceivedCall { here: here.ip(), generation, membership, by_seed });
+        if let Some((gossip, rpc)) = request.addresses {
+            unreached = try_back(host, request, gossip, rpc).await;
+        }
+    }
+    HandshakeResponse {
+        generation: host.generation,
+        name_holder: (host.known)(&request.node),
+        membership: host.ring.membership(),
+        tried: is_peer && request.addresses.is_some(),
+        unreached,
+        tls_port: (host.tls_port)().filter(|_| request.addresses.is_none()),
+        now: request.addresses.is_none().then(|| host.callers.clock.now_ms()),
+        ..names
+    }
+}
+
+fn refusal(ring: &KeyRing, request: &HandshakeRequest, from: SocketAddr, here: SocketAddr) -> EventDetails {
+    let why = if ring.is_random() {
+        format!("this node has logins and no cluster secret. {}", set_secret(here))
+    } else if !ring.admits(from.ip()) {
+        machines_need_secret(here)
+    } else if ring.has_secret() {
+        let cluster = ring.cluster();
+        format!(
+            "it lacks the secret or the name of this cluster. Start it with the same file: koios \
+             --cluster.name={cluster} --cluster.secret-file=secret --join={here}"
+        )
+    } else {
+        "it has another cluster name, or a cluster secret that this node lacks".to_owned()
+    };
+    // The name is whatever the caller has sent.
+    let name = if check_name("name", &request.node).is_ok() { &request.node } else { "a node" };
+    let what = format!("{name} at {} may not join", from.ip());
+    EventDetails { kind: EventKind::Refusal, node: from.ip().to_string(), what, why }
 }
 
 /// Connects to the caller's advertised addresses and returns the one that does not lead to the caller.
@@ -219,14 +266,15 @@ async fn try_back(
     gossip: SocketAddr,
     rpc: SocketAddr,
 ) -> Option<SocketAddr> {
-    let is_allowed = |a: SocketAddr| host.ring.has_secret() || is_private(a.ip());
     let me = Caller::new(&host.node, host.generation);
     let leads_there = async {
         let answer = Box::pin(handshake(gossip, "", &me, &host.ring)).await;
         answer.is_ok_and(|a| a.node == request.node && a.generation == request.generation)
     };
     let answers = |a: SocketAddr| TcpStream::connect(a);
-    if !is_allowed(gossip) || !tokio::time::timeout(CHECK_TIMEOUT, leads_there).await.unwrap_or(false) {
+    if !host.ring.admits(gossip.ip())
+        || !tokio::time::timeout(CHECK_TIMEOUT, leads_there).await.unwrap_or(false)
+    {
         return Some(gossip);
     }
     // The cluster port has proved that the caller owns this IP address. Never connect to another IP address because a
@@ -298,12 +346,13 @@ fn verify_response(
     if answer.cluster != keys.cluster() {
         return Err(JoinProblem::WrongCluster { addr, ours: keys.cluster().to_owned(), theirs: cluster });
     }
-    match (answer.secret, keys.has_secret()) {
+    let is_proven =
+        keys.verify_proof(&[b"doorbell", nonce.as_bytes(), answer.node.as_bytes()], &answer.proof);
+    match (answer.secret, keys.knows_secret()) {
+        _ if is_proven && keys.admits(addr.ip()) => Ok(()),
+        _ if is_proven || answer.other_machine => Err(JoinProblem::OtherMachine { addr }),
         (true, false) => Err(JoinProblem::SecretMissing { addr, cluster }),
         (false, true) => Err(JoinProblem::SecretUnexpected { addr, cluster }),
-        _ if keys.verify_proof(&[b"doorbell", nonce.as_bytes(), answer.node.as_bytes()], &answer.proof) => {
-            Ok(())
-        }
         _ => Err(JoinProblem::WrongSecret { addr, cluster }),
     }
 }
@@ -325,6 +374,7 @@ mod tests {
             known: Arc::new(|_: &str| None),
             callers,
             tls_port: Arc::new(|| None),
+            refused: Arc::new(drop),
         }
     }
 
@@ -394,6 +444,7 @@ mod tests {
             node: long.clone(),
             cluster: long,
             secret: false,
+            other_machine: false,
             generation: u64::MAX,
             name_holder: Some(wide),
             membership: keys.membership(),

@@ -9,13 +9,45 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 
 use getifaddrs::{InterfaceFlags, getifaddrs};
+use koios_model::{Clock, SystemClock};
+use parking_lot::Mutex;
 
 /// Maximum number of addresses of the machine that are considered.
 pub const ADDRESSES_MAX: usize = 256;
 /// Documentation addresses, which no machine has: only the default route leads there.
 const OUTSIDE: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
+
+/// The addresses of the machine are read at most this often, nanoseconds.
+const READ_INTERVAL_NS: u64 = 1_000_000_000;
+
+/// Knows the addresses of this machine.
+pub(crate) struct ThisMachine {
+    clock: Arc<dyn Clock>,
+    /// With the time at which they were read.
+    addresses: Mutex<Option<(Vec<IpAddr>, u64)>>,
+}
+
+impl Default for ThisMachine {
+    fn default() -> Self {
+        Self { clock: SystemClock::shared(), addresses: Mutex::default() }
+    }
+}
+
+impl ThisMachine {
+    pub(crate) fn has(&self, ip: IpAddr) -> bool {
+        let ip = ip.to_canonical();
+        if ip.is_loopback() || ip.is_unspecified() {
+            return true;
+        }
+        let (mut addresses, now_ns) = (self.addresses.lock(), self.clock.mono_ns());
+        addresses.take_if(|(_, read_ns)| now_ns.saturating_sub(*read_ns) > READ_INTERVAL_NS);
+        let read = || getifaddrs().into_iter().flatten().filter_map(|i| i.address.ip_addr()).collect();
+        addresses.get_or_insert_with(|| (read(), now_ns)).0.contains(&ip)
+    }
+}
 
 /// Addresses that `choose` can choose from.
 #[derive(Clone, Debug, Default)]

@@ -16,6 +16,9 @@ use crate::join::cluster_id::Membership;
 pub const CALLERS_MAX: usize = 64;
 /// How long a call is remembered, nanoseconds.
 const REMEMBERED_NS: u64 = 30_000_000_000;
+/// Refusals are reported once in this time for each machine, nanoseconds, and for at most `REFUSED_MAX` machines.
+const REFUSED_NS: u64 = 60_000_000_000;
+const REFUSED_MAX: usize = 16;
 
 /// A handshake received from another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,12 +37,21 @@ pub struct ReceivedCall {
 pub struct Callers {
     pub(super) clock: Arc<dyn Clock>,
     calls: Mutex<BTreeMap<String, (ReceivedCall, u64)>>,
+    /// When a refusal of each machine was reported.
+    refused: Mutex<BTreeMap<IpAddr, u64>>,
 }
 
 impl Callers {
     /// A list without callers.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, calls: Mutex::default() }
+        Self { clock, calls: Mutex::default(), refused: Mutex::default() }
+    }
+
+    /// Records that a machine was refused. Returns whether that is to be reported.
+    pub(super) fn note_refusal(&self, ip: IpAddr) -> bool {
+        let (now, mut refused) = (self.clock.mono_ns(), self.refused.lock());
+        refused.retain(|_, at| now.saturating_sub(*at) < REFUSED_NS);
+        !refused.contains_key(&ip) && refused.len() < REFUSED_MAX && refused.insert(ip, now).is_none()
     }
 
     /// Records a handshake of `node`. If its seeds contain this node, that is remembered when it calls again for

@@ -1,8 +1,8 @@
 //! Decides to which installation of a bucket a cluster belongs.
 //!
 //! A cluster with a record stays where it is. One without, or one that starts with new labels, looks for a record with
-//! its labels and watches it. If that changes, its cluster lives, and this one is refused. If not, this one replaces it.
-//! With labels that nobody has, it becomes the first installation, or a further one.
+//! its labels and watches it. If that changes, its cluster lives, and this one is refused. If not, this one replaces it,
+//! unless it lacks its secret. With labels that nobody has, it becomes the first installation, or a further one.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use koios_cluster::join::identity::replace_file;
 use koios_node_storage::StorageError;
 use koios_objstore::installation::FIRST_INSTALLATION;
 use koios_objstore::{BucketAccess, ObjstoreError};
-use koios_store::installations::ClusterRecord;
+use koios_store::installations::{ClusterRecord, Succession};
 use koios_store::{BucketIssue, BucketNotice};
 
 use super::earlier_versions::{self, ARCHIVE_SILENCE};
@@ -54,6 +54,16 @@ pub enum ClaimError {
         labels: String,
         /// The note about the refusal.
         file: PathBuf,
+    },
+    /// A cluster that is gone had the same external labels, and a secret that this one lacks.
+    #[error(
+        "the data with the external labels {labels} in this bucket belongs to a cluster whose secret this node lacks. To \
+         replace that cluster, start with its --cluster.secret-file, or with --objstore.take-over if that is lost. For a \
+         trial, use other global.external_labels or another prefix in --objstore.config-file"
+    )]
+    OtherSecret {
+        /// The labels of both.
+        labels: String,
     },
     /// The first installation has the same labels and another cluster name.
     #[error(transparent)]
@@ -136,6 +146,10 @@ impl InstallationSetup {
         let silence = self.renewal() * SILENT_RENEWALS + Duration::from_secs(2);
         let mut gone = self.watch(own, same, silence, read).await?;
         gone.retain(|other| other.installation == own.installation);
+        match gone.iter().map(|other| self.succession(own, other)).max() {
+            Some(Succession::Refused) => return Err(ClaimError::OtherSecret { labels: own.labels_text() }),
+            succession => own.is_unconfirmed |= succession == Some(Succession::Unconfirmed),
+        }
         gone.iter().for_each(|other| own.inherit(other));
         Ok(gone.iter().map(|other| other.cluster.clone()).collect())
     }

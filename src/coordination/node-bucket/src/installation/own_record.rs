@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterId, Gossip};
+use koios_cluster::{ClusterId, Gossip, KeyRing, Protections, RequiredProtections};
+use koios_model::Reloadable;
 use koios_node_storage::{BlockStorage, StorageError};
-use koios_store::installations::{BlockOwners, ClusterRecord, NODES_MAX, node_key};
+use koios_store::installations::{BlockOwners, ClusterRecord, NODES_MAX, Succession, node_key, secret_proof};
 use koios_store::{BucketIssue, BucketNotice};
 
 use super::records::Records;
@@ -22,8 +23,14 @@ pub struct InstallationSetup {
     pub storage: Arc<BlockStorage>,
     /// The members of the cluster.
     pub gossip: Arc<Gossip>,
-    /// Identity of this node's cluster, if it has one.
-    pub cluster: Arc<dyn Fn() -> Option<ClusterId> + Send + Sync>,
+    /// The secret and the identity of this node's cluster.
+    pub ring: Arc<KeyRing>,
+    /// Gets the protections that the clusters of the bucket have had.
+    pub required: Arc<RequiredProtections>,
+    /// Whether `--objstore.take-over` is set.
+    pub takes_over: bool,
+    /// Gets whether the data of the bucket is known to be this cluster's to delete.
+    pub is_confirmed: Reloadable<Option<bool>>,
     /// Generation of the first process on this disk.
     pub born: u64,
     /// Whether the node stores no samples of its own.
@@ -45,18 +52,34 @@ pub(crate) async fn within<T>(
 }
 
 impl InstallationSetup {
+    fn cluster(&self) -> Option<ClusterId> {
+        self.ring.membership().cluster()
+    }
+
+    /// Whether the cluster `own` may replace `other`.
+    pub(super) fn succession(&self, own: &ClusterRecord, other: &ClusterRecord) -> Succession {
+        if self.takes_over { Succession::Proved } else { own.succession(other, &self.ring) }
+    }
+
+    /// The protections that all readers of this cluster's data must have.
+    fn protections(&self) -> Protections {
+        let all = self.required.get() - Protections::NODE_CERTIFICATES;
+        // Each component of Thanos has logins of its own, and they do not hold for its data.
+        if self.replaces_thanos { all & Protections::TENANTS } else { all }
+    }
+
     pub(super) fn renewal(&self) -> Duration {
         self.storage.bucket.local_root().map_or(RENEWAL, |_| LOCAL_RENEWAL)
     }
 
     /// Whether this node renews the record.
     pub(super) fn renews(&self) -> bool {
-        self.storage.catalogue.role.renews_cluster_record() || (self.cluster)().is_none()
+        self.storage.catalogue.role.renews_cluster_record() || self.cluster().is_none()
     }
 
     /// The record of this cluster as it is now, without its installation and its past.
     pub(super) fn describe(&self) -> ClusterRecord {
-        let (node, view, id) = (&self.storage.node, self.gossip.view(), (self.cluster)());
+        let (node, view, id) = (&self.storage.node, self.gossip.view(), self.cluster());
         let peers = view.members.values().filter(|m| id.is_some() && m.is_ready() && m.name != *node);
         ClusterRecord {
             cluster: id.map_or_else(|| node_key(node, self.born), |id| id.to_string()),
@@ -64,6 +87,8 @@ impl InstallationSetup {
             nodes: std::iter::once(node).chain(peers.map(|m| &m.name)).take(NODES_MAX).cloned().collect(),
             replaces_thanos: self.replaces_thanos,
             written_ms: self.storage.clock.now_ms(),
+            protections: self.protections().to_string(),
+            secret_proof: secret_proof(&self.ring),
             ..ClusterRecord::default()
         }
     }
@@ -78,6 +103,10 @@ impl InstallationSetup {
 
     /// Lets the node work by these records. The owners come first, because work begins when the installation is known.
     pub(super) fn apply(&self, records: &Records) {
+        // A node reads the blocks of all installations.
+        let all = records.others.iter().chain([&records.own]);
+        self.required.add(all.map(|record| Protections::from_stored(&record.protections)).collect());
+        self.is_confirmed.set(Some(self.takes_over || !records.own.is_unconfirmed));
         let mut own = records.own.clone();
         let mut others = records.others.clone();
         // Only the lister writes a change of the labels.
@@ -111,6 +140,9 @@ impl InstallationSetup {
         self.apply(known);
         if if known.is_stored { self.renews() } else { !self.is_guest } {
             (known.own.nodes, known.own.written_ms) = (now.nodes, now.written_ms);
+            (known.own.protections, known.own.secret_proof) =
+                (self.protections().to_string(), now.secret_proof);
+            known.own.is_unconfirmed &= !self.takes_over;
             known.write(bucket, &gone).await?;
         }
         Ok(())
@@ -128,7 +160,10 @@ impl InstallationSetup {
             let (is_peer, has_labels) = (own.is_peer_of(other), other.labels == own.labels);
             let shares = decides && other.installation == own.installation;
             if earlier.written_ms == other.written_ms {
-                if shares && (is_peer || has_labels) && now_ms.saturating_sub(other.written_ms) > GONE_MS {
+                let is_gone = now_ms.saturating_sub(other.written_ms) > GONE_MS;
+                let succession = self.succession(own, other);
+                if shares && is_gone && (is_peer || has_labels && succession != Succession::Refused) {
+                    own.is_unconfirmed |= !is_peer && succession == Succession::Unconfirmed;
                     own.inherit(other);
                     gone.push(other.cluster.clone());
                 }

@@ -6,13 +6,14 @@
 pub(crate) mod pace;
 pub(crate) mod restricted;
 mod shares;
+pub mod single_tenant;
 pub(crate) mod visible;
 
 use std::sync::Arc;
 
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::ConnectionType;
+use actix_web::http::{ConnectionType, Method};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, web};
 use koios_auth::routes::Rule;
@@ -144,8 +145,15 @@ impl From<TenantError> for ApiError {
     }
 }
 
-fn is_for_tenants(route: &str) -> bool {
+pub(crate) fn is_for_tenants(route: &str) -> bool {
     [&READS[..], &OF_ONE, &WRITES, &PARSERS].iter().any(|routes| routes.contains(&route))
+}
+
+/// Whether a request stores or changes the data of a tenant. It does not if its route is turned off.
+fn changes_data(state: &ApiState, route: &str, method: &Method) -> bool {
+    let is_push = WRITES.contains(&route) && (state.receiver.is_some() || state.otlp.is_some());
+    let is_of_admin = OF_ONE.contains(&route) && (route.contains("/admin/") || route.starts_with("/config/"));
+    !method.is_safe() && (is_push || (is_of_admin && state.admin))
 }
 
 fn admit(request: &ServiceRequest) -> Result<Option<TenantWork>, ApiError> {
@@ -200,14 +208,19 @@ fn find_tenants(
     if WITHOUT_DATA.contains(&route) || crate::pages::has_no_data(route) {
         return Ok(None);
     }
+    let headers =
+        |name: &str| request.headers().get_all(name).map(|v| v.to_str().unwrap_or("?").to_owned()).collect();
     if tenancy.is_none() && !state.querier.view().has_tenants() {
+        if changes_data(state, route, request.method()) {
+            state.single_tenant.check_write(&headers)?;
+        } else if READS.contains(&route) || OF_ONE.contains(&route) {
+            state.single_tenant.check_read(&headers)?;
+        }
         return Ok(grant.access_without_tenants());
     }
     if grant.is_operator && !is_for_tenants(route) {
         grant.first = None;
     }
-    let headers =
-        |name: &str| request.headers().get_all(name).map(|v| v.to_str().unwrap_or("?").to_owned()).collect();
     let access = match tenancy {
         Some(tenancy) => tenancy.of_http(&grant, &headers),
         None => grant.default_access(&headers),

@@ -2,12 +2,13 @@
 //!
 //! The first byte tells TLS, a request for a certificate and plain HTTP/2 apart; ALPN tells nodes from other TLS
 //! clients. Without an access policy the Thanos APIs are open, unless that would bypass the logins of the HTTP port or
-//! the certificates of nodes.
+//! the certificates of nodes. No client may write that the HTTP port would refuse.
 
 mod request_ids;
 mod tenants;
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use koios_auth::routes::Rule;
 use koios_auth::{Credentials, Principal, Refusal};
 use koios_peer_calls::peer_auth;
 use koios_peer_calls::peer_connector::ByteStream;
-use koios_tls::{Certificate, NODE_PROTOCOL};
+use koios_tls::{Certificate, NODE_PROTOCOL, SECRET_PROTOCOL};
 use tokio_rustls::LazyConfigAcceptor;
 use tonic::Status;
 use tonic::body::Body;
@@ -87,10 +88,12 @@ impl NodeSecurity {
 
     async fn accept_tls(&self, stream: Box<dyn ByteStream>) -> io::Result<(Box<dyn ByteStream>, GrpcClient)> {
         let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
-        let is_node =
-            start.client_hello().alpn().is_some_and(|mut names| names.any(|name| name == NODE_PROTOCOL));
-        if is_node {
-            return self.peers.accept(start).await.map(|(stream, link)| (stream, GrpcClient::Node(link)));
+        let [is_certified, has_secret] = [NODE_PROTOCOL, SECRET_PROTOCOL].map(|protocol| {
+            start.client_hello().alpn().is_some_and(|mut all| all.any(|name| name == protocol))
+        });
+        if is_certified || has_secret {
+            let (stream, link) = self.peers.accept(start, is_certified).await?;
+            return Ok((stream, GrpcClient::Node(link)));
         }
         let tls = self.grpc_tls.as_ref().and_then(|tls| tls.last_good());
         let tls = tls
@@ -108,21 +111,15 @@ impl NodeSecurity {
         GrpcConnection { addresses, client }: &GrpcConnection,
     ) -> Result<Principal, Status> {
         let rule = Rule::of_grpc(path);
-        let as_node = if !matches!(client, GrpcClient::Node(_)) && self.peers.requires_certificates() {
-            Err(Status::unauthenticated("this node accepts only peers with a certificate of the cluster"))
-        } else if !self.admits_node_at(addresses.remote_addr.map(|address| address.ip())) {
-            let why = "this node has logins and no cluster secret, so it admits no new nodes";
-            Err(Status::unauthenticated(why))
-        } else {
-            peer_auth::verify(&self.peers.ring, self.clock.now_ms(), metadata)
-        };
+        let ip = addresses.remote_addr.map(|address| address.ip());
+        let as_node = self.admit_node(metadata, client, ip);
         let refusal = match as_node {
             Ok(()) => return Ok(Principal { is_node: true, ..Principal::unrestricted("") }),
             Err(status) if rule == Rule::Nodes || matches!(client, GrpcClient::Node(_)) => {
                 self.refusals.count("grpc", "unauthenticated");
                 return Err(status);
             }
-            Err(_) => match self.admit_client(path, rule, metadata, client).await {
+            Err(_) => match self.admit_client(rule, metadata, client, ip).await {
                 Ok(principal) => return Ok(principal),
                 Err(refusal) => refusal,
             },
@@ -135,12 +132,36 @@ impl NodeSecurity {
         })
     }
 
+    fn admit_node(
+        &self,
+        metadata: &MetadataMap,
+        client: &GrpcClient,
+        ip: Option<IpAddr>,
+    ) -> Result<(), Status> {
+        let link = if let GrpcClient::Node(link) = client { link.peer.as_ref() } else { None };
+        let ring = &self.peers.ring;
+        let why = if self.peers.requires_certificates() && !link.is_some_and(|peer| peer.is_certified) {
+            "this node accepts only peers with a certificate of the cluster"
+        } else if link.is_none() && !ip.is_some_and(|ip| ring.admits(ip)) {
+            "nodes of different machines need a cluster secret. Start every node with the same --cluster.secret-file"
+        } else if !self.admits_node_at(ip) {
+            "this node has logins and no cluster secret, so it admits no new nodes"
+        } else {
+            peer_auth::verify(ring, self.clock.now_ms(), metadata)?;
+            if link.is_some() || self.peers.admits_plain_call() {
+                return Ok(());
+            }
+            "this node accepts only peers that begin with TLS"
+        };
+        Err(Status::unauthenticated(why))
+    }
+
     async fn admit_client(
         &self,
-        path: &str,
         rule: Rule,
         metadata: &MetadataMap,
         client: &GrpcClient,
+        ip: Option<IpAddr>,
     ) -> Result<Principal, Refusal> {
         let certificate = match client {
             GrpcClient::Tls(certificate) => certificate.as_deref(),
@@ -154,19 +175,28 @@ impl NodeSecurity {
         }
         let sent =
             Credentials { authorization: metadata.get("authorization").map(|v| v.as_bytes()), certificate };
-        let web = || {
-            self.web.config.current().map_err(|_| Refusal::Unavailable("the web configuration is invalid"))
-        };
-        if let Some(policy) = self.policy()? {
-            let principal = self.authenticator.identify(sent, &*web()?, Some(&policy)).await?;
+        let principal = self.identify_client(rule, sent).await?;
+        let is_remote = !ip.is_some_and(|ip| self.peers.ring.is_this_machine(ip));
+        if rule.only_writes() && principal.name.is_empty() && self.is_http_local && is_remote {
+            return Err(Refusal::Unauthenticated(
+                "HTTP listens only on loopback, so other machines need a password, a token or a client certificate to write",
+            ));
+        }
+        Ok(principal)
+    }
+
+    async fn identify_client(&self, rule: Rule, sent: Credentials<'_>) -> Result<Principal, Refusal> {
+        let (web, policy) = (self.web_config()?, self.access.load_full());
+        self.check_protections(&web, policy.is_some(), true)?;
+        if let Some(policy) = policy {
+            let principal = self.authenticator.identify(sent, &web, Some(&policy)).await?;
             return rule.check(&principal).map(|()| principal);
         }
-        if let Some(certificate) = certificate {
+        if let Some(certificate) = sent.certificate {
             return Ok(Principal::unrestricted(&certificate.identities()[0]));
         }
-        // The logins of a Thanos component are for HTTP only. But it takes OTLP only there, so gRPC must not be a way around them.
-        let web =
-            if self.replaces_thanos && path != koios_otlp::GRPC_METHOD { Arc::default() } else { web()? };
+        // The logins of a Thanos component do not hold for the queriers that read from it.
+        let web = if self.replaces_thanos && !rule.only_writes() { Arc::default() } else { web };
         let has_password = sent.authorization.is_some() && !web.users.is_empty();
         let needs_certificate = web.tls.as_ref().is_some_and(|tls| tls.verifies_all_clients());
         if needs_certificate
@@ -186,6 +216,8 @@ pub struct AuthorizedService<S> {
     pub security: Arc<NodeSecurity>,
     /// Limits the calls of each tenant.
     pub shares: Arc<koios_http::tenants::RequestShares>,
+    /// The tenant that calls may name while the cluster has no tenants.
+    pub single_tenant: Arc<koios_http::tenants::single_tenant::SingleTenant>,
     /// The services of the server.
     pub inner: S,
 }
@@ -204,7 +236,7 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         // The service that is ready goes with the request.
-        let Self { security, shares, mut inner } = std::mem::replace(self, self.clone());
+        let Self { security, shares, single_tenant, mut inner } = std::mem::replace(self, self.clone());
         Box::pin(async move {
             let (mut head, body) = request.into_parts();
             let Some(connection) = head.extensions.remove::<GrpcConnection>() else {
@@ -214,7 +246,7 @@ where
             let path = head.uri.path();
             let admitted = security.admit_grpc(path, &metadata, &connection).await.and_then(|principal| {
                 let (tenancy, view) = (security.tenancy.as_deref(), security.view());
-                Ok((tenants::access(tenancy, &view, &principal, path, &metadata)?, principal))
+                Ok((tenants::access(tenancy, &single_tenant, &view, &principal, path, &metadata)?, principal))
             });
             let (access, principal) = match admitted {
                 Ok(admitted) => admitted,

@@ -23,9 +23,16 @@ use koios_config::WebConfig;
 use self::connection::{ClientConnection, USE_HTTPS};
 use super::NodeSecurity;
 
-/// Marks a request to which rules apply. An error if the policy has not arrived yet.
+/// Marks a request to which rules apply.
 #[derive(Clone, Copy)]
-struct UnderPolicy(Result<(), Refusal>);
+struct UnderPolicy;
+
+/// Marks a request to a node that lacks a protection of its cluster.
+#[derive(Clone, Copy)]
+struct Unprotected(Refusal);
+
+/// What such a node still serves: the probe that would have it killed, and the reload that may bring the protection.
+const SERVED_UNPROTECTED: [&str; 2] = ["/-/healthy", "/-/reload"];
 
 /// Middleware that finds the principal.
 pub async fn authenticate(
@@ -33,9 +40,11 @@ pub async fn authenticate(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let Ok(config) = security.web.config.current() else {
-        let why = "the web configuration is invalid; see the log of the node";
-        return Ok(request.into_response(text(StatusCode::INTERNAL_SERVER_ERROR, why)));
+    let config = match security.web_config() {
+        Ok(config) => config,
+        Err(why) => {
+            return Ok(request.into_response(text(StatusCode::INTERNAL_SERVER_ERROR, &why.to_string())));
+        }
     };
     let mut response = match refusal(&security, &config, &request).await {
         Some(response) => request.into_response(response),
@@ -76,18 +85,16 @@ async fn refusal(
     }
     let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let sent = Credentials { authorization, certificate };
-    let policy = security.policy();
-    let principal = match &policy {
-        Ok(policy) => security.authenticator.identify(sent, config, policy.as_deref()).await,
-        Err(_) => Ok(Principal::default()),
-    };
-    let under_policy = policy.transpose().map(|policy| UnderPolicy(policy.map(drop)));
-    match principal {
+    let policy = security.access.load_full();
+    match security.authenticator.identify(sent, config, policy.as_deref()).await {
         Ok(principal) => request.extensions_mut().insert(Arc::new(principal)),
-        Err(refusal) => return Some(refused(security, refusal, under_policy.is_some())),
+        Err(refusal) => return Some(refused(security, refusal, policy.is_some())),
     };
-    if let Some(mark) = under_policy {
-        request.extensions_mut().insert(mark);
+    if policy.is_some() {
+        request.extensions_mut().insert(UnderPolicy);
+    }
+    if let Err(refusal) = security.check_protections(config, policy.is_some(), false) {
+        request.extensions_mut().insert(Unprotected(refusal));
     }
     None
 }
@@ -98,15 +105,20 @@ pub async fn authorize(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let under_policy = request.extensions().get::<UnderPolicy>().copied();
-    let denied = under_policy.and_then(|policy| denial(&security, policy, &request));
-    match denied.or_else(|| other_origin(&request, under_policy.is_some())) {
+    let has_policy = request.extensions().contains::<UnderPolicy>();
+    let unprotected = request.extensions().get::<Unprotected>().copied();
+    let unprotected = unprotected.filter(|_| !SERVED_UNPROTECTED.contains(&request.match_info().as_str()));
+    let denied = match unprotected {
+        Some(Unprotected(refusal)) => Some(refused(&security, refusal, true)),
+        None => has_policy.then(|| denial(&security, &request)).flatten(),
+    };
+    match denied.or_else(|| other_origin(&request, has_policy)) {
         Some(response) => Ok(request.into_response(response)),
         None => Ok(next.call(request).await?.map_into_boxed_body()),
     }
 }
 
-fn denial(security: &NodeSecurity, policy: UnderPolicy, request: &ServiceRequest) -> Option<HttpResponse> {
+fn denial(security: &NodeSecurity, request: &ServiceRequest) -> Option<HttpResponse> {
     // The path as the router sees it, with percent signs decoded.
     let Some(pattern) = request.resource_map().match_pattern(request.match_info().as_str()) else {
         return Some(HttpResponse::NotFound().body("404 page not found\n"));
@@ -117,7 +129,7 @@ fn denial(security: &NodeSecurity, policy: UnderPolicy, request: &ServiceRequest
         return None;
     }
     let principal = request.extensions().get::<Arc<Principal>>().cloned().unwrap_or_default();
-    policy.0.and_then(|()| rule.check(&principal)).err().map(|refusal| refused(security, refusal, true))
+    rule.check(&principal).err().map(|refusal| refused(security, refusal, true))
 }
 
 /// A browser adds a saved password or certificate also to the requests of other sites' pages, so these may only read.

@@ -1,4 +1,4 @@
-//! The start of a connection between two nodes with certificates; see docs/internals/decisions/security.md.
+//! The start of a connection between two nodes with a cluster secret; see docs/internals/decisions/security.md.
 //!
 //! Inside mutual TLS both say who they are, prove the cluster secret for this session, and say whether their policy asks
 //! for encryption. Only if neither does, the connection goes on without TLS. An error of the kind `PermissionDenied`
@@ -17,10 +17,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{StartHandshake, TlsConnector};
 
-use super::links::CertifiedPeer;
+use super::links::VerifiedPeer;
 use crate::certificates::{check_name, explain, frames};
 
 type Stream = Box<dyn ByteStream>;
+
+const OTHER_SECRET: &str = "the nodes have different cluster secrets or names";
 
 #[derive(Serialize, Deserialize)]
 struct Greeting {
@@ -53,23 +55,25 @@ pub struct PeerHandshake<'a> {
     pub name: &'a NodeName,
     pub ring: &'a KeyRing,
     pub tls: std::sync::Arc<NodeTls>,
+    /// Whether `tls` is from a CA of the operator, and not made from the cluster secret.
+    pub is_certified: bool,
     pub policy: std::sync::Arc<ZonePolicy>,
     pub now_s: i64,
 }
 
 impl PeerHandshake<'_> {
     /// The side of the caller.
-    pub async fn call(&self, stream: Stream, callee: IpAddr) -> io::Result<(Stream, CertifiedPeer)> {
+    pub async fn call(&self, stream: Stream, callee: IpAddr) -> io::Result<(Stream, VerifiedPeer)> {
         let connector = TlsConnector::from(self.tls.client.clone());
-        let mut tls = connector.connect(callee.into(), stream).await.map_err(explained)?;
+        let mut tls = connector.connect(callee.into(), stream).await.map_err(|e| self.explained(e))?;
         let session = Session::of(tls.get_ref().1)?;
         frames::send(&mut tls, &self.greeting(b"caller of", &session)).await?;
-        let response: Response = frames::receive(&mut tls).await.map_err(explained)?;
+        let response: Response = frames::receive(&mut tls).await.map_err(|e| self.explained(e))?;
         let (theirs, they_encrypt) =
             response.map_err(|why| denied(format!("it refuses this node: {why}")))?;
         let encrypts = self.verify(b"callee of", &theirs, &session).map_err(io::Error::other)?;
         frames::send(&mut tls, &encrypts).await?;
-        let peer = peer(theirs, session, encrypts, they_encrypt);
+        let peer = self.peer(theirs, session, encrypts, they_encrypt);
         if peer.transport == Transport::Mtls {
             return Ok((Box::new(tls), peer));
         }
@@ -80,15 +84,15 @@ impl PeerHandshake<'_> {
     }
 
     /// The side of the callee.
-    pub async fn answer(&self, start: StartHandshake<Stream>) -> io::Result<(Stream, CertifiedPeer)> {
-        let mut tls = start.into_stream(self.tls.server.clone()).await.map_err(explained)?;
+    pub async fn answer(&self, start: StartHandshake<Stream>) -> io::Result<(Stream, VerifiedPeer)> {
+        let mut tls = start.into_stream(self.tls.server.clone()).await.map_err(|e| self.explained(e))?;
         let session = Session::of(tls.get_ref().1)?;
         let theirs: Greeting = frames::receive(&mut tls).await?;
         let verified = self.verify(b"caller of", &theirs, &session);
         let response: Response = verified.map(|encrypts| (self.greeting(b"callee of", &session), encrypts));
         frames::send(&mut tls, &response).await?;
         let (_, encrypts) = response.map_err(io::Error::other)?;
-        let peer = peer(theirs, session, encrypts, frames::receive(&mut tls).await?);
+        let peer = self.peer(theirs, session, encrypts, frames::receive(&mut tls).await?);
         if peer.transport == Transport::Mtls {
             return Ok((Box::new(tls), peer));
         }
@@ -106,18 +110,28 @@ impl PeerHandshake<'_> {
     fn verify(&self, side: &[u8], theirs: &Greeting, session: &Session) -> Result<bool, String> {
         let certificate = self.tls.verify(&session.chain, self.now_s).map_err(|e| explain(&e))?;
         if !self.ring.verify_proof(&[side, &session.binding], &theirs.proof) {
-            return Err("the nodes have different cluster names or secrets".to_owned());
+            return Err(OTHER_SECRET.to_owned());
         }
         let claimed = NodeName { node: theirs.node.clone(), zone: theirs.zone.clone(), ..self.name.clone() };
         check_name(&certificate, &claimed)?;
         Ok(self.policy.between(&self.name.zone, &theirs.zone) == Transport::Mtls)
     }
-}
 
-fn peer(theirs: Greeting, session: Session, encrypts: bool, they_encrypt: bool) -> CertifiedPeer {
-    let [wanted, transport] =
-        [they_encrypt, they_encrypt || encrypts].map(|e| if e { Transport::Mtls } else { Transport::Plain });
-    CertifiedPeer { node: theirs.node, zone: theirs.zone, chain: session.chain, wanted, transport }
+    fn peer(&self, theirs: Greeting, session: Session, encrypts: bool, they_encrypt: bool) -> VerifiedPeer {
+        let [wanted, transport] = [they_encrypt, they_encrypt || encrypts]
+            .map(|e| if e { Transport::Mtls } else { Transport::Plain });
+        let Greeting { node, zone, .. } = theirs;
+        VerifiedPeer { node, zone, chain: session.chain, is_certified: self.is_certified, wanted, transport }
+    }
+
+    fn explained(&self, error: io::Error) -> io::Error {
+        match explained(error) {
+            error if error.kind() == io::ErrorKind::PermissionDenied && !self.is_certified => {
+                denied(OTHER_SECRET.to_owned())
+            }
+            error => error,
+        }
+    }
 }
 
 fn denied(why: String) -> io::Error {

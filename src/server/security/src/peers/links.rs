@@ -16,10 +16,12 @@ use crate::tagged_stream::StreamTag;
 const GRACE_NS: u64 = 10_000_000_000;
 
 /// What the handshake has shown of a peer.
-pub struct CertifiedPeer {
+pub struct VerifiedPeer {
     pub node: String,
     pub zone: String,
     pub chain: Vec<CertificateDer<'static>>,
+    /// Whether the chain is from a CA of the operator, and not made from the cluster secret.
+    pub is_certified: bool,
     /// What the policy of the peer asks for.
     pub wanted: Transport,
     /// What is used.
@@ -31,8 +33,8 @@ pub struct CertifiedPeer {
 pub struct Link {
     /// The address that this node has called. `None` if the peer has called.
     pub called: Option<SocketAddr>,
-    /// `None` without certificates.
-    pub peer: Option<CertifiedPeer>,
+    /// `None` without a handshake.
+    pub peer: Option<VerifiedPeer>,
     outdated_at_ns: OnceLock<u64>,
     is_closed: AtomicBool,
 }
@@ -56,7 +58,7 @@ pub struct Links(Mutex<Vec<Weak<Link>>>);
 
 impl Links {
     /// A link that is listed until it is dropped.
-    pub fn add(&self, called: Option<SocketAddr>, peer: Option<CertifiedPeer>) -> Arc<Link> {
+    pub fn add(&self, called: Option<SocketAddr>, peer: Option<VerifiedPeer>) -> Arc<Link> {
         let link = Arc::new(Link { called, peer, ..Link::default() });
         self.0.lock().push(Arc::downgrade(&link));
         link

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use koios_cluster::ClusterId;
+use koios_cluster::{ClusterId, KeyRing, Protections};
 use koios_model::Labels;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,30 @@ pub struct ClusterRecord {
     pub replaces_thanos: bool,
     /// When it was written, milliseconds by the clock of the writer. It changes while the cluster lives.
     pub written_ms: i64,
+    /// What every node that reads its data must have, as `Protections` writes it.
+    pub protections: String,
+    /// Can only be made with its cluster secret. Empty without one.
+    pub secret_proof: String,
+    /// Whether it has replaced a cluster without showing that it may. It then deletes nothing by age.
+    pub is_unconfirmed: bool,
+}
+
+/// Whether a cluster may replace one that is gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Succession {
+    /// It has the secret of the other one, or has had the data before it.
+    Proved,
+    /// The other one had no secret, so nothing tells its successor from a trial.
+    Unconfirmed,
+    /// It lacks the secret of the other one.
+    Refused,
+}
+
+const SECRET_PURPOSE: &[u8] = b"cluster record";
+
+/// The value of `ClusterRecord::secret_proof` for a cluster with these keys.
+pub fn secret_proof(ring: &KeyRing) -> String {
+    if ring.has_secret() && !ring.is_random() { ring.proof(&[SECRET_PURPOSE]) } else { String::new() }
 }
 
 fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
@@ -97,8 +121,25 @@ impl ClusterRecord {
         self.former_labels.retain(|former| *former != self.labels);
     }
 
+    /// Whether this cluster, which has the keys `ring`, may replace `other`.
+    pub fn succession(&self, other: &Self, ring: &KeyRing) -> Succession {
+        if other.former_clusters.contains(&self.cluster) {
+            Succession::Proved
+        } else if other.secret_proof.is_empty() {
+            Succession::Unconfirmed
+        } else if !ring.verify_proof(&[SECRET_PURPOSE], &other.secret_proof) {
+            Succession::Refused
+        } else if other.is_unconfirmed {
+            Succession::Unconfirmed
+        } else {
+            Succession::Proved
+        }
+    }
+
     /// Makes the data of `other`, and of those that it has replaced, data of this cluster.
     pub fn inherit(&mut self, other: &Self) {
+        let both = [&self.protections, &other.protections].map(|text| Protections::from_stored(text));
+        self.protections = Protections::from_iter(both).to_string();
         for labels in other.former_labels.iter().chain([&other.labels]).filter(|l| **l != self.labels) {
             remember(&mut self.former_labels, labels.clone());
         }
@@ -151,6 +192,23 @@ pub(super) mod tests {
         assert_eq!(is_apart("1-1-7", "2-2-7"), [true, false]);
         assert_eq!(is_apart("node-n1-5", "node-n0-4"), [true, false]);
         assert_eq!(is_apart("node-n1-5", "2-2-7"), [false, false]);
+    }
+
+    #[test]
+    fn a_cluster_is_replaced_by_one_with_its_secret() {
+        let ring =
+            |secrets: &[&str]| KeyRing::new("c", &Vec::from_iter(secrets.iter().map(|s| s.repeat(16))));
+        let (own, mut gone) = (record(2, "", "a"), record(1, "", "a"));
+        let all = |gone: &ClusterRecord| {
+            [&[][..], &["x"], &["x", "s"]].map(|secrets| own.succession(gone, &ring(secrets)))
+        };
+        assert_eq!(all(&gone), [Succession::Unconfirmed; 3]);
+        gone.secret_proof = secret_proof(&ring(&["s"]));
+        assert_eq!(all(&gone), [Succession::Refused, Succession::Refused, Succession::Proved]);
+        gone.is_unconfirmed = true;
+        assert_eq!(all(&gone)[2], Succession::Unconfirmed);
+        gone.inherit(&own);
+        assert_eq!(all(&gone), [Succession::Proved; 3]);
     }
 
     #[test]

@@ -8,4 +8,4 @@ mod block_owners;
 mod cluster_record;
 
 pub use block_owners::{BlockOwner, BlockOwners, newest_of_clusters, stream_labels, without_slot};
-pub use cluster_record::{ClusterRecord, LabelMap, NODES_MAX, node_key};
+pub use cluster_record::{ClusterRecord, LabelMap, NODES_MAX, Succession, node_key, secret_proof};

@@ -56,7 +56,7 @@ fn checklist(state: &Value, settings: &str, found: &[Finding], lacks_alerts: boo
         warn("fewer than three zones have a ready node", "run three nodes, each with its own --zone");
     }
     if !is_set("--cluster.secret-file=") && !is_set("secret_file:") {
-        warn("the cluster has no secret", "stop all nodes, and start them with --cluster.secret-file");
+        warn("the cluster has no secret", "restart the nodes, one at a time, with --cluster.secret-file");
     }
     if !has_bucket {
         warn("data is only on the disks of the nodes", "name an object store in --objstore.config-file");
