@@ -52,7 +52,7 @@ async fn who_has_the_certificates_is_answered_and_nobody_else() {
         let api = node.api();
         until("two ready nodes", TIMEOUT, || api.all_ready(2)).await;
     }
-    let is_warned = async || Ok(first.log().contains("need no login or certificate"));
+    let is_warned = async || Ok(first.log().contains("needs no login or certificate"));
     koios_cluster_tests::wait::until_equal(true, is_warned).await;
 
     let sent = Push::v1(vec![named("kept_private", &[(ms(), 7.0)])]).to(spec.http()).await.unwrap();

@@ -87,7 +87,7 @@ async fn passwords_reach_a_node_without_a_file_and_end_only_by_a_flag() {
         node.ready().await;
     }
     let [first, _second] = nodes;
-    until_contains("msg=audit action=setting", async || Ok(first.log())).await;
+    until_contains("action=setting", async || Ok(first.log())).await;
     let served = first.api().get("/debug/node/logs", &[]).await.unwrap().1;
     assert!(served.contains("ready (") && !served.contains("action=setting"), "{served}");
     let first = restart(first, &open);

@@ -37,7 +37,7 @@ impl NodeSecurity {
             let users = Vec::from_iter(web.users.iter().map(|(name, hash)| (name, hash.reveal())));
             let json = serde_json::to_vec(&users).map_err(CallRefusal::failed)?;
             let sealed = sealed::seal(&security.peers.ring, &request, &json).ok_or(CallRefusal::NoAnswer)?;
-            Ok(Binary(sealed.into()))
+            Ok(Binary(sealed))
         });
         tasks.supervise("web-users", (self.clone(), clients.clone()), |(security, clients)| async move {
             loop {
