@@ -35,6 +35,8 @@ async fn a_running_cluster_takes_certificates_of_another_ca_and_the_stricter_nod
     nodes[1].kill();
     nodes[1] = nodes[1].spec.clone().arg("--cluster.tls-dir=spiffe").start();
     shows(&nodes[0], "n1 in zone default: plain,").await;
+    let page = nodes[0].api().get("/cluster", &[]).await.unwrap().1;
+    assert!(!page.contains("accepts no peer"), "`permissive` holds although a peer is strict: {page}");
     set("same: mtls");
     nodes[0].signal("-HUP");
     until_equal(true, async || {

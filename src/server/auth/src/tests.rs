@@ -190,7 +190,7 @@ fn a_policy_is_strict_where_it_says_nothing_and_mistakes_are_errors() {
         read("zones: {pairs: [{zones: [a, b], transport: plain}]}").unwrap().koios.security.zones.unwrap();
     assert_eq!(
         ["a", "b", "c"].map(|to| zones.between("b", to)),
-        [Transport::Plain, Transport::Plain, Transport::Mtls]
+        [Transport::Plain, Transport::Mtls, Transport::Mtls]
     );
     for (text, want) in [
         ("zones: {other: tls}", "did you mean `mtls`"),

@@ -77,7 +77,9 @@ impl NodeSecurity {
         let of_peers: Protections =
             view.living_peers().map(|peer| peer.record.protection.of_cluster()).collect();
         // Beside a node with tenants, one without them serves only the default tenant.
-        self.required.add(active | of_peers) - active - Protections::TENANTS.when(view.has_tenants())
+        let followed = Protections::TENANTS.when(view.has_tenants());
+        let suspended = Protections::NODE_CERTIFICATES.when(self.peers.policy.load().permissive);
+        self.required.add(active | of_peers) - active - followed - suspended
     }
 
     pub(crate) fn lacking(&self) -> Protections {
