@@ -122,7 +122,7 @@ class Check(unittest.TestCase):
             ({"config": "# own\nglobal:\n  scrape_intervall: 5s"}, "koios.yml:3:3"),
             ({"config": "global: ["}, "not valid YAML"),
             ({"config": "global: {scrape_timeout: 20s}", "prometheusSpec": {"scrapeInterval": "5s"}}, "timeout"),
-            ({"config": {"koios": {"security": {"zones": {"same": "mtls"}}}}}, "certificate"),
+            ({"extraArgs": ["--cluster.tls-dir=/absent"]}, "--cluster.tls-dir"),
             ({"ruleFiles": {"a.yml": "groups: [{name: a, rules: [{record: a, expr: 'sum('}]}]"}}, "a.yml"),
             ({"objectStore": {"config": {"type": "S4"}}}, "objstore.yml"),
             ({"alertmanagers": ["ftp://"]}, "--alertmanagers.url"),
