@@ -200,6 +200,29 @@ async fn mtu_of_1280_and_no_fragments() {
     assert!((100..=1228).contains(&longest), "{longest} bytes");
 }
 
+/// Fault: the link between two nodes starts to drop large packets, and TCP does not learn of it. Small writes go on over
+/// the open connections, while no TLS handshake passes. Expected: the node whose large query hangs finds the cause and
+/// skips the other. Observed: its log.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn large_packets_are_lost_between_encrypting_nodes() {
+    let lab = Lab::start(2, 46);
+    let nodes = lab.whole().await;
+    let mut writer = Writer::start("small", 1, &nodes);
+    writer.goes_on(0, 5, lab::TIMEOUT).await;
+    lab::settled(&nodes).await;
+    everywhere(&lab, &Link { mtu: Some(1280), ..Link::open() });
+    let (api, query) = (nodes[0].api(), format!("small{{other!=\"{}\"}}", "x".repeat(4_000)));
+    until("n0 skips n1", lab::TIMEOUT, || async {
+        let _ = tokio::time::timeout(Duration::from_secs(1), api.data("/api/v1/query", &[("query", &query)]))
+            .await;
+        let log = nodes[0].log();
+        if log.contains("n1 cannot be reached from n0") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    writer.stop().await;
+}
+
 /// Fault: established connections between n0 and n1 carry nothing any more, in either direction, while gossip passes.
 /// Expected: a query or write that needs the other node gives up on it within seconds and is answered through the third
 /// node. No requests pile up behind it, and queries recover when packets pass again. Observed: times and results at n0,

@@ -10,6 +10,7 @@
 //! ejected peer, and more in an overloaded cluster (`ResponseTime`). New and ejected peers share `CONNECTING_MAX` permits.
 
 use std::collections::{BTreeSet, HashMap};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,6 +20,8 @@ use koios_runtime::{Tasks, Ticker};
 use koios_scheduler::QueueLength;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -42,13 +45,13 @@ const EJECTED_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECTING_MAX: usize = 16;
 /// More than an Ethernet packet holds. A link that loses large packets passes small calls, and no query.
 const PADDING_BYTES: usize = 3_000;
-/// Time for a small call after a padded one has had no answer.
+/// Time for `exchange_small_packets` after a padded call has had no answer.
 const SMALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Idle connections are looked for once in this many rounds.
 const IDLE_CHECK_ROUNDS: u64 = 20;
 
 /// The peer's name, generation and address.
-type CalledPeer = (String, u64, std::net::SocketAddr);
+type CalledPeer = (String, u64, SocketAddr);
 
 crate::peer_call! {
     /// What waits and what fails at a node. Nodes of version 0.1.0 send no request.
@@ -292,16 +295,13 @@ async fn call(peers: &PeerClients, member: &Member, trigger: &CallTrigger) -> Op
     let padding = " ".repeat(if is_routine { 0 } else { PADDING_BYTES });
     let request = HealthRequest { versions, unreachable: reach.ejected(), padding };
     let mut result = peers.check(member, request, timeout).await;
-    // A slow link and a busy peer delay a small call too.
+    // A slow link and a busy peer delay small packets too.
     if !is_routine
         && matches!(result, Ok(None))
         && peers.clock.mono_ns() - sent_ns >= timeout.as_nanos() as u64
+        && let Ok(Ok(())) = tokio::time::timeout(SMALL_TIMEOUT, exchange_small_packets(addr)).await
     {
-        let small =
-            tokio::time::timeout(SMALL_TIMEOUT, peers.check(member, HealthRequest::default(), timeout));
-        if let Ok(Ok(Some(_))) = small.await {
-            result = Err("small calls arrive, and large ones do not".to_owned());
-        }
+        result = Err("small packets arrive, and large ones do not".to_owned());
     }
     match result {
         Ok(response) => {
@@ -323,4 +323,12 @@ async fn call(peers: &PeerClients, member: &Member, trigger: &CallTrigger) -> Op
             Some(if reach.is_ejected(name, generation) { INTERVAL } else { AGAIN })
         }
     }
+}
+
+/// Opens an empty connection and waits until the peer closes it, which its process does and not its kernel. A call
+/// cannot stand in for this: the TLS handshake of its connection needs large packets.
+async fn exchange_small_packets(addr: SocketAddr) -> std::io::Result<()> {
+    let mut socket = TcpStream::connect(addr).await?;
+    socket.shutdown().await?;
+    socket.read(&mut [0]).await.map(drop)
 }
