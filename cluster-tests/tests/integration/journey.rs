@@ -132,6 +132,8 @@ impl Journey {
 fn specs(root: &Path, flags: &Value, program: Option<&PathBuf>) -> [NodeSpec; 3] {
     let [first, second, third] = ["n0", "n1", "n2"].map(|name| {
         let spec = NodeSpec::new(name, root).config(&data("koios-data-3/koios.yml")).without_block_checks();
+        // A former bucket is emptied 30 s after this timeout. Until then a block may count as having one copy.
+        let spec = spec.arg("--query.timeout=30s");
         let flags = flags.as_array().unwrap().iter().map(|flag| flag.as_str().unwrap());
         NodeSpec { program: program.cloned(), ..flags.fold(spec, NodeSpec::arg) }
     });

@@ -6,7 +6,7 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use koios_cluster_tests::http_recorder::HttpRecorder;
-use koios_cluster_tests::netns::lab::all_ready;
+use koios_cluster_tests::netns::lab::{all_ready, settled};
 use koios_cluster_tests::push::{Push, V1, ms, series};
 use koios_cluster_tests::test_blocks::{samples, write_block_at, write_foreign_block};
 use koios_cluster_tests::wait::until_equal;
@@ -173,6 +173,8 @@ impl Teams {
             .map(|name| flags.into_iter().fold(plain_spec(name, dir, &config), NodeSpec::arg));
         let nodes = vec![a.start(), b.join(&a).start(), c.join(&a).start()];
         all_ready(&nodes).await;
+        // A target has no metadata between its handover and the next scrape.
+        settled(&nodes).await;
         push(&nodes[0], &of_both("head", HEAD_SERIES), time).await;
         let places = "count(count by (place) (last_over_time(load[30y])))";
         for node in &nodes {
