@@ -20,6 +20,8 @@ pub(crate) struct EventFile<T> {
     /// Number of events in the file; `None` if nothing can be appended to it.
     lines: Option<usize>,
     is_durable: bool,
+    /// Whether a file is there that could not be read, or has another version.
+    is_unread: bool,
     event: PhantomData<T>,
 }
 
@@ -30,16 +32,21 @@ fn to_lines(events: &[impl Serialize]) -> String {
 impl<T: Serialize + DeserializeOwned> EventFile<T> {
     /// A file that is a hint, and is not synced.
     pub(crate) fn open(path: PathBuf) -> (Self, Vec<T>) {
-        let bytes = std::fs::read(&path).unwrap_or_default();
+        let read = std::fs::read(&path);
+        let is_unread = match &read {
+            Ok(bytes) => !bytes.starts_with(HEADER.as_bytes()),
+            Err(why) => why.kind() != io::ErrorKind::NotFound,
+        };
+        let bytes = read.unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let lines = text.strip_prefix(HEADER);
         let events =
             lines.unwrap_or_default().lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let lines = lines.filter(|_| text.ends_with('\n')).map(|lines| lines.lines().count());
-        (Self { path, lines, is_durable: false, event: PhantomData }, events)
+        (Self { path, lines, is_durable: false, is_unread, event: PhantomData }, events)
     }
 
-    /// Syncs each write, and lets only the owner read the file.
+    /// Syncs each write, lets only the owner read the file, and keeps the last file that could not be read.
     pub(crate) fn durable(self) -> Self {
         Self { is_durable: true, ..self }
     }
@@ -51,6 +58,12 @@ impl<T: Serialize + DeserializeOwned> EventFile<T> {
 
     pub(crate) fn rewrite(&mut self, events: &[T]) -> io::Result<()> {
         self.lines = None;
+        if self.is_durable && self.is_unread && self.path.try_exists()? {
+            let kept = self.path.with_added_extension("unread");
+            std::fs::rename(&self.path, &kept)?;
+            tracing::warn!(file = %kept.display(), "a file could not be read, and is kept beside the new one");
+        }
+        self.is_unread = false;
         let write = if self.is_durable { atomic_file::write_private } else { atomic_file::write_unsynced };
         write(&self.path, (HEADER.to_owned() + &to_lines(events)).as_bytes())?;
         self.lines = Some(events.len());
@@ -66,5 +79,22 @@ impl<T: Serialize + DeserializeOwned> EventFile<T> {
         }
         self.lines = before.map(|lines| lines + events.len());
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_durable_file_that_could_not_be_read_is_not_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, later) = (dir.path().join("audit.jsonl"), "{\"version\":2}\n7\n");
+        std::fs::write(&path, later).unwrap();
+        for events in [[1], [2]] {
+            EventFile::<u8>::open(path.clone()).0.durable().rewrite(&events).unwrap();
+            assert_eq!(EventFile::<u8>::open(path.clone()).1, events);
+            assert_eq!(std::fs::read_to_string(dir.path().join("audit.jsonl.unread")).unwrap(), later);
+        }
     }
 }
