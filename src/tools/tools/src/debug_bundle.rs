@@ -4,7 +4,6 @@
 //! matters most when nodes are down. The nodes mask secrets as on their pages. A bundle is passed on to others, so the
 //! same masks are applied to all its text, and it lacks the labels of service discovery: these can hold anything.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -174,33 +173,19 @@ fn directory_name(node: &str) -> String {
     node.chars().take(63).map(|c| if is_safe(c) { c } else { '_' }).collect()
 }
 
-/// Writes the ustar format of POSIX, with gzip. Only the owner may read the archive.
+/// Writes a tar archive with gzip. Only the owner may read the archive.
 fn write_archive(path: &Path, files: &[(String, Vec<u8>)]) -> std::io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
     let file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    let mut gzip = flate2::write::GzEncoder::new(file, flate2::Compression::default());
+    let mut archive = tar::Builder::new(flate2::write::GzEncoder::new(file, flate2::Compression::default()));
     for (name, content) in files {
-        let mut header = [0u8; 512];
-        let mut set = |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
-        set(0, &format!("koios-debug/{name}"));
-        // Mode, user, group, size, time, room for the checksum, and the type "file".
-        set(
-            100,
-            &format!(
-                "0000600\0{0:07}\0{0:07}\0{1:011o}\0{2:011o}\0        0",
-                0,
-                content.len(),
-                *NOW_MS / 1000
-            ),
-        );
-        set(257, "ustar\x0000");
-        let checksum = format!("{:06o}\0", header.iter().map(|byte| u32::from(*byte)).sum::<u32>());
-        header[148..155].copy_from_slice(checksum.as_bytes());
-        let padding = &[0; 512][..content.len().next_multiple_of(512) - content.len()];
-        [&header[..], content, padding].iter().try_for_each(|part| gzip.write_all(part))?;
+        let mut header = tar::Header::new_ustar();
+        header.set_mode(0o600);
+        header.set_size(content.len() as u64);
+        header.set_mtime(NOW_MS.unsigned_abs() / 1000);
+        archive.append_data(&mut header, format!("koios-debug/{name}"), &content[..])?;
     }
-    gzip.write_all(&[0; 1024])?;
-    gzip.finish().map(drop)
+    archive.into_inner()?.finish().map(drop)
 }
 
 #[cfg(test)]
@@ -208,9 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_inside_the_archive_and_fit_its_header() {
+    fn names_stay_inside_the_archive() {
         assert_eq!(["a.b-1", "..", "../x", "é"].map(directory_name), ["a.b-1", "__", ".._x", "_"]);
-        let longest = NODE_FILES.iter().map(|(file, _)| file.len()).max().unwrap();
-        assert!(format!("koios-debug/nodes/{}/", directory_name(&"n".repeat(500))).len() + longest < 100);
     }
 }

@@ -5,11 +5,13 @@
 
 use std::io::Write;
 
+use console::Alignment;
 use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
 
 use super::{ListedBlock, OutputFormat};
 use crate::ToolResult;
+use crate::query::table::align;
 
 const COLUMNS: [&str; 13] = [
     "ULID",
@@ -77,7 +79,6 @@ pub(super) fn sort(found: &mut [ListedBlock], by: &[String]) -> ToolResult {
 }
 
 pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn Write) -> ToolResult {
-    let header = COLUMNS.map(str::to_owned);
     let mut lines: Vec<String> = Vec::with_capacity(found.len() + 1);
     match output {
         OutputFormat::Json => {
@@ -88,19 +89,13 @@ pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn W
         OutputFormat::Ids => lines.extend(found.iter().map(|block| block.meta.ulid.to_string())),
         OutputFormat::Csv | OutputFormat::Tsv => {
             let separator = if output == OutputFormat::Csv { ',' } else { '\t' };
-            lines.push(separated(&header, separator));
+            lines.push(separated(&COLUMNS.map(str::to_owned), separator));
             lines.extend(found.iter().map(|block| separated(&row(block), separator)));
         }
         OutputFormat::Wide | OutputFormat::Table => {
-            let rows: Vec<_> = std::iter::once(header).chain(found.iter().map(row)).collect();
-            let widths: Vec<usize> = (0..COLUMNS.len())
-                .map(|c| rows.iter().map(|r| r[c].chars().count()).max().unwrap_or(0))
-                .collect();
-            for r in &rows {
-                let cells: Vec<String> = r.iter().zip(&widths).map(|(c, w)| format!("{c:<w$}")).collect();
-                lines.push(cells.join("  ").trim_end().to_owned());
-            }
-            lines = crate::output::fitted(&lines.join("\n")).lines().map(str::to_owned).collect();
+            let table = align(&COLUMNS, found.iter().map(|block| row(block).into()), Alignment::Left);
+            let table = Vec::from_iter(table.iter().map(|line| line.trim_end()));
+            lines = crate::output::fitted(&table.join("\n")).lines().map(str::to_owned).collect();
         }
     }
     lines.iter().try_for_each(|line| crate::write_line(out, line))
