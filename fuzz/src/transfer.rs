@@ -6,9 +6,8 @@ use koios_import_export::Selection;
 use koios_import_export::compare::answer::Answer;
 use koios_import_export::compare::query_file::QueryFile;
 use koios_import_export::compare::{CompareOptions, Times};
-use koios_import_export::lines::Lines;
 use koios_import_export::source::victoria_metrics::parse_line;
-use koios_import_export::text::{FileOptions, LINE_BYTES_MAX, TextReader};
+use koios_import_export::text::{FileOptions, TextReader};
 use koios_model::Labels;
 use koios_remote_api::WriteLimits;
 use koios_remote_api::read::ChunkedResponseWriter;
@@ -25,7 +24,7 @@ pub fn text_seeds() -> Vec<Vec<u8>> {
     let gzip = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01\x0c\0\xf3\xffm 1 1\n# EOF\n\xa5\x78\x60\x72\x0c\0\0\0";
     vec![
         text.into(),
-        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
         gzip.to_vec(),
         dump.into(),
         table.into(),
@@ -35,7 +34,7 @@ pub fn text_seeds() -> Vec<Vec<u8>> {
 pub fn text(input: &[u8]) -> bool {
     let (selection, options) = (Selection::default(), FileOptions::default());
     let mut reader = TextReader::new(&selection, &options, WriteLimits::default(), NOW_MS, usize::MAX);
-    let read = Lines::open("f", input, LINE_BYTES_MAX).and_then(|lines| reader.read(lines, |_| {}));
+    let read = reader.read("f", input, |_| {});
     read.is_ok() && reader.finish().is_ok()
 }
 

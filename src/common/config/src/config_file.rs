@@ -223,12 +223,14 @@ fn read_text(path: &Path) -> Result<String, ConfigErrors> {
         Ok(size) if size > FILE_MAX => Err(format!("the file has {size} bytes, the limit is {FILE_MAX}")),
         _ => koios_model::read_text(path).map_err(|e| e.to_string()),
     };
-    let unreadable = |why| ConfigError {
+    let unreadable = |why| {
+        ConfigError {
         number: 1008,
         location: whole_file(path),
         cause: format!("cannot read {}: {why}", path.display()),
-        fix: "check the path, its permissions, and that it is a text file (UTF-8 or UTF-16)".into(),
+        fix: "check the path, its permissions, and that it is a text file (UTF-8, or UTF-16 with a byte order mark)".into(),
         related: None,
+    }
     };
     text.map_err(|why| ConfigErrors(vec![unreadable(why)]))
 }

@@ -24,13 +24,12 @@ pub(crate) struct ResolverSettings {
 }
 
 pub(crate) fn read(path: &str) -> String {
-    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+    koios_model::decode_text_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
 }
 
 /// The words of each line, without comments.
 fn lines(text: &str) -> impl Iterator<Item = Vec<&str>> {
-    let lines = text.trim_start_matches('\u{feff}').lines();
-    lines.map(|line| line.split(['#', ';']).next().unwrap_or_default().split_whitespace().collect())
+    text.lines().map(|line| line.split(['#', ';']).next().unwrap_or_default().split_whitespace().collect())
 }
 
 impl ResolverSettings {
@@ -103,7 +102,7 @@ mod tests {
 
     #[test]
     fn resolv_conf_is_read_as_the_c_library_reads_it() {
-        let text = "\u{feff}domain old\r\nnameserver 127.0.0.2 # first\r\nnameserver wrong\n; nameserver 127.0.0.9\n\
+        let text = "domain old\r\nnameserver 127.0.0.2 # first\r\nnameserver wrong\n; nameserver 127.0.0.9\n\
             nameserver fe80::1%7\nsearch a.test. . b.test\noptions edns0 ndots:2 timeout:99 ndots:x use-vc\n";
         let settings = ResolverSettings::parse(text);
         assert_eq!(format!("{:?}", settings.servers), "[127.0.0.2:53, [fe80::1%7]:53]");

@@ -90,14 +90,12 @@ pub fn in_home(path: &str) -> String {
 
 /// The trimmed text of a file with credentials.
 pub fn read_file(path: &str) -> Result<String> {
-    let text = read_secret(&SecretSource::File(path.into()), "credentials")?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(read_secret(&SecretSource::File(path.into()), "credentials")?)
 }
 
 /// Parses JSON. `name` names the text in the error.
 pub fn parse_json(text: &str, name: &str) -> Result<Value> {
-    serde_json::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|e| format!("{name} is not JSON: {e}").into())
+    serde_json::from_str(text).map_err(|e| format!("{name} is not JSON: {e}").into())
 }
 
 /// Bytes as lower-case hexadecimal digits.

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use koios_config::{
     HttpClientConfig, MaskedUrl, MinTlsVersion, OAuth2, ProxyConfig, SecretSource, TlsConfig,
 };
-use koios_model::Clock;
+use koios_model::{Clock, TextError, decode_text};
 use koios_runtime::disk::blocking;
 use koios_tls::ClientTls;
 use parking_lot::Mutex;
@@ -349,8 +349,8 @@ pub fn read_secret(source: &SecretSource, what: &'static str) -> Result<String, 
     match source {
         SecretSource::Inline(secret) => Ok(secret.reveal().to_owned()),
         SecretSource::File(path) => {
-            let not_text = |_| HttpError::File { what, path: path.clone(), why: "not UTF-8".into() };
-            Ok(String::from_utf8(read_file(path, what)?).map_err(not_text)?.trim().to_owned())
+            let not_text = |e: TextError| HttpError::File { what, path: path.clone(), why: e.to_string() };
+            Ok(decode_text(read_file(path, what)?).map_err(not_text)?.trim().to_owned())
         }
     }
 }

@@ -52,6 +52,6 @@ pub use regexp::{MatcherBudget, Regexp};
 pub use reloadable::Reloadable;
 pub use request_memory::{MemoryUse, NoMemory, RequestMemory};
 pub use sample::{STALE_NAN_BITS, Sample, SampleColumns, is_stale, stale_nan};
-pub use text_encoding::{TextError, decode_text, read_text};
+pub use text_encoding::{TextError, decode_piece, decode_text, decode_text_lossy, read_text};
 pub use text_set::TextSet;
 pub use time_range::TimeRange;

@@ -1,10 +1,11 @@
-//! Text files as people save them: UTF-8 with or without a byte order mark, and UTF-16.
+//! Turns bytes into text, by `encoding_rs`. A byte order mark names UTF-8 or UTF-16 and is removed; nothing is guessed.
 //!
 //! PowerShell writes UTF-16 with `>`, and several editors add a byte order mark. Prometheus reads both in YAML files.
 
-use std::char::DecodeUtf16Error;
+use std::borrow::Cow;
 use std::path::Path;
-use std::str::Utf8Error;
+
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
 
 /// Why a file or a body gives no text.
 #[derive(Debug, thiserror::Error)]
@@ -12,15 +13,14 @@ pub enum TextError {
     /// The file cannot be read.
     #[error(transparent)]
     Read(#[from] std::io::Error),
-    /// The bytes are not UTF-8 and do not look like UTF-16.
-    #[error("not UTF-8 at byte {}", .0.valid_up_to())]
-    Utf8(#[from] Utf8Error),
-    /// UTF-16 with an odd number of bytes.
-    #[error("the file looks like UTF-16 but has half a character at its end")]
-    OddLength,
-    /// UTF-16 with an unpaired surrogate.
-    #[error("not valid UTF-16: {0}")]
-    Utf16(#[from] DecodeUtf16Error),
+    /// A line has bytes that do not fit the encoding, or a zero byte.
+    #[error("line {line} is not text in {encoding}. Save it as UTF-8")]
+    Invalid {
+        /// From 1.
+        line: usize,
+        /// UTF-8, unless a byte order mark names another one.
+        encoding: &'static str,
+    },
 }
 
 impl From<TextError> for String {
@@ -37,59 +37,63 @@ pub fn read_text(path: impl AsRef<Path>) -> Result<String, TextError> {
     decode_text(std::fs::read(path)?)
 }
 
-/// Decodes the content of a text file. A byte order mark is removed.
+/// Decodes the content of a text file.
 ///
 /// # Errors
-/// What is not text, with the position of the first wrong byte.
+/// The first line that is not text. A zero byte is none, because a parser may take it for the end of the file.
 pub fn decode_text(bytes: Vec<u8>) -> Result<String, TextError> {
-    match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // Without a mark the first character tells, because configuration files begin with ASCII.
-        [1..=255, 0, ..] => utf16(&bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] => utf16(&bytes, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest.to_vec()),
-        _ => utf8(bytes),
-    }
+    let (mut decoder, mut text) = (UTF_8.new_decoder(), String::new());
+    let is_valid = decode_piece(&mut decoder, &bytes, true, &mut text);
+    let Some(end) = text.find('\0').or((!is_valid).then_some(text.len())) else { return Ok(text) };
+    Err(TextError::Invalid { line: text[..end].split('\n').count(), encoding: decoder.encoding().name() })
 }
 
-fn utf8(bytes: Vec<u8>) -> Result<String, TextError> {
-    String::from_utf8(bytes).map_err(|e| e.utf8_error().into())
+/// Appends the text of the next bytes of a stream. Stops before the first byte that does not fit, and returns false then.
+pub fn decode_piece(decoder: &mut Decoder, bytes: &[u8], is_last: bool, text: &mut String) -> bool {
+    text.reserve(decoder.max_utf8_buffer_length_without_replacement(bytes.len()).unwrap_or_default());
+    decoder.decode_to_string_without_replacement(bytes, text, is_last).0 == DecoderResult::InputEmpty
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (units, rest) = bytes.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err(TextError::OddLength);
-    }
-    let text: Result<String, _> = char::decode_utf16(units.iter().map(|u| unit(*u))).collect();
-    Ok(text?)
+/// Decodes with U+FFFD for bytes that do not fit. Texts that differ only in these become equal.
+pub fn decode_text_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(bytes).0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes).collect()
+    }
+
     #[test]
     fn all_usual_encodings_give_the_same_text() {
         let text = "job: \"büro 😀\"\n";
-        let units: Vec<u16> = text.encode_utf16().collect();
-        let le: Vec<u8> = units.iter().flat_map(|u| u.to_le_bytes()).collect();
-        let be: Vec<u8> = units.iter().flat_map(|u| u.to_be_bytes()).collect();
-        let with = |mark: &[u8], rest: &[u8]| [mark, rest].concat();
+        let marked = format!("\u{feff}{text}");
         for bytes in [
-            text.as_bytes().to_vec(),
-            with(&[0xef, 0xbb, 0xbf], text.as_bytes()),
-            with(&[0xff, 0xfe], &le),
-            with(&[0xfe, 0xff], &be),
-            le.clone(),
-            be,
+            text.into(),
+            marked.clone().into(),
+            utf16(&marked, u16::to_le_bytes),
+            utf16(&marked, u16::to_be_bytes),
         ] {
+            assert_eq!(decode_text_lossy(&bytes), text);
             assert_eq!(decode_text(bytes).unwrap(), text);
         }
         assert_eq!(decode_text(Vec::new()).unwrap(), "");
-        assert_eq!(decode_text(b"ab\xff".to_vec()).unwrap_err().to_string(), "not UTF-8 at byte 2");
-        assert!(decode_text(le[..le.len() - 1].to_vec()).unwrap_err().to_string().contains("half"));
-        assert!(decode_text(vec![0xff, 0xfe, 0, 0xd8]).unwrap_err().to_string().contains("UTF-16"));
+    }
+
+    #[test]
+    fn what_is_not_text_is_refused_with_its_line() {
+        for (bytes, want) in [
+            (b"a\nb\xff\nc".to_vec(), "line 2 is not text in UTF-8"),
+            (b"a\n\n\xc3".to_vec(), "line 3 is not text in UTF-8"),
+            (b"\xff\xfe\n\0a".to_vec(), "line 2 is not text in UTF-16LE"),
+            (b"\xfe\xff\xd8\0".to_vec(), "line 1 is not text in UTF-16BE"),
+            (utf16("a: 1\n", u16::to_le_bytes), "line 1 is not text in UTF-8"),
+            (utf16("a: 1\n", u16::to_be_bytes), "line 1 is not text in UTF-8"),
+        ] {
+            assert_eq!(decode_text(bytes).unwrap_err().to_string(), format!("{want}. Save it as UTF-8"));
+        }
     }
 }

@@ -59,7 +59,7 @@ fn with_credentials(c: &GcsConfig) -> Result<GoogleCloudStorageBuilder, Objstore
     } else if let Some(key) = key_of_variables(c)? {
         (key.clone(), builder.with_service_account_key(key))
     } else if let Some(file) = c.environment.file("GOOGLE_APPLICATION_CREDENTIALS", DEFAULT_CREDENTIALS) {
-        let json = std::fs::read_to_string(&file)
+        let json = koios_model::read_text(&file)
             .map_err(|e| unreadable("GOOGLE_APPLICATION_CREDENTIALS", &file, &e))?;
         (json, builder.with_application_credentials(file.to_string_lossy()))
     } else {
@@ -87,7 +87,7 @@ fn key_of_variables(c: &GcsConfig) -> Result<Option<String>, ObjstoreError> {
     let has_other_key = c.environment.get("GOOGLE_APPLICATION_CREDENTIALS").is_some();
     for name in GOOGLE_ACCOUNT.into_iter().rev() {
         let Some(value) = c.environment.get(name) else { continue };
-        let text = if name.ends_with("_KEY") { Ok(value.to_owned()) } else { std::fs::read_to_string(value) };
+        let text = if name.ends_with("_KEY") { Ok(value.to_owned()) } else { koios_model::read_text(value) };
         let is_meant = name.ends_with("_PATH") || value.ends_with(".json");
         match text {
             Ok(key) if key.trim_start().starts_with('{') => return Ok(Some(key)),
@@ -99,7 +99,7 @@ fn key_of_variables(c: &GcsConfig) -> Result<Option<String>, ObjstoreError> {
     Ok(None)
 }
 
-fn unreadable(variable: &str, file: &Path, e: &std::io::Error) -> ObjstoreError {
+fn unreadable(variable: &str, file: &Path, e: &koios_model::TextError) -> ObjstoreError {
     let cause = format!("cannot read the key {}: {e}", file.display());
     config_error("", &cause, &format!("mount that file, or correct the variable {variable}"))
 }

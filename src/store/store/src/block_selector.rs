@@ -14,7 +14,7 @@ use koios_model::timestamp::parse_time;
 pub enum SelectorError {
     /// The file with the rules, which the text names, cannot be read.
     #[error("{0}: {1}. Check the path")]
-    File(String, std::io::Error),
+    File(String, koios_model::TextError),
     /// The rules cannot be parsed.
     #[error(transparent)]
     Rules(Box<dyn std::error::Error + Send + Sync>),

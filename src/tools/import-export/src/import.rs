@@ -23,11 +23,10 @@ use serde_json::Value;
 
 use crate::checkpoint::{Checkpoint, State};
 use crate::copy::{ServerCopy, Sink, progress_text};
-use crate::lines::Lines;
 use crate::server::{Server, retrying};
 use crate::sorter::{MEMORY_BYTES, Series, chunk_bytes};
 use crate::source::Source;
-use crate::text::{CHUNK_SAMPLES, FileOptions, LINE_BYTES_MAX, SLICE_MS, Text, TextReader};
+use crate::text::{CHUNK_SAMPLES, FileOptions, SLICE_MS, Text, TextReader};
 use crate::{Fault, Reporter, Result, Selection, ServerAddress, Skipped, TransferError, one_line};
 
 /// A part is sent when it has this many bytes in memory, which is more than it has in the request.
@@ -145,7 +144,7 @@ fn read_files(files: &[PathBuf], mut reader: TextReader<'_>, reporter: &dyn Repo
             )
         };
         let report = |bytes: u64| reporter.advance(done + bytes, format!("{} MiB of {name}", bytes >> 20));
-        for note in reader.read(Lines::open(&name, input, LINE_BYTES_MAX)?, report)? {
+        for note in reader.read(&name, input, report)? {
             reporter.note(&note);
         }
         done += size.unwrap_or(0);

@@ -17,7 +17,7 @@ mod copy;
 mod error;
 pub mod export;
 pub mod import;
-pub mod lines;
+mod lines;
 pub mod openmetrics;
 mod selection;
 mod server;

@@ -1,16 +1,16 @@
-//! The lines of a file as people save it: UTF-8 or UTF-16, with or without a byte order mark, with any line ends, and
-//! perhaps compressed with gzip. A code page can be named, or guessed for lines that are not UTF-8. Memory: one line.
+//! The lines of a file as people save it: with any line ends, and perhaps compressed with gzip. Its encoding is that of
+//! its byte order mark, else the one that the user names, else UTF-8. Memory: one line.
 
 use std::cell::Cell;
-use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
+use std::io::{self, BufRead, Cursor, ErrorKind, Read};
 use std::rc::Rc;
 
-use encoding_rs::{Encoding, WINDOWS_1252};
+use encoding_rs::{Decoder, Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 
 use crate::{Result, TransferError};
 
-/// Bytes from which the encoding and the line ends are told, and that are read at a time.
+/// Bytes from which the compression and the line ends are told, and that are read at a time.
 const PIECE_BYTES: usize = 64 << 10;
 /// Maximum number of decompressed bytes for a compressed one, once there are `RATIO_FLOOR` of them. Real files stay far
 /// below, and a decompression bomb reaches 1,000.
@@ -30,16 +30,11 @@ type Input<'a> = Box<dyn Read + 'a>;
 /// A reader of lines.
 pub struct Lines<'a> {
     name: String,
-    input: BufReader<Input<'a>>,
+    input: Decoded<'a>,
+    /// What to do about a line that is not text.
+    advice: &'static str,
     line_end: u8,
     line: String,
-    /// The bytes of the line, if it has replacement characters for some of them.
-    invalid: Option<Vec<u8>>,
-    /// Whether an earlier line was UTF-8 beyond ASCII.
-    has_unicode: bool,
-    /// The encoding that the user has named. UTF-16 and a byte order mark come first.
-    pub(crate) encoding: Option<&'static Encoding>,
-    is_marked: bool,
     line_bytes_max: usize,
     number: u64,
     /// Bytes that were read of the file, and bytes of the lines so far.
@@ -48,11 +43,22 @@ pub struct Lines<'a> {
 }
 
 impl<'a> Lines<'a> {
-    /// Starts to read. `name` is for messages.
+    /// Starts to read a file of a command that cannot name an encoding. `name` is for messages.
     ///
     /// # Errors
     /// The file cannot be read, or is an archive of another format than gzip.
     pub fn open(name: &str, input: impl Read + 'a, line_bytes_max: usize) -> Result<Self> {
+        Self::open_as(name, input, line_bytes_max, UTF_8, "Save the file as UTF-8")
+    }
+
+    /// As `open`, with the encoding of a file that has no byte order mark, and what to do if it is the wrong one.
+    pub(crate) fn open_as(
+        name: &str,
+        input: impl Read + 'a,
+        line_bytes_max: usize,
+        encoding: &'static Encoding,
+        advice: &'static str,
+    ) -> Result<Self> {
         let file_bytes = Rc::new(Cell::new(0));
         let peek = |input| peek(input).map_err(TransferError::io(name));
         let (mut head, mut input) = peek(Box::new(Counted(input, file_bytes.clone())))?;
@@ -65,25 +71,16 @@ impl<'a> Lines<'a> {
                 format!("it is compressed with {format}. Unpack it first, or save a workbook as CSV"),
             ));
         }
-        // Without a mark the first character tells, because these files begin with ASCII.
-        let unit: Option<fn([u8; 2]) -> u16> = match head[..] {
-            [0xff, 0xfe, ..] | [1..=255, 0, ..] => Some(u16::from_le_bytes),
-            [0xfe, 0xff, ..] | [0, 1..=255, ..] => Some(u16::from_be_bytes),
-            _ => None,
-        };
-        if let Some(unit) = unit {
-            (head, input) =
-                peek(Box::new(Utf16 { input, unit, units: Vec::new(), text: Cursor::default() }))?;
-        }
+        let mut input =
+            Decoded { input, decoder: encoding.new_decoder(), text: Cursor::default(), end: None };
+        // The first line reports bytes that do not fit.
+        let head = input.fill_buf().unwrap_or_default();
         Ok(Self {
             name: name.to_owned(),
-            input: BufReader::with_capacity(PIECE_BYTES, input),
             line_end: if head.contains(&b'\r') && !head.contains(&b'\n') { b'\r' } else { b'\n' },
+            input,
+            advice,
             line: String::new(),
-            invalid: None,
-            has_unicode: false,
-            encoding: None,
-            is_marked: unit.is_some() || head.starts_with("\u{feff}".as_bytes()),
             line_bytes_max,
             number: 0,
             file_bytes,
@@ -96,23 +93,17 @@ impl<'a> Lines<'a> {
     /// # Errors
     /// The file cannot be read or is a decompression bomb, or the line is too long or no text.
     pub fn advance(&mut self) -> Result<bool> {
-        let has_line = self.advance_lossy()?;
-        let Some(Err(fault)) = self.invalid.as_deref().map(str::from_utf8) else { return Ok(has_line) };
-        let column = fault.valid_up_to() + 1;
-        Err(self.error(format!("byte {column} of the line is not UTF-8. Save the file as UTF-8")))
-    }
-
-    /// As `advance`, with replacement characters for bytes that are not UTF-8.
-    pub(crate) fn advance_lossy(&mut self) -> Result<bool> {
-        self.invalid = None;
         let mut bytes = std::mem::take(&mut self.line).into_bytes();
         bytes.clear();
         let read =
             self.input.by_ref().take(self.line_bytes_max as u64 + 1).read_until(self.line_end, &mut bytes);
-        if read.map_err(|e| self.error(format!("cannot read on: {e}")))? == 0 {
-            return Ok(false);
+        match &read {
+            Ok(0) => return Ok(false),
+            Err(e) if self.input.end != Some(End::Invalid) => {
+                return Err(self.error(format!("cannot read on: {e}")));
+            }
+            _ => self.number += 1,
         }
-        self.number += 1;
         self.text_bytes += bytes.len() as u64;
         if bytes.len() > self.line_bytes_max {
             return Err(self.error(format!("the line has more than {} bytes", self.line_bytes_max)));
@@ -123,43 +114,18 @@ impl<'a> Lines<'a> {
                 self.error(format!("the file unpacks to more than {RATIO_MAX} times its size. {why}"))
             );
         }
-        self.line = match self.encoding.filter(|_| !self.is_marked) {
-            Some(encoding) => {
-                let (text, has_faults) = encoding.decode_without_bom_handling(&bytes);
-                self.invalid = has_faults.then(|| bytes.clone());
-                text.into_owned()
-            }
-            None => String::from_utf8(bytes).unwrap_or_else(|e| {
-                String::from_utf8_lossy(self.invalid.insert(e.into_bytes())).into_owned()
-            }),
-        };
-        self.has_unicode = self.has_unicode || (self.invalid.is_none() && !self.line.is_ascii());
+        self.line = read.ok().and_then(|_| String::from_utf8(bytes).ok()).ok_or_else(|| self.not_text())?;
         Ok(true)
     }
 
-    /// Whether the line has replacement characters for some of its bytes.
-    pub(crate) fn is_lossy(&self) -> bool {
-        self.invalid.is_some()
+    /// The error for a current line that is not text.
+    pub(crate) fn not_text(&self) -> TransferError {
+        self.error(format!("this is not text in {}. {}", self.input.decoder.encoding().name(), self.advice))
     }
 
     /// Whether the line has its end.
     pub(crate) fn is_ended(&self) -> bool {
         self.line.ends_with(['\n', '\r'])
-    }
-
-    /// Reads a line that is not UTF-8 as Windows-1252, as spreadsheets save it, unless the encoding is known. Returns
-    /// whether it has done so.
-    pub(crate) fn guess_code_page(&mut self) -> Result<bool> {
-        let is_unknown = self.encoding.is_none() && !self.has_unicode;
-        let Some(bytes) = self.invalid.take_if(|_| is_unknown) else { return Ok(false) };
-        // Western words have few letters beyond ASCII in a row, and none that Windows-1252 lacks.
-        self.line = WINDOWS_1252.decode_without_bom_handling(&bytes).0.into_owned();
-        if bytes.split(u8::is_ascii).any(|run| run.len() > 3)
-            || self.line.contains(|c: char| c.is_control() && !c.is_ascii())
-        {
-            return Err(self.error("the text is not UTF-8. Name its encoding, as in --encoding=windows-1251"));
-        }
-        Ok(true)
     }
 
     /// The current line without its end. Files that were joined have a byte order mark in later lines too.
@@ -204,29 +170,45 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-/// Reads UTF-16 as UTF-8.
-struct Utf16<'a> {
+/// Reads text as UTF-8. All that comes before a byte that does not fit is read, and then reading fails.
+struct Decoded<'a> {
     input: Input<'a>,
-    unit: fn([u8; 2]) -> u16,
-    /// The first half of a surrogate pair with which the last piece ended.
-    units: Vec<u16>,
+    decoder: Decoder,
+    /// The current piece.
     text: Cursor<String>,
+    /// What follows it, if not another piece.
+    end: Option<End>,
 }
 
-impl Read for Utf16<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.text.fill_buf()?.is_empty() {
-            let mut bytes = Vec::new();
-            self.input.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut bytes)?;
-            let (pairs, rest) = bytes.as_chunks::<2>();
-            self.units.extend(pairs.iter().map(|pair| (self.unit)(*pair)));
-            let half =
-                self.units.pop_if(|unit| bytes.len() == PIECE_BYTES && (0xd800..0xdc00).contains(unit));
-            let text = String::from_utf16(&self.units).ok().filter(|_| rest.is_empty());
-            let invalid = || io::Error::new(ErrorKind::InvalidData, "it looks like UTF-16 but is not valid");
-            self.text = Cursor::new(text.ok_or_else(invalid)?);
-            self.units = Vec::from_iter(half);
+#[derive(Clone, Copy, PartialEq)]
+enum End {
+    OfFile,
+    Invalid,
+}
+
+impl BufRead for Decoded<'_> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.text.fill_buf()?.is_empty() && self.end != Some(End::OfFile) {
+            if self.end == Some(End::Invalid) {
+                return Err(ErrorKind::InvalidData.into());
+            }
+            let (mut bytes, mut text) = (Vec::with_capacity(PIECE_BYTES), String::new());
+            let is_last = self.input.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut bytes)? < PIECE_BYTES;
+            let is_valid = koios_model::decode_piece(&mut self.decoder, &bytes, is_last, &mut text);
+            self.end = if is_valid { is_last.then_some(End::OfFile) } else { Some(End::Invalid) };
+            self.text = Cursor::new(text);
         }
+        self.text.fill_buf()
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.text.consume(bytes);
+    }
+}
+
+impl Read for Decoded<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.fill_buf()?;
         self.text.read(buffer)
     }
 }
@@ -253,12 +235,15 @@ mod tests {
 
     #[test]
     fn all_ways_to_save_a_file_give_the_same_lines() {
-        // A surrogate pair lies across the end of a piece, with and without a byte order mark.
+        // Characters lie across the ends of pieces.
         let lines = Vec::from_iter((0..30_000).map(|n| format!("a{n}😀😀😀")));
         for end in ["\n", "\r\n", "\r"] {
-            for text in [lines.join(end), format!("\u{feff}{}{end}", lines.join(end))] {
-                let units = |bytes: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(bytes));
-                for bytes in [text.as_bytes().to_vec(), units(u16::to_le_bytes), units(u16::to_be_bytes)] {
+            for text in [lines.join(end), lines.join(end) + end] {
+                let marked = format!("\u{feff}{text}");
+                let units = |bytes: fn(u16) -> [u8; 2]| Vec::from_iter(marked.encode_utf16().flat_map(bytes));
+                for bytes in
+                    [text.into(), marked.clone().into(), units(u16::to_le_bytes), units(u16::to_be_bytes)]
+                {
                     assert!(read(&bytes[..]).unwrap() == lines);
                     let (first, second) = bytes.split_at(1001);
                     assert!(read(&[gzip(first), gzip(second)].concat()[..]).unwrap() == lines);
@@ -271,8 +256,11 @@ mod tests {
     fn what_is_no_text_is_refused_with_the_reason() {
         let cut = gzip(b"a\nb\n");
         for (bytes, want) in [
-            (b"a\nb\xff\n".to_vec(), "f, line 2: byte 2 of the line is not UTF-8"),
-            (b"a\0\n\0b".to_vec(), "looks like UTF-16"),
+            (b"\xff".to_vec(), "f, line 1: this is not text in UTF-8. Save the file as UTF-8"),
+            (b"a\rb\xff\r".to_vec(), "f, line 2: this is not text"),
+            (b"a\n\xc3".to_vec(), "f, line 2: this is not text"),
+            (b"\xff\xfea\0\n\0b".to_vec(), "f, line 2: this is not text in UTF-16LE"),
+            (gzip(&[&b"a\n".repeat(100_000)[..], b"\xff\na\n"].concat()), "f, line 100001: this is not text"),
             (b"PK\x03\x04".to_vec(), "compressed with zip"),
             (gzip(&cut), "gzip twice"),
             (cut[..cut.len() - 3].to_vec(), "f: "),

@@ -7,7 +7,10 @@ mod csv;
 mod open_series;
 mod sample_lines;
 
-use koios_model::format::{counted, parse_go_float};
+use std::io::Read;
+
+use encoding_rs::Encoding;
+use koios_model::format::parse_go_float;
 use koios_remote_api::WriteLimits;
 use koios_remote_api::import::UNREADABLE;
 use xxhash_rust::xxh3::Xxh3;
@@ -21,7 +24,7 @@ use crate::sorter::Sorter;
 use crate::{Result, Selection, TransferError, one_line};
 
 /// Maximum length of a line in bytes. VictoriaMetrics writes all samples of a series into one.
-pub const LINE_BYTES_MAX: usize = 60 << 20;
+const LINE_BYTES_MAX: usize = 60 << 20;
 /// Length of the time slices into which samples are sorted, milliseconds: that of a block.
 pub(crate) const SLICE_MS: i64 = 7_200_000;
 /// As in the head.
@@ -34,11 +37,13 @@ const TITLE_LINES_MAX: usize = 100;
 const SHOWN_CHARS: usize = 40;
 const UNKNOWN_FORMAT: &str = "it is not OpenMetrics with timestamps, a dump of promtool, the JSON lines of \
     VictoriaMetrics or CSV. CSV needs a header with a column `time`, or with the one that --csv.time names";
+const ENCODING_ADVICE: &str =
+    "Name the encoding of the file, as in --encoding=windows-1252 or --encoding=utf-16le";
 
 /// What the content of a file may leave open.
 #[derive(Debug, Default)]
 pub struct FileOptions {
-    /// The name of a code page.
+    /// The name of the encoding of files without a byte order mark. Default: UTF-8.
     pub encoding: Option<String>,
     /// For tables.
     pub csv: CsvOptions,
@@ -83,49 +88,36 @@ impl<'a> TextReader<'a> {
     /// about the way in which it was read.
     ///
     /// # Errors
-    /// The file cannot be read, has no known format, may be cut off, or is ambiguous.
-    pub fn read(&mut self, mut lines: Lines<'_>, report: impl Fn(u64)) -> Result<Vec<String>> {
-        if let Some(name) = &self.options.encoding {
-            let unknown =
-                || TransferError::input("--encoding", "write a name like windows-1251, shift_jis or gbk");
-            lines.encoding = Some(encoding_rs::Encoding::for_label(name.as_bytes()).ok_or_else(unknown)?);
-        }
+    /// The file cannot be read, is not text, has no known format, may be cut off, or is ambiguous.
+    pub fn read(&mut self, name: &str, input: impl Read, report: impl Fn(u64)) -> Result<Vec<String>> {
+        let label = self.options.encoding.as_deref().unwrap_or("utf-8");
+        let unknown =
+            || TransferError::input("--encoding", "write a name like windows-1251, shift_jis or gbk");
+        let encoding = Encoding::for_label_no_replacement(label.as_bytes()).ok_or_else(unknown)?;
+        let mut lines = Lines::open_as(name, input, LINE_BYTES_MAX, encoding, ENCODING_ADVICE)?;
         self.series.begin_file(lines.name());
         let mut format = self.find_format(&mut lines)?;
-        let (mut guessed, mut lossy) = (None, 0);
         loop {
             self.series.line = lines.number();
             match &mut format {
                 _ if is_fence(lines.line()) => {}
                 Format::Lines(reader) => reader.add(lines.line().trim(), lines.is_ended(), &mut self.series),
-                Format::Table(table) => {
-                    guessed = guessed.or(lines.guess_code_page()?.then_some(lines.number()));
-                    table.add(&lines)?;
-                }
+                Format::Table(table) => table.add(&lines)?,
             }
-            lossy += u64::from(lines.is_lossy());
             self.digest.update(lines.line().as_bytes());
             self.digest.update(b"\n");
             self.series.limit_memory()?;
             if lines.number().is_multiple_of(REPORT_LINES) {
                 report(lines.file_bytes());
             }
-            if !lines.advance_lossy()? {
+            if !lines.advance()? {
                 break;
             }
         }
-        let mut notes = match format {
+        let notes = match format {
             Format::Lines(reader) => Vec::from_iter(reader.finish().map_err(|why| lines.error(why))?),
             Format::Table(table) => table.finish(&mut self.series)?,
         };
-        notes.extend(guessed.map(|line| {
-            format!("line {line} is not UTF-8, so it is read as Windows-1252. --encoding names another")
-        }));
-        if lossy > 0 {
-            let why =
-                "with replacement characters for bytes that are not UTF-8. --encoding names another encoding";
-            notes.push(format!("{} read {why}", counted(lossy, "line")));
-        }
         Ok(notes.iter().map(|note| format!("{}: {note}", lines.name())).collect())
     }
 
@@ -135,7 +127,7 @@ impl<'a> TextReader<'a> {
         let name = lines.name().to_lowercase();
         let is_table = [".csv", ".tsv"].iter().any(|end| name.trim_end_matches(".gz").ends_with(end));
         let mut above = Vec::new();
-        while above.len() < TITLE_LINES_MAX && lines.advance_lossy()? {
+        while above.len() < TITLE_LINES_MAX && lines.advance()? {
             let line = lines.line().trim();
             if let Some(reader) = SampleLines::recognize(line).filter(|_| !is_table) {
                 for (number, why) in above {
@@ -143,6 +135,10 @@ impl<'a> TextReader<'a> {
                     self.series.skip(UNREADABLE, 1, why);
                 }
                 return Ok(Format::Lines(reader));
+            }
+            // Zero bytes are valid UTF-8, but only a label may have them.
+            if line.contains('\0') {
+                return Err(lines.not_text());
             }
             if line.is_empty() || line.starts_with("# ") || is_fence(line) {
                 continue;

@@ -75,7 +75,7 @@ fn dispatch(command: Command, program: &Program<'_>) -> ExitCode {
 fn test_promql(files: &[PathBuf]) -> ExitCode {
     let (mut passed, mut failed) = (0, 0);
     for file in files {
-        let text = match std::fs::read_to_string(file) {
+        let text = match koios_model::read_text(file) {
             Ok(text) => text,
             Err(e) => {
                 println!("{}: {e}", file.display());

@@ -53,7 +53,7 @@ pub struct ImportArgs {
 
 #[derive(Args, Debug)]
 struct FileArgs {
-    /// The encoding of files that are not UTF-8 or UTF-16, e.g. windows-1251.
+    /// The encoding of files without a byte order mark, e.g. windows-1252. Default: UTF-8.
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
     /// The column with the times. Default: one with a name like time, timestamp or date.

@@ -90,7 +90,7 @@ impl SidecarArgs {
     pub(crate) fn http_client(&self, url: &reqwest::Url) -> Result<HttpClientConfig, SidecarError> {
         let (file, text) = match (&self.prometheus_http_client_file, &self.prometheus_http_client) {
             (Some(file), _) => {
-                let text = std::fs::read_to_string(file)
+                let text = koios_model::read_text(file)
                     .map_err(|source| SidecarError::ClientFile { file: file.clone(), source })?;
                 (file.display().to_string(), text)
             }

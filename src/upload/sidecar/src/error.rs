@@ -26,8 +26,8 @@ pub enum SidecarError {
     ClientFile {
         /// The value of the flag.
         file: PathBuf,
-        /// The error of the operating system.
-        source: std::io::Error,
+        /// Why it gives no text.
+        source: koios_model::TextError,
     },
     /// The settings of the HTTP client are invalid.
     #[error("{0}")]

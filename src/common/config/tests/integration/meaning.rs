@@ -165,7 +165,7 @@ fn included_files_bring_jobs() {
     let e = load(at("none.yml")).unwrap_err();
     assert!(e.to_string().contains("cannot read") && e.0[0].number == 1008, "{e}");
     fs::write(at("bytes.yml"), b"a: \xff").unwrap();
-    assert!(load(at("bytes.yml")).unwrap_err().to_string().contains("not UTF-8 at byte 3"));
+    assert!(load(at("bytes.yml")).unwrap_err().to_string().contains("line 1 is not text in UTF-8"));
 }
 
 #[test]

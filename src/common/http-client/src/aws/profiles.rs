@@ -26,7 +26,7 @@ pub(super) fn read(name: &str) -> Result<HashMap<String, String>> {
 /// The keys and values of the selected sections of such a file, in order, without comments and quotes.
 pub fn entries(text: &str, selects: impl Fn(&str) -> bool) -> impl Iterator<Item = (&str, &str)> {
     let mut is_selected = false;
-    text.trim_start_matches('\u{feff}').lines().filter_map(move |line| {
+    text.lines().filter_map(move |line| {
         let marks = [" #", " ;", "\t#", "\t;"];
         let line = marks.iter().fold(line, |line, mark| line.split(mark).next().unwrap_or(line)).trim();
         if let Some(header) = line.strip_prefix('[') {
@@ -42,7 +42,7 @@ pub fn entries(text: &str, selects: impl Fn(&str) -> bool) -> impl Iterator<Item
 mod tests {
     #[test]
     fn entries_come_from_the_selected_section() {
-        let text = "\u{feff}[a]# first\r\nkey = \"x\"\t; note\r\ntoken=t==\n[b]\nkey=y\n";
+        let text = "[a]# first\r\nkey = \"x\"\t; note\r\ntoken=t==\n[b]\nkey=y\n";
         assert_eq!(
             Vec::from_iter(super::entries(text, |name| name == "a")),
             [("key", "x"), ("token", "t==")]

@@ -52,17 +52,6 @@ fn too_deep() -> OtlpError {
     ))
 }
 
-/// The text of a body, with replacement characters for bytes that are not UTF-8.
-fn json_text(mut body: Vec<u8>, budget: &mut Budget) -> Result<String, OtlpError> {
-    // JSON begins with ASCII, after a byte order mark or not.
-    let is_utf16 = body.iter().take(4).any(|byte| *byte == 0);
-    if !is_utf16 && str::from_utf8(&body).is_err() {
-        budget.take(repair::GROWTH_MAX * body.len())?;
-        body = String::from_utf8_lossy(&body).into_owned().into_bytes();
-    }
-    koios_model::decode_text(body).map_err(|e| OtlpError::Invalid(format!("the body is {e}")))
-}
-
 /// Gives `read` the measured request as protobuf. If it finds that invalid, it gets it again with repaired texts.
 pub(crate) fn decode<T>(
     body: Vec<u8>,
@@ -73,9 +62,11 @@ pub(crate) fn decode<T>(
     let message = match format {
         Format::Protobuf => body,
         Format::Json => {
-            let text = json_text(body, budget)?;
-            let message = json::to_protobuf(&text, budget)?;
-            drop(text);
+            if str::from_utf8(&body).is_err() {
+                budget.take(repair::GROWTH_MAX * body.len())?;
+            }
+            let message = json::to_protobuf(&koios_model::decode_text_lossy(&body), budget)?;
+            drop(body);
             budget.keep(message.capacity())?;
             message
         }

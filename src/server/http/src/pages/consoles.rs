@@ -33,7 +33,7 @@ pub(super) async fn handle(
 }
 
 fn read_text(dir: &Path, name: &str, flag: &str) -> Result<String, ApiError> {
-    Ok(String::from_utf8_lossy(&read(dir, name, flag)?).into_owned())
+    Ok(koios_model::decode_text_lossy(&read(dir, name, flag)?).into_owned())
 }
 
 /// Name and text of each library, by name. The directory need not exist.

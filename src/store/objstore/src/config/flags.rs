@@ -13,8 +13,8 @@ pub enum BucketFlagError {
     File {
         /// The value of the flag.
         file: PathBuf,
-        /// The error of the operating system.
-        source: std::io::Error,
+        /// Why it gives no text.
+        source: koios_model::TextError,
     },
     /// The YAML is invalid.
     #[error("{origin}: {source}")]
@@ -56,7 +56,7 @@ pub fn bucket_yaml(
         return Ok(Some((text.to_owned(), PathBuf::from("."))));
     }
     let Some(file) = file else { return Ok(None) };
-    let text = std::fs::read_to_string(file)
+    let text = koios_model::read_text(file)
         .map_err(|source| BucketFlagError::File { file: file.to_owned(), source })?;
     Ok(Some((text, file.parent().unwrap_or(Path::new(".")).to_path_buf())))
 }

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use koios_config::SigV4;
 use koios_http_client::ApiError;
 use koios_http_client::aws::{Credentials, Signer, profiles};
-use koios_model::SystemClock;
+use koios_model::{SystemClock, decode_text, read_text};
 use koios_runtime::disk::blocking;
 use object_store::aws::{AwsCredential, AwsCredentialProvider};
 use object_store::{CredentialProvider, StaticCredentialProvider};
@@ -121,7 +121,7 @@ impl CredentialsFile {
     fn open(c: &S3Config) -> Option<Self> {
         let path = c.environment.file("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")?;
         let profile = c.environment.get("AWS_PROFILE").unwrap_or("default").to_owned();
-        let keys = read_profile(&blocking(|| std::fs::read_to_string(&path)).ok()?, &profile)?;
+        let keys = read_profile(&blocking(|| read_text(&path)).ok()?, &profile)?;
         Some(Self { path, profile, last: Mutex::new(Arc::new(keys)) })
     }
 }
@@ -131,7 +131,7 @@ impl CredentialProvider for CredentialsFile {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let text = tokio::fs::read_to_string(&self.path).await.unwrap_or_default();
+        let text = decode_text(tokio::fs::read(&self.path).await.unwrap_or_default()).unwrap_or_default();
         let mut last = self.last.lock();
         if let Some(keys) = read_profile(&text, &self.profile) {
             *last = Arc::new(keys);

@@ -92,7 +92,7 @@ pub(super) async fn read(server: &Server, matchers: &[Matcher], collector: &mut 
                 return Err(invalid(&line));
             }
             if line.ends_with(b"\n") {
-                let (text, batch) = (String::from_utf8_lossy(&line), &mut collector.sorter.batch);
+                let (text, batch) = (with_escaped_bytes(&line), &mut collector.sorter.batch);
                 let damaged = match parse_line(&text) {
                     Some(ExportLine { labels, samples, invalid }) => {
                         // Without deduplication, the server keeps all samples of one time.
@@ -111,6 +111,16 @@ pub(super) async fn read(server: &Server, matchers: &[Matcher], collector: &mut 
         }
     }
     if line.is_empty() { Ok(()) } else { Err(invalid(&line)) }
+}
+
+/// JSON in whose strings a byte that is not UTF-8 reads as `\xNN`, as in a dump. One replacement for all would merge series.
+fn with_escaped_bytes(json: &[u8]) -> String {
+    let mut text = String::with_capacity(json.len());
+    for chunk in json.utf8_chunks() {
+        text += chunk.valid();
+        text.extend(chunk.invalid().iter().map(|byte| format!("\\\\x{byte:02x}")));
+    }
+    text
 }
 
 /// A line of an export.
@@ -161,6 +171,13 @@ pub fn parse_line(line: &str) -> Option<ExportLine> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bytes_that_are_not_utf8_keep_their_value() {
+        let line =
+            with_escaped_bytes(b"{\"metric\":{\"a\":\"\xc3\xa9\xe9\"},\"values\":[1],\"timestamps\":[1]}");
+        assert_eq!(parse_line(&line).unwrap().labels.value("a"), "é\\xe9");
+    }
 
     #[test]
     fn lines_of_old_and_new_versions() {

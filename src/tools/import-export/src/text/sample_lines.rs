@@ -170,7 +170,12 @@ pub(super) fn printed_labels(series: &str) -> Result<Labels, String> {
     series_end(series)?;
     let matchers =
         koios_promql::parse_selector(&series.replace('\u{fffd}', "\\ufffd")).map_err(|e| e.message)?;
-    let text = |text: &str| text.replace(|c| c >= FIRST_STRAY_BYTE, "\u{fffd}");
+    let text = |text: &str| {
+        // The escape stays as text, because one replacement for all bytes would merge series.
+        let shown =
+            |c: char| if c < FIRST_STRAY_BYTE { c.to_string() } else { format!("\\x{:02x}", c as u8) };
+        String::from_iter(text.chars().map(shown))
+    };
     let labels = Labels::from_pairs(matchers.iter().map(|m| (text(&m.name), text(&m.value))));
     let is_series =
         matchers.iter().all(|m| m.kind == MatchType::Equal && labels.value(&text(&m.name)) == text(&m.value));

@@ -23,7 +23,7 @@ fn read(
     memory_bytes: usize,
 ) -> Result<(Samples, String)> {
     let mut reader = TextReader::new(selection, options, WriteLimits::default(), NOW, memory_bytes);
-    reader.read(Lines::open("f", body, LINE_BYTES_MAX)?, |_| {})?;
+    reader.read("f", body, |_| {})?;
     let (mut sorted, mut all) = (reader.finish()?.sorter.finish()?, Vec::new());
     while let Some(series) = sorted.next()? {
         let mut columns = SampleColumns::default();
@@ -159,15 +159,34 @@ fn seconds_in_place_of_milliseconds_are_named() {
 }
 
 #[test]
-fn text_that_is_not_utf8() {
-    let replaced = "m{a=\"\u{fffd}\"} 1 1000\n";
-    assert_eq!(plain(b"m{a=\"\xff\"} 1 1\n# EOF"), replaced);
-    assert_eq!(plain(b"{__name__=\"m\", a=\"\xff\"} 1 1000\n{__name__=\"m\", a=\"\\xff\"} 1 1000"), replaced);
-    assert_eq!(plain(b"time;a;m\n1970-01-01;Gr\xf6\xdfe;1"), "m{a=\"Größe\"} 1 0\n");
-    let cyrillic = b"time;a;m\n1970-01-01;\xce\xec\xf1\xea;1";
-    assert!(plain(cyrillic).contains("--encoding"));
-    let options = FileOptions { encoding: Some("cp1251".into()), ..FileOptions::default() };
-    assert_eq!(outcome(cyrillic, &options), "m{a=\"Омск\"} 1 0\n");
+fn a_file_that_is_not_text_is_refused_until_its_encoding_is_named() {
+    let named = |name: &str| FileOptions { encoding: Some(name.into()), ..FileOptions::default() };
+    let utf16 =
+        |bytes: fn(u16) -> [u8; 2]| Vec::from_iter("m{a=\"b\"} 1 0\n# EOF".encode_utf16().flat_map(bytes));
+    for (body, line, encoding, value) in [
+        (&b"# TYPE m gauge\nm{a=\"\xe9\"} 1 0\n# EOF"[..], 2, "latin1", "é"),
+        (b"{__name__=\"m\", a=\"\xe8\"} 1 0", 1, "latin1", "è"),
+        (b"time;a;m\n\n1970-01-01;Gr\xf6\xdfe;1", 3, "windows-1252", "Größe"),
+        (b"time;a;m\n1970-01-01;\xce\xec\xf1\xea;1", 2, "cp1251", "Омск"),
+        (&utf16(u16::to_le_bytes), 1, "utf-16le", "b"),
+        (&utf16(u16::to_be_bytes), 1, "utf-16be", "b"),
+    ] {
+        assert_eq!(plain(body), format!("f, line {line}: this is not text in UTF-8. {ENCODING_ADVICE}"));
+        assert_eq!(outcome(body, &named(encoding)), format!("m{{a=\"{value}\"}} 1 0\n"));
+    }
+    assert_eq!(
+        outcome(b"time;a;m\n1970-01-01;\x81;1", &named("shift_jis")),
+        format!("f, line 2: this is not text in Shift_JIS. {ENCODING_ADVICE}")
+    );
+    assert_eq!(outcome("\u{feff}time;a;m\n1970-01-01;é;1", &named("cp1251")), "m{a=\"é\"} 1 0\n");
+}
+
+#[test]
+fn series_of_a_dump_that_differ_in_bytes_that_are_not_utf8_stay_apart() {
+    let dump =
+        ["\\xe8", "\\xe9", "\u{fffd}"].map(|a| format!("{{__name__=\"m\", a=\"{a}\"}} 1 0\n")).concat();
+    let all = samples(dump.as_bytes(), usize::MAX).unwrap();
+    assert_eq!(Vec::from_iter(all.iter().map(|sample| sample.0.value("a"))), ["\\xe8", "\\xe9", "\u{fffd}"]);
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl SelectorArgs {
             Some(file) => {
                 let origin = format!("--selector.relabel-config-file {}", file.display());
                 let yaml =
-                    std::fs::read_to_string(file).map_err(|e| SelectorError::File(origin.clone(), e))?;
+                    koios_model::read_text(file).map_err(|e| SelectorError::File(origin.clone(), e))?;
                 (origin, yaml)
             }
             None => ("--selector.relabel-config".to_owned(), self.selector.clone().unwrap_or_default()),
