@@ -39,8 +39,6 @@ use crate::actix_ext::{BoundedMessage, ExitGuard};
 /// Bound of the mailbox.
 pub const BOUND: usize = 16;
 const FOLLOW: Duration = Duration::from_millis(500);
-/// Scrapers wait for a clock that was set back by less than this, milliseconds.
-const CLOCK_STEP_MS: i64 = 10_000;
 /// A change that begins later than this was made under a clock that was ahead, milliseconds.
 const BEGINNING_MS_MAX: i64 = 600_000;
 
@@ -64,8 +62,8 @@ pub struct ScrapePool {
     members: usize,
     /// Number of the last view whose ring hash was compared with that. The hash takes time for each node.
     checked_view: Option<u64>,
-    /// The wall clock less the monotonic one at the last check, milliseconds.
-    clock_offset_ms: i64,
+    /// `ClockVerdict::set_backs` at the last check.
+    clock_set_backs: u64,
     _exit_guard: ExitGuard,
 }
 
@@ -74,6 +72,7 @@ impl ScrapePool {
     pub fn new(name: String, setup: PoolSetup, exit_guard: ExitGuard) -> Self {
         Self {
             name,
+            clock_set_backs: setup.peers.gossip.health().clock.set_backs(&*setup.clock),
             setup: Arc::new(setup),
             job: None,
             loops: BTreeMap::new(),
@@ -87,7 +86,6 @@ impl ScrapePool {
             moves: Arc::default(),
             all_moves: Arc::default(),
             members: 0,
-            clock_offset_ms: i64::MIN,
             _exit_guard: exit_guard,
         }
     }
@@ -154,8 +152,8 @@ impl ScrapePool {
 
     /// Starts all scrapers anew if the clock was set back. They would wait for the time of their last scrape.
     fn follow_clock(&mut self) {
-        let offset_ms = self.setup.clock.now_ms() - (self.setup.clock.mono_ns() / 1_000_000) as i64;
-        if offset_ms + CLOCK_STEP_MS < std::mem::replace(&mut self.clock_offset_ms, offset_ms) {
+        let set_backs = self.setup.peers.gossip.health().clock.set_backs(&*self.setup.clock);
+        if std::mem::replace(&mut self.clock_set_backs, set_backs) != set_backs {
             tracing::warn!(job = self.name, "the clock was set back; scraping goes on at the new time");
             self.loops.clear();
             self.ending.end_due(i64::MAX);

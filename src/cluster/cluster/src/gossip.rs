@@ -79,8 +79,8 @@ pub struct GossipOptions {
 /// Health counters of the gossip service.
 #[derive(Debug, Default)]
 pub struct GossipHealth {
-    /// What the comparison of clocks has shown.
-    pub clock: crate::join::clocks::ClockVerdict,
+    /// What may be done by the clock of this node.
+    pub clock: crate::join::clock_verdict::ClockVerdict,
     /// Whether this node confirms writes. Each view has it too.
     pub side: Arc<crate::ownership::write_side::WriteSide>,
     restarts: AtomicU64,

@@ -4,6 +4,7 @@
 //! `JoinProblem`.
 
 pub mod advertised_addresses;
+pub mod clock_verdict;
 pub mod clocks;
 pub mod cluster_id;
 pub mod disk_position;

@@ -1,8 +1,8 @@
 //! The time that a node has seen pass, so that a clock that jumps ahead makes no data expire.
 //!
 //! It advances with the monotonic clock, and follows the wall clock while the two are close. A wall clock that has been
-//! further away for a day of running is taken as right, because a stopped node sees no time pass. Pure;
-//! `SettingsFollower` saves it in `cluster/elapsed-time.json`.
+//! further away for a day of running, while `ClockVerdict` confirms it, is taken as right, because a stopped node sees no
+//! time pass. Pure; `SettingsFollower` saves it in `cluster/elapsed-time.json`.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ const DOUBT_MS: i64 = 86_400_000;
 pub(crate) struct ElapsedTime {
     /// Unix milliseconds.
     time_ms: i64,
-    /// For how long the node has run with a wall clock that is too far away, milliseconds.
+    /// For how long the node has run with a confirmed wall clock that is too far away, milliseconds.
     doubted_ms: i64,
 }
 
@@ -26,9 +26,9 @@ impl ElapsedTime {
     }
 
     /// Takes the wall clock, after `passed_ms` of the monotonic one.
-    pub fn advance(&mut self, passed_ms: i64, wall_ms: i64) {
+    pub fn advance(&mut self, passed_ms: i64, wall_ms: i64, is_confirmed: bool) {
         self.time_ms = self.time_ms.saturating_add(passed_ms);
-        self.doubted_ms = self.doubted_ms.saturating_add(passed_ms);
+        self.doubted_ms = self.doubted_ms.saturating_add(if is_confirmed { passed_ms } else { 0 });
         if wall_ms.abs_diff(self.time_ms) <= TOLERANCE_MS as u64 || self.doubted_ms >= DOUBT_MS {
             *self = Self::starting_at(wall_ms);
         }
@@ -77,16 +77,23 @@ mod tests {
     fn a_jump_in_either_direction_counts_only_when_it_has_lasted_for_a_day() {
         for jump in [30 * DAY, -30 * DAY] {
             let mut time = ElapsedTime::starting_at(0);
-            time.advance(DAY - 1, DAY - 1 + jump);
+            time.advance(DAY - 1, DAY - 1 + jump, true);
             assert_eq!(time.latest_ms(), DAY - 1 + TOLERANCE_MS);
             assert_eq!(time.doubted_until_ms(DAY - 1 + jump), (jump > 0).then_some(DAY + jump));
 
             let mut corrected = time;
-            corrected.advance(1, DAY);
+            corrected.advance(1, DAY, true);
             assert_eq!(corrected, ElapsedTime::starting_at(DAY));
-            time.advance(1, DAY + jump);
+            time.advance(1, DAY + jump, true);
             assert_eq!(time, ElapsedTime::starting_at(DAY + jump));
         }
+    }
+
+    #[test]
+    fn a_clock_that_is_not_confirmed_is_never_taken_as_right() {
+        let mut time = ElapsedTime::starting_at(0);
+        time.advance(2 * DAY, 30 * DAY, false);
+        assert_eq!(time.latest_ms(), 2 * DAY + TOLERANCE_MS);
     }
 
     #[test]
@@ -104,7 +111,7 @@ mod tests {
     #[test]
     fn a_short_stop_changes_nothing() {
         let mut time = ElapsedTime::starting_at(0);
-        time.advance(0, TOLERANCE_MS);
+        time.advance(0, TOLERANCE_MS, true);
         assert_eq!(time, ElapsedTime::starting_at(TOLERANCE_MS));
     }
 }

@@ -122,7 +122,7 @@ impl SettingsFollower {
                 }
             }
         }
-        let own_time = LatestTime::new(self.advance_time(&mut progress, &view.me));
+        let own_time = LatestTime::new(self.advance_time(&mut progress, &view));
         if progress.published_time.replace(own_time) != Some(own_time) {
             reports.publish(Some(&own_time));
         }
@@ -176,21 +176,22 @@ impl SettingsFollower {
     }
 
     /// Returns the latest time from which ages are counted.
-    fn advance_time(&self, progress: &mut Progress, me: &str) -> i64 {
+    fn advance_time(&self, progress: &mut Progress, view: &ClusterView) -> i64 {
         let wall_ms = self.setup.clock.now_ms();
         let mono_ns = self.setup.clock.mono_ns();
         let saved = || state_file::read(&self.elapsed_file).unwrap_or(ElapsedTime::starting_at(wall_ms));
         let (elapsed, until_ns) = progress.elapsed.get_or_insert_with(|| (saved(), mono_ns));
         let passed_ms = mono_ns.saturating_sub(*until_ns) / 1_000_000;
         *until_ns += passed_ms * 1_000_000;
-        elapsed.advance(passed_ms as i64, wall_ms);
+        let is_confirmed = self.setup.gossip.health().clock.is_confirmed(view, &*self.setup.clock);
+        elapsed.advance(passed_ms as i64, wall_ms, is_confirmed);
         let elapsed = *elapsed;
         if progress.elapsed_saved_ns.is_none_or(|saved_ns| mono_ns - saved_ns >= SAVE_INTERVAL_NS) {
             progress.elapsed_saved_ns = Some(mono_ns);
             let _ = state_file::write(&self.elapsed_file, &elapsed);
         }
         let note = elapsed.doubted_until_ms(wall_ms).map(|until_ms| {
-            let until = rfc3339(until_ms - until_ms % 3_600_000 + 3_600_000);
+            let (me, until) = (&view.me, rfc3339(until_ms - until_ms % 3_600_000 + 3_600_000));
             let cause = format!("{me} has been stopped for a while, or its clock has jumped ahead. Until {until}, its retention does not count that time");
             Problem::note(&cause, "check its clock".to_owned())
         });
@@ -220,10 +221,9 @@ impl SettingsFollower {
             progress.applied = settings.states().clone();
         }
         let is_waiting = progress.expects_peers == Some(true) && settings.waits_for_peers();
-        let members = view.peers().filter(|peer| !peer.has_left()).count() + 1;
-        let has_majority = 2 * (view.living_peers().count() + 1) > members;
-        progress.is_known =
-            !is_waiting && has_majority && view.living_peers().all(|peer| peers.contains_key(&peer.name));
+        progress.is_known = !is_waiting
+            && view.has_majority()
+            && view.living_peers().all(|peer| peers.contains_key(&peer.name));
         progress.hold = Some(settings.hold(peers, progress.is_known));
         progress.difference = settings.differences(&view.me, peers).or_else(|| {
             let unaware =

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::state_writer::PendingWrite;
-use koios_cluster::view::minority_time::MinorityTime;
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
 use koios_cluster::{ClusterError, ClusterView, EventLog, Gossip, TimeRange};
@@ -79,10 +78,9 @@ impl NodeRemoval {
         let removed = removed_nodes::load(&self.state_dir);
         self.gossip.update_record(|r| r.copies.get_or_insert_default().removed = removed);
         tasks.supervise("node-removal", self.clone(), |removal| async move {
-            let mut minority = MinorityTime::default();
             loop {
                 next_tick(FOLLOW_INTERVAL).await;
-                removal.follow(&mut minority);
+                removal.follow();
             }
         });
     }
@@ -113,10 +111,11 @@ impl NodeRemoval {
     }
 
     /// Removes nodes that have been dead for long enough, and follows what other nodes have removed.
-    fn follow(&self, minority: &mut MinorityTime) {
+    fn follow(&self) {
         let view = self.gossip.view();
-        let dead_ms_max = minority.dead_ms_max(&view, self.clock.mono_ns());
-        if self.gossip.health().clock.is_usable(&*self.clock)
+        let verdict = &self.gossip.health().clock;
+        let dead_ms_max = verdict.dead_ms_max(&view, &*self.clock);
+        if verdict.is_usable(&*self.clock)
             && let Some(new) =
                 removal::due(&view, &self.listed(), self.clock.now_ms(), self.after_ms, dead_ms_max)
         {

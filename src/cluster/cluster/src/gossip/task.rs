@@ -37,7 +37,6 @@ use crate::join::peer_book::{BookEntry, PeerBook};
 use crate::state_writer::StateWriter;
 use crate::view::cluster_view::{ClusterView, Member, pause_factor};
 use crate::view::known_targets::KnownTargets;
-use crate::view::minority_time::MinorityTime;
 use crate::view::notice::Notice;
 
 const ROUND: Duration = Duration::from_millis(100);
@@ -111,7 +110,6 @@ pub struct GossipTask {
     /// The peers that were heard for the last view. The peer book has those that were alive.
     booked: BTreeMap<String, Arc<Member>>,
     heartbeats: HeartbeatTracker,
-    minority: MinorityTime,
     /// Higher generation of an earlier process of this node, once one was seen.
     past: u64,
     crowded: bool,
@@ -167,7 +165,6 @@ impl GossipTask {
             peer_record: BTreeMap::new(),
             booked: BTreeMap::new(),
             heartbeats: HeartbeatTracker::default(),
-            minority: MinorityTime::default(),
             past: 0,
             crowded: false,
             own_version: 0,
@@ -237,20 +234,19 @@ impl GossipTask {
             }
             let is_due = round.is_multiple_of(BOOK_ROUNDS) || self.book.has_unsaved_peer();
             if is_due && round.is_multiple_of(NEWS_ROUNDS) {
-                self.prune_book();
+                self.book.prune(self.options.clock.now_ms(), self.dead_ms_max());
                 self.book.save();
             }
         }
     }
 
-    fn prune_book(&mut self) {
+    /// The longest time that a peer of the book can count as dead, milliseconds.
+    fn dead_ms_max(&self) -> i64 {
         let view = self.channels.view_tx.borrow().clone();
-        let clock = &self.options.clock;
         // The first view lacks the peers of the book.
         let is_shown = |(name, peer): (&String, &KnownPeer)| peer.removed || view.members.contains_key(name);
         let has_peers = view.members.len() > 1 || self.book.iter().all(is_shown);
-        let dead_ms_max = if has_peers { self.minority.dead_ms_max(&view, clock.mono_ns()) } else { 0 };
-        self.book.prune(clock.now_ms(), dead_ms_max);
+        if has_peers { self.health.clock.dead_ms_max(&view, &*self.options.clock) } else { 0 }
     }
 
     /// Tells some peers of a change of this node's record before the next round. In a large cluster the ring hash and

@@ -7,52 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use koios_model::Clock;
 use koios_model::duration::format_duration;
-use parking_lot::Mutex;
 
+use super::clock_verdict::{TOLERANCE_MS, WAITING_MS, offset_ms};
 use super::{Joiner, handshake};
 use crate::Notice;
 
-/// A cluster keeps its guarantees up to this difference, milliseconds.
-const TOLERANCE_MS: u64 = 5_000;
-/// From this difference on, a node takes no work.
-const WAITING_MS: u64 = 15_000;
 const COMPARED_MAX: usize = 8;
 /// A node that is down must not delay a start.
 const TIMEOUT: Duration = Duration::from_millis(300);
-
-/// The result of the last comparison of a running node.
-#[derive(Debug, Default)]
-pub struct ClockVerdict(Mutex<Option<Compared>>);
-
-#[derive(Clone, Copy, Debug)]
-struct Compared {
-    is_far_off: bool,
-    /// Of the wall clock from the monotonic one, milliseconds.
-    offset_ms: i64,
-}
-
-fn offset_ms(clock: &dyn Clock) -> i64 {
-    clock.now_ms() - (clock.mono_ns() / 1_000_000) as i64
-}
-
-impl ClockVerdict {
-    /// Whether the clock of this node is far from those of its peers.
-    pub fn is_wrong(&self) -> bool {
-        self.0.lock().is_some_and(|compared| compared.is_far_off)
-    }
-
-    /// Whether anything may be stored or sent under the time of `clock`. After a step, that waits for the next comparison.
-    pub fn is_usable(&self, clock: &dyn Clock) -> bool {
-        !self.is_wrong() && self.step_ms(clock).unsigned_abs() <= TOLERANCE_MS
-    }
-
-    /// How far the clock has been set ahead since the last comparison.
-    fn step_ms(&self, clock: &dyn Clock) -> i64 {
-        self.0.lock().map_or(0, |compared| offset_ms(clock) - compared.offset_ms)
-    }
-}
 
 /// How far the clock of this node is ahead, milliseconds.
 #[derive(Debug, Default)]
@@ -125,7 +88,7 @@ impl Joiner {
         leads.over_peers.extend(self.compare_clocks(std::iter::empty()).await.over_peers);
         let agree = leads.over_peers.values().all(|lead_ms| lead_ms.unsigned_abs() <= TOLERANCE_MS);
         leads.stepped_ms = if agree { 0 } else { leads.stepped_ms + step_ms };
-        *verdict.0.lock() = Some(Compared { is_far_off: leads.is_far_off(), offset_ms });
+        verdict.record(leads.is_far_off(), offset_ms);
     }
 
     /// Asks the nodes at `seeds`, and members of the cluster. Those that count as dead come first: a wrong clock may be why.
@@ -184,18 +147,5 @@ mod tests {
             ClockLeads { over_peers: [("n".to_owned(), 30_000)].into(), stepped_ms }.is_far_off()
         };
         assert_eq!([30_100, 0, -30_000, 600_000].map(is_far_off), [true, false, false, false]);
-    }
-
-    #[test]
-    fn a_clock_that_has_made_a_step_is_not_used_before_the_next_comparison() {
-        let clock = koios_model::ManualClock::at(100_000);
-        let verdict = ClockVerdict::default();
-        assert!(verdict.is_usable(&*clock));
-        *verdict.0.lock() = Some(Compared { is_far_off: false, offset_ms: offset_ms(&*clock) });
-        clock.advance_ms(60_000);
-        for (now_ms, is_usable) in [(160_000, true), (130_000, false), (163_000, true), (760_000, false)] {
-            clock.step_wall_to(now_ms);
-            assert_eq!(verdict.is_usable(&*clock), is_usable, "{now_ms}");
-        }
     }
 }

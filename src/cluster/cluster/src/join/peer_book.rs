@@ -135,7 +135,7 @@ impl PeerBook {
     }
 
     /// Removes peers that have been silent too long, and the longest silent ones beyond `PEERS_MAX`. `dead_ms_max`: see
-    /// `MinorityTime`.
+    /// `ClockVerdict`.
     pub fn prune(&mut self, now_ms: i64, dead_ms_max: i64) {
         let before = self.peers.len();
         self.peers.retain(|_, p| dead_ms_max.min(now_ms - p.last_alive) < PEER_AGE_MS_MAX);

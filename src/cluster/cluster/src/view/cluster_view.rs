@@ -150,6 +150,11 @@ impl ClusterView {
         self.peers().filter(|m| m.is_alive())
     }
 
+    /// Whether more than half of the members are alive, this node among them. One that has left does not count.
+    pub fn has_majority(&self) -> bool {
+        2 * (self.living_peers().count() + 1) > self.peers().filter(|m| !m.has_left()).count() + 1
+    }
+
     /// Whether the cluster may have data of tenants. Nodes that are down count, because others have copies of theirs.
     pub fn has_tenants(&self) -> bool {
         self.members.values().any(|member| member.record.protection.has_tenants)

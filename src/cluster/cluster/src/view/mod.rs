@@ -5,7 +5,6 @@ pub mod configuration;
 pub mod departure;
 pub mod events;
 pub mod known_targets;
-pub mod minority_time;
 pub mod notice;
 mod other_buckets;
 pub mod reachability;

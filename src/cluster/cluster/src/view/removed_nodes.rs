@@ -248,7 +248,7 @@ pub fn is_alive(view: &ClusterView, removed: &RemovedNode) -> bool {
 }
 
 /// Removals that this node should begin by itself: lost disks, and dead nodes after `after_ms` if others have all their data.
-/// Neither waits until its record expires, because nobody would make new copies then. `dead_ms_max`: see `MinorityTime`.
+/// Neither waits until its record expires, because nobody would make new copies then. `dead_ms_max`: see `ClockVerdict`.
 pub fn due(
     view: &ClusterView,
     own: &[RemovedNode],

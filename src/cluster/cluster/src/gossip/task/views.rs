@@ -54,7 +54,7 @@ impl GossipTask {
                 _ = reply.send(());
             }
             BookRequest::Learn(entries, reply) => {
-                self.book.learn(entries, &view, self.options.clock.now_ms());
+                self.book.learn(entries, &view, self.options.clock.now_ms(), self.dead_ms_max());
                 self.publish_view(self.options.clock.mono_ns());
                 _ = reply.send(());
             }

@@ -40,8 +40,9 @@ impl PeerBook {
         self.iter().filter_map(entry).collect()
     }
 
-    /// Takes what is newer of the nodes that are not alive in `view`. Unknown ones are added only if they have data.
-    pub fn learn(&mut self, entries: Vec<BookEntry>, view: &ClusterView, now_ms: i64) {
+    /// Takes what is newer of the nodes that are not alive in `view`. Unknown ones are added only if they have data. Then
+    /// it prunes the book.
+    pub fn learn(&mut self, entries: Vec<BookEntry>, view: &ClusterView, now_ms: i64, dead_ms_max: i64) {
         for BookEntry { name, was_seen_alive, mut peer, .. } in entries.into_iter().take(PEERS_MAX) {
             let is_alive = name == view.me || view.members.get(&name).is_some_and(|m| m.is_alive());
             if is_alive || check_name("node name", &name).is_err() {
@@ -74,7 +75,7 @@ impl PeerBook {
                 (self.dirty, self.has_unsaved_peer) = (true, true);
             }
         }
-        self.prune(now_ms, i64::MAX);
+        self.prune(now_ms, dead_ms_max);
     }
 }
 
@@ -89,7 +90,7 @@ mod tests {
         let mut other = PeerBook::open(tempfile::tempdir().unwrap().path());
         other.record_alive(m, &member("other", "z", 1), at_ms);
         let view = view_of("me", [member("me", "z", 1), member("alive", "z", 1)]);
-        book.learn(other.entries(&view_of("other", [m.clone()])), &view, 1000);
+        book.learn(other.entries(&view_of("other", [m.clone()])), &view, 1000, i64::MAX);
         book.get(&m.name).map(|peer| (peer.generation, peer.last_alive))
     }
 

@@ -34,11 +34,13 @@ fn due(view: &ClusterView, own: &[RemovedNode], now_ms: i64, after_ms: i64) -> V
 #[test]
 fn a_node_that_hears_nobody_removes_nobody_by_its_clock() {
     let all = view("a", &[node("a"), dead("b", NOW - DEAD_MS_MAX), dead("c", NOW - DEAD_MS_MAX)]);
-    let mut minority = crate::view::minority_time::MinorityTime::default();
-    let mut removed = |passed_ms: i64| {
-        super::due(&all, &[], NOW, AFTER, minority.dead_ms_max(&all, passed_ms as u64 * 1_000_000)).len()
+    let (clock, verdict) =
+        (koios_model::ManualClock::at(NOW), crate::join::clock_verdict::ClockVerdict::default());
+    let removed = |passed_ms: i64| {
+        clock.advance_ms(passed_ms as u64);
+        super::due(&all, &[], NOW, AFTER, verdict.dead_ms_max(&all, &*clock)).len()
     };
-    assert_eq!([removed(0), removed(DEAD_MS_MAX - 1), removed(DEAD_MS_MAX)], [0, 0, 2]);
+    assert_eq!([removed(0), removed(DEAD_MS_MAX - 1), removed(1)], [0, 0, 2]);
 }
 
 #[test]
