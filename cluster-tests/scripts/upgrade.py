@@ -132,6 +132,7 @@ class Node:
             "--web.enable-admin-api",
             "--rules.alert.resend-delay=5s",
         ]
+        self.cluster_port = ports[2]
         if seed_port != ports[2]:
             self.flags.append(f"--join=127.0.0.1:{seed_port}")
 
@@ -152,6 +153,14 @@ class Node:
         self.process.terminate()
         if status := self.process.wait(300):
             raise ChildProcessError(f"{self.name} ended with status {status}")
+
+    def begin_anew(self, earlier: Path, seed: "Node") -> None:
+        """Puts the storage directory aside, which the earlier binary must refuse, and names a running node as the seed."""
+        refused = subprocess.run([earlier, *self.flags, "--cluster.secret-file=secret"], cwd=self.root, capture_output=True, timeout=60)
+        if refused.returncode == 0 or b"needs-Koios" not in refused.stderr:
+            raise ChildProcessError(f"{self.name} does not refuse the directory of a later version: {refused.stderr[-400:]!r}")
+        (self.root / self.name).rename(self.root / f"{self.name}.later")
+        self.flags.append(f"--join=127.0.0.1:{seed.cluster_port}")
 
     def kill(self) -> None:
         if self.process is not None:
@@ -365,11 +374,14 @@ def upgrade(nodes: list[Node], alertmanager: Alertmanager, options: argparse.Nam
         report.say("alerts fire and the bucket has blocks")
         begun = time.time()
         for binary, node in itertools.product([options.later, options.earlier][: 1 + options.back], nodes):
-            ask = ["cluster", "safe-to-stop", "--restart", "--wait=5m", f"--url=http://127.0.0.1:{node.port}"]
+            keeps_disk = binary is options.later
+            ask = ["cluster", "safe-to-stop", *["--restart"] * keeps_disk, "--wait=5m", f"--url=http://127.0.0.1:{node.port}"]
             subprocess.run([options.earlier, *ask], check=True, stdout=subprocess.DEVNULL)
             report.say(f"{node.name} stops")
             with balancer.without(node):
                 node.stop()
+                if not keeps_disk:
+                    node.begin_anew(binary, nodes[nodes.index(node) - 1])
                 node.start(binary, has_secret=True)
             report.say(f"{node.name} is ready with {binary}")
             check_versions(nodes, node is not nodes[-1], report)
@@ -400,7 +412,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("earlier", type=binary, help="the binary that the nodes start with")
     parser.add_argument("later", type=binary, help="the binary that they are upgraded to")
-    parser.add_argument("--back", action="store_true", help="then returns to the earlier binary in the same way")
+    parser.add_argument("--back", action="store_true", help="then returns to the earlier binary, each node with an empty directory")
     parser.add_argument("--pause", type=float, default=30, help="seconds of load after each node (default: 30)")
     parser.add_argument(
         "--secret",
