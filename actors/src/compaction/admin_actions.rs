@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_bucket_compaction::CompactionStats;
+use koios_cluster::document::Document;
 use koios_deletion::{AdminError, Deletions};
 use koios_model::timestamp::rfc3339;
 use koios_node_storage::NodeStorage;
@@ -18,8 +19,9 @@ use crate::actix_ext::Mailbox;
 
 /// Timeout for one action of the compactor.
 const COMPACTOR_TIMEOUT: Duration = Duration::from_secs(120);
-/// The files in the directory `cluster` with what users stored through the API.
-const STORED_FILES: [&str; 2] = [koios_ruler::STORED_FILE, koios_placement::deletion_log::FILE];
+/// The files with what users stored through the API.
+const STORED_FILES: [&str; 2] =
+    [koios_rules::stored_rules::StoredRules::FILE, koios_placement::DeletionLog::FILE];
 
 /// Runs the admin actions.
 pub struct AdminActions {
@@ -36,7 +38,6 @@ pub struct AdminActions {
 impl AdminActions {
     /// Answers the calls of peers.
     pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
-        self.deletions.register_list(calls);
         self.deletions.register_requests(calls);
         let admin = self.clone();
         calls.register::<api_calls::CleanTombstones, _>(move |()| {
@@ -93,11 +94,11 @@ impl AdminActions {
     async fn write_snapshot(&self, dir: &Path, head: bool) -> Result<(), AdminError> {
         let _no_deletion = self.deletions.pause().await?;
         for name in STORED_FILES {
-            let (from, to) = (self.storage.dir.join("cluster").join(name), dir.join("cluster"));
+            let (from, to) = (self.storage.dir.join(name), dir.join(name));
             if from.exists() {
                 let copy = || {
-                    std::fs::create_dir_all(&to)?;
-                    std::fs::copy(&from, to.join(name))?;
+                    std::fs::create_dir_all(dir.join("cluster"))?;
+                    std::fs::copy(&from, &to)?;
                     [&to.join(name), &to]
                         .into_iter()
                         .try_for_each(|path| std::fs::File::open(path)?.sync_all())

@@ -32,11 +32,11 @@ impl Bench {
         Self { _runtime: runtime, dir, leases: testing::leases(&storage), storage }
     }
 
-    async fn delete_a(&self, has_released_nodes: bool) -> u64 {
+    async fn delete_a(&self) -> u64 {
         let (sets, storage) = ([vec![Matcher::equal("__name__", "a")]], &self.storage);
         let deletion = SeriesDeletion::new(&sets, (0, 5000), storage.own_blocks());
         let dir = storage.deletion_dir();
-        delete_series(&self.leases, &storage.block_pool, &dir, &deletion, has_released_nodes).await.unwrap()
+        delete_series(&self.leases, &storage.block_pool, &dir, &deletion).await.unwrap()
     }
 }
 
@@ -59,7 +59,7 @@ async fn a_merge_whose_sources_lose_series_is_dropped() {
             merge_blocks(sources, &options)
         });
         let made = backend.make(OutputOrder { step: &step, write, estimate: None }).await.unwrap();
-        assert_eq!(bench.delete_a(false).await, if is_dropped { 2 } else { 0 });
+        assert_eq!(bench.delete_a().await, if is_dropped { 2 } else { 0 });
         let published = backend.publish(made.blocks.unwrap().remove(0)).await.unwrap();
         assert_eq!(published.is_none(), is_dropped);
         assert_eq!(samples_in(&bench.storage.bucket).await, samples(&["b"], 0..2000));
@@ -75,18 +75,21 @@ async fn an_output_that_is_committed_and_not_yet_visible_loses_the_series_too() 
     commit_block(bucket, &meta, &BlockOrigin { group: "g".to_owned(), ..BlockOrigin::default() })
         .await
         .unwrap();
-    assert_eq!(bench.delete_a(false).await, 2);
+    assert_eq!(bench.delete_a().await, 2);
     assert!(complete_publish(&bench.leases, &side.path().join("index"), &meta).await.unwrap());
     assert_eq!(samples_in(bucket).await, samples(&["b"], 0..1000));
 }
 
 #[actix::test]
-async fn only_released_versions_get_a_record_beside_the_log() {
+async fn records_beside_the_log_are_read_and_not_written() {
     let bench = Bench::open().await;
     let recorded = async || koios_deletion::deletions::missed_by_wal(&bench.storage).await.unwrap();
-    bench.delete_a(false).await;
+    bench.delete_a().await;
     assert!(recorded().await.is_empty());
-    bench.delete_a(true).await;
+    let stored =
+        SeriesDeletion::new(&[vec![Matcher::equal("__name__", "a")]], (0, 5000), bench.storage.own_blocks());
+    let path = format!("_koios/deletion/{}", koios_model::BlockId::from_parts(9000, 1));
+    koios_node_storage::objects::write_json(&bench.storage.bucket, &path, &stored).await.unwrap();
     let logged = r#"[{"id":"x","at":700,"match":["{job=\"j\"}"],"mint":5,"maxt":900}]"#;
     bench.storage.bucket.put("_koios/stored/deletions.json", logged).await.unwrap();
     let found = Vec::from_iter(recorded().await.into_iter().map(|d| (d.mint, d.maxt, d.arrived_until_ms)));

@@ -238,14 +238,8 @@ async fn deletion() {
             local.delete(&deletion).await?;
             return compactor.ask(CleanTombstones, TIMEOUT).await?.map(drop);
         }
-        delete_series(
-            &testing::leases(storage),
-            &storage.block_pool,
-            &storage.deletion_dir(),
-            &deletion,
-            false,
-        )
-        .await?;
+        delete_series(&testing::leases(storage), &storage.block_pool, &storage.deletion_dir(), &deletion)
+            .await?;
         compact_shared(storage, CompactionPolicy { clean: true, ..policy() }).await
     };
     for backend in BACKENDS {

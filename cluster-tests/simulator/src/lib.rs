@@ -10,6 +10,7 @@ mod bucket;
 mod comparison;
 mod copies;
 mod disk;
+pub mod documents;
 mod faults;
 mod gossip;
 mod ingest;

@@ -258,3 +258,74 @@ fn rare_seeds_hold() {
         assert!(outcome.violations.is_empty(), "{}", tell(&outcome));
     }
 }
+
+/// Every shared document: its merge, and its driver under faults.
+mod shared_documents {
+    use koios_documents::Pace;
+    use koios_metric_usage::UsageRecord;
+    use koios_placement::DeletionLog;
+    use koios_placement::loopback_claims::LoopbackClaims;
+    use koios_rules::stored_rules::StoredRules;
+    use koios_simulator::documents::{Changing, START_MS, run};
+    use koios_simulator::rng::Rng;
+    use serde_json::json;
+
+    fn check_merge<D: Changing>() {
+        for seed in 0..500 {
+            let mut rng = Rng::new(seed);
+            let [a, b, c] = [(); 3].map(|()| {
+                let mut copy = D::default();
+                for _ in 0..rng.below(6) {
+                    copy.merge(copy.change(&mut rng, START_MS), START_MS);
+                }
+                copy
+            });
+            let merged = |first: &D, second: &D| {
+                let mut all = first.clone();
+                let has_changed = all.merge(second.shared(), START_MS);
+                assert_eq!(
+                    has_changed,
+                    all.shared() != first.shared(),
+                    "{} {seed}: what it reports",
+                    D::REPORT
+                );
+                assert_eq!(
+                    has_changed,
+                    all.summary() != first.summary(),
+                    "{} {seed}: the summary",
+                    D::REPORT
+                );
+                all
+            };
+            for (law, left, right) in [
+                ("commutative", merged(&a, &b), merged(&b, &a)),
+                ("associative", merged(&merged(&a, &b), &c), merged(&a, &merged(&b, &c))),
+                ("idempotent", merged(&a, &a), a.clone()),
+            ] {
+                assert_eq!(json!(left.shared()), json!(right.shared()), "{} {seed}: not {law}", D::REPORT);
+            }
+        }
+    }
+
+    #[test]
+    fn every_merge_is_commutative_associative_and_idempotent() {
+        check_merge::<StoredRules>();
+        check_merge::<DeletionLog>();
+        check_merge::<LoopbackClaims>();
+        check_merge::<UsageRecord>();
+    }
+
+    fn check_driver<D: Changing>(pace: Pace, seeds: u64) {
+        let seeds = if super::all_cases() { 10 * seeds } else { seeds };
+        let changes = |seed| run::<D>(seed, pace).unwrap_or_else(|why| panic!("{} {seed}: {why}", D::REPORT));
+        assert!((0..seeds).map(changes).sum::<usize>() as u64 > 10 * seeds, "{} hardly changes", D::REPORT);
+    }
+
+    #[test]
+    fn nodes_disks_and_the_bucket_agree_and_keep_what_was_committed() {
+        check_driver::<StoredRules>(Pace::Prompt, 60);
+        check_driver::<DeletionLog>(Pace::Prompt, 100);
+        check_driver::<LoopbackClaims>(Pace::Prompt, 60);
+        check_driver::<UsageRecord>(Pace::Slow, 20);
+    }
+}

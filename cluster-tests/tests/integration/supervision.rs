@@ -25,7 +25,8 @@ const ALWAYS: &str = "active-queries active-query-tracker alert-sender audit-fol
     departure discovery disk-watcher endpoints event-recorder event-watcher gossip grpc-health ha-tracker health-calls limit-watcher \
     load-recorder membership memory missed-deletions node-removal operator-rules peer-books peer-checks peer-sidecars query-cache-expiry query-log \
     remote-write-log rule-assigner rules scrape-pool scraper scrub second-copies security-review self-check shard shared-listing \
-    series-retention settings-follower snapshots store traces uploader usage-exchange usage-file wal-sync";
+    series-retention settings-follower snapshots store traces uploader wal-sync \
+    deletions loopback_claims metric_usage stored_rules";
 
 fn assert_all_panicked(panicked: &BTreeSet<String>, names: &[&str]) {
     let missing = Vec::from_iter(
@@ -152,10 +153,7 @@ async fn with_a_bucket_and_tenants_all_work_goes_on_after_each_task_has_panicked
         format!("{{type: FILESYSTEM, config: {{directory: {}}}}}", dir.path().join("shared").display());
     let flags = [format!("--objstore.config={bucket}"), "--tenants.enabled".to_owned()];
     let names = work_goes_on_after_panics(dir.path(), &flags).await;
-    assert_all_panicked(
-        &names,
-        &[ALWAYS, "deletion-mirror rule-mirror shared-compactor tenant-usage wal-archiver wal-recovery"],
-    );
+    assert_all_panicked(&names, &[ALWAYS, "shared-compactor tenant-usage wal-archiver wal-recovery"]);
 }
 
 #[tokio::test]

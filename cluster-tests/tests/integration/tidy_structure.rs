@@ -10,7 +10,8 @@ const ACTORS_LINES_MAX: usize = 8000;
 const FOLDER_FILES_MAX: usize = 25;
 
 /// Files that may keep all components of the node. Others are given what they use.
-const KEEP_COMPONENTS: [&str; 2] = ["src/node/src/start.rs", "src/node/src/metrics/mod.rs"];
+const KEEP_COMPONENTS: [&str; 3] =
+    ["src/node/src/start.rs", "src/node/src/start/joining.rs", "src/node/src/metrics/mod.rs"];
 
 /// Files that spawn a loop themselves, each with what ends or restarts the loop.
 const SPAWN_LOOPS: &[(&str, &str)] = &[

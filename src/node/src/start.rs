@@ -1,8 +1,10 @@
 //! The start sequence of a node.
 //!
 //! Settings, lock, identity, listeners (early, so that a port in use is reported first), bucket, gossip with
-//! state `starting`, HTTP and gRPC (which report "not ready"), WAL replay, actors, joining, ready. Then the
+//! state `starting`, HTTP and gRPC (which report "not ready"), WAL replay, actors, `joining`, ready. Then the
 //! node waits for signals.
+
+mod joining;
 
 use std::net::TcpListener;
 use std::process::ExitCode;
@@ -18,6 +20,7 @@ use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
 use koios_cluster::{NodeState, Protections};
+use koios_documents::{Documents, NodeEnvironment};
 use koios_http::resource_source::ClusterResourceSource;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_membership::StaticPeers;
@@ -34,6 +37,7 @@ use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+use self::joining::Joining;
 use crate::banner::Banner;
 use crate::components::configuration::start_loader;
 use crate::components::gossip::{self, GossipStart};
@@ -116,7 +120,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     let mut node = RunningNode { settings, me, components, gossiping, opened, signals };
     let servers = node.start_servers(listeners.web, listeners.grpc)?;
     let drain = node.start_storage(servers.http, &servers.api).await?;
-    let joined = node.join(&drain, &servers.api).await?;
+    let joined = node.join(&drain, &servers.api, servers.documents).await?;
     if let Some(joined) = joined {
         let seconds = (node.components.runtime.clock.mono_ns() - start_ns) as f64 / 1e9;
         node.banner(seconds, &joined).print();
@@ -139,10 +143,6 @@ pub fn start_log(settings: &Settings, name: &str) -> Result<(), String> {
     install_panic_hook();
     log_unused_settings(settings);
     Ok(())
-}
-
-fn cannot_join(problem: impl std::fmt::Display) -> String {
-    format!("cannot join: {problem}")
 }
 
 /// Logs the settings that have no effect.
@@ -170,6 +170,7 @@ struct RunningNode {
 struct NodeServers {
     http: ServerHandle,
     api: Arc<NodeApiHandler>,
+    documents: Arc<Documents>,
 }
 
 impl RunningNode {
@@ -189,8 +190,19 @@ impl RunningNode {
             &components.queries.problems,
         );
         let (me, peers, querier, frontend) = (&self.me, &peers, &querier, &frontend);
-        let wiring =
-            Wiring { settings, me, components, gossip, peers, querier, frontend, registry: &registry };
+        let documents = &self.open_documents(peers.clone());
+        frontend.keep_usage(documents, me.generation.restarted);
+        let wiring = Wiring {
+            settings,
+            me,
+            components,
+            gossip,
+            peers,
+            querier,
+            frontend,
+            registry: &registry,
+            documents,
+        };
         let writes = WritePath::start(wiring);
         let rules = RuleComponents::start(wiring, writes.distributor.clone());
         let queues = remote_write::start_queues(wiring);
@@ -233,7 +245,18 @@ impl RunningNode {
         components.register_doctor(settings);
         let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
         self.start_grpc(grpc, caught_up, writes.replica_writer, &state, &api.registry)?;
-        Ok(NodeServers { http, api })
+        Ok(NodeServers { http, api, documents: documents.clone() })
+    }
+
+    fn open_documents(&self, peers: Arc<koios_peer_calls::PeerClients>) -> Arc<Documents> {
+        let NodeComponents { runtime, cluster, .. } = &*self.components;
+        let environment = NodeEnvironment {
+            storage: self.settings.args.storage_path.clone(),
+            gossip: self.gossiping.gossip.clone(),
+            peers,
+            clock: runtime.clock.clone(),
+        };
+        Documents::new(environment, cluster.calls.clone(), runtime.tasks.clone()).into()
     }
 
     fn call_static_peers(&self, peers: Arc<koios_peer_calls::PeerClients>) {
@@ -297,7 +320,6 @@ impl RunningNode {
         let queries = QueryServer::new(addressee.clone(), parts, caught_up, &calls);
         queries.register_small_selects(&calls, state.querier.coordinator().old_samples.clone());
         state.frontend.register(&calls, queries.clone());
-        state.frontend.keep_usage(&components.runtime.tasks, &calls, self.me.generation.restarted);
         let service = PeerService {
             addressee,
             ring: settings.ring.clone(),
@@ -388,17 +410,16 @@ impl RunningNode {
         &mut self,
         drain: &DrainContext,
         api: &Arc<NodeApiHandler>,
+        documents: Arc<Documents>,
     ) -> Result<Option<JoinResult>, String> {
         let set = |state| drain.membership.ask(SetState(state), TIMEOUT);
-        let (gossip, tasks) = (self.gossiping.gossip.clone(), self.components.runtime.tasks.clone());
-        let (bucket, catalogue) =
-            (self.components.blocks.storage.bucket.clone(), self.components.blocks.storage.catalogue.clone());
+        let (gossip, storage) = (&self.gossiping.gossip, &self.components.blocks.storage);
         if self.settings.own_bucket {
             // Peers ask a node that joins for all its data.
-            wait_for_bucket(&bucket, &catalogue).await;
+            wait_for_bucket(&storage.bucket, &storage.catalogue).await;
         }
         set(NodeState::Joining).await.map_err(|e| e.to_string())?;
-        let mut join = ClusterJoin {
+        let join = ClusterJoin {
             joiner: self.gossiping.joiner.clone(),
             contacts: self.gossiping.contacts.clone(),
             restarted: self.me.generation.restarted,
@@ -409,37 +430,14 @@ impl RunningNode {
             ledger: self.components.cluster.ledger.clone(),
             clock: self.components.runtime.clock.clone(),
         };
-        let deletions = api.departure.admin.deletions.clone();
-        let had_peers = join.had_peers();
-        deletions.follow(join.restarted && (had_peers || !join.contacts.is_empty()));
-        let (endpoints, configuration) =
-            (self.components.queries.endpoints.clone(), self.settings.configuration.clone());
-        let (security, loader) = (self.components.cluster.security.clone(), api.loader.clone());
         let installation =
-            self.components.installation(&self.settings, self.me.generation.born, &gossip, &self.opened);
-        let work = async move {
-            let joined = tokio::join!(join.meet_peers(), installation.recall()).0.map_err(cannot_join)?;
-            security.peers.wait_for_admission(&gossip).await.map_err(cannot_join)?;
-            join.start_peer_checks(&tasks);
-            security.follow_users(&join.peers).await;
-            if joined == JoinResult::Alone && !had_peers {
-                deletions.is_alone.notify_one();
-            }
-            configuration.wait_for_decision(joined == JoinResult::Met).await;
-            installation.start(&tasks).await.map_err(|e| format!("cannot open the bucket: {e}"))?;
-            wait_for_bucket(&bucket, &catalogue).await;
-            loader.follow_settings(joined != JoinResult::Alone || had_peers).await;
-            join.finish_first_join().await;
-            join.follow_peer_books(&tasks).await;
-            endpoints::wait_for_sidecars(&endpoints, &gossip).await;
-            configuration.restart_if_needed();
-            let _ = deletions.caught_up().wait_for(|done| *done).await;
-            Ok::<_, String>(joined)
-        };
+            self.components.installation(&self.settings, self.me.generation.born, gossip, &self.opened);
+        let joining =
+            Joining { join, components: self.components.clone(), api: api.clone(), installation, documents };
         let duplicate = wait_for_duplicate(&self.gossiping.gossip);
         tokio::select! {
             why = duplicate => Err(why),
-            joined = self.components.runtime.net.spawn(work) => {
+            joined = self.components.runtime.net.spawn(joining.run()) => {
                 let joined = joined.map_err(|e| e.to_string())??;
                 // After the deletions that the node has missed, which are not meant for these blocks.
                 self.components.blocks.start_backfill(&self.settings).await;

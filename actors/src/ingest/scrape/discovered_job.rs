@@ -81,7 +81,7 @@ impl DiscoveredJob {
         &mut self,
         groups: DiscoveredGroups,
         pool: &PoolSetup,
-        loopback: &mut LoopbackTargets,
+        loopback: &LoopbackTargets,
         machines: Option<&Machines<'_>>,
     ) {
         if groups.is_pending && pool.clock.mono_ns() < self.pending_until_ns {

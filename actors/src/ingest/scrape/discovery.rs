@@ -8,7 +8,6 @@
 //! over. Bound: 8 messages. After a panic it starts again with the configuration that was applied last.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,8 +63,8 @@ pub struct DiscoverySetup {
     pub problems: Arc<NodeProblems>,
     /// Decides which targets give way to other versions of their job.
     pub versions: Arc<Mutex<JobVersions>>,
-    /// The directory with the state of the cluster.
-    pub state_dir: PathBuf,
+    /// Decides which loopback targets this node scrapes.
+    pub loopback: LoopbackTargets,
 }
 
 /// The actor that finds the targets of all jobs and gives them to the pools.
@@ -74,7 +73,6 @@ pub struct Discovery {
     jobs: BTreeMap<String, DiscoveredJob>,
     alertmanagers: AlertmanagerDiscovery,
     operator: Option<OperatorObjects>,
-    loopback: LoopbackTargets,
     failing: FailingScrapes,
     stopped: bool,
     _exit_guard: ExitGuard,
@@ -85,7 +83,6 @@ impl Discovery {
     pub fn new(setup: DiscoverySetup, exit_guard: ExitGuard) -> Self {
         Self {
             operator: setup.operator.as_ref().map(|options| setup.sources.kubernetes.open_operator(options)),
-            loopback: LoopbackTargets::open(&setup.state_dir),
             failing: FailingScrapes::default(),
             alertmanagers: AlertmanagerDiscovery::new(
                 setup.notifier.clone(),
@@ -163,9 +160,8 @@ impl Discovery {
         self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.peers);
         let mut changed = self.end_jobs();
         self.alertmanagers.poll(&mut warnings);
-        let (members, reports) = (self.setup.pool.peers.gossip.view(), self.setup.pool.peers.peers.reports());
-        let machines =
-            self.loopback.learn(&members, reports, jobs.is_followed, self.setup.pool.clock.now_ms());
+        let (members, now_ms) = (self.setup.pool.peers.gossip.view(), self.setup.pool.clock.now_ms());
+        let machines = self.setup.loopback.machines(&members, jobs.is_followed, now_ms);
         for (name, job) in &mut self.jobs {
             let mut found = if job.is_leaving {
                 DiscoveredGroups::default()
@@ -175,7 +171,7 @@ impl Discovery {
             if jobs.own.as_ref().is_some_and(|o| o.job_name == *name) {
                 found.lists.push(group_list([own_group(&view)], &[]));
             }
-            job.take_groups(found, &self.setup.pool, &mut self.loopback, machines.as_ref());
+            job.take_groups(found, &self.setup.pool, &self.setup.loopback, machines.as_ref());
         }
         let versions = self.jobs.iter().map(|(name, job)| (name.as_str(), job.version())).collect();
         let changes = self.setup.versions.lock().update(
@@ -186,7 +182,7 @@ impl Discovery {
         for (job, changes) in self.jobs.values_mut().zip(changes) {
             changed |= job.post(changes);
         }
-        self.loopback.publish(reports, self.jobs.values().map(|job| &job.loopback));
+        self.setup.loopback.publish(self.jobs.values().map(|job| &job.loopback), now_ms);
         self.report_peers(&members);
         self.report(warnings);
         if changed {

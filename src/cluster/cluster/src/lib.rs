@@ -4,6 +4,7 @@
 //! * `join`: the identity of node and cluster, joining, and the handshake that tells a node exactly why it cannot join.
 //! * `protections`: the logins, policy and tenants that a node must have because its cluster has had them.
 //! * `view`: the members as this node sees them, with their changes and problems.
+//! * `document`: what state must offer that all nodes merge.
 //! * `ownership`: weighted rendezvous hashing, and which nodes hold the copies of pushed series.
 //!
 //! Holds no samples: a wrong view may only cost latency. No actor, no HTTP.
@@ -11,6 +12,7 @@
 //! Invariants: a published `ClusterView` never changes; a node writes its own gossip state again every round; a node
 //! gossips at most 16 keys and 2 KB; no frame on the network exceeds 1,200 bytes.
 
+pub mod document;
 pub mod error;
 pub mod gossip;
 pub mod join;

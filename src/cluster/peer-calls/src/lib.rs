@@ -25,8 +25,7 @@
 //! `legacy` lists the name, the kind and the request of every call that nodes of version 0.1.0 know. The calls that
 //! the HTTP API sends are declared in `api_calls`. Handlers are registered before the gRPC server starts.
 //!
-//! No subject calls all peers at intervals: what every node must know of every other one is a `Report`. `PeerStates` uses
-//! reports to follow state that all nodes merge.
+//! No subject calls all peers at intervals: what every node must know of every other one is a `Report`.
 //!
 //! Knows nothing of queries: `QueryService` serves them.
 

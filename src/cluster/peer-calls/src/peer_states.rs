@@ -1,7 +1,4 @@
-//! Follows state that all nodes have and merge in any order, such as stored rules or deletions.
-//!
-//! Each node publishes a `Report` that changes with its state. A small state is that report; a large one is fetched with
-//! a call of its subject. `koios_cluster::state_file` saves the result. Bound: one entry for each member.
+//! Says which peers have changed a `Report` since this node has looked at it. Bound: one entry for each member.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -13,8 +10,8 @@ use crate::{NodeReports, Report};
 
 #[derive(Default)]
 struct TakenState {
-    /// Generation of the peer and version of its report; `None` if it has no report, or could not be asked.
-    version: Option<(u64, u64)>,
+    /// Generation of the peer, and version of its report if it has one; `None` if nothing was taken.
+    version: Option<(u64, Option<u64>)>,
     /// Orders the attempts.
     turn: u64,
 }
@@ -34,7 +31,7 @@ impl<R> Default for PeerStates<R> {
 
 impl<R: Report> PeerStates<R> {
     /// At most `limit` living peers whose state has changed since it was taken, each with its report. They count as
-    /// taken from now on. A peer without a report, such as one of an earlier version, always counts as changed.
+    /// taken from now on.
     pub fn changed(
         &mut self,
         view: &ClusterView,
@@ -44,9 +41,9 @@ impl<R: Report> PeerStates<R> {
         self.taken.retain(|name, _| view.members.contains_key(name));
         let mut changed = Vec::new();
         for peer in view.living_peers() {
-            let version = reports.version::<R>(peer).map(|version| (peer.generation, version));
+            let version = Some((peer.generation, reports.version::<R>(peer)));
             let taken = self.taken.entry(peer.name.clone()).or_default();
-            if version.is_none() || version != taken.version {
+            if version != taken.version {
                 changed.push((taken.turn, peer, version));
             }
         }
@@ -60,29 +57,9 @@ impl<R: Report> PeerStates<R> {
         changed.into_iter().map(|(_, peer, _)| (peer.clone(), reports.get(peer))).collect()
     }
 
-    /// Runs `fetch` for the `changed` peers at the same time, and returns whether it has succeeded for all. The others
-    /// still count as changed.
-    pub async fn fetch_changed<E, F: Future<Output = Result<(), E>>>(
-        &mut self,
-        view: &ClusterView,
-        reports: &NodeReports,
-        limit: usize,
-        fetch: impl Fn(Arc<Member>, Option<R>) -> F,
-    ) -> bool {
-        let mut names = Vec::new();
-        let mut fetches = Vec::new();
-        for (peer, report) in self.changed(view, reports, limit) {
-            names.push(peer.name.clone());
-            fetches.push(fetch(peer, report));
-        }
-        let mut have_all_succeeded = true;
-        for (name, result) in names.into_iter().zip(futures::future::join_all(fetches).await) {
-            if result.is_err() {
-                self.taken.entry(name).or_default().version = None;
-                have_all_succeeded = false;
-            }
-        }
-        have_all_succeeded
+    /// Lets a peer count as changed again, because its state could not be taken.
+    pub fn forget(&mut self, peer: &Member) {
+        self.taken.entry(peer.name.clone()).or_default().version = None;
     }
 }
 
@@ -101,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_asked_after_a_change_or_a_failure_and_always_without_a_report() {
+    fn a_peer_is_asked_once_and_after_a_change_or_a_failure() {
         let members = ["a", "b", "c"].map(|name| member(name, "z", 1));
         let [of_a, own] = ["a", "b"].map(|name| {
             let reports = NodeReports::default();
@@ -115,18 +92,13 @@ mod tests {
         let view = view_of("b", members.clone());
         let mut states = PeerStates::<Revision>::default();
         let mut asked = |limit, failing: &str| {
-            let names = std::cell::RefCell::new(String::new());
-            let fetch = |peer: Arc<Member>, _| {
-                names.borrow_mut().push_str(&peer.name);
-                std::future::ready(if peer.name == failing { Err(()) } else { Ok(()) })
-            };
-            let is_complete = futures::executor::block_on(states.fetch_changed(&view, &own, limit, fetch));
-            assert_eq!(is_complete, failing.is_empty());
-            names.into_inner()
+            let peers = Vec::from_iter(states.changed(&view, &own, limit).into_iter().map(|(peer, _)| peer));
+            peers.iter().filter(|peer| peer.name == failing).for_each(|peer| states.forget(peer));
+            String::from_iter(peers.iter().map(|peer| &*peer.name))
         };
         publish(1);
-        assert_eq!([asked(1, ""), asked(1, ""), asked(2, "")], ["c", "a", "c"]);
+        assert_eq!([asked(1, ""), asked(1, ""), asked(2, "")], ["c", "a", ""]);
         publish(2);
-        assert_eq!([asked(2, "a"), asked(2, ""), asked(2, "")], ["ac", "ac", "c"]);
+        assert_eq!([asked(2, "a"), asked(2, ""), asked(2, "")], ["a", "a", ""]);
     }
 }

@@ -44,7 +44,7 @@ struct ProcessReports {
 
 /// The reports of a node that have changed after the version `since`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReportChanges {
+pub struct ReportChanges {
     node: String,
     since: u64,
     changed: ProcessReports,
@@ -112,7 +112,7 @@ impl NodeReports {
     }
 
     /// Keeps reports of the processes in `view`, and of no others.
-    pub(crate) fn set_members(&self, view: &ClusterView) {
+    pub fn set_members(&self, view: &ClusterView) {
         let mut known = self.known.lock();
         if let Some(me) = view.local_member() {
             known.me.clone_from(&me.name);
@@ -130,14 +130,14 @@ impl NodeReports {
     }
 
     /// The versions of the node `first`, and then of the other peers, at most `count`.
-    pub(crate) fn versions(&self, first: &str, count: usize) -> Vec<KnownVersion> {
+    pub fn versions(&self, first: &str, count: usize) -> Vec<KnownVersion> {
         let known = self.known.lock();
         let from_first = known.peers.range(first.to_owned()..).chain(known.peers.range(..first.to_owned()));
         from_first.take(count).map(|(name, node)| (name.clone(), node.generation, node.version)).collect()
     }
 
     /// What this node has that is newer than `versions`.
-    pub(crate) fn changes_since(&self, versions: Vec<KnownVersion>) -> Vec<ReportChanges> {
+    pub fn changes_since(&self, versions: Vec<KnownVersion>) -> Vec<ReportChanges> {
         self.sources.lock().iter().for_each(|source| source(self));
         let known = self.known.lock();
         let (mut changes, mut bytes) = (Vec::new(), 0);
@@ -157,7 +157,7 @@ impl NodeReports {
     }
 
     /// Takes the result of `changes_since` on a peer. Responses may come in any order.
-    pub(crate) fn apply(&self, changes: Vec<ReportChanges>) {
+    pub fn apply(&self, changes: Vec<ReportChanges>) {
         let mut known = self.known.lock();
         for ReportChanges { node, since, changed } in changes {
             if let Some(all) = known.peers.get_mut(&node)

@@ -1,16 +1,13 @@
 //! Deletions of series that a node knows, and how far it has come with each.
 //!
-//! Nodes exchange their lists, so that one that was away applies what it missed. Pure except for loading and saving.
+//! It is a shared document, so that a node that was away applies what it missed. Pure.
 //! Bounds: 30 days, 1,000 deletions, 1 MiB. To make room, only deletions that every node has applied are forgotten;
 //! otherwise the new one is refused. A node that is away for more than 30 days brings deleted series back.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 
+use koios_cluster::document::{Document, digest};
 use serde::{Deserialize, Serialize};
-
-use koios_cluster::error::ClusterError;
-use koios_cluster::state_file;
 
 /// How long a deletion is known, milliseconds. Longer than peers remember a dead node.
 pub const KEPT_MS: i64 = 30 * 86_400_000;
@@ -20,10 +17,6 @@ const COPY_MS: i64 = 86_400_000;
 pub const DELETIONS_MAX: usize = 1000;
 /// Maximum size of all selectors together, bytes. A single deletion may be larger.
 pub const BYTES_MAX: usize = 1 << 20;
-/// Name of the file.
-pub const FILE: &str = "deletion-log.json";
-/// The file of earlier versions, which is only read.
-const EARLIER_FILE: &str = "deletions.json";
 
 /// A deletion, as all nodes know it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,15 +108,69 @@ pub struct AppliedDeletions {
     pub until_ms: i64,
 }
 
+/// What peers compare to see whether two logs have the same deletions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogSummary {
+    count: usize,
+    newest: Option<String>,
+    /// Of all ids. Two sides of a partition may have as many deletions, and the same newest one.
+    #[serde(default)]
+    digest: u64,
+}
+
+/// The deletions that a node knows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct LogContent {
+pub struct DeletionLog {
     /// Deletions until this time were applied by all nodes, and are not taken from their lists again. Milliseconds.
     forgotten_until_ms: i64,
     /// By time of the request.
     entries: Vec<DeletionEntry>,
+    /// When the storage of the node was first used: earlier deletions find no data here. Milliseconds.
+    #[serde(skip)]
+    born_ms: i64,
 }
 
-impl LogContent {
+impl Document for DeletionLog {
+    const FILE: &'static str = "cluster/deletion-log.json";
+    const REPORT: &'static str = "deletions";
+    const CALL: &'static str = "deletions";
+    type Shared = Vec<KnownDeletion>;
+    type Summary = LogSummary;
+    type Request = LogSummary;
+
+    fn shared(&self) -> Self::Shared {
+        self.all().cloned().collect()
+    }
+
+    fn summary(&self) -> LogSummary {
+        let ids = Vec::from_iter(self.all().map(|d| &d.id));
+        LogSummary { count: ids.len(), newest: ids.last().copied().cloned(), digest: digest(&ids) }
+    }
+
+    fn merge(&mut self, other: Self::Shared, now_ms: i64) -> bool {
+        let (before, oldest_ms) = (self.entries.len(), self.forgotten_until_ms.max(now_ms - KEPT_MS));
+        // An entry without content must not take the place of the rewrite with its id.
+        for deletion in other.into_iter().filter(|d| d.at > oldest_ms && d.bytes() > 0) {
+            let done = deletion.at < self.born_ms;
+            self.insert(DeletionEntry { done, ..DeletionEntry::new(deletion, None) });
+        }
+        self.entries.len() > before
+    }
+
+    /// Counts from the newest deletion, so that the clock of this node alone makes it forget nothing.
+    fn limit(&mut self, now_ms: i64) -> bool {
+        let (before, newest_ms) = (self.entries.len(), self.entries.last().map_or(0, |e| e.deletion.at));
+        self.expire(newest_ms.min(now_ms));
+        self.entries.len() < before
+    }
+}
+
+impl DeletionLog {
+    /// The same log on a node whose storage was first used at this time, milliseconds.
+    pub fn born_at(self, born_ms: i64) -> Self {
+        Self { born_ms, ..self }
+    }
+
     fn insert(&mut self, entry: DeletionEntry) {
         let order = |e: &DeletionEntry| (e.deletion.at, e.deletion.id.clone());
         match self.entries.binary_search_by_key(&order(&entry), order) {
@@ -136,9 +183,13 @@ impl LogContent {
         }
     }
 
+    fn expire(&mut self, now_ms: i64) {
+        self.entries.retain(|e| !e.done || now_ms - e.deletion.at < KEPT_MS);
+    }
+
     /// Forgets the oldest deletions up to `settled_until_ms` while `new` does not fit. Returns whether it fits.
     fn make_room(&mut self, new: &KnownDeletion, settled_until_ms: i64) -> bool {
-        self.entries.retain(|e| !e.done || new.at - e.deletion.at < KEPT_MS);
+        self.expire(new.at);
         let mut bytes = new.bytes() + self.entries.iter().map(|e| e.deletion.bytes()).sum::<usize>();
         while !self.entries.is_empty() && (self.entries.len() >= DELETIONS_MAX || bytes > BYTES_MAX) {
             if !self.entries[0].done || self.entries[0].deletion.at > settled_until_ms {
@@ -150,47 +201,19 @@ impl LogContent {
         }
         true
     }
-}
-
-/// The known deletions of a node and their file.
-#[derive(Debug)]
-pub struct DeletionLog {
-    path: PathBuf,
-    content: LogContent,
-    /// Deletions from before this time find no data here, milliseconds.
-    born_ms: i64,
-    revision: u64,
-}
-
-impl DeletionLog {
-    /// Reads the file in `dir`. A damaged one is set aside; the peers know the deletions too. `born_ms`: when the
-    /// storage of the node was first used.
-    pub fn open(dir: &Path, born_ms: i64) -> Self {
-        let path = dir.join(FILE);
-        let content = if path.exists() {
-            state_file::read(&path).unwrap_or_default()
-        } else {
-            let mut entries: Vec<DeletionEntry> =
-                state_file::read(&dir.join(EARLIER_FILE)).unwrap_or_default();
-            // Earlier versions also kept refused deletions. One that was accepted comes again from a peer.
-            entries.retain(|e| e.done);
-            LogContent { entries, forgotten_until_ms: 0 }
-        };
-        Self { path, content, born_ms, revision: 0 }
-    }
 
     /// The time until which this node and all `peers` have applied every deletion, milliseconds.
     pub fn settled_until(&self, peers: &[AppliedDeletions]) -> i64 {
         let is_settled = |e: &&DeletionEntry| {
             e.done && peers.iter().all(|p| e.deletion.at <= p.until_ms || p.ids.contains(&e.deletion.id))
         };
-        let open = self.content.entries.iter().find(|e| !is_settled(e));
+        let open = self.entries.iter().find(|e| !is_settled(e));
         open.map_or(self.all().last().map_or(0, |d| d.at), |e| e.deletion.at - 1)
     }
 
     /// Whether a new deletion can be remembered without forgetting one that a node still needs.
     pub fn has_room(&self, new: &KnownDeletion, settled_until_ms: i64) -> bool {
-        self.content.clone().make_room(new, settled_until_ms)
+        self.clone().make_room(new, settled_until_ms)
     }
 
     /// Whether a tenant's deletions that a node still needs leave as much room to the other tenants as they take.
@@ -200,61 +223,32 @@ impl DeletionLog {
         settled_until_ms: i64,
         is_own: impl Fn(&KnownDeletion) -> bool,
     ) -> bool {
-        let needed = || self.content.entries.iter().map(|e| &e.deletion).filter(|d| d.at > settled_until_ms);
+        let needed = || self.entries.iter().map(|e| &e.deletion).filter(|d| d.at > settled_until_ms);
         let size = |d: &KnownDeletion| d.bytes().max(BYTES_MAX / DELETIONS_MAX) as u64;
         let (own, all): (u64, u64) =
             (needed().filter(|d| is_own(d)).map(size).sum(), needed().map(size).sum());
         koios_tenant::is_within_share(own + size(new), all + size(new), BYTES_MAX as u64)
     }
 
-    /// Adds a deletion that was just requested. The node that accepted it has checked `has_room`.
-    ///
-    /// # Errors
-    /// When the file cannot be written. Nothing is changed then.
-    pub fn begin(&mut self, entry: DeletionEntry, settled_until_ms: i64) -> Result<(), ClusterError> {
-        let mut content = self.content.clone();
-        content.make_room(&entry.deletion, settled_until_ms);
-        content.insert(entry);
-        state_file::write(&self.path, &content)?;
-        (self.content, self.revision) = (content, self.revision + 1);
-        Ok(())
+    /// Adds a deletion that was just requested. The node that accepted it has checked `has_room`. Returns true.
+    pub fn begin(&mut self, entry: &DeletionEntry, settled_until_ms: i64) -> bool {
+        self.make_room(&entry.deletion, settled_until_ms);
+        self.insert(entry.clone());
+        true
     }
 
-    /// Adds the deletions of another list that are not known yet. `now_ms` is the current time.
-    ///
-    /// # Errors
-    /// When the file cannot be written; the deletions are then known to this process only.
-    pub fn learn(&mut self, deletions: Vec<KnownDeletion>, now_ms: i64) -> Result<(), ClusterError> {
-        let (born_ms, oldest_ms) = (self.born_ms, self.content.forgotten_until_ms.max(now_ms - KEPT_MS));
-        self.change(|content| {
-            // Versions up to 0.2.0 pass a rewrite on without its content.
-            for deletion in deletions.into_iter().filter(|d| d.at > oldest_ms && d.bytes() > 0) {
-                content.insert(DeletionEntry {
-                    done: deletion.at < born_ms,
-                    ..DeletionEntry::new(deletion, None)
-                });
-            }
-        })
-    }
-
-    /// Notes that the head is done, and which source blocks remain.
-    ///
-    /// # Errors
-    /// When the file cannot be written; only this process knows it then.
-    pub fn set_blocks(&mut self, id: &str, blocks: BTreeSet<String>) -> Result<(), ClusterError> {
+    /// Notes that the head is done, and which source blocks remain. Returns whether the deletion is known.
+    pub fn set_blocks(&mut self, id: &str, blocks: BTreeSet<String>) -> bool {
         self.change_entry(id, |entry| entry.blocks = Some(blocks))
     }
 
     /// Notes that the blocks of a deletion could not be listed at its time (`DeletionEntry::maxt`).
-    pub fn set_late(&mut self, id: &str) {
-        self.content.entries.iter_mut().filter(|e| e.deletion.id == id).for_each(|e| e.is_recent = false);
+    pub fn set_late(&mut self, id: &str) -> bool {
+        self.change_entry(id, |entry| entry.is_recent = false)
     }
 
     /// Notes that this node has applied a deletion.
-    ///
-    /// # Errors
-    /// When the file cannot be written. The next start then applies it again, to the same samples.
-    pub fn finish(&mut self, id: &str) -> Result<(), ClusterError> {
+    pub fn finish(&mut self, id: &str) -> bool {
         self.change_entry(id, |entry| (entry.done, entry.blocks) = (true, None))
     }
 
@@ -266,45 +260,22 @@ impl DeletionLog {
 
     /// The deletions that this node has applied.
     pub fn applied(&self) -> AppliedDeletions {
-        let ids = self.content.entries.iter().filter(|e| e.done).map(|e| e.deletion.id.clone()).collect();
-        AppliedDeletions { ids, until_ms: self.content.forgotten_until_ms }
+        let ids = self.entries.iter().filter(|e| e.done).map(|e| e.deletion.id.clone()).collect();
+        AppliedDeletions { ids, until_ms: self.forgotten_until_ms }
     }
 
     /// Deletions that this node has not applied yet, oldest first.
     pub fn unfinished(&self) -> Vec<DeletionEntry> {
-        self.content.entries.iter().filter(|e| !e.done).cloned().collect()
+        self.entries.iter().filter(|e| !e.done).cloned().collect()
     }
 
     /// All deletions, oldest first.
     pub fn all(&self) -> impl Iterator<Item = &KnownDeletion> {
-        self.content.entries.iter().map(|e| &e.deletion)
+        self.entries.iter().map(|e| &e.deletion)
     }
 
-    /// Grows with each change in this process.
-    pub fn revision(&self) -> u64 {
-        self.revision
-    }
-
-    fn change_entry(
-        &mut self,
-        id: &str,
-        change: impl FnOnce(&mut DeletionEntry),
-    ) -> Result<(), ClusterError> {
-        self.change(|content| {
-            if let Some(entry) = content.entries.iter_mut().find(|e| e.deletion.id == id) {
-                change(entry);
-            }
-        })
-    }
-
-    fn change(&mut self, change: impl FnOnce(&mut LogContent)) -> Result<(), ClusterError> {
-        let before = self.content.clone();
-        change(&mut self.content);
-        if self.content == before {
-            return Ok(());
-        }
-        self.revision += 1;
-        state_file::write(&self.path, &self.content).map(drop)
+    fn change_entry(&mut self, id: &str, change: impl FnOnce(&mut DeletionEntry)) -> bool {
+        self.entries.iter_mut().find(|e| e.deletion.id == id).map(change).is_some()
     }
 }
 

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use koios_cluster::document::Document;
 use koios_cluster::{ClusterView, ConfigurationSource, Member};
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +30,9 @@ pub enum LoopbackUse {
     Undecided,
 }
 
+/// The claim of a machine to the labels of a target.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Claim {
+pub struct Claim {
     /// Unix milliseconds.
     since_ms: i64,
     node: String,
@@ -38,9 +40,16 @@ struct Claim {
     ip: IpAddr,
 }
 
-/// The claims by the hash of the labels of their target.
+/// The claims that a node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoopbackClaims(BTreeMap<u64, Claim>);
+#[serde(transparent)]
+pub struct LoopbackClaims {
+    /// By the hash of the labels of their target.
+    pub claims: BTreeMap<u64, Claim>,
+    /// The hashes of the targets of this node, whose claims it does not forget.
+    #[serde(skip)]
+    pub in_use: BTreeSet<u64>,
+}
 
 /// What a node knows of the machines of its cluster.
 pub struct Machines<'a> {
@@ -78,12 +87,12 @@ pub fn file_holder(view: &ClusterView) -> Option<&Member> {
 }
 
 impl<'a> Machines<'a> {
-    /// `is_followed`: the jobs came from the cluster. `knows_claims`: the peers have told theirs.
-    pub fn new(view: &'a ClusterView, is_followed: bool, knows_claims: bool, now_ms: i64) -> Option<Self> {
+    /// `is_followed`: the jobs came from the cluster. A node claims only when it is ready: by then it has the claims of its peers.
+    pub fn new(view: &'a ClusterView, is_followed: bool, now_ms: i64) -> Option<Self> {
         let me = view.local_member()?;
         let has_file = !is_followed || has_file_on_machine(view);
         let is_contested = files(view).any(|(m, _)| m.is_alive() && !me.shares_machine_with(m));
-        let may_claim = !is_followed && knows_claims && me.is_ready();
+        let may_claim = !is_followed && me.is_ready();
         Some(Self { view, me, has_file, is_contested, may_claim, now_ms })
     }
 }
@@ -95,9 +104,9 @@ impl LoopbackClaims {
         let ip = me.record.rpc.ip();
         if machines.may_claim {
             let since_ms = now_ms + if machines.is_contested { CONTEST_MS } else { 0 };
-            self.0.entry(labels).or_insert_with(|| Claim { since_ms, node: me.name.clone(), ip });
+            self.claims.entry(labels).or_insert_with(|| Claim { since_ms, node: me.name.clone(), ip });
         }
-        let claim = self.0.get(&labels);
+        let claim = self.claims.get(&labels);
         // A node takes its claims along when its address changes.
         let is_here = |claim: &Claim| {
             view.members.get(&claim.node).map_or(claim.ip == ip, |m| me.shares_machine_with(m))
@@ -110,26 +119,48 @@ impl LoopbackClaims {
             _ => LoopbackUse::Undecided,
         }
     }
+}
 
-    /// Adds the claims of a peer.
-    pub fn merge(&mut self, other: Self) {
-        for (labels, claim) in other.0 {
-            if self.0.get(&labels).is_none_or(|known| claim < *known) {
-                self.0.insert(labels, claim);
-            }
-        }
+impl Document for LoopbackClaims {
+    const FILE: &'static str = "cluster/loopback-claims.json";
+    const REPORT: &'static str = "loopback_claims";
+    const CALL: &'static str = "loopback_claims";
+    type Shared = BTreeMap<u64, Claim>;
+    type Summary = Self::Shared;
+    type Request = ();
+
+    fn shared(&self) -> Self::Shared {
+        self.claims.clone()
     }
 
-    /// Drops the oldest claims beyond the bound, except those for `in_use`.
-    pub fn limit(&mut self, in_use: impl Iterator<Item = u64>) {
-        if self.0.len() > CLAIMS_MAX {
-            let in_use = BTreeSet::from_iter(in_use);
-            let mut newest = Vec::from_iter(self.0.iter().map(|(labels, claim)| (claim.since_ms, *labels)));
+    fn summary(&self) -> Self::Shared {
+        self.shared()
+    }
+
+    fn in_summary(summary: &Self::Shared) -> Option<Self::Shared> {
+        Some(summary.clone())
+    }
+
+    fn merge(&mut self, mut other: Self::Shared, _: i64) -> bool {
+        other.retain(|labels, claim| self.claims.get(labels).is_none_or(|known| *claim < *known));
+        let has_changed = !other.is_empty();
+        self.claims.extend(other);
+        has_changed
+    }
+
+    /// Drops the oldest claims, except those in use.
+    fn limit(&mut self, _: i64) -> bool {
+        let before = self.claims.len();
+        if before > CLAIMS_MAX {
+            let mut newest =
+                Vec::from_iter(self.claims.iter().map(|(labels, claim)| (claim.since_ms, *labels)));
             newest.sort_unstable_by(|a, b| b.cmp(a));
-            for (_, labels) in newest[CLAIMS_MAX..].iter().filter(|(_, labels)| !in_use.contains(labels)) {
-                self.0.remove(labels);
+            for (_, labels) in newest[CLAIMS_MAX..].iter().filter(|(_, labels)| !self.in_use.contains(labels))
+            {
+                self.claims.remove(labels);
             }
         }
+        self.claims.len() < before
     }
 }
 
@@ -151,7 +182,7 @@ mod tests {
             m
         };
         let view = view_of(nodes[0].0, nodes.iter().map(node));
-        claims.decide(7, &Machines::new(&view, !nodes[0].2, true, now_ms).unwrap())
+        claims.decide(7, &Machines::new(&view, !nodes[0].2, now_ms).unwrap())
     }
 
     #[test]
@@ -172,8 +203,8 @@ mod tests {
         let (a, b) = (("a", 1, true), ("b", 2, true));
         let (mut of_a, mut of_b) = (LoopbackClaims::default(), LoopbackClaims::default());
         assert_eq!((decide(&mut of_a, &[a, b], 1), decide(&mut of_b, &[b, a], 0)), (Undecided, Undecided));
-        of_a.merge(of_b.clone());
-        of_b.merge(of_a.clone());
+        of_a.merge(of_b.shared(), 1);
+        of_b.merge(of_a.shared(), 1);
         assert_eq!(decide(&mut of_a, &[a, b], 2), WithAddress([10, 0, 0, 1].into()));
         assert_eq!(decide(&mut of_b, &[b, a], CONTEST_MS), AsWritten);
     }

@@ -64,7 +64,7 @@ impl Deletions {
     /// Applies a deletion that was just recorded.
     pub(crate) async fn apply_now(&self, id: &str) -> Result<(), AdminError> {
         let no_cut = self.storage.cutting.lock().await;
-        let entry = self.log.lock().unfinished().into_iter().find(|e| e.deletion.id == id);
+        let entry = self.log.read().unfinished().into_iter().find(|e| e.deletion.id == id);
         // Without one, the task in the background was faster.
         let Some(entry) = entry else { return Ok(()) };
         self.apply(&entry, &no_cut).await
@@ -72,7 +72,7 @@ impl Deletions {
 
     /// Applies all deletions that are not finished, and tells `/cluster` if one fails. Returns the first error.
     pub(crate) async fn apply_unfinished(&self, no_cut: &NoCut<'_>) -> Result<(), AdminError> {
-        let unfinished = self.log.lock().unfinished();
+        let unfinished = self.log.read().unfinished();
         let mut result = Ok(());
         for entry in unfinished {
             result = result.and(self.apply(&entry, no_cut).await);
@@ -100,7 +100,7 @@ impl Deletions {
         applied: &BTreeSet<String>,
     ) -> Result<(NoCut<'_>, Vec<SeriesDeletion>), AdminError> {
         let no_cut = self.storage.cutting.lock().await;
-        let missed = self.log.lock().missed_by_copy(applied, self.storage.clock.now_ms());
+        let missed = self.log.read().missed_by_copy(applied, self.storage.clock.now_ms());
         let in_block = |d: &KnownDeletion| {
             Ok(SeriesDeletion::new(&matcher_sets(d)?, (d.mint, d.maxt.min(d.at)), self.storage.own_blocks()))
         };
@@ -121,7 +121,8 @@ impl Deletions {
         let deletion = &entry.deletion;
         self.publish_rewrites();
         if deletion.rewrite.is_some() {
-            return Ok(self.log.lock().finish(&deletion.id)?);
+            self.log.change(|log| log.finish(&deletion.id));
+            return Ok(self.log.save()?);
         }
         let sets = matcher_sets(deletion)?;
         let shared = sets.clone();
@@ -137,14 +138,15 @@ impl Deletions {
             series = self.storage.shards.delete(in_head).await.map_err(AdminError::storage)?;
             let scope = async {
                 // From here on, a recovery of a WAL finds the deletion. The blocks of an earlier one are in the scope.
-                if let Some(mirror) = self.mirror.as_ref().filter(|_| entry.received_ms.is_some()) {
-                    mirror.sync(MIRROR_TIMEOUT).await?;
+                if entry.received_ms.is_some() {
+                    self.log.sync_mirror(MIRROR_TIMEOUT).await.map_err(StorageError::other)?;
                 }
                 self.current_blocks(entry).await
             };
             // The next attempt may find blocks with samples that were written after the deletion.
-            let scope = scope.await.inspect_err(|_| self.log.lock().set_late(&deletion.id))?;
-            self.log.lock().set_blocks(&deletion.id, scope.0.clone())?;
+            let scope = scope.await.inspect_err(|_| self.log.change(|log| log.set_late(&deletion.id)))?;
+            self.log.change(|log| log.set_blocks(&deletion.id, scope.0.clone()));
+            self.log.save()?;
             scope
         };
         let in_blocks = self.delete_in_blocks(entry, sets, scope).await?;
@@ -156,7 +158,8 @@ impl Deletions {
             until = rfc3339(maxt),
             "series deleted{when}"
         );
-        if let Err(e) = self.log.lock().finish(&deletion.id) {
+        self.log.change(|log| log.finish(&deletion.id));
+        if let Err(e) = self.log.save() {
             tracing::warn!(err = %e, "could not save that a deletion is finished; the next start repeats it");
         }
         Ok(())
@@ -215,8 +218,7 @@ impl Deletions {
             BucketCompaction::Own(local) => local.delete(&deletion).await?,
             BucketCompaction::Shared(leases) => {
                 let (block_pool, dir) = (&self.storage.block_pool, self.storage.deletion_dir());
-                let touched =
-                    delete_series(leases, block_pool, &dir, &deletion, self.has_released_peers()).await?;
+                let touched = delete_series(leases, block_pool, &dir, &deletion).await?;
                 self.reload_tombstones().await?;
                 touched
             }

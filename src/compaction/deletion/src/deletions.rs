@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use koios_bucket_compaction::shared_bucket::released_deletions;
 use koios_bucket_compaction::{BucketCompaction, SeriesDeletion};
+use koios_cluster::document::DocumentCell;
 use koios_cluster::{Gossip, NodeProblems};
+use koios_documents::{Documents, Driver, Pace, Sources};
 use koios_heads::PendingCopies;
 use koios_model::Matcher;
-use koios_node_storage::bucket_mirror::BucketMirror;
-use koios_node_storage::{BlockStorage, NodeStorage, StorageError, objects};
+use koios_node_storage::{BlockStorage, NodeStorage, StorageError, bucket_mirror, objects};
 use koios_peer_calls::PeerClients;
 use koios_placement::{DeletionLog, KnownDeletion};
 use koios_runtime::Tasks;
 use koios_tsdb::HeadDeletion;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use crate::error::AdminError;
-use crate::shared_log::SharedLog;
 
 /// Dependencies of the deletions.
 pub struct DeletionSetup {
@@ -52,7 +52,7 @@ const MIRROR: &str = "deletions.json";
 /// The error of the object store, or a record that cannot be read.
 pub async fn missed_by_wal(storage: &BlockStorage) -> Result<Vec<HeadDeletion>, StorageError> {
     let logged: Option<Vec<KnownDeletion>> =
-        objects::read_json(&storage.bucket, &BucketMirror::key(MIRROR)).await?;
+        objects::read_json(&storage.bucket, &bucket_mirror::key(MIRROR)).await?;
     let mut all = released_deletions::read(&storage.bucket, &BTreeSet::new()).await?;
     for known in logged.unwrap_or_default().into_iter().filter(|known| !known.selectors.is_empty()) {
         let sets = matcher_sets(&known).map_err(StorageError::other)?;
@@ -68,12 +68,8 @@ pub struct Deletions {
     pub(crate) storage: Arc<NodeStorage>,
     /// Its dependencies.
     pub setup: DeletionSetup,
-    pub(crate) log: Arc<SharedLog>,
-    /// The list in a shared bucket, for a node that returns when its peers are gone.
-    pub(crate) mirror: Option<Arc<BucketMirror>>,
+    pub(crate) log: Arc<Driver<DeletionLog>>,
     pub(crate) caught_up: watch::Sender<bool>,
-    /// Notified when the node has found that it has no peers.
-    pub is_alone: Notify,
     /// Locked from the check of a request until it is recorded, so that two do not take the same room.
     pub(crate) admission: tokio::sync::Mutex<()>,
     /// The ids of the entries of which the rewrites for compaction were made.
@@ -84,18 +80,15 @@ pub struct Deletions {
 
 impl Deletions {
     /// Reads the recorded deletions.
-    pub fn open(storage: Arc<NodeStorage>, setup: DeletionSetup) -> Self {
-        let clock = &storage.clock;
-        let log = DeletionLog::open(&storage.dir.join("cluster"), setup.born_ms).into();
-        let log = Arc::new(SharedLog { log, clock: clock.clone() });
+    pub fn open(storage: Arc<NodeStorage>, setup: DeletionSetup, documents: &Documents) -> Self {
+        let log = documents.read::<DeletionLog>().unwrap_or_default().born_at(setup.born_ms);
+        let sources = match setup.enabled {
+            true => Sources { peers: Pace::Prompt, mirror: storage.mirror(MIRROR) },
+            false => Sources { peers: Pace::Never, mirror: None },
+        };
         Self {
-            mirror: (!storage.own_bucket).then(|| {
-                let role = storage.catalogue.role.clone();
-                BucketMirror::new(storage.bucket.clone(), role, MIRROR, log.clone(), clock.clone())
-            }),
-            log,
+            log: documents.follow(DocumentCell::new(log).into(), sources),
             caught_up: watch::Sender::new(!setup.enabled),
-            is_alone: Notify::new(),
             admission: tokio::sync::Mutex::default(),
             published: parking_lot::Mutex::default(),
             undo_failure: parking_lot::Mutex::default(),
@@ -116,7 +109,7 @@ impl Deletions {
 
     /// Ids of the deletions that this node has applied.
     pub fn applied(&self) -> BTreeSet<String> {
-        self.log.lock().applied().ids
+        self.log.read().applied().ids
     }
 }
 

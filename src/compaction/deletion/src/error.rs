@@ -36,11 +36,6 @@ pub enum DeletionRefusal {
     /// The list of deletions cannot be written.
     #[error("{0}")]
     NotSaved(#[from] koios_cluster::ClusterError),
-    /// A rewrite needs nodes that know it.
-    #[error(
-        "a node is of version 0.2.0 or earlier, or has not answered yet. Start and upgrade all nodes first"
-    )]
-    ReleasedPeers,
     /// The list of deletions is full.
     #[error(
         "it remembers at most {DELETIONS_MAX} deletions or {} MiB of selectors that a node has not applied yet. \

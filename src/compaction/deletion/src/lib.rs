@@ -2,7 +2,7 @@
 //!
 //! `request` asks all nodes whether they can delete, and only then records the deletion (`koios_placement::deletion_log`).
 //! That log is the only record; a shared bucket has a copy of it. From there on it is finished, whatever fails. `apply` deletes on this node, in steps that may be repeated because
-//! they spare what was written after the deletion. `exchange` finds the deletions that this node has missed. Without
+//! they spare what was written after the deletion. `exchange` applies the deletions that this node has missed. Without
 //! `--web.enable-admin-api` a node deletes nothing, also nothing that it missed.
 //!
 //! The same log has the `rewrites` of labels. `bucket_reports` asks all buckets how far these are, and what a retention
@@ -15,7 +15,6 @@ pub mod error;
 mod exchange;
 mod request;
 pub mod rewrites;
-mod shared_log;
 pub mod undo;
 
 pub use deletions::{DeletionSetup, Deletions};

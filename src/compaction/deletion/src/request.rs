@@ -92,10 +92,6 @@ impl Deletions {
         rewrite: KnownRewrite,
         (mint, maxt): (i64, i64),
     ) -> Result<String, AdminError> {
-        if self.has_released_peers() {
-            let node = self.setup.gossip.view().me.clone();
-            return Err(AdminError::Refused { node, source: DeletionRefusal::ReleasedPeers.into() });
-        }
         let net = self.storage.net.clone();
         let work = async move {
             let known = KnownDeletion { rewrite: Some(rewrite), ..self.name(Vec::new(), mint, maxt).await };
@@ -151,7 +147,7 @@ impl Deletions {
             })?;
             applied.push(check.applied);
         }
-        let mut log = self.log.lock();
+        let log = self.log.read().clone();
         let settled_until_ms = log.settled_until(&applied);
         if !log.has_room(&deletion, settled_until_ms) {
             return Err(own(DeletionRefusal::NoRoom));
@@ -161,12 +157,12 @@ impl Deletions {
             return Err(own(DeletionRefusal::NoShare));
         }
         let entry = DeletionEntry::new(deletion.clone(), Some(deletion.at));
-        log.begin(entry, settled_until_ms).map_err(|e| own(e.into()))?;
+        self.log.commit(|log| log.begin(&entry, settled_until_ms)).map_err(|e| own(e.into()))?;
         let age_ms = self.storage.clock.now_ms() - deletion.at;
         Ok(DeleteAction { deletion, settled_until_ms, age_ms })
     }
 
-    /// A peer that is away, or of a version without this report, refuses nothing and is not known to have applied anything.
+    /// A peer that is away refuses nothing and is not known to have applied anything.
     async fn check_peer(&self, peer: &Member, deletion: &KnownDeletion) -> CheckResponse {
         if !peer.can_answer() {
             return CheckResponse::default();
@@ -225,7 +221,7 @@ impl Deletions {
         let deletions = self.clone();
         calls.register_blocking::<Check>(move |deletion| {
             let refusal = deletions.check(&deletion).err().map(|why| why.to_string());
-            Ok(CheckResponse { refusal, applied: deletions.log.lock().applied() })
+            Ok(CheckResponse { refusal, applied: deletions.log.read().applied() })
         });
         let deletions = self.clone();
         calls.register::<Delete, _>(move |action| {
@@ -245,12 +241,12 @@ impl Deletions {
         }
         if !*self.caught_up.borrow() {
             // This node applies the deletion before it is ready.
-            self.log.learn(vec![action.deletion]);
-            return Ok(());
+            self.log.take(vec![action.deletion]);
+            return Ok(self.log.save()?);
         }
         let (id, now_ms) = (action.deletion.id.clone(), self.storage.clock.now_ms());
         let entry = DeletionEntry::new(action.deletion, Some(now_ms.saturating_sub(action.age_ms.max(0))));
-        self.log.lock().begin(entry, action.settled_until_ms)?;
+        self.log.commit(|log| log.begin(&entry, action.settled_until_ms))?;
         self.apply_now(&id).await
     }
 }

@@ -103,7 +103,7 @@ fn compile_all(log: &[KnownDeletion]) -> Vec<Arc<SeriesRewrite>> {
 impl Deletions {
     /// Gives compaction the rewrites of the log.
     pub(crate) fn publish_rewrites(&self) {
-        let log = self.log.lock();
+        let log = self.log.read();
         let now_ms = self.storage.clock.now_ms();
         let is_needless = |known: &&KnownDeletion| known.rewrite.is_none() || now_ms - known.at >= KEPT_MS;
         let needed = Vec::from_iter(log.all().skip_while(is_needless));

@@ -97,7 +97,7 @@ impl Deletions {
     /// The kept blocks, and the log if there are any.
     fn kept_with_log(&self) -> (Vec<KeptBlock>, Vec<KnownDeletion>) {
         let kept = self.storage.removed.all();
-        let log = if kept.is_empty() { Vec::new() } else { self.log.lock().all().cloned().collect() };
+        let log = if kept.is_empty() { Vec::new() } else { self.log.read().all().cloned().collect() };
         (kept, log)
     }
 

@@ -1,88 +1,64 @@
 //! Keeps targets at loopback addresses and Unix sockets on their machine. `koios_placement::loopback_claims` has the rules.
 //!
 //! `Discovery` calls it every second. A target that this node does not scrape is not among those that it knows, so
-//! ownership needs no rule of its own. The claims are a `Report`, and are saved in `cluster/loopback-claims.json`. A node
+//! ownership needs no rule of its own. The claims are a shared document. A node
 //! that advertises a loopback address has all its peers on its machine, and changes nothing.
 
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use koios_cluster::document::{Document, DocumentCell};
 use koios_cluster::view::known_targets::machine_bound_key;
-use koios_cluster::{ClusterView, Problem, state_file};
+use koios_cluster::{ClusterView, Problem};
 use koios_config::ScrapeConfig;
-use koios_peer_calls::{NodeReports, PeerStates, Report};
+use koios_documents::{Documents, Driver, Pace, Sources};
 use koios_placement::loopback_claims::{LoopbackClaims, LoopbackUse, Machines};
 use koios_scrape::TargetSet;
-use serde::{Deserialize, Serialize};
-
-/// How long a claim waits for those of peers. Nodes of earlier versions report none. Milliseconds.
-const REPORTS_TIMEOUT_MS: i64 = 10_000;
-
-#[derive(Serialize, Deserialize)]
-struct ClaimsReport(LoopbackClaims);
-
-impl Report for ClaimsReport {
-    const NAME: &'static str = "loopback_claims";
-}
 
 /// The decision for each loopback target of a job, by the hash of its labels; `None` where it is used like any target.
 pub type LoopbackUses = Vec<(u64, Option<LoopbackUse>)>;
 
 /// Which machines the loopback targets belong to, as far as this node knows.
-pub struct LoopbackTargets {
-    file: PathBuf,
-    claims: LoopbackClaims,
-    /// The claims that are saved and published.
-    published: Option<LoopbackClaims>,
-    merged: PeerStates<ClaimsReport>,
-    /// Since when the report of some peer is missing.
-    waiting_since_ms: Option<i64>,
-}
+#[derive(Clone)]
+pub struct LoopbackTargets(Arc<Driver<LoopbackClaims>>);
 
 impl LoopbackTargets {
-    /// Reads the saved claims.
-    pub fn open(state_dir: &Path) -> Self {
-        let file = state_dir.join("loopback-claims.json");
-        let saved = state_file::read(&file);
-        Self {
-            file,
-            claims: saved.unwrap_or_default(),
-            published: None,
-            merged: PeerStates::default(),
-            waiting_since_ms: None,
-        }
+    /// Reads the saved claims, and follows those of the peers.
+    pub fn open(documents: &Documents) -> Self {
+        let saved = DocumentCell::new(documents.read().unwrap_or_default());
+        Self(documents.follow(saved.into(), Sources { peers: Pace::Prompt, mirror: None }))
     }
 
-    /// Takes the claims of the peers. `None` if the cluster cannot have another machine.
-    pub fn learn<'a>(
-        &mut self,
+    /// `None` if the cluster cannot have another machine.
+    pub fn machines<'a>(
+        &self,
         view: &'a ClusterView,
-        reports: &NodeReports,
         is_followed: bool,
         now_ms: i64,
     ) -> Option<Machines<'a>> {
         // A node that knows claims is waiting for its address, as during the start of its machine.
-        let has_claims = self.claims != LoopbackClaims::default();
-        let me = view.local_member().filter(|me| has_claims || !me.record.rpc.ip().is_loopback())?;
-        let mut is_waiting = false;
-        for (peer, report) in self.merged.changed(view, reports, usize::MAX) {
-            match report {
-                Some(ClaimsReport(claims)) => self.claims.merge(claims),
-                None => is_waiting |= !me.shares_machine_with(&peer),
-            }
-        }
-        self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));
-        let knows_claims = self.waiting_since_ms.is_none_or(|since| now_ms - since >= REPORTS_TIMEOUT_MS);
-        Machines::new(view, is_followed, knows_claims, now_ms)
+        let has_claims = !self.0.read().claims.is_empty();
+        view.local_member().filter(|me| has_claims || !me.record.rpc.ip().is_loopback())?;
+        Machines::new(view, is_followed, now_ms)
+    }
+
+    fn decide(&self, labels: u64, machines: Option<&Machines<'_>>) -> Option<LoopbackUse> {
+        let mut decision = None;
+        self.0.change(|known| {
+            let before = known.claims.len();
+            decision = machines.map(|machines| known.decide(labels, machines));
+            known.claims.len() > before
+        });
+        decision
     }
 
     /// Whether the decisions for a job still hold.
-    pub fn is_current(&mut self, uses: &LoopbackUses, machines: Option<&Machines<'_>>) -> bool {
-        uses.iter().all(|(labels, known)| machines.map(|m| self.claims.decide(*labels, m)) == *known)
+    pub fn is_current(&self, uses: &LoopbackUses, machines: Option<&Machines<'_>>) -> bool {
+        uses.iter().all(|(labels, known)| self.decide(*labels, machines) == *known)
     }
 
     /// Changes or removes the loopback targets of a job.
     pub fn apply(
-        &mut self,
+        &self,
         job: &ScrapeConfig,
         set: &mut TargetSet,
         machines: Option<&Machines<'_>>,
@@ -93,7 +69,7 @@ impl LoopbackTargets {
                 return true;
             }
             let labels = target.labels.hash64();
-            let decision = machines.map(|m| self.claims.decide(labels, m));
+            let decision = self.decide(labels, machines);
             uses.push((labels, decision));
             match decision {
                 None => return true,
@@ -107,17 +83,13 @@ impl LoopbackTargets {
         uses
     }
 
-    /// Saves and publishes the claims if they have changed.
-    pub fn publish<'a>(&mut self, reports: &NodeReports, uses: impl Iterator<Item = &'a LoopbackUses>) {
-        self.claims.limit(uses.flatten().map(|(labels, _)| *labels));
-        if self.published.as_ref() == Some(&self.claims) {
-            return;
-        }
-        if self.claims != LoopbackClaims::default() {
-            let _ = state_file::write(&self.file, &self.claims);
-        }
-        reports.publish(Some(&ClaimsReport(self.claims.clone())));
-        self.published = Some(self.claims.clone());
+    /// Takes the targets in use, and publishes new claims at once: those of other machines must meet them in time.
+    pub fn publish<'a>(&self, uses: impl Iterator<Item = &'a LoopbackUses>, now_ms: i64) {
+        self.0.change(|known| {
+            known.in_use = uses.flatten().map(|(labels, _)| *labels).collect();
+            known.limit(now_ms)
+        });
+        let _ = self.0.save();
     }
 }
 

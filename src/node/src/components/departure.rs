@@ -98,7 +98,7 @@ fn admin_actions(wiring: Wiring<'_>) -> Arc<AdminActions> {
         storage: blocks.storage.clone(),
         compactor: blocks.compaction.own().map(|_| blocks.local_compactor.clone()),
         shared_compaction: blocks.shared_compaction.clone(),
-        deletions: Arc::new(Deletions::open(blocks.storage.clone(), setup)),
+        deletions: Arc::new(Deletions::open(blocks.storage.clone(), setup, wiring.documents)),
     })
 }
 

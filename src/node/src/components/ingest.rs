@@ -260,7 +260,7 @@ impl IngestComponents {
             notifier: components.notifier.clone(),
             problems: components.queries.problems.clone(),
             versions,
-            state_dir,
+            loopback: koios_targets::loopback_targets::LoopbackTargets::open(wiring.documents),
         };
         let mailbox = Mailbox::new("discovery", discovery::BOUND);
         // A thread of its own, because relabelling a large job takes seconds.

@@ -67,6 +67,7 @@ pub struct Wiring<'a> {
     pub querier: &'a Arc<koios_query::Querier>,
     pub frontend: &'a Arc<koios_frontend::Frontend>,
     pub registry: &'a koios_telemetry::Registry,
+    pub documents: &'a Arc<koios_documents::Documents>,
 }
 
 impl NodeComponents {

@@ -40,7 +40,8 @@ impl RuleComponents {
             followed_files: settings.configuration.followed_rules(),
             operator_rules: components.ingest.operator_rules.subscribe(),
             storage: settings.args.storage_path.clone(),
-            shared_bucket: (!settings.own_bucket).then(|| components.blocks.storage.blocks.clone()),
+            blocks: components.blocks.storage.blocks.clone(),
+            documents: wiring.documents.clone(),
             accepts_changes: settings.args.web_enable_admin_api,
         };
         let rules = start_rules(&components.runtime, setup, &settings.config, registry);

@@ -13,7 +13,7 @@ const ENTRIES_MAX: usize = 4000;
 const KEPT_MS: i64 = 30 * 86_400_000;
 
 /// The oldest sample that was asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ReadAge {
     /// Its age then, in whole hours of milliseconds.
     pub age_ms: i64,
@@ -48,25 +48,42 @@ impl ReadAges {
 
     /// Returns whether anything has changed.
     pub(crate) fn insert(&mut self, tenant: &str, key: &str, read: ReadAge) -> bool {
-        if !self.is_new(tenant, key, read) {
-            return false;
+        let is_new = self.is_new(tenant, key, read);
+        if is_new {
+            self.0.entry(tenant.to_owned()).or_default().insert(key.to_owned(), read);
         }
-        self.0.entry(tenant.to_owned()).or_default().insert(key.to_owned(), read);
-        if self.0.values().map(BTreeMap::len).sum::<usize>() > ENTRIES_MAX
+        is_new
+    }
+
+    /// Of the ages that still count, the largest wins. Returns whether anything has changed.
+    pub(crate) fn merge(&mut self, other: &Self, now_ms: i64) -> bool {
+        let counts = |read: &ReadAge| now_ms - read.at_ms < KEPT_MS;
+        let mut has_changed = false;
+        for (tenant, all) in &other.0 {
+            for (key, read) in all.iter().filter(|(_, read)| counts(read)) {
+                let known = self.0.entry(tenant.clone()).or_default();
+                if known.get(key).is_none_or(|known| known < read || !counts(known)) {
+                    known.insert(key.clone(), *read);
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
+    }
+
+    /// Returns whether anything was forgotten.
+    pub(crate) fn limit(&mut self) -> bool {
+        let mut has_changed = false;
+        while self.0.values().map(BTreeMap::len).sum::<usize>() > ENTRIES_MAX
             && let Some(largest) = self.0.values_mut().max_by_key(|all| all.len())
         {
             let mut entries = Vec::from_iter(std::mem::take(largest));
             entries.sort_by_key(|(_, read)| read.at_ms);
             largest.extend(entries.split_off(entries.len().div_ceil(2)));
             self.0.retain(|_, all| !all.is_empty());
+            has_changed = true;
         }
-        true
-    }
-
-    pub(crate) fn merge(&mut self, other: &Self) -> bool {
-        let all =
-            other.0.iter().flat_map(|(tenant, all)| all.iter().map(move |(key, read)| (tenant, key, *read)));
-        all.filter(|(tenant, key, read)| self.insert(tenant, key, *read)).count() > 0
+        has_changed
     }
 
     pub(crate) fn part(&self, tenant: Option<&str>) -> Self {

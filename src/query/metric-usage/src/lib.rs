@@ -10,11 +10,11 @@ mod ages;
 mod record;
 mod selectors;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 
+use koios_cluster::document::{Document, DocumentCell};
 use koios_model::Matcher;
 use koios_tenant::TenantScope;
-use parking_lot::RwLock;
 
 pub use ages::ReadAges;
 pub use record::{LastUse, RESOLUTION_MS, Reader, TenantUses, UsageRecord, tenant_key};
@@ -26,8 +26,8 @@ use selectors::Used;
 /// The record of this node.
 #[derive(Debug, Default)]
 pub struct MetricUsage {
-    record: RwLock<UsageRecord>,
-    revision: AtomicU64,
+    /// What `koios_documents` saves and merges.
+    pub record: Arc<DocumentCell<UsageRecord>>,
 }
 
 /// Grafana marks the queries with which it draws every metric, so that they do not count as uses.
@@ -51,7 +51,9 @@ impl MetricUsage {
             for key in keys {
                 let is_known = self.record.read().has_recent(tenant, kind, key, used.at_ms);
                 if !is_known {
-                    self.change(|record| record.insert(tenant, kind, key, used, used.at_ms));
+                    self.record.change(|record| {
+                        record.insert(tenant, kind, key, used, used.at_ms) | record.limit(used.at_ms)
+                    });
                 }
             }
         };
@@ -89,25 +91,14 @@ impl MetricUsage {
         for tenant in keys.chain(tenants.is_none().then_some("")) {
             let is_new = self.record.read().ages.is_new(tenant, &key, read);
             if is_new {
-                self.change(|record| record.ages.insert(tenant, &key, read));
+                self.record.change(|record| record.ages.insert(tenant, &key, read) | record.limit(now_ms));
             }
         }
     }
 
     /// Takes what is newer in the record of a peer or of an earlier process.
-    pub fn merge(&self, other: &UsageRecord, now_ms: i64) {
-        self.change(|record| record.merge(other, now_ms));
-    }
-
-    /// Applies a change, which returns whether it has changed anything.
-    fn change(&self, change: impl FnOnce(&mut UsageRecord) -> bool) {
-        let has_changed = change(&mut self.record.write());
-        self.revision.fetch_add(has_changed.into(), Ordering::Release);
-    }
-
-    /// Grows with each change.
-    pub fn revision(&self) -> u64 {
-        self.revision.load(Ordering::Acquire)
+    pub fn merge(&self, other: UsageRecord, now_ms: i64) {
+        self.record.change(|record| record.take(other, now_ms));
     }
 
     /// A copy of the record: all of it, or what concerns the tenant with this `tenant_key`.

@@ -3,8 +3,9 @@
 //! Records merge in any order. One has at most `BYTES_MAX`: beyond that the largest tenants lose the older half of their
 //! entries, and their record is complete only since then.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
+use koios_cluster::document::{Document, digest};
 use koios_tenant::TenantScope;
 use serde::{Deserialize, Serialize};
 
@@ -78,8 +79,8 @@ impl Kind {
 pub struct TenantUses {
     /// Uses until this time may be missing, Unix milliseconds.
     lost_until_ms: i64,
-    names: HashMap<String, LastUse>,
-    selectors: HashMap<String, LastUse>,
+    names: BTreeMap<String, LastUse>,
+    selectors: BTreeMap<String, LastUse>,
 }
 
 impl TenantUses {
@@ -89,7 +90,7 @@ impl TenantUses {
     }
 
     /// The selectors without a fixed name, as PromQL.
-    pub fn selectors(&self) -> &HashMap<String, LastUse> {
+    pub fn selectors(&self) -> &BTreeMap<String, LastUse> {
         &self.selectors
     }
 
@@ -98,12 +99,22 @@ impl TenantUses {
         self.names.iter().map(|(key, used)| (Kind::Name, key, *used)).chain(selectors)
     }
 
-    fn map(&mut self, kind: Kind) -> &mut HashMap<String, LastUse> {
+    fn map(&mut self, kind: Kind) -> &mut BTreeMap<String, LastUse> {
         if kind == Kind::Name { &mut self.names } else { &mut self.selectors }
     }
 
     fn bytes(&self) -> usize {
         self.entries().map(|(kind, key, _)| kind.bytes(key)).sum()
+    }
+
+    /// Forgets the uses that are not later than `lost_until_ms`, as a peer does that lacks them. Returns their size.
+    fn forget_lost(&mut self, now_ms: i64) -> usize {
+        let lost_until_ms = self.lost_until_ms.min(now_ms);
+        let forget = |kind: Kind| {
+            let lost = self.map(kind).extract_if(.., |_, used| !used.may_be_since(lost_until_ms));
+            lost.map(|(key, _)| kind.bytes(&key)).sum::<usize>()
+        };
+        [Kind::Name, Kind::Selector].map(forget).iter().sum()
     }
 
     fn forget_older_half(&mut self, now_ms: i64) {
@@ -204,28 +215,7 @@ impl UsageRecord {
         }
         uses.map(kind).insert(key.to_owned(), used);
         self.bytes += kind.bytes(key);
-        if self.bytes > BYTES_MAX {
-            self.shrink(now_ms);
-        }
         true
-    }
-
-    /// Returns whether anything has changed.
-    pub(crate) fn merge(&mut self, other: &Self, now_ms: i64) -> bool {
-        let before = (self.started_ms, self.lost_until_ms);
-        self.started_ms = self.started_ms.into_iter().chain(other.started_ms).min();
-        self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms.min(now_ms));
-        let mut has_changed = before != (self.started_ms, self.lost_until_ms);
-        has_changed |= self.ages.merge(&other.ages);
-        for (tenant, uses) in &other.tenants {
-            let lost = &mut self.tenant(tenant).lost_until_ms;
-            has_changed |= *lost < uses.lost_until_ms.min(now_ms);
-            *lost = uses.lost_until_ms.min(now_ms).max(*lost);
-            for (kind, key, used) in uses.entries() {
-                has_changed |= self.insert(tenant, kind, key, used, now_ms);
-            }
-        }
-        has_changed
     }
 
     /// Frees a quarter of the room, so that this is not needed again soon.
@@ -241,5 +231,54 @@ impl UsageRecord {
             large.for_each(|uses| uses.forget_older_half(now_ms));
             self.bytes = self.tenants.iter().map(|(key, uses)| ENTRY_BYTES + key.len() + uses.bytes()).sum();
         }
+    }
+}
+
+impl Document for UsageRecord {
+    const FILE: &'static str = "metric-usage.json";
+    const REPORT: &'static str = "metric_usage";
+    const CALL: &'static str = "metric_usage";
+    type Shared = Self;
+    type Summary = u64;
+    /// The `tenant_key` whose part is wanted.
+    type Request = Option<String>;
+
+    fn shared(&self) -> Self {
+        self.part(None)
+    }
+
+    fn summary(&self) -> u64 {
+        digest(self)
+    }
+
+    fn respond(&self, tenant: Option<String>) -> Self {
+        self.part(tenant.as_deref())
+    }
+
+    fn merge(&mut self, other: Self, now_ms: i64) -> bool {
+        let before = (self.started_ms, self.lost_until_ms, self.tenants.len());
+        self.started_ms = self.started_ms.into_iter().chain(other.started_ms).min();
+        self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms.min(now_ms));
+        let mut has_changed = self.ages.merge(&other.ages, now_ms);
+        for (tenant, uses) in &other.tenants {
+            let (known, lost_until_ms) = (self.tenant(tenant), uses.lost_until_ms.min(now_ms));
+            if known.lost_until_ms < lost_until_ms {
+                known.lost_until_ms = lost_until_ms;
+                self.bytes -= known.forget_lost(now_ms);
+                has_changed = true;
+            }
+            for (kind, key, used) in uses.entries() {
+                has_changed |= self.insert(tenant, kind, key, used, now_ms);
+            }
+        }
+        has_changed || before != (self.started_ms, self.lost_until_ms, self.tenants.len())
+    }
+
+    fn limit(&mut self, now_ms: i64) -> bool {
+        let is_full = self.bytes > BYTES_MAX;
+        if is_full {
+            self.shrink(now_ms);
+        }
+        self.ages.limit() | is_full
     }
 }

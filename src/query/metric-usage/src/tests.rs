@@ -13,7 +13,7 @@ fn at(at_ms: i64) -> LastUse {
 
 fn begun(now_ms: i64, has_lost_uses: bool) -> MetricUsage {
     let usage = MetricUsage::default();
-    usage.merge(&UsageRecord::begun(now_ms, has_lost_uses), now_ms);
+    usage.merge(UsageRecord::begun(now_ms, has_lost_uses), now_ms);
     usage
 }
 
@@ -51,10 +51,10 @@ fn a_selector_uses_names_or_is_kept() {
 fn a_repeated_use_changes_nothing_for_an_hour_and_tenants_stay_apart() {
     let usage = begun(0, false);
     note(&usage, "default", "x", 1);
-    let revision = usage.revision();
+    let revision = usage.record.revision();
     note(&usage, "default", "x", HOUR);
-    usage.merge(&usage.copy(None), HOUR);
-    assert_eq!(usage.revision(), revision);
+    usage.merge(usage.copy(None), HOUR);
+    assert_eq!(usage.record.revision(), revision);
     assert!(usage.copy(None).uses_of("").of_name("x").unwrap().may_be_since(HOUR));
     note(&usage, "a", "y", 1);
     let of_a = usage.copy(Some("a"));
@@ -66,9 +66,9 @@ fn a_repeated_use_changes_nothing_for_an_hour_and_tenants_stay_apart() {
 fn a_new_node_keeps_the_watched_time_and_one_that_lost_its_record_ends_it() {
     let usage = begun(10, false);
     note(&usage, "a", "x", 20);
-    usage.merge(&UsageRecord::begun(30, false), 30);
+    usage.merge(UsageRecord::begun(30, false), 30);
     assert_eq!(usage.copy(None).complete_since("a", 50), 10);
-    usage.merge(&UsageRecord::begun(40, true), 40);
+    usage.merge(UsageRecord::begun(40, true), 40);
     assert_eq!(
         (usage.copy(None).complete_since("a", 50), usage.copy(None).uses_of("a").of_name("x")),
         (40, Some(at(20)))
@@ -89,7 +89,7 @@ fn every_use_is_known_or_older_than_the_record_and_a_flood_costs_only_its_tenant
         if round % 20_000 == 19_999 {
             let text = serde_json::to_string(&nodes[1].copy(None)).unwrap();
             assert!(text.len() <= BYTES_MAX);
-            nodes[0].merge(&serde_json::from_str(&text).unwrap(), now_ms);
+            nodes[0].merge(serde_json::from_str(&text).unwrap(), now_ms);
         }
     }
     let record = nodes[0].copy(None);

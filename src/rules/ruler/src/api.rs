@@ -20,7 +20,7 @@ use crate::assignment::RuleGroups;
 use crate::group_report::group_report;
 use crate::incomplete::FetchUnrecorded;
 use crate::node_rules::NodeRules;
-use crate::stored::{FetchRules, StoreRules, StoreRulesError};
+use crate::stored::{StoreRules, StoreRulesError};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -201,23 +201,24 @@ impl NodeRules {
 
     /// The groups that were stored by `put`, as lists by namespace.
     pub fn stored_groups(&self) -> Value {
-        json!(self.stored.current().namespaces())
+        json!(self.stored.document.read().namespaces())
     }
 
     /// Whether a group that a node reports was stored by `put`.
     pub fn is_stored(&self, namespace: &str, group: &str) -> bool {
-        self.stored.current().has(namespace, group, self.clock.now_ms())
+        self.stored.document.read().has(namespace, group, self.clock.now_ms())
     }
 
     /// Stores or replaces a group, on this node and its peers.
     pub async fn put(&self, namespace: String, yaml: String) -> Result<(), RuleApiError> {
         let now_ms = self.clock.now_ms();
-        let stored = self.stored.current();
+        let document = self.stored.document.clone();
         let tenant = self
             .querier
             .tenancy()
             .map(|tenancy| tenancy.scope(koios_tenant::names::split_name(&namespace).0));
         let plan = move || {
+            let stored = document.read().clone();
             let change = stored.plan_put(&namespace, &yaml, now_ms)?;
             tenant.map_or(Ok(()), |tenant| stored.check_limits(&change, &tenant)).map(|()| change)
         };
@@ -227,7 +228,8 @@ impl NodeRules {
 
     /// Deletes one stored group of a namespace, or all. Returns whether there was one.
     pub async fn delete(&self, namespace: &str, group: Option<&str>) -> Result<bool, StoreRulesError> {
-        let Some(change) = self.stored.current().plan_delete(namespace, group, self.clock.now_ms()) else {
+        let change = self.stored.document.read().plan_delete(namespace, group, self.clock.now_ms());
+        let Some(change) = change else {
             return Ok(false);
         };
         self.store(change).await.map(|()| true)
@@ -244,26 +246,20 @@ impl NodeRules {
         let rules = self.clone();
         calls.register_blocking::<RuleStatus>(move |request| Ok(rules.status_page(&request)));
         let rules = self.clone();
-        calls.register_blocking::<FetchRules>(move |()| Ok(rules.stored.current().as_ref().clone()));
-        let rules = self.clone();
-        calls.reports().publish_from(move || Some(rules.stored.digest()));
-        let rules = self.clone();
         calls.register::<StoreRules, _>(move |change| rules.clone().store_for_peer(change));
     }
 
     /// Stores a change here and on the peers. It is acknowledged when a second node has it, if there is one. Nodes that
-    /// miss it get it with the next assignment.
+    /// miss it fetch it later.
     async fn store(&self, change: StoredRules) -> Result<(), StoreRulesError> {
-        self.stored.merge(change.clone(), true).await?;
+        self.stored.commit(change.clone(), self.clock.now_ms()).await?;
         let view = self.gossip.view();
         let peers = view.peers().filter(|m| m.can_answer());
         let sends = peers.map(|peer| self.peers.call::<StoreRules>(peer, &change, STORE_TIMEOUT));
         let results: Vec<Result<(), CallError>> = futures::future::join_all(Vec::from_iter(sends)).await;
         self.assign_groups().await;
-        if let Some(mirror) = &self.mirror {
-            // A failure is made up for in the background.
-            let _ = mirror.sync(STORE_TIMEOUT).await;
-        }
+        // A failure is made up for in the background.
+        let _ = self.stored.document.sync_mirror(STORE_TIMEOUT).await;
         if results.iter().any(Result::is_ok) {
             return Ok(());
         }
@@ -275,6 +271,6 @@ impl NodeRules {
         if !self.accepts_changes {
             return Err(CallRefusal::failed("other nodes need --web.enable-admin-api too"));
         }
-        self.stored.merge(change, true).await.map_err(CallRefusal::failed)
+        self.stored.commit(change, self.clock.now_ms()).await.map_err(CallRefusal::failed)
     }
 }

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::incomplete::FetchUnrecorded;
 use crate::node_rules::NodeRules;
-use crate::stored::StoredDigest;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that is not ejected has answered some node within about this time, nanoseconds.
@@ -32,8 +31,8 @@ koios_peer_calls::peer_call! {
 pub struct GroupsRequest {
     /// The revision of the node's list that the caller has.
     have: Option<u64>,
-    /// The caller fetches the stored rules by themselves. Versions up to 0.3.0 need them in the response.
-    #[serde(default)]
+    /// Always true. Otherwise a node of the previous release adds all stored rules to its response.
+    #[serde(skip_deserializing)]
     without_stored: bool,
 }
 
@@ -48,17 +47,17 @@ impl Report for ProgressReport {
 impl NodeRules {
     /// One assignment. `cluster` has what earlier ones have learned.
     pub async fn assign(&self, cluster: &mut ClusterGroups) {
-        if self.accepts_changes {
-            self.fetch_stored().await;
-        }
+        koios_telemetry::log_state!(
+            self.stored.load().await.err(),
+            "cannot load the stored rules, will retry"
+        );
         let view = self.gossip.view();
         let takes_part = self.accepts_changes || !self.sources.known().groups.is_empty();
         let peers = view.members.values().filter(|m| takes_part && m.name != view.me && m.can_answer());
         let is_reloading = cluster.is_reloading(&self.sources.known().groups, self.clock.mono_ns());
         let called = Vec::from_iter(peers.filter(|peer| is_reloading || !self.take_report(cluster, peer)));
         let calls = called.into_iter().map(|peer| {
-            let without_stored = self.peers.reports().version::<StoredDigest>(peer).is_some();
-            let request = GroupsRequest { have: cluster.revision_of(peer), without_stored };
+            let request = GroupsRequest { have: cluster.revision_of(peer), without_stored: true };
             async move {
                 let groups = self.peers.call::<RuleGroups>(peer, &request, CALL_TIMEOUT);
                 (peer, futures::join!(groups, self.peers.call::<FetchUnrecorded>(peer, &(), CALL_TIMEOUT)))
@@ -67,10 +66,7 @@ impl NodeRules {
         let mut fetched = Vec::new();
         for (peer, (response, unrecorded)) in futures::future::join_all(Vec::from_iter(calls)).await {
             fetched.extend(unrecorded);
-            let Ok(mut report) = response else { continue };
-            if let Some(stored) = report.stored.take().filter(|_| self.accepts_changes) {
-                self.take_stored(peer, stored).await;
-            }
+            let Ok(report) = response else { continue };
             cluster.record_answer(peer, report, self.clock.mono_ns());
         }
         cluster.record_progress(self.progress(), self.clock.now_ms());
@@ -131,9 +127,6 @@ impl NodeRules {
             progress.extend(self.assigned.load().iter().filter_map(|(key, a)| Some((*key, a.progress?))));
         }
         progress.extend(self.progress());
-        GroupsReport {
-            stored: (is_new && !request.without_stored).then(|| self.stored.current().as_ref().clone()),
-            ..GroupsReport::new(known.revision, &known.groups, &progress, is_new)
-        }
+        GroupsReport::new(known.revision, &known.groups, &progress, is_new)
     }
 }

@@ -31,4 +31,4 @@ pub use host::EXPRESSION;
 pub use node_rules::{NodeRules, RuleActors, RuleRuntime, RuleSetup};
 pub use scope::RuleScope;
 pub use sources::{InvalidRuleFiles, RuleFileOptions};
-pub use stored::{STORED_FILE, StoreRulesError};
+pub use stored::StoreRulesError;

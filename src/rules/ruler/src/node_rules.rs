@@ -7,11 +7,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use koios_cluster::{Gossip, NodeProblems};
 use koios_config::Config;
+use koios_documents::{Documents, Pace, Sources};
 use koios_frontend::Frontend;
 use koios_heads::write_limits;
 use koios_model::Clock;
 use koios_node_storage::BlockStorage;
-use koios_node_storage::bucket_mirror::BucketMirror;
 use koios_notifier::Notifier;
 use koios_peer_calls::{PeerCalls, PeerClients};
 use koios_query::Querier;
@@ -91,8 +91,10 @@ pub struct RuleSetup {
     pub operator_rules: watch::Receiver<BTreeMap<String, String>>,
     /// The storage directory.
     pub storage: PathBuf,
-    /// The storage of this node, if the nodes share its bucket.
-    pub shared_bucket: Option<Arc<BlockStorage>>,
+    /// The bucket of this node.
+    pub blocks: Arc<BlockStorage>,
+    /// Gets the stored rules as a document.
+    pub documents: Arc<Documents>,
     /// Whether the admin API is enabled, and with it changes of stored rules.
     pub accepts_changes: bool,
 }
@@ -109,8 +111,6 @@ pub struct NodeRules {
     pub(crate) options: Arc<RuleOptions>,
     pub(crate) sources: Arc<RuleSources>,
     pub(crate) stored: Arc<RuleStore>,
-    /// The stored rules in a shared bucket.
-    pub(crate) mirror: Option<Arc<BucketMirror>>,
     pub(crate) accepts_changes: bool,
     pub(crate) scope: Arc<RuleScope>,
     /// The groups that this node evaluates.
@@ -153,7 +153,9 @@ impl NodeRules {
             metrics: RuleMetrics::register(registry, running.clone()),
         };
         let sources = RuleSources::new(setup.files, config, &setup.storage, runtime.clock.clone(), registry);
-        let stored = RuleStore::open(&setup.storage, sources.clone(), runtime.clock.clone());
+        let peers = if setup.accepts_changes { Pace::Prompt } else { Pace::Never };
+        let copies = Sources { peers, mirror: setup.blocks.mirror("rules.json") };
+        let stored = RuleStore::open(&setup.documents, copies, sources.clone());
         let options = Arc::new(setup.options);
         let rules = Arc::new(Self {
             gossip: setup.gossip,
@@ -169,7 +171,6 @@ impl NodeRules {
             },
             options,
             sources,
-            mirror: setup.shared_bucket.map(|storage| stored.start_mirror(&runtime.tasks, &storage)),
             stored,
             accepts_changes: setup.accepts_changes,
             scope: setup.scope,

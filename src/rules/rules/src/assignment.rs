@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::rule_set::LoadedGroup;
 use crate::schedule::MISSED_KEPT_MS;
-use crate::stored_rules::StoredRules;
 
 /// A node that is alive in gossip but does not answer for this long loses its groups, nanoseconds.
 const SILENCE_NS: u64 = 10_000_000_000;
@@ -48,9 +47,6 @@ pub struct GroupsReport {
     pub short_keys: Option<BTreeMap<u64, u64>>,
     /// By short key.
     pub progress: BTreeMap<u64, GroupProgress>,
-    /// The groups that were stored through the API. They come with `versions`.
-    #[serde(default)]
-    pub stored: Option<StoredRules>,
 }
 
 impl GroupsReport {
@@ -66,7 +62,6 @@ impl GroupsReport {
             versions: with_versions.then(|| groups.iter().map(|g| (g.short_key, g.version())).collect()),
             short_keys: with_versions.then(|| groups.iter().map(|g| (g.key, g.short_key)).collect()),
             progress: groups.iter().filter_map(|g| Some((g.short_key, *progress.get(&g.key)?))).collect(),
-            stored: None,
         }
     }
 }

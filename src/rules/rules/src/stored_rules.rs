@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use koios_cluster::document::{Document, digest};
 use koios_model::duration::parse_duration;
 use koios_tenant::{Resource, TenantScope, is_within_share};
 use serde::{Deserialize, Serialize};
@@ -56,7 +57,7 @@ pub enum RefusedGroup {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct StoredGroup {
     modified_ms: i64,
-    /// With the fields of Prometheus only, because earlier versions refuse others. `null` if it was deleted.
+    /// With the fields of Prometheus only. `null` if it was deleted.
     group: Value,
     /// The fields in which the group as it was sent differs from that; `null` for one that it lacked.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
@@ -102,8 +103,8 @@ impl StoredRules {
         }
         let change = self.change(namespace, [(name, group)], now_ms);
         let mut changed = self.clone();
-        changed.merge(change.clone(), now_ms);
-        if changed.to_json().len() > BYTES_MAX {
+        changed.take(change.clone(), now_ms);
+        if json!(changed).to_string().len() > BYTES_MAX {
             return Err(RefusedGroup::TooLarge);
         }
         Ok(change)
@@ -131,7 +132,7 @@ impl StoredRules {
             }
         }
         let mut changed = self.clone();
-        changed.merge(change.clone(), i64::MIN + DELETION_KEPT_MS);
+        changed.merge(change.clone(), 0);
         let is_own = |namespace: &str| tenant.visible_name(namespace).is_some();
         let (before, own, all) = (self.bytes(is_own), changed.bytes(is_own), changed.bytes(|_| true));
         if own > before && !is_within_share(own, all, BYTES_MAX as u64) {
@@ -171,26 +172,6 @@ impl StoredRules {
         Self([(namespace.to_owned(), groups.collect())].into())
     }
 
-    /// Takes what is newer in `other`. The order of merges does not matter.
-    pub fn merge(&mut self, other: Self, now_ms: i64) {
-        for (namespace, groups) in other.0 {
-            let known = self.0.entry(namespace).or_default();
-            for (name, new) in groups {
-                // An earlier version passes a group on without the fields of Mimir. The copy with them wins.
-                let rank = |g: &StoredGroup| {
-                    (g.modified_ms, g.group.to_string(), g.mimir.len(), json!(g.mimir).to_string())
-                };
-                if known.get(&name).is_none_or(|old| *old != new && rank(old) < rank(&new)) {
-                    known.insert(name, new);
-                }
-            }
-        }
-        self.0.retain(|_, groups| {
-            groups.retain(|_, g| !g.group.is_null() || g.modified_ms > now_ms - DELETION_KEPT_MS);
-            !groups.is_empty()
-        });
-    }
-
     fn groups(&self, namespace: &str) -> impl Iterator<Item = (&str, &Value)> {
         let all = self.0.get(namespace).into_iter().flatten();
         all.map(|(name, g)| (name.as_str(), &g.group)).filter(|(_, group)| !group.is_null())
@@ -224,15 +205,48 @@ impl StoredRules {
         };
         self.namespaces().into_iter().map(text).collect()
     }
+}
 
-    /// Equal for equal sets.
-    pub fn digest(&self) -> u64 {
-        xxhash_rust::xxh64::xxh64(self.to_json().as_bytes(), 0)
+impl Document for StoredRules {
+    const FILE: &'static str = "cluster/rules.json";
+    const REPORT: &'static str = "stored_rules";
+    const CALL: &'static str = "all_stored_rules";
+    type Shared = Self;
+    type Summary = u64;
+    type Request = ();
+
+    fn shared(&self) -> Self {
+        self.clone()
     }
 
-    /// The form on disk. Equal sets give equal texts.
-    pub fn to_json(&self) -> String {
-        json!(self).to_string()
+    fn summary(&self) -> u64 {
+        digest(self)
+    }
+
+    fn merge(&mut self, other: Self, _: i64) -> bool {
+        // Of two copies of one change, that with the fields of Mimir wins.
+        let rank =
+            |g: &StoredGroup| (g.modified_ms, g.group.to_string(), g.mimir.len(), json!(g.mimir).to_string());
+        let mut has_changed = false;
+        for (namespace, groups) in other.0 {
+            let known = self.0.entry(namespace).or_default();
+            for (name, new) in groups {
+                if known.get(&name).is_none_or(|old| *old != new && rank(old) < rank(&new)) {
+                    known.insert(name, new);
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
+    }
+
+    /// `plan_put` bounds the size, so only deleted groups are forgotten here.
+    fn limit(&mut self, now_ms: i64) -> bool {
+        let is_expired = |g: &StoredGroup| g.group.is_null() && g.modified_ms <= now_ms - DELETION_KEPT_MS;
+        let expired =
+            self.0.values_mut().flat_map(|groups| groups.extract_if(.., |_, g| is_expired(g))).count();
+        self.0.retain(|_, groups| !groups.is_empty());
+        expired > 0
     }
 }
 
@@ -253,7 +267,9 @@ mod tests {
         let (second, deletion) = (put(&first, "b", 50), first.plan_delete("team", Some("g"), 50).unwrap());
         let merged = |changes: [&StoredRules; 3]| {
             let mut all = StoredRules::default();
-            changes.into_iter().for_each(|change| all.merge(change.clone(), 200));
+            for change in changes {
+                all.merge(change.clone(), 200);
+            }
             all
         };
         assert_eq!(merged([&first, &second, &deletion]), merged([&deletion, &second, &first]));
@@ -263,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fields_of_mimir_take_effect_come_back_and_do_not_reach_earlier_versions() {
+    fn the_fields_of_mimir_take_effect_and_come_back() {
         let put =
             |fields: &str| StoredRules::default().plan_put("team", &format!("{{name: g, {fields}}}"), 1);
         for (fields, back, offset_ms) in [

@@ -1,8 +1,8 @@
 //! The records of deletions that versions up to 0.2.0 keep in a shared bucket, beside the log of the nodes.
 //!
-//! `_koios/deletion/<ULID>` has a deletion. Those versions read it when they publish a merge or recover a WAL, so it is
-//! still written while a cluster may have such a node. `_koios/due/<ULID>` says that an output of theirs may lack all
-//! deletions but those that it lists. Both are honoured until `cleanup` deletes them after 7 days.
+//! `_koios/deletion/<ULID>` has a deletion. Nothing writes one any more.
+//! `_koios/due/<ULID>` says that an output of theirs may lack all deletions but those that it lists.
+//! Both are honoured until `cleanup` deletes them after 7 days.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,12 +23,6 @@ pub(super) const DUE_FOLDER: &str = "_koios/due";
 
 fn id_in(path: &str) -> Option<BlockId> {
     path.rsplit('/').next()?.parse().ok()
-}
-
-/// Writes the record of a deletion.
-pub(super) async fn write(leases: &LeaseManager, deletion: &SeriesDeletion) -> Result<(), StorageError> {
-    let name = BlockId::from_parts(leases.clock.now_ms().max(0) as u64, u128::from(leases.clock.mono_ns()));
-    objects::write_json(&leases.bucket, &format!("{FOLDER}/{name}"), deletion).await
 }
 
 /// The recorded deletions, without those whose paths are `known`.

@@ -138,14 +138,8 @@ impl Frontend {
                 true => self.take_usage(peer, Some(tenant.to_owned())).await,
                 false => Err(CallError::Unreachable(format!("it is {}", peer.shown_state()))),
             };
-            taken.err().map(|error| match error {
-                CallError::Unknown(_) => {
-                    format!("node {} does not record which metrics it reads. Upgrade it", peer.name)
-                }
-                other => {
-                    format!("the latest uses through node {} may be missing: {}", peer.name, other.message())
-                }
-            })
+            let error = taken.err()?;
+            Some(format!("the latest uses through node {} may be missing: {}", peer.name, error.message()))
         }));
         futures::stream::iter(calls)
             .buffer_unordered(PEERS_AT_ONCE)
