@@ -184,7 +184,8 @@ fn write_short(bucket: &Path, mint: i64) {
 async fn a_lone_node_downsamples_its_own_blocks() {
     let root = scratch();
     let config = root.path().join("koios.yml");
-    let compact = "retention_raw: 30m, downsample_5m_from: 27m, downsample_1h_from: 81m";
+    let compact =
+        "retention_raw: 30m, downsample_5m_min_block_duration: 27m, downsample_1h_min_block_duration: 81m";
     std::fs::write(
         &config,
         format!("scrape_configs: []\nkoios: {{storage: {{block_range: 1m}}, compact: {{{compact}}}}}\n"),

@@ -104,7 +104,7 @@ async fn range(api: &Api, query: &str, hours: i64, step: &str) -> Value {
 #[tokio::test]
 async fn rows_parts_and_chunks_come_to_the_same() {
     let dir = scratch();
-    let small = "push_down: false, fragment_series: 45, fragment_bytes: 13KiB";
+    let small = "push_down: false, fragment_split_series: 45, fragment_split_bytes: 13KiB";
     let nodes = three(dir.path(), 12, ["push_down: true", small, small]).await;
     let (pushing, fetching) = (nodes[0].api().uncached(), nodes[1].api().uncached());
     range(&pushing, "sum(rate(made_total{n=\"3\"}[1h]))", 12, "600").await;

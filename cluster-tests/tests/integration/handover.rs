@@ -163,7 +163,7 @@ async fn blocks_change_hands_while_questions_are_answered() {
     fill(&s3_yaml(server.port, "blocks"), &dir.path().join("made")).await;
     let config = dir.path().join("koios.yml");
     let text = format!(
-        "koios: {{store: {{settle: {}s}}, query: {{push_down: false, self_check_interval: 0s}}}}\n",
+        "koios: {{store: {{rebalance_delay: {}s}}, query: {{push_down: false, self_check_interval: 0s}}}}\n",
         SETTLE.as_secs()
     );
     // Pushdown would open all blocks on all nodes, whoever owns them, so it is off. Self checks would count as fragments.

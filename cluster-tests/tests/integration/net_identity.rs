@@ -196,7 +196,7 @@ async fn partition_longer_than_the_grace() {
     let text = std::fs::read_to_string(lab.config()).unwrap();
     std::fs::write(
         lab.config(),
-        format!("{text}koios: {{cluster: {{dead_node_grace: {}s}}}}\n", grace.as_secs()),
+        format!("{text}koios: {{cluster: {{dead_node_retention: {}s}}}}\n", grace.as_secs()),
     )
     .unwrap();
     let nodes = lab.whole().await;

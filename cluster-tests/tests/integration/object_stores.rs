@@ -123,7 +123,7 @@ async fn is_compacted(yaml: &str) {
     }
     let (config, store) = (dir.path().join("koios.yml"), dir.path().join("bucket.yml"));
     std::fs::write(&store, yaml).expect("file");
-    let text = "scrape_configs: []\nkoios:\n  compact: {others: true, lease: 1s, consistency_delay: 0s, delete_delay: 0s, segment_size: 16KiB, partial_upload_delete_delay: 10s}\n";
+    let text = "scrape_configs: []\nkoios:\n  compact: {include_thanos_blocks: true, lease: 1s, consistency_delay: 0s, delete_delay: 0s, segment_size: 16KiB, partial_upload_delete_delay: 10s}\n";
     std::fs::write(&config, text).expect("file");
     let spec = |name: &str| {
         let flag = format!("--objstore.config-file={}", store.display());

@@ -18,8 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 fn node(name: &str, root: &Path, lease: &str) -> NodeSpec {
     let (config, store) = (root.join("koios.yml"), root.join("bucket.yml"));
     let text = format!(
-        "scrape_configs: []\nkoios:\n  compact: {{others: true, lease: {lease}, consistency_delay: 0s, delete_delay: 0s, \
-         abandoned_after: 2s, segment_size: 16KiB}}\n"
+        "scrape_configs: []\nkoios:\n  compact: {{include_thanos_blocks: true, lease: {lease}, consistency_delay: 0s, delete_delay: 0s, \
+         partial_upload_delete_delay: 2s, segment_size: 16KiB}}\n"
     );
     std::fs::write(&config, text).expect("a file");
     let yaml = format!("type: FILESYSTEM\nconfig: {{directory: {}}}\n", root.join("bucket").display());

@@ -39,7 +39,7 @@ impl Pair {
         let text = format!("type: FILESYSTEM\nconfig: {{directory: {}}}\n", bucket.display());
         std::fs::write(&file, text).expect("bucket file");
         let text = "global: {scrape_interval: 1s, scrape_timeout: 1s, external_labels: {site: x}}\n\
-                    koios: {storage: {ship_interval: 200ms}}\n";
+                    koios: {storage: {wal_archive_interval: 200ms}}\n";
         std::fs::write(&config, text).expect("configuration");
         let spec = |name: &str| {
             NodeSpec::new(name, dir).config(&config).arg(format!("--objstore.config-file={}", file.display()))

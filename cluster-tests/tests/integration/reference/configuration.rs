@@ -6,7 +6,6 @@ use serde_json::Value;
 
 use super::page::{Page, Row, code, code_list, table};
 use super::schema::{SCHEMA, Type, is_section, keys, required, shared_from};
-use super::schema_and_reader::old_names;
 use crate::tidy_structure::product_sources;
 
 fn link(text: &str, section: &str) -> String {
@@ -110,8 +109,6 @@ fn the_page_has_every_key_and_error_code() {
     page.fill("file", &keys_and_subsections(&SCHEMA, ""));
     let sections = sections.into_iter().map(|(name, schema)| section_text(name, description(schema), schema));
     page.fill("definitions", &String::from_iter(sections));
-    let old = Vec::from_iter(old_names().iter().map(|names| names.iter().map(|name| code(name)).collect()));
-    page.fill("old names", &table(&["old name", "name"], &old));
     page.fill_described("error codes", &["code", "meaning"], error_codes());
     page.finish();
 }

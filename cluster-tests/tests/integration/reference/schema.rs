@@ -48,14 +48,9 @@ pub fn is_section(schema: &Value) -> bool {
     schema.get("properties").is_some()
 }
 
-pub fn is_deprecated(schema: &Value) -> bool {
-    schema.get("deprecationMessage").is_some()
-}
-
-/// The keys of a section without old names, each with its schema.
+/// The keys of a section, each with its schema.
 pub fn keys(section: &'static Value) -> impl Iterator<Item = (&'static str, &'static Value)> {
-    let all = section["properties"].as_object().unwrap().iter();
-    all.filter(|(_, key)| !is_deprecated(key)).map(|(name, key)| (name.as_str(), key))
+    section["properties"].as_object().unwrap().iter().map(|(name, key)| (name.as_str(), key))
 }
 
 pub fn required(section: &Value) -> impl Iterator<Item = &str> {
@@ -105,8 +100,7 @@ fn validate(schema: &Value, value: &Value) -> Result<(), String> {
             }
             // The keys are checked together with the additional ones.
             "properties" => schema.get("additionalProperties").is_some(),
-            "$schema" | "default" | "definitions" | "deprecationMessage" | "description" | "examples"
-            | "title" => true,
+            "$schema" | "default" | "definitions" | "description" | "examples" | "title" => true,
             _ => panic!("this validator does not know the keyword {keyword}"),
         };
         if !is_valid {

@@ -1,4 +1,4 @@
-//! Compares the JSON Schema with the reader of the configuration: keys, types, choices, defaults and old names.
+//! Compares the JSON Schema with the reader of the configuration: keys, types, choices and defaults.
 //!
 //! The reader has no list of its keys, but its error messages tell what it expects. So each section of the schema is
 //! given to it with an unknown key, and each key with a wrong value.
@@ -7,9 +7,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::schema::{SCHEMA, Type, is_deprecated, keys, original, required};
+use super::schema::{SCHEMA, Type, keys, original, required};
 use crate::tidy::report;
-use crate::tidy_structure::product_sources;
 
 /// Valid as a text, and as nothing else. It resembles no name, so the reader lists all that it knows.
 const WRONG: &str = "-?-?-";
@@ -184,28 +183,4 @@ fn writing_a_default_changes_nothing() {
         }
     }
     report(broken);
-}
-
-/// The old names below `koios`, each with the new one.
-pub fn old_names() -> Vec<[String; 2]> {
-    let mut all = Vec::new();
-    for (section, content) in SCHEMA["properties"]["koios"]["properties"].as_object().unwrap() {
-        for (name, key) in content["properties"].as_object().unwrap().iter().filter(|(_, k)| is_deprecated(k))
-        {
-            let new = key["deprecationMessage"].as_str().unwrap().trim_start_matches("Use ");
-            all.push([format!("koios.{section}.{name}"), new.trim_end_matches('.').to_owned()]);
-        }
-    }
-    all
-}
-
-#[test]
-fn the_old_names_are_those_that_the_reader_accepts() {
-    let (_, source) = product_sources().find(|(path, _)| path.ends_with("/old_keys.rs")).unwrap();
-    let pair = |line: &str| {
-        let words = Vec::from_iter(line.split('"').skip(1).step_by(2));
-        [&words[..2], &words[2..]].map(|path| format!("koios.{}", path.join(".")))
-    };
-    let accepted = source.lines().filter(|line| line.starts_with("    ([\"")).map(pair);
-    assert_eq!(BTreeSet::from_iter(old_names()), accepted.collect());
 }

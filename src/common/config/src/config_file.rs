@@ -14,7 +14,6 @@ use crate::error::{ConfigError, ConfigErrors, RelatedLocation, SourceLocation};
 use crate::glob::expand_globs;
 use crate::global::GlobalConfig;
 use crate::koios_section::KoiosSection;
-use crate::reader::old_keys;
 use crate::reader::section_reader::{Ctx, Section};
 use crate::remote::{self, RemoteReadConfig, RemoteWriteConfig};
 use crate::scrape::{self, ScrapeConfig};
@@ -65,7 +64,6 @@ pub struct Config {
     pub(crate) cluster_part: Arc<ClusterPart>,
     /// The keys of the section `koios` as they are written, without secrets.
     pub(crate) koios_keys: BTreeMap<String, String>,
-    renamed_keys: Vec<String>,
     /// One message for each retention that is written without a value, as a template leaves it that lacks a variable.
     pub empty_retentions: Vec<String>,
 }
@@ -91,11 +89,6 @@ impl Config {
     /// The part that belongs to the cluster and not to one node.
     pub fn cluster_part(&self) -> &ClusterPart {
         &self.cluster_part
-    }
-
-    /// One message for each key that is written with its old name.
-    pub fn renamed_keys(&self) -> &[String] {
-        &self.renamed_keys
     }
 
     /// Out-of-order time window, milliseconds. `storage.tsdb` takes precedence over `koios.storage`.
@@ -157,12 +150,10 @@ pub fn parse_with_env(
 }
 
 fn read_file(ctx: Ctx<'_>, env: &dyn Fn(&str) -> Option<String>) -> Result<Config, ConfigErrors> {
-    let mut root = ctx.parse();
-    let renamed_keys = old_keys::rename(&mut root);
+    let root = ctx.parse();
     let mut config = Section::open(&ctx, &root, "").read(|s| read(s, env));
     config.file = (!ctx.file.is_empty()).then(|| PathBuf::from(&*ctx.file));
     let marks = ctx.finish()?;
-    config.renamed_keys = renamed_keys;
     config.empty_retentions = crate::storage::empty_retentions(&root, "");
     if config.file.is_some() {
         config.own_settings =
@@ -197,7 +188,6 @@ fn read(s: &mut Section<'_>, env: &dyn Fn(&str) -> Option<String>) -> Config {
         redacted: String::new(),
         cluster_part: Arc::default(),
         koios_keys: BTreeMap::new(),
-        renamed_keys: Vec::new(),
         empty_retentions: Vec::new(),
     }
 }

@@ -6,7 +6,7 @@
 use koios_bucket_compaction::policy::switched_off;
 use koios_config::{Config, MinTlsVersion, ScrapeConfig};
 
-/// Returns one message per setting without effect, and one per key with an old name.
+/// Returns one message per setting without effect.
 pub fn unsupported_settings(config: &Config) -> Vec<String> {
     let without_effect = [
         ("runtime.gogc", config.runtime.gogc.is_some(), "Koios has no garbage collector"),
@@ -30,7 +30,6 @@ pub fn unsupported_settings(config: &Config) -> Vec<String> {
         .chain(switched_off(config, false))
         .chain(koios_bucket_compaction::retention_list::entry_warnings(config))
         .chain(config.empty_retentions.iter().cloned())
-        .chain(config.renamed_keys().iter().cloned())
         .collect()
 }
 

@@ -1,7 +1,6 @@
 //! Reads YAML into typed values, and reports all mistakes with their positions.
 
 pub mod document;
-pub mod old_keys;
 mod overlay;
 pub mod section_reader;
 pub mod suggest;

@@ -4,7 +4,7 @@ mod as_prometheus;
 mod cluster_part;
 mod corpus;
 mod meaning;
-mod old_keys;
 mod overlays;
 mod providers;
 mod relabel;
+mod removed_keys;
