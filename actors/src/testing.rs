@@ -77,7 +77,7 @@ pub fn storage_on(runtime: &NodeRuntime, dir: &Path, bucket: Bucket) -> BlockSto
         disk_hangs: Arc::default(),
         cutting: Arc::default(),
         recently_cut: RecentlyCutBlocks::open(dir.join("moved"), runtime.clock.clone()),
-        ledger: koios_ledger::SharedLedger::open(&dir.join("cluster"), false, 0),
+        ledger: koios_ledger::SharedLedger::open(&dir.join("cluster"), 0),
         block_pool: Arc::new(BlockPool::new(bucket.clone(), dir.join("cache"), Labels::empty())),
         removed: koios_node_storage::removed_blocks::RemovedBlocks::open(
             dir,

@@ -138,7 +138,7 @@ async fn labels_travel_once_and_again_after_a_cut() {
             1000,
         )),
         shards,
-        ledger: koios_ledger::SharedLedger::open(dir.path(), false, 0),
+        ledger: koios_ledger::SharedLedger::open(dir.path(), 0),
         publish_ledger: Arc::new(|| ()),
         clock: clock.clone(),
         memory: RequestMemory::unlimited(),

@@ -353,7 +353,7 @@ impl Process {
             let block = seen.commit.as_ref().and_then(RecoveryCommit::block_id);
             block.is_some_and(|id| self.catalogue.blocks().contains_key(&id))
         };
-        let cluster = Some(ClusterId::of_older_versions("sim"));
+        let cluster = Some(ClusterId::of_name("sim"));
         let listed = logs.iter().filter(|(_, seen)| !is_recovered(seen)).filter_map(|(log, seen)| {
             Some(ListedWal {
                 log: log.clone(),

@@ -92,7 +92,7 @@ async fn state_files_that_cannot_be_read_are_kept_and_shown() {
     let spec = NodeSpec::new("a", dir.path());
     started(&spec).await.kill();
     let (state, names) =
-        (spec.dir.join("cluster"), ["settings.json", "loopback-claims.json", "block-copies.json"]);
+        (spec.dir.join("cluster"), ["settings.json", "loopback-claims.json", "ledger.jsonl"]);
     names.iter().for_each(|name| std::fs::write(state.join(name), name).unwrap());
     page_says(&started(&spec).await, ".unreadable").await;
     let files = std::fs::read_dir(&state).unwrap().map(|entry| entry.unwrap().path());

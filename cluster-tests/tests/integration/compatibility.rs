@@ -1,65 +1,14 @@
-//! What earlier versions wrote still opens, and what they offered is still there.
+//! What the previous release offered is still there.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use koios_cluster_tests::recorded::{cases, copy, differing, read_json};
-use koios_cluster_tests::{Api, Node, NodeSpec, binary, scratch, until};
+use koios_cluster_tests::{Api, NodeSpec, binary, scratch, until};
 use koios_testing::data;
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A node on a copy of a storage directory, with the configuration that wrote it.
-fn on_copy_of(name: &str, root: &Path) -> NodeSpec {
-    let spec = NodeSpec::new("n0", root).config(&data(name).join("koios.yml"));
-    copy(&data(name).join("data"), &spec.dir);
-    spec
-}
-
-/// Runs `check` on the old files, and again on what this version has made of them.
-async fn before_and_after_a_restart(spec: &NodeSpec, check: impl AsyncFn(&Node)) {
-    for _ in 0..2 {
-        let mut node = spec.start();
-        node.ready().await;
-        check(&node).await;
-        node.terminate();
-        assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()), "{}", node.log());
-    }
-}
-
-#[tokio::test]
-async fn a_directory_with_imported_blocks_answers_as_before() {
-    let root = scratch();
-    let cases = cases(&data("koios-data-1/expected.json.gz"));
-    assert_eq!(cases.len(), 38);
-    before_and_after_a_restart(&on_copy_of("koios-data-1", root.path()), async |node| {
-        let wrong = differing(&node.api(), &cases).await;
-        assert!(wrong.is_empty(), "{} of {} differ:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn a_directory_with_tenants_rules_and_a_deletion_answers_as_before() {
-    let root = scratch();
-    let expected = read_json(&data("koios-data-2/expected.json.gz"));
-    let flags = expected["flags"].as_array().unwrap().iter().map(|flag| flag.as_str().unwrap());
-    let spec = flags.fold(on_copy_of("koios-data-2", root.path()), NodeSpec::arg);
-    let cases = expected["cases"].as_array().unwrap();
-    assert_eq!(cases.len(), 13);
-    before_and_after_a_restart(&spec, async |node| {
-        for case in cases {
-            let path = case["path"].as_str().unwrap();
-            let header = case["tenant"].as_str().map(|tenant| ("X-Scope-OrgID", tenant));
-            let (status, body) = node.api().request("GET", path, &[], header.as_slice()).await.unwrap();
-            assert_eq!(serde_json::json!([status, body]), case["answer"], "{path} with {header:?}");
-        }
-    })
-    .await;
-}
 
 /// The lines of one kind in the list of what version 0.1.0 offered, without the kind.
 fn promised(kind: &str) -> Vec<String> {

@@ -48,10 +48,8 @@ async fn a_node_whose_state_files_hang_follows_the_cluster_and_sends_its_alerts(
     let mut nodes = vec![seed.start(), other("n1"), other("n2"), other("n3")];
     all_ready(&nodes).await;
 
-    // The loss of a peer is written to the first of these files, and a new peer to `peers`.
-    for file in ["sole", "block-copies", "scrapes-compared"] {
-        hang_at(&seed.dir.join(format!("cluster/{file}.tmp"))).await;
-    }
+    // The loss of a peer is written to the ledger, and a new peer to `peers`.
+    hang_at(&seed.dir.join("cluster/ledger.tmp")).await;
     nodes[3].kill();
     state_is(&nodes[0].api(), "n3", "dead").await;
     hang_at(&seed.dir.join("cluster/peers.tmp")).await;

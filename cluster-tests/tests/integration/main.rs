@@ -59,6 +59,7 @@ mod manual;
 mod many_blocks;
 mod many_requests;
 mod membership;
+mod migration;
 mod mixin_alerts;
 mod native_histograms;
 mod net_addresses;

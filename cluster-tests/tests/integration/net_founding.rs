@@ -29,7 +29,7 @@ async fn ready(machines: &[Machine], count: usize) {
 fn clusters(machines: &[Machine]) -> BTreeSet<String> {
     let read = |m: &Machine| {
         let text = std::fs::read_to_string(m.dir.join("data/cluster/cluster-id")).expect("an identity");
-        text.split(' ').next().unwrap_or("").to_owned()
+        text.split(' ').nth(1).unwrap_or("").to_owned()
     };
     machines.iter().map(read).collect()
 }

@@ -21,7 +21,7 @@ fn damage(spec: &NodeSpec) -> (PathBuf, Vec<u8>) {
 
 /// A damaged block is set aside only if the ledger says that it had a copy. That is saved after the node says so.
 async fn comparison_is_saved(spec: &NodeSpec) {
-    let ledger = spec.dir.join("cluster/block-copies.json");
+    let ledger = spec.dir.join("cluster/ledger.jsonl");
     until_equal(true, async || {
         Ok(std::fs::read_to_string(&ledger).unwrap_or_default().contains("\"Compared\""))
     })

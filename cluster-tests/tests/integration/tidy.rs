@@ -69,6 +69,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("remote-write-queue", 6, &[]),
     ("otlp", 6, &[]),
     ("remote-query", 6, &[]),
+    ("migration", 7, &[]),
     ("heads", 7, &[]),
     ("targets", 7, &["heads"]),
     ("ruler", 7, &["block-upload", "frontend", "heads", "node-storage", "targets"]),

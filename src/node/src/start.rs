@@ -102,6 +102,8 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     crate::kubernetes_pod::apply_zone(&mut settings).await?;
     let security = crate::components::security::open(&settings, &me.name, clock.clone())?;
     let listeners = Listeners::open(&settings.args)?;
+    // After the checks above, so that the previous release can still use the directory if they end the start.
+    koios_migration::migrate(&settings.args.storage_path, clock.now_ms()).map_err(|e| e.to_string())?;
     let opened = Arc::new(crate::components::open_bucket(&settings, &*clock, &net).await?);
     let components =
         Arc::new(NodeComponents::new(&settings, &me, clock.clone(), net, opened.bucket.clone(), security));

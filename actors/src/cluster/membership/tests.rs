@@ -54,7 +54,7 @@ fn setup(dir: &std::path::Path, gossip: &Arc<Gossip>) -> MembershipSetup {
         gossip: gossip.clone(),
         heads: Arc::new(HeadViews::new(1)),
         catalogue: CatalogueHandle::new(CatalogueActor::mailbox()),
-        ledger: SharedLedger::open(dir, false, 0),
+        ledger: SharedLedger::open(dir, 0),
         longest_retention_ms: Arc::new(|| i64::MAX),
         replicas: 2,
         ownership_view: watch::channel(gossip.view()).0,
@@ -118,7 +118,7 @@ async fn a_range_before_the_head_stays_until_the_bucket_is_read() {
 async fn what_is_added_meanwhile_is_said_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let gossip = gossip(dir.path(), "me", NodeState::Ready, &[]).await;
-    let ledger = SharedLedger::open(dir.path(), false, 0);
+    let ledger = SharedLedger::open(dir.path(), 0);
     ledger.apply(Event::Declared(Scope::Node, TimeRange { from: 1, until: 2 }));
     ledger.apply(Event::Declared(Scope::Zone, TimeRange { from: 3, until: 4 }));
     ledger.publish(&gossip);

@@ -18,7 +18,12 @@ const SUFFIX: &str = "unreadable";
 
 /// The content of a file; `None` if there is none, or if it cannot be read and is set aside.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    let error = match fs::read(path).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+    read_with(path, |json| serde_json::from_slice(json))
+}
+
+/// As `read`, for a file that is not one JSON value.
+pub fn read_with<T>(path: &Path, parse: impl FnOnce(&[u8]) -> serde_json::Result<T>) -> Option<T> {
+    let error = match fs::read(path).and_then(|bytes| Ok(parse(&bytes)?)) {
         Ok(content) => return Some(content),
         Err(e) if e.kind() == ErrorKind::NotFound => return None,
         Err(e) => e,

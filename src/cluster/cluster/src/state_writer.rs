@@ -1,8 +1,12 @@
-//! Replaces state files in the background, so that its owner holds neither a lock nor a shared thread while the disk works.
+//! Writes a state file in the background, so that its owner holds neither a lock nor a shared thread while the disk works.
 //!
-//! Bounds for each writer: one thread, which ends when all is written, and one waiting text for each file. A newer text replaces it.
+//! A file may have a large base that seldom changes, and after it lines of which the last one counts. A new line is then appended.
+//!
+//! Bounds for each writer: one thread, which ends when all is written, and one waiting text, which a newer one replaces. The
+//! appended lines are together no longer than the base.
 
-use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +20,15 @@ use crate::join::identity::{state_error, write_state};
 /// Longest wait of a request for a write.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+#[derive(Debug)]
+struct Text {
+    base: Arc<str>,
+    rest: String,
+}
+
 #[derive(Debug, Default)]
 struct Queue {
-    /// By the position of the file.
-    waiting: BTreeMap<usize, String>,
+    waiting: Option<Text>,
     /// Number of the newest text.
     version: u64,
     has_thread: bool,
@@ -29,82 +38,89 @@ struct Queue {
 #[derive(Debug, Default)]
 struct Outcome {
     version: u64,
-    /// The position of the file that could not be written, and why.
-    error: Option<(usize, String)>,
+    error: Option<String>,
 }
 
 #[derive(Debug)]
 struct StateFile {
-    paths: Vec<PathBuf>,
+    path: PathBuf,
     queue: Mutex<Queue>,
+    /// The base of the last write if it has succeeded, and the bytes that may still be appended. Only the thread locks it.
+    appendable: Mutex<Option<(Arc<str>, usize)>>,
     outcome: watch::Sender<Outcome>,
 }
 
 impl StateFile {
     fn write_waiting(&self) {
-        while let Some((version, mut texts)) = self.take() {
-            let mut error = None;
-            while error.is_none()
-                && let Some((file, text)) = texts.pop_first()
-            {
-                let written = write_state(&self.paths[file], &text);
-                crate::state_file::log_write(&self.paths[file], written.as_ref().err());
-                if let Err(e) = written {
-                    error = Some((file, e.to_string()));
-                    texts.insert(file, text);
-                }
-            }
-            // What is left goes with the next write, so that no file overtakes an earlier one.
-            let mut queue = self.queue.lock();
-            texts.append(&mut queue.waiting);
-            queue.waiting = texts;
-            self.outcome.send_replace(Outcome { version, error });
+        while let Some((version, text)) = self.take() {
+            self.end(version, self.write(text).err());
         }
     }
 
-    fn take(&self) -> Option<(u64, BTreeMap<usize, String>)> {
+    fn take(&self) -> Option<(u64, Text)> {
         let mut queue = self.queue.lock();
-        queue.has_thread = self.outcome.borrow().version < queue.version;
-        queue.has_thread.then(|| (queue.version, std::mem::take(&mut queue.waiting)))
+        queue.has_thread = queue.waiting.is_some();
+        Some((queue.version, queue.waiting.take()?))
+    }
+
+    fn write(&self, Text { base, rest }: Text) -> io::Result<()> {
+        let mut appendable = self.appendable.lock();
+        let same = appendable.take().filter(|(written, _)| !base.is_empty() && Arc::ptr_eq(written, &base));
+        let room = match same.and_then(|(_, room)| room.checked_sub(rest.len())) {
+            Some(room) if self.append(&rest).is_ok() => room,
+            _ => write_state(&self.path, &format!("{base}{rest}")).map(|()| base.len())?,
+        };
+        *appendable = Some((base, room));
+        Ok(())
+    }
+
+    fn append(&self, line: &str) -> io::Result<()> {
+        let mut file = File::options().append(true).open(&self.path)?;
+        file.write_all(line.as_bytes())?;
+        file.sync_data()
+    }
+
+    fn end(&self, version: u64, error: Option<io::Error>) {
+        crate::state_file::log_write(&self.path, error.as_ref());
+        self.outcome.send_replace(Outcome { version, error: error.map(|e| e.to_string()) });
     }
 }
 
-/// The only writer of some files. It logs failures.
+/// The two parts that count in a file of `StateWriter::write_line`. A crash can leave the last line without its end or with
+/// zeros in it. That write was not confirmed, so the line before it counts.
+pub fn base_and_last_line(file: &[u8]) -> (&[u8], &[u8]) {
+    let mut lines = file.split_inclusive(|byte| *byte == b'\n');
+    let base = lines.next().unwrap_or_default();
+    let last = lines.next_back().filter(|line| line.ends_with(b"\n") && !line.contains(&0));
+    (base, last.or_else(|| lines.next_back()).unwrap_or_default())
+}
+
+/// The only writer of a file. It logs failures.
 #[derive(Clone, Debug)]
 pub struct StateWriter(Arc<StateFile>);
 
 impl StateWriter {
     /// Writes nothing yet.
     pub fn new(path: PathBuf) -> Self {
-        Self::of_files(vec![path])
+        let outcome = watch::Sender::default();
+        Self(Arc::new(StateFile { path, queue: Mutex::default(), appendable: Mutex::default(), outcome }))
     }
 
-    /// A writer of several files. It writes them in this order, and stops at a failure.
-    pub fn of_files(paths: Vec<PathBuf>) -> Self {
-        Self(Arc::new(StateFile { paths, queue: Mutex::default(), outcome: watch::Sender::default() }))
-    }
-
-    /// Begins to replace the first file. That goes on if the result is dropped.
+    /// Begins to replace the file. That goes on if the result is dropped.
     pub fn write(&self, text: String) -> PendingWrite {
-        self.write_files([(0, text)])
+        self.write_line(Arc::default(), text)
     }
 
-    /// The same for the files at these positions, and for those that a failure has left.
-    pub fn write_files(&self, texts: impl IntoIterator<Item = (usize, String)>) -> PendingWrite {
+    /// The same for a file of two lines, both with their line feed. While `base` is the same allocation, only `line` is written.
+    pub fn write_line(&self, base: Arc<str>, line: String) -> PendingWrite {
         let mut queue = self.0.queue.lock();
-        queue.waiting.extend(texts);
+        queue.waiting = Some(Text { base, rest: line });
         queue.version += 1;
         if !queue.has_thread {
             let file = self.0.clone();
             match std::thread::Builder::new().name("state-file".into()).spawn(move || file.write_waiting()) {
                 Ok(_) => queue.has_thread = true,
-                Err(error) => {
-                    crate::state_file::log_write(&self.0.paths[0], Some(&error));
-                    self.0.outcome.send_replace(Outcome {
-                        version: queue.version,
-                        error: Some((0, error.to_string())),
-                    });
-                }
+                Err(error) => self.0.end(queue.version, Some(error)),
             }
         }
         PendingWrite { file: self.0.clone(), version: queue.version }
@@ -141,7 +157,7 @@ impl PendingWrite {
     /// # Errors
     /// When the file cannot be written, or not within `TIMEOUT`.
     pub async fn saved(self) -> Result<(), ClusterError> {
-        let late = |_| Err(state_error(&self.file.paths[0], "the disk does not respond"));
+        let late = |_| Err(state_error(&self.file.path, "the disk does not respond"));
         tokio::time::timeout(TIMEOUT, self.ended()).await.unwrap_or_else(late)
     }
 
@@ -159,10 +175,7 @@ impl PendingWrite {
         let mut outcomes = self.file.outcome.subscribe();
         let outcome = outcomes.wait_for(|outcome| outcome.version >= self.version).await;
         let outcome = outcome.expect("BUG: the file has the sender");
-        outcome
-            .error
-            .as_ref()
-            .map_or(Ok(()), |(file, error)| Err(state_error(&self.file.paths[*file], error)))
+        outcome.error.as_ref().map_or(Ok(()), |error| Err(state_error(&self.file.path, error)))
     }
 }
 
@@ -183,6 +196,36 @@ mod tests {
                 assert!(crate::state_file::read::<u32>(&path) >= Some(n));
             }
             assert!(writer.pending().is_none() && !writer.has_failed());
+        }
+    }
+
+    #[test]
+    fn lines_are_appended_until_they_are_as_long_as_the_base() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, base) = (dir.path().join("file"), Arc::<str>::from("base\n"));
+        let writer = StateWriter::new(path.clone());
+        let after = |base: &Arc<str>, line: &str| {
+            writer.write_line(base.clone(), format!("{line}\n")).wait().unwrap();
+            std::fs::read_to_string(&path).unwrap().replace('\n', " ")
+        };
+        assert_eq!(
+            ["1", "2", "3", "4"].map(|n| after(&base, n)),
+            ["base 1 ", "base 1 2 ", "base 1 2 3 ", "base 4 "]
+        );
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!([after(&base, "5"), after(&"next\n".into(), "6")], ["base 5 ", "next 6 "]);
+    }
+
+    #[test]
+    fn only_an_append_that_a_crash_has_interrupted_is_skipped() {
+        for (file, line) in [
+            ("b\n1\n2\n", "2\n"),
+            ("b\n1\n2", "1\n"),
+            ("b\n1\n\0\0 2\n", "1\n"),
+            ("b\n1\ndamaged\n", "damaged\n"),
+            ("b\n1", ""),
+        ] {
+            assert_eq!(base_and_last_line(file.as_bytes()), (&b"b\n"[..], line.as_bytes()), "{file:?}");
         }
     }
 

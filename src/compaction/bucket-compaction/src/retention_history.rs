@@ -22,10 +22,8 @@ pub(crate) struct PlanText {
     rules: String,
     local_ms: i64,
     of_blocks: Vec<(String, [i64; 3])>,
-    #[serde(default)]
-    external_labels: Option<BTreeMap<String, String>>,
+    external_labels: BTreeMap<String, String>,
     /// Changes with the limits of tenants, which have retentions too.
-    #[serde(default)]
     tenant_limits: u64,
 }
 
@@ -49,7 +47,7 @@ impl PlanText {
             rules: rules_text(&Vec::from_iter(compact.retention_by_series.iter().map(in_force))),
             local_ms: local_ms.unwrap_or(0),
             of_blocks: if compact.enabled || local_ms.is_none() { of_blocks.collect() } else { Vec::new() },
-            external_labels: Some(external.collect()),
+            external_labels: external.collect(),
             tenant_limits: Labels::from_pairs([("limits", config.tenant_limits.concat())]).hash64(),
         }
     }
@@ -68,7 +66,7 @@ impl PlanText {
             } else {
                 tenants.clone()
             },
-            external_labels: self.external_labels.as_ref().map(Labels::from_pairs),
+            external_labels: Labels::from_pairs(&self.external_labels),
         })
     }
 }
@@ -79,7 +77,6 @@ pub(crate) struct RetentionHistory {
     /// Each with the time at which it was replaced, milliseconds.
     earlier: Vec<(PlanText, i64)>,
     /// The grace period, milliseconds.
-    #[serde(default)]
     pub grace_ms: i64,
 }
 

@@ -34,7 +34,7 @@ pub(crate) type PeerSettings = BTreeMap<String, SettingStates>;
 #[serde(default)]
 struct SavedSettings {
     settings: SettingStates,
-    /// Whether the node ran before it had this file.
+    /// Whether the node had samples and lacked this file. Then it keeps its retention instead of following a shorter one.
     is_upgraded: bool,
     has_met_peers: bool,
 }

@@ -27,7 +27,7 @@ pub struct KnownBucket {
     pub id: String,
     /// Whether it is the directory `bucket` below the storage path. The other fields are empty then.
     pub private: bool,
-    /// Where the store is, without the prefix. Empty if an earlier version did not note it.
+    /// Where the store is, without the prefix. Empty for a former bucket that is known only from its list of blocks.
     #[serde(rename = "place")]
     pub location: String,
     /// Prefix of its objects.
@@ -100,13 +100,10 @@ impl KnownBuckets {
     /// Compares this with the configured bucket.
     pub fn choose(&self, configured: &KnownBucket, accepted: Acceptance) -> BucketChoice {
         let mut former = if accepted.forget_former { Vec::new() } else { self.former.clone() };
-        // Without a location, an earlier version wrote the note. An unchanged location is assumed.
-        let is_noted = |k: &KnownBucket| k.private || !k.location.is_empty();
-        let is_same = |k: &KnownBucket| k.is_at(configured) || !is_noted(k) && !configured.private;
         let Some(last) = &self.current else {
             return BucketChoice { may_create: true, former, ..BucketChoice::default() };
         };
-        if is_same(last) {
+        if last.is_at(configured) {
             let known_id = if accepted.current { String::new() } else { last.id.clone() };
             return BucketChoice {
                 may_create: accepted.current,
@@ -181,8 +178,6 @@ mod tests {
         assert_eq!(back, ("O".to_owned(), false, ids(&["A"])), "taken away again");
         let (wrong, empty) = (at("/a", "typo", ""), String::new());
         assert_eq!(choose(a, &[], wrong), (empty, false, ids(&["A"])), "not made anew");
-        let unnoted = KnownBucket { id: "X".into(), ..KnownBucket::default() };
-        assert_eq!(choose(unnoted, &[], at("/a", "", "")), ("X".to_owned(), false, none()));
         let first = KnownBuckets::default().choose(&at("/a", "", ""), Acceptance::default());
         assert!(first.may_create && first.known_id.is_empty());
     }

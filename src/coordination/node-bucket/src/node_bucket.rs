@@ -79,15 +79,16 @@ fn configured(setup: &NodeBucketSetup) -> KnownBucket {
     KnownBucket { location, prefix, yaml, base, ..KnownBucket::default() }
 }
 
-/// The notes of the last start. An earlier version only left the list of blocks, with the identity of their
-/// bucket.
+/// The notes of the last start. If they are lost, the list of blocks still has the identity of its bucket, so that a directory
+/// that is not mounted does not become a new one.
 fn remembered(storage: &Path, configured: &KnownBucket) -> KnownBuckets {
     let mut buckets = KnownBuckets::load(storage);
     if buckets.current.is_none()
         && let Some(id) = bucket_of_cache_file(&storage.join(KNOWN_BLOCKS)).filter(|id| !id.is_empty())
     {
         let private = own_directory_id(storage).map_or(configured.private, |own| own == id);
-        buckets.current = Some(KnownBucket { id, private, ..KnownBucket::default() });
+        let place = if private == configured.private { configured.clone() } else { KnownBucket::default() };
+        buckets.current = Some(KnownBucket { id, private, ..place });
     }
     buckets
 }

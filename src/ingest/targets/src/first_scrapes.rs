@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     fn alone_until(until: i64, is_first_start: bool) -> Arc<FirstScrapes> {
-        let ledger = SharedLedger::open("no-such-place".as_ref(), false, 0);
+        let ledger = SharedLedger::open("no-such-place".as_ref(), 0);
         ledger.apply(koios_ledger::Event::Declared(Scope::Node, TimeRange { from: 0, until }));
         FirstScrapes::new(is_first_start, ledger)
     }

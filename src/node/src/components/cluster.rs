@@ -34,9 +34,8 @@ impl ClusterComponents {
     /// Loads the state of earlier starts.
     pub fn open(settings: &Settings, runtime: Arc<NodeRuntime>, security: Arc<NodeSecurity>) -> Self {
         let state = settings.args.storage_path.join("cluster");
-        let holds = settings.args.storage_path.join("head").exists();
         Self {
-            ledger: SharedLedger::open(&state, holds, runtime.clock.now_ms()),
+            ledger: SharedLedger::open(&state, runtime.clock.now_ms()),
             ownership_view: watch::Sender::default(),
             peer_bytes: Arc::default(),
             calls: PeerCalls::default(),

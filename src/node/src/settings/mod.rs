@@ -100,6 +100,7 @@ impl Settings {
     /// # Errors
     /// An error message for the terminal: what failed, where, why, and how to fix it.
     pub fn read(args: RunArgs) -> Result<Self, String> {
+        koios_migration::check_version(&args.storage_path).map_err(|e| e.to_string())?;
         let (mut config, found) = select_config(&args)?;
         let shared = cluster_settings::open(&args, &mut config)?;
         let k = &config.koios;

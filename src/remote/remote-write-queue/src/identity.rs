@@ -18,8 +18,9 @@ const TENANT_WORDS: [&str; 7] = ["org", "tenant", "account", "project", "namespa
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueIdentity {
     /// Of the tenant, the name or else the URL, and the position among the entries that are equal so far. It is unique in a
-    /// configuration, and all that version 0.2.0 knows.
+    /// configuration.
     pub position: u64,
+    /// `None` for a stored queue whose entry the node has not seen yet. Its position then decides.
     destination: Option<u64>,
     /// Of the relabelling, the login as it is written, and its secrets. They are too short to give a secret away.
     details: [u16; 3],
@@ -173,9 +174,9 @@ mod tests {
     }
 
     #[test]
-    fn the_queues_of_version_0_2_are_continued() {
-        let released = [0, 1].map(|earlier| QueueIdentity::at_position(xxh64(b"\nhttp://a/", earlier)));
+    fn a_queue_without_a_destination_is_continued_by_its_position() {
+        let at = |earlier| QueueIdentity { position: xxh64(b"\nhttp://a/", earlier), ..Default::default() };
         let entries = ["headers: {X-Scope-OrgID: a}", "headers: {X-Scope-OrgID: b}"];
-        assert_eq!(continued(released.into(), &entries), [Some(0), Some(1)]);
+        assert_eq!(continued(vec![at(0), at(1)], &entries), [Some(0), Some(1)]);
     }
 }

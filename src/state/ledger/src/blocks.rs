@@ -46,10 +46,8 @@ struct Entry {
     source: Id,
     sources: usize,
     copies: BlockCopies,
-    #[serde(default)]
     resolution: i64,
-    /// No retention by series has removed samples that coarser blocks keep. False if the file does not say.
-    #[serde(default)]
+    /// No retention by series has removed samples that coarser blocks keep.
     is_complete: bool,
 }
 
@@ -79,7 +77,6 @@ pub struct LostBlock {
     /// When that was noticed, wall-clock milliseconds. It grows from one lost block to the next.
     pub noticed_ms: i64,
     /// Its id, if a comparison had found its samples on other nodes.
-    #[serde(default)]
     compared: Option<Id>,
 }
 
@@ -98,12 +95,10 @@ pub(crate) struct Content {
 }
 
 /// The part of the ledger that has the blocks.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct BlockEntries {
     content: Content,
     is_saved: bool,
-    /// What a block counts as of which nothing is known.
-    unknown: BlockCopies,
     /// Blocks that are deleted on purpose.
     retired: BTreeSet<BlockId>,
     /// The catalogue of the last update, and its blocks that have an entry.
@@ -120,26 +115,10 @@ fn sources_of(meta: &BlockMeta) -> &[BlockId] {
     if sources.is_empty() { std::slice::from_ref(&meta.ulid) } else { sources }
 }
 
-impl Default for BlockEntries {
-    fn default() -> Self {
-        Self::new(None, false)
-    }
-}
-
 impl BlockEntries {
-    /// Without the `content` of a file, no block has a second copy. But after an upgrade from a version without that file, blocks
-    /// are expected to have one, or every upgrade would cause warnings.
-    pub(crate) fn new(content: Option<Content>, is_upgrade: bool) -> Self {
-        Self {
-            is_saved: content.is_some(),
-            content: content.unwrap_or_default(),
-            unknown: if is_upgrade { BlockCopies::Expected } else { BlockCopies::Unreplicated },
-            retired: BTreeSet::new(),
-            followed: None,
-            blocks: Vec::new(),
-            damaged: Vec::new(),
-            former: Vec::new(),
-        }
+    /// Without the `content` of a file, no block has a second copy.
+    pub(crate) fn new(content: Option<Content>) -> Self {
+        Self { content: content.unwrap_or_default(), ..Self::default() }
     }
 
     /// Announces a block whose samples another node had a moment ago: one that is cut from the compared head, or
@@ -187,7 +166,7 @@ impl BlockEntries {
         };
         self.is_saved &= content == self.content;
         self.retired.retain(|id| content.entries.contains_key(&Id(*id)));
-        (self.content, self.unknown) = (content, BlockCopies::Unreplicated);
+        self.content = content;
     }
 
     fn next_content(&self, catalogue: &CatalogueView, now_ms: i64) -> Content {
@@ -205,7 +184,7 @@ impl BlockEntries {
                 sources_of(meta).iter().filter_map(of_source).reduce(|a, b| (a.0 + b.0, a.1.min(b.1)));
             known
                 .filter(|(count, _)| *count >= sources_of(meta).len())
-                .map_or(self.unknown, |(_, copies)| copies)
+                .map_or(BlockCopies::Unreplicated, |(_, copies)| copies)
         };
         let mut next = Content::default();
         let mut held: BTreeMap<Id, Vec<Entry>> = BTreeMap::new();
@@ -282,10 +261,7 @@ impl BlockEntries {
 
     /// What the file should have, if it is outdated.
     pub(crate) fn take_unsaved(&mut self) -> Option<&Content> {
-        // Until the first list of blocks, the lack of a file is what shows an upgrade.
-        let is_outdated =
-            self.unknown != BlockCopies::Expected && !std::mem::replace(&mut self.is_saved, true);
-        is_outdated.then_some(&self.content)
+        (!std::mem::replace(&mut self.is_saved, true)).then_some(&self.content)
     }
 }
 
@@ -338,7 +314,7 @@ mod tests {
         assert_eq!(Vec::from_iter(ledger.unreplicated_ranges()), [TimeRange { from: 20, until: 30 }]);
         ledger.set(imported.ulid, Compared);
         let file = serde_json::to_string(ledger.take_unsaved().unwrap()).unwrap();
-        let open = || BlockEntries::new(serde_json::from_str(&file).ok(), false);
+        let open = || BlockEntries::new(serde_json::from_str(&file).ok());
         let (mut ledger, merged) = (open(), block(4, &[1, 2]));
         assert_eq!(states(&mut ledger, &[&merged, &unseen], &[]), [Unreplicated, Expected]);
         assert_eq!(
@@ -347,9 +323,6 @@ mod tests {
             "one source was never seen"
         );
         assert_eq!(ledger.lost(), []);
-        let mut upgraded = BlockEntries::new(None, true);
-        assert_eq!(states(&mut upgraded, &[&cut], &[]), [Expected]);
-        assert_eq!(states(&mut upgraded, &[&cut, &imported], &[]), [Expected, Unreplicated]);
     }
 
     #[test]
@@ -390,13 +363,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_resolutions_shows_no_copy_of_a_downsampled_block() {
+    fn an_entry_that_is_not_complete_shows_no_copy_of_a_downsampled_block() {
         let (rest, coarse) = (derived(2, 0, Some(20)), derived(3, 300_000, None));
-        let times = TimeRange { from: 20, until: 30 };
-        let entry =
-            serde_json::json!({ "times": times, "source": Id(id(1)), "sources": 1, "copies": Compared });
         let mut ledger = BlockEntries::default();
-        ledger.content.entries.insert(Id(rest.ulid), serde_json::from_value(entry).unwrap());
+        ledger.content.entries.insert(Id(rest.ulid), Entry::new(&rest, Compared));
         assert_eq!(states(&mut ledger, &[&rest, &coarse], &[]), [Compared, Unreplicated]);
     }
 

@@ -9,6 +9,7 @@ use koios_cluster::TimeRange;
 use koios_cluster::gossip::gossip_keys::HeadSummary;
 use koios_model::BlockId;
 use koios_store::CatalogueView;
+use serde::{Deserialize, Serialize};
 
 use crate::blocks::{BlockCopies, BlockEntries};
 use crate::ranges::RangeSet;
@@ -79,7 +80,7 @@ pub enum Event<'a> {
 }
 
 /// The ranges that are kept on disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ranges {
     pub node: RangeSet,
     pub zone: RangeSet,
@@ -233,7 +234,7 @@ impl Ledger {
 }
 
 impl Ranges {
-    pub fn add_losses(&mut self, all: &[TimeRange], unreplicated: &[TimeRange]) {
+    fn add_losses(&mut self, all: &[TimeRange], unreplicated: &[TimeRange]) {
         all.iter().for_each(|range| self.lost.add(*range));
         self.lost.within(unreplicated).iter().for_each(|range| self.lost_unreplicated.add(*range));
     }

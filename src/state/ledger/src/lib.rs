@@ -5,12 +5,12 @@
 //! - `Repair` decides what is compared next, in the order of `copy_plan`, and when a range ends.
 //! - `removal` takes over the time of nodes and disks that are gone for good.
 //!
-//! These are pure, and the simulator runs them. `SharedLedger` adds the lock, the `files` and gossip.
+//! These are pure, and the simulator runs them. `SharedLedger` adds the lock, the `file` and gossip.
 
 pub mod block_text;
 mod blocks;
 pub mod copy_plan;
-mod files;
+mod file;
 mod ledger;
 mod ranges;
 pub mod removal;

@@ -1,4 +1,4 @@
-//! The ledger as the parts of a node share it: behind one lock, with its files.
+//! The ledger as the parts of a node share it: behind one lock, with its file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,17 +7,17 @@ use koios_cluster::state_writer::PendingWrite;
 use koios_cluster::{ClusterError, Gossip, TimeRange};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use crate::files::LedgerFiles;
+use crate::file::LedgerFile;
 use crate::ledger::{Event, Ledger, Scope};
 
 /// Clones share the ledger. The publisher of the node's state saves and publishes it twice a second.
 #[derive(Clone, Debug)]
-pub struct SharedLedger(Arc<Mutex<(LedgerFiles, Ledger)>>);
+pub struct SharedLedger(Arc<Mutex<(LedgerFile, Ledger)>>);
 
 impl SharedLedger {
-    /// Reads the files in `dir`. `has_data`: whether an earlier process has stored samples.
-    pub fn open(dir: &Path, has_data: bool, now_ms: i64) -> Self {
-        Self(Arc::new(LedgerFiles::open(dir, has_data, now_ms).into()))
+    /// Reads the file in `dir`.
+    pub fn open(dir: &Path, now_ms: i64) -> Self {
+        Self(Arc::new(LedgerFile::open(dir, now_ms).into()))
     }
 
     /// The ledger. Do not read or change the own record in gossip meanwhile: `publish` locks that first.
@@ -32,14 +32,14 @@ impl SharedLedger {
 
     /// Begins to write what has changed. Returns the write that has it, unless it is on disk.
     pub fn save(&self) -> Option<PendingWrite> {
-        let (files, ledger) = &mut *self.0.lock();
-        files.save(ledger)
+        let (file, ledger) = &mut *self.0.lock();
+        file.save(ledger)
     }
 
     /// Applies an event, and blocks until it is on disk.
     ///
     /// # Errors
-    /// When a file cannot be written. This process still knows the event.
+    /// When the file cannot be written. This process still knows the event.
     pub fn record(&self, event: Event<'_>) -> Result<(), ClusterError> {
         self.apply(event);
         self.save().map_or(Ok(()), PendingWrite::wait)
@@ -47,12 +47,12 @@ impl SharedLedger {
 
     /// Declares the time of samples. Returns the write that has it, unless it is on disk.
     pub fn declare(&self, scopes: &[Scope], range: TimeRange) -> Option<PendingWrite> {
-        let (files, ledger) = &mut *self.0.lock();
-        if scopes.iter().all(|scope| ledger.is_declared(*scope, range) && files.is_certain(*scope, range)) {
+        let (file, ledger) = &mut *self.0.lock();
+        if scopes.iter().all(|scope| ledger.is_declared(*scope, range) && file.is_certain(*scope, range)) {
             return None;
         }
         scopes.iter().for_each(|scope| ledger.apply(Event::Declared(*scope, range)));
-        files.save_ranges(ledger)
+        file.save_ranges(ledger)
     }
 
     /// Publishes the ledger at once. Otherwise peers would not know what is missing if the node failed now.

@@ -6,7 +6,7 @@
 //! it by its id. The list is saved to disk before the head removes the samples, because the same coordinator
 //! may send a request after a restart of this node. Bound: 64 blocks, or twice those of the last cut.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -20,8 +20,6 @@ use crate::error::StorageError;
 /// coordinator.
 const NAMED_MS: i64 = 3_600_000;
 const BLOCKS_MAX: usize = 64;
-/// Begins the lines with the time range of a block. Earlier versions skip them.
-const RANGE: &str = "range";
 
 /// A block and what it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,17 +42,10 @@ impl RecentlyCutBlocks {
     /// Reads the list from `path`. If it cannot be read, the list is empty.
     pub fn open(path: PathBuf, clock: Arc<dyn Clock>) -> Self {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let range = |l: &str| {
-            let mut fields = l.strip_prefix(RANGE)?.split_whitespace();
-            let id: BlockId = fields.next()?.parse().ok()?;
-            Some((id, (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?)))
-        };
-        let ranges: HashMap<BlockId, (i64, i64)> = text.lines().filter_map(range).collect();
-        let line = |l: &str| {
-            let (at, id) = l.split_once(' ')?;
-            let (at, id) = (at.parse().ok()?, id.parse().ok()?);
-            // Earlier versions saved no range.
-            Some(CutBlock { at, id, range: ranges.get(&id).copied().unwrap_or((i64::MIN, i64::MAX)) })
+        let line = |line: &str| {
+            let [at, id, from, until] = Vec::from_iter(line.split(' '))[..] else { return None };
+            let range = (from.parse().ok()?, until.parse().ok()?);
+            Some(CutBlock { at: at.parse().ok()?, id: id.parse().ok()?, range })
         };
         let list = text.lines().filter_map(line).collect();
         Self { file: StateWriter::new(path), clock, list: Mutex::new(list) }
@@ -72,9 +63,8 @@ impl RecentlyCutBlocks {
         while list.len() > BLOCKS_MAX.max(2 * ids.len()) {
             list.pop_front();
         }
-        let lines =
-            |b: &CutBlock| format!("{} {}\n{RANGE} {} {} {}\n", b.at, b.id, b.id, b.range.0, b.range.1);
-        let write = self.file.write(list.iter().map(lines).collect());
+        let line = |b: &CutBlock| format!("{} {} {} {}\n", b.at, b.id, b.range.0, b.range.1);
+        let write = self.file.write(list.iter().map(line).collect());
         // Every query of the head reads the list.
         drop(list);
         write.wait().map_err(StorageError::other)
@@ -120,20 +110,5 @@ mod tests {
         std::fs::write(&path, "rubbish\n1 x\n").unwrap();
         assert!(all(&RecentlyCutBlocks::open(path.clone(), clock.clone())).is_empty());
         assert!(RecentlyCutBlocks::open(path.join("under/a/file"), clock).add(&[id(1)], (0, 1)).is_err());
-    }
-
-    /// Earlier versions read and write lines of time and id.
-    #[test]
-    fn the_list_of_earlier_versions_is_read_and_stays_readable() {
-        let dir = tempfile::tempdir().unwrap();
-        let (path, clock, id) = (dir.path().join("moved"), ManualClock::at(5000), BlockId::from_parts(7, 0));
-        std::fs::write(&path, format!("4000 {id}\n")).unwrap();
-        let moved = RecentlyCutBlocks::open(path.clone(), clock);
-        assert_eq!(moved.recent(0, 0), [id]);
-        moved.add(&[BlockId::from_parts(8, 0)], (0, 10)).unwrap();
-        let text = std::fs::read_to_string(&path).unwrap();
-        let earlier =
-            text.lines().filter_map(|l| l.split_once(' ')).filter(|(ms, _)| ms.parse::<i64>().is_ok());
-        assert!(earlier.map(|(_, id)| id.parse::<BlockId>()).all(|id| id.is_ok()), "{text}");
     }
 }

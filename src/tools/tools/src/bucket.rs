@@ -261,6 +261,9 @@ pub(crate) fn matchers(text: &str) -> ToolResult<Vec<Matcher>> {
 pub(crate) async fn open(args: &BucketArgs, clock: &dyn Clock) -> ToolResult<Bucket> {
     let (file, inline) = (args.objstore_config_file.as_deref(), args.objstore_config.as_deref());
     let config = read_bucket(file, inline, &args.storage_path)?;
+    if file.is_none() && inline.is_none() {
+        koios_migration::check_version(&args.storage_path)?;
+    }
     // A node would create the directory. If it does not exist here, the path is probably wrong.
     if let Provider::Filesystem(dir) = &config.provider
         && !dir.is_dir()

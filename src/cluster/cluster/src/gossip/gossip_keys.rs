@@ -20,7 +20,7 @@ use crate::view::removed_nodes::CopyRecord;
 use crate::view::trouble::Trouble;
 
 /// Version of everything that nodes write for each other or for a later start; see `docs/internals/formats/README.md`.
-pub const FORMAT_VERSION: u32 = 1;
+pub const FORMAT_VERSION: u32 = 2;
 /// Maximum number of keys that a node gossips.
 pub const KEYS_MAX: usize = 16;
 /// Maximum length of a value, in bytes.

@@ -3,8 +3,7 @@
 //! A cluster gets its identity when it is founded. A node learns it when it joins, and stores it in
 //! `cluster/cluster-id` below its storage directory. Handshakes carry the identity, and each gossip frame carries it as
 //! a number of 32 bits. So clusters with the same name that meet because of a wrong seed receive nothing from each
-//! other. Versions without identities send none and are accepted by all. Their clusters all get the identity of
-//! `ClusterId::of_older_versions`, so that no node is lost during an upgrade.
+//! other. Nodes with static peers only have no identity, and are accepted by all.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,10 +15,14 @@ use xxhash_rust::xxh64::xxh64;
 use crate::error::{ClusterError, ParseError};
 use crate::join::identity::{read_trimmed, replace_file};
 
+/// The first word of `cluster/cluster-id`. A program that knows only format version 1 cannot parse it, and shows it in its error.
+pub const FORMAT_NOTICE: &str =
+    "format-version-2:this-directory-needs-Koios-0.5.0-or-later;do-not-delete-this-file";
+
 /// Identity of a cluster. Identities sort by the time of founding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId {
-    /// When the cluster was founded, wall-clock milliseconds; 0 for clusters of older versions.
+    /// When the cluster was founded, wall-clock milliseconds; 0 for an identity that follows from its name.
     pub founded_ms: u64,
     random: u32,
     /// Digest of the seed list that the founding node was started with; 0 without seeds.
@@ -39,8 +42,8 @@ impl ClusterId {
         Ok(Self { founded_ms, random: u32::from_be_bytes(random), seeds: digest(seeds) })
     }
 
-    /// The identity of all clusters with this name that were founded by versions without identities.
-    pub fn of_older_versions(cluster: &str) -> Self {
+    /// The identity that nodes agree on which have run together without one.
+    pub fn of_name(cluster: &str) -> Self {
         Self { founded_ms: 0, random: xxh64(cluster.as_bytes(), 0) as u32, seeds: 0 }
     }
 
@@ -49,7 +52,7 @@ impl ClusterId {
         self.seeds != 0 && self.seeds == other.seeds
     }
 
-    /// The number that gossip frames carry; never 0, because versions without identities send that.
+    /// The number that gossip frames carry; never 0, which stands for no identity.
     pub fn tag(&self) -> u32 {
         (xxh64(self.to_string().as_bytes(), 0) as u32).max(1)
     }
@@ -97,7 +100,7 @@ impl<'de> Deserialize<'de> for ClusterId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Membership {
-    /// Unknown: the node runs a version without identities.
+    /// It has static peers only, and needs no identity.
     #[default]
     Unsaid,
     /// It looks for a cluster and may not found one.
@@ -137,13 +140,14 @@ impl MembershipFile {
         &self.path
     }
 
-    /// Reads the membership; `None` when no version with identities ran here.
+    /// Reads the membership; `None` if the node has had none, or the file was deleted.
     ///
     /// # Errors
     /// When the file cannot be read or is damaged.
     pub fn read(&self) -> Result<Option<Membership>, ClusterError> {
-        let Some(text) = read_trimmed(&self.path)? else { return Ok(None) };
-        let (id, word) = text.split_once(' ').unwrap_or((&text, ""));
+        let text = read_trimmed(&self.path)?.unwrap_or_default();
+        let mut words = text.split(' ').filter(|word| !["", FORMAT_NOTICE].contains(word));
+        let Some(id) = words.next() else { return Ok(None) };
         if id == "waiting" {
             return Ok(Some(Membership::Waiting));
         }
@@ -151,7 +155,7 @@ impl MembershipFile {
             path: self.path.display().to_string(),
             detail: format!("{detail}; delete it to join by the seeds"),
         })?;
-        Ok(Some(if word == "alone" { Membership::Alone(id) } else { Membership::Member(id) }))
+        Ok(Some(if words.next() == Some("alone") { Membership::Alone(id) } else { Membership::Member(id) }))
     }
 
     /// Stores the membership.
@@ -164,7 +168,7 @@ impl MembershipFile {
             Membership::Member(id) => id.to_string(),
             _ => "waiting".to_owned(),
         };
-        replace_file(&self.path, &text)
+        replace_file(&self.path, &format!("{FORMAT_NOTICE} {text}"))
     }
 }
 
@@ -179,8 +183,8 @@ mod tests {
         let same_list = ClusterId::found(1, &["b".to_owned(), "a".to_owned(), "a:7946".to_owned()]).unwrap();
         let lone = ClusterId::found(1, &[]).unwrap();
         assert!(id.has_seeds_of(&same_list) && !id.has_seeds_of(&lone) && !lone.has_seeds_of(&lone));
-        assert!(same_list < id && ClusterId::of_older_versions("c") < lone);
-        assert_eq!(ClusterId::of_older_versions("c"), ClusterId::of_older_versions("c"));
+        assert!(same_list < id && ClusterId::of_name("c") < lone);
+        assert_eq!(ClusterId::of_name("c"), ClusterId::of_name("c"));
         let dir = tempfile::tempdir().unwrap();
         let file = MembershipFile::new(dir.path());
         assert_eq!(file.read().unwrap(), None);

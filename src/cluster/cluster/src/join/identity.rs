@@ -96,8 +96,8 @@ pub struct Generation {
     pub value: u64,
     /// Whether an earlier process ran on this directory.
     pub restarted: bool,
-    /// Generation of the first process on this directory, which differs after the disk was lost. 0 when the directory
-    /// was created by a version that did not store it.
+    /// Generation of the first process on this directory, which differs after the disk was lost. 0 if its file is
+    /// lost.
     pub born: u64,
     /// How far the process before had come on this directory (`disk_position`), wall-clock milliseconds.
     pub resumed_ms: Option<i64>,

@@ -1,8 +1,8 @@
 //! The cluster membership of this node, on disk and in the key ring that encrypts and decrypts messages.
 //!
-//! A node without seeds creates its cluster at once. A node that was started with an older version gets the
-//! cluster ID that all clusters of older versions share. Each change is written to disk before it takes
-//! effect.
+//! A node without seeds creates its cluster at once. A node that has run before and has no cluster ID has had static peers only,
+//! or the operator has deleted the file. It takes the ID of its peers, or else the one that follows from the name of the cluster.
+//! Each change is written to disk before it takes effect.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +18,7 @@ use crate::{ClusterError, ClusterId, KeyRing, Membership, MembershipFile};
 pub struct LocalMembership {
     pub(super) ring: Arc<KeyRing>,
     file: MembershipFile,
-    /// Whether the cluster ID is a guess, because an older version ran here. Information from peers then has
-    /// priority.
+    /// Whether the cluster ID is a guess, because the node has run without one. That of a peer then has priority.
     pub is_guessed: bool,
 }
 
@@ -43,11 +42,11 @@ impl LocalMembership {
         if contacts.are_only_static() {
             return Ok(local);
         }
-        let older = ClusterId::of_older_versions(local.ring.cluster());
+        let named = ClusterId::of_name(local.ring.cluster());
         let membership = match kept {
             Some(kept) if kept.cluster().is_some() => kept,
-            None if is_guessed && PeerBook::open(state_dir).seeds().is_empty() => Membership::Alone(older),
-            None if is_guessed => Membership::Member(older),
+            None if is_guessed && PeerBook::open(state_dir).seeds().is_empty() => Membership::Alone(named),
+            None if is_guessed => Membership::Member(named),
             _ if contacts.seeds.is_empty() => Membership::Alone(ClusterId::found(clock.now_ms(), &[])?),
             _ => Membership::Waiting,
         };

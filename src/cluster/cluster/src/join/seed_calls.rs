@@ -115,7 +115,7 @@ impl SeedCaller {
 pub fn seed_node(response: &HandshakeResponse, callers: &Callers, ring: &KeyRing) -> SeedNode {
     let membership = match response.membership {
         Membership::Unsaid if ring.membership().cluster().is_none() => {
-            Membership::Member(ClusterId::of_older_versions(ring.cluster()))
+            Membership::Member(ClusterId::of_name(ring.cluster()))
         }
         membership => membership,
     };

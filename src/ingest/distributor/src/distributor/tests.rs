@@ -111,7 +111,7 @@ fn zoned(zones: &[&str], roles: &[(&str, Role)]) -> Stage {
         members: members.map(|m| (m.name.clone(), m)).collect(),
         ..ClusterView::default()
     };
-    let ledger = SharedLedger::open(dir.path(), false, 0);
+    let ledger = SharedLedger::open(dir.path(), 0);
     let published = Arc::new(Mutex::new(Vec::new()));
     let setup = DistributorSetup {
         pending: Arc::default(),
@@ -224,7 +224,7 @@ async fn holders_learn_when_all_copies_may_lie_in_one_zone() {
 #[tokio::test]
 async fn no_retry_is_acknowledged_until_its_one_copy_is_declared_on_disk() {
     let s = stage(1, &[]);
-    let in_the_way = s.dir.path().join("sole.tmp");
+    let in_the_way = s.dir.path().join("ledger.tmp");
     std::fs::create_dir(&in_the_way).unwrap();
     for _ in 0..2 {
         assert!(s.distributor.push(batch(1)).await.is_err());
@@ -232,7 +232,7 @@ async fn no_retry_is_acknowledged_until_its_one_copy_is_declared_on_disk() {
     std::fs::remove_dir(in_the_way).unwrap();
     assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
     assert_eq!(
-        SharedLedger::open(s.dir.path(), false, 0).lock().declared().node,
+        SharedLedger::open(s.dir.path(), 0).lock().declared().node,
         [TimeRange { from: 100, until: 200 }]
     );
 }

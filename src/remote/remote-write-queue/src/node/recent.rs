@@ -86,7 +86,6 @@ pub(super) struct RecentBatches {
 impl RecentBatches {
     pub fn new(me: Process, stored: StoredState, clock: Arc<dyn Clock>) -> Self {
         let mark = |(id, StoredQueue { identity, progress, unsent })| {
-            let identity = identity.unwrap_or(QueueIdentity::at_position(id));
             let lost = unsent.iter().chain(stored.expected.iter()).collect();
             (id, QueueMark { identity, progress, lost, used_ns: clock.mono_ns(), ..QueueMark::default() })
         };
@@ -291,7 +290,7 @@ impl RecentBatches {
             (
                 *id,
                 StoredQueue {
-                    identity: Some(mark.identity),
+                    identity: mark.identity,
                     progress: mark.progress.clone(),
                     unsent: mark.lost.iter().chain(logged).collect(),
                 },

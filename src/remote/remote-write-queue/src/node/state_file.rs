@@ -15,9 +15,7 @@ const VERSION: u32 = 1;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct StoredQueue {
-    /// Version 0.2.0 has none: its id is the position.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub identity: Option<QueueIdentity>,
+    pub identity: QueueIdentity,
     pub progress: Option<Progress>,
     /// Times of this node's samples that were not sent when the file was written.
     pub unsent: TimeRanges,
@@ -93,7 +91,7 @@ impl StateFile {
 mod tests {
     use super::*;
 
-    const VERSION_1: &str = r#"{"version":1,"queues":{"7":{"progress":{"term":2,"sender":{"node":"a","generation":9},"step":5,"since_ms":1000,"read_ms":90000,"newest_sent_ms":19000,"cursors":{"a":{"generation":9,"batch":40}},"window":{"range":[20000,29999],"shards":2,"next":1},"backlog":[[30000,90000]],"held":[],"incomplete":[[1000,2000]]},"unsent":[[89000,91000]]}},"expected":[[88000,101000]]}"#;
+    const VERSION_1: &str = r#"{"version":1,"queues":{"7":{"identity":{"position":7,"destination":null,"details":[0,0,0]},"progress":{"term":2,"sender":{"node":"a","generation":9},"step":5,"since_ms":1000,"read_ms":90000,"newest_sent_ms":19000,"cursors":{"a":{"generation":9,"batch":40}},"window":{"range":[20000,29999],"shards":2,"next":1},"backlog":[[30000,90000]],"held":[],"incomplete":[[1000,2000]]},"unsent":[[89000,91000]]}},"expected":[[88000,101000]]}"#;
 
     #[test]
     fn version_1_is_read_and_written_unchanged() {

@@ -84,7 +84,7 @@ pub struct Totals {
     pub requests: [[f64; 2]; 2],
 }
 
-/// The load over time, oldest first. Each list has one value for each time of `at`, or none from an older version.
+/// The load over time, oldest first. Each list has one value for each time of `at`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LoadGraphs {
@@ -118,9 +118,8 @@ pub struct DiskForecast {
     pub measured_ms: i64,
 }
 
-/// A time, the first six values of `LoadGraphs`, and the growth of `Totals::requests` per hour, which 0.2.0 has not saved.
-type Point = (i64, Vec<f64>);
-const POINT_VALUES: usize = 10;
+/// A time, the first six values of `LoadGraphs`, and the growth of `Totals::requests` per hour.
+type Point = (i64, [f64; 10]);
 /// A time, and the used space without the cache.
 type DiskPoint = (i64, f64);
 
@@ -129,7 +128,6 @@ type DiskPoint = (i64, f64);
 pub struct LoadHistory {
     version: u32,
     points: VecDeque<Point>,
-    #[serde(default)]
     week: VecDeque<Point>,
     disk_day: VecDeque<DiskPoint>,
     #[serde(skip)]
@@ -146,9 +144,8 @@ fn push<T>(points: &mut VecDeque<(i64, T)>, point: (i64, T), span_ms: i64) {
 
 /// The mean of each value, at the time of the last point.
 fn mean(points: &[&Point]) -> Point {
-    let sum = |i: usize| points.iter().map(|point| point.1.get(i).unwrap_or(&0.0)).sum::<f64>();
-    let values = (0..POINT_VALUES).map(|i| round(sum(i) / points.len() as f64));
-    (points[points.len() - 1].0, values.collect())
+    let sum = |i: usize| points.iter().map(|point| point.1[i]).sum::<f64>();
+    (points[points.len() - 1].0, std::array::from_fn(|i| round(sum(i) / points.len() as f64)))
 }
 
 /// The points of the last `range_ms` as means of equal times, which are shorter while the history is.
@@ -231,8 +228,12 @@ impl LoadHistory {
             ];
             let requests = totals.requests.iter().flatten().zip(before.requests.iter().flatten());
             let per_hour = requests.map(|(now, before)| (now - before).max(0.0) * 3600.0 / seconds);
-            let values = values.into_iter().map(Option::unwrap_or_default).chain(per_hour);
-            push(&mut self.points, (now_ms, values.collect()), HOUR_MS);
+            let mut values = values.into_iter().map(Option::unwrap_or_default).chain(per_hour);
+            push(
+                &mut self.points,
+                (now_ms, std::array::from_fn(|_| values.next().unwrap_or_default())),
+                HOUR_MS,
+            );
             let minute = mean(&since(&self.points, now_ms - MINUTE_MS + INTERVAL_MS / 2));
             [load.query_latency_ms, load.write_latency_ms] = latencies(&minute);
             // Scrapes and refreshes are further apart than two readings.
@@ -404,9 +405,6 @@ mod tests {
         assert!(graphs.samples_per_second.iter().all(|rate| *rate == 2000.0), "{graphs:?}");
         assert_eq!(LoadHistory::from_json(&history.to_json()).graphs(), graphs);
         assert_eq!(LoadHistory::from_json(b"{\"version\": 1, \"poi").graphs(), LoadGraphs::default());
-        let first_version =
-            LoadHistory::from_json(br#"{"version":1,"points":[[7,[1,2,3,4,5,6]]],"disk_day":[[7,6]]}"#);
-        assert_eq!((first_version.graphs().at, first_version.graphs().memory_bytes), (vec![7], vec![5.0]));
         assert_eq!(watched(1, |_| 1.0).graphs().at.len(), 12, "a young node shows each reading");
         let end = DAY_MS + 90 * MINUTE_MS;
         assert_eq!(history.load(end).samples_per_second, Some(2000.0));

@@ -39,8 +39,8 @@ pub struct RetentionPlan {
     pub of_blocks: Vec<(Vec<Matcher>, [i64; 3])>,
     /// Also limits the rules that do not name the tenant.
     pub tenants: TenantRetention,
-    /// The external labels of the cluster. `None` for a retention of version 0.3.0 or earlier, whose rules saw none.
-    pub external_labels: Option<Labels>,
+    /// The external labels of the cluster.
+    pub external_labels: Labels,
 }
 
 fn unlimited(ms: i64) -> i64 {
@@ -76,13 +76,13 @@ impl RetentionPlan {
 
     /// The same for the blocks that the cluster writes for a tenant today.
     pub fn rules_of_tenant(&self, tenant: Option<&str>) -> Vec<(&[Matcher], [i64; 3])> {
-        let labels = self.external_labels.iter().flatten().chain(tenant.map(|name| (BLOCK_LABEL, name)));
+        let labels = self.external_labels.iter().chain(tenant.map(|name| (BLOCK_LABEL, name)));
         self.rules_for(&labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
     /// Whether a series, as queries show it, satisfies the matchers of a rule.
     pub fn selects(&self, matchers: &[Matcher], series: &Labels) -> bool {
-        let value = |name| series.get(name).or_else(|| self.external_labels.as_ref()?.get(name));
+        let value = |name| series.get(name).or_else(|| self.external_labels.get(name));
         matchers.iter().all(|m| m.matches(value(&m.name).unwrap_or_default()))
     }
 
@@ -128,10 +128,10 @@ impl RetentionPlan {
     /// The external labels with which the rules see the stored series of a block. If those of the cluster have changed, a
     /// sample stays while either keep it, so that one wrong file ends no history.
     fn external_labels_of(&self, meta: &BlockMeta) -> Vec<Labels> {
-        let mut all = match &self.external_labels {
-            Some(today) if meta.is_from_koios() => vec![labels_of_cluster(meta), today.clone()],
-            _ => vec![Labels::empty()],
-        };
+        if !meta.is_from_koios() {
+            return vec![Labels::empty()];
+        }
+        let mut all = vec![labels_of_cluster(meta), self.external_labels.clone()];
         all.dedup();
         all
     }

@@ -28,6 +28,7 @@ pub(crate) fn run(args: &AcceptArgs, out: &mut dyn Write) -> ToolResult {
     if !dir.join("cluster").is_dir() {
         return Err(format!("{}: no node has its data here. Check --storage.path", dir.display()).into());
     }
+    koios_migration::check_version(dir)?;
     set_acceptance(dir, Some(Acceptance { current: true, forget_former: args.forget_former }))?;
     crate::write_line(out, "accepted. Restart the node: it will use the configured bucket as it is")
 }
