@@ -232,27 +232,28 @@ async fn each_block_has_two_copies_or_its_holder_says_that_it_has_one() {
     let source = tempfile::tempdir().unwrap();
     let blocks: Vec<Arc<BlockMeta>> = (1..5).map(|n| write(source.path(), n)).collect();
     let takers = [Taker::open().await, Taker::open().await, Taker::open().await];
-    let spread = |nodes: Vec<Arc<Member>>| placement(&takers, nodes, source.path());
+    let spread = async |nodes: &[Arc<Member>]| {
+        let (to, mut placed) = (placement(&takers, nodes.to_vec(), source.path()), Vec::new());
+        for meta in &blocks {
+            placed
+                .push((meta.clone(), to.place(&source.path().join(meta.ulid.to_string()), meta, None).await));
+        }
+        to.tell_holders(&placed).await.unwrap();
+        Vec::from_iter(placed.iter().map(|(_, block)| block.copies))
+    };
     let copies = |n: u64| takers.iter().filter(|t| t.on_disk().contains(&id(n))).count();
-    let all = vec![member("0", "x"), member("1", "x"), member("2", "y")];
+    let all = [member("0", "x"), member("1", "x"), member("2", "y")];
 
     takers[2].receiver.stops.store(true, Ordering::Relaxed);
-    let report = spread(all.clone()).run(source.path(), blocks.clone(), Arc::new(|_| {})).await;
-    assert_eq!((report.done, report.failed.len()), (4, 0), "{report:?}");
+    assert_eq!(spread(&all).await, [2; 4]);
     assert!((1..5).all(|n| copies(n) == 2));
     assert!(
         takers[0].alone.lock().iter().all(|a| a.zone),
         "both copies are in one zone, and one is not alone"
     );
 
-    let report = spread(all[2..].to_vec()).run(source.path(), blocks.clone(), Arc::new(|_| {})).await;
-    assert_eq!((report.done, report.failed.len()), (0, 4), "{report:?}");
+    assert_eq!(spread(&all[2..]).await, [0; 4]);
     takers[2].receiver.stops.store(false, Ordering::Relaxed);
-    let done = Arc::new(AtomicUsize::new(0));
-    let counter = done.clone();
-    let report = spread(all[2..].to_vec())
-        .run(source.path(), blocks, Arc::new(move |n| counter.store(n as usize, Ordering::Relaxed)))
-        .await;
-    assert_eq!((report.done, done.load(Ordering::Relaxed)), (4, 4), "{report:?}");
+    assert_eq!(spread(&all[2..]).await, [1; 4]);
     assert_eq!(*takers[2].alone.lock(), [CopyAlone { from: 0, until: 50_000, zone: false }]);
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_block_copies::PlacementSetup;
 use koios_block_copies::departure::{DepartureSetup, VoteCall};
+use koios_block_copies::{PlacementSetup, SecondCopies};
 use koios_cluster::{Gossip, KeyRing, NodeState, Reachability};
 use koios_model::SystemClock;
 use koios_peer_calls::{PeerCalls, PeerClients};
@@ -19,16 +19,23 @@ async fn setup(dir: &std::path::Path, gossip: Arc<Gossip>, runtime: &NodeRuntime
     let reachability = Arc::new(Reachability::new(clock.clone()));
     let storage = crate::testing::with_head(crate::testing::storage(runtime, dir).await.into());
     DepartureSetup {
-        gossip,
+        gossip: gossip.clone(),
         peers: Arc::new(PeerClients::new(Arc::new(KeyRing::new("test", &[])), clock.clone(), reachability)),
         generation: 1,
         stops: Arc::default(),
         local: None,
-        placement: PlacementSetup {
-            storage: storage.clone(),
-            out_dir: dir.join("copies"),
-            connect: Arc::new(|_| unreachable!("nothing is copied")),
-            stats: Arc::default(),
+        copies: SecondCopies {
+            placement: PlacementSetup {
+                storage: storage.clone(),
+                out_dir: dir.join("copies"),
+                connect: Arc::new(|_| unreachable!("nothing is copied")),
+                stats: Arc::default(),
+            },
+            gossip,
+            reports: PeerCalls::default().reports().clone(),
+            problems: Arc::default(),
+            scrape_late_ms: Arc::new(|| 0),
+            shares: true,
         },
         storage,
         warmup_state: Arc::default(),

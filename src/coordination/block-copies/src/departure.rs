@@ -11,7 +11,7 @@ use koios_peer_calls::PeerClients;
 use koios_placement::stop_permission::{self, Vote, VoteRequest, Voter};
 use parking_lot::Mutex;
 
-use crate::placement::PlacementSetup;
+use crate::second_copies::SecondCopies;
 
 koios_peer_calls::peer_call! {
     /// Requests the vote of a node.
@@ -32,8 +32,8 @@ pub struct DepartureSetup {
     pub stops: Arc<AtomicBool>,
     /// The bucket, if it belongs to this node alone.
     pub local: Option<Arc<LocalBucket>>,
-    /// Sends copies to other nodes.
-    pub placement: PlacementSetup,
+    /// Repairs its blocks. It has a directory of its own, because the repair of the ledger may still run.
+    pub copies: SecondCopies,
     /// Learns that the other nodes have all data of this one.
     pub warmup_state: Arc<WarmupState>,
 }

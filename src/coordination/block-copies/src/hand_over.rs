@@ -1,25 +1,29 @@
-//! Copies the blocks of a node that leaves the cluster to the remaining nodes.
+//! What a node that stops does with its blocks: it has them repaired at once, and does not count as their holder if it leaves.
 //!
-//! This is needed only if the bucket belongs to this node alone, because all nodes can read the blocks of a
-//! shared bucket. A node that will restart with its data directory copies only the time since which it alone scrapes
-//! some target.
+//! This is needed only if the bucket belongs to this node alone, because all nodes can read the blocks of a shared bucket.
+//! A node that will restart with its data directory still counts, so only its unreplicated times are repaired.
+//! The newest blocks go first: after an interruption the missing ones are old, and more likely to exist elsewhere.
+//! Bound: `BLOCKS_AT_ONCE` blocks at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use koios_block::BlockMeta;
-use koios_cluster::Member;
+use koios_bucket_compaction::LocalBucket;
 use koios_cluster::view::departure::Departure;
+use koios_cluster::{Member, TimeRange};
 use koios_ledger::repair::receivers;
 use koios_ledger::{Event, Scope};
 use koios_store::BucketIssue;
 
-use crate::departure::{DepartureSetup, DepartureState};
+use crate::departure::DepartureState;
 use crate::error::CopyError;
 use crate::placement::CopyPlacement;
-use crate::second_copies::wait_until_published;
+use crate::second_copies::local_member;
 
+const BLOCKS_AT_ONCE: usize = 3;
 /// Number of attempts. Between two attempts, a missing node may return.
 const ATTEMPTS: u32 = 3;
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,7 +47,7 @@ impl DepartureState {
             let state = self.clone();
             copying.spawn(async move {
                 tokio::time::sleep(EARLY_COPY_DELAY).await;
-                state.copy_blocks().await
+                state.repair(true).await
             });
         }
         let has_remaining_node = self.wait_for_permission().await;
@@ -76,73 +80,71 @@ impl DepartureState {
         self.setup.local.is_some() && !self.returns.load(Ordering::Acquire)
     }
 
-    /// Copies all finished blocks to the remaining nodes. Blocks that were copied before are not sent again.
-    /// Compaction stops, because it would create blocks without a copy.
-    async fn copy_blocks(self: &Arc<Self>) -> Result<u64, CopyError> {
-        let Some(local) = &self.setup.local else { return Ok(0) };
+    /// Repairs the finished blocks: all of them if the node `leaves`, otherwise the unreplicated ones. What was copied before is
+    /// not sent again. Compaction stops, because it would create blocks without a copy.
+    async fn repair(&self, leaves: bool) -> Result<(), CopyError> {
+        let Some(local) = &self.setup.local else { return Ok(()) };
         local.stop();
-        let mut failed = Vec::new();
-        for attempt in 0..ATTEMPTS {
-            if attempt > 0 {
-                tokio::time::sleep(ATTEMPT_INTERVAL).await;
+        for _ in 1..ATTEMPTS {
+            if self.repair_once(local, leaves).await.is_ok() {
+                return Ok(());
             }
-            let catalogue = self.setup.storage.catalogue.refresh().await?;
-            let sound = |m: &&Arc<BlockMeta>| !catalogue.damaged_blocks().contains_key(&m.ulid);
-            let blocks: Vec<Arc<BlockMeta>> = catalogue.active_blocks().filter(sound).cloned().collect();
-            let total = blocks.len() as u64;
-            let nodes = receivers(&self.setup.gossip.view());
-            if nodes.is_empty() && total > 0 {
-                failed = vec!["no remaining node accepts copies".to_owned()];
-                continue;
-            }
-            self.publish(Departure::Copies { done: 0, total });
-            let state = self.clone();
-            let setup = self.setup.placement.clone();
-            koios_runtime::disk::remove_dir(&setup.out_dir);
-            let placement = CopyPlacement::new(setup, nodes);
-            let progress = Arc::new(move |done| {
-                tracing::info!(done, total, "blocks copied to the remaining nodes");
-                state.publish(Departure::Copies { done, total });
-            });
-            failed = placement.run(&local.root, blocks, progress).await.failed;
-            failed.extend(catalogue.irreplaceable_damage().map(|(id, _, why)| format!("{id}: {why}")));
-            if failed.is_empty() {
-                return Ok(total);
-            }
+            tokio::time::sleep(ATTEMPT_INTERVAL).await;
         }
-        Err(CopyError::NotPlaced {
-            blocks: failed.len(),
-            first: failed.into_iter().next().unwrap_or_default(),
-        })
+        self.repair_once(local, leaves).await
     }
 
-    /// Gives a second copy to the blocks of the times that only this node may hold.
-    async fn copy_unreplicated(&self) -> Result<(), CopyError> {
-        let DepartureSetup { storage, gossip, placement, local, .. } = &self.setup;
-        let view = gossip.view();
-        let Some((local, me)) = local.as_ref().zip(view.local_member()) else { return Ok(()) };
-        local.stop();
+    async fn repair_once(&self, local: &LocalBucket, leaves: bool) -> Result<(), CopyError> {
+        let (copies, storage) = (&self.setup.copies, &self.setup.storage);
         let catalogue = storage.catalogue.refresh().await?;
         storage.follow_blocks();
         let revision = storage.ledger.lock().revision();
-        let ranges = storage.ledger.lock().unreplicated().node;
-        // They were copied during the shutdown, so the head may have stayed on the disk.
-        if ranges.is_empty() {
-            return Ok(());
+        let ranges = if leaves { vec![TimeRange::EVER] } else { storage.ledger.lock().unreplicated().node };
+        let is_due = |from, until| ranges.iter().any(|range| from <= range.until && range.from < until);
+        let sound = catalogue.active_blocks().filter(|m| !catalogue.damaged_blocks().contains_key(&m.ulid));
+        let mut blocks = Vec::from_iter(sound.filter(|m| is_due(m.min_time, m.max_time)).cloned());
+        blocks.sort_by_key(|meta| std::cmp::Reverse(meta.max_time));
+
+        let view = self.setup.gossip.view();
+        let (nodes, total) = (receivers(&view), blocks.len() as u64);
+        if nodes.is_empty() && total > 0 {
+            return Err(CopyError::refused("no remaining node accepts copies"));
         }
-        let to = CopyPlacement::new(placement.clone(), receivers(&view));
-        for meta in catalogue.active_blocks().filter(|m| ranges.iter().any(|r| m.overlaps(r.from, r.until))) {
-            let placed = to.place(&local.root.join(meta.ulid.to_string()), meta, Some(me)).await;
-            if placed.copies == 0 {
-                return Err(CopyError::Refused(format!("block {}: {}", meta.ulid, placed.faults.join("; "))));
+        let stays = if leaves { None } else { Some(&**local_member(&view)?) };
+        koios_runtime::disk::remove_dir(&copies.placement.out_dir);
+        let to = &CopyPlacement::new(copies.placement.clone(), nodes);
+        let repair = |meta: Arc<BlockMeta>| async move {
+            let dir = local.root.join(meta.ulid.to_string());
+            copies.repair_block(to, &dir, &meta, stays).await.map(|placed| (meta, placed))
+        };
+        let mut results = futures::stream::iter(blocks).map(repair).buffer_unordered(BLOCKS_AT_ONCE);
+        let (mut placed, mut failed) = (Vec::new(), Vec::new());
+        loop {
+            if leaves {
+                self.publish(Departure::Copies { done: placed.len() as u64, total });
             }
-            for (node, from) in &placed.receivers {
-                wait_until_published(gossip, node, *from).await?;
+            match results.next().await {
+                Some(Ok(block)) => placed.push(block),
+                Some(Err(why)) => failed.push(why.to_string()),
+                None => break,
             }
-            storage.ledger.apply(Event::BlockCompared { meta, revision, is_zone_safe: placed.is_zone_safe });
+            tracing::info!(done = placed.len(), total, "blocks copied to the remaining nodes");
         }
-        self.check_head_is_cut()?;
-        self.record_hand_over(Scope::Node).await
+        if leaves {
+            to.tell_holders(&placed).await?;
+        } else {
+            for (meta, block) in &placed {
+                storage.ledger.apply(Event::BlockCompared {
+                    meta,
+                    revision,
+                    is_zone_safe: block.is_zone_safe,
+                });
+            }
+        }
+        let damaged = catalogue.irreplaceable_damage().filter(|(_, (from, until), _)| is_due(*from, *until));
+        failed.extend(damaged.map(|(id, _, why)| format!("{id}: {why}")));
+        let blocks = failed.len();
+        failed.into_iter().next().map_or(Ok(()), |first| Err(CopyError::NotPlaced { blocks, first }))
     }
 
     async fn record_hand_over(&self, scope: Scope) -> Result<(), CopyError> {
@@ -165,21 +167,28 @@ impl DepartureState {
 
     /// Copies the blocks within `limit`, after the head was written to blocks.
     pub async fn hand_over_blocks(self: Arc<Self>, limit: Duration) -> Result<(), CopyError> {
-        if !self.copies_blocks() {
-            let copied = tokio::time::timeout(limit, self.copy_unreplicated()).await;
-            return copied.map_err(|_| CopyError::TimedOut(limit.as_secs()))?;
+        let (leaves, storage) = (self.copies_blocks(), &self.setup.storage);
+        if !leaves {
+            storage.catalogue.refresh().await?;
+            storage.follow_blocks();
+            // The ranges were copied during the shutdown, so the head may have stayed on the disk.
+            if storage.ledger.lock().unreplicated().node.is_empty() {
+                return Ok(());
+            }
         }
         // Asked first, because a block that arrives from a former bucket during the copying is not copied.
-        let former =
-            self.setup.storage.view().status().first_notice(&[BucketIssue::Former, BucketIssue::Moving]);
-        let copied = tokio::time::timeout(limit, self.copy_blocks()).await;
-        let blocks = copied.map_err(|_| CopyError::TimedOut(limit.as_secs()))??;
+        let former = storage.view().status().first_notice(&[BucketIssue::Former, BucketIssue::Moving]);
+        let repaired = tokio::time::timeout(limit, self.repair(leaves)).await;
+        repaired.map_err(|_| CopyError::TimedOut(limit.as_secs()))??;
         self.check_head_is_cut()?;
+        if !leaves {
+            return self.record_hand_over(Scope::Node).await;
+        }
         if let Some(notice) = former {
             return Err(CopyError::Refused(notice.cause));
         }
         self.setup.warmup_state.held_by_others.store(true, Ordering::Release);
-        tracing::info!(blocks, "the remaining nodes have all data of this node");
+        tracing::info!("the remaining nodes have all data of this node");
         Ok(())
     }
 

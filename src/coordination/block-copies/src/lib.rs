@@ -5,7 +5,7 @@
 //!   too few, to other nodes or to the shared bucket.
 //! - `sender` reads and sends, `receiver` writes, verifies and puts the block into the bucket, and `exchange` carries
 //!   the messages of `protocol` between nodes.
-//! - A node that leaves requests the `stop_permission`, and copies all its blocks (`hand_over`).
+//! - A node that leaves requests the `stop_permission`, and has all its blocks repaired as if it did not hold them (`hand_over`).
 //! - `backup` sends blocks to `koios backup`, and takes those of `koios restore`.
 
 pub mod backup;

@@ -4,15 +4,13 @@
 //! loss of a node would double the data. A node that cannot tell what it holds counts as holding nothing. A block that is
 //! not compared by samples is placed whole. Receivers are selected by rendezvous hashing over the block id, in distinct zones
 //! first. If one does not accept the copy, the next one is tried. A second run selects the same nodes, so interrupted
-//! copies are resumed. A leaving node copies its newest blocks first: if it is interrupted, the missing blocks are old
-//! ones, which are more likely to exist elsewhere. Bound: `BLOCKS_AT_ONCE` blocks at a time.
+//! copies are resumed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures::StreamExt;
 use koios_block::BlockMeta;
 use koios_cluster::{Member, owners};
 use koios_compact::series_holdings::{Times, write_samples};
@@ -29,13 +27,9 @@ use crate::holdings::{self, is_compared, with_block};
 use crate::protocol::{CopyAlone, CopyOffer, CopyTarget};
 use crate::sender::{CopyStats, send_block};
 
-const BLOCKS_AT_ONCE: usize = 3;
-
 /// Returns a connection to a node. Call it before reading what is sent: the receiver applies later deletions of series
 /// to the copy.
 pub type Connect = Arc<dyn Fn(&Arc<Member>) -> Arc<dyn CopyTarget> + Send + Sync>;
-/// Called after each copied block with the number of blocks so far.
-pub type ReportProgress = Arc<dyn Fn(u64) + Send + Sync>;
 
 /// Copies blocks to other nodes.
 pub struct CopyPlacement {
@@ -57,15 +51,6 @@ pub struct PlacementSetup {
     pub connect: Connect,
     /// Counters.
     pub stats: Arc<CopyStats>,
-}
-
-/// Result of a run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PlacementReport {
-    /// Number of blocks that other nodes have now.
-    pub done: u64,
-    /// Blocks that no node accepted, with the reasons.
-    pub failed: Vec<String>,
 }
 
 /// Where the series of a block are now.
@@ -97,41 +82,29 @@ impl CopyPlacement {
         Self { targets: nodes.iter().map(|m| (setup.connect)(m)).collect(), nodes, setup }
     }
 
-    /// Copies all `blocks` in `root` for a node that leaves. A repeated run sends only what is missing.
-    pub async fn run(
-        &self,
-        root: &Path,
-        mut blocks: Vec<Arc<BlockMeta>>,
-        progress: ReportProgress,
-    ) -> PlacementReport {
-        blocks.sort_by_key(|m| std::cmp::Reverse(m.max_time));
-        let mut report = PlacementReport::default();
-        let mut alone: BTreeMap<(String, bool), (i64, i64)> = BTreeMap::new();
-        let place = |meta: Arc<BlockMeta>| async move {
-            (self.place(&root.join(meta.ulid.to_string()), &meta, None).await, meta)
-        };
-        let mut placed = futures::stream::iter(blocks).map(place).buffer_unordered(BLOCKS_AT_ONCE);
-        while let Some((block, meta)) = placed.next().await {
-            if block.copies == 0 {
-                report.failed.push(format!("{}: {}", meta.ulid, block.faults.join("; ")));
-                continue;
-            }
-            report.done += 1;
-            progress(report.done);
-            // If one of these nodes fails later, its peers must know which data had no other copy.
-            for name in block.holders.into_iter().filter(|_| !block.is_zone_safe) {
+    /// Tells the holders of blocks that were placed without this node which times are on one node or in one zone now. If such
+    /// a holder fails later, its peers must know that.
+    ///
+    /// # Errors
+    /// When a holder cannot record it.
+    pub async fn tell_holders(&self, placed: &[(Arc<BlockMeta>, PlacedBlock)]) -> Result<(), CopyError> {
+        let mut alone: BTreeMap<(&str, bool), (i64, i64)> = BTreeMap::new();
+        for (meta, block) in placed.iter().filter(|(_, block)| !block.is_zone_safe) {
+            for name in &block.holders {
                 let all =
                     alone.entry((name, block.copies >= COPIES)).or_insert((meta.min_time, meta.max_time));
                 *all = (all.0.min(meta.min_time), all.1.max(meta.max_time));
             }
         }
-        drop(placed);
+        let mut result = Ok(());
         for ((name, zone), (from, until)) in alone {
-            if let Err(why) = self.target(&name).alone(&CopyAlone { from, until, zone }).await {
-                report.failed.push(format!("{name} could not record which blocks have no other copy: {why}"));
+            if let Err(why) = self.target(name).alone(&CopyAlone { from, until, zone }).await {
+                result = Err(CopyError::Refused(format!(
+                    "{name} could not record which blocks have no other copy: {why}"
+                )));
             }
         }
-        report
+        result
     }
 
     fn target(&self, name: &str) -> &dyn CopyTarget {

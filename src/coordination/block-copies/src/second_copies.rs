@@ -3,6 +3,8 @@
 //! A part of the head is compared with the heads of other nodes. What these lack is written to temporary blocks, and goes to the
 //! bucket if another node reads that, otherwise to another node, at the rate limit of `sender`.
 //!
+//! A node that stops has its blocks repaired in the same way (`hand_over`). If it leaves, it does not count as their holder.
+//!
 //! Safety: a comparison ends only when the receiving node has published that it holds data of that time, or this node which
 //! block in the bucket has it.
 
@@ -146,7 +148,7 @@ impl SecondCopies {
                 uploaded = Some(meta.ulid);
             } else {
                 // This also asks for the blocks of the other nodes.
-                is_zone_safe &= self.confirm(meta, to.place(&dir, meta, Some(me)).await).await?;
+                is_zone_safe &= self.repair_block(&to, &dir, meta, Some(me)).await?.is_zone_safe;
             }
         }
         drop(nothing_is_cut);
@@ -266,13 +268,23 @@ impl SecondCopies {
                 self.ledger().publish(&self.gossip);
             }
         }
-        let is_zone_safe = self.confirm(meta, to.send_lacking(dir, meta, comparison).await).await?;
-        Ok(BlockOutcome::Compared { is_zone_safe })
+        let placed = self.confirm(meta, to.send_lacking(dir, meta, comparison).await).await?;
+        Ok(BlockOutcome::Compared { is_zone_safe: placed.is_zone_safe })
     }
 
-    /// Checks that another node has each sample of a block, and waits until peers count on that node. Returns whether the
-    /// samples survive the loss of a zone.
-    async fn confirm(&self, meta: &BlockMeta, placed: PlacedBlock) -> Result<bool, CopyError> {
+    /// Gives each sample of a block that is known to need it two holders. `stays` is this node, if it counts as one.
+    pub(crate) async fn repair_block(
+        &self,
+        to: &CopyPlacement,
+        dir: &Path,
+        meta: &BlockMeta,
+        stays: Option<&Member>,
+    ) -> Result<PlacedBlock, CopyError> {
+        self.confirm(meta, to.place(dir, meta, stays).await).await
+    }
+
+    /// Checks that another node has each sample of a block, and waits until peers count on that node.
+    async fn confirm(&self, meta: &BlockMeta, placed: PlacedBlock) -> Result<PlacedBlock, CopyError> {
         if placed.copies == 0 {
             let why = placed.faults.join("; ");
             self.problems.set(REFUSED_COPY, [Problem::copy_refused(&self.gossip.view().me, &why)]);
@@ -284,17 +296,17 @@ impl SecondCopies {
         for (node, from) in &placed.receivers {
             wait_until_published(&self.gossip, node, *from).await?;
         }
-        Ok(placed.is_zone_safe)
+        Ok(placed)
     }
 }
 
-fn local_member(view: &ClusterView) -> Result<&Arc<Member>, CopyError> {
+pub(crate) fn local_member(view: &ClusterView) -> Result<&Arc<Member>, CopyError> {
     view.local_member().ok_or_else(|| CopyError::refused("this node is not a member yet"))
 }
 
 /// Waits until this node sees that `node` may hold data since `from`. Before that, a query that lacks both nodes would
 /// not count the copy as missing.
-pub(crate) async fn wait_until_published(gossip: &Gossip, node: &str, from: i64) -> Result<(), CopyError> {
+async fn wait_until_published(gossip: &Gossip, node: &str, from: i64) -> Result<(), CopyError> {
     let mut views = gossip.subscribe();
     let holds = |v: &Arc<ClusterView>| {
         // A copy in a bucket that other nodes read does not depend on its receiver.

@@ -13,7 +13,6 @@ use koios_membership::NodeRemoval;
 use koios_membership::lost_data::LostData;
 
 use super::{NodeComponents, Wiring};
-use crate::settings::Settings;
 
 /// Time between the timestamp of a scrape and its start, and for storing its samples, milliseconds.
 const STORING_MS: i64 = 1_000;
@@ -52,7 +51,7 @@ impl DepartureComponents {
             stops: copies.receiver.stops.clone(),
             storage: blocks.storage.clone(),
             local: blocks.compaction.own().cloned(),
-            placement: placement(settings, &copies, "leaving-copies"),
+            copies: second_copies(wiring, &copies, "leaving-copies"),
             warmup_state: blocks.warmup_state.clone(),
         };
         let actor = DepartureHandle::start(setup, runtime);
@@ -66,7 +65,7 @@ impl DepartureComponents {
             clock: runtime.clock.clone(),
         });
         removal.start(&runtime.tasks);
-        block_copies::start(second_copies(wiring, &copies), &runtime.tasks);
+        block_copies::start(second_copies(wiring, &copies, "cut-copies"), &runtime.tasks);
         let calls = &cluster.calls;
         koios_membership::join::register(calls, gossip);
         admin.register(calls);
@@ -102,22 +101,18 @@ fn admin_actions(wiring: Wiring<'_>) -> Arc<AdminActions> {
     })
 }
 
-/// The dependencies for copies to other nodes, with the directory `out_dir` below the storage path.
-fn placement(settings: &Settings, copies: &CopyExchange, out_dir: &str) -> PlacementSetup {
-    PlacementSetup {
-        out_dir: settings.args.storage_path.join(out_dir),
-        connect: copies.connector(),
-        storage: copies.receiver.storage.clone(),
-        stats: copies.stats.clone(),
-    }
-}
-
-fn second_copies(wiring: Wiring<'_>, copies: &CopyExchange) -> SecondCopies {
+/// What makes second copies, with the directory `out_dir` below the storage path.
+fn second_copies(wiring: Wiring<'_>, copies: &CopyExchange, out_dir: &str) -> SecondCopies {
     let Wiring { settings, components, .. } = wiring;
     let NodeComponents { ingest, cluster, queries, .. } = components;
     let applied = ingest.applied.clone();
     SecondCopies {
-        placement: placement(settings, copies, "cut-copies"),
+        placement: PlacementSetup {
+            out_dir: settings.args.storage_path.join(out_dir),
+            connect: copies.connector(),
+            storage: copies.receiver.storage.clone(),
+            stats: copies.stats.clone(),
+        },
         gossip: copies.gossip.clone(),
         reports: cluster.calls.reports().clone(),
         problems: queries.problems.clone(),
