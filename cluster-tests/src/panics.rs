@@ -9,13 +9,6 @@ use crate::{Node, NodeSpec, until};
 pub(crate) const DIRECTORY_VARIABLE: &str = "KOIOS_PANIC_DIRECTORY";
 /// Time in which a task is back, also on a loaded machine.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
-/// Names of tasks in 0.2.0, and their present names.
-const RENAMED: [(&str, &str); 4] = [
-    ("leader", "shared-compactor"),
-    ("shipper", "wal-archiver"),
-    ("query-desk", "active-query-tracker"),
-    ("adopter", "wal-recovery"),
-];
 
 impl NodeSpec {
     /// Starts a node for `Node::panic_each_task`.
@@ -27,17 +20,13 @@ impl NodeSpec {
 }
 
 impl Node {
-    /// The values of a metric by its label `actor`. Old names must have the values of the new ones, and are left out.
+    /// The values of a metric by its label `actor`.
     async fn by_task(&self, metric: &str) -> Result<BTreeMap<String, f64>, String> {
         let prefix = format!("{metric}{{actor=\"");
         let of_task = |(series, value): (String, f64)| {
             Some((series.strip_prefix(&prefix)?.strip_suffix("\"}")?.to_owned(), value))
         };
-        let mut values = BTreeMap::from_iter(self.api().metrics().await?.into_iter().filter_map(of_task));
-        for (old, new) in RENAMED {
-            assert_eq!(values.remove(old), values.get(new).copied(), "{metric} of {old} and {new}");
-        }
-        Ok(values)
+        Ok(self.api().metrics().await?.into_iter().filter_map(of_task).collect())
     }
 
     /// Makes each running loop and actor panic once, and waits until it runs again. Returns their names, except of those

@@ -39,7 +39,7 @@ async function startCluster() {
   const samples = Array.from({ length: 14 * 12 }, (_, i) => `orders ${i} ${TUESDAY + 6 * HOUR + 300 * i}\n`);
   writeBlocks("on-call", `${samples.join("")}# EOF\n`, { site: MARKUP });
   await start("c", "node: {reserved_memory: 1000TiB}");
-  await until(async () => (await nodes.c.data("cluster/compactions")).compactions[0].leader === "c");
+  await until(async () => (await nodes.c.data("cluster/compactions")).compactions[0].leaseHolder === "c");
   await Promise.all([start("a"), start("b", "", `--storage.path=${inMemory}`)]);
   return nodes.a;
 }
@@ -59,7 +59,7 @@ onCall("on call: the compaction leader changes after a kill", async ({ page, ope
   await sees("running", group);
   const [lease] = (await nodes.a.data("cluster/compactions")).compactions;
   const cells = await group.locator("td").allInnerTexts();
-  assert.deepEqual([cells[1], cells[2]], ["c", `${lease?.term ?? 1}`]);
+  assert.deepEqual([cells[1], cells[2]], ["c", `${lease?.leaseNumber ?? 1}`]);
   assert.match(cells[3], /merge \d blocks/);
   assert.match(cells[4], /^7 of 7 blocks/);
 

@@ -131,7 +131,8 @@ pub async fn state_is(api: &Api, name: &str, state: &str) {
 fn claims(nodes: &Value) -> impl Iterator<Item = Option<i64>> + use<> {
     let nodes: Vec<&Value> = nodes.as_array().into_iter().flatten().collect();
     let zones: BTreeSet<&str> = nodes.iter().filter_map(|n| n["zone"].as_str()).collect();
-    let kinds: &[&str] = if zones.len() < 3 { &["sole"] } else { &["sole", "zone_sole"] };
+    let kinds: &[&str] =
+        if zones.len() < 3 { &["singleCopyRanges"] } else { &["singleCopyRanges", "singleZoneRanges"] };
     let of = |n: &Value, kind: &str| -> Vec<Option<i64>> {
         n["head"][kind].as_array().into_iter().flatten().map(|r| r["until"].as_i64()).collect()
     };

@@ -15,7 +15,7 @@ const SMALL_TARGETS: usize = 40;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn ownership(api: &Api) -> Result<Value, String> {
-    api.data("/api/v1/cluster/ownership", &[]).await
+    api.data("/api/v1/cluster/scrape-assignments", &[]).await
 }
 
 /// Number of series that each node scrapes.
@@ -58,7 +58,7 @@ async fn the_owner_of_a_huge_target_hands_small_ones_over_without_a_gap() {
     let since = until("every target is scraped by one node", TIMEOUT, || async {
         let there = api.number("count(probe_value{n=\"0\"})", now()).await?;
         let data = ownership(&api).await?;
-        match (there as usize, &data["uncovered"], &data["double"]) {
+        match (there as usize, &data["unscrapedSlots"], &data["duplicateSlots"]) {
             (n, u, d) if n == targets.len() && u == 0 && d == 0 => Ok(now()),
             other => Err(format!("{other:?}")),
         }
@@ -70,7 +70,7 @@ async fn the_owner_of_a_huge_target_hands_small_ones_over_without_a_gap() {
         let series = series_by_node(&data, &huge);
         let mean = series.values().sum::<usize>() as f64 / 3.0;
         let worst = series.values().copied().max().unwrap_or(0) as f64 / mean;
-        let (uncovered, double) = (&data["uncovered"], &data["double"]);
+        let (uncovered, double) = (&data["unscrapedSlots"], &data["duplicateSlots"]);
         if worst <= 1.25 && uncovered == 0 && double == 0 {
             Ok(data)
         } else {

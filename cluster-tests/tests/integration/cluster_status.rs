@@ -135,10 +135,10 @@ async fn a_killed_node_is_seen_everywhere_within_seconds() {
     assert_eq!(data["nodes"][2]["state"], "dead");
     let seq = event["seq"].as_u64().expect("a number");
     let before = (seq - 1).to_string();
-    let list = api.data("/api/v1/cluster/events", &[("since", &before)]).await.expect("events");
+    let list = api.data("/api/v1/cluster/events", &[("after", &before)]).await.expect("events");
     assert_eq!(list["events"][0], event);
     let weak = api.data("/api/v1/cluster/coverage", &[("hours", "1")]).await.expect("coverage");
-    assert!(weak["weak"].to_string().contains("n3 is dead"), "{weak}");
+    assert!(weak["problems"].to_string().contains("n3 is dead"), "{weak}");
 
     let (status, why) = api.get("/-/safe-to-stop", &[]).await.expect("an answer");
     assert!(status == 409 && why.contains("remote write would be refused: 1 of 3"), "{status} {why}");
@@ -191,8 +191,8 @@ async fn everything_is_explained() {
     let c = Cluster::start(true).await;
     let api = c.api(1);
     let owned = until("both slots are scraped by their owners", START, || async {
-        let data = api.data("/api/v1/cluster/ownership", &[]).await?;
-        let complete = data["uncovered"] == 0 && data["double"] == 0 && data["slots"] == 2;
+        let data = api.data("/api/v1/cluster/scrape-assignments", &[]).await?;
+        let complete = data["unscrapedSlots"] == 0 && data["duplicateSlots"] == 0 && data["slots"] == 2;
         // Shortly after a node has joined, the reports may name a new owner of which the old one has not heard yet.
         let by_owner =
             |s: &serde_json::Value| s["scrapers"].as_array().is_some_and(|n| *n == [s["owner"].clone()]);
@@ -208,9 +208,9 @@ async fn everything_is_explained() {
     // The node that joined last may take over a slot between two requests.
     until("all three have a rank, and the first owns the first slot", START, || async {
         let target = api.data("/api/v1/cluster/explain", &[("target", &c.instance)]).await?;
-        let owned = api.data("/api/v1/cluster/ownership", &[]).await?;
+        let owned = api.data("/api/v1/cluster/scrape-assignments", &[]).await?;
         let (target, slots) = (&target["targets"][0], &owned["targets"][0]["slots"]);
-        let ranked = target["rank"].as_array().map(Vec::len);
+        let ranked = target["candidates"].as_array().map(Vec::len);
         let agree = !target["owners"][0].is_null() && target["owners"][0] == slots[0]["owner"];
         if ranked == Some(3) && agree { Ok(()) } else { Err(format!("{target} {slots}")) }
     })
@@ -226,7 +226,9 @@ async fn everything_is_explained() {
     assert!(status == 400 && body.contains("set either query="), "{body}");
     assert_eq!(api.get("/api/v1/cluster/explain", &[("target", "no")]).await.expect("an answer").0, 404);
     assert_eq!(api.get("/api/v1/cluster/coverage", &[("hours", "x")]).await.expect("an answer").0, 400);
-    assert_eq!(api.get("/api/v1/cluster/events", &[("since", "x")]).await.expect("an answer").0, 400);
+    for invalid in [("after", "x"), ("since", "1")] {
+        assert_eq!(api.get("/api/v1/cluster/events", &[invalid]).await.expect("an answer").0, 400);
+    }
     let nodes = api.data("/api/v1/cluster/nodes", &[]).await.expect("nodes");
     assert!(nodes["nodes"].as_array().is_some_and(|n| n.iter().all(|n| n["reachable"] == true)), "{nodes}");
 
@@ -275,10 +277,6 @@ async fn html(c: &Cluster) {
     let text = page.text().await.expect("a page");
     assert!(text.contains("all 3 nodes are ready") && text.contains("data of the last 24 h"), "{text}");
     assert!(!text.contains("http://") && !text.contains("https://"), "{text}");
-    let part = get("/cluster?part=1").await.text().await.expect("a part");
-    assert!(part.starts_with("<pre ") && part.contains("events, newest first"), "{part}");
-    let script = get("/cluster/live.js").await;
-    assert_eq!(script.headers()["content-type"], "text/javascript; charset=utf-8");
     assert!(page_text(c).await.contains("served by n2"));
 }
 

@@ -10,9 +10,9 @@ use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The lines of one kind in the list of what version 0.1.0 offered, without the kind.
+/// The lines of one kind in the list of what the previous release offered, without the kind.
 fn promised(kind: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(data("surface-c2685d54.txt")).unwrap();
+    let text = std::fs::read_to_string(data("surface-7e90c3c6.txt")).unwrap();
     let lines: Vec<(&str, &str)> = text.lines().map(|line| line.split_once(' ').expect(line)).collect();
     for (kind, _) in &lines {
         assert!(["flag", "route", "metric", "field"].contains(kind), "no test looks for a {kind}");

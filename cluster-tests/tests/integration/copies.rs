@@ -180,8 +180,12 @@ async fn two_disks_that_are_lost_together_stay_missing_until_that_is_acknowledge
             let data = api.data("/api/v1/cluster/nodes", &[]).await?;
             let has_no = |list: &str, n: usize| data["nodes"][n]["head"][list] == serde_json::json!([]);
             let is_taken_over =
-                |n| data["nodes"][n]["head"]["holes"] == data["nodes"][n]["head"]["lost_alone"];
-            if (0..3).all(|n| has_no("sole", n) && is_taken_over(n)) { Ok(()) } else { Err(data.to_string()) }
+                |n| data["nodes"][n]["head"]["lostRanges"] == data["nodes"][n]["head"]["unrecoverableRanges"];
+            if (0..3).all(|n| has_no("singleCopyRanges", n) && is_taken_over(n)) {
+                Ok(())
+            } else {
+                Err(data.to_string())
+            }
         })
         .await;
         let found = api.number("count(probe_value)", before).await;

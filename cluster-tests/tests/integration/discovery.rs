@@ -107,7 +107,7 @@ fn write_config(path: &Path, server: SocketAddr) {
 
 /// Number of scraped targets in the cluster, as a node reports it.
 async fn targets(api: &Api) -> Result<u64, String> {
-    let data = api.data("/api/v1/cluster/ownership", &[]).await?;
+    let data = api.data("/api/v1/cluster/scrape-assignments", &[]).await?;
     data["count"].as_u64().ok_or_else(|| data.to_string())
 }
 

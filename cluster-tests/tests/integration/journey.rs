@@ -1,8 +1,8 @@
 //! The usual way of an installation: a Prometheus directory, a cluster of three, a bucket, the loss of the first node,
 //! an upgrade. After each step every sample is there.
 //!
-//! The second node begins with a directory that version 0.2.0 wrote. If `KOIOS_EARLIER_BIN` names the binary of an
-//! earlier version, all steps before the upgrade run with that.
+//! The second node begins with a directory that version 0.2.0 wrote. If `KOIOS_EARLIER_BIN` names the binary of the
+//! previous release, all steps before the upgrade run with that.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -39,7 +39,7 @@ async fn history(api: &Api) -> Result<Value, String> {
 async fn has_one_copy(api: &Api, at_ms: i64) {
     let has_it = |r: &Value| (r["from"].as_i64()..=r["until"].as_i64()).contains(&Some(at_ms));
     until("the node says that only it has a time", TIMEOUT, || async {
-        let single = &api.data("/api/v1/cluster/nodes", &[]).await?["nodes"][0]["head"]["sole"];
+        let single = &api.data("/api/v1/cluster/nodes", &[]).await?["nodes"][0]["head"]["singleCopyRanges"];
         if single.as_array().is_some_and(|all| all.iter().any(has_it)) {
             Ok(())
         } else {
@@ -168,14 +168,11 @@ async fn every_sample_is_there_at_each_step() {
     journey.push().await;
     journey.has_everything("a cluster of three").await;
 
-    // Version 0.2.0 gave imported history no second copy.
-    if earlier.is_none() {
-        journey.settled().await;
-        journey.nodes.remove(0).kill();
-        journey.has_everything("the first node is down, without a bucket").await;
-        journey.nodes.insert(0, first.start());
-        journey.all_ready().await;
-    }
+    journey.settled().await;
+    journey.nodes.remove(0).kill();
+    journey.has_everything("the first node is down, without a bucket").await;
+    journey.nodes.insert(0, first.start());
+    journey.all_ready().await;
 
     let bucket = format!(
         "--objstore.config={{type: FILESYSTEM, config: {{directory: {}/bucket}}}}",

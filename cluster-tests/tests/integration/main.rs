@@ -32,7 +32,6 @@ mod denied_files;
 mod differential;
 mod discovery;
 mod drain;
-mod earlier_names;
 mod exploding_series;
 mod fair_use;
 mod first_scrapes;

@@ -50,7 +50,7 @@ async fn a_series_has_the_values_of_one_machine() {
     until_equal("[]", async || {
         let all = api.data("/api/v1/cluster/nodes", &[]).await?;
         let first = all["nodes"].as_array().into_iter().flatten().find(|node| node["name"] == "n0");
-        Ok(first.ok_or("n0 is not listed")?["head"]["sole"].to_string())
+        Ok(first.ok_or("n0 is not listed")?["head"]["singleCopyRanges"].to_string())
     })
     .await;
     nodes[3].kill();

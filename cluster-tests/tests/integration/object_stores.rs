@@ -136,7 +136,7 @@ async fn is_compacted(yaml: &str) {
     let second = spec("second").start_with(&[secret]);
     second.ready().await;
     until("sources are gone", TIMEOUT, || async {
-        let jobs = second.api().data("/api/v1/cluster/jobs", &[]).await?["jobs"].clone();
+        let jobs = second.api().data("/api/v1/cluster/compactions", &[]).await?["compactions"].clone();
         let left = bucket.list_blocks().await.map_err(|e| e.to_string())?.len();
         let whole = bucket.blocks_with_files(&["meta.json"]).await.map_err(|e| e.to_string())?.len();
         let is_done = jobs == serde_json::json!([]) && left < 9 && whole == left;

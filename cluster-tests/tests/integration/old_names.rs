@@ -69,14 +69,9 @@ fn old_names(path: &str, text: &str) -> Vec<String> {
 
 #[test]
 fn old_names_stay_away() {
-    // Metrics are also exported under their old names, and this table contains them.
-    const METRICS: &str = "src/common/telemetry/src/old_names.rs";
     let product = |path: &str| {
         let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
-        (path.starts_with("src/") || path.starts_with("actors/"))
-            && path.contains("/src/")
-            && !is_test
-            && path != METRICS
+        (path.starts_with("src/") || path.starts_with("actors/")) && path.contains("/src/") && !is_test
     };
     report(sources().iter().filter(|(p, _)| product(p)).flat_map(|(p, text)| old_names(p, text)).collect());
 }

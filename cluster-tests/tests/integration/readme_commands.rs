@@ -41,7 +41,7 @@ fn configure(machine: &Machine) {
 
 /// Checks that each target has two slots, scraped by two different nodes.
 async fn each_scraped_by_two(api: &Api) -> Result<(), String> {
-    let data = api.data("/api/v1/cluster/ownership", &[]).await?;
+    let data = api.data("/api/v1/cluster/scrape-assignments", &[]).await?;
     let targets = data["targets"].as_array().ok_or("no targets")?;
     let scrapers = |t: &serde_json::Value| -> Vec<String> {
         let slots = t["slots"].as_array().into_iter().flatten();

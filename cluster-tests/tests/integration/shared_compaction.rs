@@ -29,8 +29,8 @@ fn node(name: &str, root: &Path, lease: &str) -> NodeSpec {
 
 /// Groups that need compaction, as a node reports them.
 async fn jobs(node: &Node) -> Result<Vec<Value>, String> {
-    let data = node.api().data("/api/v1/cluster/jobs", &[]).await?;
-    data["jobs"].as_array().cloned().ok_or(format!("{data}"))
+    let data = node.api().data("/api/v1/cluster/compactions", &[]).await?;
+    data["compactions"].as_array().cloned().ok_or(format!("{data}"))
 }
 
 /// Waits until nothing is left to compact or clean up, and checks that every sample still exists exactly once.
@@ -102,7 +102,7 @@ async fn three_nodes_share_the_work_and_do_each_job_once() {
     let leaders = until("groups have leaders", TIMEOUT, || {
         let asked = jobs(&nodes[1]);
         async {
-            let led = |j: &Value| j["leader"].as_str().filter(|l| !l.is_empty()).map(str::to_owned);
+            let led = |j: &Value| j["leaseHolder"].as_str().filter(|l| !l.is_empty()).map(str::to_owned);
             let now: Vec<String> = asked.await?.iter().filter_map(led).collect();
             if now.is_empty() { Err("nobody leads".to_owned()) } else { Ok(now) }
         }

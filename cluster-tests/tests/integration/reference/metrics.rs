@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::literals;
-use super::page::{Group, Page, code, code_list, grouped_tables, markdown, table};
+use super::page::{Group, Page, code, code_list, grouped_tables, markdown};
 use crate::tidy_structure::product_sources;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -221,14 +221,10 @@ async fn the_page_has_every_metric() {
     let missing = not_exported(&in_sources, &families);
     assert!(missing.is_empty(), "the nodes of this test never export {missing:?}");
 
-    let (mut rows, mut old_names) = (Vec::new(), Vec::new());
-    for (name, Family { kind, help, labels }) in families {
-        match help.strip_prefix("Deprecated, use ").and_then(|rest| rest.split_once('.')) {
-            Some((new, _)) => old_names.push(vec![code(&name), code(new)]),
-            None => rows.push(vec![code(&name), kind, code_list(labels), markdown(&help)]),
-        }
-    }
+    let row = |(name, Family { kind, help, labels }): (String, _)| {
+        vec![code(&name), kind, code_list(labels), markdown(&help)]
+    };
+    let rows = Vec::from_iter(families.into_iter().map(row));
     page.fill("metrics", &grouped_tables(METRIC_GROUPS, &["metric", "type", "labels", "meaning"], &rows));
-    page.fill("old names", &table(&["old name", "name"], &old_names));
     page.finish();
 }

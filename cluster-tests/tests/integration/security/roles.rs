@@ -170,7 +170,7 @@ async fn every_route_and_method_admits_its_roles_and_no_others() {
         ("/api/v1/query", "-X OPTIONS", 204),
         ("/api/v1/query", "-X PATCH -u admin:secret", 403),
         ("/api/v1/write", "-X POST -u read:secret", 403),
-        ("/api/v1/cluster/ownership", "", 401),
+        ("/api/v1/cluster/scrape-assignments", "", 401),
         ("//api/v1/%61dmin/tsdb/clean_tombstones/", "-X POST -u read:secret", 403),
         ("//api/v1/%61dmin/tsdb/clean_tombstones/", "-X POST -u admin:secret", 204),
         ("/api/v1/admin/tsdb/clean_tombstones", "-X POST -u admin:secret -H Sec-Fetch-Site:cross-site", 403),

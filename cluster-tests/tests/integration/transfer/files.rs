@@ -76,7 +76,7 @@ async fn three_nodes_take_the_history_of_a_tenant(is_shared: bool) {
     for node in &nodes[1..] {
         until("the copies are known", TIMEOUT, async || {
             let all = node.api().data("/api/v1/cluster/nodes", &[]).await?;
-            let single = &all["nodes"][0]["head"]["sole"];
+            let single = &all["nodes"][0]["head"]["singleCopyRanges"];
             let is_recent = |range: &Value| range["from"].as_i64() > Some(end * 1000);
             single.as_array().unwrap().iter().all(is_recent).then_some(()).ok_or_else(|| single.to_string())
         })

@@ -222,10 +222,13 @@ pub struct CompactionJob {
     /// Name of the group in object paths.
     pub group: String,
     /// External labels of the group.
+    #[serde(rename = "externalLabels")]
     pub about: String,
     /// Node that holds the lease; empty if there is none.
+    #[serde(rename = "leaseHolder")]
     pub leader: String,
     /// Number of the lease.
+    #[serde(rename = "leaseNumber")]
     pub term: u64,
     /// Current or last step of that node.
     pub doing: String,
@@ -238,6 +241,7 @@ pub struct CompactionJob {
     /// Next step, as this node sees it.
     pub next: String,
     /// Why this node does not work on the group, if no node does.
+    #[serde(rename = "waitingReason")]
     pub waits: String,
     /// Holder of the last lease, also if it has released that.
     #[serde(skip)]

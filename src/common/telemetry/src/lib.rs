@@ -13,7 +13,6 @@ mod lasting_states;
 mod log_output;
 mod logging;
 mod metrics;
-mod old_names;
 mod panics;
 mod process;
 mod recent_logs;

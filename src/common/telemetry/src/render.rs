@@ -6,7 +6,6 @@ use std::fmt::Write as _;
 use koios_model::format::float_g;
 
 use crate::metrics::Histogram;
-use crate::old_names::RENAMED;
 use crate::summary::Summary;
 
 struct FamilyText {
@@ -100,22 +99,8 @@ impl MetricWriter {
         let _ = writeln!(out, " {}", float_g(value));
     }
 
-    /// Adds each renamed family under its old name too.
-    fn add_old_names(&mut self) {
-        for (old, new) in RENAMED {
-            let Some(block) = self.blocks.get(*new) else { continue };
-            // Every line begins with the name; line ends in label values are escaped.
-            let lines = block.lines.lines().filter_map(|line| line.strip_prefix(new));
-            let lines = lines.map(|rest| format!("{old}{rest}\n")).collect();
-            let help = format!("Deprecated, use {new}. {}", block.help);
-            let copy = FamilyText { help, kind: block.kind, lines };
-            self.blocks.entry((*old).to_owned()).or_insert(copy);
-        }
-    }
-
     /// Returns the text. Families are sorted by name.
-    pub(crate) fn finish(mut self) -> String {
-        self.add_old_names();
+    pub(crate) fn finish(self) -> String {
         let mut out = String::new();
         for (name, block) in &self.blocks {
             let _ = write!(out, "# HELP {name} ");
@@ -124,23 +109,5 @@ impl MetricWriter {
             out.push_str(&block.lines);
         }
         out
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_names_have_the_same_samples() {
-        let mut e = MetricWriter::default();
-        e.counter("koios_fragment_requests_total", "Requests.", &[("a", "x\ny")], 3.0);
-        e.histogram("koios_wal_archive_lag_seconds", "Lag.", &[], &Histogram::new([1.0].into()));
-        let text = e.finish();
-        let old = "# HELP koios_fragments_total Deprecated, use koios_fragment_requests_total. Requests.\n\
-                   # TYPE koios_fragments_total counter\nkoios_fragments_total{a=\"x\\ny\"} 3\n";
-        assert!(text.contains(old), "{text}");
-        assert!(text.contains("\nkoios_wal_ship_lag_seconds_bucket{le=\"+Inf\"} 0\n"), "{text}");
-        assert_eq!(text.matches("\nkoios_fragment_requests_total{").count(), 1, "{text}");
     }
 }

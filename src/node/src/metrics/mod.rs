@@ -149,23 +149,13 @@ fn scrape_balance(e: &mut MetricWriter, scrape_load: &ScrapeLoad) {
     e.gauge("koios_scrape_replica_slots_rebalanced", help, &[("direction", "taken")], taken as f64);
 }
 
-/// Old and new names of actors. Both are exported, so that dashboards and alerts go on working.
-const RENAMED_ACTORS: [(&str, &str); 4] = [
-    ("leader", "shared-compactor"),
-    ("shipper", "wal-archiver"),
-    ("query-desk", "active-query-tracker"),
-    ("adopter", "wal-recovery"),
-];
-
 fn actors(e: &mut MetricWriter, runtime: &NodeRuntime) {
     for TaskStatus { name, running, restarts } in runtime.tasks.statuses() {
-        let old = RENAMED_ACTORS.iter().filter(|(_, new)| *new == name).map(|(old, _)| *old);
-        for labels in old.chain([name]).map(|name| [("actor", name)]) {
-            let help = "Number of messages that wait or are processed.";
-            e.gauge("koios_actor_mailbox_messages", help, &labels, runtime.mailbox_depth(name) as f64);
-            let help = "Total number of restarts after a crash.";
-            e.counter("koios_actor_restarts_total", help, &labels, restarts as f64);
-            e.gauge("koios_actors_running", "Number of running instances.", &labels, running as f64);
-        }
+        let labels = [("actor", name)];
+        let help = "Number of messages that wait or are processed.";
+        e.gauge("koios_actor_mailbox_messages", help, &labels, runtime.mailbox_depth(name) as f64);
+        let help = "Total number of restarts after a crash.";
+        e.counter("koios_actor_restarts_total", help, &labels, restarts as f64);
+        e.gauge("koios_actors_running", "Number of running instances.", &labels, running as f64);
     }
 }

@@ -78,7 +78,6 @@ pub struct RunArgs {
     /// gRPC address of a cluster node, for networks without UDP. List all nodes on every node. Repeatable.
     #[arg(
         long = "cluster.static-peer",
-        alias = "cluster.peer",
         env = "KOIOS_CLUSTER_STATIC_PEER",
         value_name = "HOST:PORT",
         value_delimiter = ','

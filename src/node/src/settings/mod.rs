@@ -19,6 +19,7 @@ pub mod rules;
 pub mod status_flags;
 pub mod storage;
 pub mod tenants;
+mod variables;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -99,7 +100,7 @@ impl Settings {
     ///
     /// # Errors
     /// An error message for the terminal: what failed, where, why, and how to fix it.
-    pub fn read(args: RunArgs) -> Result<Self, String> {
+    pub fn read(mut args: RunArgs) -> Result<Self, String> {
         koios_migration::check_version(&args.storage_path).map_err(|e| e.to_string())?;
         let (mut config, found) = select_config(&args)?;
         let shared = cluster_settings::open(&args, &mut config)?;
@@ -126,6 +127,12 @@ impl Settings {
             read_bucket(bucket_file.as_deref(), inline, &args.storage_path).map_err(|e| e.to_string())?;
         let bucket_yaml = bucket_yaml(bucket_file.as_deref(), inline).map_err(|e| e.to_string())?;
         let joins = !join.is_empty() || !peers.is_empty();
+        let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+        let unknown = variables::unknown(set.filter_map(|(name, _)| name.into_string().ok()));
+        if !joins && !unknown.is_empty() {
+            return Err(unknown.join("\n"));
+        }
+        args.ignored_flags.extend(unknown);
         let (ring, secret) = key_ring(&args, &config, joins)?;
         let ring = Arc::new(ring);
         let configuration = NodeConfiguration::new(found, shared, &args.storage_path, ring.clone(), joins);
@@ -326,17 +333,12 @@ fn key_ring(args: &RunArgs, config: &Config, joins: bool) -> Result<(KeyRing, Op
 }
 
 fn static_peers(args: &RunArgs, config: &Config) -> Result<Vec<String>, String> {
-    // The old name of KOIOS_CLUSTER_STATIC_PEER. clap supports only one environment variable per flag.
-    let old_variable = std::env::var("KOIOS_CLUSTER_PEER").unwrap_or_default();
-    let peers = match (&args.static_peers[..], &*old_variable) {
-        ([], "") => config.koios.cluster.static_peers.clone(),
-        ([], old) => old.split(',').map(str::to_owned).collect(),
-        (given, _) => given.to_vec(),
-    };
+    let peers =
+        if args.static_peers.is_empty() { &config.koios.cluster.static_peers } else { &args.static_peers };
     match peers.iter().find(|p| !koios_config::is_host_and_port(p)) {
         Some(bad) => Err(format!(
             "--cluster.static-peer: {bad:?} is not HOST:PORT. Write the gRPC address, e.g. node-2:10901"
         )),
-        None => Ok(peers),
+        None => Ok(peers.clone()),
     }
 }

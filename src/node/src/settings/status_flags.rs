@@ -166,24 +166,17 @@ mod tests {
 
     /// Whoever adds a flag decides here whether it is listed, and checks that its value is no secret.
     #[test]
-    fn the_listed_flags_are_those_of_the_released_version_and_some_more() {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/data/surface-c2685d54.txt");
+    fn the_listed_flags_are_those_of_the_surface_and_some_more() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/data/surface-7e90c3c6.txt");
         let surface = std::fs::read_to_string(file).unwrap();
         let mut wanted =
             Vec::from_iter(surface.lines().filter_map(|l| l.strip_prefix("field status/flags.")));
         wanted.extend([
-            "agent",
             "cluster.end-protection",
             "cluster.insecure",
-            "kubernetes.operator-objects.prometheus-spec",
             "objstore.take-over",
             "rules.all-sites",
-            "rules.own-cluster",
-            "storage.remote.flush-deadline",
             "tenants.accept",
-            "tracing.config",
-            "tracing.config-file",
-            "web.enable-otlp-receiver",
         ]);
         wanted.sort_unstable();
         assert_eq!(Vec::from_iter(listed(Cli::command(), &[]).into_keys()), wanted);

@@ -110,7 +110,6 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/favicon.ico", "GET", SEE_NODES),
     ("/assets/{name}", "GET", SEE_NODES),
     ("/cluster", "GET", SEE_NODES),
-    ("/cluster/live.js", "GET", SEE_NODES),
     ("/api/v1/cluster", "GET", SEE_NODES),
     ("/api/v1/cluster/nodes", "GET", SEE_NODES),
     ("/api/v1/cluster/overview", "GET", SEE_NODES),

@@ -124,15 +124,11 @@ fn api_routes(config: &mut web::ServiceConfig) {
         .service(web::resource("/blocks").get(api::blocks::handle))
         .service(web::resource("/cluster").get(api::cluster::handle))
         .service(web::resource("/cluster/nodes").get(api::cluster::nodes::handle))
-        .service(
-            // The second of two paths is the old name.
-            web::resource(["/cluster/scrape-assignments", "/cluster/ownership"])
-                .get(api::cluster::ownership::handle),
-        )
+        .service(web::resource("/cluster/scrape-assignments").get(api::cluster::ownership::handle))
         .service(web::resource("/cluster/coverage").get(api::cluster::coverage::handle))
         .service(web::resource("/cluster/events").get(api::cluster::events::handle))
-        .service(web::resource(["/cluster/events/stream", "/cluster/live"]).get(api::cluster::events::live))
-        .service(web::resource(["/cluster/compactions", "/cluster/jobs"]).get(api::cluster::jobs::handle))
+        .service(web::resource("/cluster/events/stream").get(api::cluster::events::live))
+        .service(web::resource("/cluster/compactions").get(api::cluster::jobs::handle))
         .service(web::resource("/cluster/explain").get(api::cluster::explain::handle))
         .service(web::resource("/status/buildinfo").get(api::status::buildinfo::handle))
         .service(web::resource("/status/config").get(api::status::config::handle))

@@ -1,6 +1,6 @@
 //! Metrics of the cluster status and of the requests that queries send to nodes.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use crate::{CoverageLevel, HealthLevel, StatusInput};
 use koios_cluster::gossip::gossip_keys::{KEYS_MAX, VALUE_BYTES_MAX};
@@ -41,11 +41,6 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
             "koios_query_fragments_split_total",
             "Total number of fragments that were split because the result was too large.",
             &stats.split,
-        ),
-        (
-            "koios_query_fragments_skipped_total",
-            "Always 0. It exists for dashboards of version 0.2.0.",
-            &AtomicU64::new(0),
         ),
         (
             "koios_query_pushdown_fragments_total",

@@ -39,7 +39,6 @@ use crate::{output_error, write_line};
 #[derive(Debug, Subcommand)]
 pub enum BlocksCommand {
     /// List the blocks, one per line.
-    #[command(alias = "list")]
     Ls {
         /// Output format: a table, one meta.json per line, or one id per line.
         #[arg(short, long, value_enum, default_value = "wide")]
@@ -103,7 +102,6 @@ pub enum BlocksCommand {
     /// Delete replaced blocks, marked blocks and partial uploads.
     ///
     /// Dry run by default.
-    #[command(alias = "gc")]
     Cleanup(CleanupArgs),
     /// Mark the blocks that are older than a retention for deletion.
     ///
@@ -116,7 +114,6 @@ pub enum BlocksCommand {
     /// Protect a block from compaction and deletion by Koios.
     ///
     /// That holds even if it is already marked for deletion.
-    #[command(alias = "hold")]
     Protect(ProtectArgs),
     /// Delete or relabel series by rewriting blocks. Dry run by default.
     Rewrite(RewriteArgs),

@@ -83,7 +83,6 @@ pub enum Command {
         what: crate::tsdb::TsdbCommand,
     },
     /// Inspect and manage the blocks of a bucket.
-    #[command(alias = "blocks")]
     Bucket {
         /// The subcommand.
         #[command(subcommand)]

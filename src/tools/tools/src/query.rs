@@ -22,7 +22,7 @@ use crate::times::{NOW_MS, api_time, time};
 /// Range without `--start`, and the number of steps without `--step`, as in promtool.
 const RANGE_MS: i64 = 300_000;
 const STEPS: i64 = 250;
-/// The step that scripts for version 0.1.0 expect, and the most steps that the API allows.
+/// The default step of the format `api`, and the most steps that the API allows.
 const PIPE_STEP_MS: i64 = 15_000;
 const STEPS_MAX: i64 = 11_000;
 /// Width of a table that goes to no terminal.
@@ -62,7 +62,7 @@ enum QueryCommand {
     #[command(override_usage = "koios query instant [OPTIONS] [URL] <EXPR>")]
     Instant {
         /// Evaluation time: a duration before now like 1h, RFC 3339, or seconds. Default: now.
-        #[arg(long, value_parser = time_or_now, allow_hyphen_values = true)]
+        #[arg(long, value_parser = time, allow_hyphen_values = true)]
         time: Option<i64>,
         /// PromQL.
         #[arg(value_name = "EXPR", required = true)]
@@ -120,11 +120,6 @@ struct FilterArgs {
     selectors: Vec<String>,
     #[command(flatten)]
     times: TimeArgs,
-}
-
-/// Scripts for version 0.1.0 may pass an empty variable, which the API takes for now.
-fn time_or_now(text: &str) -> Result<i64, String> {
-    time(if text.is_empty() { "now" } else { text })
 }
 
 impl FilterArgs {

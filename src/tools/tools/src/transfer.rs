@@ -123,7 +123,7 @@ struct SelectionArgs {
     #[arg(long = "match", value_name = "SELECTOR")]
     selectors: Vec<String>,
     /// Remove this label. Series that differ only in it are merged as replicas. Repeatable.
-    #[arg(long = "drop-label", alias = "replica-label", value_name = "NAME")]
+    #[arg(long = "drop-label", value_name = "NAME")]
     dropped_labels: Vec<String>,
     /// Give this label to each series that does not have it. Repeatable.
     #[arg(long = "add-label", value_name = "NAME=VALUE", value_parser = name_and_value)]

@@ -5,7 +5,6 @@ pub mod configuration;
 pub mod coverage;
 pub mod events;
 pub mod explain;
-mod field_names;
 pub mod forget;
 pub mod jobs;
 pub mod nodes;
@@ -19,7 +18,7 @@ use koios_status::{ClusterHealth, StatusInput};
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
-use crate::codec::response::ResponseNotes;
+use crate::codec::response::{ResponseNotes, success};
 
 /// Default time range of the coverage, hours.
 pub const HOURS: i64 = 24;
@@ -31,7 +30,7 @@ pub const HOUR_MS: i64 = 3_600_000;
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
     let data = koios_status::with_status_input(&state.querier, state.clock.now_ms(), describe);
-    field_names::answer(with_own_state(&state, data), ResponseNotes::default())
+    success(&with_own_state(&state, data).to_string(), ResponseNotes::default())
 }
 
 /// Adds what only this node knows of itself.
@@ -58,18 +57,18 @@ fn describe(status: &StatusInput<'_>) -> Value {
         "generatedAt": rfc3339(status.now_ms),
         "cluster": view.cluster,
         "epoch": view.seq,
-        "ringHash": format!("{:016x}", view.ring_hash()),
+        "membershipHash": format!("{:016x}", view.ring_hash()),
         "health": health(&koios_status::health::health(status), &agreement.differing),
         "agreement": {
             "line": agreement.line,
             "ready": agreement.ready,
             "agreeing": agreement.agreeing,
             "differing": agreement.differing,
-            "otherBlocks": agreement.other_blocks,
+            "nodesWithDifferentBlocks": agreement.other_blocks,
         },
         "coverage": {
             "hours": HOURS,
-            "strip": coverage.columns.iter().map(|c| c.cover.glyph()).collect::<String>(),
+            "timeline": coverage.columns.iter().map(|c| c.cover.glyph()).collect::<String>(),
             "missing": count(koios_status::CoverageLevel::Missing),
             "single": count(koios_status::CoverageLevel::SingleCopy),
         },

@@ -1,7 +1,7 @@
 //! `/cluster`: the data of `/api/v1/cluster/overview` as text for terminals. A browser gets the document of all pages,
 //! with the same text for when it runs no JavaScript.
 
-use actix_web::http::header::{self, ContentType};
+use actix_web::http::header::ContentType;
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_cluster::Member;
 use koios_model::duration::format_duration;
@@ -49,13 +49,7 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
         );
     }
     let text = format!("<pre class=terminal>{}</pre>", app::escape(&text.unwrap_or_else(|e| e.message)));
-    // Open pages of version 0.1.0 ask for their content in this way.
-    let is_part = request.query_string().split('&').any(|p| p == "part=1");
-    app::html_response(if is_part {
-        text
-    } else {
-        app::document(&state.pages, HEAD, &format!("<noscript>{text}</noscript>"))
-    })
+    app::html_response(app::document(&state.pages, HEAD, &format!("<noscript>{text}</noscript>")))
 }
 
 async fn current_text(state: &web::Data<ApiState>, request: &HttpRequest) -> Result<String, ApiError> {
@@ -70,15 +64,6 @@ async fn current_text(state: &web::Data<ApiState>, request: &HttpRequest) -> Res
         text(&ClusterPage::of(status, overview, configuration, security), overview)
     })
     .await
-}
-
-/// Answers GET with the script that a page of version 0.1.0 loads, when a load balancer sends that request here.
-pub async fn script() -> HttpResponse {
-    HttpResponse::Ok()
-        .content_type("text/javascript; charset=utf-8")
-        .insert_header((header::CACHE_CONTROL, "no-cache"))
-        .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
-        .body("setTimeout(() => location.reload(), 5000);\n")
 }
 
 fn mark(state: &str) -> &'static str {

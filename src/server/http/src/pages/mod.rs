@@ -64,7 +64,6 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
     add("/assets/{name}", web::to(assets::handle));
     add("/targets", web::to(targets::handle));
     add("/cluster", web::to(cluster::handle));
-    add("/cluster/live.js", web::to(cluster::script));
     add("/consoles/{path:.*}", web::to(consoles::handle));
     add("/user/{path:.*}", web::to(user_files::handle));
 }

@@ -77,20 +77,10 @@ pub struct CompactArgs {
     #[arg(long = "downsampling.disable")]
     downsampling_disable: bool,
     /// Minimum duration of a raw block before it is downsampled to 5m resolution.
-    #[arg(
-        long = "downsampling.5m-min-block-duration",
-        alias = "downsampling.5m-from",
-        value_name = "DURATION",
-        default_value = "40h"
-    )]
+    #[arg(long = "downsampling.5m-min-block-duration", value_name = "DURATION", default_value = "40h")]
     downsampling_5m_min_block: String,
     /// Minimum duration of a 5m block before it is downsampled to 1h resolution.
-    #[arg(
-        long = "downsampling.1h-min-block-duration",
-        alias = "downsampling.1h-from",
-        value_name = "DURATION",
-        default_value = "10d"
-    )]
+    #[arg(long = "downsampling.1h-min-block-duration", value_name = "DURATION", default_value = "10d")]
     downsampling_1h_min_block: String,
     /// Maximum index size of a compacted block. A larger result is split into several blocks.
     #[arg(long = "compact.block-max-index-size", value_name = "SIZE", default_value = "64GB")]

@@ -134,18 +134,18 @@ async fn parts_of_compaction_are_shown_before_they_are_done() {
     let held = format!("--id={}", id(1));
     ran(dir.path(), &["protect", &held, "--details=for the auditors"]).await.0.unwrap();
     let missing = format!("--id={}", id(9));
-    assert!(ran(dir.path(), &["hold", &missing, "--details=x"]).await.0.unwrap_err().contains("no block"));
+    assert!(ran(dir.path(), &["protect", &missing, "--details=x"]).await.0.unwrap_err().contains("no block"));
 
     let (done, output) = ran(dir.path(), &["cleanup", "--delete-delay=0s"]).await;
     assert!(
         done.is_ok() && output.contains("mark for deletion") && output.contains("--no-dry-run"),
         "{output}"
     );
-    let (done, output) = ran(dir.path(), &["gc", "--delete-delay=0s", "--no-dry-run"]).await;
+    let (done, output) = ran(dir.path(), &["cleanup", "--delete-delay=0s", "--no-dry-run"]).await;
     assert!(done.is_ok() && output.contains("2 marked for deletion, 1 deleted"), "{done:?} {output}");
     assert!(there(1) && !there(2) && there(4), "one is held");
-    ran(dir.path(), &["hold", &held, "--release"]).await.0.unwrap();
-    ran(dir.path(), &["gc", "--delete-delay=0s", "--no-dry-run"]).await.0.unwrap();
+    ran(dir.path(), &["protect", &held, "--remove"]).await.0.unwrap();
+    ran(dir.path(), &["cleanup", "--delete-delay=0s", "--no-dry-run"]).await.0.unwrap();
     assert!(!there(1) && there(4));
 
     let delete = ["rewrite", "--match={__name__=\"m\",cluster=\"eu\"}", "--max-time=0.007"];

@@ -6,11 +6,10 @@ use koios_model::timestamp::rfc3339;
 use koios_status::coverage::{COLUMNS_MAX, compute};
 use serde_json::{Value, json};
 
-use super::field_names;
 use super::{HOUR_MS, HOURS};
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
-use crate::codec::response::{ApiError, ResponseNotes};
+use crate::codec::response::{ApiError, ResponseNotes, success};
 
 /// Maximum time range, hours (ten years).
 const HOURS_MAX: i64 = 10 * 366 * 24;
@@ -30,16 +29,16 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let data = json!({
         "observer": state.node_info.node,
         "hours": hours,
-        "strip": c.columns.iter().map(|c| c.cover.glyph()).collect::<String>(),
+        "timeline": c.columns.iter().map(|c| c.cover.glyph()).collect::<String>(),
         "columns": c.columns.iter().map(column).collect::<Value>(),
-        "weak": c.weak.iter().map(|w| json!({
+        "problems": c.weak.iter().map(|w| json!({
             "from": rfc3339(w.from),
             "until": rfc3339(w.until),
             "cover": w.cover.as_str(),
             "cause": w.cause,
         })).collect::<Value>(),
     });
-    Ok(field_names::answer(data, ResponseNotes::default()))
+    Ok(success(&data.to_string(), ResponseNotes::default()))
 }
 
 /// Reads a parameter that is a whole number from 1 to `most`.

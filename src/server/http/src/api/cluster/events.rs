@@ -1,5 +1,5 @@
 //! `/api/v1/cluster/events?after=` lists the recent events that this process saw. `overview` has those of the whole cluster.
-//! `/api/v1/cluster/events/stream` (old path: `/api/v1/cluster/live`) sends new events as server-sent events.
+//! `/api/v1/cluster/events/stream` sends new events as server-sent events.
 //!
 //! A stream starts after the event number in `Last-Event-ID` or `after`, or else with the next event. A
 //! comment every 15 s keeps the connection open. The event log limits the number of streams. Further clients
@@ -23,9 +23,9 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 /// Answers GET, even if the node is not ready.
 ///
 /// # Errors
-/// `bad_data` if `after` is not a number.
+/// `bad_data` if `after` is not a number, or for any other parameter.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    let since = since(&params)?.unwrap_or(0);
+    let since = after(&params)?.unwrap_or(0);
     let events: Value =
         state.events.events_since(since).iter().map(|e| event(e, &state.node_info.node)).collect();
     let data = json!({ "observer": state.node_info.node, "last": state.events.last_seq(), "events": events });
@@ -35,14 +35,14 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 /// Answers GET with a stream, even if the node is not ready.
 ///
 /// # Errors
-/// `bad_data` if `after` is not a number.
+/// `bad_data` if `after` is not a number, or for any other parameter.
 pub async fn live(
     state: web::Data<ApiState>,
     request: HttpRequest,
     params: Params,
 ) -> Result<HttpResponse, ApiError> {
     let resumed = request.headers().get("Last-Event-ID").and_then(|v| v.to_str().ok()?.parse().ok());
-    let from = resumed.or(since(&params)?).unwrap_or_else(|| state.events.last_seq());
+    let from = resumed.or(after(&params)?).unwrap_or_else(|| state.events.last_seq());
     let Some(reader) = state.events.read_from(from) else { return Ok(HttpResponse::NoContent().finish()) };
     let observer = state.node_info.node.clone();
     let opening = stream::once(async { Ok::<_, actix_web::Error>(Bytes::from("retry: 2000\n: open\n\n")) });
@@ -57,10 +57,12 @@ pub async fn live(
     Ok(event_stream().streaming(opening.chain(events)))
 }
 
-fn since(params: &Params) -> Result<Option<u64>, ApiError> {
-    // `since` is the old name.
-    let given = ["after", "since"].iter().find_map(|name| params.first(name).filter(|t| !t.is_empty()));
-    let Some(text) = given else { return Ok(None) };
+fn after(params: &Params) -> Result<Option<u64>, ApiError> {
+    // With a misspelt name, a client that polls would get the same events again and again.
+    if let Some(unknown) = params.names().find(|name| *name != "after") {
+        return Err(invalid(unknown, "there is no such parameter. The only one is `after`"));
+    }
+    let Some(text) = params.first("after").filter(|text| !text.is_empty()) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| invalid("after", &format!("{text:?} is not the number of an event")))
 }
 

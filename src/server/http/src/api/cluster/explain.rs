@@ -12,11 +12,10 @@ use koios_query::{QueryOptions, QueryRequest, Route, SelectPlan};
 use koios_status::{PlanExplanation, explain};
 use serde_json::{Value, json};
 
-use super::field_names;
 use super::ownership::{declined, key, slots};
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
-use crate::codec::response::{ApiError, ResponseNotes};
+use crate::codec::response::{ApiError, ResponseNotes, success};
 
 /// Node, replica slot, and the details if the preferred node declined the slot.
 type SlotScrapers = Vec<(String, u64, Option<Value>)>;
@@ -63,7 +62,7 @@ async fn explain_query(state: &ApiState, params: &Params, query: String) -> Resu
         selects.push(select(&plan, &e, &matchers, &from, &until));
     }
     let data = json!({ "observer": state.node_info.node, "selects": selects, "lines": lines });
-    Ok(field_names::answer(data, ResponseNotes::default()))
+    Ok(success(&data.to_string(), ResponseNotes::default()))
 }
 
 /// The route of a select, and its fallbacks.
@@ -111,7 +110,7 @@ fn select(plan: &SelectPlan, e: &PlanExplanation, matchers: &[String], from: &st
         "routes": plan.asks_sites.then_some("sites").into_iter().chain(routes(plan).map(Route::name)).collect::<Value>(),
         "ask": e.asked.iter().map(|a| json!({
             "node": a.node,
-            "own": a.own,
+            "localData": a.own,
             "blocks": a.blocks,
             "wholeBucket": a.whole_bucket,
             "why": a.why,
@@ -175,12 +174,12 @@ async fn explain_target(state: &ApiState, wanted: &str) -> Result<HttpResponse, 
             "url": entry.url,
             "labels": entry.labels,
             "owners": owners,
-            "rank": rank,
+            "candidates": rank,
             "scrapers": scrapers.iter().map(|(n, s, _)| json!({ "node": n, "slot": s })).collect::<Value>(),
         }));
     }
     let data = json!({ "observer": state.node_info.node, "targets": targets, "lines": lines });
-    Ok(field_names::answer(data, notes))
+    Ok(success(&data.to_string(), notes))
 }
 
 fn text(value: &Value) -> &str {

@@ -8,12 +8,14 @@ use actix_web::{HttpResponse, web};
 use koios_peer_calls::api_calls::Jobs;
 use serde_json::json;
 
-use super::field_names;
 use crate::api_state::ApiState;
-use crate::codec::response::ResponseNotes;
+use crate::codec::response::{ResponseNotes, success};
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
     let jobs = state.own_report::<Jobs>().unwrap_or_else(|| json!([]));
-    field_names::answer(json!({ "observer": state.node_info.node, "jobs": jobs }), ResponseNotes::default())
+    success(
+        &json!({ "observer": state.node_info.node, "compactions": jobs }).to_string(),
+        ResponseNotes::default(),
+    )
 }

@@ -6,9 +6,8 @@ use koios_model::timestamp::rfc3339;
 use koios_status::StatusInput;
 use serde_json::{Value, json};
 
-use super::field_names;
 use crate::api_state::ApiState;
-use crate::codec::response::ResponseNotes;
+use crate::codec::response::{ResponseNotes, success};
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
@@ -17,7 +16,7 @@ pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
         state.clock.now_ms(),
         |status| json!({ "observer": status.view.me, "nodes": list(status) }),
     );
-    field_names::answer(data, ResponseNotes::default())
+    success(&data.to_string(), ResponseNotes::default())
 }
 
 /// All nodes, sorted by name.
@@ -46,16 +45,16 @@ fn node(status: &StatusInput<'_>, m: &Member) -> Value {
         "generation": m.generation,
         "bucket": r.bucket,
         "blocksDigest": format!("{:016x}", r.catalogue),
-        "ringHash": format!("{:016x}", r.ring_hash),
-        "agrees": r.ring_hash == status.view.ring_hash() || m.name == status.view.me,
+        "membershipHash": format!("{:016x}", r.ring_hash),
+        "agreesOnMembership": r.ring_hash == status.view.ring_hash() || m.name == status.view.me,
         "copying": r.copies.as_ref().and_then(|c| c.backlog).map(|b| json!({ "bytes": b.bytes, "seconds": b.seconds })),
         "head": {
             "minTime": r.head.min_time,
             "seriesLog2": r.head.series_log2,
-            "sole": ranges(&r.head.unreplicated),
-            "zone_sole": ranges(&r.head.zone_unreplicated),
-            "holes": ranges(&r.head.lost),
-            "lost_alone": ranges(&r.head.lost_unreplicated),
+            "singleCopyRanges": ranges(&r.head.unreplicated),
+            "singleZoneRanges": ranges(&r.head.zone_unreplicated),
+            "lostRanges": ranges(&r.head.lost),
+            "unrecoverableRanges": ranges(&r.head.lost_unreplicated),
         },
     })
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::coverage::number;
-use super::{describe, field_names, with_own_state};
+use super::{describe, with_own_state};
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
@@ -29,7 +29,6 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let own = state.clone();
     let json = with_overview(&state, read_request(&params)?, move |status, overview| {
         let mut data = with_own_state(&own, describe(status));
-        field_names::add_new_names(&mut data);
         if let Some(nodes) = data["nodes"].as_array_mut() {
             nodes.retain_mut(|node| {
                 let details = node["name"].as_str().and_then(|name| overview.nodes.get(name));

@@ -16,10 +16,9 @@ use koios_status::explain;
 use serde_json::{Value, json};
 
 use super::coverage::number;
-use super::field_names;
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
-use crate::codec::response::{ApiError, ResponseNotes};
+use crate::codec::response::{ApiError, ResponseNotes, success};
 
 const LIMIT: i64 = 1000;
 const LIMIT_MAX: i64 = 100_000;
@@ -33,12 +32,12 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let (held, mut notes) = slots(&state).await?;
     let view = state.ownership_view.borrow().clone();
     let mut data = merge(&view, state.replicas, held, params.first("job"), limit);
-    data["standsStill"] =
+    data["assignmentsFrozen"] =
         Value::from(view.local_member().is_some() && view.ring_hash() != state.querier.view().ring_hash());
     if data["targets"].as_array().is_some_and(|t| (t.len() as u64) < data["count"].as_u64().unwrap_or(0)) {
         notes = notes.with_truncation();
     }
-    Ok(field_names::answer(data, notes))
+    Ok(success(&data.to_string(), notes))
 }
 
 /// The replica slots that each node scrapes, as node name and entry.
@@ -132,8 +131,8 @@ fn merge(
         "observer": view.me,
         "count": targets.len(),
         "slots": slots,
-        "uncovered": uncovered,
-        "double": double,
+        "unscrapedSlots": uncovered,
+        "duplicateSlots": double,
         "slotsByNode": by_node,
         "targets": list,
     })
@@ -155,7 +154,7 @@ mod tests {
             vec![("a".to_owned(), entry(1, 0)), ("b".to_owned(), entry(1, 1)), ("a".to_owned(), entry(2, 0))];
         let data = merge(&ClusterView::default(), 2, held.clone(), None, 1);
         assert_eq!((&data["count"], data["targets"].as_array().unwrap().len()), (&json!(2), 1));
-        assert_eq!((&data["slots"], &data["uncovered"]), (&json!(0), &json!(0)));
+        assert_eq!((&data["slots"], &data["unscrapedSlots"]), (&json!(0), &json!(0)));
         assert_eq!(merge(&ClusterView::default(), 2, held, Some("k"), 9)["count"], 0);
     }
 }

@@ -21,7 +21,7 @@ use koios_store::{BlockPool, OwnBlocks};
 use super::{CompactRun, RetentionArgs, duration_ms, lease_manager, run_job};
 use crate::ToolResult;
 use crate::bucket::selector::SelectorArgs;
-use crate::bucket::{self, BucketArgs, matchers};
+use crate::bucket::{self, BucketArgs};
 use crate::write_line;
 
 #[derive(Args, Debug)]
@@ -67,7 +67,7 @@ pub struct ProtectArgs {
     #[arg(long, value_name = "TEXT", default_value = "")]
     details: String,
     /// Remove the protection.
-    #[arg(long, alias = "release")]
+    #[arg(long)]
     remove: bool,
     #[command(flatten)]
     bucket: BucketArgs,
@@ -187,9 +187,7 @@ pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> ToolResul
             .ok_or_else(|| format!("--{flag}={text} is not a time. Write e.g. 2026-01-31T00:00:00Z")),
     };
     let range = (time("min-time", &args.min_time, i64::MIN)?, time("max-time", &args.max_time, i64::MAX)?);
-    // Earlier versions took matchers without braces.
-    let read = |text: &String| crate::tsdb::selected(text).or_else(|why| matchers(text).map_err(|_| why));
-    let sets = args.selector.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    let sets = args.selector.iter().map(|text| crate::tsdb::selected(text)).collect::<Result<Vec<_>, _>>()?;
     let bucket = bucket::open(&args.maintenance.bucket, &*clock).await?;
     let deletion = SeriesDeletion::new(&sets, range, &OwnBlocks::none(Labels::empty()));
     let cache = args.maintenance.bucket.storage_path.join("rewrite");
